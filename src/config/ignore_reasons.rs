@@ -1,68 +1,162 @@
 //! The reasons shown to an operator who sets a Kafka key or environment variable that Dohle ignores.
 //!
-//! Each rule lists name patterns, where a trailing `*` matches any suffix. A rule prints a warning if the operator
-//! probably expects behaviour that Dohle lacks, and a note if the key only tunes Kafka internals. The types and
-//! defaults of ignored keys are in `ignored_keys.rs`.
+//! A key in `ignored_keys.rs` names its own reason. Names that Dohle does not declare are matched against patterns.
 
-use super::table;
-
-pub(super) struct IgnoreRule {
-    pub patterns: &'static [&'static str],
+/// Why a setting has no effect.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct IgnoreReason {
+    pub text: &'static str,
+    /// Whether the setting causes a warning instead of a note.
     pub warns: bool,
-    pub reason: &'static str,
 }
 
-/// Finds the rule that explains why Dohle ignores a Kafka key. `name` may start with `listener.name.<listener>.`.
-pub(super) fn rule_for_key(name: &str) -> Option<&'static IgnoreRule> {
-    let find_rule = |name: &str| KEYS.iter().find(|rule| rule.matches(name));
-    find_rule(name).or_else(|| table::strip_listener_prefix(name).find_map(find_rule))
+/// Creates the reason for a setting that only tunes Kafka's internals.
+pub(super) const fn note(text: &'static str) -> IgnoreReason {
+    IgnoreReason { text, warns: false }
 }
 
-/// Returns the reason why Dohle ignores a Kafka key, or `None` if no ignore rule matches. A topic key that inherits
-/// from an ignored server key is also ignored.
-pub fn ignore_reason(name: &str) -> Option<&'static str> {
-    let inherited = || rule_for_key(table::topic_key(name)?.synonyms.first()?.name);
-    rule_for_key(name).or_else(inherited).map(|rule| rule.reason)
+/// Creates the reason for a setting from which the operator probably expects behaviour that Dohle lacks.
+const fn warning(text: &'static str) -> IgnoreReason {
+    IgnoreReason { text, warns: true }
 }
 
-/// Finds the rule that explains why Dohle ignores an environment variable of Kafka's scripts or container images.
-pub(super) fn rule_for_variable(name: &str) -> Option<&'static IgnoreRule> {
-    VARIABLES.iter().find(|rule| rule.matches(name))
+pub(super) const AUTOMATIC_COORDINATOR_TUNING: IgnoreReason =
+    note("coordinators tune their batching and retries automatically");
+pub(super) const AUTOMATIC_LOAD_BUFFERS: IgnoreReason =
+    note("buffers for loading internal topics are sized automatically");
+pub(super) const AUTOMATIC_METADATA_LOG_SIZE: IgnoreReason =
+    note("Dohle limits the size of the metadata log automatically");
+pub(super) const AUTOMATIC_VOTERS: IgnoreReason = note("the nodes that bootstrap the cluster are its controllers");
+pub(super) const BUILT_IN_SHARE_ASSIGNOR: IgnoreReason =
+    note("Dohle reassigns the partitions of a share group at once, with one built-in assignor");
+pub(super) const DEFAULT_SOCKET_SETTINGS: IgnoreReason = note("Dohle uses the default socket settings");
+pub(super) const DETECTED_STORE_TYPE: IgnoreReason = note("Dohle detects PEM and PKCS12 from the contents of the file");
+pub(super) const FIXED_PEER_TIMEOUTS: IgnoreReason =
+    note("the timeouts of connections to dohle.peer.listen are not configurable");
+pub(super) const FIXED_TIMEOUT: IgnoreReason = note("this timeout or interval is not configurable in Dohle");
+pub(super) const LIVENESS_FROM_CONNECTIONS: IgnoreReason =
+    note("the controller detects live brokers by their open connections");
+pub(super) const METRICS_ON_ADMIN_PORT: IgnoreReason = note("metrics are exposed at /metrics on the admin port");
+pub(super) const NO_CLIENT_TELEMETRY: IgnoreReason = note("client telemetry is not supported");
+pub(super) const NO_CORDONING: IgnoreReason =
+    warning("Dohle cannot exclude a log directory from receiving new partitions");
+pub(super) const NO_FOLLOWER_FETCHES: IgnoreReason =
+    note("the leader pushes records over long-lived streams, so followers do not fetch");
+pub(super) const NO_JAVA_CLASSES: IgnoreReason = warning("Dohle cannot load Java classes");
+pub(super) const NO_JAVA_TLS: IgnoreReason = note("this key configures Java's TLS library, which Dohle does not use");
+pub(super) const NO_KERBEROS: IgnoreReason = warning("Kerberos is not supported");
+pub(super) const NO_METRIC_REPORTERS: IgnoreReason =
+    warning("Dohle cannot load Java classes; scrape /metrics on the admin port with Prometheus");
+pub(super) const NO_PLACEHOLDERS: IgnoreReason =
+    warning("placeholders such as ${file:…} are not resolved, so values are used literally");
+pub(super) const NO_PURGATORY: IgnoreReason = note("Dohle has no purgatory");
+pub(super) const NO_QUOTA_WINDOWS: IgnoreReason =
+    note("Dohle enforces quotas with token buckets instead of sampling windows");
+pub(super) const NO_REQUEST_QUEUE: IgnoreReason = note("Dohle has no request queue");
+pub(super) const NO_SASL_BETWEEN_NODES: IgnoreReason = note("nodes communicate over dohle.peer.listen, without SASL");
+pub(super) const NO_SHARE_TUNING: IgnoreReason = note("share coordinators need no tuning in Dohle");
+pub(super) const NO_STREAMS_GROUPS: IgnoreReason =
+    note("streams groups are not supported yet, so Kafka Streams uses classic groups");
+pub(super) const NO_SUCH_COMPONENT: IgnoreReason = note("this key tunes a part of Kafka that does not exist in Dohle");
+pub(super) const NO_THREAD_POOLS: IgnoreReason = note("Dohle runs one reactor per core instead of this thread pool");
+pub(super) const NO_TIERED_STORAGE: IgnoreReason =
+    warning("tiered storage is not supported, so records stay on the brokers' disks");
+pub(super) const NO_TOKEN_REQUESTS: IgnoreReason =
+    warning("nodes do not authenticate as clients, so they never request OAuth tokens");
+pub(super) const NO_TOKEN_SCOPES: IgnoreReason = note("permissions come from ACLs, not from the scopes of a token");
+pub(super) const NO_TWO_PHASE_COMMIT: IgnoreReason = warning("two-phase commit is not supported");
+pub(super) const ONE_COMPACTION_THREAD: IgnoreReason = note("Dohle compacts logs on a single thread");
+pub(super) const OWN_RAFT_TIMEOUTS: IgnoreReason = note("Dohle's Raft implementation uses its own timeouts and limits");
+pub(super) const PEER_PORT_NOT_LISTENER: IgnoreReason =
+    note("nodes communicate over dohle.peer.listen, not over a Kafka listener");
+pub(super) const UNCOMPRESSED_INTERNAL_TOPICS: IgnoreReason = note("internal topics are not compressed");
+
+/// A list of name patterns, and the reason for the names that match. A trailing `*` matches any suffix.
+type Rule = (&'static [&'static str], IgnoreReason);
+
+/// Finds the reason why Dohle ignores a key that it does not declare.
+pub(super) fn find_for_undeclared_key(name: &str) -> Option<IgnoreReason> {
+    find(UNDECLARED_KEYS, name)
 }
 
-impl IgnoreRule {
-    fn matches(&self, name: &str) -> bool {
-        self.patterns.iter().any(|pattern| match pattern.strip_suffix('*') {
-            Some(prefix) => name.starts_with(prefix),
-            None => name == *pattern,
-        })
-    }
+/// Finds the reason why Dohle ignores an environment variable of Kafka's scripts or container images.
+pub(super) fn find_for_variable(name: &str) -> Option<IgnoreReason> {
+    find(VARIABLES, name)
 }
 
-pub(super) const fn note(patterns: &'static [&'static str], reason: &'static str) -> IgnoreRule {
-    IgnoreRule { patterns, warns: false, reason }
+/// Returns the reason of the first rule that matches.
+fn find(rules: &[Rule], name: &str) -> Option<IgnoreReason> {
+    let is_match = |pattern: &str| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    };
+    let (_, reason) = rules.iter().find(|(patterns, _)| patterns.iter().copied().any(is_match))?;
+    Some(*reason)
 }
 
-const fn warning(patterns: &'static [&'static str], reason: &'static str) -> IgnoreRule {
-    IgnoreRule { patterns, warns: true, reason }
-}
+/// Keys that are accepted with any value, such as those of other Kafka versions and of plugins.
+const UNDECLARED_KEYS: &[Rule] = &[
+    (&["zookeeper.connect"], warning("nodes discover each other through dohle.seeds")),
+    (&["zookeeper.*"], note("Dohle does not use ZooKeeper, so this setting can be removed")),
+    (
+        &[
+            "controller.quorum.append.*",
+            "controller.quorum.election.*",
+            "controller.quorum.fetch.*",
+            "controller.quorum.request.*",
+            "controller.quorum.retry.*",
+        ],
+        OWN_RAFT_TIMEOUTS,
+    ),
+    (&["sasl.client.*", "sasl.login.*"], NO_SASL_BETWEEN_NODES),
+    (
+        &["metadata.log.max.*", "metadata.log.segment.*", "metadata.max.*", "internal.metadata.*"],
+        AUTOMATIC_METADATA_LOG_SIZE,
+    ),
+    (&["group.share.assign*"], BUILT_IN_SHARE_ASSIGNOR),
+    (&["share.coordinator.snapshot.*"], NO_SHARE_TUNING),
+    (&["group.streams.*"], NO_STREAMS_GROUPS),
+    (
+        &["producer.purgatory.*", "fetch.purgatory.*", "delete.records.purgatory.*", "share.fetch.purgatory.*"],
+        NO_PURGATORY,
+    ),
+    (&["replica.fetch.*", "replica.socket.*"], NO_FOLLOWER_FETCHES),
+    (&["add.partitions.to.txn.retry.*"], AUTOMATIC_COORDINATOR_TUNING),
+    (&["log.cleaner.io.buffer.*", "log.initial.task.delay.ms", "server.max.startup.time.ms"], NO_SUCH_COMPONENT),
+    (&["replication.quota.window.*", "alter.log.dirs.replication.*"], NO_QUOTA_WINDOWS),
+    (&["metrics.*", "kafka.metrics.polling.*", "auto.include.jmx.reporter"], METRICS_ON_ADMIN_PORT),
+    (&["log4j*", "controller.performance.*"], note("Dohle does not use log4j")),
+    (&["socket.connection.setup.*"], FIXED_PEER_TIMEOUTS),
+    (&["ssl.allow.*"], NO_JAVA_TLS),
+    (
+        &["log.message.format.version", "inter.broker.protocol.version", "log.message.downconversion.enable"],
+        note("this key is obsolete in Kafka too"),
+    ),
+    (&["unstable.*"], note("Dohle has no unstable API or feature versions to enable")),
+    (&["broker.id.generation.enable", "reserved.broker.max.id"], note("the controller assigns node ids automatically")),
+    (&["sasl.kerberos.*"], NO_KERBEROS),
+    (&["sasl.oauthbearer.assertion.*", "sasl.oauthbearer.client.*", "sasl.oauthbearer.token.*"], NO_TOKEN_REQUESTS),
+    (&["config.providers*"], NO_PLACEHOLDERS),
+    (&["remote.*", "rlmm.config.*", "rsm.config.*"], NO_TIERED_STORAGE),
+    (&["confluent.*"], warning("this key is specific to Confluent Server")),
+];
 
-const VARIABLES: &[IgnoreRule] = &[
-    note(
+const VARIABLES: &[Rule] = &[
+    (
         &["KAFKA_HEAP_OPTS", "KAFKA_OPTS", "KAFKA_JVM_*", "KAFKA_GC_*", "KAFKA_JMX_*", "KAFKA_DEBUG"],
-        "Dohle does not run on a JVM",
+        note("Dohle does not run on a JVM"),
     ),
-    warning(
+    (
         &["KAFKA_ADVERTISED_HOST_NAME", "KAFKA_ADVERTISED_PORT"],
-        "use KAFKA_ADVERTISED_LISTENERS to set the advertised address",
+        warning("use KAFKA_ADVERTISED_LISTENERS to set the advertised address"),
     ),
-    note(&["KAFKA_LOG4J_*", "KAFKA_TOOLS_LOG4J_*", "BITNAMI_DEBUG"], "use DOHLE_LOG_LEVEL to set the log level"),
-    note(
+    (&["KAFKA_LOG4J_*", "KAFKA_TOOLS_LOG4J_*", "BITNAMI_DEBUG"], note("use DOHLE_LOG_LEVEL to set the log level")),
+    (
         &["KAFKA_HOME", "KAFKA_VERSION", "KAFKA_BOOTSTRAP_SERVERS", "KAFKA_REST_*"],
-        "this variable does not configure the server",
+        note("this variable does not configure the server"),
     ),
-    note(&["ALLOW_PLAINTEXT_LISTENER"], "plaintext listeners are always allowed"),
-    note(
+    (&["ALLOW_PLAINTEXT_LISTENER"], note("plaintext listeners are always allowed")),
+    (
         &[
             "KAFKA_ENABLE_KRAFT",
             "KAFKA_INITIAL_CONTROLLERS",
@@ -70,10 +164,13 @@ const VARIABLES: &[IgnoreRule] = &[
             "KAFKA_SKIP_KRAFT_STORAGE_INIT",
             "STORAGE_FORMAT_ARGS",
         ],
-        "nodes bootstrap the cluster automatically, so storage needs no formatting",
+        note("nodes bootstrap the cluster automatically, so storage needs no formatting"),
     ),
-    warning(&["KAFKA_CREATE_TOPICS"], "create topics with `dohle topic create`, or rely on auto.create.topics.enable"),
-    warning(
+    (
+        &["KAFKA_CREATE_TOPICS"],
+        warning("create topics with `dohle topic create`, or rely on auto.create.topics.enable"),
+    ),
+    (
         &[
             "KAFKA_CLIENT_PASSWORDS",
             "KAFKA_CLIENT_USERS",
@@ -82,9 +179,9 @@ const VARIABLES: &[IgnoreRule] = &[
             "KAFKA_INTER_BROKER_PASSWORD",
             "KAFKA_INTER_BROKER_USER",
         ],
-        "create users with `dohle user create`",
+        warning("create users with `dohle user create`"),
     ),
-    warning(
+    (
         &[
             "KAFKA_CERTIFICATE_PASSWORD",
             "KAFKA_SSL_KEYSTORE_CREDENTIALS",
@@ -94,178 +191,6 @@ const VARIABLES: &[IgnoreRule] = &[
             "KAFKA_SSL_TRUSTSTORE_FILENAME",
             "KAFKA_TLS_*",
         ],
-        "configure TLS with the ssl.keystore.* and ssl.truststore.* keys",
+        warning("configure TLS with the ssl.keystore.* and ssl.truststore.* keys"),
     ),
-];
-
-const KEYS: &[IgnoreRule] = &[
-    warning(&["zookeeper.connect"], "nodes discover each other through dohle.seeds"),
-    note(&["zookeeper.*"], "Dohle does not use ZooKeeper, so this setting can be removed"),
-    note(&["controller.quorum.auto.join.enable"], "the nodes that bootstrap the cluster are its controllers"),
-    note(
-        &[
-            "controller.quorum.append.*",
-            "controller.quorum.election.*",
-            "controller.quorum.fetch.*",
-            "controller.quorum.request.*",
-            "controller.quorum.retry.*",
-            "controller.socket.timeout.ms",
-        ],
-        "Dohle's Raft implementation uses its own timeouts and limits",
-    ),
-    note(&["early.start.listeners"], "nodes communicate over dohle.peer.listen, not over a Kafka listener"),
-    note(
-        &[
-            "sasl.mechanism.inter.broker.protocol",
-            "sasl.mechanism.controller.protocol",
-            "sasl.client.*",
-            "sasl.login.*",
-        ],
-        "nodes communicate over dohle.peer.listen, without SASL",
-    ),
-    note(
-        &["metadata.log.max.*", "metadata.log.segment.*", "metadata.max.*", "internal.metadata.*"],
-        "Dohle limits the size of the metadata log automatically",
-    ),
-    note(&["broker.heartbeat.interval.ms"], "the controller detects live brokers by their open connections"),
-    note(
-        &[
-            "num.network.threads",
-            "num.io.threads",
-            "num.recovery.threads.per.data.dir",
-            "num.replica.alter.log.dirs.threads",
-            "background.threads",
-            "group.coordinator.threads",
-            "group.coordinator.background.threads",
-        ],
-        "Dohle runs one reactor per core instead of this thread pool",
-    ),
-    note(
-        &["socket.listen.backlog.size", "socket.receive.buffer.bytes", "socket.send.buffer.bytes"],
-        "Dohle uses the default socket settings",
-    ),
-    note(
-        &[
-            "initial.broker.registration.timeout.ms",
-            "log.dir.failure.timeout.ms",
-            "log.flush.offset.checkpoint.interval.ms",
-            "log.flush.start.offset.checkpoint.interval.ms",
-            "offsets.commit.timeout.ms",
-            "producer.id.expiration.check.interval.ms",
-            "replica.high.watermark.checkpoint.interval.ms",
-            "request.timeout.ms",
-            "transaction.abort.timed.out.transaction.cleanup.interval.ms",
-            "unclean.leader.election.interval.ms",
-        ],
-        "this timeout or interval is not configurable in Dohle",
-    ),
-    note(
-        &["group.share.assign*", "group.share.max.assignment.interval.ms", "group.share.min.assignment.interval.ms"],
-        "Dohle reassigns the partitions of a share group at once, with one built-in assignor",
-    ),
-    note(
-        &[
-            "share.coordinator.append.linger.ms",
-            "share.coordinator.cached.buffer.max.bytes",
-            "share.coordinator.load.buffer.size",
-            "share.coordinator.snapshot.*",
-            "share.coordinator.state.topic.compression.codec",
-            "share.coordinator.threads",
-            "share.coordinator.write.timeout.ms",
-        ],
-        "share coordinators need no tuning in Dohle",
-    ),
-    note(&["group.streams.*"], "streams groups are not supported yet, so Kafka Streams uses classic groups"),
-    note(&["log.cleaner.threads"], "Dohle compacts logs on a single thread"),
-    note(&["telemetry.max.bytes"], "client telemetry is not supported"),
-    warning(&["transaction.two.phase.commit.enable"], "two-phase commit is not supported"),
-    warning(&["cordoned.log.dirs"], "Dohle cannot exclude a log directory from receiving new partitions"),
-    note(&["queued.max.requests", "queued.max.request.bytes"], "Dohle has no request queue"),
-    note(
-        &["producer.purgatory.*", "fetch.purgatory.*", "delete.records.purgatory.*", "share.fetch.purgatory.*"],
-        "Dohle has no purgatory",
-    ),
-    note(
-        &["num.replica.fetchers", "replica.fetch.*", "replica.socket.*"],
-        "the leader pushes records over long-lived streams, so followers do not fetch",
-    ),
-    note(
-        &["offsets.load.buffer.size", "transaction.state.log.load.buffer.size"],
-        "buffers for loading internal topics are sized automatically",
-    ),
-    note(&["offsets.topic.compression.codec"], "internal topics are not compressed"),
-    note(
-        &[
-            "group.coordinator.append.linger.ms",
-            "group.coordinator.cached.buffer.max.bytes",
-            "add.partitions.to.txn.retry.*",
-        ],
-        "coordinators tune their batching and retries automatically",
-    ),
-    note(
-        &["log.cleaner.io.buffer.*", "log.initial.task.delay.ms", "log.preallocate", "server.max.startup.time.ms"],
-        "this key tunes a part of Kafka that does not exist in Dohle",
-    ),
-    note(
-        &["replication.quota.window.*", "alter.log.dirs.replication.*"],
-        "Dohle enforces quotas with token buckets instead of sampling windows",
-    ),
-    warning(
-        &["metric.reporters", "kafka.metrics.reporters"],
-        "Dohle cannot load Java classes; scrape /metrics on the admin port with Prometheus",
-    ),
-    note(
-        &["metrics.*", "kafka.metrics.polling.*", "auto.include.jmx.reporter"],
-        "metrics are exposed at /metrics on the admin port",
-    ),
-    note(&["log4j*", "controller.performance.*"], "Dohle does not use log4j"),
-    note(&["ssl.keystore.type", "ssl.truststore.type"], "Dohle detects PEM and PKCS12 from the contents of the file"),
-    note(&["socket.connection.setup.*"], "the timeouts of connections to dohle.peer.listen are not configurable"),
-    note(
-        &[
-            "ssl.protocol",
-            "ssl.provider",
-            "ssl.keymanager.algorithm",
-            "ssl.trustmanager.algorithm",
-            "ssl.secure.random.implementation",
-            "ssl.endpoint.identification.algorithm",
-            "ssl.allow.*",
-        ],
-        "this key configures Java's TLS library, which Dohle does not use",
-    ),
-    note(
-        &["log.message.format.version", "inter.broker.protocol.version", "log.message.downconversion.enable"],
-        "this key is obsolete in Kafka too",
-    ),
-    note(&["unstable.*"], "Dohle has no unstable API or feature versions to enable"),
-    note(&["broker.id.generation.enable", "reserved.broker.max.id"], "the controller assigns node ids automatically"),
-    note(&["sasl.oauthbearer.scope.claim.name"], "permissions come from ACLs, not from the scopes of a token"),
-    warning(&["sasl.kerberos.*"], "Kerberos is not supported"),
-    warning(
-        &[
-            "sasl.oauthbearer.assertion.*",
-            "sasl.oauthbearer.client.*",
-            "sasl.oauthbearer.jwt.retriever.class",
-            "sasl.oauthbearer.scope",
-            "sasl.oauthbearer.token.*",
-        ],
-        "nodes do not authenticate as clients, so they never request OAuth tokens",
-    ),
-    warning(
-        &["client.quota.callback.class", "ssl.engine.factory.class", "security.providers"],
-        "Dohle cannot load Java classes",
-    ),
-    warning(&["config.providers*"], "placeholders such as ${file:…} are not resolved, so values are used literally"),
-    warning(
-        &[
-            "remote.*",
-            "log.local.retention.bytes",
-            "log.local.retention.ms",
-            "rlmm.config.*",
-            "rsm.config.*",
-            "follower.fetch.last.tiered.offset.enable",
-        ],
-        "tiered storage is not supported, so records stay on the brokers' disks",
-    ),
-    warning(&["confluent.*"], "this key is specific to Confluent Server"),
 ];

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Serialize, Serializer};
 
+use super::ignore_reasons::IgnoreReason;
+
 pub(crate) const SECOND: i64 = 1_000;
 pub(crate) const MINUTE: i64 = 60 * SECOND;
 pub(crate) const HOUR: i64 = 60 * MINUTE;
@@ -34,6 +36,8 @@ pub struct Key {
     pub aliases: &'static [&'static str],
     /// The `dohle server` flag that sets this key.
     pub flag: Option<&'static str>,
+    /// Why this server key has no effect, if Dohle ignores it.
+    pub(super) ignored: Option<IgnoreReason>,
 }
 
 /// Kafka's config value types. A `Class` is only a string, because Dohle does not load Java classes.
@@ -456,6 +460,7 @@ const fn new_key(name: &'static str, kind: ValueType, default_value: DefaultValu
         bounded_by: [None; 2],
         aliases: &[],
         flag: None,
+        ignored: None,
     }
 }
 
@@ -502,6 +507,11 @@ impl Key {
 
     pub(super) const fn flag(mut self, flag: &'static str) -> Self {
         self.flag = Some(flag);
+        self
+    }
+
+    pub(super) const fn ignored(mut self, reason: IgnoreReason) -> Self {
+        self.ignored = Some(reason);
         self
     }
 }

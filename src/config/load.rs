@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::ignore_reasons::IgnoreRule;
+use super::ignore_reasons::IgnoreReason;
 use super::key::{Key, Value};
 use super::key_name::{KeyName, key};
 use super::problem::{Origin, Problem, sort};
@@ -147,8 +147,8 @@ impl Loader {
     /// dash. An unknown key only causes a warning, because other programs also use the `KAFKA_` prefix.
     fn load_kafka_variable(&mut self, name: &str, value: &str) {
         let origin = Origin::Variable(name.to_owned());
-        if let Some(rule) = ignore_reasons::rule_for_variable(name) {
-            return self.ignore(name, rule, origin);
+        if let Some(reason) = ignore_reasons::find_for_variable(name) {
+            return self.ignore(name, reason, origin);
         }
         if CLUSTER_ID_VARIABLES.contains(&name) {
             return self.load_cluster_id(value, origin);
@@ -156,7 +156,7 @@ impl Loader {
         let Some(key) = name.strip_prefix("KAFKA_") else { return };
         let key = key.strip_prefix("CFG_").unwrap_or(key).to_ascii_lowercase(); // Bitnami images use `KAFKA_CFG_`
         let key = key.replace("___", "-").replace("__", "\0").replace('_', ".").replace('\0', "_");
-        if table::server_key(&key).is_none() && ignore_reasons::rule_for_key(&key).is_none() {
+        if table::server_key(&key).is_none() && table::server_ignore_reason(&key).is_none() {
             return self.problems.push(Problem::warning(origin, unknown_key_message(&key)));
         }
         self.apply(RawSetting { key, value: value.to_owned(), origin });
@@ -208,16 +208,16 @@ impl Loader {
         if raw.key == "zookeeper.connect" {
             self.resolved.zookeeper = Some(raw.origin.clone());
         }
-        let rule = ignore_reasons::rule_for_key(&raw.key);
+        let ignored = table::server_ignore_reason(&raw.key);
         let key = table::server_key(&raw.key);
-        if let Some(rule) = rule {
-            self.ignore(&raw.key, rule, raw.origin.clone());
+        if let Some(reason) = ignored {
+            self.ignore(&raw.key, reason, raw.origin.clone());
         } else if let Some(reason) = key.and_then(no_effect_reason) {
-            self.ignore(&raw.key, &ignore_reasons::note(&[], reason), raw.origin.clone());
+            self.ignore(&raw.key, ignore_reasons::note(reason), raw.origin.clone());
         }
         if let Some(key) = key {
             self.set(key, raw); // ignored keys are stored too, so that their values can be shown
-        } else if rule.is_none() {
+        } else if ignored.is_none() {
             self.problems.push(Problem::error(raw.origin, unknown_key_message(&raw.key)));
         }
     }
@@ -242,9 +242,9 @@ impl Loader {
         setting.override_with(value, raw.origin);
     }
 
-    fn ignore(&mut self, name: &str, rule: &IgnoreRule, origin: Origin) {
-        let text = format!("{name} is ignored: {}", rule.reason);
-        self.problems.push(if rule.warns { Problem::warning(origin, text) } else { Problem::note(origin, text) });
+    fn ignore(&mut self, name: &str, reason: IgnoreReason, origin: Origin) {
+        let text = format!("{name} is ignored: {}", reason.text);
+        self.problems.push(if reason.warns { Problem::warning(origin, text) } else { Problem::note(origin, text) });
     }
 }
 

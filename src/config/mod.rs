@@ -53,7 +53,6 @@ pub mod report;
 pub(crate) use broker::RACK_AWARE_SELECTOR;
 pub(crate) use cluster_settings::{CLUSTER_SETTING_KEYS, cluster_settings};
 pub(crate) use group::OffsetReset;
-pub use ignore_reasons::ignore_reason;
 pub use key::{Key, Scope, Value, ValueType};
 pub(crate) use key_name::{GroupKeyName, TopicKeyName};
 pub use key_name::{KeyName, KeyType, key};
@@ -63,6 +62,7 @@ pub(crate) use node_config::schema_registry_listen;
 pub use node_config::{NodeConfig, Roles, SeedConfig};
 pub use problem::{Level, Origin, Problem};
 pub(crate) use properties::parse_properties;
+pub use table::ignore_reason;
 pub(crate) use unsupported_security::rejection_reason;
 pub use unsupported_security::unsupported_reason;
 

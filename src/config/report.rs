@@ -6,7 +6,7 @@ use super::key::{Key, Scope};
 use super::load::{ConfigFile, ResolvedConfig, unknown_key_message, variable_names};
 use super::node_config::NodeConfig;
 use super::problem::{Level, Origin, Problem, has_errors};
-use super::{ignore_reason, ignore_reasons, table, unsupported_reason};
+use super::{ignore_reason, table, unsupported_reason};
 
 /// The output format of a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -89,8 +89,7 @@ struct CheckResult<'a> {
 
 /// Lists the keys, optionally of one scope only. Ignored server keys are omitted.
 pub fn list(scope: Option<Scope>, format: Format) -> Report {
-    let has_effect = |key: &&Key| !table::ignored_keys().any(|other| std::ptr::eq(other, *key));
-    let is_listed = |key: &&Key| scope.is_none_or(|scope| key.scope == scope) && has_effect(key);
+    let is_listed = |key: &&Key| scope.is_none_or(|scope| key.scope == scope) && key.ignored.is_none();
     let mut keys: Vec<&Key> = table::all().filter(is_listed).collect();
     keys.sort_by_key(|key| (key.name, key.scope));
     let output = match format {
@@ -254,8 +253,8 @@ fn format_details(details: &KeyDetails, key: &Key) -> String {
 }
 
 fn explain_undeclared(name: &str) -> Report {
-    match ignore_reasons::rule_for_key(name) {
-        Some(row) => Report { output: format!("{name} is ignored: {}\n", row.reason), has_errors: false },
+    match table::server_ignore_reason(name) {
+        Some(reason) => Report { output: format!("{name} is ignored: {}\n", reason.text), has_errors: false },
         None => Report { output: format!("{}\n", unknown_key_message(name)), has_errors: true },
     }
 }

@@ -3,6 +3,7 @@
 //! Kafka reuses some names, so there are three namespaces: server keys (set in files, variables, flags and dynamic
 //! broker configs), topic keys and group keys.
 
+use super::ignore_reasons::{self, IgnoreReason};
 use super::key::Key;
 use super::{broker, group, ignored_keys, node, topic};
 use crate::base::spelling;
@@ -56,6 +57,22 @@ pub(crate) fn group_key(name: &str) -> Option<&'static Key> {
 pub fn server_key(name: &str) -> Option<&'static Key> {
     let lookup = |name: &str| server().find(|key| key.name == name || key.aliases.contains(&name));
     lookup(name).or_else(|| strip_listener_prefix(name).find_map(lookup).filter(|key| is_per_listener(key)))
+}
+
+/// Returns the reason why Dohle ignores a Kafka key, or `None` if the key is supported or unknown. A topic key that
+/// inherits from an ignored server key is also ignored.
+pub fn ignore_reason(name: &str) -> Option<&'static str> {
+    let inherited = || server_ignore_reason(topic_key(name)?.synonyms.first()?.name);
+    server_ignore_reason(name).or_else(inherited).map(|reason| reason.text)
+}
+
+/// Finds the reason why Dohle ignores a server key. `name` may start with `listener.name.<listener>.`.
+pub(super) fn server_ignore_reason(name: &str) -> Option<IgnoreReason> {
+    let lookup = |name: &str| match server().find(|key| key.name == name) {
+        Some(key) => key.ignored,
+        None => ignore_reasons::find_for_undeclared_key(name),
+    };
+    lookup(name).or_else(|| strip_listener_prefix(name).find_map(lookup))
 }
 
 /// Splits an error message into the words that could be the names of keys.
