@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use prost::Message;
 
-use super::origin::format_origin;
 use super::target::{AdminClient, Target};
 use super::{to_json, tree};
 use crate::base::World;
@@ -15,11 +14,12 @@ use crate::cli_core::error::CliError;
 use crate::grpc::Streaming;
 use crate::grpc::admin::metadata_client::MetadataClient;
 use crate::grpc::admin::{
-    Event, HistoryRange, MetadataAtRequest, MetadataDiffRequest, MetadataLogEntry, MetadataLogReply,
+    ChangeOrigin, Event, HistoryRange, MetadataAtRequest, MetadataDiffRequest, MetadataLogEntry, MetadataLogReply,
     MetadataLogRequest, MetadataState,
 };
 use crate::grpc::limits::{DEFAULT_EVENTS_AGE_MS, MAX_LOG_FOLLOW_DELAY};
 use crate::grpc::sentences::describe;
+use crate::grpc::words;
 
 const EVENTS_FOLLOW_DELAY: Duration = Duration::from_millis(250);
 
@@ -269,6 +269,12 @@ fn format_entry(entry: &MetadataLogEntry) -> String {
     let times = times.filter_map(|(phase, ms)| Some(format!("{phase} took {} ms", ms?)));
     let changes = times.chain(details).map(|line| format!("    {line}"));
     (!entry.is_continuation).then_some(header).into_iter().chain(changes).collect::<Vec<_>>().join("\n")
+}
+
+/// Formats an origin as in "User:alice from 10.0.0.7 (client adminclient-1, DeleteTopics)". Returns `None` if the
+/// origin names no client request, which is the case for changes that the controller made by itself.
+fn format_origin(origin: &ChangeOrigin) -> Option<String> {
+    words::origin(origin).map(|text| printable(&text))
 }
 
 /// Formats the changes without a header, because a difference has neither a time nor an origin.

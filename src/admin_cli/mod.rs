@@ -9,7 +9,6 @@ mod dry_run;
 mod failover;
 mod listing;
 mod login;
-mod origin;
 mod target;
 
 mod acls;

@@ -22,7 +22,6 @@
 
 pub mod key;
 
-mod authorizer;
 mod broker;
 mod group;
 mod ignore_reasons;

@@ -117,7 +117,7 @@ impl NodeConfig {
         validator.check_min_isr();
         let is_secure = validator.is_secure(&listeners);
         validator.problems.extend(unsupported_security::validate(&settings));
-        validator.problems.extend(super::authorizer::validate(&settings));
+        validator.problems.extend(validate_authorizer(&settings));
         validator.problems.extend(sasl::validate(&settings, &listeners, is_secure == Some(true)));
         let problems = validator.problems;
         let id = settings.optional_number(key!("node.id"));
@@ -605,4 +605,26 @@ fn next_free_address(preferred: Address, taken: &[&Address]) -> Address {
     let at = |port| Address { host: preferred.host.clone(), port };
     let mut ports = (preferred.port..=u16::MAX).map(at);
     ports.find(|address| !taken.iter().any(|taken| address.conflicts_with(taken))).unwrap_or(preferred)
+}
+
+/// The only authorizer class that Dohle implements.
+const STANDARD_AUTHORIZER: &str = "org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+
+/// Rejects other authorizer classes, whose rules would not be enforced, and super users that could never match.
+fn validate_authorizer(settings: &ResolvedConfig) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let class = settings.text(key!("authorizer.class.name"));
+    if !class.is_empty() && class != STANDARD_AUTHORIZER {
+        let text = format!(
+            "authorizer.class.name is rejected: Dohle cannot load Java classes such as {class}; set it to \
+             {STANDARD_AUTHORIZER} to enforce ACLs"
+        );
+        problems.push(Problem::error(settings.origin::<String>(key!("authorizer.class.name")).clone(), text));
+    }
+    let mut users = settings.text(key!("super.users")).split(';').map(str::trim);
+    if let Some(user) = users.find(|user| !user.is_empty() && !user.contains(':')) {
+        let text = format!("super.users is rejected: {user:?} is not a principal; write User:{user}");
+        problems.push(Problem::error(settings.origin::<String>(key!("super.users")).clone(), text));
+    }
+    problems
 }

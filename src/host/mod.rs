@@ -35,8 +35,8 @@ pub(crate) use process::{
 };
 pub use process::{cpu_time, id};
 pub(crate) use screen::{FullScreen, ScreenWriter, read_keys};
-pub(crate) use stdin::{for_each_stdin_line, stdin_line_batches};
-pub(crate) use terminal::{is_stdin_terminal, read_stdin_line, stderr_has_colour, stdout_has_colour};
+pub(crate) use stdin::{for_each_stdin_line, read_stdin_line, stdin_line_batches};
+pub(crate) use terminal::{is_stdin_terminal, stderr_has_colour, stdout_has_colour};
 
 /// Returns a [`World`] backed by this machine's network, disk, threads, clock and randomness.
 pub fn world() -> World {

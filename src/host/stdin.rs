@@ -1,4 +1,4 @@
-//! Reads lines of arbitrary bytes from standard input without blocking the async runtime.
+//! Reads lines from standard input. A single line is read on the calling thread, and a stream of lines on a new thread.
 
 use std::io::{self, BufRead, BufReader};
 use std::thread;
@@ -6,6 +6,13 @@ use std::thread;
 use tokio::sync::mpsc;
 
 const BUFFER_BYTES: usize = 512 * 1024;
+
+/// Blocks until a line arrives on standard input. Returns an empty string at the end of the input.
+pub(crate) fn read_stdin_line() -> io::Result<String> {
+    let mut line = String::new();
+    io::stdin().read_line(&mut line)?;
+    Ok(line)
+}
 
 /// Returns a channel of the lines on standard input, without their `\n`. Each message has up to `max_lines` lines that
 /// were available at once. The reader thread may block until the program exits.

@@ -1,17 +1,10 @@
-//! Detects terminals, and reads the operator's input from them.
+//! Detects whether the standard streams are terminals, and whether the user wants colour on them.
 
 use std::io::{self, IsTerminal};
 
 /// Returns whether standard input is a terminal.
 pub(crate) fn is_stdin_terminal() -> bool {
     io::stdin().is_terminal()
-}
-
-/// Blocks until a line arrives on standard input. Returns an empty string at the end of the input.
-pub(crate) fn read_stdin_line() -> io::Result<String> {
-    let mut line = String::new();
-    io::stdin().read_line(&mut line)?;
-    Ok(line)
 }
 
 /// Returns whether standard output is a terminal on which the user wants colour.
