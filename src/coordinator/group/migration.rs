@@ -1,72 +1,19 @@
-//! Handles ConsumerGroupHeartbeat and migrates groups between the classic and consumer protocols.
+//! Migrates groups between the classic and consumer protocols.
 //!
 //! An empty group is converted at once, and a group with members is converted online. A record of the other group type
 //! triggers the conversion, both on the active coordinator and during replay.
 
 use super::classic::ClassicGroup;
 use super::consumer::{self, ConsumerGroup};
-use super::env::{ClientInfo, Env, MigrationPolicy};
+use super::env::{Env, MigrationPolicy};
 use super::kind::{Group, GroupKind};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use super::shard::GroupCoordinatorShard;
-use crate::coordinator::{AppendError, Reply};
-use crate::kafka_wire::messages::consumer_group_describe::DescribedGroup;
-use crate::kafka_wire::messages::consumer_group_heartbeat::{
-    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
-};
+use crate::coordinator::AppendError;
+use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::{ErrorCode, Text};
 
 impl GroupCoordinatorShard {
-    /// Handles ConsumerGroupHeartbeat, with which a member joins, reports the partitions it owns, or leaves.
-    pub fn consumer_heartbeat(
-        &mut self,
-        env: &mut Env<'_>,
-        client: ClientInfo<'_>,
-        version: i16,
-        request: &ConsumerGroupHeartbeatRequest,
-    ) -> Reply<ConsumerGroupHeartbeatResponse> {
-        let id = &request.group_id;
-        let is_join = request.member_epoch == consumer::JOIN_EPOCH;
-        let ready = consumer::check_heartbeat(version, request, &env.settings.consumer)
-            .and_then(|()| if is_join { self.prepare_consumer_group(env, request) } else { Ok(()) });
-        let reply = match (ready, self.by_id.get_mut(id).map(|group| &mut group.kind)) {
-            (Err(error), _) => Reply::now(error.into()),
-            (_, Some(GroupKind::Consumer(group))) => group.heartbeat(env, client, request),
-            (_, Some(_)) => Reply::now(not_found(format!("Group {id} is not a consumer group."))),
-            (_, None) => Reply::now(not_found(format!("Consumer group {id} not found."))),
-        };
-        self.maybe_downgrade(env, id);
-        self.reschedule(env, id, env.now);
-        reply
-    }
-
-    /// Describes a consumer group and its members. Returns GROUP_ID_NOT_FOUND for a classic or missing group.
-    pub fn describe_consumer_group(&self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
-        let error_message = match self.by_id.get(id).map(Box::as_ref) {
-            Some(Group { kind: GroupKind::Consumer(group), .. }) => return group.describe(env),
-            Some(_) => format!("Group {id} is not a consumer group."),
-            None => format!("Group {id} not found."),
-        };
-        let response = DescribedGroup {
-            group_id: id.clone(),
-            error_code: ErrorCode::GroupIdNotFound,
-            error_message: Some(error_message.into()),
-            ..DescribedGroup::default()
-        };
-        Reply { response, after: self.written_at(id) }
-    }
-
-    /// Notifies all consumer and share groups that topics were created, deleted or given more partitions.
-    pub(crate) fn on_topics_changed(&mut self) {
-        for group in self.by_id.values_mut() {
-            match &mut group.kind {
-                GroupKind::Consumer(group) => group.on_topics_changed(),
-                GroupKind::Share(group) => group.on_topics_changed(),
-                GroupKind::Classic(_) => {}
-            }
-        }
-    }
-
     /// Downgrades a consumer group to a classic group if all remaining members use the classic protocol.
     pub(super) fn maybe_downgrade(&mut self, env: &mut Env<'_>, id: &Text) {
         if let Some(Group { kind: GroupKind::Consumer(group), .. }) = self.by_id.get(id).map(Box::as_ref)
@@ -79,7 +26,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Creates a consumer group, or upgrades the existing classic group, so that a consumer can join.
-    fn prepare_consumer_group(
+    pub(super) fn prepare_consumer_group(
         &mut self,
         env: &mut Env<'_>,
         request: &ConsumerGroupHeartbeatRequest,
@@ -151,8 +98,4 @@ fn check_upgrade(
 fn upgrade_error(id: &Text, reason: &str) -> consumer::GroupError {
     let message = format!("Cannot upgrade classic group {id} to consumer group because {reason}.");
     consumer::GroupError::new(ErrorCode::GroupIdNotFound, message)
-}
-
-fn not_found(message: String) -> ConsumerGroupHeartbeatResponse {
-    consumer::GroupError::new(ErrorCode::GroupIdNotFound, message).into()
 }

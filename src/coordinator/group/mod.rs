@@ -3,6 +3,7 @@
 mod assignor;
 mod classic;
 mod consumer;
+mod consumer_requests;
 mod diagnosis;
 mod env;
 pub(crate) mod events;

@@ -77,6 +77,17 @@ impl GroupCoordinatorShard {
         }
     }
 
+    /// Notifies all consumer and share groups that topics were created, deleted or given more partitions.
+    pub(crate) fn on_topics_changed(&mut self) {
+        for group in self.by_id.values_mut() {
+            match &mut group.kind {
+                GroupKind::Consumer(group) => group.on_topics_changed(),
+                GroupKind::Share(group) => group.on_topics_changed(),
+                GroupKind::Classic(_) => {}
+            }
+        }
+    }
+
     pub(super) fn group_ids(&self) -> Vec<Text> {
         self.by_id.keys().cloned().collect()
     }

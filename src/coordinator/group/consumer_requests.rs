@@ -1,0 +1,59 @@
+//! Routes ConsumerGroupHeartbeat and ConsumerGroupDescribe to consumer groups (KIP-848).
+//!
+//! A heartbeat can change the type of its group. `migration.rs` converts the group in that case.
+
+use super::consumer;
+use super::env::{ClientInfo, Env};
+use super::kind::{Group, GroupKind};
+use super::shard::GroupCoordinatorShard;
+use crate::coordinator::Reply;
+use crate::kafka_wire::messages::consumer_group_describe::DescribedGroup;
+use crate::kafka_wire::messages::consumer_group_heartbeat::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
+};
+use crate::kafka_wire::{ErrorCode, Text};
+
+impl GroupCoordinatorShard {
+    /// Handles ConsumerGroupHeartbeat, with which a member joins, reports the partitions it owns, or leaves.
+    pub fn consumer_heartbeat(
+        &mut self,
+        env: &mut Env<'_>,
+        client: ClientInfo<'_>,
+        version: i16,
+        request: &ConsumerGroupHeartbeatRequest,
+    ) -> Reply<ConsumerGroupHeartbeatResponse> {
+        let id = &request.group_id;
+        let is_join = request.member_epoch == consumer::JOIN_EPOCH;
+        let ready = consumer::check_heartbeat(version, request, &env.settings.consumer)
+            .and_then(|()| if is_join { self.prepare_consumer_group(env, request) } else { Ok(()) });
+        let reply = match (ready, self.by_id.get_mut(id).map(|group| &mut group.kind)) {
+            (Err(error), _) => Reply::now(error.into()),
+            (_, Some(GroupKind::Consumer(group))) => group.heartbeat(env, client, request),
+            (_, Some(_)) => Reply::now(not_found(format!("Group {id} is not a consumer group."))),
+            (_, None) => Reply::now(not_found(format!("Consumer group {id} not found."))),
+        };
+        self.maybe_downgrade(env, id);
+        self.reschedule(env, id, env.now);
+        reply
+    }
+
+    /// Describes a consumer group and its members. Returns GROUP_ID_NOT_FOUND for a classic or missing group.
+    pub fn describe_consumer_group(&self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
+        let error_message = match self.by_id.get(id).map(Box::as_ref) {
+            Some(Group { kind: GroupKind::Consumer(group), .. }) => return group.describe(env),
+            Some(_) => format!("Group {id} is not a consumer group."),
+            None => format!("Group {id} not found."),
+        };
+        let response = DescribedGroup {
+            group_id: id.clone(),
+            error_code: ErrorCode::GroupIdNotFound,
+            error_message: Some(error_message.into()),
+            ..DescribedGroup::default()
+        };
+        Reply { response, after: self.written_at(id) }
+    }
+}
+
+fn not_found(message: String) -> ConsumerGroupHeartbeatResponse {
+    consumer::GroupError::new(ErrorCode::GroupIdNotFound, message).into()
+}
