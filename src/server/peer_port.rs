@@ -105,9 +105,9 @@ impl LaneRouter {
         let reactor = self.catch_up.as_ref().filter(|_| lane == Lane::CatchUp).unwrap_or(reactor);
         match connection.detach() {
             Ok(connection) => {
-                let services = lane.server().add_service(peer_services::peer::replication_service(self.leader.clone()));
-                let services = services.add_service(peer_services::peer::kafka_service(self.broker.clone()));
-                let services = services.add_service(peer_services::peer::registry_service(self.broker.clone()));
+                let services = lane.server().add_service(peer_services::replication::service(self.leader.clone()));
+                let services = services.add_service(peer_services::forwarding::kafka_service(self.broker.clone()));
+                let services = services.add_service(peer_services::forwarding::registry_service(self.broker.clone()));
                 let services = services.add_service(peer_services::log_stats::service(self.broker.clone()));
                 let services = services.add_service(peer_services::client_traffic::service(self.broker.clone()));
                 reactor.run(Box::new(move || Box::pin(serve_replication(services, connection)))).await;

@@ -154,7 +154,7 @@ async fn start(
     )
     .await
     .unwrap();
-    let control = Server::builder().add_service(peer_services::peer::raft_service(quorum.clone(), |_, _| {}));
+    let control = Server::builder().add_service(peer_services::raft::service(quorum.clone(), |_, _| {}));
     let listener = Box::new(CountingListener(listener, Arc::clone(counters)));
     // Leak the peer port and the crash watcher, so that their tasks run until the runtime shuts down.
     let services =

@@ -272,7 +272,7 @@ async fn serve(cluster: &Arc<Cluster>, slot: usize, world: &World, trace: &Trace
             .map_err(io::Error::other)?;
     cluster.quorums().insert(slot, quorum.clone());
     let peers = world.network.listen(&format!(":{PEER_PORT}")).await?;
-    let control = Server::builder().add_service(peer_services::peer::raft_service(quorum.clone(), |_, _| {}));
+    let control = Server::builder().add_service(peer_services::raft::service(quorum.clone(), |_, _| {}));
     let _peer_port = PeerPort::open(
         world,
         peers,

@@ -7,9 +7,11 @@ use crate::quorum::{Bootstrap, Controller, Quorum, SetOnce};
 
 pub(crate) mod client_traffic;
 pub mod controller;
+pub(crate) mod forwarding;
 mod history_store;
 pub(crate) mod log_stats;
-pub mod peer;
+pub mod raft;
+pub(crate) mod replication;
 
 /// Returns the gRPC services for control traffic between nodes. They accept calls immediately, but return errors until
 /// the quorum or the controller has started.
@@ -19,7 +21,7 @@ pub(crate) fn control_services(
     controller: SetOnce<Controller>,
 ) -> Router {
     let observer = bootstrap.clone();
-    let raft = peer::raft_service(quorum, move |cluster, address| observer.record_call(cluster, address));
+    let raft = raft::service(quorum, move |cluster, address| observer.record_call(cluster, address));
     let history = history_store::service(controller.clone());
     Server::builder().add_service(history).add_service(raft).add_service(controller::service(bootstrap, controller))
 }

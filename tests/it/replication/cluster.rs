@@ -381,7 +381,7 @@ impl BrokerParts {
         let listener = world.network.listen("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let no_quorum: SetOnce<Quorum> = SetOnce::default();
-        let control = Server::builder().add_service(peer_services::peer::raft_service(no_quorum, |_, _| {}));
+        let control = Server::builder().add_service(peer_services::raft::service(no_quorum, |_, _| {}));
         let services =
             PeerServices { control, leader: SetOnce::from(Arc::clone(&leading)), broker: SetOnce::default(), reactors };
         let port = PeerPort::open(&world, listener, services, Default::default());
