@@ -7,7 +7,7 @@ use super::AdminServices;
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::events_server::Events;
 use crate::grpc::admin::{Event, MetadataLogRequest, WatchRequest};
-use crate::grpc::limits::DEFAULT_EVENTS_AGE_MS;
+use crate::grpc::limits::DEFAULT_EVENTS_AGE;
 use crate::server::http_auth::Caller;
 
 #[tonic::async_trait]
@@ -15,7 +15,7 @@ impl Events for AdminServices {
     async fn watch(&self, request: Request<WatchRequest>) -> Result<Response<ResponseStream<Event>>, Status> {
         let caller = Caller::of(&request)?;
         let follow = request.get_ref().follow;
-        let since_ms = Some(self.state()?.clock.now().0 - DEFAULT_EVENTS_AGE_MS);
+        let since_ms = Some(self.state()?.clock.now().0 - DEFAULT_EVENTS_AGE.as_millis() as i64);
         let request = MetadataLogRequest { since_ms, follow, only_new: follow, expand: true, ..Default::default() };
         let replies = self.list_history(caller, request).await?;
         let events = replies.map_ok(|reply| stream::iter(reply.entry.unwrap_or_default().changes).map(Ok::<_, Status>));

@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `admin` and its users share.
+//! The limits and intervals that several admin services share, or that they share with `node`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ pub(crate) const HEALTH_POLL: Duration = Duration::from_secs(1);
 /// The size of a gRPC health or reflection request, which names one service or symbol. Health checks need no login.
 pub(super) const MAX_ADMIN_LOOKUP_BYTES: usize = 1024;
 
-/// How long it retries a step while coordinators or partition leaders are changing.
+/// How long a relayed request retries a step while coordinators or partition leaders are changing.
 pub(super) const RELAY_RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The causes of unhealthy partitions, and the unhealthy nodes, that an explanation lists.

@@ -17,10 +17,12 @@ use crate::grpc::admin::{
     ChangeOrigin, Event, HistoryRange, MetadataAtRequest, MetadataDiffRequest, MetadataLogEntry, MetadataLogReply,
     MetadataLogRequest, MetadataState,
 };
-use crate::grpc::limits::{DEFAULT_EVENTS_AGE_MS, MAX_LOG_FOLLOW_DELAY};
+use crate::grpc::limits::{DEFAULT_EVENTS_AGE, MAX_LOG_FOLLOW_DELAY};
 use crate::grpc::sentences::describe;
 use crate::grpc::words;
 
+/// How long `dohle events` waits for the metadata history before it shows a change without its origin. The wait is
+/// short, because an operator who watches a failure needs to see each change promptly.
 const EVENTS_FOLLOW_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Args)]
@@ -165,9 +167,11 @@ pub(super) async fn run(
     console: &mut Console,
 ) -> Result<(), CliError> {
     let mut request = args.log.to_request(world);
-    (request.merge_isr_expansions, request.max_delay_ms) = (true, EVENTS_FOLLOW_DELAY.as_millis() as u32);
+    request.merge_isr_expansions = true;
+    request.max_delay_ms = EVENTS_FOLLOW_DELAY.as_millis() as u32;
     if request.first_index.is_none() {
-        request.since_ms.get_or_insert(request.until_ms.unwrap_or(world.clock.now().0) - DEFAULT_EVENTS_AGE_MS);
+        let until_ms = request.until_ms.unwrap_or(world.clock.now().0);
+        request.since_ms.get_or_insert(until_ms - DEFAULT_EVENTS_AGE.as_millis() as i64);
     }
     let since = request.since_ms.or(Some(i64::MAX)); // the start of the history is of no interest for one entry
     let replies = admin.call(MetadataClient::new(admin.channel()).log(request)).await?;

@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `base` and its users share.
+//! The few limits that unrelated modules share. Every other limit is defined next to the code that enforces it.
 
 use std::time::Duration;
 

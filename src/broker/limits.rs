@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `broker` and its users share.
+//! The timeouts and backoffs of a broker's requests to controllers, coordinators and other brokers.
 
 use std::time::Duration;
 

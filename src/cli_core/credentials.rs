@@ -15,7 +15,7 @@ use crate::config::{ConfigFile, NodeConfig, parse_properties};
 use crate::host;
 use crate::tls::token::TOKEN_FILE;
 
-/// Connect and response timeouts of admin commands. They allow for a node that waits for an active controller.
+/// How long an admin command waits to connect to a node and log in. A frozen node would otherwise block it forever.
 pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const COMMAND_CONFIG_ENV_VAR: &str = "DOHLE_COMMAND_CONFIG";

@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `client` and its users share.
+//! The limits on the memory that the built-in Kafka client uses for responses and records.
 
 /// The largest response that the built-in client accepts. One large batch can exceed the requested fetch size.
 pub(crate) const MAX_CLIENT_RESPONSE_BYTES: usize = 64 * 1024 * 1024;

@@ -9,8 +9,7 @@ use crate::metadata::MetadataRecord;
 use crate::metadata::acls::{Acl, AclFilter, CLUSTER_NAME, ResourceType};
 use crate::metadata::limits::MAX_SECURITY_CHANGES;
 
-/// Maximum numbers of ACLs, SCRAM users and quota values in a cluster. Every node keeps all of them in memory. A
-/// typical entry takes about 200 bytes.
+/// Maximum number of ACLs in a cluster. Every node keeps all of them in memory, at about 200 bytes each.
 pub(super) const MAX_ACLS: usize = 100_000;
 
 /// Maximum number of times that one request may compare an ACL with a filter. The controller is blocked meanwhile.

@@ -6,6 +6,7 @@ use super::{Rejection, RejectionCode};
 use crate::metadata::MetadataRecord;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaValue};
 
+/// Maximum number of quota values in a cluster. Every node keeps all of them in memory, at about 200 bytes each.
 const MAX_QUOTAS: usize = 100_000;
 
 /// A request to change client quotas. The reply is `Reply::Outcomes`, with one entry for each alteration.

@@ -11,6 +11,7 @@ use crate::metadata::limits::SCRAM_ITERATIONS_RANGE;
 use crate::metadata::security::{ADMIN_USER, LOCAL_OPERATOR, SecurityStage};
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 
+/// Maximum number of SCRAM users in a cluster. Every node keeps all of them in memory, at about 200 bytes each.
 const MAX_USERS: usize = 100_000;
 
 /// A request to change SCRAM credentials. The reply is `Reply::Outcomes`, with one entry for each alteration.

@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `grpc` and its users share.
+//! The limits and timeouts of gRPC calls that both the caller and the server must know.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -16,11 +16,14 @@ pub(crate) const MAX_ADMIN_PRODUCE_RECORDS: usize = 4_000;
 /// Record headers in one such call. An empty header has 2 bytes in the request, but takes 56 bytes of memory.
 pub(crate) const MAX_ADMIN_PRODUCE_HEADERS: usize = 64 * 1024;
 
-/// How long `dohle metadata log` and `dohle events` wait for the history before they show a change without its origin.
+/// The longest time that a followed log waits for the metadata history before it shows a change without its origin. The
+/// history can be unavailable, and changes must still appear. `dohle metadata log` waits this long.
 pub(crate) const MAX_LOG_FOLLOW_DELAY: Duration = Duration::from_secs(5);
 
 /// The period that `dohle events` shows by default.
-pub(crate) const DEFAULT_EVENTS_AGE_MS: i64 = 60 * 60 * 1_000;
+pub(crate) const DEFAULT_EVENTS_AGE: Duration = Duration::from_secs(60 * 60);
+
+/// How long an admin command waits for a response. It allows for a node that waits for an active controller.
 pub(crate) const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// How long a node waits for a leader's log sizes. A frozen broker delays `dohle topic list` by this much.
@@ -42,4 +45,7 @@ pub(crate) const PRODUCE_LATENCY_BOUNDS_SECONDS: [f64; 31] = [
 /// How long an admin caller may leave a response unread, a ping unanswered, or records uncommitted. It allows for a
 /// person who reads in a pager, and is the default of a Kafka consumer's `max.poll.interval.ms`.
 pub(crate) const ADMIN_STALL_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// How long an explanation waits for the metadata history. Nodes may be frozen, so a partial result must arrive within
+/// seconds.
 pub(crate) const EXPLAIN_HISTORY_TIMEOUT: Duration = Duration::from_secs(5);

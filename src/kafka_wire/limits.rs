@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `kafka_wire` and its users share.
+//! The limits on the size of Kafka messages and of their strings.
 
 /// Maximum length of a string in a request, as in Kafka. Older protocol versions and coordinator records store the
 /// length in 16 bits, so a longer string could not be returned to other clients or written to a log.

@@ -36,8 +36,8 @@ use crate::client::KafkaCluster;
 use crate::host::limits::MAX_LAB_QUEUED_INPUTS;
 use crate::host::{self, FullScreen, ScreenWriter};
 
-/// How long a quitting lab waits for outstanding acknowledgements, and then for the records to be read back. Both are
-/// short, because the cluster may be unable to respond.
+/// How long a quitting lab waits for outstanding acknowledgements. The wait is short, because the cluster may be unable
+/// to respond.
 const LAB_FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The interval between checks for exited nodes and new events.

@@ -24,6 +24,7 @@ use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::quorum_client::QuorumClient;
 use crate::grpc::admin::{ListNodesRequest, Node, NodeState, QuorumStatus, QuorumStatusRequest};
 
+/// The number of latency samples that the lab keeps. Their graph fills the width of a very large terminal.
 const MAX_LAB_SAMPLES: usize = 500;
 
 /// The interval between polls of the admin API.

@@ -13,7 +13,7 @@ use super::report::FaultReport;
 use crate::base::ids::NodeId;
 use crate::client::PartitionView;
 
-/// The numbers of timeline entries and latency samples that the lab keeps. They fill a very large terminal.
+/// The number of timeline entries that the lab keeps. They fill the height of a very large terminal.
 const MAX_LAB_EVENTS: usize = 200;
 
 /// The time that one bar of the latency graph covers.

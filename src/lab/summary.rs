@@ -14,6 +14,8 @@ use super::report::Timeline;
 use crate::base::ids::Offset;
 use crate::client::{Consumer, KafkaCluster};
 
+/// How long a quitting lab waits for its records to be read back. The wait is short, because the cluster may be unable
+/// to respond.
 const LAB_READ_BACK_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(PartialEq, Eq, Debug)]

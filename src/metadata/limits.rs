@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `metadata` and its users share.
+//! The limits on what a request may store in the metadata, and the interval at which deleted topics are checked.
 
 use std::time::Duration;
 

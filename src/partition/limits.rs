@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `partition` and its users share.
+//! The limits on the producers that a partition tracks, and on the names that it logs.
 
 use std::time::Duration;
 

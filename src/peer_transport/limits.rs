@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `peer_transport` and its users share.
+//! The limits of connections between nodes that other modules also depend on.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `quorum` and its users share.
+//! The message sizes and timeouts of Raft, bootstrap, voter changes, the metadata feed and the metadata history.
 
 use std::time::Duration;
 
@@ -32,5 +32,6 @@ pub(crate) const SEED_TIMEOUT: Duration = Duration::from_millis(500);
 /// election finishes within this interval.
 pub(crate) const REDISCOVERY_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The size of one read. It keeps the encoding of a reply short, because that happens on Raft's thread.
+/// The size of one read of the metadata history. It keeps the encoding of a reply short, because that happens on Raft's
+/// thread.
 pub(super) const HISTORY_READ_BYTES: u64 = 256 * 1024;

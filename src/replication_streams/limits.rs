@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `replication_streams` and its users share.
+//! The limits of a replication connection, which apply to both the leader and the follower.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `schema` and its users share.
+//! The limits on the size and the nesting of schemas and decoded records, which bound the work for untrusted input.
 
 /// Maximum size of a schema's text. It keeps a schema's record below the default `max.message.bytes`.
 pub(crate) const MAX_SCHEMA_BYTES: usize = 512 * 1024;

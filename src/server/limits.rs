@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `server` and its users share.
+//! Limits of the client ports: the wait for a starting node, and the size of a DescribeConfigs request.
 
 use std::time::Duration;
 

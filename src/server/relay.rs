@@ -23,7 +23,7 @@ use crate::grpc::peer::{RelayAccess, RelayHeader};
 use crate::metadata::limits::MAX_SECURITY_NAME_BYTES;
 use crate::peer_transport::Lane;
 
-/// The size of the header that opens such a connection, and of the reply. It fits the longest principal.
+/// The size of the header that opens a relayed connection, and of the reply. It fits the longest principal.
 const MAX_RELAY_HEADER_BYTES: usize = 4 * MAX_SECURITY_NAME_BYTES;
 
 const READY: u8 = 0;

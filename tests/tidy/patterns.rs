@@ -38,7 +38,7 @@ fn check_bounds(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &
     let channels = paths.iter().filter(|path_ref| path_ref.path == std_channel).map(|path_ref| path_ref.token);
     for token in words.chain(channels) {
         if !rules.is_exempt(source.path, "unbounded") {
-            let fix = "bound it with a constant in `base/limits.rs`";
+            let fix = "bound it with a constant whose comment gives the reason";
             report.add(source.path, source.line(token), "the queue is unbounded", fix);
         }
     }

@@ -6,6 +6,7 @@
 use std::io::{self, IoSlice};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tracing::{info, warn};
@@ -30,7 +31,7 @@ const HISTORY_SEGMENTS_PER_RETENTION: u64 = 8;
 const HISTORY_EXPIRY_SPEEDUP: i64 = 24;
 
 /// A change that is this much older than the one before it shows that a clock has jumped, and ends the segment.
-const HISTORY_CLOCK_TOLERANCE_MS: i64 = 10_000;
+const HISTORY_CLOCK_TOLERANCE: Duration = Duration::from_secs(10);
 
 /// The history leaves this much of its disk free, or a tenth of a small disk. That is more than a log directory needs.
 const HISTORY_MIN_FREE_BYTES: u64 = 4 * MIN_FREE_BYTES;
@@ -115,7 +116,8 @@ impl Tail {
     }
 
     fn advance(&mut self, entry: &proto::HistoryEntry) {
-        let is_skew = (0..=HISTORY_CLOCK_TOLERANCE_MS).contains(&self.time_ms.saturating_sub(entry.time_ms));
+        let tolerance_ms = HISTORY_CLOCK_TOLERANCE.as_millis() as i64;
+        let is_skew = (0..=tolerance_ms).contains(&self.time_ms.saturating_sub(entry.time_ms));
         self.time_ms = if is_skew { self.time_ms } else { entry.time_ms };
         self.max_time_ms = self.max_time_ms.max(self.time_ms);
         self.last_index = entry.index;

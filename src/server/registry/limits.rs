@@ -1,4 +1,4 @@
-//! The limits and timeouts that several parts of `server/registry` and its users share.
+//! The limits on the memory and the time that a schema registry request takes, on its own node and on the leader.
 
 use std::time::Duration;
 

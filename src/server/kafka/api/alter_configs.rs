@@ -28,7 +28,7 @@ use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::configs::loggers;
 use crate::server::kafka::configs::lookup::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
-use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT_MS;
+use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT;
 use crate::server::kafka::request::api_error;
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
 use crate::server::kafka::request::context::RequestContext;
@@ -146,7 +146,7 @@ async fn submit(
         Ok(Vec::new())
     } else {
         let command = Command::AlterConfigs(AlterConfigs { resources, validate_only });
-        match context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await {
+        match context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT).await {
             Ok(Reply::AlteredConfigs(altered)) => Ok(altered),
             Ok(other) => unreachable!("unexpected reply to AlterConfigs: {other:?}"),
             Err(error) => Err(error),

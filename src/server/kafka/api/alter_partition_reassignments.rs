@@ -17,6 +17,7 @@ use crate::kafka_wire::messages::alter_partition_reassignments::{
 };
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, check_topic_lengths, error_fields, group_by_topic};
+use crate::server::kafka::request::commands::client_timeout;
 use crate::server::kafka::request::context::RequestContext;
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
@@ -63,7 +64,7 @@ async fn alter(
     });
     let keeps_replication_factor = !request.allow_replication_factor_change;
     let changes = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor };
-    match context.submit(&Command::AlterReassignments(changes), authorized, request.timeout_ms).await? {
+    match context.submit(&Command::AlterReassignments(changes), authorized, client_timeout(request.timeout_ms)).await? {
         Reply::PartitionOutcomes(altered) => Ok(altered),
         other => unreachable!("unexpected response to AlterReassignments: {other:?}"),
     }

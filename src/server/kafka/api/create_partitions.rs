@@ -15,6 +15,7 @@ use crate::kafka_wire::messages::create_partitions::{
 };
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields, merge_results};
+use crate::server::kafka::request::commands::client_timeout;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
 
@@ -52,7 +53,7 @@ async fn create(
     });
     let topics = items.iter().flatten().cloned().collect();
     let command = Command::CreatePartitions(CreatePartitions { topics, validate_only });
-    let decided = match context.submit(&command, authorized, timeout_ms).await {
+    let decided = match context.submit(&command, authorized, client_timeout(timeout_ms)).await {
         Ok(Reply::ExpandedTopics(grown)) => Ok(grown),
         Ok(other) => unreachable!("unexpected response to CreatePartitions: {other:?}"),
         Err(error) => Err(error),

@@ -25,6 +25,7 @@ use crate::metadata::topics::{Topics, check_name};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
 use crate::server::kafka::configs::lookup::ConfigSource;
 use crate::server::kafka::request::api_error::{ApiError, merge_results};
+use crate::server::kafka::request::commands::client_timeout;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
 
@@ -52,7 +53,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsReq
     });
     let topics = items.iter().flatten().cloned().collect();
     let command = Command::CreateTopics(CreateTopics { topics, validate_only: request.validate_only });
-    let decided = match context.submit(&command, authorized, request.timeout_ms).await {
+    let decided = match context.submit(&command, authorized, client_timeout(request.timeout_ms)).await {
         Ok(Reply::CreatedTopics(decided)) => Ok(decided),
         Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
         Err(error) => Err(error),

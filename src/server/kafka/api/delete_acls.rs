@@ -11,7 +11,7 @@ use crate::kafka_wire::messages::delete_acls::{
 };
 use crate::metadata::acls::{Acl, Operation};
 use crate::server::kafka::auth::Permission;
-use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT_MS;
+use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT;
 use crate::server::kafka::request::api_error::{ApiError, merge_results};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::security::parse_filter;
@@ -23,11 +23,10 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: DeleteAclsReque
         Ok(authorized) => {
             let filters: Vec<_> = request.filters.iter().map(parse_filter).collect();
             let command = Command::DeleteAcls(DeleteAcls { filters: filters.iter().flatten().cloned().collect() });
-            let deleted =
-                context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await.map(|reply| match reply {
-                    Reply::DeletedAcls(deleted) => deleted,
-                    other => unreachable!("unexpected response to DeleteAcls: {other:?}"),
-                });
+            let deleted = context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT).await.map(|reply| match reply {
+                Reply::DeletedAcls(deleted) => deleted,
+                other => unreachable!("unexpected response to DeleteAcls: {other:?}"),
+            });
             let outcomes = merge_results(filters, deleted).map(|outcome| outcome?.map_err(|it| ApiError::from(&it)));
             outcomes.map(to_result).collect()
         }

@@ -21,6 +21,7 @@ use crate::kafka_wire::messages::delete_topics::{
 use crate::partition::PartitionError;
 use crate::server::kafka::auth::{Authorized, MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::api_error::{ApiError, error_fields, merge_results};
+use crate::server::kafka::request::commands::client_timeout;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::find_duplicates;
 
@@ -116,7 +117,7 @@ async fn delete(
         return Err(ApiError::with_reason(ErrorCode::TopicDeletionDisabled, "see delete.topic.enable"));
     }
     let command = Command::DeleteTopics(DeleteTopics { topics, validate_only: false });
-    match context.submit(&command, authorized, timeout_ms).await? {
+    match context.submit(&command, authorized, client_timeout(timeout_ms)).await? {
         Reply::DeletedTopics(deleted) => Ok(deleted),
         other => unreachable!("unexpected response to DeleteTopics: {other:?}"),
     }

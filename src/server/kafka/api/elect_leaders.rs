@@ -17,6 +17,7 @@ use crate::kafka_wire::messages::elect_leaders::{
 };
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, check_topic_lengths, group_by_topic};
+use crate::server::kafka::request::commands::client_timeout;
 use crate::server::kafka::request::context::RequestContext;
 
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
@@ -53,7 +54,7 @@ async fn elect(context: &RequestContext, request: &ElectLeadersRequest) -> Resul
         pairs.map(|(topic, index)| (topic.to_string(), PartitionIndex(index))).collect()
     });
     let command = Command::ElectLeaders(ElectLeaders { kind, partitions });
-    match context.submit(&command, authorized, request.timeout_ms).await? {
+    match context.submit(&command, authorized, client_timeout(request.timeout_ms)).await? {
         Reply::PartitionOutcomes(elected) => Ok(elected),
         other => unreachable!("unexpected response to ElectLeaders: {other:?}"),
     }

@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::create_topics::partitions_to_create;
 use crate::base::ids::PartitionIndex;
@@ -32,8 +33,8 @@ use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::fields::dedup;
 use crate::server::kafka::request::partitions;
 
-/// How long a request waits for a missing topic to be created automatically.
-const KAFKA_AUTO_CREATE_TIMEOUT_MS: i32 = 2_000;
+/// How long a request waits for a missing topic to be created automatically. The client retries if it takes longer.
+const KAFKA_AUTO_CREATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 
@@ -175,7 +176,7 @@ async fn create_with_defaults(
     let mutations = context.admit_mutations(&mut new, |topics, topic| partitions_to_create(context, topics, topic));
     let allowed = new.into_iter().flatten().collect();
     let command = Command::CreateTopics(CreateTopics { topics: allowed, validate_only: false });
-    let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_TIMEOUT_MS).await {
+    let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_TIMEOUT).await {
         Ok(Reply::CreatedTopics(created)) => created,
         Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
         // The client will retry its Metadata request.

@@ -13,7 +13,7 @@ use crate::base::ids::NodeId;
 use crate::controller::Command;
 use crate::kafka_wire::messages::unregister_broker::{UnregisterBrokerRequest, UnregisterBrokerResponse};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
-use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT_MS;
+use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT;
 use crate::server::kafka::request::api_error::error_fields;
 use crate::server::kafka::request::context::RequestContext;
 
@@ -22,7 +22,7 @@ pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 pub(crate) async fn handle(context: Rc<RequestContext>, request: UnregisterBrokerRequest) -> UnregisterBrokerResponse {
     let command = Command::Remove { node: NodeId(request.broker_id) };
     let outcome = match context.authorize_strictly(Resource::Cluster) {
-        Ok(authorized) => context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await,
+        Ok(authorized) => context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT).await,
         Err(error) => Err(error),
     };
     let (error_code, error_message) = error_fields(outcome.map(drop));

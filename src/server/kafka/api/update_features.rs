@@ -12,6 +12,7 @@ use crate::kafka_wire::messages::update_features::{
 };
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::api_error::{ApiError, error_fields};
+use crate::server::kafka::request::commands::client_timeout;
 use crate::server::kafka::request::context::RequestContext;
 
 const UPGRADE: i8 = 1;
@@ -33,7 +34,7 @@ async fn update(context: &RequestContext, request: &UpdateFeaturesRequest) -> Re
     let updates = request.feature_updates.iter().map(|update| to_update(context.version(), update));
     let updates = updates.collect::<Result<_, _>>()?;
     let command = Command::UpdateFeatures(UpdateFeatures { updates, validate_only: request.validate_only });
-    context.submit(&command, authorized, request.timeout_ms).await.map(drop)
+    context.submit(&command, authorized, client_timeout(request.timeout_ms)).await.map(drop)
 }
 
 /// Converts a requested update for the controller. v0 has an `allow_downgrade` flag instead of an upgrade type.

@@ -21,10 +21,17 @@ use crate::broker::SubmitError;
 use crate::controller::{Command, RejectionCode, Reply};
 use crate::metadata::record::RecordOrigin;
 use crate::server::kafka::auth::Authorized;
-use crate::server::kafka::limits::MAX_COMMAND_TIMEOUT;
 
 /// How long a node keeps authorizing a request again because the ACLs change before the controller receives it.
 const REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Upper bound on the timeout that a client may request for an operation that needs the active controller.
+const MAX_COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+
+/// Converts the timeout in a client's request to the time that the request may wait. A negative timeout counts as zero.
+pub(crate) fn client_timeout(timeout_ms: i32) -> Duration {
+    Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT)
+}
 
 impl RequestContext {
     /// Runs a request handler that sends a metadata change to the controller, and runs it again if the ACLs changed in
@@ -53,8 +60,8 @@ impl RequestContext {
         self.acl_check.set(AclCheck::Started(self.listener_context().raw_broker().image().acl_version()));
     }
 
-    /// Submits a command to the active controller. If none is active, waits up to the client's timeout for one.
-    pub(crate) async fn submit(&self, command: &Command, _: Authorized, timeout_ms: i32) -> Result<Reply, ApiError> {
+    /// Submits a command to the active controller. If none is active, waits up to `timeout` for one.
+    pub(crate) async fn submit(&self, command: &Command, _: Authorized, timeout: Duration) -> Result<Reply, ApiError> {
         let broker = self.listener_context().raw_broker();
         let acl_version = match self.acl_check.get() {
             AclCheck::Started(version) => version,
@@ -69,7 +76,6 @@ impl RequestContext {
             acl_version: (!self.is_super_user()).then_some(acl_version),
             ..RecordOrigin::default()
         };
-        let timeout = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT);
         let reply = broker.submit(command, &origin, timeout).await;
         if matches!(&reply, Err(SubmitError::Rejected(rejection)) if rejection.code == RejectionCode::StaleAcls) {
             self.acl_check.set(AclCheck::Stale);

@@ -1,7 +1,7 @@
 //! The request context, and helpers that many handlers share.
 
 pub(crate) mod api_error;
-mod commands;
+pub(crate) mod commands;
 pub(crate) mod context;
 pub(crate) mod fields;
 pub(crate) mod partitions;

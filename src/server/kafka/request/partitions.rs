@@ -14,7 +14,7 @@ use crate::metadata::topics::{Topic, check_name};
 use crate::partition::{NotLeaderReason, Partition, PartitionError};
 use crate::server::kafka::auth::{MetadataView, TopicRef};
 
-/// Limits on logging: the number of rejected partitions per request, and the length of a client-supplied name.
+/// Maximum number of rejected partitions that are logged for one request, which may name thousands of them.
 const MAX_LOGGED_REJECTIONS: u8 = 10;
 
 /// Returns this broker's replica of the topic's partition.

@@ -1,10 +1,9 @@
 //! Shared code of AddRaftVoter and RemoveRaftVoter: adds or removes a voter, then waits for the change to apply.
 
-use std::time::Duration;
-
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::api_error::ApiError;
+use super::commands::client_timeout;
 use super::context::RequestContext;
 use crate::base::ids::{DirectoryId, NodeId};
 use crate::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, Reply};
@@ -13,7 +12,7 @@ use crate::kafka_wire::ErrorCode;
 use crate::metadata::configs::QUORUM_MEMBER;
 use crate::quorum::limits::VOTER_CHECK_INTERVAL;
 use crate::server::kafka::auth::Authorized;
-use crate::server::kafka::limits::{KAFKA_QUORUM_TIMEOUT, MAX_COMMAND_TIMEOUT};
+use crate::server::kafka::limits::KAFKA_QUORUM_TIMEOUT;
 
 /// Rejects a request that was meant for another cluster. The cluster id is optional.
 pub(crate) fn check_cluster_id(context: &RequestContext, requested: Option<&str>) -> Result<(), ApiError> {
@@ -60,8 +59,7 @@ impl RaftVoter {
     ) -> Result<(), ApiError> {
         let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(membership.to_owned()))];
         let command = Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Node(self.node), operations));
-        let wait_ms = i32::try_from(KAFKA_QUORUM_TIMEOUT.as_millis()).unwrap_or(i32::MAX);
-        let Reply::AlteredConfigs(altered) = context.submit(&command, authorized, wait_ms).await? else {
+        let Reply::AlteredConfigs(altered) = context.submit(&command, authorized, KAFKA_QUORUM_TIMEOUT).await? else {
             unreachable!("unexpected reply to AlterConfigs");
         };
         altered.into_iter().try_for_each(|altered| altered.outcome.map_err(|rejection| ApiError::from(&rejection)))
@@ -74,8 +72,7 @@ impl RaftVoter {
         should_vote: bool,
         timeout_ms: i32,
     ) -> Result<(), ApiError> {
-        let wait = Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(MAX_COMMAND_TIMEOUT);
-        let deadline = Instant::now() + wait;
+        let deadline = Instant::now() + client_timeout(timeout_ms);
         let changed = async {
             while self.is_voter(context).await? != should_vote {
                 sleep(VOTER_CHECK_INTERVAL).await;

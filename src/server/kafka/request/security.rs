@@ -12,7 +12,7 @@ use crate::metadata::limits::MAX_SECURITY_NAME_BYTES;
 use crate::metadata::quotas::Quotas;
 use crate::metadata::users::Users;
 use crate::server::kafka::auth::{Authorized, Resource};
-use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT_MS;
+use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT;
 
 /// The code with which a filter matches every resource type, operation or permission type.
 const ANY: i8 = 1;
@@ -51,7 +51,7 @@ impl RequestContext {
             Err(error) => return vec![Err(error); items.len()],
         };
         let command = to_command(items.iter().flatten().cloned().collect());
-        let outcomes = self.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT_MS).await.map(|reply| match reply {
+        let outcomes = self.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT).await.map(|reply| match reply {
             Reply::Outcomes(outcomes) => outcomes,
             other => unreachable!("unexpected response to {}: {other:?}", self.header.api.name()),
         });
