@@ -17,7 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Returns the first reason why the cluster is unhealthy, or `None` if it is healthy.
 pub(super) fn find_problem(status: &ClusterStatus) -> Option<String> {
-    let (Some(_), Some(quorum)) = (&status.controller, &status.quorum) else {
+    let has_controller = status.controller.is_some();
+    let Some(quorum) = status.quorum.as_ref().filter(|_| has_controller) else {
         return Some("no controller is active".to_owned());
     };
     let unavailable = quorum.voters.iter().find_map(|voter| Some((voter.node_id, voter.problem.as_ref()?)));

@@ -45,7 +45,9 @@ pub(super) async fn advertised_peer(
     }
     let probe = SeedProbe::run(world, seeds, port).await;
     let local = probe.local.or_else(|| world.network.own_address());
-    if let (None, Some(previous)) = (probe.own_seed, previous) {
+    if probe.own_seed.is_none()
+        && let Some(previous) = previous
+    {
         return previous.clone();
     }
     match (probe.own_seed, config.advertised_host(), local) {

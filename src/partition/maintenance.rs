@@ -69,7 +69,8 @@ impl Partition {
             state.maintenance.run_requested = false;
             let is_check_due = state.maintenance.retention_check_at.take_if(|at| *at <= now).is_some();
             if is_check_due
-                && let (Role::Leading(leader), Some(retention)) = (&state.role, state.settings.cleanup.delete)
+                && let Role::Leading(leader) = &state.role
+                && let Some(retention) = state.settings.cleanup.delete
             {
                 let mut start = state.log.retention_start(&retention, leader.core.high_watermark(), wall)?;
                 if start == state.log.log_end() && start > state.log.log_start() {
@@ -422,7 +423,9 @@ impl PartitionInner {
         if rolled || self.must_flush() || unflushed >= self.settings.flush.records {
             return self.request_flush(partition, after);
         }
-        if let (Some(ms), None) = (self.settings.flush.ms, self.maintenance.flush_at) {
+        if let Some(ms) = self.settings.flush.ms
+            && self.maintenance.flush_at.is_none()
+        {
             let at = now.plus(ms);
             self.maintenance.flush_at = Some(at);
             after.effect(PartitionEffect::WakeAt(Arc::clone(partition), at));

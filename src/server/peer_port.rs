@@ -86,7 +86,9 @@ impl LaneRouter {
             Lane::Live | Lane::CatchUp => self.route_replication(lane, connection).await,
             // A node whose broker is not running closes the connection.
             Lane::Relay => {
-                if let (Ok(broker), Ok(from)) = (self.broker.get(), connection.peer_addr()) {
+                if let Ok(broker) = self.broker.get()
+                    && let Ok(from) = connection.peer_addr()
+                {
                     self.relays.push(from.ip(), broker.clone().accept_relayed(connection));
                 }
             }

@@ -52,8 +52,12 @@ pub fn table(apis: &[Api]) -> String {
             ServedBy::Controller => "Controller",
         };
         let range = |versions: Versions| format!("{}..={}", versions.first, versions.last);
-        let (versions, advertised) = (range(api.scope.versions), range(api.advertised));
-        let (name, key, flexible, module) = (&api.name, api.key, api.scope.flexible_from, api.module());
+        let versions = range(api.scope.versions);
+        let advertised = range(api.advertised);
+        let name = &api.name;
+        let key = api.key;
+        let flexible = api.scope.flexible_from;
+        let module = api.module();
         let entry = format!("{name} = {key}, {versions}, {advertised}, {flexible:?}, {role}, {module}::{name}Request;");
         emit(&mut text, 1, &entry);
     }

@@ -114,7 +114,8 @@ pub fn read(sources: &[Source]) -> Result<Vec<Api>, CompileError> {
         let api = parse::api(&source.text).map_err(|error| source.error(error))?;
         check::api(&api, &source.path).map_err(|error| source.error(error))?;
         if let Some(existing) = apis.iter().find(|other| other.key == api.key) {
-            let (key, owner) = (api.key, &existing.name);
+            let key = api.key;
+            let owner = &existing.name;
             return Err(source.error((api.line, format!("API key {key} is already used by {owner}"))));
         }
         apis.push(api);

@@ -18,7 +18,8 @@ pub fn topic(topic: &str, name: &str, types: &[RecordType]) -> String {
     for record_type in types {
         doc(&mut text, 1, &record_type.doc);
         let Versions { first, last } = record_type.keys();
-        let (name, module) = (&record_type.name, record_type.module());
+        let name = &record_type.name;
+        let module = record_type.module();
         emit(&mut text, 1, &format!("{name} = {first}..={last}, {module}::{name}Key, {module}::{name}Value;"));
     }
     text + "}\n"
@@ -33,7 +34,8 @@ fn data(name: &str, data: &RecordPart, out: &mut String) {
 
 /// Generates the opening of an `impl Versioned` block: its constants and the `version` method.
 fn impl_header(name: &str, data: &RecordPart) -> String {
-    let (Versions { first, last }, flexible) = (data.scope.versions, data.scope.flexible_from);
+    let Versions { first, last } = data.scope.versions;
+    let flexible = data.scope.flexible_from;
     let mut text = format!("impl Versioned for {name} {{\n");
     emit(&mut text, 1, &format!("const NAME: &'static str = \"{name}\";"));
     emit(&mut text, 1, &format!("const VERSIONS: Versions = Versions {{ first: {first}, last: {last} }};"));

@@ -20,7 +20,8 @@ pub struct StructGen<'a> {
 /// Generates Rust code for every struct that a `.wire` file defines in `scope`.
 pub fn structures(scope: &Scope, out: &mut String) {
     for structure in &scope.structs {
-        let (name, fields) = (structure.name.clone(), &structure.fields);
+        let name = structure.name.clone();
+        let fields = &structure.fields;
         StructGen { scope, head: format!("impl {name} {{"), name, fields }.print(&[], out);
     }
 }
@@ -86,7 +87,8 @@ impl StructGen<'_> {
         let known = self.fields.iter().any(|field| field.tag.is_some());
         emit(out, 2, if known { "let mut it = Self {" } else { "Ok(Self {" });
         for field in self.fields {
-            let (read, default) = (self.read(field), default(field));
+            let read = self.read(field);
+            let default = default(field);
             let value = match (field.tag, self.present(field.versions)) {
                 (Some(_), _) => default,
                 (None, None) => read,
@@ -156,7 +158,8 @@ impl StructGen<'_> {
         }
         emit(out, 2, "w.known_and_tagged_fields(known, &self.tagged_fields, |w, tag| match tag {");
         for (index, field) in known.iter().enumerate() {
-            let (tag, is_last) = (field.tag.unwrap_or_default(), index + 1 == known.len());
+            let tag = field.tag.unwrap_or_default();
+            let is_last = index + 1 == known.len();
             let pattern = if is_last { "_".to_owned() } else { tag.to_string() };
             emit(out, 3, &format!("{pattern} => {},", self.write(field)));
         }

@@ -287,7 +287,8 @@ impl PartitionQueue {
 
     /// Returns whether leadership has moved away from the broker that the in-flight batches were sent to.
     pub(super) fn has_leader_moved(&self, leader: Option<LeaderAndEpoch>) -> bool {
-        let (Some(last), Some(leader)) = (self.in_flight_leader(), leader) else { return false };
+        let Some(last) = self.in_flight_leader() else { return false };
+        let Some(leader) = leader else { return false };
         leader.node != last.node && leader.epoch > last.epoch
     }
 }

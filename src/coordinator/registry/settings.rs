@@ -113,7 +113,10 @@ impl Context<'_> {
     fn effective_setting(&self, keytype: KeyType, use_global: bool) -> Result<Setting, Response> {
         let subject = self.request.subject.as_deref();
         let own = self.registry.setting(keytype, subject);
-        if let (Some(subject), None, false) = (subject, own, use_global) {
+        if let Some(subject) = subject
+            && own.is_none()
+            && !use_global
+        {
             let (code, name) = match keytype {
                 KeyType::Config => (code::CONFIG_NOT_FOUND, "compatibility"),
                 _ => (code::MODE_NOT_FOUND, "mode"),

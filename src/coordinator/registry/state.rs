@@ -372,11 +372,13 @@ impl Registry {
 
 fn decode_version(key: &Key, value: &[u8]) -> Result<Version, serde_json::Error> {
     let message: SchemaMessage = serde_json::from_slice(value)?;
-    let (Some(subject), Some(number), Some(id), false) =
-        (key.subject.as_deref(), key.version, message.id, message.schema.is_empty())
-    else {
-        return Err(serde_json::Error::custom("a schema record needs a subject, a version, an id and a schema"));
-    };
+    let incomplete = || serde_json::Error::custom("a schema record needs a subject, a version, an id and a schema");
+    let subject = key.subject.as_deref().ok_or_else(incomplete)?;
+    let number = key.version.ok_or_else(incomplete)?;
+    let id = message.id.ok_or_else(incomplete)?;
+    if message.schema.is_empty() {
+        return Err(incomplete());
+    }
     let guid = message.guid.as_deref().map(Arc::from);
     let is_deleted = message.deleted == Some(true);
     let content = Arc::new(Content::new(message));

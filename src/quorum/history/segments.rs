@@ -280,7 +280,11 @@ impl Segments {
     /// Starts a new segment if the newest one is large or old, or if a clock has jumped back.
     fn roll_if_due(&mut self, image: &Arc<Image>, now: WallMillis) -> io::Result<()> {
         let is_own = self.own_tail().is_some_and(|tail| tail.unverified_ms.is_none());
-        let (true, Some(tail), Some(segment)) = (is_own, &mut self.tail, self.segments.last()) else { return Ok(()) };
+        if !is_own {
+            return Ok(());
+        }
+        let Some(tail) = &mut self.tail else { return Ok(()) };
+        let Some(segment) = self.segments.last() else { return Ok(()) };
         let Settings { retention_ms, retention_bytes, .. } = self.settings;
         let max_bytes = HISTORY_SEGMENT_BYTES.min(retention_bytes / HISTORY_SEGMENTS_PER_RETENTION);
         let max_bytes = max_bytes.max(4 * tail.snapshot_bytes);

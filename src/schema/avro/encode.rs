@@ -181,7 +181,10 @@ impl<'a> Encoder<'a> {
         branches: &[TypeId],
         value: &'a Json,
     ) -> Result<Option<(usize, &'a Json)>, SchemaError> {
-        let (Json::Object(members), false) = (value, self.in_default) else { return Ok(None) };
+        if self.in_default {
+            return Ok(None);
+        }
+        let Json::Object(members) = value else { return Ok(None) };
         let [(label, value)] = members.as_slice() else { return Ok(None) };
         for (index, &branch) in branches.iter().enumerate() {
             spend_on_text(&mut self.budget, label)?;

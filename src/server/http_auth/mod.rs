@@ -71,8 +71,11 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
     if access == Some(Access::Open) {
         return next.run(request).await;
     }
-    let (Some(access), Some(connection)) = (access, request.extensions_mut().remove::<Arc<ConnectionInfo>>()) else {
+    let Some(access) = access else {
         // gRPC clients report this status as UNIMPLEMENTED.
+        return StatusCode::NOT_FOUND.into_response();
+    };
+    let Some(connection) = request.extensions_mut().remove::<Arc<ConnectionInfo>>() else {
         return StatusCode::NOT_FOUND.into_response();
     };
 

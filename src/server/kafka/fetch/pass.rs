@@ -138,7 +138,9 @@ fn read(
     replicas: &ReplicaChoice,
 ) -> Result<FetchResult, PartitionError> {
     let mut fetched = partition.fetch_from_replica(spec, watch, *replicas == ReplicaChoice::Local)?;
-    if let (ReplicaChoice::Remote(rack), None) = (replicas, fetched.diverging) {
+    if let ReplicaChoice::Remote(rack) = replicas
+        && fetched.diverging.is_none()
+    {
         let listener = &context.listener_context().listener;
         let is_near =
             |node: &Node| node.registration.rack.as_deref() == Some(rack) && node.listener(listener).is_some();
@@ -224,6 +226,7 @@ fn should_hold_error(
     outcome: &Result<FetchResult, PartitionError>,
     params: &FetchParams,
 ) -> bool {
-    let (Ok(partition), Err(PartitionError::NotLeader { .. })) = (partition, outcome) else { return false };
-    partition.awaits_leader() && Instant::now() < params.hold_errors_until
+    let Ok(partition) = partition else { return false };
+    let is_not_leader = matches!(outcome, Err(PartitionError::NotLeader { .. }));
+    is_not_leader && partition.awaits_leader() && Instant::now() < params.hold_errors_until
 }
