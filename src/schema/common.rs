@@ -1,4 +1,4 @@
-//! The types that all schema formats share.
+//! The types that all schema formats share, and helpers that create their errors.
 
 use std::fmt;
 
@@ -17,6 +17,16 @@ pub struct Dependency<'a> {
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct SchemaError(pub String);
+
+pub(super) type Result<T, E = SchemaError> = std::result::Result<T, E>;
+
+pub(super) fn invalid(reason: impl fmt::Display) -> SchemaError {
+    SchemaError(reason.to_string())
+}
+
+pub(super) fn ensure(condition: bool, reason: impl FnOnce() -> String) -> Result<()> {
+    if condition { Ok(()) } else { Err(SchemaError(reason())) }
+}
 
 /// One reason why a reader's schema cannot read all data that a writer's schema allows.
 #[derive(Clone, PartialEq, Eq, Debug)]

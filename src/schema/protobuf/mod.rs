@@ -8,7 +8,6 @@ mod bounds;
 mod builtin;
 mod compatibility;
 mod descriptor;
-mod error;
 mod linker;
 mod options;
 mod printer;
@@ -21,9 +20,9 @@ use base64::engine::general_purpose::STANDARD;
 use prost::Message as _;
 use prost_reflect::FileDescriptor;
 
+use super::common::{Result, ensure, invalid};
 use super::{Budget, Dependency, Incompatibility};
 use descriptor::{File, Node};
-use error::{Result, ensure, invalid};
 use options::Interpreter;
 
 /// A valid Protobuf schema. Its printed forms are computed during parsing, because printing can exceed a limit.
