@@ -4,8 +4,9 @@ use std::fmt::Display;
 
 use tonic::{Request, Response, Status};
 
-use super::AdminServices;
 use super::convert::{self, spell};
+use super::handle::NodeHandle;
+use super::security::SecurityService;
 use super::topics::{check_outcomes, origin, to_status, unexpected_reply};
 use crate::controller::{Command, CreateAcls, DeleteAcls, Reply};
 use crate::grpc::ResponseStream;
@@ -19,13 +20,18 @@ use crate::security::Principal;
 use crate::security::authorizer::Decision;
 use crate::server::authorizer::MissingAccess;
 
+pub(super) struct AclsService {
+    pub node: NodeHandle,
+    pub security: SecurityService,
+}
+
 #[tonic::async_trait]
-impl Acls for AdminServices {
+impl Acls for AclsService {
     async fn list(&self, request: Request<ListAclsRequest>) -> Result<Response<ResponseStream<proto::Acl>>, Status> {
         let filter = AclFilter { principal: request.into_inner().principal, ..AclFilter::default() };
         let select = move |image: &Image| Vec::from_iter(image.acls().matching(&filter).map(convert::acl));
-        let acls = self.read_on_worker(&self.image()?, select).await?;
-        self.stream_from_worker(acls.into_iter()).map(Response::new)
+        let acls = self.node.read_on_worker(&self.node.image()?, select).await?;
+        self.node.stream_from_worker(acls.into_iter()).map(Response::new)
     }
 
     async fn create(&self, request: Request<AclList>) -> Result<Response<AclList>, Status> {
@@ -33,7 +39,7 @@ impl Acls for AdminServices {
         let command = Command::CreateAcls(CreateAcls { acls });
         let origin = origin(&request, "Acls/Create");
         let validate_only = request.get_ref().validate_only;
-        check_outcomes(self.submit_or_validate(command, &origin, validate_only).await?)?;
+        check_outcomes(self.node.submit_or_validate(command, &origin, validate_only).await?)?;
         Ok(Response::new(request.into_inner()))
     }
 
@@ -42,7 +48,7 @@ impl Acls for AdminServices {
         let command = Command::DeleteAcls(DeleteAcls { filters: filters.collect::<Result<_, Status>>()? });
         let origin = origin(&request, "Acls/Delete");
         let validate_only = request.get_ref().validate_only;
-        let reply = self.submit_or_validate(command, &origin, validate_only).await?;
+        let reply = self.node.submit_or_validate(command, &origin, validate_only).await?;
         let Reply::DeletedAcls(outcomes) = reply else { return Err(unexpected_reply()) };
         let deleted: Vec<_> = outcomes.into_iter().collect::<Result<_, _>>().map_err(|it| to_status(&it))?;
         Ok(Response::new(AclList { acls: deleted.iter().flatten().map(convert::acl).collect(), validate_only }))
@@ -55,8 +61,9 @@ impl Acls for AdminServices {
         let address = host.parse().map_err(|_| Status::invalid_argument("the host must be an IP address"))?;
         let operation = parse(Operation::VALUES, &operation)?;
         let kind = parse(ResourceType::VALUES, &resource_type)?;
-        let authorizer = &self.security()?.authorizer;
-        let decision = authorizer.explain(&*self.image()?, &Principal::user(user), address, operation, kind, &name);
+        let authorizer = &self.node.security()?.authorizer;
+        let decision =
+            authorizer.explain(&*self.node.image()?, &Principal::user(user), address, operation, kind, &name);
         let (reason, rule) = match &decision {
             Decision::Acl(acl) => ("this ACL matches".to_owned(), Some(convert::acl(acl))),
             other => (other.to_string(), None),
@@ -68,7 +75,7 @@ impl Acls for AdminServices {
 
     async fn missing(&self, _: Request<MissingAclsRequest>) -> Result<Response<MissingAcls>, Status> {
         let mut missing = MissingAcls::default();
-        for (node, report) in self.survey_security().await? {
+        for (node, report) in self.security.survey_security().await? {
             match report {
                 Ok(status) => {
                     missing.accesses.extend(status.missing_acls);

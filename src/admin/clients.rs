@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tonic::{Request, Response, Status};
 
-use super::{AdminServices, AdminState};
+use super::handle::{JoinedNode, NodeHandle};
 use crate::grpc::admin::clients_server::Clients;
 use crate::grpc::admin::{BusiestClients, ClientRates, MeasureClientsRequest};
 use crate::grpc::controller::MeasureTrafficRequest;
@@ -18,22 +18,40 @@ use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
 use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, LOG_STATS_TIMEOUT, MAX_REPORTED_CLIENTS};
 use crate::metadata::nodes::Node;
 use crate::peer_transport::{Lane, Peer};
-use crate::server::http_auth::Caller;
+use crate::server::http_auth::{Caller, Limiter};
 use crate::server::peer_services::client_traffic::keep_busiest;
 
+/// Measurements that an admin port runs at once, in total and for one user. Each holds a connection to every broker,
+/// and about 50 bytes there for each client.
+const MAX_CLIENT_MEASUREMENTS: usize = 16;
+const MAX_CLIENT_MEASUREMENTS_PER_USER: usize = 4;
+
+pub(super) struct ClientsService {
+    node: NodeHandle,
+    measurements: Limiter,
+}
+
+impl ClientsService {
+    pub fn new(node: NodeHandle) -> Self {
+        let measurements =
+            Limiter::new("client measurements", MAX_CLIENT_MEASUREMENTS, MAX_CLIENT_MEASUREMENTS_PER_USER);
+        Self { node, measurements }
+    }
+}
+
 #[tonic::async_trait]
-impl Clients for AdminServices {
+impl Clients for ClientsService {
     async fn measure(&self, request: Request<MeasureClientsRequest>) -> Result<Response<BusiestClients>, Status> {
         let caller = Caller::of(&request)?;
-        let state = self.state()?;
-        let image = self.image()?;
+        let state = self.node.state()?;
+        let image = self.node.image()?;
         let MeasureClientsRequest { duration_ms, limit } = request.into_inner();
         if !CLIENT_MEASUREMENT_TIME.contains(&Duration::from_millis(duration_ms.into())) {
             let min = CLIENT_MEASUREMENT_TIME.start();
             let max = CLIENT_MEASUREMENT_TIME.end();
             return Err(Status::invalid_argument(format!("the duration must be from {min:?} to {max:?}")));
         }
-        let _permit = state.client_measurements.try_acquire(&caller.principal)?;
+        let _permit = self.measurements.try_acquire(&caller.principal)?;
         let brokers: Vec<&Node> = image.nodes().iter().filter(|node| node.is_broker() && !node.is_fenced()).collect();
         let replies = join_all(brokers.iter().map(|node| ask_broker(state, node, duration_ms))).await;
         let missing = brokers.iter().zip(&replies).filter(|(_, reply)| reply.is_none());
@@ -45,11 +63,11 @@ impl Clients for AdminServices {
 }
 
 /// Returns the busiest clients of a broker, or `None` if it is dead or slow.
-async fn ask_broker(state: &AdminState, broker: &Node, duration_ms: u32) -> Option<BusiestClients> {
+async fn ask_broker(state: &JoinedNode, broker: &Node, duration_ms: u32) -> Option<BusiestClients> {
     let request = MeasureTrafficRequest { cluster_id: state.services.cluster.encode(), duration_ms };
     let measure = |channel| async move { ClientTrafficClient::new(channel).measure(request).await };
     // The catch-up lane has a thread of its own on the broker, so the request delays neither Raft nor clients.
-    let peer = Peer::new(Arc::clone(&state.network), broker.registration.peer_address.as_str(), Lane::CatchUp);
+    let peer = Peer::new(Arc::clone(&state.world.network), broker.registration.peer_address.as_str(), Lane::CatchUp);
     peer.call(Duration::from_millis(duration_ms.into()) + LOG_STATS_TIMEOUT, measure).await.ok()
 }
 

@@ -3,10 +3,14 @@
 //! Requests are relayed to Kafka's DescribeConfigs and IncrementalAlterConfigs handlers, which check the caller's ACLs,
 //! validate the values, and withhold passwords.
 
+use std::sync::Arc;
+
 use tonic::{Request, Response, Status};
 
+use super::handle::NodeHandle;
+use super::min_isr;
+use super::relay::Relay;
 use super::session::RelaySession;
-use super::{AdminServices, min_isr};
 use crate::base::ids::NodeId;
 use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::client::{BrokerConnection, ClientError};
@@ -116,15 +120,23 @@ fn unknown_node(node: NodeId) -> Status {
     Status::not_found(format!("broker {node} is not registered\nhint: run `dohle node list`"))
 }
 
+pub(super) struct ConfigsService {
+    pub node: NodeHandle,
+    pub relay: Arc<Relay>,
+}
+
 #[tonic::async_trait]
-impl Configs for AdminServices {
+impl Configs for ConfigsService {
     async fn describe(&self, request: Request<DescribeConfigRequest>) -> Result<Response<Configuration>, Status> {
         let DescribeConfigRequest { topic, group, node_id, keys } = request.get_ref();
         let resource = Resource::parse(topic.as_deref(), group.as_deref(), *node_id)?;
         self.authorize_config(&request, Operation::DescribeConfigs, resource)?;
         resource.check_keys(&keys.iter().collect::<Vec<_>>())?;
-        let own = self.state()?.services.node;
-        self.run_session(request, move |session, request| describe(session, request, own)).await.map(Response::new)
+        let own = self.node.state()?.services.node;
+        self.relay
+            .run_session(request, move |session, request| describe(session, request, own))
+            .await
+            .map(Response::new)
     }
 
     async fn alter(&self, request: Request<AlterConfigRequest>) -> Result<Response<AlteredConfig>, Status> {
@@ -135,18 +147,17 @@ impl Configs for AdminServices {
             return Err(Status::invalid_argument("the request has no key to set or unset"));
         }
         resource.check_keys(&set.keys().chain(unset).collect::<Vec<_>>())?;
-        let own = self.state()?.services.node;
+        let own = self.node.state()?.services.node;
         let capped_min_isr = self.find_capped_topics(&request).await?;
         let group = group.clone();
-        let altered = self.run_session(request, move |session, request| alter(session, request, own)).await?;
-        let checked = self.state()?.services.broker.as_ref().zip(group).filter(|_| !altered.validate_only);
-        let dead_letter_problem =
-            checked.and_then(|(broker, group)| broker.share_groups().check_dead_letter_topic(&group)?.1);
+        let altered = self.relay.run_session(request, move |session, request| alter(session, request, own)).await?;
+        let checked = self.node.state()?.services.broker.as_ref().zip(group).filter(|_| !altered.validate_only);
+        let dead_letter_problem = checked.and_then(|(broker, group)| broker.share_groups().check_dead_letter_topic(&group)?.1);
         Ok(Response::new(AlteredConfig { capped_min_isr, dead_letter_problem, ..altered }))
     }
 }
 
-impl AdminServices {
+impl ConfigsService {
     /// Returns the topics to which the request gives a `min.insync.replicas` above their replication factor.
     async fn find_capped_topics(&self, request: &Request<AlterConfigRequest>) -> Result<Option<CappedMinIsr>, Status> {
         let AlterConfigRequest { topic, group, node_id, set, unset, .. } = request.get_ref();
@@ -158,7 +169,7 @@ impl AdminServices {
             return Ok(None);
         }
         let find = move |image: &Image| min_isr::find_capped(image, &caller, topic.as_deref(), value.as_deref());
-        self.read_on_worker(&self.image()?, find).await
+        self.node.read_on_worker(&self.node.image()?, find).await
     }
 
     /// Makes the same check as Kafka's handler, with an error that names the missing permission.
@@ -168,7 +179,7 @@ impl AdminServices {
             Resource::Topic(name) => (ResourceType::Topic, name),
             Resource::Group(name) => (ResourceType::Group, name),
         };
-        Caller::of(request)?.require(&*self.image()?, operation, kind, name)
+        Caller::of(request)?.require(&*self.node.image()?, operation, kind, name)
     }
 }
 

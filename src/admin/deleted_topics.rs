@@ -8,8 +8,8 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::AdminServices;
 use super::election_wait::{self, ElectionWait, Located, reported_state};
+use super::handle::NodeHandle;
 use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
@@ -25,14 +25,18 @@ use crate::server::http_auth::Caller;
 /// How long a topic restore waits for partition leaders. The caller must get its result within `ADMIN_REQUEST_TIMEOUT`.
 const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
+pub(super) struct DeletedTopicsService {
+    pub node: NodeHandle,
+}
+
 #[tonic::async_trait]
-impl DeletedTopics for AdminServices {
+impl DeletedTopics for DeletedTopicsService {
     async fn list(
         &self,
         request: Request<proto::ListDeletedTopicsRequest>,
     ) -> Result<Response<proto::RestorableTopics>, Status> {
         let caller = Caller::of(&request)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         let mut deleted = image.restorable().oldest_first();
         deleted.retain(|it| caller.may(&image, Operation::Describe, ResourceType::Topic, &it.topic.name));
         Ok(Response::new(proto::RestorableTopics { topics: deleted.into_iter().map(to_message).collect() }))
@@ -56,9 +60,9 @@ impl DeletedTopics for AdminServices {
             )),
             _ => status,
         };
-        self.submit(&Command::RestoreTopic { topic, validate_only }, &origin).await.map_err(hide_name)?;
+        self.node.submit(&Command::RestoreTopic { topic, validate_only }, &origin).await.map_err(hide_name)?;
         let waiting = if validate_only {
-            predict_waiting(&*self.image()?, deleted)
+            predict_waiting(&*self.node.image()?, deleted)
         } else {
             let principal = &origin.principal;
             info!(event = "admin.topic_restored", topic = %name, topic_id = %topic, %principal, "restored a topic");
@@ -74,12 +78,12 @@ impl DeletedTopics for AdminServices {
         let found = self.select_deleted(&request, &[Operation::Delete]).await?;
         let command = Command::PurgeTopics { topics: found.iter().map(|it| it.topic.id).collect() };
         let origin = origin(&request, "DeletedTopics/Purge");
-        self.submit_or_validate(command, &origin, request.get_ref().validate_only).await?;
+        self.node.submit_or_validate(command, &origin, request.get_ref().validate_only).await?;
         Ok(Response::new(proto::RestorableTopics { topics: found.iter().map(to_message).collect() }))
     }
 }
 
-impl AdminServices {
+impl DeletedTopicsService {
     /// Returns the deleted topics that match a request, oldest first. Fails if there are none, or unless the caller may
     /// perform each of `operations` on the topic name or on the cluster.
     async fn select_deleted(
@@ -88,7 +92,7 @@ impl AdminServices {
         operations: &[Operation],
     ) -> Result<Vec<RestorableTopic>, Status> {
         let caller = Caller::of(request)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         let proto::SelectDeletedTopics { name, topic_id, .. } = request.get_ref();
         for operation in operations.iter().filter(|operation| !caller.may_on_cluster(&image, **operation)) {
             caller.require(&image, *operation, ResourceType::Topic, name)?;
@@ -97,10 +101,10 @@ impl AdminServices {
         let id =
             id.map_err(|_| Status::invalid_argument("invalid topic id\nhint: run `dohle topic list --deleted`"))?;
         // Stale metadata could lack the newest deletion.
-        if !self.broker()?.sync_metadata().await {
+        if !self.node.broker()?.sync_metadata().await {
             return Err(Status::unavailable("this node cannot reach the active controller"));
         }
-        let image = self.image()?;
+        let image = self.node.image()?;
         let mut found = image.restorable().oldest_first();
         found.retain(|it| *it.topic.name == **name && id.is_none_or(|id| id == it.topic.id));
         if found.is_empty() {
@@ -118,12 +122,12 @@ impl AdminServices {
     /// Waits briefly until all partitions of a restored topic have leaders. Returns those that still have none.
     async fn wait_for_leaders(&self, deleted: &RestorableTopic) -> Result<Vec<proto::WaitingPartition>, Status> {
         let id = deleted.topic.id;
-        let mut images = self.broker()?.images();
+        let mut images = self.node.broker()?.images();
         let is_led = |image: &Image| {
             image.topics().get(id).is_some_and(|topic| topic.partitions().all(|(_, it)| it.state.leader.is_some()))
         };
         drop(timeout(RESTORE_STEP_TIMEOUT, images.wait_for(|image| is_led(image))).await);
-        let image = self.image()?;
+        let image = self.node.image()?;
         let Some(topic) = image.topics().get(id) else {
             return Err(Status::unknown("the topic was restored, but this node does not list it"));
         };

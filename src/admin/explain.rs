@@ -9,9 +9,11 @@ use std::sync::Arc;
 use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
 
-use super::diagnosis::Subject;
+use super::diagnosis::{Diagnoser, Subject};
+use super::handle::{JoinedNode, NodeHandle};
+use super::history::replay::History;
+use super::relay::Relay;
 use super::topics::find_topic;
-use super::{AdminServices, AdminState};
 use crate::base::clock::WallMillis;
 use crate::base::executor::LocalFuture;
 use crate::base::ids::{NodeId, PartitionIndex};
@@ -30,21 +32,44 @@ use crate::kafka_wire::limits::MAX_KAFKA_STRING_BYTES;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::configs::ConfigScope;
 use crate::peer_transport::{Lane, Peer, PeerError};
-use crate::server::http_auth::Caller;
+use crate::server::http_auth::{Caller, Limiter};
+
+/// Explanations that an admin port computes at once, in total and for one user. Each may visit every partition.
+const MAX_EXPLANATIONS: usize = 8;
+const MAX_EXPLANATIONS_PER_USER: usize = 4;
+
+pub(super) struct ExplainService {
+    node: NodeHandle,
+    relay: Arc<Relay>,
+    /// The explanations of groups and those of `diagnoser` count against the same limit.
+    explanations: Limiter,
+    diagnoser: Diagnoser,
+    diagnostics: DiagnosticsService,
+}
+
+impl ExplainService {
+    pub fn new(node: NodeHandle, relay: Arc<Relay>, history: History) -> Self {
+        let explanations = Limiter::new("explanations", MAX_EXPLANATIONS, MAX_EXPLANATIONS_PER_USER);
+        let diagnoser =
+            Diagnoser { node: node.clone(), relay: Arc::clone(&relay), history, explanations: explanations.clone() };
+        let diagnostics = DiagnosticsService { node: node.clone() };
+        Self { node, relay, explanations, diagnoser, diagnostics }
+    }
+}
 
 #[tonic::async_trait]
-impl Explain for AdminServices {
+impl Explain for ExplainService {
     async fn cluster(
         &self,
         request: Request<proto::ExplainClusterRequest>,
     ) -> Result<Response<proto::Explanation>, Status> {
-        self.diagnose(Caller::of(&request)?, Subject::Cluster).await.map(Response::new)
+        self.diagnoser.diagnose(Caller::of(&request)?, Subject::Cluster).await.map(Response::new)
     }
 
     async fn node(&self, request: Request<proto::ExplainNodeRequest>) -> Result<Response<proto::Explanation>, Status> {
         let caller = Caller::of(&request)?;
         let id = NodeId(request.into_inner().node_id);
-        self.diagnose(caller, Subject::Node(id)).await.map(Response::new)
+        self.diagnoser.diagnose(caller, Subject::Node(id)).await.map(Response::new)
     }
 
     async fn topic(
@@ -53,9 +78,9 @@ impl Explain for AdminServices {
     ) -> Result<Response<proto::Explanation>, Status> {
         let caller = Caller::of(&request)?;
         let name = request.into_inner().name;
-        caller.require(&*self.image()?, Operation::Describe, ResourceType::Topic, &name)?;
+        caller.require(&*self.node.image()?, Operation::Describe, ResourceType::Topic, &name)?;
         crate::metadata::topics::check_name(&name).map_err(Status::invalid_argument)?;
-        self.diagnose(caller, Subject::Topic(name)).await.map(Response::new)
+        self.diagnoser.diagnose(caller, Subject::Topic(name)).await.map(Response::new)
     }
 
     async fn partition(
@@ -64,8 +89,9 @@ impl Explain for AdminServices {
     ) -> Result<Response<proto::Explanation>, Status> {
         let caller = Caller::of(&request)?;
         let request = request.into_inner();
-        find_topic(&*self.image()?, &caller, &request.topic)?;
-        self.diagnose(caller, Subject::Partition(request.topic, PartitionIndex(request.partition)))
+        find_topic(&*self.node.image()?, &caller, &request.topic)?;
+        self.diagnoser
+            .diagnose(caller, Subject::Partition(request.topic, PartitionIndex(request.partition)))
             .await
             .map(Response::new)
     }
@@ -75,7 +101,7 @@ impl Explain for AdminServices {
         request: Request<proto::ExplainSettingRequest>,
     ) -> Result<Response<proto::Explanation>, Status> {
         let caller = Caller::of(&request)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         let request = request.into_inner();
         let scope = if let Some(name) = &request.topic {
             caller.require(&image, Operation::DescribeConfigs, ResourceType::Topic, name)?;
@@ -90,19 +116,19 @@ impl Explain for AdminServices {
         if image.configs().value(&scope, &request.key).is_none() {
             return Err(Status::not_found("the key is not set at that level"));
         }
-        self.diagnose(caller, Subject::Setting(scope, request.key)).await.map(Response::new)
+        self.diagnoser.diagnose(caller, Subject::Setting(scope, request.key)).await.map(Response::new)
     }
 
     async fn group(&self, request: Request<ExplainGroupRequest>) -> Result<Response<GroupExplanation>, Status> {
-        let AdminState { services, network, .. } = self.state()?;
-        let image = self.image()?;
+        let JoinedNode { services, world, .. } = self.node.state()?;
+        let image = self.node.image()?;
         let caller = Caller::of(&request)?;
         let group = request.into_inner().group;
         if group.len() > MAX_KAFKA_STRING_BYTES {
             return Err(Status::invalid_argument(format!("a group id has at most {MAX_KAFKA_STRING_BYTES} bytes")));
         }
         caller.require(&image, Operation::Describe, ResourceType::Group, &group)?;
-        let _permit = self.state()?.explanations.try_acquire(&caller.principal)?;
+        let _permit = self.explanations.try_acquire(&caller.principal)?;
         let topic = image.topics().named(CONSUMER_OFFSETS.name).ok_or_else(|| group_not_found(&group))?;
         let index = partition_for(&group, topic.partition_count());
         let leader = topic.partition(index).and_then(|partition| image.nodes().get(partition.state.leader?));
@@ -121,38 +147,43 @@ impl Explain for AdminServices {
             }
         };
         if coordinator.id == services.node {
-            return self.explain_local_group(group).await.map(respond);
+            return self.diagnostics.explain_local_group(group).await.map(respond);
         }
         let request = DiagnoseGroupRequest { cluster_id: services.cluster.encode(), group };
         let id = coordinator.id;
         let address = coordinator.registration.peer_address.clone();
-        let network = Arc::clone(network);
+        let network = Arc::clone(&world.network);
         // The handshake runs on the relay's thread, so that it cannot delay Raft.
         let query = move || async move {
             let call = |channel| async move { DiagnosticsClient::new(channel).diagnose_group(request).await };
             let peer = Peer::new(network, address, Lane::Control);
             peer.call(PEER_REQUEST_TIMEOUT, call).await.map_err(|error| coordinator_error(id, &error))
         };
-        self.run_relayed(&caller.principal, query).await.map(respond)
+        self.relay.run_relayed(&caller.principal, query).await.map(respond)
     }
 }
 
+/// Answers questions about the groups that this node coordinates.
+pub(super) struct DiagnosticsService {
+    pub node: NodeHandle,
+}
+
 #[tonic::async_trait]
-impl Diagnostics for AdminServices {
+impl Diagnostics for DiagnosticsService {
     async fn diagnose_group(
         &self,
         request: Request<DiagnoseGroupRequest>,
     ) -> Result<Response<GroupExplanation>, Status> {
         let DiagnoseGroupRequest { cluster_id, group } = request.into_inner();
-        self.state()?.services.cluster.check_peer(&cluster_id).map_err(Status::failed_precondition)?;
+        self.node.state()?.services.cluster.check_peer(&cluster_id).map_err(Status::failed_precondition)?;
         self.explain_local_group(group).await.map(Response::new)
     }
 }
 
-impl AdminServices {
+impl DiagnosticsService {
     /// Queries the local coordinator. This runs on a reactor, because waiting for its lock here would delay Raft.
     async fn explain_local_group(&self, group: String) -> Result<GroupExplanation, Status> {
-        let services = &self.state()?.services;
+        let services = &self.node.state()?.services;
         let node = services.node;
         let unavailable = |reason: &str| {
             Status::unavailable(format!("node {node} cannot answer for the group: {reason}\nhint: try again shortly"))

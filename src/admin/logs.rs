@@ -15,9 +15,10 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+use super::handle::{JoinedNode, NodeHandle};
+use super::relay::Relay;
 use super::session::{RelaySession, list_changes};
 use super::topics::{find_topic, visible_topics};
-use super::{AdminServices, AdminState};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use crate::client::{ClientError, KafkaCluster, OffsetSpec, TopicPartition};
@@ -33,7 +34,11 @@ use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::topics::Topic;
 use crate::peer_transport::{Lane, Peer};
-use crate::server::http_auth::Caller;
+use crate::server::http_auth::{Caller, Limiter};
+
+/// Requests for log sizes that an admin port serves at once. Each holds about 200 bytes for each partition.
+const MAX_LOG_STATS_READERS: usize = 16;
+const MAX_LOG_STATS_READERS_PER_USER: usize = 4;
 
 /// The time for each of the two steps of trimming a topic, planning and deleting. Both fit in one relayed operation.
 const TRIM_STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,18 +49,31 @@ const END: i64 = -1;
 /// The ids of the topics to query on each broker.
 type TopicsByLeader = BTreeMap<NodeId, Vec<Bytes>>;
 
+pub(super) struct LogsService {
+    node: NodeHandle,
+    relay: Arc<Relay>,
+    log_readers: Limiter,
+}
+
+impl LogsService {
+    pub fn new(node: NodeHandle, relay: Arc<Relay>) -> Self {
+        let log_readers = Limiter::new("requests for log sizes", MAX_LOG_STATS_READERS, MAX_LOG_STATS_READERS_PER_USER);
+        Self { node, relay, log_readers }
+    }
+}
+
 #[tonic::async_trait]
-impl Logs for AdminServices {
+impl Logs for LogsService {
     async fn describe(
         &self,
         request: Request<DescribeLogsRequest>,
     ) -> Result<Response<ResponseStream<TopicLogs>>, Status> {
         let caller = Caller::of(&request)?;
         let request = request.into_inner();
-        let state = self.state()?;
-        let image = self.image()?;
+        let state = self.node.state()?;
+        let image = self.node.image()?;
         let named = request.topic.map(|name| find_topic(&image, &caller, &name).map(|topic| topic.id)).transpose()?;
-        let permit = state.log_readers.try_acquire(&caller.principal)?;
+        let permit = self.log_readers.try_acquire(&caller.principal)?;
         let snapshot = Arc::clone(&image);
         let include_internal = request.include_internal;
         let select = move || {
@@ -69,7 +87,7 @@ impl Logs for AdminServices {
         let replies = join_all(queries).await;
         let topics = state.worker.call(move || merge(&image, &ids, replies)).await;
         // The stream owns the permit, because a slow reader keeps the figures in memory.
-        let topics = self.stream_from_worker(topics.into_iter())?.inspect(move |_| {
+        let topics = self.node.stream_from_worker(topics.into_iter())?.inspect(move |_| {
             let _held = &permit;
         });
         Ok(Response::new(topics.boxed()))
@@ -77,11 +95,11 @@ impl Logs for AdminServices {
 
     async fn trim(&self, request: Request<TrimTopicRequest>) -> Result<Response<TrimmedTopic>, Status> {
         let caller = Caller::of(&request)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         let trim = request.get_ref();
         caller.require(&image, Operation::Delete, ResourceType::Topic, &trim.name)?;
         check_trim(&image, trim, find_topic(&image, &caller, &trim.name)?)?;
-        self.run_session(request, run_trim).await.map(Response::new)
+        self.relay.run_session(request, run_trim).await.map(Response::new)
     }
 }
 
@@ -124,7 +142,7 @@ fn group_by_leader(image: &Image, ids: &[TopicId]) -> TopicsByLeader {
 }
 
 /// Returns the figures that `leader` reports, which are none if it is dead or slow.
-async fn ask_leader(state: &AdminState, image: &Image, leader: NodeId, topic_ids: Vec<Bytes>) -> Vec<LeaderLog> {
+async fn ask_leader(state: &JoinedNode, image: &Image, leader: NodeId, topic_ids: Vec<Bytes>) -> Vec<LeaderLog> {
     let Some(node) = image.nodes().get(leader) else { return Vec::new() };
     let cluster_id = Bytes::copy_from_slice(&state.services.cluster.id.0.0);
     let describe = |channel| async move {
@@ -132,7 +150,7 @@ async fn ask_leader(state: &AdminState, image: &Image, leader: NodeId, topic_ids
         client.describe(LeaderLogsRequest { cluster_id, topic_ids }).await
     };
     // The catch-up lane has a thread of its own on the broker, so the request delays neither Raft nor clients.
-    let peer = Peer::new(Arc::clone(&state.network), node.registration.peer_address.as_str(), Lane::CatchUp);
+    let peer = Peer::new(Arc::clone(&state.world.network), node.registration.peer_address.as_str(), Lane::CatchUp);
     peer.call(LOG_STATS_TIMEOUT, describe).await.map(|reply| reply.logs).unwrap_or_default()
 }
 

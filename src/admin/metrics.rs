@@ -3,7 +3,7 @@
 //! Each component keeps its own counters, and this module reads them only during a scrape. The counters are in:
 //! - each partition, for produce and fetch traffic (`partition/traffic.rs`);
 //! - `PortMetrics`, for client requests and connections (`server/kafka/metrics.rs`);
-//! - `ChangeCounts`, for metadata changes (`admin/events.rs`);
+//! - `ChangeCounts`, for metadata changes (`metrics/change_counts.rs`);
 //! - the quorum, for failovers and Raft traffic;
 //! - the coordinators, which `CoordinatorSnapshot::collect` queries before the other metrics are gathered.
 //!
@@ -17,11 +17,10 @@
 //!
 //! As in Kafka, each broker reports the partitions that it leads, so that sums across brokers are correct.
 
+pub(super) mod change_counts;
 mod cluster;
-mod group_events;
 mod groups;
 mod rates;
-mod registry;
 mod topics;
 
 use std::collections::BTreeMap;
@@ -40,7 +39,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
-use super::AdminServices;
+use super::handle::{JoinedNode, NodeHandle, NodeServices};
 use crate::base::World;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::executor::{LocalFuture, Reactor, Worker};
@@ -57,6 +56,7 @@ use crate::server::http_auth::AdminGate;
 use crate::server::kafka::PortMetrics;
 use crate::server::kafka::metrics::{ApiTimes, LoginEvent, Phase};
 use crate::telemetry::Exposition;
+use change_counts::ChangeCounter;
 use groups::{CommittedOffset, EndOffsetCache, LeaderQuery};
 use rates::{RateWindow, Reading};
 
@@ -65,7 +65,8 @@ const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 /// The components that a scrape reads metrics from.
 #[derive(Clone)]
 struct MetricSources {
-    admin: AdminServices,
+    node: NodeHandle,
+    changes: ChangeCounter,
     gate: Arc<AdminGate>,
     disk: Arc<dyn Disk>,
     worker: Arc<dyn Worker>,
@@ -90,9 +91,9 @@ struct Scrape {
     reactor_busy: Option<Duration>,
 }
 
-pub(crate) fn routes(admin: AdminServices, gate: Arc<AdminGate>, world: &World) -> Router {
+pub(super) fn routes(node: NodeHandle, changes: ChangeCounter, gate: Arc<AdminGate>, world: &World) -> Router {
     let worker = world.executor.worker("metrics");
-    let sources = MetricSources { admin, gate, disk: Arc::clone(&world.disk), worker, scrapes: Arc::default() };
+    let sources = MetricSources { node, changes, gate, disk: Arc::clone(&world.disk), worker, scrapes: Arc::default() };
     Router::new().route("/metrics", get(scrape)).with_state(sources)
 }
 
@@ -100,7 +101,7 @@ async fn scrape(State(sources): State<MetricSources>) -> Response {
     let state = Arc::clone(&sources.scrapes).lock_owned().await;
     let mut scrape = Scrape { state, snapshot: CoordinatorSnapshot::default(), end_offsets: None, reactor_busy: None };
     let worker = Arc::clone(&sources.worker);
-    if let Some(broker) = sources.admin.metric_sources().and_then(|(services, _)| services.broker.as_ref()) {
+    if let Some(broker) = sources.node.state().ok().and_then(|state| state.services.broker.as_ref()) {
         scrape.snapshot = CoordinatorSnapshot::collect(broker).await;
         let image = broker.image();
         let plan = move || {
@@ -158,20 +159,21 @@ fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, re
     let mut out = Exposition::default();
     write_process(&*sources.disk, &mut out);
     sources.gate.write_metrics(&mut out);
-    if let Some((services, changes)) = sources.admin.metric_sources() {
+    if let Ok(JoinedNode { services, .. }) = sources.node.state() {
+        let changes = sources.changes.counts();
         let image = Arc::clone(&services.images.borrow());
         let raft = services.controller.get().ok().map(|controller| controller.raft_counts());
         state.rates.write(Reading { at: Instant::now(), reactor_busy, raft }, &mut out);
         cluster::write(services, &image, &changes, &mut out);
         topics::write(services, &image, &mut out);
         if image.has_schema_registry() {
-            registry::write(services, &mut out);
+            write_schema_registry(services, &mut out);
         }
         services.security.write_metrics(&mut out);
         services.security.authorizer.write_metrics(&mut out);
         if let Some(broker) = &services.broker {
             write_topics(broker, &image, &mut out);
-            group_events::write(broker, &mut out);
+            groups::write_events(broker, &mut out);
             groups::write_members(&snapshot.sizes, &mut out);
             groups::write_offsets(&snapshot.offsets, &state.end_offsets, &mut out);
             groups::write_sums(&snapshot.offsets, &state.end_offsets, &mut out);
@@ -188,6 +190,24 @@ fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, re
         }
     }
     out.into_text()
+}
+
+fn write_schema_registry(services: &NodeServices, out: &mut Exposition) {
+    let mut requests = out.counter(
+        "dohle_schema_registry_requests_total",
+        "Schema registry requests that this node received from clients, by the class of their HTTP status.",
+    );
+    for ((request, class), count) in services.schema_registry.request_counts() {
+        requests.sample(&[("request", &request), ("status", &format!("{class}xx"))], count);
+    }
+    let Some(shard) = services.broker.as_ref().and_then(|broker| broker.coordinators().registry_shard()) else { return };
+    let counts = shard.counts();
+    out.gauge("dohle_schema_registry_subjects", "Subjects in this broker's replica of the schema registry.")
+        .value(counts.subjects);
+    out.gauge("dohle_schema_registry_versions", "Subject versions in this broker's replica of the schema registry.")
+        .value(counts.versions);
+    out.gauge("dohle_schema_registry_schemas", "Distinct schemas in this broker's replica of the schema registry.")
+        .value(counts.schemas);
 }
 
 fn write_share_groups(broker: &Broker, out: &mut Exposition) {

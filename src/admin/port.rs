@@ -1,5 +1,5 @@
 //! The admin port, which serves the gRPC admin API, health probes, metrics and the web console on one listener.
-//! `admin_auth` accepts its connections and checks its callers.
+//! `http_auth` accepts its connections and checks its callers.
 //!
 //! The port opens first, so that probes can report what a starting node is waiting for. The admin services become
 //! available once the node has joined its cluster ([`AdminPort::attach`]).
@@ -8,7 +8,10 @@ use std::sync::Arc;
 
 use axum::middleware::from_fn_with_state;
 
-use super::AdminServices;
+use super::explain::DiagnosticsService;
+use super::handle::NodeHandle;
+use super::metrics::change_counts::ChangeCounter;
+use super::security::SecurityService;
 use super::{metrics, probes, routes};
 use crate::base::World;
 use crate::base::executor::Task;
@@ -24,7 +27,9 @@ pub use crate::server::http_auth::AdminGate;
 
 /// The open admin port. Dropping it closes the port and its connections.
 pub struct AdminPort {
-    admin: AdminServices,
+    node: NodeHandle,
+    security: SecurityService,
+    changes: ChangeCounter,
     gate: Arc<AdminGate>,
     _server: Task,
     _recorder: Option<Task>,
@@ -32,16 +37,18 @@ pub struct AdminPort {
 
 impl AdminPort {
     pub fn open(world: &World, listener: Box<dyn Listener>, health: Health, gate: AdminGate) -> Self {
-        let admin = AdminServices::default();
+        let node = NodeHandle::default();
+        let security = SecurityService::new(node.clone());
+        let changes = ChangeCounter::default();
         let gate = Arc::new(gate);
-        let routes = routes::routes(&admin, health.clone()).merge(probes::routes(health));
-        let routes = routes.merge(metrics::routes(admin.clone(), Arc::clone(&gate), world));
+        let routes = routes::routes(world, &node, &security, health.clone()).merge(probes::routes(health));
+        let routes = routes.merge(metrics::routes(node.clone(), changes.clone(), Arc::clone(&gate), world));
         // A layer covers only the routes that exist already, so this must come last.
         let routes = routes.layer(from_fn_with_state(Arc::clone(&gate), http_auth::authorize));
         let routes = web_console::with_console(routes, gate.console_hosts.clone());
         let serve = http_auth::serve(listener, Arc::clone(&gate), routes, http_auth::PortKind::Admin);
         let server = world.executor.spawn_essential("admin.serve", Box::pin(serve));
-        Self { admin, gate, _server: server, _recorder: None }
+        Self { node, security, changes, gate, _server: server, _recorder: None }
     }
 
     /// Returns the gate, which the schema registry's port shares.
@@ -51,21 +58,22 @@ impl AdminPort {
 
     /// Returns the service for the peer port through which other nodes ask for this node's security state.
     pub(crate) fn security_service(&self) -> SecurityServer<impl Security + use<>> {
-        SecurityServer::new(self.admin.clone())
+        SecurityServer::new(self.security.clone())
     }
 
     /// Returns the service for the peer port through which other nodes ask about the groups that this node coordinates.
     pub(crate) fn diagnostics_service(&self) -> DiagnosticsServer<impl Diagnostics + use<>> {
-        DiagnosticsServer::new(self.admin.clone())
+        DiagnosticsServer::new(DiagnosticsService { node: self.node.clone() })
     }
 
-    /// Connects the admin services to the node's components and starts recording events.
+    /// Connects the admin services to the node's components and starts counting metadata changes.
     ///
     /// # Panics
     /// Panics if called twice.
     pub fn attach(&mut self, world: &World, services: NodeServices) {
         self.gate.attach(services.images.clone(), services.broker.clone());
-        let recorder = self.admin.attach(world, services);
+        let recorder = self.changes.clone().run(services.node, services.broker.clone(), services.images.clone());
+        self.node.attach(world, services);
         self._recorder = Some(world.executor.spawn_essential("admin.events", Box::pin(recorder)));
     }
 }

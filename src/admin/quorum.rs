@@ -1,47 +1,41 @@
-//! The `Quorum` and `Metadata` services, which report the quorum status, change the voters and stream backups.
+//! The `Quorum` service, which reports the status of the controller quorum and changes its voters.
 
-use bytes::Bytes;
-use futures_util::stream;
 use tonic::{Request, Response, Status};
 
-use super::AdminServices;
+use super::handle::NodeHandle;
 use super::topics::origin;
 use crate::base::ids::NodeId;
 use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
-use crate::grpc::ResponseStream;
-use crate::grpc::admin::metadata_server::Metadata;
 use crate::grpc::admin::quorum_server::Quorum;
-use crate::grpc::admin::{
-    BackupChunk, BackupRequest, ChangeQuorumRequest, MetadataAtRequest, MetadataDiffRequest, MetadataLogReply,
-    MetadataLogRequest, MetadataState, QuorumStatus, QuorumStatusRequest,
-};
+use crate::grpc::admin::{ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
 use crate::metadata::Image;
 use crate::metadata::configs::QUORUM_MEMBER;
-use crate::quorum::limits::RAFT_SNAPSHOT_CHUNK_BYTES;
-use crate::quorum::{Backup, StoredMetadata};
-use crate::server::http_auth::{Caller, has_loaded_metadata};
+
+pub(super) struct QuorumService {
+    pub node: NodeHandle,
+}
 
 #[tonic::async_trait]
-impl Quorum for AdminServices {
+impl Quorum for QuorumService {
     async fn status(&self, _: Request<QuorumStatusRequest>) -> Result<Response<QuorumStatus>, Status> {
-        self.quorum_status().await.map(Response::new)
+        self.node.quorum_status().await.map(Response::new)
     }
 
     async fn change(&self, request: Request<ChangeQuorumRequest>) -> Result<Response<QuorumStatus>, Status> {
         let origin = origin(&request, "Quorum/Change");
         let change = request.into_inner();
-        validate_change(&change, &*self.image()?, &self.quorum_status().await?)?;
+        validate_change(&change, &*self.node.image()?, &self.node.quorum_status().await?)?;
         let set = |nodes: &[i32], vote: &str| -> Vec<_> { nodes.iter().map(|node| set_vote(*node, vote)).collect() };
         let resources = [set(&change.add, "always"), set(&change.remove, "never")].concat();
         let command = Command::AlterConfigs(AlterConfigs { resources, validate_only: false });
-        let reply = self.submit_or_validate(command, &origin, change.validate_only).await?;
+        let reply = self.node.submit_or_validate(command, &origin, change.validate_only).await?;
         let Reply::AlteredConfigs(altered) = reply else {
             return Err(Status::internal("the controller sent an unexpected reply"));
         };
         for altered in altered {
             altered.outcome.map_err(|rejection| Status::failed_precondition(rejection.message))?;
         }
-        self.quorum_status().await.map(Response::new)
+        self.node.quorum_status().await.map(Response::new)
     }
 }
 
@@ -86,41 +80,4 @@ fn validate_change(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumS
         return Err(Status::failed_precondition(message));
     }
     Ok(())
-}
-
-#[tonic::async_trait]
-impl Metadata for AdminServices {
-    async fn log(
-        &self,
-        request: Request<MetadataLogRequest>,
-    ) -> Result<Response<ResponseStream<MetadataLogReply>>, Status> {
-        self.list_history(Caller::of(&request)?, request.into_inner()).await.map(Response::new)
-    }
-
-    async fn diff(
-        &self,
-        request: Request<MetadataDiffRequest>,
-    ) -> Result<Response<ResponseStream<MetadataLogReply>>, Status> {
-        self.diff_history(Caller::of(&request)?, request.into_inner()).map(Response::new)
-    }
-
-    async fn at(&self, request: Request<MetadataAtRequest>) -> Result<Response<ResponseStream<MetadataState>>, Status> {
-        self.past_state(Caller::of(&request)?, request.into_inner()).map(Response::new)
-    }
-
-    async fn backup(&self, _: Request<BackupRequest>) -> Result<Response<ResponseStream<BackupChunk>>, Status> {
-        let state = self.state()?;
-        let image = self.image()?;
-        if !has_loaded_metadata(&image, state.services.broker.as_ref()) {
-            return Err(Status::unavailable("this node has not loaded the metadata yet"));
-        }
-        let as_of = Some(state.clock.now());
-        let metadata = StoredMetadata { image: Image::clone(&image), voters: state.services.voters(), as_of };
-        let mut file = Bytes::from(Backup { cluster: state.services.cluster, metadata }.encode());
-        let chunks = std::iter::from_fn(move || {
-            let data = file.split_to(file.len().min(RAFT_SNAPSHOT_CHUNK_BYTES));
-            (!data.is_empty()).then_some(Ok(BackupChunk { data }))
-        });
-        Ok(Response::new(Box::pin(stream::iter(chunks))))
-    }
 }

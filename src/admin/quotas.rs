@@ -2,7 +2,7 @@
 
 use tonic::{Request, Response, Status};
 
-use super::AdminServices;
+use super::handle::NodeHandle;
 use super::topics::{check_outcomes, origin};
 use crate::controller::{AlterQuotas, Command, QuotaAlteration};
 use crate::grpc::ResponseStream;
@@ -11,14 +11,20 @@ use crate::grpc::admin::{self as proto, AlterQuotaRequest, ListQuotasRequest, Qu
 use crate::metadata::Image;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 
+pub(super) struct QuotasService {
+    pub node: NodeHandle,
+}
+
 #[tonic::async_trait]
-impl Quotas for AdminServices {
+impl Quotas for QuotasService {
     async fn list(&self, _: Request<ListQuotasRequest>) -> Result<Response<ResponseStream<Quota>>, Status> {
-        let image = self.image()?;
+        let image = self.node.image()?;
         let select = |image: &Image| Vec::from_iter(image.quotas().iter().map(|(entity, ..)| entity.clone()));
-        let mut entities = self.read_on_worker(&image, select).await?;
+        let mut entities = self.node.read_on_worker(&image, select).await?;
         entities.dedup();
-        self.stream_from_worker(entities.into_iter().map(move |entity| describe(&image, &entity))).map(Response::new)
+        self.node
+            .stream_from_worker(entities.into_iter().map(move |entity| describe(&image, &entity)))
+            .map(Response::new)
     }
 
     async fn alter(&self, request: Request<AlterQuotaRequest>) -> Result<Response<Quota>, Status> {
@@ -34,8 +40,8 @@ impl Quotas for AdminServices {
         let values = changes.map(|(key, value)| Ok((parse_kind(key)?, value))).collect::<Result<_, Status>>()?;
         let entities = vec![QuotaAlteration { entity: entity.clone(), values }];
         let command = Command::AlterQuotas(AlterQuotas { entities, validate_only: false });
-        check_outcomes(self.submit_or_validate(command, &origin, validate_only).await?)?;
-        let mut quota = describe(&*self.image()?, &entity);
+        check_outcomes(self.node.submit_or_validate(command, &origin, validate_only).await?)?;
+        let mut quota = describe(&*self.node.image()?, &entity);
         if validate_only {
             quota.limits.retain(|key, _| !unset.contains(key));
             quota.limits.extend(set);

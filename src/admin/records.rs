@@ -10,6 +10,7 @@
 //! shares its thread with Raft. The reactor starts with the first request.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::{Arc, MutexGuard, Weak};
 use std::task::Context;
 use std::time::Duration;
@@ -22,12 +23,13 @@ use tokio::task::yield_now;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Request, Response, Status};
 
-use super::AdminServices;
+use super::handle::NodeHandle;
 use super::record_decoder::RecordDecoder;
-use super::records_state::{CachedWriter, CallerKey, MAX_ADMIN_PRODUCE_CALLS, PendingCommits};
-use super::registry_client::RegistryClient;
+use super::registry_client::{RegistryClient, RegistryClientFactory};
+use super::relay::Relay;
 use super::search::Search;
 use super::topics::find_topic;
+use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::entropy::Entropy;
 use crate::base::ids::{Offset, PartitionIndex};
@@ -50,7 +52,16 @@ use crate::grpc::limits::{
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::security::Principal;
-use crate::server::http_auth::{Caller, Permit};
+use crate::server::http_auth::{Caller, Limiter, Permit};
+use crate::server::lazy_reactor::LazyReactor;
+
+/// `Records/Consume` calls on one node. Each holds a decompressed batch, and a fetch response from each broker.
+const MAX_RECORD_READERS: usize = 16;
+const MAX_RECORD_READERS_PER_USER: usize = 4;
+
+/// `Records/Produce` calls in progress on one node, and producers that the node keeps for further calls.
+const MAX_ADMIN_PRODUCE_CALLS: usize = 16;
+const MAX_ADMIN_PRODUCE_CALLS_PER_USER: usize = 8;
 
 /// How often a search reports its progress.
 const SEARCH_PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -63,10 +74,38 @@ const ADMIN_PRODUCER_LIFETIME: Duration = Duration::from_secs(60);
 
 const TYPE_HINT: &str = "hint: `dohle group list` shows the type; use --share-group only for a share group";
 
+/// Everything about a caller that affects its permissions: its name, its address, and whether it has the admin token.
+type CallerKey = (Principal, IpAddr, bool);
+
+/// The channel on which a reader reports the result of a commit.
+type CommitReply = oneshot::Sender<Result<bool, Status>>;
+
+/// The readers that wait for a `Commit` call, by commit token.
+type PendingCommits = BTreeMap<String, (Principal, oneshot::Sender<CommitReply>)>;
+
+struct CachedWriter {
+    cluster: KafkaCluster,
+    writer: RecordWriter,
+}
+
+/// Clones share the reactor and the limits, because `offload_produce` needs them too.
+#[derive(Clone)]
+pub(super) struct RecordsService {
+    node: NodeHandle,
+    relay: Arc<Relay>,
+    registry: Arc<RegistryClientFactory>,
+    reactor: Arc<LazyReactor>,
+    readers: Limiter,
+    produce_calls: Limiter,
+    /// The writers of recent callers. A writer is reused because partitions remember every producer id for a day.
+    writers: Arc<Mutex<BTreeMap<CallerKey, Weak<CachedWriter>>>>,
+    commits: Arc<Mutex<PendingCommits>>,
+}
+
 /// Runs a `Produce` call on the service's reactor, including the decoding of its message, which may have a million
 /// elements. The call takes its permit first, so that few messages wait for the reactor. Other requests pass through.
 pub(super) async fn offload_produce(
-    State(admin): State<AdminServices>,
+    State(records): State<RecordsService>,
     mut request: axum::extract::Request,
     next: Next,
 ) -> axum::response::Response {
@@ -75,7 +114,7 @@ pub(super) async fn offload_produce(
         return next.run(request).await;
     };
     let run = async {
-        let records = &admin.state()?.records;
+        records.node.state()?; // the reactor must not start before the node has joined its cluster
         request.extensions_mut().insert(Arc::new(records.produce_calls.try_acquire(&caller.principal)?));
         // On an open port, the body has not been received yet, and a frozen caller must not keep the permit.
         let call = records.reactor.call(move || async move { Ok(next.run(request).await) });
@@ -86,7 +125,7 @@ pub(super) async fn offload_produce(
 }
 
 #[tonic::async_trait]
-impl Records for AdminServices {
+impl Records for RecordsService {
     async fn produce(&self, request: Request<ProduceRecordsRequest>) -> Result<Response<ProducedRecords>, Status> {
         let caller = Caller::of(&request)?;
         let ProduceRecordsRequest { topic, records, .. } = request.get_ref();
@@ -103,10 +142,10 @@ impl Records for AdminServices {
             return Err(Status::invalid_argument(format!("a call can write {MAX_ADMIN_PRODUCE_HEADERS} headers")));
         }
         let permit = request.extensions().get::<Arc<Permit>>().cloned(); // from `offload_produce`
-        let cluster = self.kafka(&request)?;
-        let writers = Arc::clone(&self.state()?.records.writers);
+        let cluster = self.relay.kafka(&request)?;
+        let writers = Arc::clone(&self.writers);
         let key = (caller.principal, caller.address.ip(), caller.is_local_operator);
-        let seed = self.state()?.world.entropy.next_u64();
+        let seed = self.node.state()?.world.entropy.next_u64();
         let request = request.into_inner();
         let (reply, response) = oneshot::channel();
         let task = move || async move {
@@ -118,7 +157,7 @@ impl Records for AdminServices {
                 sleep(ADMIN_PRODUCER_LIFETIME).await; // the cache entry is valid while this task holds the writer
             }
         };
-        self.state()?.records.reactor.spawn(task).await;
+        self.reactor.spawn(task).await;
         response.await.map_err(|_| Status::unknown("the node stopped during the write"))?.map(Response::new)
     }
 
@@ -130,25 +169,25 @@ impl Records for AdminServices {
         let message = request.get_ref();
         self.check_record_access(&caller, Operation::Read, &message.topic, message.partitions.iter().copied())?;
         if !message.group.is_empty() {
-            caller.require(&*self.image()?, Operation::Read, ResourceType::Group, &message.group)?;
+            caller.require(&*self.node.image()?, Operation::Read, ResourceType::Group, &message.group)?;
         }
         let options = read_options(message)?;
         let search = Search::from_request(message)?;
-        let cluster = self.kafka(&request)?;
+        let cluster = self.relay.kafka(&request)?;
         let is_share_group = message.is_share_group;
         let (chunks, mut receiver) = mpsc::channel(1);
-        let permit = Arc::new(self.state()?.records.readers.try_acquire(&caller.principal)?);
-        let registry = message.decode.then(|| self.registry_client(caller.clone())).transpose()?;
+        let permit = Arc::new(self.readers.try_acquire(&caller.principal)?);
+        let registry = message.decode.then(|| self.registry.client(caller.clone())).transpose()?;
         let task = ReaderTask {
             chunks,
             registry,
             is_share_group,
             principal: caller.principal,
-            commits: Arc::clone(&self.state()?.records.commits),
-            entropy: Arc::clone(&self.state()?.world.entropy),
+            commits: Arc::clone(&self.commits),
+            entropy: Arc::clone(&self.node.state()?.world.entropy),
             _permit: Arc::clone(&permit),
         };
-        self.state()?.records.reactor.spawn(move || task.run(cluster, options, search)).await;
+        self.reactor.spawn(move || task.run(cluster, options, search)).await;
         let poll = move |context: &mut Context<'_>| {
             let _permit = &permit; // the last chunk can wait here after the task has ended
             receiver.poll_recv(context)
@@ -158,11 +197,12 @@ impl Records for AdminServices {
 
     async fn commit(&self, request: Request<CommitRecordsRequest>) -> Result<Response<CommitRecordsResponse>, Status> {
         let caller = Caller::of(&request)?;
+        self.node.state()?; // a node that is still starting reports that, and not an unknown token
         let CommitRecordsRequest { commit_token, validate_only } = request.into_inner();
         let ended = || Status::failed_precondition("no Consume call of this user is waiting for this commit token");
         let (reply, response) = oneshot::channel();
         {
-            let mut commits = lock(&self.state()?.records.commits);
+            let mut commits = lock(&self.commits);
             commits.get(&commit_token).filter(|(owner, _)| *owner == caller.principal).ok_or_else(ended)?;
             if validate_only {
                 return Ok(Response::new(CommitRecordsResponse { is_committed: false }));
@@ -174,7 +214,24 @@ impl Records for AdminServices {
     }
 }
 
-impl AdminServices {
+impl RecordsService {
+    pub fn new(world: &World, node: NodeHandle, relay: Arc<Relay>, registry: Arc<RegistryClientFactory>) -> Self {
+        Self {
+            node,
+            relay,
+            registry,
+            reactor: Arc::new(LazyReactor::new(world, "admin-records")),
+            readers: Limiter::new("record readers", MAX_RECORD_READERS, MAX_RECORD_READERS_PER_USER),
+            produce_calls: Limiter::new(
+                "concurrent Produce calls",
+                MAX_ADMIN_PRODUCE_CALLS,
+                MAX_ADMIN_PRODUCE_CALLS_PER_USER,
+            ),
+            writers: Arc::default(),
+            commits: Arc::default(),
+        }
+    }
+
     /// Checks the caller's permission, and that the topic and the partitions exist.
     fn check_record_access(
         &self,
@@ -183,7 +240,7 @@ impl AdminServices {
         name: &str,
         mut partitions: impl Iterator<Item = i32>,
     ) -> Result<(), Status> {
-        let image = self.image()?;
+        let image = self.node.image()?;
         caller.require(&image, operation, ResourceType::Topic, name)?;
         let topic = find_topic(&image, caller, name)?;
         if operation == Operation::Write && image.is_internal_topic(name) {

@@ -1,14 +1,14 @@
 //! Sends requests to the schema registry on behalf of an admin caller, and resolves the references of schemas.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use http::Method;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tonic::{Code, Status};
 
-use super::AdminServices;
+use super::handle::NodeHandle;
 use crate::base::executor::Worker;
 use crate::coordinator::registry::{ErrorMessage, SchemaMessage, encode_path_segment};
 use crate::grpc::admin::SchemaDependency;
@@ -25,11 +25,22 @@ pub(super) struct RegistryClient {
     pub worker: Arc<dyn Worker>,
 }
 
-impl AdminServices {
-    pub(super) fn registry_client(&self, caller: Caller) -> Result<RegistryClient, Status> {
-        let state = self.state()?;
-        let worker = Arc::clone(state.schema_worker.get_or_init(|| state.world.executor.worker("admin-schemas")));
-        Ok(RegistryClient { registry: self.schema_registry()?.clone(), caller, worker })
+/// Creates the clients of the `Schemas` and `Records` services, which share one worker.
+pub(super) struct RegistryClientFactory {
+    node: NodeHandle,
+    /// The worker starts with the first request that needs it.
+    worker: OnceLock<Arc<dyn Worker>>,
+}
+
+impl RegistryClientFactory {
+    pub fn new(node: NodeHandle) -> Self {
+        Self { node, worker: OnceLock::new() }
+    }
+
+    pub fn client(&self, caller: Caller) -> Result<RegistryClient, Status> {
+        let state = self.node.state()?;
+        let worker = Arc::clone(self.worker.get_or_init(|| state.world.executor.worker("admin-schemas")));
+        Ok(RegistryClient { registry: state.services.schema_registry.clone(), caller, worker })
     }
 }
 

@@ -1,4 +1,6 @@
-//! Routes gRPC requests on the admin port to their services.
+//! Creates the gRPC services of the admin port, and routes requests to them.
+
+use std::sync::Arc;
 
 use axum::Router;
 use axum::middleware::{from_fn_with_state, map_response};
@@ -6,8 +8,35 @@ use axum::response::Response;
 use http::HeaderValue;
 use tonic::service::Routes;
 
+use super::acls::AclsService;
+use super::clients::ClientsService;
+use super::cluster::ClusterService;
+use super::configs::ConfigsService;
+use super::deleted_topics::DeletedTopicsService;
+use super::events::EventsService;
+use super::explain::ExplainService;
+use super::groups::GroupsService;
+use super::grpc_health;
+use super::handle::NodeHandle;
+use super::history::queries::HistoryQueries;
+use super::history::replay::History;
 use super::limits::MAX_ADMIN_LOOKUP_BYTES;
-use super::{AdminServices, grpc_health, records};
+use super::logs::LogsService;
+use super::metadata::MetadataService;
+use super::nodes::NodesService;
+use super::partitions::PartitionsService;
+use super::quorum::QuorumService;
+use super::quotas::QuotasService;
+use super::records::{RecordsService, offload_produce};
+use super::registry_client::RegistryClientFactory;
+use super::relay::Relay;
+use super::schemas::SchemasService;
+use super::security::SecurityService;
+use super::strays::StraysService;
+use super::topics::TopicsService;
+use super::transactions::TransactionsService;
+use super::users::UsersService;
+use crate::base::World;
 use crate::grpc::limits::MAX_ADMIN_PRODUCE_BYTES;
 use crate::grpc::{ADMIN_DESCRIPTORS, STALE_HEADER, admin as proto};
 use crate::schema::limits::MAX_SCHEMA_BYTES;
@@ -40,27 +69,38 @@ const MAX_RELAYED_REQUEST_BYTES: usize = 256 * 1024;
 const MAX_ADMIN_SCHEMA_BYTES: usize = MAX_SCHEMA_BYTES + 128 * 1024;
 
 /// Returns the routes of the admin services, the gRPC health service and reflection.
-pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
-    let services = Routes::new(ClusterServer::new(admin.clone()))
-        .add_service(NodesServer::new(admin.clone()))
-        .add_service(QuorumServer::new(admin.clone()))
-        .add_service(TopicsServer::new(admin.clone()))
-        .add_service(PartitionsServer::new(admin.clone()))
-        .add_service(LogsServer::new(admin.clone()))
-        .add_service(ClientsServer::new(admin.clone()))
-        .add_service(ConfigsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(GroupsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(TransactionsServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(RecordsServer::new(admin.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
-        .add_service(SchemasServer::new(admin.clone()).max_decoding_message_size(MAX_ADMIN_SCHEMA_BYTES))
-        .add_service(StraysServer::new(admin.clone()))
-        .add_service(DeletedTopicsServer::new(admin.clone()))
-        .add_service(MetadataServer::new(admin.clone()))
-        .add_service(EventsServer::new(admin.clone()))
-        .add_service(ExplainServer::new(admin.clone()).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(UsersServer::new(admin.clone()))
-        .add_service(AclsServer::new(admin.clone()))
-        .add_service(QuotasServer::new(admin.clone()))
+pub(super) fn routes(world: &World, node: &NodeHandle, security: &SecurityService, health: Health) -> Router {
+    // Several services share each of these, and thus its threads and limits. A thread starts with its first request.
+    let relay = Arc::new(Relay::new(world, node.clone()));
+    let registry = Arc::new(RegistryClientFactory::new(node.clone()));
+    let history = History::new(world, node.clone());
+    let queries = Arc::new(HistoryQueries::new(world, node.clone(), history.clone()));
+
+    let configs = ConfigsService { node: node.clone(), relay: Arc::clone(&relay) };
+    let groups = GroupsService { relay: Arc::clone(&relay) };
+    let transactions = TransactionsService { relay: Arc::clone(&relay) };
+    let records = RecordsService::new(world, node.clone(), Arc::clone(&relay), Arc::clone(&registry));
+    let explain = ExplainService::new(node.clone(), Arc::clone(&relay), history);
+    let services = Routes::new(ClusterServer::new(ClusterService::new(node.clone(), security.clone())))
+        .add_service(NodesServer::new(NodesService { node: node.clone(), relay: Arc::clone(&relay) }))
+        .add_service(QuorumServer::new(QuorumService { node: node.clone() }))
+        .add_service(TopicsServer::new(TopicsService { node: node.clone() }))
+        .add_service(PartitionsServer::new(PartitionsService { node: node.clone() }))
+        .add_service(LogsServer::new(LogsService::new(node.clone(), relay)))
+        .add_service(ClientsServer::new(ClientsService::new(node.clone())))
+        .add_service(ConfigsServer::new(configs).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(GroupsServer::new(groups).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(TransactionsServer::new(transactions).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(RecordsServer::new(records.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
+        .add_service(SchemasServer::new(SchemasService { registry }).max_decoding_message_size(MAX_ADMIN_SCHEMA_BYTES))
+        .add_service(StraysServer::new(StraysService { node: node.clone() }))
+        .add_service(DeletedTopicsServer::new(DeletedTopicsService { node: node.clone() }))
+        .add_service(MetadataServer::new(MetadataService { node: node.clone(), queries: Arc::clone(&queries) }))
+        .add_service(EventsServer::new(EventsService { node: node.clone(), queries }))
+        .add_service(ExplainServer::new(explain).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+        .add_service(UsersServer::new(UsersService { node: node.clone() }))
+        .add_service(AclsServer::new(AclsService { node: node.clone(), security: security.clone() }))
+        .add_service(QuotasServer::new(QuotasService { node: node.clone() }))
         .add_service(grpc_health::service(health.clone(), &SERVICES));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -79,7 +119,7 @@ pub(crate) fn routes(admin: &AdminServices, health: Health) -> Router {
         std::future::ready(response)
     };
     // Unknown paths get an HTTP 404, which gRPC clients also understand.
-    let router = services.into_axum_router().layer(from_fn_with_state(admin.clone(), records::offload_produce));
+    let router = services.into_axum_router().layer(from_fn_with_state(records, offload_produce));
     router.layer(map_response(mark_stale)).reset_fallback()
 }
 

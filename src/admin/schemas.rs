@@ -2,14 +2,15 @@
 //!
 //! The requests carry the caller's identity, so the registry checks the ACLs.
 
+use std::sync::Arc;
+
 use futures_util::stream::{self, StreamExt, TryStreamExt};
 use http::Method;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tonic::{Code, Request, Response, Status};
 
-use super::AdminServices;
-use super::registry_client::{RegistryClient, subject_path, version_path};
+use super::registry_client::{RegistryClient, RegistryClientFactory, subject_path, version_path};
 use crate::coordinator::registry::{
     CompatibilityMessage, SchemaMessage, SchemaReference, SummaryMessage, encode_path_segment,
 };
@@ -22,13 +23,17 @@ use crate::grpc::admin::{
 };
 use crate::server::http_auth::Caller;
 
+pub(super) struct SchemasService {
+    pub registry: Arc<RegistryClientFactory>,
+}
+
 #[tonic::async_trait]
-impl Schemas for AdminServices {
+impl Schemas for SchemasService {
     async fn list(
         &self,
         request: Request<ListSubjectsRequest>,
     ) -> Result<Response<ResponseStream<SubjectSummary>>, Status> {
-        let client = self.registry_client(Caller::of(&request)?)?;
+        let client = self.registry.client(Caller::of(&request)?)?;
         let first: Vec<SummaryMessage> = client.get("/subject-summaries").await?;
         // Further pages are fetched as the caller reads, so that a call does not hold all subjects in memory.
         let pages = stream::try_unfold((client, first), |(client, page)| async move {
@@ -43,7 +48,7 @@ impl Schemas for AdminServices {
         &self,
         request: Request<ListVersionsRequest>,
     ) -> Result<Response<ResponseStream<SchemaVersion>>, Status> {
-        let client = self.registry_client(Caller::of(&request)?)?;
+        let client = self.registry.client(Caller::of(&request)?)?;
         let subject = request.into_inner().subject;
         let versions: Vec<i32> = client.get(&format!("{}/versions", subject_path(&subject)?)).await?;
         let results = stream::iter(versions).then(move |version| {
@@ -57,7 +62,7 @@ impl Schemas for AdminServices {
     }
 
     async fn describe(&self, request: Request<DescribeSchemaRequest>) -> Result<Response<RegisteredSchema>, Status> {
-        let client = self.registry_client(Caller::of(&request)?)?;
+        let client = self.registry.client(Caller::of(&request)?)?;
         let DescribeSchemaRequest { subject, version, id, include_dependencies } = request.into_inner();
         let schema: SchemaMessage = match id {
             None => client.get(&version_path(&subject, version)?).await?,
@@ -77,7 +82,7 @@ impl Schemas for AdminServices {
     }
 
     async fn register(&self, request: Request<NewSchema>) -> Result<Response<SchemaVersion>, Status> {
-        let client = self.registry_client(Caller::of(&request)?)?;
+        let client = self.registry.client(Caller::of(&request)?)?;
         let schema = request.into_inner();
         let NewSchema { subject, schema_type, normalize, validate_only, .. } = &schema;
         let target = format!("{}{}/versions?normalize={normalize}", prefix(*validate_only), subject_path(subject)?);
@@ -92,7 +97,7 @@ impl Schemas for AdminServices {
     }
 
     async fn check(&self, request: Request<NewSchema>) -> Result<Response<SchemaCheck>, Status> {
-        let client = self.registry_client(Caller::of(&request)?)?;
+        let client = self.registry.client(Caller::of(&request)?)?;
         let schema = request.into_inner();
         let path = subject_path(&schema.subject)?;
         let target = format!("/compatibility{path}/versions?verbose=true&normalize={}", schema.normalize);
@@ -102,7 +107,7 @@ impl Schemas for AdminServices {
     }
 
     async fn delete(&self, request: Request<DeleteSchemaRequest>) -> Result<Response<DeletedSchema>, Status> {
-        let client = self.registry_client(Caller::of(&request)?)?;
+        let client = self.registry.client(Caller::of(&request)?)?;
         let DeleteSchemaRequest { subject, version, permanent, validate_only } = request.into_inner();
         let path = if version.is_some() { version_path(&subject, version)? } else { subject_path(&subject)? };
         let target = format!("{}{path}?permanent={permanent}", prefix(validate_only));
@@ -117,7 +122,7 @@ impl Schemas for AdminServices {
         &self,
         request: Request<DescribeCompatibilityRequest>,
     ) -> Result<Response<CompatibilityLevel>, Status> {
-        let client = self.registry_client(Caller::of(&request)?)?;
+        let client = self.registry.client(Caller::of(&request)?)?;
         let subject = request.into_inner().subject;
         let compatibility = get_compatibility(&client, subject.as_deref()).await?;
         Ok(Response::new(CompatibilityLevel { subject, compatibility }))
@@ -127,7 +132,7 @@ impl Schemas for AdminServices {
         &self,
         request: Request<AlterCompatibilityRequest>,
     ) -> Result<Response<CompatibilityLevel>, Status> {
-        let client = self.registry_client(Caller::of(&request)?)?;
+        let client = self.registry.client(Caller::of(&request)?)?;
         let AlterCompatibilityRequest { subject, compatibility, validate_only } = request.into_inner();
         let target = format!("{}{}", prefix(validate_only), config_path(subject.as_deref())?);
         client.call::<Value>(Method::PUT, &target, Some(json!({ "compatibility": compatibility }))).await?;

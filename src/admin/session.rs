@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::{Request, Status};
 
-use super::AdminServices;
+use super::relay::Relay;
 use crate::base::clock::{WallClock, WallMillis};
 use crate::base::spelling::nearest;
 use crate::client::KafkaCluster;
@@ -32,7 +32,7 @@ pub(super) struct RelaySession {
     change: watch::Sender<Option<String>>,
 }
 
-impl AdminServices {
+impl Relay {
     /// Runs `operation` with the request's session and message, as [`Self::run_relayed`] does.
     pub(super) async fn run_session<R: Send + 'static, T: Send + 'static, F>(
         &self,
@@ -46,8 +46,9 @@ impl AdminServices {
         let caller = Caller::of(&request)?;
         let principal = caller.principal.clone();
         let (change, last_change) = watch::channel(None);
-        let session =
-            RelaySession { cluster, caller, image: self.image()?, clock: Arc::clone(&self.state()?.clock), change };
+        let image = self.node.image()?;
+        let clock = Arc::clone(&self.node.state()?.world.clock);
+        let session = RelaySession { cluster, caller, image, clock, change };
         let message = request.into_inner();
         let result = self.run_relayed(&principal, move || operation(session, message)).await;
         result.map_err(|status| match &*last_change.borrow() {

@@ -4,10 +4,9 @@
 
 use tonic::{Request, Response, Status};
 
-use super::{AdminServices, convert, min_isr};
+use super::handle::NodeHandle;
+use super::{convert, min_isr};
 use crate::base::ids::TopicId;
-use crate::broker::SubmitError;
-use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::config::key;
 use crate::controller::{
     Command, CreatePartitions, CreateTopics, DeleteTopics, NewPartitions, NewTopic, Rejection, RejectionCode, Reply,
@@ -28,29 +27,33 @@ use crate::metadata::topics::{Topic as MetadataTopic, check_name};
 use crate::security::Principal;
 use crate::server::http_auth::Caller;
 
+pub(super) struct TopicsService {
+    pub node: NodeHandle,
+}
+
 #[tonic::async_trait]
-impl Topics for AdminServices {
+impl Topics for TopicsService {
     async fn list(
         &self,
         request: Request<ListTopicsRequest>,
     ) -> Result<Response<ResponseStream<TopicSummary>>, Status> {
         let caller = Caller::of(&request)?;
         let with_internal = request.into_inner().include_internal;
-        let image = self.image()?;
+        let image = self.node.image()?;
         let select = move |image: &Image| -> Vec<TopicId> {
             let selected =
                 visible_topics(image, &caller).filter(|topic| with_internal || !image.is_internal_topic(&topic.name));
             selected.map(|topic| topic.id).collect()
         };
-        let selected = self.read_on_worker(&image, select).await?;
+        let selected = self.node.read_on_worker(&image, select).await?;
         let summaries =
             selected.into_iter().filter_map(move |id| Some(convert::summary(&image, image.topics().get(id)?)));
-        self.stream_from_worker(summaries).map(Response::new)
+        self.node.stream_from_worker(summaries).map(Response::new)
     }
 
     async fn describe(&self, request: Request<DescribeTopicRequest>) -> Result<Response<Topic>, Status> {
         let caller = Caller::of(&request)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         let DescribeTopicRequest { name, omit_partitions } = request.into_inner();
         let to_message = if omit_partitions { convert::topic_without_partitions } else { convert::topic };
         let describe = move |image: &Image| -> Result<Topic, Status> {
@@ -60,21 +63,21 @@ impl Topics for AdminServices {
             }
             Ok(topic)
         };
-        self.read_on_worker(&image, describe).await?.map(Response::new)
+        self.node.read_on_worker(&image, describe).await?.map(Response::new)
     }
 
     async fn create(&self, request: Request<CreateTopicRequest>) -> Result<Response<CreatedTopic>, Status> {
         let caller = Caller::of(&request)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         if !caller.may_on_cluster(&image, Operation::Create) {
             caller.require(&image, Operation::Create, ResourceType::Topic, &request.get_ref().name)?;
         }
         let origin = origin(&request, "Topics/Create");
         let own_min_isr = request.get_ref().configs.get(MIN_INSYNC_REPLICAS).cloned();
-        let mut reply = self.submit(&create_command(request.into_inner())?, &origin).await?;
-        hide_collisions(&mut reply, &*self.image()?, &caller);
+        let mut reply = self.node.submit(&create_command(request.into_inner())?, &origin).await?;
+        hide_collisions(&mut reply, &*self.node.image()?, &caller);
         let mut created = to_created_topic(reply)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         if own_min_isr.is_some() || caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, &created.name) {
             let inherited = image.configs().value(&ConfigScope::Cluster, MIN_INSYNC_REPLICAS);
             let configured = min_isr::parse(own_min_isr.as_deref().or(inherited));
@@ -89,14 +92,14 @@ impl Topics for AdminServices {
         request: Request<AddPartitionsRequest>,
     ) -> Result<Response<AddedPartitions>, Status> {
         let caller = Caller::of(&request)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         let origin = origin(&request, "Topics/AddPartitions");
         let AddPartitionsRequest { name, total, validate_only } = request.into_inner();
         caller.require(&image, Operation::Alter, ResourceType::Topic, &name)?;
         let before = find_topic(&image, &caller, &name)?.partition_count() as u32;
         let topics = vec![NewPartitions { name: name.clone(), count: total, assignments: None }];
         let command = Command::CreatePartitions(CreatePartitions { topics, validate_only });
-        let Reply::ExpandedTopics(mut topics) = self.submit(&command, &origin).await? else {
+        let Reply::ExpandedTopics(mut topics) = self.node.submit(&command, &origin).await? else {
             return Err(unexpected_reply());
         };
         topics.pop().ok_or_else(unexpected_reply)?.outcome.map_err(|rejection| to_status(&rejection))?;
@@ -105,7 +108,7 @@ impl Topics for AdminServices {
 
     async fn delete(&self, request: Request<DeleteTopicRequest>) -> Result<Response<DeletedTopic>, Status> {
         let caller = Caller::of(&request)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         // As in Kafka, `Delete` on the cluster applies to all topics.
         if !caller.may_on_cluster(&image, Operation::Delete) {
             caller.require(&image, Operation::Delete, ResourceType::Topic, &request.get_ref().name)?;
@@ -118,40 +121,19 @@ impl Topics for AdminServices {
             (Some(_), _) => return Err(Status::failed_precondition("the topic has been deleted or created again")),
         };
         let delete = DeleteTopics { topics: vec![topic], validate_only: false };
-        let reply = self.submit_or_validate(Command::DeleteTopics(delete), &origin, validate_only).await?;
+        let reply = self.node.submit_or_validate(Command::DeleteTopics(delete), &origin, validate_only).await?;
         let mut deleted = to_deleted_topic(reply)?;
-        let image = self.image()?;
+        let image = self.node.image()?;
         let kept = deleted.topic_id.parse::<TopicId>().ok().and_then(|id| image.restorable().get(id));
         deleted.restorable_until_ms = kept.map(|it| it.deletion.expires_at.0);
         if let Some(topic) = image.topics().named(&deleted.name).filter(|_| validate_only) {
             // This is an estimate, because the controller uses its own clock and default.
-            let broker = self.broker()?;
+            let broker = self.node.broker()?;
             let default_ms = broker.settings().number(key!("dohle.topic.delete.grace.ms"));
             let end = grace_period_end(&image, default_ms, topic.partition_count(), broker.world().clock.now());
             deleted.restorable_until_ms = end.map(|end| end.0);
         }
         Ok(Response::new(deleted))
-    }
-}
-
-impl AdminServices {
-    /// Submits a command. With `validate_only`, the controller decides it and discards its records.
-    pub(super) async fn submit_or_validate(
-        &self,
-        command: Command,
-        origin: &RecordOrigin,
-        validate_only: bool,
-    ) -> Result<Reply, Status> {
-        self.submit(&if validate_only { Command::DryRun(Box::new(command)) } else { command }, origin).await
-    }
-
-    pub(super) async fn submit(&self, command: &Command, origin: &RecordOrigin) -> Result<Reply, Status> {
-        let timeout = COMMAND_TIMEOUT;
-        self.broker()?.submit(command, origin, timeout).await.map_err(|error| match error {
-            SubmitError::Rejected(rejection) => to_status(&rejection),
-            SubmitError::Unknown(_) => Status::unknown(error.to_string()),
-            SubmitError::NotReady(_) => Status::unavailable(error.to_string()),
-        })
     }
 }
 
@@ -254,7 +236,7 @@ pub(super) fn to_status(rejection: &Rejection) -> Status {
         RejectionCode::UnknownTopicOrPartition
         | RejectionCode::UnknownTopicId
         | RejectionCode::BrokerIdNotRegistered => Status::not_found(message),
-        // `admin_auth` retries a request that fails with this code.
+        // `http_auth` retries a request that fails with this code.
         RejectionCode::StaleAcls => Status::aborted(
             "the controller rejected the change, because the ACLs changed after it was authorized\nhint: try again",
         ),

@@ -1,14 +1,16 @@
 //! The `Transactions` service, which lists, describes and aborts transactions.
 //!
-//! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`kafka.rs`).
+//! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`relay.rs`).
+
+use std::sync::Arc;
 
 use futures_util::stream::{self, StreamExt};
 use jiff::Timestamp;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::AdminServices;
 use super::limits::RELAY_RETRY_TIMEOUT;
+use super::relay::Relay;
 use super::session::{RelaySession, log_outcome, not_found};
 use crate::base::clock::WallMillis;
 use crate::base::ids::ProducerId;
@@ -24,13 +26,17 @@ use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::describe_producers::ProducerState;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 
+pub(super) struct TransactionsService {
+    pub relay: Arc<Relay>,
+}
+
 #[tonic::async_trait]
-impl Transactions for AdminServices {
+impl Transactions for TransactionsService {
     async fn list(
         &self,
         request: Request<ListTransactionsRequest>,
     ) -> Result<Response<ResponseStream<TransactionSummary>>, Status> {
-        let transactions = self.run_session(request, list).await?;
+        let transactions = self.relay.run_session(request, list).await?;
         Ok(Response::new(stream::iter(transactions).map(Ok).boxed()))
     }
 
@@ -38,11 +44,11 @@ impl Transactions for AdminServices {
         &self,
         request: Request<DescribeTransactionRequest>,
     ) -> Result<Response<TransactionDetails>, Status> {
-        self.run_session(request, describe).await.map(Response::new)
+        self.relay.run_session(request, describe).await.map(Response::new)
     }
 
     async fn abort(&self, request: Request<AbortTransactionRequest>) -> Result<Response<TransactionSummary>, Status> {
-        self.run_session(request, abort).await.map(Response::new)
+        self.relay.run_session(request, abort).await.map(Response::new)
     }
 }
 

@@ -4,7 +4,7 @@
 
 use tonic::{Request, Response, Status};
 
-use super::AdminServices;
+use super::handle::NodeHandle;
 use super::topics::{check_outcomes, origin};
 use crate::controller::{AlterUsers, Command, UserAlteration};
 use crate::grpc::ResponseStream;
@@ -15,18 +15,22 @@ use crate::metadata::record::RecordOrigin;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 use crate::server::http_auth::Caller;
 
+pub(super) struct UsersService {
+    pub node: NodeHandle,
+}
+
 #[tonic::async_trait]
-impl Users for AdminServices {
+impl Users for UsersService {
     async fn list(&self, _: Request<ListUsersRequest>) -> Result<Response<ResponseStream<User>>, Status> {
         let select = |image: &Image| Vec::from_iter(image.users().names().map(|name| describe(image, name)));
-        let users = self.read_on_worker(&self.image()?, select).await?;
-        self.stream_from_worker(users.into_iter()).map(Response::new)
+        let users = self.node.read_on_worker(&self.node.image()?, select).await?;
+        self.node.stream_from_worker(users.into_iter()).map(Response::new)
     }
 
     async fn create(&self, request: Request<UserCredentials>) -> Result<Response<ChangedUser>, Status> {
         let name = &request.get_ref().name;
         self.authorize_user_change(&request, name)?;
-        if self.image()?.users().contains(name) {
+        if self.node.image()?.users().contains(name) {
             let hint = "change the password with `dohle user set-password`";
             return Err(Status::already_exists(format!("user {} already exists\nhint: {hint}", name.escape_debug())));
         }
@@ -36,13 +40,13 @@ impl Users for AdminServices {
 
     async fn set_password(&self, request: Request<UserCredentials>) -> Result<Response<ChangedUser>, Status> {
         self.authorize_user_change(&request, &request.get_ref().name)?;
-        find_user(&*self.image()?, &request.get_ref().name)?;
+        find_user(&*self.node.image()?, &request.get_ref().name)?;
         let origin = origin(&request, "Users/SetPassword");
         self.store_credentials(request.into_inner(), &origin).await.map(Response::new)
     }
 
     async fn delete(&self, request: Request<DeleteUserRequest>) -> Result<Response<User>, Status> {
-        let image = self.image()?;
+        let image = self.node.image()?;
         let name = &request.get_ref().name;
         self.authorize_user_change(&request, name)?;
         let user = find_user(&image, name)?;
@@ -51,15 +55,15 @@ impl Users for AdminServices {
             Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: name.clone(), credentials }] });
         let origin = origin(&request, "Users/Delete");
         let validate_only = request.get_ref().validate_only;
-        check_outcomes(self.submit_or_validate(command, &origin, validate_only).await?)?;
+        check_outcomes(self.node.submit_or_validate(command, &origin, validate_only).await?)?;
         Ok(Response::new(user))
     }
 }
 
-impl AdminServices {
+impl UsersService {
     fn authorize_user_change<T>(&self, request: &Request<T>, user: &str) -> Result<(), Status> {
         let Caller { principal, is_local_operator, .. } = Caller::of(request)?;
-        if is_local_operator || self.security()?.may_alter_user(&principal, user) {
+        if is_local_operator || self.node.security()?.may_alter_user(&principal, user) {
             return Ok(());
         }
         let hint = "run the command on the node's machine, or as a user that `super.users` lists";
@@ -75,8 +79,8 @@ impl AdminServices {
         let credentials = credentials.map(|(mechanism, keys)| (mechanism, Some(to_credential(keys)))).into();
         let command =
             Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: name.clone(), credentials }] });
-        check_outcomes(self.submit_or_validate(command, origin, validate_only).await?)?;
-        let secret = self.security()?.cluster_secret();
+        check_outcomes(self.node.submit_or_validate(command, origin, validate_only).await?)?;
+        let secret = self.node.security()?.cluster_secret();
         Ok(ChangedUser { name, ca_certificate: secret.map(|secret| secret.ca_pem()) })
     }
 }

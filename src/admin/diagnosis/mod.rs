@@ -18,8 +18,10 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
-use super::history::replay::{Reader, Segment, Step};
-use super::{AdminServices, convert};
+use super::convert;
+use super::handle::NodeHandle;
+use super::history::replay::{History, Reader, Segment, Step};
+use super::relay::Relay;
 use crate::admin::limits::MAX_EXPLAINED_CAUSES;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, PartitionIndex};
@@ -33,7 +35,7 @@ use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::record::RecordOrigin;
 use crate::peer_transport::{Lane, Peer};
-use crate::server::http_auth::Caller;
+use crate::server::http_auth::{Caller, Limiter};
 use inputs::{INFO, Inputs};
 use timeline::{Timeline, Watch};
 
@@ -124,14 +126,22 @@ impl Subject {
     }
 }
 
-impl AdminServices {
-    pub(super) async fn diagnose(&self, caller: Caller, subject: Subject) -> Result<Explanation, Status> {
-        let state = self.state()?;
-        let image = self.image()?;
-        let permit = state.explanations.try_acquire(&caller.principal)?;
+/// Gathers the inputs of explanations.
+pub(super) struct Diagnoser {
+    pub node: NodeHandle,
+    pub relay: Arc<Relay>,
+    pub history: History,
+    pub explanations: Limiter,
+}
+
+impl Diagnoser {
+    pub async fn diagnose(&self, caller: Caller, subject: Subject) -> Result<Explanation, Status> {
+        let state = self.node.state()?;
+        let image = self.node.image()?;
+        let permit = self.explanations.try_acquire(&caller.principal)?;
         let may_read = |name: &str| caller.may(&image, Operation::DescribeConfigs, ResourceType::Topic, name);
         let mut inputs = Inputs {
-            now: state.clock.now(),
+            now: state.world.clock.now(),
             subject: subject.name(),
             sees_cluster: caller.may_on_cluster(&image, Operation::Describe),
             sees_settings: matches!(&subject, Subject::Topic(name) if may_read(name)),
@@ -141,7 +151,7 @@ impl AdminServices {
         let search = Search { watches: subject.watches(&inputs), image: Arc::clone(&image), caller: caller.clone() };
         let (timeline, quorum, followers) = futures_util::future::join3(
             Box::pin(self.search_history(search, inputs.now)),
-            Box::pin(self.quorum_status()),
+            Box::pin(self.node.quorum_status()),
             Box::pin(self.ask_leader(&caller, &image, &subject)),
         )
         .await;
@@ -157,20 +167,20 @@ impl AdminServices {
 
     async fn ask_leader(&self, caller: &Caller, image: &Image, subject: &Subject) -> Option<FollowersReply> {
         let Subject::Partition(name, index) = subject else { return None };
-        let state = self.state().ok()?;
+        let state = self.node.state().ok()?;
         let topic = image.topics().named(name)?;
         let leader = image.nodes().get(topic.partition(*index)?.state.leader?)?;
         let cluster_id = state.services.cluster.id.0.0.to_vec().into();
         let topic_id = topic.id.0.0.to_vec().into();
         let request = FollowersRequest { cluster_id, topic_id, partition: index.0 };
-        let network = Arc::clone(&state.network);
+        let network = Arc::clone(&state.world.network);
         let address = leader.registration.peer_address.clone();
         let ask = move || async move {
             let call = |channel| async move { LeaderLogsClient::new(channel).followers(request).await };
             let peer = Peer::new(network, address, Lane::CatchUp);
             Ok(peer.call(LOG_STATS_TIMEOUT, call).await.ok())
         };
-        timeout(EXPLAIN_SEARCH_TIME, self.run_relayed(&caller.principal, ask)).await.ok()?.ok()?
+        timeout(EXPLAIN_SEARCH_TIME, self.relay.run_relayed(&caller.principal, ask)).await.ok()?.ok()?
     }
 
     async fn search_history(&self, search: Search, now: WallMillis) -> Timeline {
@@ -184,10 +194,7 @@ impl AdminServices {
             // The search time starts here, because frozen controllers delay the choice of a reader.
             Ok(search.run(reader, now, latest.min(Instant::now() + EXPLAIN_SEARCH_TIME)).await)
         };
-        let result = match self.history() {
-            Ok(history) => timeout(EXPLAIN_HISTORY_TIMEOUT, history.run(&principal, query)).await,
-            Err(status) => Ok(Err(status)),
-        };
+        let result = timeout(EXPLAIN_HISTORY_TIMEOUT, self.history.run(&principal, query)).await;
         let limit = match result {
             Ok(Ok(timeline)) => return timeline,
             Ok(Err(status)) if sees_cluster => {

@@ -1,6 +1,6 @@
 //! The `Groups` service, which lists, describes, resets and deletes consumer groups.
 //!
-//! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`kafka.rs`).
+//! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`relay.rs`).
 
 mod lag;
 mod lookup;
@@ -9,11 +9,13 @@ mod reset;
 #[cfg(test)]
 mod tests;
 
+use std::sync::Arc;
+
 use futures_util::stream::{self, StreamExt};
 use tonic::{Request, Response, Status};
 use tracing::info;
 
-use super::AdminServices;
+use super::relay::Relay;
 use super::session::{RelaySession, check_name_count, list_changes, log_outcome};
 use crate::admin::limits::RELAY_RETRY_TIMEOUT;
 use crate::client::{Coordinator, GroupView};
@@ -26,23 +28,27 @@ use crate::grpc::admin::{
 use crate::metadata::acls::{Operation, ResourceType};
 use lookup::{ensure_inactive, require_group};
 
+pub(super) struct GroupsService {
+    pub relay: Arc<Relay>,
+}
+
 #[tonic::async_trait]
-impl Groups for AdminServices {
+impl Groups for GroupsService {
     async fn list(
         &self,
         request: Request<ListGroupsRequest>,
     ) -> Result<Response<ResponseStream<GroupSummary>>, Status> {
-        let groups = self.run_session(request, lag::list).await?;
+        let groups = self.relay.run_session(request, lag::list).await?;
         Ok(Response::new(stream::iter(groups).map(Ok).boxed()))
     }
 
     async fn describe(&self, request: Request<DescribeGroupRequest>) -> Result<Response<GroupDetails>, Status> {
-        self.run_session(request, lag::describe).await.map(Response::new)
+        self.relay.run_session(request, lag::describe).await.map(Response::new)
     }
 
     async fn reset(&self, request: Request<ResetGroupRequest>) -> Result<Response<GroupReset>, Status> {
         check_name_count(request.get_ref().topics.len(), "topics")?;
-        self.run_session(request, reset::run).await.map(Response::new)
+        self.relay.run_session(request, reset::run).await.map(Response::new)
     }
 
     async fn delete(
@@ -50,7 +56,7 @@ impl Groups for AdminServices {
         request: Request<DeleteGroupsRequest>,
     ) -> Result<Response<ResponseStream<DeletedGroup>>, Status> {
         check_name_count(request.get_ref().groups.len(), "groups")?;
-        let deleted = self.run_session(request, delete_groups).await?;
+        let deleted = self.relay.run_session(request, delete_groups).await?;
         Ok(Response::new(stream::iter(deleted).map(Ok).boxed()))
     }
 }

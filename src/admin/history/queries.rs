@@ -9,16 +9,28 @@ use tonic::Status;
 use super::listing::Listing;
 use super::log::{LogQuery, range};
 use super::past::image_at;
-use super::replay::Reader;
+use super::replay::{History, Reader};
 use super::view::View;
-use crate::admin::{AdminServices, convert};
+use crate::admin::convert;
+use crate::admin::handle::NodeHandle;
+use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::grpc::admin::{
     self as proto, MetadataAtRequest, MetadataDiffRequest, MetadataLogReply, MetadataLogRequest, MetadataState,
 };
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
-use crate::server::http_auth::{Caller, has_loaded_metadata};
+use crate::server::http_auth::{Caller, Limiter, has_loaded_metadata};
+use crate::server::lazy_reactor::LazyReactor;
+
+/// Listings of the history that a node serves concurrently, in total and for one user. Each holds an image.
+const MAX_EVENT_READERS: usize = 64;
+const MAX_EVENT_READERS_PER_USER: usize = 16;
+
+/// Followers on one node that read the history, in total and for one user. Each holds an image of its own. Further
+/// followers get changes without their origins.
+const MAX_HISTORY_FOLLOWERS: usize = 16;
+const MAX_HISTORY_FOLLOWERS_PER_USER: usize = 4;
 
 /// The topics or partitions in one message of a past state. Each takes at most a few hundred bytes.
 const MAX_STATE_ITEMS: usize = 1_000;
@@ -28,9 +40,33 @@ const MAX_FUTURE_QUERY_MS: i64 = 5_000;
 
 type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
-impl AdminServices {
+/// Answers queries for the `Metadata` and `Events` services, which share its threads and its limits.
+pub(in crate::admin) struct HistoryQueries {
+    node: NodeHandle,
+    history: History,
+    /// The thread that describes metadata changes.
+    listing_thread: LazyReactor,
+    /// The thread for listings of only new changes. It has a normal priority, so that a failover is visible at once.
+    live_thread: LazyReactor,
+    listings: Limiter,
+    /// The replays of followers. They never end, so they must not count against the limit on queries.
+    followers: Limiter,
+}
+
+impl HistoryQueries {
+    pub fn new(world: &World, node: NodeHandle, history: History) -> Self {
+        Self {
+            node,
+            history,
+            listing_thread: LazyReactor::background(world, "admin-events"),
+            live_thread: LazyReactor::new(world, "admin-live"),
+            listings: Limiter::new("event readers", MAX_EVENT_READERS, MAX_EVENT_READERS_PER_USER),
+            followers: Limiter::new("history followers", MAX_HISTORY_FOLLOWERS, MAX_HISTORY_FOLLOWERS_PER_USER),
+        }
+    }
+
     /// Lists the history. A follower's first state is taken before this returns, so it misses no later change.
-    pub(in crate::admin) async fn list_history(
+    pub async fn list_history(
         &self,
         caller: Caller,
         request: MetadataLogRequest,
@@ -44,8 +80,8 @@ impl AdminServices {
         if request.since_ms.zip(request.until_ms).is_some_and(|(since, until)| since > until) {
             return Err(Status::invalid_argument("the start is later than the end\nhint: swap --since and --until"));
         }
-        let state = self.state()?;
-        let base = self.image()?;
+        let state = self.node.state()?;
+        let base = self.node.image()?;
         if !has_loaded_metadata(&base, state.services.broker.as_ref()) {
             return Err(Status::unavailable(
                 "this node has not loaded the metadata yet\nhint: use another node with --admin",
@@ -53,17 +89,17 @@ impl AdminServices {
         }
         let view = self.view(caller, request.topic.clone())?;
         let view = View { node: request.node_id, include_routine: request.include_routine, ..view };
-        let permit = state.listings.try_acquire(&view.caller.principal)?;
-        let history = self.history()?;
-        let followers = state.followers.clone();
+        let permit = self.listings.try_acquire(&view.caller.principal)?;
+        let history = self.history.clone();
+        let followers = self.followers.clone();
         let committed = if request.only_new { None } else { history.commit_index().await };
         let (sender, mut receiver) = mpsc::channel(2);
         let expand = request.expand;
         let merge_expansions = request.merge_isr_expansions;
         let listing = Listing { view, sender: sender.clone(), expand, merge_expansions, run: None };
-        let clock = Arc::clone(&state.clock);
+        let clock = Arc::clone(&state.world.clock);
         let position = base.applied();
-        let thread = if request.only_new { &state.live_thread } else { &state.listing_thread };
+        let thread = if request.only_new { &self.live_thread } else { &self.listing_thread };
         let task = move || async move {
             let _permit = permit;
             let is_redacted = false;
@@ -82,7 +118,7 @@ impl AdminServices {
         Ok(stream::poll_fn(move |context| receiver.poll_recv(context)).boxed())
     }
 
-    pub(in crate::admin) fn diff_history(
+    pub fn diff_history(
         &self,
         caller: Caller,
         request: MetadataDiffRequest,
@@ -93,7 +129,7 @@ impl AdminServices {
             return Err(Status::invalid_argument("the first time is later than the second\nhint: swap them"));
         }
         let principal = caller.principal.clone();
-        let now = self.state()?.clock.now();
+        let now = self.node.state()?.world.clock.now();
         let view = self.view(caller, request.topic)?;
         let query = move |reader: Reader, sender| async move {
             reader.wait_for_acls(&view.caller).await?;
@@ -105,14 +141,10 @@ impl AdminServices {
             listing.send(MetadataLogReply { range: Some(range(&reader)), ..Default::default() }).await?;
             listing.add_difference(&old, &new, to.unwrap_or(now).0, true).await
         };
-        Ok(self.history()?.stream(&principal, query)?.map(|item| item.and_then(|reply| reply)).boxed())
+        Ok(self.history.stream(&principal, query)?.map(|item| item.and_then(|reply| reply)).boxed())
     }
 
-    pub(in crate::admin) fn past_state(
-        &self,
-        caller: Caller,
-        request: MetadataAtRequest,
-    ) -> Result<Replies<MetadataState>, Status> {
+    pub fn past_state(&self, caller: Caller, request: MetadataAtRequest) -> Result<Replies<MetadataState>, Status> {
         let time = self.past_time(request.timestamp_ms)?;
         let principal = caller.principal.clone();
         let view = self.view(caller, request.topic)?;
@@ -127,18 +159,24 @@ impl AdminServices {
             }
             Ok::<(), Status>(())
         };
-        self.history()?.stream(&principal, query)
+        self.history.stream(&principal, query)
     }
 
     fn view(&self, caller: Caller, topic: Option<String>) -> Result<View, Status> {
         if let Some(name) = &topic {
-            caller.require(&*self.image()?, Operation::Describe, ResourceType::Topic, name)?;
+            caller.require(&*self.node.image()?, Operation::Describe, ResourceType::Topic, name)?;
         }
-        Ok(View { caller, images: self.state()?.services.images.clone(), topic, node: None, include_routine: false })
+        Ok(View {
+            caller,
+            images: self.node.state()?.services.images.clone(),
+            topic,
+            node: None,
+            include_routine: false,
+        })
     }
 
     fn past_time(&self, time_ms: Option<i64>) -> Result<Option<WallMillis>, Status> {
-        if time_ms > Some(self.state()?.clock.now().0 + MAX_FUTURE_QUERY_MS) {
+        if time_ms > Some(self.node.state()?.world.clock.now().0 + MAX_FUTURE_QUERY_MS) {
             return Err(Status::invalid_argument("the time is in the future\nhint: times are in UTC by default"));
         }
         Ok(time_ms.map(WallMillis))

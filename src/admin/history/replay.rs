@@ -13,7 +13,8 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 use tracing::warn;
 
-use crate::admin::AdminServices;
+use crate::admin::handle::NodeHandle;
+use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId};
 use crate::grpc::controller as proto;
@@ -22,7 +23,12 @@ use crate::peer_transport::{Lane, Peer};
 use crate::quorum::SegmentDecoder;
 pub(crate) use crate::quorum::{Change, Step};
 use crate::security::Principal;
-use crate::server::http_auth::{Caller, Permit};
+use crate::server::http_auth::{Caller, Limiter, Permit};
+use crate::server::lazy_reactor::LazyReactor;
+
+/// Queries on one node, in total and for one user. Each holds an image of its own.
+const MAX_HISTORY_REPLAYS: usize = 16;
+const MAX_HISTORY_REPLAYS_PER_USER: usize = 4;
 
 /// How long a node waits for the other controllers' lists of segments, if it has one that is up to date. A frozen
 /// controller delays a query by this much.
@@ -64,24 +70,30 @@ impl From<&proto::HistorySegment> for Segment {
     }
 }
 
-/// Runs queries on the metadata history.
+/// Runs queries on the metadata history. Clones share the thread and the limit on concurrent queries.
 #[derive(Clone)]
-pub(crate) struct History(AdminServices);
-
-impl AdminServices {
-    pub(in crate::admin) fn history(&self) -> Result<History, Status> {
-        self.state().map(|_| History(self.clone()))
-    }
+pub(crate) struct History {
+    node: NodeHandle,
+    thread: Arc<LazyReactor>,
+    replays: Limiter,
 }
 
 impl History {
+    pub fn new(world: &World, node: NodeHandle) -> Self {
+        Self {
+            node,
+            thread: Arc::new(LazyReactor::background(world, "admin-history")),
+            replays: Limiter::new("history queries", MAX_HISTORY_REPLAYS, MAX_HISTORY_REPLAYS_PER_USER),
+        }
+    }
+
     /// Runs `query` off Raft's thread, within the limits on concurrent queries. Dropping the future cancels it.
     pub async fn run<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
         &self,
         principal: &Principal,
         query: impl FnOnce(Reader) -> F + Send + 'static,
     ) -> Result<T, Status> {
-        execute(self.0.clone(), self.acquire(principal)?, self.commit_index(), query).await
+        execute(self.clone(), self.acquire(principal)?, self.commit_index(), query).await
     }
 
     /// Like `run`, for a streamed response. An error that `query` returns is the last item of the stream.
@@ -95,14 +107,14 @@ impl History {
 
     /// Takes one unit of the limit on concurrent queries.
     pub(super) fn acquire(&self, principal: &Principal) -> Result<Permit, Status> {
-        self.0.state()?.replays.try_acquire(principal)
+        self.replays.try_acquire(principal)
     }
 
     /// Gets the quorum's commit index from the active controller. The future must be polled on the admin port's
     /// thread, because it may open a connection that the broker then shares.
     pub(super) fn commit_index(&self) -> BoxFuture<'static, Option<u64>> {
-        let admin = self.0.clone();
-        async move { (admin.state().ok()?.services.quorum)().await.map(|quorum| quorum.committed) }.boxed()
+        let node = self.node.clone();
+        async move { (node.state().ok()?.services.quorum)().await.map(|quorum| quorum.committed) }.boxed()
     }
 
     /// Like `stream`, for a caller that brings its own permit and commit index.
@@ -113,7 +125,7 @@ impl History {
         query: impl FnOnce(Reader, mpsc::Sender<T>) -> F + Send + 'static,
     ) -> BoxStream<'static, Result<T, Status>> {
         let (sender, items) = mpsc::channel(MAX_QUEUED_HISTORY_RESULTS);
-        let query = execute(self.0.clone(), permit, committed, move |reader| query(reader, sender)).boxed();
+        let query = execute(self.clone(), permit, committed, move |reader| query(reader, sender)).boxed();
         let results = stream::unfold(Some((items, Box::pin(maybe_done(query)))), |state| async move {
             let (mut items, mut query) = state?;
             let item = tokio::select! {
@@ -132,27 +144,27 @@ impl History {
 }
 
 async fn execute<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
-    admin: AdminServices,
+    history: History,
     permit: Permit,
     committed: BoxFuture<'static, Option<u64>>,
     query: impl FnOnce(Reader) -> F + Send + 'static,
 ) -> Result<T, Status> {
-    let state = admin.state()?;
     let committed = committed.await;
-    let admin = admin.clone();
+    let node = history.node.clone();
     let task = move || async move {
         let _permit = permit;
-        let reader = Reader::open(admin, committed).await?;
+        let reader = Reader::open(node, committed).await?;
         let result = AssertUnwindSafe(query(reader)).catch_unwind().await;
         result.unwrap_or_else(|_| Err(Status::internal("the history query failed; see the node's log")))
     };
-    state.replay_thread.call(task).await
+    history.thread.call(task).await
 }
 
 /// The history of one controller.
 #[derive(Clone)]
 pub(crate) struct Reader {
-    admin: AdminServices,
+    local: NodeHandle,
+    /// The controller.
     node: NodeId,
     peer: Arc<Peer>,
     segments: Vec<Segment>,
@@ -162,11 +174,11 @@ pub(crate) struct Reader {
 
 impl Reader {
     /// Lists the segments of all voters. Prefers the most recent history, and then the one with the most entries.
-    async fn open(admin: AdminServices, committed: Option<u64>) -> Result<Self, Status> {
-        let state = admin.state()?;
-        let min_index = admin.image()?.applied().0.max(committed.unwrap_or(0));
+    async fn open(local: NodeHandle, committed: Option<u64>) -> Result<Self, Status> {
+        let state = local.state()?;
+        let min_index = local.image()?.applied().0.max(committed.unwrap_or(0));
         let calls = state.services.voters().into_iter().map(|voter| async move {
-            let peer = Peer::new(Arc::clone(&state.network), voter.address, Lane::Control);
+            let peer = Peer::new(Arc::clone(&state.world.network), voter.address, Lane::Control);
             let request = proto::ListHistoryRequest { cluster_id: state.services.cluster.encode(), min_index };
             let call = |channel| async move { HistoryStoreClient::new(channel).list(request).await };
             let listing = peer.call(HISTORY_READ_TIMEOUT, call).await;
@@ -203,12 +215,12 @@ impl Reader {
         segments[0].is_gap = false;
         let is_complete = committed.is_some() && listing.last_index >= min_index;
         let last_index = MetadataIndex(listing.last_index);
-        Ok(Self { admin: admin.clone(), node, peer: Arc::new(peer), segments, last_index, is_complete })
+        Ok(Self { local: local.clone(), node, peer: Arc::new(peer), segments, last_index, is_complete })
     }
 
     /// Waits until this node's ACLs are as recent as the history, if ACLs apply to the caller.
     pub(super) async fn wait_for_acls(&self, caller: &Caller) -> Result<(), Status> {
-        let mut images = self.admin.state()?.services.images.clone();
+        let mut images = self.local.state()?.services.images.clone();
         let current = images.wait_for(|image| caller.acl_version.is_none() || image.applied() >= self.last_index);
         let is_current = timeout(HISTORY_READ_TIMEOUT, current).await.is_ok_and(|image| image.is_ok());
         is_current.then_some(()).ok_or_else(|| {
@@ -229,7 +241,7 @@ impl Reader {
     /// Replays from the start of the segment that contains `since` (or the oldest one), and optionally follows new
     /// changes.
     pub fn replay(&self, since: Option<WallMillis>, follow: bool) -> Result<Replay, Status> {
-        let now = self.admin.state()?.clock.now();
+        let now = self.local.state()?.world.clock.now();
         let first = since.map_or(0, |since| find_first(&self.segments, since, now));
         Ok(self.start(&self.segments[first..], follow))
     }
@@ -246,7 +258,7 @@ impl Reader {
     }
 
     async fn read(&self, segment: u64, position: u64) -> Result<proto::ReadHistoryReply, Status> {
-        let cluster_id = self.admin.state()?.services.cluster.encode();
+        let cluster_id = self.local.state()?.services.cluster.encode();
         let request = proto::ReadHistoryRequest { cluster_id, segment, position };
         let call = |channel| async move { HistoryStoreClient::new(channel).read(request).await };
         self.peer.call(HISTORY_READ_TIMEOUT, call).await.map_err(|error| self.interrupted(&error.to_string()))
@@ -331,7 +343,7 @@ impl Replay {
     }
 
     async fn fetch(&mut self, segment: &Segment, is_tail: bool) -> Result<(), Status> {
-        let applied = self.reader.admin.image()?.applied();
+        let applied = self.reader.local.image()?.applied();
         let proto::ReadHistoryReply { mut data, next_segment } = self.reader.read(segment.id, self.position).await?;
         if !is_tail {
             data.truncate((segment.bytes - self.position) as usize);

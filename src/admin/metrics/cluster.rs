@@ -1,6 +1,7 @@
 //! Metrics for partitions, replicas and controllers, mostly derived from the metadata image.
 
-use crate::admin::{ChangeCounts, NodeServices};
+use super::change_counts::ChangeCounts;
+use crate::admin::NodeServices;
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::broker::Broker;
 use crate::controller::liveness::FenceReason;

@@ -1,4 +1,5 @@
-//! The consumer group metrics of kafka_exporter. Only a group's coordinator reports them.
+//! The consumer group metrics of kafka_exporter, and the counts of group events. Only a group's coordinator reports
+//! them.
 //!
 //! Lag needs the end offsets of partitions that other brokers lead. They are fetched only during a scrape. If a leader
 //! does not respond in time, the lag of its partitions is omitted, and so is every sum that would include that lag.
@@ -9,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::base::ids::{NodeId, PartitionIndex};
+use crate::broker::Broker;
 use crate::kafka_wire::internal_topics::consumer_offsets::offset_commit::OffsetCommitKey;
 use crate::kafka_wire::messages::list_offsets::ListOffsetsResponse;
 use crate::kafka_wire::{ErrorCode, Text};
@@ -87,6 +89,16 @@ pub(super) fn apply_limits(offsets: &mut Vec<CommittedOffset>) {
 /// Returns whether two offsets belong to the same group and topic.
 fn has_same_topic((first, _): &CommittedOffset, (second, _): &CommittedOffset) -> bool {
     first.group == second.group && first.topic == second.topic
+}
+
+pub(super) fn write_events(broker: &Broker, out: &mut Exposition) {
+    let counts = broker.coordinators().group_event_counts();
+    let mut events = out.counter("dohle_group_events_total", "Joins, leaves, evictions and rebalances of groups.");
+    for ((event, reason), count) in &counts.by_kind_and_reason {
+        events.sample(&[("event", event), ("reason", reason)], count);
+    }
+    out.counter("dohle_group_events_unlogged_total", "Group events that exceeded the log's rate limit.")
+        .value(counts.unlogged);
 }
 
 pub(super) fn write_members(sizes: &[(Text, usize)], out: &mut Exposition) {

@@ -1,5 +1,5 @@
 //! The peer service through which a broker reports its busiest clients (`admin/clients.rs`) and its traffic counters
-//! (`admin/traffic.rs`) to an admin port.
+//! (`admin/cluster.rs`) to an admin port.
 
 use std::time::Duration;
 

@@ -10,22 +10,23 @@ use crate::broker::Broker;
 use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::{Delta, Image};
 
-/// A task that compares consecutive metadata images, and counts the changes for metrics.
-pub(super) struct ChangeCounter {
-    pub changes: Arc<Mutex<ChangeCounts>>,
-    pub node: NodeId,
-    pub broker: Option<Broker>,
-}
+/// Compares consecutive metadata images, and counts the changes. Clones share the counts.
+#[derive(Clone, Default)]
+pub(crate) struct ChangeCounter(Arc<Mutex<ChangeCounts>>);
 
 impl ChangeCounter {
-    /// Counts changes until the sender of `images` is dropped.
-    pub(super) async fn run(self, mut images: watch::Receiver<Arc<Image>>) {
+    pub fn counts(&self) -> ChangeCounts {
+        *self.0.lock()
+    }
+
+    /// Counts the changes that `node` observes, until the sender of `images` is dropped.
+    pub async fn run(self, node: NodeId, broker: Option<Broker>, mut images: watch::Receiver<Arc<Image>>) {
         let mut old = Arc::clone(&images.borrow_and_update());
         while images.changed().await.is_ok() {
             let new = Arc::clone(&images.borrow_and_update());
-            if self.broker.as_ref().is_none_or(|broker| has_caught_up(broker, &old)) {
+            if broker.as_ref().is_none_or(|broker| has_caught_up(broker, &old)) {
                 let delta = Delta::between(&old, &new);
-                self.changes.lock().record(self.node, &old, &new, &delta);
+                self.0.lock().record(node, &old, &new, &delta);
             }
             old = new;
         }

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 use tonic::{Request, Status};
 
-use super::AdminServices;
+use super::handle::NodeHandle;
 use crate::base::World;
 use crate::client::{ClientError, ClientRuntime, KafkaCluster};
 use crate::kafka_wire::ErrorCode;
@@ -32,33 +32,34 @@ const RELAYED_OPERATION_TIMEOUT: Duration = Duration::from_secs(14);
 
 const CLIENT_ID: &str = "dohle-admin";
 
-/// The thread that runs operations on the Kafka client, so that decoding large responses never delays Raft.
-pub(super) struct RelayState {
+/// Runs the requests that the services relay to the brokers. All services share its thread and its limits.
+pub(super) struct Relay {
+    pub node: NodeHandle,
+    /// The thread that runs operations on the Kafka client, so that decoding large responses never delays Raft.
     reactor: LazyReactor,
     /// The operations that are running or waiting to run.
     requests: Limiter,
     running: Semaphore,
 }
 
-impl RelayState {
-    pub fn new(world: &World) -> Self {
+impl Relay {
+    pub fn new(world: &World, node: NodeHandle) -> Self {
         Self {
+            node,
             reactor: LazyReactor::new(world, "admin-relay"),
             requests: Limiter::new("requests to the brokers", MAX_RELAYED_REQUESTS, MAX_RELAYED_REQUESTS_PER_USER),
             running: Semaphore::new(MAX_RELAYED_OPERATIONS),
         }
     }
-}
 
-impl AdminServices {
     /// Returns a Kafka client whose requests are authorized as those of the request's caller. Its connections run on
     /// the thread that first uses them.
-    pub(super) fn kafka<T>(&self, request: &Request<T>) -> Result<KafkaCluster, Status> {
+    pub fn kafka<T>(&self, request: &Request<T>) -> Result<KafkaCluster, Status> {
         let caller = Caller::of(request)?;
-        let state = self.state()?;
-        let image = self.image()?;
+        let state = self.node.state()?;
+        let image = self.node.image()?;
         let header = caller.relay_header(state.services.cluster);
-        let network = Arc::new(RelayNetwork { inner: Arc::clone(&state.network), header });
+        let network = Arc::new(RelayNetwork { inner: Arc::clone(&state.world.network), header });
         let mut brokers: Vec<_> = image.nodes().iter().filter(|node| node.is_broker()).collect();
         // The client tries the brokers in this order.
         brokers.sort_by_key(|node| (node.is_fenced(), node.id != state.services.node));
@@ -68,16 +69,15 @@ impl AdminServices {
 
     /// Runs the future that `operation` returns on a thread of its own, with a time limit. The future need not be
     /// `Send`, and is cancelled if the request is.
-    pub(super) async fn run_relayed<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
+    pub async fn run_relayed<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
         &self,
         principal: &Principal,
         operation: impl FnOnce() -> F + Send + 'static,
     ) -> Result<T, Status> {
-        let relay = &self.state()?.relay;
-        let _permit = relay.requests.try_acquire(principal)?;
+        let _permit = self.requests.try_acquire(principal)?;
         let run = async {
-            let _slot = relay.running.acquire().await;
-            relay.reactor.call(operation).await
+            let _slot = self.running.acquire().await;
+            self.reactor.call(operation).await
         };
         let timed_out = |_| Status::deadline_exceeded("timed out waiting for the brokers");
         timeout(RELAYED_OPERATION_TIMEOUT, run).await.map_err(timed_out)?

@@ -1,14 +1,15 @@
 //! Turns on TLS, authentication and ACL enforcement in a running cluster, one [`SecurityStage`] at a time.
 //!
-//! Before each step, the node that serves the request asks every broker and controller for its state over the peer
-//! port. The cluster advances only if all of them have the same secret and have applied the current stage, so no two
-//! nodes are ever more than one stage apart. The metadata holds the only record of progress, so any broker can resume.
+//! Before each step, the node that serves the request asks every broker and controller for its state, through the
+//! `Security` service of their peer ports. The cluster advances only if all of them have the same secret and have
+//! applied the current stage, so no two nodes are ever more than one stage apart. The metadata holds the only record of
+//! progress, so any broker can resume.
 //!
 //! Nodes compare fingerprints. The secret itself reaches a node only when the operator copies the file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -16,8 +17,9 @@ use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+use super::acls;
+use super::handle::{JoinedNode, NodeHandle};
 use super::limits::SECRET_RELOAD_INTERVAL;
-use super::{AdminServices, AdminState, acls};
 use crate::base::ids::NodeId;
 use crate::controller::{Command, SetSecurityStage};
 use crate::grpc::admin::{
@@ -41,24 +43,36 @@ const SECURITY_SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The security status that each node reported, or the reason why it could not be obtained.
 type Survey = BTreeMap<NodeId, Result<NodeSecurityStatus, String>>;
 
+/// Reports this node's security state to its peers, and collects theirs for the `Cluster` and `Acls` services.
+#[derive(Clone)]
+pub(super) struct SecurityService {
+    node: NodeHandle,
+    /// Set once the accesses of plaintext clients have been removed from the list of missing ACLs. Clones share it.
+    has_forgotten_anonymous: Arc<AtomicBool>,
+}
+
 #[tonic::async_trait]
-impl Security for AdminServices {
+impl Security for SecurityService {
     async fn describe(&self, request: Request<DescribeRequest>) -> Result<Response<NodeSecurityStatus>, Status> {
-        let cluster = &self.state()?.services.cluster;
+        let cluster = &self.node.state()?.services.cluster;
         cluster.check_peer(&request.get_ref().cluster_id).map_err(Status::failed_precondition)?;
         self.local_security().map(Response::new)
     }
 }
 
-impl AdminServices {
+impl SecurityService {
+    pub(super) fn new(node: NodeHandle) -> Self {
+        Self { node, has_forgotten_anonymous: Arc::default() }
+    }
+
     fn local_security(&self) -> Result<NodeSecurityStatus, Status> {
-        let AdminState { services, has_forgotten_anonymous, .. } = self.state()?;
-        let image = self.image()?;
-        let security = self.security()?;
+        let services = &self.node.state()?.services;
+        let image = self.node.image()?;
+        let security = self.node.security()?;
         let stage = security.applied_stage();
         let authorizer = &security.authorizer;
         // The plaintext clients are gone. An anonymous access from now on comes from a listener that will stay open.
-        if stage >= SecurityStage::ClientTlsRequired && !has_forgotten_anonymous.swap(true, Ordering::Relaxed) {
+        if stage >= SecurityStage::ClientTlsRequired && !self.has_forgotten_anonymous.swap(true, Ordering::Relaxed) {
             authorizer.forget_anonymous();
         }
         authorizer.forget_granted(&image);
@@ -91,20 +105,20 @@ impl AdminServices {
 
     /// Asks all brokers and controllers for their security status concurrently.
     pub(super) async fn survey_security(&self) -> Result<Survey, Status> {
-        let AdminState { services, network, .. } = self.state()?;
+        let JoinedNode { services, world, .. } = self.node.state()?;
         let mut nodes: BTreeMap<_, _> = services.voters().into_iter().map(|it| (it.node, it.address)).collect();
         if let Some(quorum) = (services.quorum)().await {
             let members = quorum.voters.into_iter().chain(quorum.learners).filter_map(|it| it.member);
             nodes = members.map(|member| (NodeId(member.node_id), member.address)).collect();
         }
-        nodes.extend(self.image()?.nodes().iter().map(|node| (node.id, node.registration.peer_address.clone())));
+        nodes.extend(self.node.image()?.nodes().iter().map(|node| (node.id, node.registration.peer_address.clone())));
         nodes.remove(&services.node);
         let ask = |(node, address): (NodeId, String)| async move {
             let request = DescribeRequest { cluster_id: services.cluster.encode() };
             let describe = |channel| async move {
                 SecurityClient::new(channel).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES).describe(request).await
             };
-            let peer = Peer::new(Arc::clone(network), address.as_str(), Lane::Control);
+            let peer = Peer::new(Arc::clone(&world.network), address.as_str(), Lane::Control);
             let report = match peer.call(SECURITY_SURVEY_TIMEOUT, describe).await {
                 Ok(status) if status.node_id == node.0 => Ok(status),
                 Ok(status) => Err(format!("{address} belongs to node {}", status.node_id)),
@@ -119,12 +133,12 @@ impl AdminServices {
     }
 
     pub(super) async fn security_status(&self) -> Result<SecurityStatus, Status> {
-        let stage = self.image()?.security_stage();
-        Ok(assess(stage, self.state()?.services.node, self.survey_security().await?))
+        let stage = self.node.image()?.security_stage();
+        Ok(assess(stage, self.node.state()?.services.node, self.survey_security().await?))
     }
 
     pub(super) async fn security_summary(&self) -> Result<SecuritySummary, Status> {
-        let stage = self.image()?.security_stage();
+        let stage = self.node.image()?.security_stage();
         let survey = if stage == SecurityStage::Open { Survey::new() } else { self.survey_security().await? };
         let unconfirmed = survey.iter().filter(|(_, report)| !report.as_ref().is_ok_and(|it| has_applied(it, stage)));
         let unconfirmed: Vec<_> = unconfirmed.map(|(node, _)| node.0).collect();
@@ -132,7 +146,7 @@ impl AdminServices {
             stage: stage.name().to_owned(),
             is_locked: stage == SecurityStage::Locked && unconfirmed.is_empty(),
             unconfirmed,
-            has_authorizer: self.security()?.authorizer.is_enabled(),
+            has_authorizer: self.node.security()?.authorizer.is_enabled(),
         })
     }
 
@@ -144,8 +158,8 @@ impl AdminServices {
         origin: &RecordOrigin,
     ) -> Result<SecurityStatus, Status> {
         let goal = SecurityStage::from_name(&goal).ok_or_else(|| Status::invalid_argument("unknown security stage"))?;
-        let node = self.broker()?.node();
-        let current = self.image()?.security_stage();
+        let node = self.node.broker()?.node();
+        let current = self.node.image()?.security_stage();
         let survey = self.survey_security().await?;
         let Some(next) = SecurityStage::from_code(current.code() + 1).filter(|next| *next <= goal) else {
             return Ok(assess(current, node, survey));
@@ -176,23 +190,23 @@ impl AdminServices {
     }
 
     async fn set_stage(&self, stage: SecurityStage, origin: &RecordOrigin, validate_only: bool) -> Result<(), Status> {
-        let AdminState { worker, world, .. } = self.state()?;
+        let JoinedNode { worker, world, .. } = self.node.state()?;
         let mut admin_credentials = Vec::new();
         // The credentials are sent only now, when all connections between nodes are encrypted.
         if stage == SecurityStage::Audit {
-            let secret = self.security()?.cluster_secret();
+            let secret = self.node.security()?.cluster_secret();
             let secret = secret.ok_or_else(|| Status::unavailable("this node has no cluster secret"))?;
             let entropy = Arc::clone(&world.entropy);
             admin_credentials = worker.call(move || secret.admin_credentials(&*entropy)).await;
         }
         let command = Command::SetSecurityStage(SetSecurityStage { stage, admin_credentials });
-        self.submit_or_validate(command, origin, validate_only).await.map(drop)
+        self.node.submit_or_validate(command, origin, validate_only).await.map(drop)
     }
 
     /// Creates this node's secret file unless it exists, and waits briefly for the node to load it.
     async fn create_secret(&self) -> Result<(), Status> {
-        let AdminState { worker, world, .. } = self.state()?;
-        let security = self.security()?;
+        let JoinedNode { worker, world, .. } = self.node.state()?;
+        let security = self.node.security()?;
         let world = world.clone();
         let path = security.secret_file.clone();
         let create = move || -> std::io::Result<()> {

@@ -1,0 +1,188 @@
+//! The handle through which the admin services reach the node that they run on.
+//!
+//! The admin port opens before the node has joined its cluster, so the handle starts empty. The port shares its thread
+//! with Raft, so the handle also offers a worker for anything that grows with the number of partitions.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+
+use futures_util::stream::{self, BoxStream, StreamExt};
+use tokio::sync::watch;
+use tonic::Status;
+
+use super::convert;
+use super::topics::to_status;
+use crate::base::World;
+use crate::base::executor::{BoxFuture, Worker};
+use crate::base::ids::{ClusterIdentity, NodeId};
+use crate::broker::limits::COMMAND_TIMEOUT;
+use crate::broker::{Broker, SubmitError};
+use crate::controller::{Command, Reply};
+use crate::grpc::admin as proto;
+use crate::grpc::controller::QuorumState;
+use crate::metadata::Image;
+use crate::metadata::record::RecordOrigin;
+use crate::peer_transport::{LivenessResult, Prober};
+use crate::quorum::{Controller, Member, SetOnce};
+use crate::server::kafka::PortMetrics;
+use crate::server::registry::SchemaRegistry;
+use crate::server::security::NodeSecurity;
+
+/// Messages of a listing that a worker builds at once. Raft's thread encodes them without yielding.
+const LISTING_CHUNK_MESSAGES: usize = 1_024;
+
+/// The node components that the admin services use. Available once the node has joined its cluster.
+pub struct NodeServices {
+    pub cluster: ClusterIdentity,
+    pub node: NodeId,
+    /// The node's current metadata. A node without a broker gets it from its controller.
+    pub images: watch::Receiver<Arc<Image>>,
+    /// This node's broker, or `None` on a controller-only node.
+    pub broker: Option<Broker>,
+    /// This node's controller. Never set on a broker-only node.
+    pub controller: SetOnce<Controller>,
+    /// The Kafka port's metrics, if the node has that port.
+    pub kafka: Option<PortMetrics>,
+    pub quorum: QuorumQuery,
+    pub security: NodeSecurity,
+    pub schema_registry: SchemaRegistry,
+}
+
+impl NodeServices {
+    /// Returns the last known voters of the controller quorum.
+    pub(super) fn voters(&self) -> Vec<Member> {
+        match self.controller.get() {
+            Ok(controller) => controller.voters(),
+            Err(_) => {
+                self.broker.iter().flat_map(Broker::controllers).filter_map(|it| Member::from_message(&it)).collect()
+            }
+        }
+    }
+}
+
+/// A function that fetches the quorum state from the active controller, or returns `None` if no controller is active.
+pub type QuorumQuery = Box<dyn Fn() -> BoxFuture<'static, Option<QuorumState>> + Send + Sync>;
+
+/// What the node provides once it has joined its cluster.
+pub(crate) struct JoinedNode {
+    pub services: NodeServices,
+    /// Its network reaches the peer ports of other nodes, which that of the `World` that opened the port may not.
+    pub world: World,
+    pub worker: Arc<dyn Worker>,
+}
+
+/// A handle to this node. All clones become usable when the node joins its cluster.
+#[derive(Clone, Default)]
+pub(crate) struct NodeHandle(Arc<OnceLock<JoinedNode>>);
+
+impl NodeHandle {
+    /// Makes the node available to the services.
+    ///
+    /// # Panics
+    /// Panics if called twice.
+    pub fn attach(&self, world: &World, services: NodeServices) {
+        let worker = world.executor.worker("admin");
+        let is_first = self.0.set(JoinedNode { services, world: world.clone(), worker }).is_ok();
+        assert!(is_first, "the admin services must be attached only once");
+    }
+
+    /// Fails with UNAVAILABLE until the node has joined its cluster. So do all the methods below.
+    pub fn state(&self) -> Result<&JoinedNode, Status> {
+        let starting = || Status::unavailable("this node is still starting; see GET /readyz for details");
+        self.0.get().ok_or_else(starting)
+    }
+
+    pub fn image(&self) -> Result<Arc<Image>, Status> {
+        Ok(Arc::clone(&self.state()?.services.images.borrow()))
+    }
+
+    pub fn security(&self) -> Result<&NodeSecurity, Status> {
+        Ok(&self.state()?.services.security)
+    }
+
+    /// Fails with UNIMPLEMENTED and a list of brokers on a node without the broker role.
+    pub fn broker(&self) -> Result<&Broker, Status> {
+        let services = &self.state()?.services;
+        services.broker.as_ref().ok_or_else(|| {
+            Status::unimplemented(format!(
+                "this node is not a broker; send the request to a broker: {}",
+                broker_addresses(&services.images.borrow())
+            ))
+        })
+    }
+
+    /// Fetches the quorum's status from the active controller, since no other node has it. If no controller is active,
+    /// reports which nodes are unreachable instead.
+    pub async fn quorum_status(&self) -> Result<proto::QuorumStatus, Status> {
+        let JoinedNode { services, world, .. } = self.state()?;
+        if let Some(state) = (services.quorum)().await {
+            return Ok(convert::quorum(&*self.image()?, &state));
+        }
+        let voters = services.voters();
+        let image = self.image()?;
+        let brokers = image.nodes().iter().map(|node| (node.id, node.registration.peer_address.clone()));
+        let nodes: BTreeMap<_, _> = brokers.chain(voters.iter().map(|it| (it.node, it.address.clone()))).collect();
+        let mut probes = Prober::new(Arc::clone(&world.network));
+        nodes.iter().for_each(|(node, address)| probes.start(*node, address.clone()));
+        let mut unreachable = Vec::new();
+        for _ in 0..nodes.len() {
+            let (node, outcome) = probes.next().await;
+            unreachable.extend((outcome != LivenessResult::Alive).then_some(node.0));
+        }
+        Ok(convert::leaderless_quorum(&image, voters, unreachable))
+    }
+
+    /// Calls `read` with `image` on the worker.
+    pub async fn read_on_worker<T: Send + 'static>(
+        &self,
+        image: &Arc<Image>,
+        read: impl FnOnce(&Image) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let image = Arc::clone(image);
+        Ok(self.state()?.worker.call(move || read(&image)).await)
+    }
+
+    /// Streams `messages`, which the worker produces in chunks as the client reads them. Raft can run between chunks.
+    pub fn stream_from_worker<T: Send + 'static>(
+        &self,
+        messages: impl Iterator<Item = T> + Send + 'static,
+    ) -> Result<BoxStream<'static, Result<T, Status>>, Status> {
+        let chunks = stream::unfold((Arc::clone(&self.state()?.worker), Some(messages)), |(worker, rest)| async move {
+            let mut rest = rest?;
+            let next_chunk = move || {
+                let chunk: Vec<T> = rest.by_ref().take(LISTING_CHUNK_MESSAGES).collect();
+                let rest = (chunk.len() == LISTING_CHUNK_MESSAGES).then_some(rest);
+                (chunk, rest)
+            };
+            let (chunk, rest) = worker.call(next_chunk).await;
+            Some((stream::iter(chunk), (worker, rest)))
+        });
+        Ok(chunks.flatten().map(Ok).boxed())
+    }
+
+    /// Submits a command. With `validate_only`, the controller decides it and discards its records.
+    pub async fn submit_or_validate(
+        &self,
+        command: Command,
+        origin: &RecordOrigin,
+        validate_only: bool,
+    ) -> Result<Reply, Status> {
+        self.submit(&if validate_only { Command::DryRun(Box::new(command)) } else { command }, origin).await
+    }
+
+    pub async fn submit(&self, command: &Command, origin: &RecordOrigin) -> Result<Reply, Status> {
+        let timeout = COMMAND_TIMEOUT;
+        self.broker()?.submit(command, origin, timeout).await.map_err(|error| match error {
+            SubmitError::Rejected(rejection) => to_status(&rejection),
+            SubmitError::Unknown(_) => Status::unknown(error.to_string()),
+            SubmitError::NotReady(_) => Status::unavailable(error.to_string()),
+        })
+    }
+}
+
+/// Lists the brokers' admin addresses, so that a controller-only node can refer callers to a broker.
+fn broker_addresses(image: &Image) -> String {
+    let nodes = image.nodes().iter().filter(|node| node.is_broker());
+    let addresses: Vec<&str> = nodes.map(|node| node.registration.admin_address.as_str()).collect();
+    if addresses.is_empty() { "none is registered".to_owned() } else { addresses.join(", ") }
+}

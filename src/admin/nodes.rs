@@ -1,0 +1,101 @@
+//! The `Nodes` service, which describes, drains and removes nodes, and moves replicas between a node's disks.
+
+use std::sync::Arc;
+
+use tonic::{Request, Response, Status};
+
+use super::handle::NodeHandle;
+use super::relay::Relay;
+use super::topics::origin;
+use super::{convert, disks};
+use crate::base::ids::NodeId;
+use crate::controller::Command;
+use crate::grpc::admin::nodes_server::Nodes;
+use crate::grpc::admin::{
+    CanStopReply, CanStopRequest, DescribeNodeRequest, DrainNodeRequest, ListNodesReply, ListNodesRequest,
+    MoveReplicaRequest, Node, NodeDisks, NodeState, RemoveNodeRequest, RemovedNode, ReplicaMove,
+};
+use crate::metadata::Image;
+use crate::metadata::acls::Operation;
+use crate::metadata::nodes::Node as MetadataNode;
+use crate::server::http_auth::Caller;
+
+pub(super) struct NodesService {
+    pub node: NodeHandle,
+    pub relay: Arc<Relay>,
+}
+
+#[tonic::async_trait]
+impl Nodes for NodesService {
+    async fn list(&self, request: Request<ListNodesRequest>) -> Result<Response<ListNodesReply>, Status> {
+        let image = self.node.image()?;
+        let mut nodes = self.node.read_on_worker(&image, convert::nodes).await?;
+        if !Caller::of(&request)?.may_on_cluster(&image, Operation::Describe) {
+            let is_public = |node: &Node| node.is_broker && node.state() != NodeState::Fenced;
+            nodes = nodes.into_iter().filter(is_public).map(convert::public_node).collect();
+        }
+        Ok(Response::new(ListNodesReply { nodes }))
+    }
+
+    async fn describe(&self, request: Request<DescribeNodeRequest>) -> Result<Response<Node>, Status> {
+        self.describe_node(request.into_inner().node_id).await.map(Response::new)
+    }
+
+    async fn describe_disks(&self, request: Request<DescribeNodeRequest>) -> Result<Response<NodeDisks>, Status> {
+        self.relay.run_session(request, disks::describe).await.map(Response::new)
+    }
+
+    async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Result<Response<ReplicaMove>, Status> {
+        self.relay.run_session(request, disks::move_replica).await.map(Response::new)
+    }
+
+    async fn remove(&self, request: Request<RemoveNodeRequest>) -> Result<Response<RemovedNode>, Status> {
+        let origin = origin(&request, "Nodes/Remove");
+        let RemoveNodeRequest { node_id, validate_only } = request.into_inner();
+        let image = self.node.image()?;
+        let node = find_node(&image, node_id)?;
+        if !node.is_fenced() {
+            return Err(Status::failed_precondition(format!(
+                "node {node_id} is still running\nhint: stop it first, or run `dohle node decommission {node_id}`"
+            )));
+        }
+        if !validate_only {
+            self.node.submit(&Command::Remove { node: node.id }, &origin).await?;
+        }
+        self.node
+            .read_on_worker(&image, move |image| convert::removal_impact(image, NodeId(node_id)))
+            .await
+            .map(Response::new)
+    }
+
+    async fn drain(&self, request: Request<DrainNodeRequest>) -> Result<Response<Node>, Status> {
+        let origin = origin(&request, "Nodes/Drain");
+        let DrainNodeRequest { node_id, draining, validate_only } = request.into_inner();
+        find_node(&*self.node.image()?, node_id)?;
+        self.node
+            .submit_or_validate(Command::Drain { node: NodeId(node_id), draining }, &origin, validate_only)
+            .await?;
+        self.describe_node(node_id).await.map(Response::new)
+    }
+
+    async fn can_stop(&self, request: Request<CanStopRequest>) -> Result<Response<CanStopReply>, Status> {
+        let quorum = self.node.quorum_status().await?;
+        let image = self.node.image()?;
+        let node = find_node(&image, request.into_inner().node_id)?.id;
+        self.node
+            .read_on_worker(&image, move |image| convert::stop_impact(image, node, &quorum))
+            .await
+            .map(Response::new)
+    }
+}
+
+impl NodesService {
+    async fn describe_node(&self, id: i32) -> Result<Node, Status> {
+        let describe = move |image: &Image| find_node(image, id).map(|node| convert::node(image, node));
+        self.node.read_on_worker(&self.node.image()?, describe).await?
+    }
+}
+
+fn find_node(image: &Image, id: i32) -> Result<&MetadataNode, Status> {
+    image.nodes().get(NodeId(id)).ok_or_else(|| Status::not_found(format!("node {id} is not registered")))
+}
