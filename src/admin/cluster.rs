@@ -27,7 +27,8 @@ use crate::metadata::nodes::Node;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::{Caller, Limiter};
 
-/// Requests for traffic counters that an admin port serves at once. Each holds a connection to every broker.
+/// Requests for traffic counters that an admin port serves concurrently, in total and for one user. Each holds a
+/// connection to every broker.
 const MAX_TRAFFIC_READERS: usize = 16;
 const MAX_TRAFFIC_READERS_PER_USER: usize = 8;
 

@@ -36,7 +36,8 @@ use crate::metadata::topics::Topic;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::{Caller, Limiter};
 
-/// Requests for log sizes that an admin port serves at once. Each holds about 200 bytes for each partition.
+/// Requests for log sizes that an admin port serves concurrently, in total and for one user. Each holds about 200 bytes
+/// for each partition.
 const MAX_LOG_STATS_READERS: usize = 16;
 const MAX_LOG_STATS_READERS_PER_USER: usize = 4;
 

@@ -60,6 +60,7 @@ use change_counts::ChangeCounter;
 use groups::{CommittedOffset, EndOffsetCache, LeaderQuery};
 use rates::{RateWindow, Reading};
 
+/// The content type by which Prometheus recognizes its text format.
 const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// The components that a scrape reads metrics from.
@@ -221,7 +222,9 @@ fn write_share_groups(broker: &Broker, out: &mut Exposition) {
     }
 }
 
+/// The size of the pages in which `/proc` reports memory. This is the usual size on Linux.
 const PAGE_BYTES: u64 = 4096;
+
 /// The rate of the kernel clock ticks in which `/proc` reports CPU time.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -349,6 +352,7 @@ fn write_handshakes(port: &PortMetrics, out: &mut Exposition) {
     }
 }
 
+/// The name and help text of the metric for each login event. The names are Kafka's.
 const LOGIN_METRICS: [(LoginEvent, &str, &str); 5] = [
     (
         LoginEvent::Succeeded,

@@ -24,7 +24,8 @@ use crate::server::registry::catch_panic;
 /// How long a reader of the admin API caches schemas and failed lookups. It then notices new schemas and changed ACLs.
 const READER_SCHEMA_LIFETIME: Duration = Duration::from_secs(10);
 
-/// The number of cached schemas, and the size of their texts, at which such a reader empties its cache.
+/// The number of cached schemas, and the size of their texts, at which a reader empties its cache. They bound its
+/// memory, since each record of a topic can have another schema.
 const MAX_READER_SCHEMAS: usize = 256;
 const MAX_READER_SCHEMA_BYTES: usize = MAX_RESOLVED_SCHEMA_BYTES;
 

@@ -55,23 +55,27 @@ use crate::security::Principal;
 use crate::server::http_auth::{Caller, Limiter, Permit};
 use crate::server::lazy_reactor::LazyReactor;
 
-/// `Records/Consume` calls on one node. Each holds a decompressed batch, and a fetch response from each broker.
+/// `Consume` calls on one node, in total and for one user. Each holds a decompressed batch, and a fetch response from
+/// each broker.
 const MAX_RECORD_READERS: usize = 16;
 const MAX_RECORD_READERS_PER_USER: usize = 4;
 
-/// `Records/Produce` calls in progress on one node, and producers that the node keeps for further calls.
+/// `Produce` calls in progress on one node, in total and for one user. Each holds its records in memory. The total also
+/// limits the producers that the node keeps for further calls.
 const MAX_ADMIN_PRODUCE_CALLS: usize = 16;
 const MAX_ADMIN_PRODUCE_CALLS_PER_USER: usize = 8;
 
-/// How often a search reports its progress.
+/// How often a search reports its progress, so that the caller sees activity even if nothing matches.
 const SEARCH_PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The delivery timeout of such a call. With one request that is still in flight, it fits in `ADMIN_REQUEST_TIMEOUT`.
+/// The delivery timeout of a `Produce` call. With one request that is still in flight, it fits in
+/// `ADMIN_REQUEST_TIMEOUT`.
 const ADMIN_PRODUCE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// How long a node reuses a caller's producer, so that frequent calls do not each use up a producer id.
 const ADMIN_PRODUCER_LIFETIME: Duration = Duration::from_secs(60);
 
+/// The advice for a caller who reads with a group of the wrong type.
 const TYPE_HINT: &str = "hint: `dohle group list` shows the type; use --share-group only for a share group";
 
 /// Everything about a caller that affects its permissions: its name, its address, and whether it has the admin token.

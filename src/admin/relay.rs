@@ -30,6 +30,7 @@ const MAX_RELAYED_REQUESTS_PER_USER: usize = 8;
 /// How long such a request may wait and run. It is below `ADMIN_REQUEST_TIMEOUT`, so that the caller gets the error.
 const RELAYED_OPERATION_TIMEOUT: Duration = Duration::from_secs(14);
 
+/// The client id of relayed requests, by which operators can tell them from those of applications.
 const CLIENT_ID: &str = "dohle-admin";
 
 /// Runs the requests that the services relay to the brokers. All services share its thread and its limits.

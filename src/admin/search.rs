@@ -10,7 +10,7 @@ use crate::client::ConsumedRecord;
 use crate::grpc::admin::{ConsumeRecordsRequest, RecordSearch, SearchProgress};
 use crate::record::Record;
 
-/// The length of the text that a search looks for.
+/// The length of the text that a search looks for. The caller chooses it, and it is compared with every record.
 const MAX_SEARCH_TEXT_BYTES: usize = 1024;
 
 /// A search that does not follow stops at either of these, so that one request cannot read a whole disk.

@@ -15,11 +15,14 @@ use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::server::http_auth::Caller;
 
-/// The groups or topics that one such request may name, and the length of an id for which it suggests a similar one.
+/// The groups or topics that one relayed request may name. Each causes further requests to the brokers.
 const MAX_RELAYED_NAMES: usize = 1_000;
+
+/// The length of an id for which an error suggests a similar one. Comparing two ids takes quadratic time.
 const MAX_SUGGESTED_ID_BYTES: usize = 256;
 
-/// The groups or partitions that an error message or a log event about such a request lists. The rest are counted.
+/// The groups or partitions that an error message or a log event about a relayed request lists. The rest are counted,
+/// because an error must fit in an HTTP header.
 const MAX_LISTED_CHANGES: usize = 20;
 
 /// A request's caller, with a Kafka client that acts as that caller.

@@ -11,6 +11,7 @@ use crate::grpc::words;
 use crate::metadata::Image;
 use crate::metadata::nodes::{BootKind, NodeState};
 
+/// The severities of a finding, as the API spells them.
 pub(super) const INFO: &str = "info";
 pub(super) const WARNING: &str = "warning";
 pub(super) const CRITICAL: &str = "critical";

@@ -39,13 +39,16 @@ use crate::server::http_auth::{Caller, Limiter};
 use inputs::{INFO, Inputs};
 use timeline::{Timeline, Watch};
 
-/// How long an explanation searches the metadata history, when after the request the search ends at the latest, and how
-/// long the request waits for it. Nodes may be frozen, so a partial result must arrive within seconds.
+/// How long an explanation searches the metadata history, or waits for a partition's leader. Nodes may be frozen, so a
+/// partial result must arrive within seconds.
 const EXPLAIN_SEARCH_TIME: Duration = Duration::from_secs(3);
+
+/// The time after the request at which the search ends, even if it started late. It is below `EXPLAIN_HISTORY_TIMEOUT`,
+/// so that the request still gets the partial result.
 const EXPLAIN_SEARCH_DEADLINE: Duration = Duration::from_millis(4_500);
 
-/// How far back an explanation looks for restarts and changes of settings, and how many of them it lists.
-const EXPLAIN_RECENT_MS: i64 = 24 * 60 * 60 * 1000;
+/// How far back an explanation looks for restarts and changes of settings. Older ones seldom explain the present state.
+const EXPLAIN_RECENT_PERIOD: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// The resource to explain. The caller's permission for it has been checked.
 pub(super) enum Subject {
@@ -241,7 +244,8 @@ impl Search {
             timeline.extend_back(found, segment.start);
             let edge = if segment.is_gap { "has a gap before" } else { "starts at" };
             limit = format!("the metadata history {edge} {}", segment.start.to_rfc3339());
-            let needs_more = self.watches.iter().any(Watch::is_list) && now.0 - segment.start.0 < EXPLAIN_RECENT_MS;
+            let is_recent = now.0 - segment.start.0 < EXPLAIN_RECENT_PERIOD.as_millis() as i64;
+            let needs_more = self.watches.iter().any(Watch::is_list) && is_recent;
             if segment.is_gap || has_all(&timeline) && !needs_more {
                 break;
             }

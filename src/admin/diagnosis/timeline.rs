@@ -12,6 +12,7 @@ use crate::metadata::nodes::{BootKind, Node, NodeState};
 use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::{Image, MetadataRecord};
 
+/// The changes of one value, such as the restarts of a node, that an explanation lists. More would bury its findings.
 const MAX_EXPLAINED_CHANGES: usize = 5;
 
 /// A value in the metadata whose latest changes an explanation needs.

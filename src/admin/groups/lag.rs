@@ -16,7 +16,8 @@ use crate::grpc::admin::{
 use crate::kafka_wire::Text;
 use crate::metadata::acls::{Operation, ResourceType};
 
-/// How long such a request spends on each lookup for a group's lag. What it has not found by then is shown as unknown.
+/// How long a request spends on each lookup for a group's lag. What it has not found by then is shown as unknown, so
+/// that a dead leader does not fail the whole request.
 const LAG_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The log end offset of each partition, or `None` where it is unknown.

@@ -28,6 +28,7 @@ pub(super) async fn require_group(session: &RelaySession, id: &str) -> Result<Gr
 
 /// Fails if the group has members, because they would keep consuming and ignore a reset or deletion.
 pub(super) fn ensure_inactive(group: &GroupView) -> Result<(), Status> {
+    /// A few members are enough to find the application. The rest are counted.
     const MAX_LISTED: usize = 3;
     if group.members.is_empty() {
         return Ok(());

@@ -1,5 +1,7 @@
 //! Turns the commands of the history into the bounded messages of `Metadata/Log` and `Metadata/Diff`.
 
+use std::time::Duration;
+
 use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
@@ -15,8 +17,8 @@ use crate::metadata::{Delta, Image, MetadataRecord};
 /// A message of a history listing ends at this size. One broker failure may change 100,000 partitions.
 const MAX_LOG_MESSAGE_BYTES: usize = 128 * 1024;
 
-/// The longest period whose ISR expansions are merged into one entry, and how long a follower waits for more of them.
-const MAX_MERGED_EXPANSIONS_MS: i64 = 5 * 60 * 1_000;
+/// The longest period whose ISR expansions are merged into one entry. The entry shows only the time of the first.
+const MAX_MERGED_EXPANSIONS_PERIOD: Duration = Duration::from_secs(5 * 60);
 
 /// The response to one request.
 pub(super) struct Listing {
@@ -103,8 +105,9 @@ impl Listing {
     }
 
     async fn extend_run(&mut self, entry: MetadataLogEntry, summary: Summary) -> Result<(), Status> {
+        let max_period_ms = MAX_MERGED_EXPANSIONS_PERIOD.as_millis() as i64;
         match &mut self.run {
-            Some((first, merged)) if entry.timestamp_ms - first.timestamp_ms <= MAX_MERGED_EXPANSIONS_MS => {
+            Some((first, merged)) if entry.timestamp_ms - first.timestamp_ms <= max_period_ms => {
                 first.last_index = entry.index;
                 merged.merge_expansions(&summary);
             }

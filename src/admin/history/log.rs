@@ -22,10 +22,14 @@ use crate::grpc::limits::MAX_LOG_FOLLOW_DELAY;
 use crate::metadata::Image;
 use crate::server::http_auth::Limiter;
 
+/// How long a follower holds back an ISR expansion in order to merge it with further ones. It is short, because the
+/// caller is watching.
 const EXPANSION_MERGE_DELAY: Duration = Duration::from_secs(1);
 
-/// A follower's pause after it has lost the history, and after further failures.
+/// A follower's pause after it has lost the history. It is short, because another controller usually has the history.
 const LOG_FOLLOW_RECONNECT: Duration = Duration::from_millis(100);
+
+/// The pause after repeated failures. It is longer, because each attempt asks every voter and replays a segment.
 const LOG_FOLLOW_RETRY: Duration = Duration::from_secs(5);
 
 /// One item of a replay that runs on the history's thread.

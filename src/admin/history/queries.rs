@@ -1,6 +1,7 @@
 //! The handlers of `Metadata/Log`, `Metadata/Diff` and `Metadata/At`. They run on a thread that is not Raft's.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::mpsc;
@@ -36,7 +37,7 @@ const MAX_HISTORY_FOLLOWERS_PER_USER: usize = 4;
 const MAX_STATE_ITEMS: usize = 1_000;
 
 /// How far the time of a past state may be in the future, because the caller's clock may be ahead.
-const MAX_FUTURE_QUERY_MS: i64 = 5_000;
+const MAX_FUTURE_QUERY: Duration = Duration::from_secs(5);
 
 type Replies<T> = BoxStream<'static, Result<T, Status>>;
 
@@ -176,7 +177,7 @@ impl HistoryQueries {
     }
 
     fn past_time(&self, time_ms: Option<i64>) -> Result<Option<WallMillis>, Status> {
-        if time_ms > Some(self.node.state()?.world.clock.now().0 + MAX_FUTURE_QUERY_MS) {
+        if time_ms > Some(self.node.state()?.world.clock.now().0 + MAX_FUTURE_QUERY.as_millis() as i64) {
             return Err(Status::invalid_argument("the time is in the future\nhint: times are in UTC by default"));
         }
         Ok(time_ms.map(WallMillis))

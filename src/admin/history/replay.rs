@@ -26,7 +26,7 @@ use crate::security::Principal;
 use crate::server::http_auth::{Caller, Limiter, Permit};
 use crate::server::lazy_reactor::LazyReactor;
 
-/// Queries on one node, in total and for one user. Each holds an image of its own.
+/// History queries on one node, in total and for one user. Each holds an image of its own.
 const MAX_HISTORY_REPLAYS: usize = 16;
 const MAX_HISTORY_REPLAYS_PER_USER: usize = 4;
 
@@ -35,6 +35,7 @@ const MAX_HISTORY_REPLAYS_PER_USER: usize = 4;
 const HISTORY_LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// How long a node waits for one call, or for a followed controller to record a change that the node has applied.
+/// Without it, a frozen controller would hold a query and its permit for ever.
 const HISTORY_READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Results that a streamed query may produce ahead of its caller. Each can hold a copy of what one command changed.

@@ -17,11 +17,12 @@ use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 use crate::telemetry::Exposition;
 
-/// Limits on client-controlled data in a metrics scrape: the number of committed offsets and the group id length.
+/// The committed offsets and the length of a group id in a scrape. Clients control both, and could otherwise make a
+/// scrape arbitrarily large.
 const MAX_METRIC_OFFSETS: usize = 100_000;
 const MAX_METRIC_LABEL_BYTES: usize = 255;
 
-/// How long later scrapes reuse those end offsets, so that frequent scrapes put little load on other brokers.
+/// How long scrapes reuse the end offsets of partitions, so that frequent scrapes put little load on other brokers.
 const METRIC_END_OFFSETS_MAX_AGE: Duration = Duration::from_secs(2);
 
 /// A committed offset. In a list, the offsets of one group and topic are adjacent.
