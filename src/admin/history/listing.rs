@@ -1,4 +1,10 @@
 //! Turns the commands of the history into the bounded messages of `Metadata/Log` and `Metadata/Diff`.
+//!
+//! Each command becomes one entry, with a summary of the changes that the caller may see. If the caller also asks for
+//! the changes themselves, a large entry is split over several messages.
+//!
+//! A broker that restarts rejoins its ISRs in many small commands. On request, such consecutive ISR expansions are
+//! merged into one entry, so that they do not bury the other entries.
 
 use std::time::Duration;
 
@@ -24,10 +30,12 @@ const MAX_MERGED_EXPANSIONS_PERIOD: Duration = Duration::from_secs(5 * 60);
 pub(super) struct Listing {
     pub view: View,
     pub sender: mpsc::Sender<Result<MetadataLogReply, Status>>,
-    pub expand: bool,
-    pub merge_expansions: bool,
-    /// The consecutive ISR expansions that have not been sent yet.
-    pub run: Option<(MetadataLogEntry, Summary)>,
+    /// Whether each entry includes its changes, and not only their summary. The request calls this `expand`.
+    pub includes_changes: bool,
+    /// Whether consecutive ISR expansions become one entry. This has no effect with `includes_changes`.
+    pub merges_expansions: bool,
+    /// The entry and the summary of the ISR expansions that are held back, because more may follow.
+    pub pending_expansions: Option<(MetadataLogEntry, Summary)>,
 }
 
 impl Listing {
@@ -35,6 +43,7 @@ impl Listing {
         self.sender.send(Ok(reply)).await.map_err(|_| Status::cancelled("the caller closed the stream"))
     }
 
+    /// Adds the entry for one command of the history.
     pub async fn add_change(&mut self, change: &Change) -> Result<(), Status> {
         let Change { index, time, origin, records, before, after } = change;
         let origin = Some(convert::visible_origin(origin, &self.view.caller, &self.view.current()));
@@ -45,26 +54,44 @@ impl Listing {
         self.add(entry, is_registration, || changes::between(before, after, &delta).chain(secrets())).await
     }
 
-    /// Adds an entry without an origin. If only one image has its secrets, changes of secrets cannot be detected.
-    pub async fn add_difference(&mut self, old: &Image, new: &Image, time: i64, is_exact: bool) -> Result<(), Status> {
+    /// Adds an entry for the difference between two images. It has no origin, because it may span several commands.
+    ///
+    /// The history removes passwords and credentials from its images. `can_compare_secrets` is false if only one of the
+    /// two images comes from the history.
+    pub async fn add_difference(
+        &mut self,
+        old: &Image,
+        new: &Image,
+        time: i64,
+        can_compare_secrets: bool,
+    ) -> Result<(), Status> {
         let entry = MetadataLogEntry { index: new.applied().0, timestamp_ms: time, ..Default::default() };
-        let is_known = move |kind: &Kind| match kind {
-            Kind::UserChanged(it) => is_exact || it.is_new || it.mechanisms.is_empty(),
-            Kind::ConfigChanged(it) => is_exact || !it.is_sensitive || it.before != it.after,
+
+        // If only one image has its secrets, every secret appears to have changed. Then it is certain only that a user
+        // or a password was added or removed.
+        let is_certain = move |kind: &Kind| match kind {
+            Kind::UserChanged(user) => can_compare_secrets || user.is_new || user.mechanisms.is_empty(),
+            Kind::ConfigChanged(config) => can_compare_secrets || !config.is_sensitive || config.before != config.after,
             _ => true,
         };
-        // `Delta::between` does not compare the deleted topics, whose purges `cluster` stands for.
+
+        // `changes::between` looks for purged topics only if `cluster` is set. `Delta::between` does not notice a
+        // purge, so the flag is always set here.
         let delta = Delta { cluster: true, ..Delta::between(old, new) };
-        self.add(entry, false, || changes::between(old, new, &delta).filter(is_known)).await
+        self.add(entry, false, || changes::between(old, new, &delta).filter(is_certain)).await
     }
 
-    /// Reads the changes twice, first for the summary, because they may be too many to keep in memory.
+    /// Completes and sends `entry`, unless the caller sees none of its changes.
+    ///
+    /// The changes may be too many to keep in memory, so `changes` computes them once for the summary, and again if
+    /// they are sent.
     async fn add<I: Iterator<Item = Kind>>(
         &mut self,
         mut entry: MetadataLogEntry,
         is_registration: bool,
         changes: impl Fn() -> I,
     ) -> Result<(), Status> {
+        // A change to a node is mentioned even if the request does not select it, because it explains the others.
         let mut summary = Summary::default();
         let mut current = self.view.current();
         summary.is_registration = is_registration;
@@ -78,20 +105,27 @@ impl Listing {
         if summary.count == 0 {
             return Ok(());
         }
+
         entry.last_index = entry.index;
-        if self.merge_expansions && !self.expand && summary.is_only_expansions() {
-            return self.extend_run(entry, summary).await;
+        if self.merges_expansions && !self.includes_changes && summary.is_only_expansions() {
+            return self.hold_back_expansions(entry, summary).await;
         }
+
+        // The pending expansions are older than this entry, so they are sent first.
         self.flush().await?;
         entry.summary = summary.render(entry.origin.as_ref().map_or("", |origin| origin.reason.as_str()));
         entry.change_count = summary.count;
+
         let mut sequence = 0;
         let mut bytes = 0;
-        for kind in self.expand.then(&changes).into_iter().flatten() {
+        for kind in self.includes_changes.then(&changes).into_iter().flatten() {
             if bytes >= MAX_LOG_MESSAGE_BYTES {
                 let part = MetadataLogEntry { changes: std::mem::take(&mut entry.changes), ..entry.clone() };
                 self.send(MetadataLogReply { entry: Some(part), ..Default::default() }).await?;
-                (entry.is_continuation, bytes, current) = (true, 0, self.view.current());
+                entry.is_continuation = true;
+                bytes = 0;
+                // Sending waits for the caller, whose permissions may have changed in the meantime.
+                current = self.view.current();
             }
             let Some(kind) = self.view.authorize(&current, kind).filter(|it| self.view.selects(it)) else { continue };
             sequence += 1;
@@ -104,24 +138,25 @@ impl Listing {
         self.send(MetadataLogReply { entry: Some(entry), ..Default::default() }).await
     }
 
-    async fn extend_run(&mut self, entry: MetadataLogEntry, summary: Summary) -> Result<(), Status> {
+    /// Merges ISR expansions into the pending ones. If those are too old, sends them and holds back these instead.
+    async fn hold_back_expansions(&mut self, entry: MetadataLogEntry, summary: Summary) -> Result<(), Status> {
         let max_period_ms = MAX_MERGED_EXPANSIONS_PERIOD.as_millis() as i64;
-        match &mut self.run {
+        match &mut self.pending_expansions {
             Some((first, merged)) if entry.timestamp_ms - first.timestamp_ms <= max_period_ms => {
                 first.last_index = entry.index;
                 merged.merge_expansions(&summary);
             }
             _ => {
                 self.flush().await?;
-                self.run = Some((entry, summary));
+                self.pending_expansions = Some((entry, summary));
             }
         }
         Ok(())
     }
 
-    /// Sends the merged ISR expansions, if there are any.
+    /// Sends the pending ISR expansions, if there are any.
     pub async fn flush(&mut self) -> Result<(), Status> {
-        let Some((entry, summary)) = self.run.take() else { return Ok(()) };
+        let Some((entry, summary)) = self.pending_expansions.take() else { return Ok(()) };
         let entry = MetadataLogEntry { summary: summary.render(""), change_count: summary.count, ..entry };
         self.send(MetadataLogReply { entry: Some(entry), ..Default::default() }).await
     }

@@ -158,7 +158,8 @@ impl LogQuery {
             let now = Instant::now();
             let delay = if expects_history { max_delay } else { Duration::ZERO };
             compare_at = (local.applied() > self.position).then(|| compare_at.unwrap_or(now + delay));
-            flush_at = self.listing.run.is_some().then(|| flush_at.unwrap_or(now + EXPANSION_MERGE_DELAY));
+            flush_at =
+                self.listing.pending_expansions.is_some().then(|| flush_at.unwrap_or(now + EXPANSION_MERGE_DELAY));
             tokio::select! {
                 biased;
                 item = items.next() => match item {
@@ -214,8 +215,8 @@ impl LogQuery {
     }
 
     async fn add_state(&mut self, image: Arc<Image>, is_redacted: bool) -> Result<(), Status> {
-        let is_exact = is_redacted == self.is_redacted;
-        self.listing.add_difference(&self.base, &image, self.clock.now().0, is_exact).await?;
+        let can_compare_secrets = is_redacted == self.is_redacted;
+        self.listing.add_difference(&self.base, &image, self.clock.now().0, can_compare_secrets).await?;
         (self.position, self.base, self.is_redacted) = (image.applied(), image, is_redacted);
         Ok(())
     }

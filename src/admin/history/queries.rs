@@ -95,9 +95,13 @@ impl HistoryQueries {
         let followers = self.followers.clone();
         let committed = if request.only_new { None } else { history.commit_index().await };
         let (sender, mut receiver) = mpsc::channel(2);
-        let expand = request.expand;
-        let merge_expansions = request.merge_isr_expansions;
-        let listing = Listing { view, sender: sender.clone(), expand, merge_expansions, run: None };
+        let listing = Listing {
+            view,
+            sender: sender.clone(),
+            includes_changes: request.expand,
+            merges_expansions: request.merge_isr_expansions,
+            pending_expansions: None,
+        };
         let clock = Arc::clone(&state.world.clock);
         let position = base.applied();
         let thread = if request.only_new { &self.live_thread } else { &self.listing_thread };
@@ -138,7 +142,8 @@ impl HistoryQueries {
             let from = from.map(|from| from.max(start));
             let old = image_at(&reader, from).await?;
             let new = image_at(&reader, to).await?;
-            let mut listing = Listing { view, sender, expand: true, merge_expansions: false, run: None };
+            let mut listing =
+                Listing { view, sender, includes_changes: true, merges_expansions: false, pending_expansions: None };
             listing.send(MetadataLogReply { range: Some(range(&reader)), ..Default::default() }).await?;
             listing.add_difference(&old, &new, to.unwrap_or(now).0, true).await
         };
