@@ -66,7 +66,7 @@ pub type QuorumQuery = Box<dyn Fn() -> BoxFuture<'static, Option<QuorumState>> +
 /// What the node provides once it has joined its cluster.
 pub(crate) struct JoinedNode {
     pub services: NodeServices,
-    /// Its network reaches the peer ports of other nodes, which that of the `World` that opened the port may not.
+    /// Unlike the `World` that opened the port, this one has a network that secures connections to other nodes.
     pub world: World,
     pub worker: Arc<dyn Worker>,
 }
