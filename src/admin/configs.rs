@@ -19,6 +19,7 @@ use crate::grpc::admin::configs_server::Configs;
 use crate::grpc::admin::{
     AlterConfigRequest, AlteredConfig, CappedMinIsr, ConfigEntry, ConfigValue, Configuration, DescribeConfigRequest,
 };
+use crate::grpc::join_hints;
 use crate::kafka_wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
 };
@@ -90,7 +91,7 @@ impl<'a> Resource<'a> {
             _ => table::nearest(&name, keys.into_iter())
                 .map_or_else(|| "run `dohle config list`".to_owned(), |nearest| format!("did you mean {nearest}?")),
         };
-        Err(Status::invalid_argument(format!("{name:?} is not a {kind} key\nhint: {hint}")))
+        Err(Status::invalid_argument(join_hints(format!("{name:?} is not a {kind} key"), [hint])))
     }
 
     /// Converts the result of a Kafka request about the given `keys` of this resource.
@@ -99,7 +100,7 @@ impl<'a> Resource<'a> {
         match (code, self) {
             (ErrorCode::None, _) => Ok(()),
             (ErrorCode::UnknownTopicOrPartition, Self::Topic(name)) => {
-                Err(Status::not_found(format!("topic {name} does not exist\nhint: run `dohle topic list`")))
+                Err(Status::not_found(join_hints(format!("topic {name} does not exist"), ["run `dohle topic list`"])))
             }
             (ErrorCode::BrokerIdNotRegistered, Self::Node(node)) => Err(unknown_node(node)),
             (ErrorCode::InvalidConfig | ErrorCode::InvalidRequest | ErrorCode::InvalidTopicException, _) => {
@@ -109,7 +110,8 @@ impl<'a> Resource<'a> {
                         .find(|word| keys.iter().any(|key| key == word))
                         .unwrap_or("KEY"),
                 };
-                Err(Status::invalid_argument(format!("{message}\nhint: run `dohle config explain {key}`")))
+                let hint = format!("run `dohle config explain {key}`");
+                Err(Status::invalid_argument(join_hints(message, [hint])))
             }
             _ => Err(ClientError::Rejected { resource: "configuration".to_owned(), code, message }.into()),
         }
@@ -117,7 +119,7 @@ impl<'a> Resource<'a> {
 }
 
 fn unknown_node(node: NodeId) -> Status {
-    Status::not_found(format!("broker {node} is not registered\nhint: run `dohle node list`"))
+    Status::not_found(join_hints(format!("broker {node} is not registered"), ["run `dohle node list`"]))
 }
 
 pub(super) struct ConfigsService {
@@ -152,7 +154,8 @@ impl Configs for ConfigsService {
         let group = group.clone();
         let altered = self.relay.run_session(request, move |session, request| alter(session, request, own)).await?;
         let checked = self.node.state()?.services.broker.as_ref().zip(group).filter(|_| !altered.validate_only);
-        let dead_letter_problem = checked.and_then(|(broker, group)| broker.share_groups().check_dead_letter_topic(&group)?.1);
+        let dead_letter_problem =
+            checked.and_then(|(broker, group)| broker.share_groups().check_dead_letter_topic(&group)?.1);
         Ok(Response::new(AlteredConfig { capped_min_isr, dead_letter_problem, ..altered }))
     }
 }
@@ -221,7 +224,7 @@ async fn alter(session: RelaySession, request: AlterConfigRequest, own: NodeId) 
     if !validate_only {
         session.begin_change("the change may or may not take effect".to_owned());
     }
-    let in_doubt = |error: ClientError| Status::unknown(format!("{error}\nhint: run `dohle cluster status`"));
+    let in_doubt = |error: ClientError| Status::unknown(join_hints(error, ["run `dohle cluster status`"]));
     let mut response = connection.call(&alter, 2 * COMMAND_TIMEOUT).await.map_err(in_doubt)?;
     session.end_change();
     let result = response.responses.pop().ok_or(ClientError::NoResponse)?;

@@ -15,6 +15,7 @@ use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::deleted::RestorableTopic;
@@ -54,10 +55,11 @@ impl DeletedTopics for DeletedTopicsService {
         let origin = origin(&request, "DeletedTopics/Restore");
         // The controller's message would name a colliding topic, which the caller may not be allowed to see.
         let hide_name = |status: Status| match status.code() {
-            tonic::Code::AlreadyExists | tonic::Code::InvalidArgument => Status::already_exists(format!(
-                "the name {name} is in use by another topic, or collides with its name\nhint: delete that topic first, \
-                 then restore with --id {topic}"
-            )),
+            tonic::Code::AlreadyExists | tonic::Code::InvalidArgument => {
+                let message = format!("the name {name} is in use by another topic, or collides with its name");
+                let hint = format!("delete that topic first, then restore with --id {topic}");
+                Status::already_exists(join_hints(message, [hint]))
+            }
             _ => status,
         };
         self.node.submit(&Command::RestoreTopic { topic, validate_only }, &origin).await.map_err(hide_name)?;
@@ -98,8 +100,9 @@ impl DeletedTopicsService {
             caller.require(&image, *operation, ResourceType::Topic, name)?;
         }
         let id = topic_id.as_deref().map(str::parse::<TopicId>).transpose();
-        let id =
-            id.map_err(|_| Status::invalid_argument("invalid topic id\nhint: run `dohle topic list --deleted`"))?;
+        let id = id.map_err(|_| {
+            Status::invalid_argument(join_hints("invalid topic id", ["run `dohle topic list --deleted`"]))
+        })?;
         // Stale metadata could lack the newest deletion.
         if !self.node.broker()?.sync_metadata().await {
             return Err(Status::unavailable("this node cannot reach the active controller"));
@@ -114,7 +117,7 @@ impl DeletedTopicsService {
                 Some(_) => format!("topic {name} exists and is not deleted"),
                 None => format!("no matching deleted topic {} is still kept", name.escape_debug()),
             };
-            return Err(Status::not_found(format!("{problem}\nhint: run `dohle topic list --deleted`")));
+            return Err(Status::not_found(join_hints(problem, ["run `dohle topic list --deleted`"])));
         }
         Ok(found.into_iter().cloned().collect())
     }

@@ -11,6 +11,7 @@ use super::session::{RelaySession, log_outcome};
 use crate::base::ids::NodeId;
 use crate::client::{BrokerConnection, ClientError};
 use crate::grpc::admin::{DescribeNodeRequest, Disk, DiskReplica, MoveReplicaRequest, NodeDisks, ReplicaMove};
+use crate::grpc::join_hints;
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
@@ -43,10 +44,11 @@ pub(super) async fn move_replica(session: RelaySession, request: MoveReplicaRequ
     session.end_change();
     match response.results.iter().flat_map(|topic| &topic.partitions).next().map(|it| it.error_code) {
         Some(ErrorCode::None) => Ok(planned),
-        Some(ErrorCode::KafkaStorageError) => Err(Status::failed_precondition(format!(
-            "{} has too little free space, or a disk has failed\nhint: run `dohle node disks {}`",
-            planned.to, request.node_id
-        ))),
+        Some(ErrorCode::KafkaStorageError) => {
+            let message = format!("{} has too little free space, or a disk has failed", planned.to);
+            let hint = format!("run `dohle node disks {}`", request.node_id);
+            Err(Status::failed_precondition(join_hints(message, [hint])))
+        }
         Some(code) => Err(Status::failed_precondition(format!("the broker rejected the move: {}", code.message()))),
         None => Err(ClientError::NoResponse.into()),
     }
@@ -55,8 +57,8 @@ pub(super) async fn move_replica(session: RelaySession, request: MoveReplicaRequ
 /// Checks that the broker has the replica and the target directory, and returns the move.
 fn plan(disks: &[Disk], request: &MoveReplicaRequest) -> Result<ReplicaMove, Status> {
     let MoveReplicaRequest { node_id, topic, partition, to, .. } = request;
-    let hint = format!("hint: run `dohle node disks {node_id} --replicas`");
-    let missing = |what: String| Status::not_found(format!("node {node_id} has no usable {what}\n{hint}"));
+    let hint = format!("run `dohle node disks {node_id} --replicas`");
+    let missing = |what: String| Status::not_found(join_hints(format!("node {node_id} has no usable {what}"), [&hint]));
     let target = disks.iter().find(|disk| Path::new(&disk.path) == Path::new(to) && !disk.is_failed);
     let target = target.ok_or_else(|| missing(format!("log directory {}", to.escape_debug())))?;
     let is_requested = |it: &&DiskReplica| (&it.topic, it.partition, it.is_incoming) == (topic, *partition, false);
@@ -73,10 +75,11 @@ fn plan(disks: &[Disk], request: &MoveReplicaRequest) -> Result<ReplicaMove, Sta
 }
 
 async fn connect(session: &RelaySession, node_id: i32) -> Result<BrokerConnection, Status> {
-    let hint = "hint: run `dohle node list`";
+    let hint = "run `dohle node list`";
     let broker = session.image.nodes().get(NodeId(node_id)).filter(|node| node.is_broker());
-    if broker.ok_or_else(|| Status::not_found(format!("there is no broker {node_id}\n{hint}")))?.is_fenced() {
-        return Err(Status::unavailable(format!("broker {node_id} is not running\n{hint}")));
+    let unknown = || Status::not_found(join_hints(format!("there is no broker {node_id}"), [hint]));
+    if broker.ok_or_else(unknown)?.is_fenced() {
+        return Err(Status::unavailable(join_hints(format!("broker {node_id} is not running"), [hint])));
     }
     session.cluster.refresh(&[]).await?;
     Ok(session.cluster.dial(NodeId(node_id)).await?)

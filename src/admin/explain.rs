@@ -27,6 +27,7 @@ use crate::grpc::admin::{self as proto, ExplainGroupRequest, GroupExplanation};
 use crate::grpc::controller::DiagnoseGroupRequest;
 use crate::grpc::controller::diagnostics_client::DiagnosticsClient;
 use crate::grpc::controller::diagnostics_server::Diagnostics;
+use crate::grpc::join_hints;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::limits::MAX_KAFKA_STRING_BYTES;
 use crate::metadata::acls::{Operation, ResourceType};
@@ -134,10 +135,8 @@ impl Explain for ExplainService {
         let leader = topic.partition(index).and_then(|partition| image.nodes().get(partition.state.leader?));
         let Some(coordinator) = leader else {
             let name = CONSUMER_OFFSETS.name;
-            return Err(Status::unavailable(format!(
-                "the group has no coordinator, because {name}-{index} has no leader\nhint: run `dohle topic describe \
-                 {name}`"
-            )));
+            let message = format!("the group has no coordinator, because {name}-{index} has no leader");
+            return Err(Status::unavailable(join_hints(message, [format!("run `dohle topic describe {name}`")])));
         };
         let sees_settings = caller.may(&image, Operation::DescribeConfigs, ResourceType::Group, &group);
         let respond = |explanation| match sees_settings {
@@ -186,7 +185,8 @@ impl DiagnosticsService {
         let services = &self.node.state()?.services;
         let node = services.node;
         let unavailable = |reason: &str| {
-            Status::unavailable(format!("node {node} cannot answer for the group: {reason}\nhint: try again shortly"))
+            let message = format!("node {node} cannot answer for the group: {reason}");
+            Status::unavailable(join_hints(message, ["try again shortly"]))
         };
         let broker = services.broker.clone().ok_or_else(|| unavailable("it is not a broker"))?;
         let dead_letters = broker.share_groups().check_dead_letter_topic(&group);
@@ -215,9 +215,10 @@ fn coordinator_error(node: NodeId, error: &PeerError) -> Status {
         PeerError::Rejected { status, .. } if matches!(status.code(), Code::NotFound | Code::Unavailable) => {
             Status::new(status.code(), status.message())
         }
-        _ => Status::unavailable(format!(
-            "failed to query the group's coordinator, node {node}: {error}\nhint: run `dohle node list`"
-        )),
+        _ => {
+            let message = format!("failed to query the group's coordinator, node {node}: {error}");
+            Status::unavailable(join_hints(message, ["run `dohle node list`"]))
+        }
     }
 }
 

@@ -25,6 +25,7 @@ use crate::client::{ClientError, KafkaCluster, OffsetSpec, TopicPartition};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::logs_server::Logs;
 use crate::grpc::admin::{DescribeLogsRequest, LogStats, TopicLogs, TrimTopicRequest, TrimmedPartition, TrimmedTopic};
+use crate::grpc::join_hints;
 use crate::grpc::limits::{LOG_STATS_TIMEOUT, MAX_PEER_MESSAGE_BYTES};
 use crate::grpc::peer::leader_logs_client::LeaderLogsClient;
 use crate::grpc::peer::{LeaderLog, LeaderLogsRequest};
@@ -196,9 +197,10 @@ fn check_trim(image: &Image, trim: &TrimTopicRequest, topic: &Topic) -> Result<(
         return Err(Status::invalid_argument("an offset cannot be negative, and a time cannot be before 1970"));
     }
     match trim.offsets.keys().find(|index| **index < 0 || **index as usize >= topic.partition_count()) {
-        Some(index) => Err(Status::not_found(format!(
-            "topic {name} has no partition {index}\nhint: run `dohle topic describe {name}`"
-        ))),
+        Some(index) => {
+            let message = format!("topic {name} has no partition {index}");
+            Err(Status::not_found(join_hints(message, [format!("run `dohle topic describe {name}`")])))
+        }
         None => Ok(()),
     }
 }
@@ -230,10 +232,9 @@ async fn plan_trim(
             END => found.get(partition).map(|it| it.0).filter(|it| (0..end).contains(it)).unwrap_or(end),
             offset if offset <= end => offset,
             offset => {
-                return Err(Status::invalid_argument(format!(
-                    "offset {offset} is beyond the end of {partition}, which is {end}\nhint: select partitions with \
-                     --partition, or delete all records with --all"
-                )));
+                let message = format!("offset {offset} is beyond the end of {partition}, which is {end}");
+                let hint = "select partitions with --partition, or delete all records with --all";
+                return Err(Status::invalid_argument(join_hints(message, [hint])));
             }
         };
         planned.push(TrimmedPartition {

@@ -201,7 +201,9 @@ fn write_schema_registry(services: &NodeServices, out: &mut Exposition) {
     for ((request, class), count) in services.schema_registry.request_counts() {
         requests.sample(&[("request", &request), ("status", &format!("{class}xx"))], count);
     }
-    let Some(shard) = services.broker.as_ref().and_then(|broker| broker.coordinators().registry_shard()) else { return };
+    let Some(shard) = services.broker.as_ref().and_then(|broker| broker.coordinators().registry_shard()) else {
+        return;
+    };
     let counts = shard.counts();
     out.gauge("dohle_schema_registry_subjects", "Subjects in this broker's replica of the schema registry.")
         .value(counts.subjects);

@@ -15,6 +15,7 @@ use crate::grpc::admin::{
     CanStopReply, CanStopRequest, DescribeNodeRequest, DrainNodeRequest, ListNodesReply, ListNodesRequest,
     MoveReplicaRequest, Node, NodeDisks, NodeState, RemoveNodeRequest, RemovedNode, ReplicaMove,
 };
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::acls::Operation;
 use crate::metadata::nodes::Node as MetadataNode;
@@ -55,9 +56,9 @@ impl Nodes for NodesService {
         let image = self.node.image()?;
         let node = find_node(&image, node_id)?;
         if !node.is_fenced() {
-            return Err(Status::failed_precondition(format!(
-                "node {node_id} is still running\nhint: stop it first, or run `dohle node decommission {node_id}`"
-            )));
+            let message = format!("node {node_id} is still running");
+            let hint = format!("stop it first, or run `dohle node decommission {node_id}`");
+            return Err(Status::failed_precondition(join_hints(message, [hint])));
         }
         if !validate_only {
             self.node.submit(&Command::Remove { node: node.id }, &origin).await?;

@@ -8,6 +8,7 @@ use crate::controller::{AlterQuotas, Command, QuotaAlteration};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::quotas_server::Quotas;
 use crate::grpc::admin::{self as proto, AlterQuotaRequest, ListQuotasRequest, Quota};
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 
@@ -61,7 +62,8 @@ fn parse_name(name: Option<String>, is_default: bool) -> Result<Option<QuotaName
 fn parse_kind(key: &str) -> Result<QuotaKind, Status> {
     QuotaKind::from_name(key).ok_or_else(|| {
         let known: Vec<_> = QuotaKind::VALUES.iter().map(|kind| kind.name()).collect();
-        Status::invalid_argument(format!("unknown quota {key:?}\nhint: use one of {}", known.join(", ")))
+        let message = format!("unknown quota {key:?}");
+        Status::invalid_argument(join_hints(message, [format!("use one of {}", known.join(", "))]))
     })
 }
 

@@ -46,6 +46,7 @@ use crate::grpc::admin::{
     CommitRecordsRequest, CommitRecordsResponse, ConsumeRecordsRequest, ConsumedRecords, ProduceRecordsRequest,
     ProducedRecord, ProducedRecords, RecordHeader, SearchProgress, TopicRecord,
 };
+use crate::grpc::join_hints;
 use crate::grpc::limits::{
     ADMIN_REQUEST_TIMEOUT, ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
 };
@@ -76,7 +77,7 @@ const ADMIN_PRODUCE_TIMEOUT: Duration = Duration::from_secs(8);
 const ADMIN_PRODUCER_LIFETIME: Duration = Duration::from_secs(60);
 
 /// The advice for a caller who reads with a group of the wrong type.
-const TYPE_HINT: &str = "hint: `dohle group list` shows the type; use --share-group only for a share group";
+const TYPE_HINT: &str = "`dohle group list` shows the type; use --share-group only for a share group";
 
 /// Everything about a caller that affects its permissions: its name, its address, and whether it has the admin token.
 type CallerKey = (Principal, IpAddr, bool);
@@ -251,9 +252,10 @@ impl RecordsService {
             return Err(Status::invalid_argument(format!("only brokers can write to the internal topic {name}")));
         }
         match partitions.find(|index| topic.partition(PartitionIndex(*index)).is_none()) {
-            Some(index) => Err(Status::not_found(format!(
-                "topic {name} has no partition {index}\nhint: run `dohle topic describe {name}`"
-            ))),
+            Some(index) => {
+                let message = format!("topic {name} has no partition {index}");
+                Err(Status::not_found(join_hints(message, [format!("run `dohle topic describe {name}`")])))
+            }
             None => Ok(()),
         }
     }
@@ -353,7 +355,8 @@ impl Reader {
         };
         result.map_err(|error| match error.code() == Some(wrong_type) {
             true => {
-                Status::failed_precondition(format!("the group has another type or protocol ({error})\n{TYPE_HINT}"))
+                let message = format!("the group has another type or protocol ({error})");
+                Status::failed_precondition(join_hints(message, [TYPE_HINT]))
             }
             false => error.into(),
         })

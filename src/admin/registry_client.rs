@@ -12,6 +12,7 @@ use super::handle::NodeHandle;
 use crate::base::executor::Worker;
 use crate::coordinator::registry::{ErrorMessage, SchemaMessage, encode_path_segment};
 use crate::grpc::admin::SchemaDependency;
+use crate::grpc::join_hints;
 use crate::schema::limits::{MAX_RESOLVED_SCHEMA_BYTES, MAX_SCHEMA_REFERENCES};
 use crate::server::http_auth::Caller;
 use crate::server::registry::SchemaRegistry;
@@ -114,25 +115,25 @@ fn to_status(method: &Method, http_status: u16, ErrorMessage { error_code, messa
     let (code, hint) = match (error_code, http_status) {
         (50301, _) => {
             let hint = "start the brokers with `--schema-registry-listen :8081`";
-            return Status::unimplemented(format!("the schema registry is not enabled\nhint: {hint}"));
+            return Status::unimplemented(join_hints("the schema registry is not enabled", [hint]));
         }
-        (40404 | 40406, _) => (Code::NotFound, "\nhint: add --permanent to erase it"),
-        (40405 | 40407, _) => (Code::FailedPrecondition, "\nhint: delete it without --permanent first"),
-        (42205, _) => (Code::FailedPrecondition, ""),
-        (42206, _) => (Code::FailedPrecondition, "\nhint: first delete the schemas that refer to it"),
+        (40404 | 40406, _) => (Code::NotFound, Some("add --permanent to erase it")),
+        (40405 | 40407, _) => (Code::FailedPrecondition, Some("delete it without --permanent first")),
+        (42205, _) => (Code::FailedPrecondition, None),
+        (42206, _) => (Code::FailedPrecondition, Some("first delete the schemas that refer to it")),
         (_, 409) => (
             Code::FailedPrecondition,
-            "\nhint: change the schema, or run `dohle schema config SUBJECT --compatibility LEVEL`",
+            Some("change the schema, or run `dohle schema config SUBJECT --compatibility LEVEL`"),
         ),
         (_, 403) => (
             Code::PermissionDenied,
-            "\nhint: the subjects T-key and T-value use the ACLs of the topic T; run `dohle acl missing`",
+            Some("the subjects T-key and T-value use the ACLs of the topic T; run `dohle acl missing`"),
         ),
-        (_, 404) => (Code::NotFound, ""),
-        (_, 429) => (Code::ResourceExhausted, ""),
-        (_, 400..500) => (Code::InvalidArgument, ""),
-        _ if method == Method::GET => (Code::Unavailable, ""),
-        _ => (Code::Unknown, "\nhint: a change may have been made; check with `dohle schema list`"),
+        (_, 404) => (Code::NotFound, None),
+        (_, 429) => (Code::ResourceExhausted, None),
+        (_, 400..500) => (Code::InvalidArgument, None),
+        _ if method == Method::GET => (Code::Unavailable, None),
+        _ => (Code::Unknown, Some("a change may have been made; check with `dohle schema list`")),
     };
-    Status::new(code, message + hint)
+    Status::new(code, join_hints(message, hint))
 }

@@ -13,6 +13,7 @@ use tonic::{Request, Status};
 use super::handle::NodeHandle;
 use crate::base::World;
 use crate::client::{ClientError, ClientRuntime, KafkaCluster};
+use crate::grpc::join_hints;
 use crate::kafka_wire::ErrorCode;
 use crate::security::Principal;
 use crate::server::http_auth::{Caller, Limiter};
@@ -88,13 +89,13 @@ impl Relay {
 impl From<ClientError> for Status {
     fn from(error: ClientError) -> Self {
         let hint = match error.code() {
-            Some(ErrorCode::NonEmptyGroup) => {
-                "\nhint: a group must have no members, and a share group must also have written its dead letters; \
-                 run `dohle explain group GROUP`"
-            }
-            _ => "",
+            Some(ErrorCode::NonEmptyGroup) => Some(
+                "a group must have no members, and a share group must also have written its dead letters; run `dohle \
+                 explain group GROUP`",
+            ),
+            _ => error.hint(),
         };
-        Self::new(to_code(&error), format!("{error}{hint}"))
+        Self::new(to_code(&error), join_hints(error, hint))
     }
 }
 

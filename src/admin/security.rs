@@ -28,6 +28,7 @@ use crate::grpc::admin::{
 use crate::grpc::controller::DescribeRequest;
 use crate::grpc::controller::security_client::SecurityClient;
 use crate::grpc::controller::security_server::Security;
+use crate::grpc::join_hints;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::security::SecurityStage;
@@ -271,7 +272,7 @@ fn check_order(next: SecurityStage, goal: SecurityStage) -> Result<(), String> {
         SecurityStage::ClientTlsRequired => "dohle cluster secure --require-tls",
         _ => "dohle cluster secure",
     };
-    Err(format!("the cluster has not completed the previous step\nhint: run `{first}` first, or add --force"))
+    Err(join_hints("the cluster has not completed the previous step", [format!("run `{first}` first, or add --force")]))
 }
 
 /// Fails if security stage `next` would cut off clients that the nodes have seen connecting without TLS, or attempting
@@ -281,14 +282,16 @@ fn check_clients(next: SecurityStage, nodes: &[NodeSecurityStatus]) -> Result<()
     let clients: BTreeSet<_> = clients.map(|client| (&client.client_id, &client.host)).collect();
     let lacks_acls = nodes.iter().any(|node| !node.missing_acls.is_empty() || node.has_unlisted_accesses);
     match next {
-        SecurityStage::ClientTlsRequired if !clients.is_empty() => Err(format!(
-            "clients have recently connected without TLS: {}\nhint: list them with `dohle cluster secure --status`, \
-             which shows a client until a minute after it has left, or add --force to cut them off",
-            clients.len()
-        )),
-        SecurityStage::Locked if lacks_acls => Err("clients have attempted operations that no ACL allows\nhint: \
-             review them with `dohle acl missing`, or add --force to deny them"
-            .to_owned()),
+        SecurityStage::ClientTlsRequired if !clients.is_empty() => {
+            let message = format!("clients have recently connected without TLS: {}", clients.len());
+            let hint = "list them with `dohle cluster secure --status`, which shows a client until a minute after it \
+                        has left, or add --force to cut them off";
+            Err(join_hints(message, [hint]))
+        }
+        SecurityStage::Locked if lacks_acls => {
+            let hint = "review them with `dohle acl missing`, or add --force to deny them";
+            Err(join_hints("clients have attempted operations that no ACL allows", [hint]))
+        }
         _ => Ok(()),
     }
 }

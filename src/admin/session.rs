@@ -10,6 +10,7 @@ use crate::base::clock::{WallClock, WallMillis};
 use crate::base::spelling::nearest;
 use crate::client::KafkaCluster;
 use crate::config::listener::Address;
+use crate::grpc::{join_hints, split_hints};
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
@@ -63,9 +64,8 @@ impl Relay {
 
 /// Adds a description of a possible change to an error, before the error's hint.
 fn mention_change(status: &Status, change: &str) -> Status {
-    let no_hint = (status.message(), "check the current state before you run the command again");
-    let (error, hint) = status.message().split_once("\nhint: ").unwrap_or(no_hint);
-    Status::new(status.code(), format!("{error}; {change}\nhint: {hint}"))
+    let error = split_hints(status.message()).or_hint("check the current state before you run the command again");
+    Status::new(status.code(), join_hints(format!("{}; {change}", error.message), error.hints))
 }
 
 impl RelaySession {
@@ -136,8 +136,8 @@ pub(super) fn list_changes(items: impl ExactSizeIterator<Item = String>) -> Stri
 pub(super) fn not_found(kind: &str, id: &str, existing: &[Text]) -> Status {
     let is_short = |name: &&str| name.len().max(id.len()) <= MAX_SUGGESTED_ID_BYTES;
     let hint = nearest(id, existing.iter().map(Text::as_str).filter(is_short));
-    let hint = hint.map(|hint| format!("\nhint: did you mean {}?", hint.escape_debug())).unwrap_or_default();
-    Status::not_found(format!("{kind} {} does not exist{hint}", id.escape_debug()))
+    let hint = hint.map(|hint| format!("did you mean {}?", hint.escape_debug()));
+    Status::not_found(join_hints(format!("{kind} {} does not exist", id.escape_debug()), hint))
 }
 
 pub(super) fn check_name_count(count: usize, kind: &str) -> Result<(), Status> {

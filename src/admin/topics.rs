@@ -18,6 +18,7 @@ use crate::grpc::admin::{
     AddPartitionsRequest, AddedPartitions, CreateTopicRequest, CreatedTopic, DeleteTopicRequest, DeletedTopic,
     DescribeTopicRequest, ListTopicsRequest, Topic, TopicSummary,
 };
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::configs::{ConfigScope, MIN_INSYNC_REPLICAS};
@@ -149,9 +150,11 @@ pub(super) fn visible_topics<'a>(image: &'a Image, caller: &'a Caller) -> impl I
 pub(super) fn find_topic<'a>(image: &'a Image, caller: &Caller, name: &str) -> Result<&'a MetadataTopic, Status> {
     caller.require(image, Operation::Describe, ResourceType::Topic, name)?;
     image.topics().named(name).ok_or_else(|| match image.restorable().named(name).next().is_some() {
-        true => Status::not_found(format!(
-            "topic {name} does not exist\nhint: it was deleted; to bring it back, run `dohle topic restore {name}`"
-        )),
+        true => {
+            let message = format!("topic {name} does not exist");
+            let hint = format!("it was deleted; to bring it back, run `dohle topic restore {name}`");
+            Status::not_found(join_hints(message, [hint]))
+        }
         false => Status::not_found(format!("topic {name} does not exist")),
     })
 }
@@ -237,12 +240,14 @@ pub(super) fn to_status(rejection: &Rejection) -> Status {
         | RejectionCode::UnknownTopicId
         | RejectionCode::BrokerIdNotRegistered => Status::not_found(message),
         // `http_auth` retries a request that fails with this code.
-        RejectionCode::StaleAcls => Status::aborted(
-            "the controller rejected the change, because the ACLs changed after it was authorized\nhint: try again",
-        ),
-        RejectionCode::UnsupportedVersion => Status::failed_precondition(format!(
-            "{message}\nhint: upgrade all nodes, then run `dohle cluster upgrade finalize`"
-        )),
+        RejectionCode::StaleAcls => {
+            let message = "the controller rejected the change, because the ACLs changed after it was authorized";
+            Status::aborted(join_hints(message, ["try again"]))
+        }
+        RejectionCode::UnsupportedVersion => {
+            let hint = "upgrade all nodes, then run `dohle cluster upgrade finalize`";
+            Status::failed_precondition(join_hints(message, [hint]))
+        }
         RejectionCode::TopicAlreadyExists => Status::already_exists(message),
         RejectionCode::InvalidTopic
         | RejectionCode::InvalidPartitions

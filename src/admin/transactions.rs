@@ -22,6 +22,7 @@ use crate::grpc::admin::{
     AbortTransactionRequest, DescribeTransactionRequest, ListTransactionsRequest, TransactionDetails,
     TransactionPartition, TransactionSummary, UnknownTransaction,
 };
+use crate::grpc::join_hints;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::describe_producers::ProducerState;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
@@ -120,10 +121,10 @@ async fn abort_unknown(
 
     let hanging = abort_each(session, open, true).await?;
     if hanging.is_empty() {
-        return Err(Status::failed_precondition(format!(
-            "the transaction of producer {producer} does not hang, so its coordinator decides the outcome\n\
-             hint: find its transactional id with `dohle transaction list`, and abort that"
-        )));
+        let message =
+            format!("the transaction of producer {producer} does not hang, so its coordinator decides the outcome");
+        let hint = "find its transactional id with `dohle transaction list`, and abort that";
+        return Err(Status::failed_precondition(join_hints(message, [hint])));
     }
     let mut partitions = hanging.len();
     if !validate_only {

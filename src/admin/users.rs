@@ -10,6 +10,7 @@ use crate::controller::{AlterUsers, Command, UserAlteration};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::users_server::Users;
 use crate::grpc::admin::{ChangedUser, DeleteUserRequest, ListUsersRequest, ScramKeys, User, UserCredentials};
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
@@ -32,7 +33,8 @@ impl Users for UsersService {
         self.authorize_user_change(&request, name)?;
         if self.node.image()?.users().contains(name) {
             let hint = "change the password with `dohle user set-password`";
-            return Err(Status::already_exists(format!("user {} already exists\nhint: {hint}", name.escape_debug())));
+            let message = format!("user {} already exists", name.escape_debug());
+            return Err(Status::already_exists(join_hints(message, [hint])));
         }
         let origin = origin(&request, "Users/Create");
         self.store_credentials(request.into_inner(), &origin).await.map(Response::new)
@@ -67,7 +69,7 @@ impl UsersService {
             return Ok(());
         }
         let hint = "run the command on the node's machine, or as a user that `super.users` lists";
-        Err(Status::permission_denied(format!("only a super user may change a super user\nhint: {hint}")))
+        Err(Status::permission_denied(join_hints("only a super user may change a super user", [hint])))
     }
 
     async fn store_credentials(&self, user: UserCredentials, origin: &RecordOrigin) -> Result<ChangedUser, Status> {

@@ -13,7 +13,7 @@ use super::listing::print_stream;
 use super::target::AdminClient;
 use super::users::parse_user_name;
 use super::{join_ids, render};
-use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
+use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::acls_client::AclsClient;
 use crate::grpc::admin::users_client::UsersClient;
@@ -157,8 +157,8 @@ impl RuleArgs {
         for (resource_type, name) in self.resources.list() {
             let operations = self.operations_on(resource_type);
             if operations.is_empty() {
-                let message = format!("no operation applies to --{resource_type}\nhint: select one with --operation");
-                return Err(CliError { exit: Exit::Usage, message });
+                let message = format!("no operation applies to --{resource_type}");
+                return Err(CliError::usage(message).with_hint("select one with --operation"));
             }
             acls.extend(operations.into_iter().map(|operation| Acl {
                 resource_type: resource_type.to_owned(),
@@ -214,8 +214,9 @@ pub(super) async fn run(
             console.confirm(&question, yes || selected.validate_only)?;
             let deleted = admin.call(client.delete(selected)).await?.acls;
             if deleted.is_empty() {
-                let message = "none of these ACLs exists\nhint: run `dohle acl list`; to delete a DENY, add --deny";
-                return Err(CliError { exit: Exit::NotFound, message: message.to_owned() });
+                let message = "none of these ACLs exists";
+                let hint = "run `dohle acl list`; to delete a DENY, add --deny";
+                return Err(CliError::not_found(message).with_hint(hint));
             }
             return Ok(render(&deleted, output, |acls| format!("{verb} these ACLs:\n{}", format_acls(acls))));
         }
@@ -266,7 +267,7 @@ async fn check(
     console: &mut Console,
 ) -> Result<String, CliError> {
     let [(resource_type, name)] = args.resource.list()[..] else {
-        return Err(CliError { exit: Exit::Usage, message: "only one resource can be checked at a time".to_owned() });
+        return Err(CliError::usage("only one resource can be checked at a time"));
     };
     let access = Access {
         principal: args.user.clone(),
@@ -286,7 +287,7 @@ async fn check(
         (None, Some(command)) => format!("to allow it, run `{command}`"),
         (None, None) => "allow it with `dohle acl grant`".to_owned(),
     };
-    Err(CliError { exit: Exit::Failed, message: format!("the access is not allowed\nhint: {hint}") })
+    Err(CliError::failed("the access is not allowed").with_hint(hint))
 }
 
 fn format_decision(decision: &AccessDecision) -> String {

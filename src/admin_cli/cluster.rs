@@ -9,6 +9,7 @@ use super::nodes::format_nodes;
 use super::target::{AdminClient, Target};
 use super::{join_ids, quorum, readiness, render, secure};
 use crate::base::World;
+use crate::base::error::format_hint;
 use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::{ClusterStatus, DescribeUpgradeRequest, FinalizeUpgradeRequest, NodeState, UpgradeStatus};
@@ -166,7 +167,8 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     let mut hint = rebalance_hint(status).unwrap_or_default();
     let has_impaired = status.nodes.iter().any(|node| node.impaired_replicas > 0);
     if counts.under_replicated + counts.offline > 0 || has_impaired {
-        hint += "\nhint: run `dohle explain cluster` to see why partitions are unhealthy\n";
+        hint += &format_hint("run `dohle explain cluster` to see why partitions are unhealthy");
+        hint.push('\n');
     }
     format!("{}\n{}{hint}", info.render(), format_nodes(&status.nodes))
 }
@@ -175,10 +177,8 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
 fn rebalance_hint(status: &ClusterStatus) -> Option<String> {
     let mut eligible = status.nodes.iter().filter(|node| node.state() == NodeState::Active && !node.draining);
     let idle = eligible.clone().find(|node| node.replicas == 0)?.node_id;
-    let hint = || {
-        format!("\nnode {idle} has no replicas\nhint: run `dohle rebalance plan` to preview moving replicas to it\n")
-    };
-    eligible.any(|node| node.replicas > 1).then(hint)
+    let hint = format_hint("run `dohle rebalance plan` to preview moving replicas to it");
+    eligible.any(|node| node.replicas > 1).then(|| format!("\nnode {idle} has no replicas{hint}\n"))
 }
 
 #[derive(Subcommand)]

@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::target::{AdminClient, Target, render};
 use crate::base::World;
 use crate::cli_core::arguments::parse_key_value;
-use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
+use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::config::report::SourcedValue;
 use crate::config::{Key, Scope, ValueType, table};
@@ -130,7 +130,7 @@ pub(super) fn to_unique_map<T>(pairs: Vec<(String, T)>) -> Result<BTreeMap<Strin
     let mut map = BTreeMap::new();
     for (key, value) in pairs {
         if map.insert(key.clone(), value).is_some() {
-            return Err(CliError { exit: Exit::Usage, message: format!("{} is set twice", printable(&key)) });
+            return Err(CliError::usage(format!("{} is set twice", printable(&key))));
         }
     }
     Ok(map)
@@ -191,7 +191,7 @@ impl ClusterAccess {
         let fetch = async { owner.fetch(keys, &self.connect(world).await?).await };
         let configuration = block_on(async {
             let message = format!("the cluster did not respond within {} s", CONFIG_LOOKUP_TIMEOUT.as_secs());
-            timeout(CONFIG_LOOKUP_TIMEOUT, fetch).await.unwrap_or(Err(CliError { exit: Exit::CannotConnect, message }))
+            timeout(CONFIG_LOOKUP_TIMEOUT, fetch).await.unwrap_or(Err(CliError::cannot_connect(message)))
         })?;
         let changes = block_on(async {
             // All values share one time limit, because a frozen controller delays each lookup.
@@ -229,8 +229,7 @@ impl ClusterAccess {
 }
 
 fn block_on<T>(task: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
-    let failed =
-        |error| CliError { exit: Exit::Failed, message: format!("failed to start the async runtime: {error}") };
+    let failed = |error| CliError::failed(format!("failed to start the async runtime: {error}"));
     let runtime = host::control_runtime().map_err(failed)?;
     let result = runtime.block_on(task);
     runtime.shutdown_background(); // A slow DNS lookup must not outlast the timeout.

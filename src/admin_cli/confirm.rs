@@ -4,7 +4,7 @@
 
 use std::io;
 
-use crate::cli_core::console::{Console, Exit};
+use crate::cli_core::console::Console;
 use crate::cli_core::error::CliError;
 use crate::host;
 
@@ -32,7 +32,7 @@ impl Console {
         if yes || host::is_stdin_terminal() {
             return self.confirm(&format!("warning: {warning}\nContinue?"), yes);
         }
-        Err(CliError { exit: Exit::Unsafe, message: format!("{warning}\nhint: add --yes to confirm") })
+        Err(CliError::refused(warning).with_hint("add --yes to confirm"))
     }
 }
 
@@ -40,8 +40,8 @@ fn require_yes(answer: io::Result<String>) -> Result<(), CliError> {
     if answer.is_ok_and(|answer| matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes")) {
         return Ok(());
     }
-    let message = "the command was not confirmed, so nothing was changed\nhint: answer y, or add --yes".to_owned();
-    Err(CliError { exit: Exit::Failed, message })
+    let message = "the command was not confirmed, so nothing was changed";
+    Err(CliError::failed(message).with_hint("answer y, or add --yes"))
 }
 
 #[cfg(test)]

@@ -108,12 +108,9 @@ pub(super) async fn purge_deleted(deleted: &DeletedTopic, admin: &AdminClient) -
             result => result.map(|response| response.map(drop)),
         }
     });
-    purged.await.map_err(|error| CliError {
-        message: format!(
-            "topic {name} was deleted but not purged: {}\nhint: run `dohle topic purge {name} --id {id}`",
-            error.message
-        ),
-        ..error
+    purged.await.map_err(|error| {
+        let message = format!("topic {name} was deleted but not purged: {}", error.message);
+        CliError { message, ..error }.with_hint(format!("run `dohle topic purge {name} --id {id}`"))
     })?;
     Ok(())
 }

@@ -10,7 +10,7 @@ use super::rebalance::Progress;
 use super::render;
 use super::target::AdminClient;
 use super::usage::format_bytes;
-use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
+use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::{DescribeNodeRequest, Disk, MoveReplicaRequest, NodeDisks};
@@ -116,11 +116,9 @@ pub(super) async fn move_replica(
             }
             Some(_) => return report(format!("moved {name} ({size}) from {from} to {to}\n")),
             None => {
-                let message = format!(
-                    "the move of {name} failed or was canceled\nhint: look for `log_move` events in the log of node \
-                     {node_id}"
-                );
-                return Err(CliError { exit: Exit::Failed, message });
+                let message = format!("the move of {name} failed or was canceled");
+                let hint = format!("look for `log_move` events in the log of node {node_id}");
+                return Err(CliError::failed(message).with_hint(hint));
             }
         }
         sleep(POLL_INTERVAL).await;

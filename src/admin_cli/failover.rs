@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::health::get_readiness;
 use super::target::{AdminAddress, AdminClient, invalid_address, strip_scheme};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::cli_core::console::Exit;
 use crate::cli_core::credentials::ADMIN_CONNECT_TIMEOUT;
 use crate::cli_core::error::CliError;
@@ -37,7 +38,7 @@ impl AdminClient {
                 Ok(Some(Ok((admin, 0)))) => return Ok(admin),
                 Ok(Some(Ok(node))) => unready.push(node),
                 Ok(Some(Err(error))) if error.exit == Exit::Usage => return Err(error),
-                Ok(Some(Err(error))) => failures.push(error.message),
+                Ok(Some(Err(error))) => failures.push(error),
                 Ok(None) => break,
                 Err(_) => {} // the node may only be slow, so its probe continues alongside the next one
             }
@@ -78,16 +79,17 @@ async fn probe(node: AdminAddress, world: &World) -> Result<(AdminClient, usize)
     let admin = AdminClient::connect_to_node(node, world).await?;
     // The kernel accepts connections for a frozen process, so only a response shows that the node is running.
     let readiness = timeout(ADMIN_CONNECT_TIMEOUT, admin.call(get_readiness(&admin))).await;
-    let readiness = readiness.map_err(|_| CliError { exit: Exit::CannotConnect, message })??;
+    let readiness = readiness.map_err(|_| CliError::cannot_connect(message))??;
     Ok((admin, readiness.missing.len()))
 }
 
-fn all_failed(failures: &[String]) -> CliError {
-    let reasons: Vec<&str> = failures.iter().filter_map(|message| message.lines().next()).collect();
-    let hint = failures.iter().find_map(|message| Some(message.split_once("\nhint: ")?.1));
-    let hint = hint.unwrap_or("check that the nodes are running, or set other addresses with --admin or DOHLE_ADMIN");
-    let message = format!("cannot use any of the listed nodes:\n  {}\nhint: {hint}", reasons.join("\n  "));
-    CliError { exit: Exit::CannotConnect, message }
+fn all_failed(failures: &[CliError]) -> CliError {
+    let reasons: Vec<&str> = failures.iter().filter_map(|failure| failure.message.lines().next()).collect();
+    let message = format!("cannot use any of the listed nodes:\n  {}", reasons.join("\n  "));
+    let first_with_hints = failures.iter().find(|failure| !failure.hints.is_empty());
+    let hints = first_with_hints.map(|failure| failure.hints.clone()).unwrap_or_default();
+    let default_hint = "check that the nodes are running, or set other addresses with --admin or DOHLE_ADMIN";
+    CliError::cannot_connect(HintedError { message, hints }).or_hint(default_hint)
 }
 
 #[cfg(test)]

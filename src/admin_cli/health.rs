@@ -9,7 +9,6 @@ use tower::ServiceExt;
 
 use super::render;
 use super::target::{AdminClient, Target};
-use crate::cli_core::console::Exit;
 use crate::cli_core::error::CliError;
 
 #[derive(Args)]
@@ -43,7 +42,7 @@ const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 pub(super) async fn run(args: &HealthArgs, admin: &AdminClient) -> Result<String, CliError> {
     let readiness = admin.call(get_readiness(admin)).await?;
     if !readiness.missing.is_empty() {
-        return Err(CliError { exit: Exit::Failed, message: format_not_ready(&readiness) });
+        return Err(CliError::failed(format_not_ready(&readiness)));
     }
     Ok(render(&readiness, args.target.output, format_ready))
 }

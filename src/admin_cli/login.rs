@@ -20,6 +20,7 @@ use tonic::transport::Channel;
 use tower::Service;
 
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::base::network::Connection;
 use crate::cli_core::credentials::{ClientProperties, LocalCredentials};
 use crate::client::{is_loopback, start_tls};
@@ -51,8 +52,9 @@ impl Service<Request<Body>> for AdminChannel {
 /// An open connection to a node's admin port, with the credentials that were found and advice in case they fail.
 pub(super) struct Login {
     pub channel: AdminChannel,
-    /// The text to show the operator if the server asks for credentials or rejects them. It ends with a hint.
-    pub advice: String,
+    /// What to append to the error if the server asks for credentials or rejects them. Its message lists the
+    /// credentials that could not be used.
+    pub advice: HintedError,
     /// Whether the connection fell back to plaintext without credentials because the server could not be verified. For
     /// a server on the same machine, this is set only if `--command-config` was given.
     pub is_downgraded: bool,
@@ -64,7 +66,7 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
         Some(explicit) => LocalCredentials { properties: vec![explicit], ..LocalCredentials::default() },
         None => LocalCredentials::find(world),
     };
-    let finish = async |connection: Connection, header: Option<String>, advice: String, is_downgraded: bool| {
+    let finish = async |connection: Connection, header: Option<String>, advice: HintedError, is_downgraded: bool| {
         let mut authorization = header.map(HeaderValue::try_from).transpose().map_err(io::Error::other)?;
         authorization.iter_mut().for_each(|value| value.set_sensitive(true));
         let channel =
@@ -73,7 +75,7 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
     };
     for token in &tokens {
         if let Ok(connection) = token::connect(world, world.network.connect(address).await?, token).await {
-            return finish(connection, Some(format!("Bearer {token}")), String::new(), false).await;
+            return finish(connection, Some(format!("Bearer {token}")), HintedError::default(), false).await;
         }
     }
     let mut has_failed = false;
@@ -90,11 +92,11 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
         match secured {
             Ok(connection) => {
                 let encode = |(user, password)| format!("Basic {}", STANDARD.encode(format!("{user}:{password}")));
-                let advice =
-                    format!("\nhint: check the credentials in {path}, or pass others with --command-config FILE");
+                let hint = format!("check the credentials in {path}, or pass others with --command-config FILE");
+                let advice = HintedError::default().with_hint(hint);
                 return finish(connection, login.map(encode), advice, false).await;
             }
-            Err(error) => problems.push(format!("the credentials in {path} were not sent: {error}")),
+            Err(error) => problems.push(HintedError::new(format!("the credentials in {path} were not sent: {error}"))),
         }
         has_failed = true;
     }
@@ -104,8 +106,11 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
         "pass --command-config FILE. On the node's machine, run the command as the node's user instead, and set \
          DOHLE_DATA_DIR if the node was started with --data-dir or --config"
     };
-    let advice = problems.iter().map(|problem| format!("; {problem}")).collect::<String>() + "\nhint: " + hint;
+    let mut advice = HintedError::default();
+    for problem in problems {
+        advice = advice.followed_by(HintedError::new("; ")).followed_by(problem);
+    }
     let connection = world.network.connect(address).await?;
     let is_downgraded = has_failed && (is_explicit || !is_loopback(&connection));
-    finish(connection, None, advice, is_downgraded).await
+    finish(connection, None, advice.with_hint(hint), is_downgraded).await
 }

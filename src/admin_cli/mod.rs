@@ -115,18 +115,19 @@ pub(crate) fn run(command: AdminCommand, world: &World, console: &mut Console) -
     let runtime = match host::control_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            console.print_error(&format!("failed to start the async runtime: {error}"), output);
+            console.print_error(format!("failed to start the async runtime: {error}"), output);
             return Exit::Failed;
         }
     };
     let resource = command.resource();
     match runtime.block_on(dispatch(command, world, console)) {
         Ok(()) => Exit::Success,
-        Err(CliError { exit, mut message }) => {
-            if let Some(resource) = resource.filter(|_| exit == Exit::NotFound && !message.contains("\nhint: ")) {
-                message += &format!("\nhint: run `dohle {resource} list`");
+        Err(mut error) => {
+            let exit = error.exit;
+            if let Some(resource) = resource.filter(|_| exit == Exit::NotFound) {
+                error = error.or_hint(format!("run `dohle {resource} list`"));
             }
-            console.print_error(&message, output);
+            console.print_error(error, output);
             exit
         }
     }

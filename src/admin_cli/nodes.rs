@@ -10,7 +10,7 @@ use super::dry_run::DryRun;
 use super::rebalance::{MoveLimit, Progress, reassign, validate_emptying};
 use super::target::AdminClient;
 use super::{quorum, render};
-use crate::cli_core::console::{Console, Exit, Output, TextTable};
+use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::{
@@ -147,13 +147,11 @@ pub(super) async fn run(
             let impact = admin.call(NodesClient::new(admin.channel()).can_stop(request)).await?;
             match unsafe_reason(&impact) {
                 None => Ok(render(&impact, output, format_can_stop)),
-                Some(reason) => Err(CliError {
-                    exit: Exit::Unsafe,
-                    message: format!(
-                        "node {node_id} cannot be stopped safely: {reason}\nhint: run `dohle explain cluster` to see \
-                         which nodes and replicas are unavailable"
-                    ),
-                }),
+                Some(reason) => {
+                    let message = format!("node {node_id} cannot be stopped safely: {reason}");
+                    let hint = "run `dohle explain cluster` to see which nodes and replicas are unavailable";
+                    Err(CliError::refused(message).with_hint(hint))
+                }
             }
         }
         NodeCommand::Drain(DrainArgs { node: node_id, leaders_only, pace, dry_run }) => {
@@ -223,9 +221,10 @@ async fn preview_drain(admin: &AdminClient, node_id: i32, leaders_only: bool) ->
         if stuck > 0 {
             let message = format!(
                 "{stuck} replica(s) would remain on node {node_id}: every eligible broker already has a replica of \
-                 those partitions\nhint: add a broker or lower the replication factor of those topics"
+                 those partitions"
             );
-            return Err(CliError { exit: Exit::Unsafe, message });
+            let hint = "add a broker or lower the replication factor of those topics";
+            return Err(CliError::refused(message).with_hint(hint));
         }
         text += &format!("would move {} replica(s) to other brokers\n", node.replicas);
     }
@@ -300,11 +299,14 @@ async fn move_replicas(
     }
     let message = format!(
         "failed to move {} replica(s) off node {node_id}: every eligible broker already has a replica of those \
-         partitions\nhint: add a broker or lower the replication factor of those topics\nhint: until you run `dohle \
-         node undrain {node_id}`, the node leads only partitions that no other node can lead",
+         partitions",
         node.replicas
     );
-    Err(CliError { exit: Exit::Unsafe, message })
+    let remedy = "add a broker or lower the replication factor of those topics";
+    let meanwhile = format!(
+        "until you run `dohle node undrain {node_id}`, the node leads only partitions that no other node can lead"
+    );
+    Err(CliError::refused(message).with_hint(remedy).with_hint(meanwhile))
 }
 
 /// Fails if `admin` is connected to the node being decommissioned, because that node stops during the command.
@@ -313,11 +315,9 @@ async fn ensure_other_node(admin: &AdminClient, node_id: i32) -> Result<(), CliE
     if status.responder_id != Some(node_id) {
         return Ok(());
     }
-    let message = format!(
-        "cannot decommission node {node_id} through its own admin port, because the node must stop first\nhint: use \
-         --admin to connect to another node"
-    );
-    Err(CliError { exit: Exit::Unsafe, message })
+    let message =
+        format!("cannot decommission node {node_id} through its own admin port, because the node must stop first");
+    Err(CliError::refused(message).with_hint("use --admin to connect to another node"))
 }
 
 /// Removes the node from the quorum if it is a voter. A non-voting controller, if there is one, takes its place.
@@ -365,22 +365,20 @@ fn ensure_no_sole_deleted(&Node { node_id, sole_deleted_replicas: count, .. }: &
     if count == 0 {
         return Ok(());
     }
-    let message = format!(
-        "node {node_id} has the only complete copy of {count} partition(s) of deleted topics\nhint: restore or purge \
-         those topics, or wait until they expire; see `dohle topic list --deleted`"
-    );
-    Err(CliError { exit: Exit::Unsafe, message })
+    let message = format!("node {node_id} has the only complete copy of {count} partition(s) of deleted topics");
+    let hint = "restore or purge those topics, or wait until they expire; see `dohle topic list --deleted`";
+    Err(CliError::refused(message).with_hint(hint))
 }
 
 /// Fails if the node to be removed still has replicas assigned to it.
 fn ensure_no_replicas(node: &RemovedNode) -> Result<(), CliError> {
     let Some(impact) = removal_impact(node) else { return Ok(()) };
     let id = node.node_id;
-    let message = format!(
-        "node {id} still has replicas; removing it leaves {impact}\nhint: start a replacement with --node-id {id} (an \
-         empty disk is fine), or add --yes to remove the node anyway"
+    let message = format!("node {id} still has replicas; removing it leaves {impact}");
+    let hint = format!(
+        "start a replacement with --node-id {id} (an empty disk is fine), or add --yes to remove the node anyway"
     );
-    Err(CliError { exit: Exit::Unsafe, message })
+    Err(CliError::refused(message).with_hint(hint))
 }
 
 pub(super) fn format_removed(node: &RemovedNode) -> String {

@@ -10,7 +10,7 @@ use super::rebalance::Progress;
 use super::recovery::RecoverArgs;
 use super::target::AdminClient;
 use super::{id_or_none, join_ids, render};
-use crate::cli_core::console::{Console, Exit, Output, TextTable};
+use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::quorum_client::QuorumClient;
 use crate::grpc::admin::{ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
@@ -120,12 +120,10 @@ pub(super) fn check_leader(status: &QuorumStatus) -> Result<(), CliError> {
         return Ok(());
     }
     let unreachable = if status.unreachable.is_empty() { "none".to_owned() } else { join_ids(&status.unreachable) };
-    let message = format!(
-        "no controller is active, so this data may be stale (unreachable nodes: {unreachable})\nhint: start a majority \
-         of the voters, or see docs/recovery.md if they are permanently lost\nhint: run `dohle explain cluster` for \
-         the last known state"
-    );
-    Err(CliError { exit: Exit::Failed, message })
+    let message = format!("no controller is active, so this data may be stale (unreachable nodes: {unreachable})");
+    Err(CliError::failed(message)
+        .with_hint("start a majority of the voters, or see docs/recovery.md if they are permanently lost")
+        .with_hint("run `dohle explain cluster` for the last known state"))
 }
 
 /// Requests a change of voters and, unless it is a dry run, waits until it has been applied.

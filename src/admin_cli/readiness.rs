@@ -7,6 +7,7 @@ use tokio::time::{Instant, sleep};
 use super::quorum::format_tolerance;
 use super::target::{AdminAddress, AdminClient};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::cli_core::console::Exit;
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::{ClusterStatus, ClusterStatusRequest, NodeState};
@@ -66,16 +67,14 @@ pub(super) async fn wait(
         let problem = match fetch_status(address, world).await {
             Ok(status) => match find_problem(&status).or_else(|| extra_check(&status)) {
                 None => return Ok(status),
-                Some(problem) => problem,
+                Some(problem) => HintedError::new(problem),
             },
             Err(error) if error.exit == Exit::Usage => return Err(error),
-            Err(error) => error.message,
+            Err(error) => HintedError::from(error),
         };
         if Instant::now() >= deadline {
-            let message = format!("cluster is not healthy after {}s: {problem}", timeout.as_secs());
-            let hint = if message.contains("\nhint: ") { "" } else { "\nhint: run `dohle explain cluster`" };
-            let message = message + hint;
-            return Err(CliError { exit: Exit::Failed, message });
+            let error = problem.with_context(format!("cluster is not healthy after {}s", timeout.as_secs()));
+            return Err(CliError::failed(error).or_hint("run `dohle explain cluster`"));
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -14,7 +14,8 @@ use tokio::time::sleep;
 use super::dry_run::DryRun;
 use super::target::AdminClient;
 use super::{join_ids, render};
-use crate::cli_core::console::{Console, Exit, Output, TextTable};
+use crate::base::error::{HintedError, format_hint};
+use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::logs_client::LogsClient;
 use crate::grpc::admin::nodes_client::NodesClient;
@@ -139,7 +140,7 @@ pub(super) async fn run(
         RebalanceCommand::Apply { dry_run, .. } if dry_run.is_set() => preview(dry_run, admin, output).await,
         RebalanceCommand::Apply { limit, .. } => {
             let sizes = fetch_sizes(admin).await.unwrap_or_else(|error| {
-                console.eprintln(&format!("warning: partition sizes are unavailable: {}", error.message));
+                console.eprintln(&format!("warning: partition sizes are unavailable: {}", HintedError::from(error)));
                 Sizes::new()
             });
             let first_plan = fetch_plan(admin, &[], &sizes).await?;
@@ -265,7 +266,7 @@ async fn submit_moves(admin: &AdminClient, partitions: Vec<Reassignment>, valida
             let topic = &rejected.topic;
             let partition = rejected.partition;
             let reason = &rejected.reason;
-            Err(CliError { exit: Exit::Failed, message: format!("failed to move {topic}-{partition}: {reason}") })
+            Err(CliError::failed(format!("failed to move {topic}-{partition}: {reason}")))
         }
     }
 }
@@ -324,9 +325,10 @@ fn format_plan(RebalancePlan { moves, bytes, estimated_seconds: seconds }: &Reba
     let copied = format_mb(*bytes);
     let assumed = ASSUMED_RATE / 1_000_000;
     let (time, unit) = if *seconds < 120 { ((*seconds).max(1), 's') } else { (seconds.div_ceil(60), 'm') };
+    let hint = format_hint("run `dohle rebalance apply` to execute this plan");
     format!(
         "{}\n{count} partition(s) to move, {copied} to copy, about {time}{unit} (assuming {assumed} MB/s where no \
-         throttle is set)\nhint: run `dohle rebalance apply` to execute this plan\n",
+         throttle is set){hint}\n",
         table.render()
     )
 }

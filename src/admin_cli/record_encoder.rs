@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::target::AdminClient;
+use crate::base::error::HintedError;
 use crate::cli_core::console::{Exit, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::schemas_client::SchemasClient;
@@ -28,9 +29,9 @@ impl RecordEncoder {
         let request = DescribeSchemaRequest { include_dependencies: true, ..selector.clone() };
         let found = admin.call(SchemasClient::new(admin.channel()).describe(request)).await.map_err(add_hint)?;
         let SchemaVersion { id, schema_type, .. } = found.summary.unwrap_or_default();
-        let failed = |problem: String| CliError {
-            exit: Exit::Failed,
-            message: format!("cannot use schema {id}: {}\nhint: run `dohle schema get {id}`", printable(&problem)),
+        let failed = |problem: String| {
+            let message = format!("cannot use schema {id}: {}", printable(&problem));
+            CliError::failed(message).with_hint(format!("run `dohle schema get {id}`"))
         };
         if message.is_some() && schema_type != "PROTOBUF" {
             return Err(failed("only a Protobuf schema has messages".to_owned()));
@@ -42,7 +43,7 @@ impl RecordEncoder {
     }
 
     /// Replaces the JSON in `data`, which is the record's `part`, with its encoding. A null stays null.
-    pub(super) fn encode(&self, part: &str, data: &mut Option<Bytes>) -> Result<(), String> {
+    pub(super) fn encode(&self, part: &str, data: &mut Option<Bytes>) -> Result<(), HintedError> {
         let Some(data) = data else { return Ok(()) };
         let json = str::from_utf8(data).map_err(|_| format!("the {part} is not UTF-8"))?;
         let encoded = self.schema.encode(self.id, json, self.message.as_deref());
@@ -53,9 +54,6 @@ impl RecordEncoder {
 }
 
 /// Prevents the default hint of `dohle topic`, which is to list the topics.
-fn add_hint(mut error: CliError) -> CliError {
-    if error.exit == Exit::NotFound && !error.message.contains("\nhint: ") {
-        error.message += "\nhint: run `dohle schema list`";
-    }
-    error
+fn add_hint(error: CliError) -> CliError {
+    if error.exit == Exit::NotFound { error.or_hint("run `dohle schema list`") } else { error }
 }

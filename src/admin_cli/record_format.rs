@@ -11,6 +11,7 @@ use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
 use super::to_json;
+use crate::base::error::HintedError;
 use crate::cli_core::calendar::format_utc;
 use crate::cli_core::console::printable;
 use crate::grpc::admin::{DecodedData, RecordHeader, TopicRecord};
@@ -91,7 +92,7 @@ pub(super) fn format_json(record: &TopicRecord) -> String {
 }
 
 /// Parses a line in the format of `format_json`. The offset is ignored.
-pub(super) fn parse_json(line: &[u8]) -> Result<TopicRecord, String> {
+pub(super) fn parse_json(line: &[u8]) -> Result<TopicRecord, HintedError> {
     let json: JsonRecord =
         serde_json::from_slice(line).map_err(|error| error.to_string().replace("at line 1 column", "at column"))?;
     let header = |it: JsonHeader| Ok(RecordHeader { key: it.key, value: decode("value", it.value, it.value_base64)? });
@@ -100,7 +101,7 @@ pub(super) fn parse_json(line: &[u8]) -> Result<TopicRecord, String> {
         timestamp_ms: json.timestamp_ms,
         key: decode("key", json.key, json.key_base64)?,
         value: decode("value", json.value, json.value_base64)?,
-        headers: json.headers.into_iter().map(header).collect::<Result<_, String>>()?,
+        headers: json.headers.into_iter().map(header).collect::<Result<_, HintedError>>()?,
         ..Default::default()
     })
 }
@@ -112,11 +113,12 @@ fn encode(bytes: Option<&[u8]>) -> (Option<String>, Option<String>) {
     (text, base64)
 }
 
-fn decode(field: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, String> {
+fn decode(field: &str, text: Option<String>, base64: Option<String>) -> Result<Option<Bytes>, HintedError> {
     match (text, base64) {
-        (Some(_), Some(_)) => Err(format!("{field} and {field}_base64 are both set")),
+        (Some(_), Some(_)) => Err(HintedError::new(format!("{field} and {field}_base64 are both set"))),
         (None, Some(base64)) => {
-            STANDARD.decode(base64).map(|it| Some(it.into())).map_err(|_| format!("{field}_base64 is not Base64"))
+            let bytes = STANDARD.decode(base64).map_err(|_| format!("{field}_base64 is not Base64"))?;
+            Ok(Some(bytes.into()))
         }
         (text, None) => Ok(text.map(Bytes::from)),
     }

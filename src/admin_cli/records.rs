@@ -18,9 +18,10 @@ use super::target::AdminClient;
 use super::to_json;
 use super::usage::Sample;
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::calendar::{parse_duration, parse_time};
-use crate::cli_core::console::{Console, Exit, Output, printable};
+use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::client::limits::MAX_READER_BATCH_BYTES;
 use crate::grpc::admin::consume_records_request::Start;
@@ -197,7 +198,7 @@ fn new_client(admin: &AdminClient) -> RecordsClient<AdminChannel> {
 }
 
 fn io_failure(action: &str, error: &io::Error) -> CliError {
-    CliError { exit: Exit::Failed, message: format!("failed to {action}: {error}") }
+    CliError::failed(format!("failed to {action}: {error}"))
 }
 
 async fn produce(
@@ -228,7 +229,7 @@ async fn produce(
                     0 => "no record was written; correct the input and try again",
                     _ => "the lines before it were accepted; correct the input and continue from this line",
                 };
-                CliError { exit: Exit::Usage, message: format!("line {}: {problem}\nhint: {hint}", upload.sent + 1) }
+                CliError::usage(problem.with_context(format!("line {}", upload.sent + 1))).with_hint(hint)
             })?;
             upload.bytes += call_bytes(&record);
             upload.records.push(record);
@@ -249,7 +250,7 @@ fn call_bytes(record: &TopicRecord) -> usize {
 }
 
 impl ProduceArgs {
-    fn parse_line(&self, line: Bytes, [keys, values]: &[Option<RecordEncoder>; 2]) -> Result<TopicRecord, String> {
+    fn parse_line(&self, line: Bytes, [keys, values]: &[Option<RecordEncoder>; 2]) -> Result<TopicRecord, HintedError> {
         let mut record = match (self.input, &self.key_separator) {
             (Input::Json, _) => parse_json(&line)?,
             (Input::Text, None) => TopicRecord { value: Some(line), ..Default::default() },
@@ -268,7 +269,9 @@ impl ProduceArgs {
         let headers = self.header.iter().cloned().map(|(key, value)| RecordHeader { key, value: Some(value.into()) });
         record.headers.extend(headers);
         match call_bytes(&record) {
-            size if size > MAX_CALL_BYTES => Err(format!("the record has {size} bytes; the limit is {MAX_CALL_BYTES}")),
+            size if size > MAX_CALL_BYTES => {
+                Err(HintedError::new(format!("the record has {size} bytes; the limit is {MAX_CALL_BYTES}")))
+            }
             _ => Ok(record),
         }
     }
@@ -301,7 +304,7 @@ impl Upload<'_> {
         let sent = self.sent;
         let failed = failures.count() + 1;
         let hint = format!("{failed} of the first {sent} lines failed; `-o json` shows the result of each line");
-        Err(CliError { exit: Exit::Failed, message: format!("line {line}: {error}\nhint: {hint}") })
+        Err(CliError::failed(format!("line {line}: {error}")).with_hint(hint))
     }
 }
 
@@ -419,11 +422,8 @@ fn explain_pause(error: CliError, pause: Duration) -> CliError {
     let pause = pause.as_secs();
     let limit = ADMIN_STALL_TIMEOUT.as_secs();
     let cause = error.message.lines().next().unwrap_or_default();
-    let message = format!(
-        "the output was not read for {pause}s, and a node ends a reader after {limit}s ({cause})\nhint: redirect the \
-         output to a file, or select fewer records with --limit"
-    );
-    CliError { exit: Exit::Failed, message }
+    let message = format!("the output was not read for {pause}s, and a node ends a reader after {limit}s ({cause})");
+    CliError::failed(message).with_hint("redirect the output to a file, or select fewer records with --limit")
 }
 
 #[cfg(test)]
@@ -432,9 +432,9 @@ mod tests {
 
     #[test]
     fn an_error_after_a_long_pause_names_the_pause() {
-        let error = || CliError { exit: Exit::CannotConnect, message: "reset\nhint: check the port".to_owned() };
-        assert_eq!(explain_pause(error(), Duration::from_secs(60)).message, error().message);
-        let message = explain_pause(error(), Duration::from_secs(400)).message;
+        let error = || CliError::cannot_connect("reset").with_hint("check the port");
+        assert_eq!(explain_pause(error(), Duration::from_secs(60)), error());
+        let message = HintedError::from(explain_pause(error(), Duration::from_secs(400))).to_string();
         assert!(message.starts_with("the output was not read for 400s") && !message.contains("port"), "{message}");
     }
 }

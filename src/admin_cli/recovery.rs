@@ -1,6 +1,7 @@
 //! `dohle metadata backup|restore` and `dohle quorum recover`. Only the backup needs a running node.
 
 use std::fmt::Write;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -10,6 +11,7 @@ use super::target::AdminClient;
 use super::tree::TreeCommand;
 use super::{join_ids, render};
 use crate::base::World;
+use crate::base::error::{HintedError, format_hint};
 use crate::base::ids::NodeId;
 use crate::base::limits::MAX_LOGGED_PARTITIONS;
 use crate::cli_core::calendar::format_utc;
@@ -17,6 +19,7 @@ use crate::cli_core::console::{Console, Exit, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::BackupRequest;
 use crate::grpc::admin::metadata_client::MetadataClient;
+use crate::grpc::split_hints;
 use crate::host;
 use crate::node::recovery::{Backup, PreparedRecovery, RecoveryError, RecoverySummary, RejectingTopics};
 
@@ -94,7 +97,7 @@ pub(super) async fn backup(
 ) -> Result<String, CliError> {
     let chunks = admin.call_stream(MetadataClient::new(admin.channel()).backup(BackupRequest {})).await?;
     let bytes: Vec<u8> = chunks.into_iter().flat_map(|chunk| chunk.data).collect();
-    let failed = |error| failure(Exit::Failed, format!("failed to write the backup {}: {error}", file.display()));
+    let failed = |error| file_error("write the backup", file, &error);
     let Backup { cluster, metadata } = Backup::decode(&bytes).map_err(failed)?;
     let path = host::absolute(file);
     let index = metadata.image.applied();
@@ -104,7 +107,7 @@ pub(super) async fn backup(
         let is_older = |old: Backup| old.cluster.has_same_origin(cluster) && old.metadata.image.applied() <= index;
         if !Backup::decode(&existing).is_ok_and(is_older) {
             let problem = format!("{} exists and is not an older backup of this cluster", file.display());
-            return Err(failure(Exit::Unsafe, format!("{problem}\nhint: choose another file, or delete this one")));
+            return Err(CliError::refused(problem).with_hint("choose another file, or delete this one"));
         }
     }
     // A backup contains the users' credentials.
@@ -125,20 +128,21 @@ pub(super) async fn restore(
     output: Output,
     console: &mut Console,
 ) -> Result<(), CliError> {
-    let failed = |error| failure(Exit::Failed, format!("failed to read {}: {error}", file.display()));
+    let failed = |error| file_error("read", file, &error);
     let bytes = world.disk.read(file).map_err(failed)?;
-    let bytes = bytes.ok_or_else(|| failure(Exit::NotFound, format!("{} does not exist", file.display())))?;
+    let bytes = bytes.ok_or_else(|| CliError::not_found(format!("{} does not exist", file.display())))?;
     let backup = Backup::decode(&bytes).map_err(failed)?;
     let mut recovery =
         PreparedRecovery::from_backup(world, &host::absolute(data_dir), &backup, node_id.map(NodeId)).await?;
     if recovery.is_stage_unknown && !locked && !not_locked {
-        let message = "the backup is of a cluster that was not locked, so the node could start with open ports\nhint: \
-                       add --locked if the cluster has been locked since, or else --not-locked";
-        return Err(failure(Exit::Unsafe, message.to_owned()));
+        let message = "the backup is of a cluster that was not locked, so the node could start with open ports";
+        let hint = "add --locked if the cluster has been locked since, or else --not-locked";
+        return Err(CliError::refused(message).with_hint(hint));
     }
     recovery.starts_locked = *locked;
-    let unconfirmed = "the data directory still has metadata, which is probably newer than the backup\nhint: run \
-                       `dohle quorum recover` to keep it, or add --yes to replace it";
+    let unconfirmed =
+        HintedError::new("the data directory still has metadata, which is probably newer than the backup")
+            .with_hint("run `dohle quorum recover` to keep it, or add --yes to replace it");
     finish(
         &recovery,
         (recovery.summary.replaces_metadata && !yes).then_some(unconfirmed),
@@ -157,15 +161,15 @@ pub(super) async fn recover(
 ) -> Result<(), CliError> {
     let wait_for: Vec<_> = wait_for.iter().copied().map(NodeId).collect();
     let recovery = PreparedRecovery::from_survivor(world, &host::absolute(data_dir), &wait_for).await?;
-    let unconfirmed = "the recovery was not confirmed, so nothing was changed\nhint: add --yes if the lost voters \
-                       cannot be started again";
+    let unconfirmed = HintedError::new("the recovery was not confirmed, so nothing was changed")
+        .with_hint("add --yes if the lost voters cannot be started again");
     finish(&recovery, (!yes).then_some(unconfirmed), *dry_run, world, output, console)
 }
 
-/// Prints a summary of the prepared metadata recovery and applies it. Fails instead if `unconfirmed` holds a message.
+/// Prints a summary of the prepared metadata recovery and applies it. Fails instead if `unconfirmed` holds an error.
 fn finish(
     recovery: &PreparedRecovery,
-    unconfirmed: Option<&str>,
+    unconfirmed: Option<HintedError>,
     dry_run: bool,
     world: &World,
     output: Output,
@@ -178,8 +182,8 @@ fn finish(
         }
         return Ok(());
     }
-    if let Some(message) = unconfirmed {
-        return Err(failure(Exit::Unsafe, message.to_owned()));
+    if let Some(error) = unconfirmed {
+        return Err(CliError::refused(error));
     }
     recovery.commit(world)?;
     if output == Output::Table {
@@ -222,13 +226,16 @@ fn format_summary(summary: &RecoverySummary) -> String {
         let listed = &names[..names.len().min(MAX_LOGGED_PARTITIONS)];
         let more = if listed.len() < *count { ", … (use -o json to list more)" } else { "" };
         let consequence = "These topics will reject writes because fewer replicas than min.insync.replicas are left";
-        let _ = writeln!(text, "{consequence} ({count}):\n  {}{more}\nhint: {remedy}", listed.join(", "));
+        let hint = format_hint(remedy);
+        let _ = writeln!(text, "{consequence} ({count}):\n  {}{more}{hint}", listed.join(", "));
     }
     text
 }
 
-fn failure(exit: Exit, message: String) -> CliError {
-    CliError { exit, message }
+/// Describes a failure to read or write a backup. The `io::Error` for another data format has a hint in its text.
+fn file_error(action: &str, file: &Path, error: &io::Error) -> CliError {
+    let cause = split_hints(&error.to_string());
+    CliError::failed(cause.with_context(format!("failed to {action} {}", file.display())))
 }
 
 impl From<RecoveryError> for CliError {
@@ -244,6 +251,6 @@ impl From<RecoveryError> for CliError {
             | RecoveryError::Identity(_)
             | RecoveryError::ClockTooLate => Exit::Failed,
         };
-        failure(exit, error.to_string())
+        Self::new(exit, error)
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 use super::target::Target;
 use super::{readiness, to_json};
 use crate::base::World;
-use crate::cli_core::console::{Console, Exit, Output};
+use crate::cli_core::console::{Console, Output};
 use crate::cli_core::error::CliError;
 use crate::cli_core::lab_manifest::{LabManifest, ManifestNode};
 use crate::host;
@@ -56,12 +56,9 @@ struct RestartReport {
 }
 
 pub(super) async fn run(args: &RestartArgs, world: &World, console: &mut Console) -> Result<(), CliError> {
-    let lab =
-        LabManifest::find(world, args.target.explicit_address(host::environment()).as_deref()).map_err(|reason| {
-            not_found(format!(
-                "{reason}\nhint: this command only restarts lab nodes; see --help for how to restart other clusters"
-            ))
-        })?;
+    let admin = args.target.explicit_address(host::environment());
+    let hint = "this command only restarts lab nodes; see --help for how to restart other clusters";
+    let lab = LabManifest::find(world, admin.as_deref()).map_err(|error| CliError::not_found(error).with_hint(hint))?;
     let timeout = Duration::from_secs(args.timeout.into());
     for node in restart_order(&lab, world, timeout).await? {
         let report = restart(&lab, node, world, timeout).await?;
@@ -84,7 +81,7 @@ pub(super) async fn run(args: &RestartArgs, world: &World, console: &mut Console
 /// Returns the node ids of a local cluster started by `dohle lab`, in the order in which to restart them. The active
 /// controller comes last, so that only one controller election is needed.
 async fn restart_order(lab: &LabManifest, world: &World, timeout: Duration) -> Result<Vec<i32>, CliError> {
-    let first = lab.nodes.first().ok_or_else(|| not_found("the lab has no nodes".to_owned()))?;
+    let first = lab.nodes.first().ok_or_else(|| CliError::not_found("the lab has no nodes"))?;
     let status = readiness::wait(&first.admin.clone().into(), world, timeout, |_| None).await?;
     let active = status.controller.map(|controller| controller.node_id);
     let mut nodes: Vec<i32> = lab.nodes.iter().map(|node| node.node).collect();
@@ -93,7 +90,7 @@ async fn restart_order(lab: &LabManifest, world: &World, timeout: Duration) -> R
 }
 
 async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration) -> Result<RestartReport, CliError> {
-    let current = lab.reload(world).map_err(not_found)?;
+    let current = lab.reload(world).map_err(CliError::not_found)?;
     let before = find_node(&current, |n| n.node == node)?;
     let other = find_node(&current, |n| n.node != node)?;
     // Wait until `other` also reports a healthy cluster. Its metadata may be stale if it has just been restarted.
@@ -102,11 +99,11 @@ async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration)
     let old_epoch = epoch(&status.nodes);
     let start = Instant::now();
     host::terminate(before.process)
-        .map_err(|error| not_found(format!("failed to send SIGTERM to node {node}: {error}")))?;
-    while find_node(&lab.reload(world).map_err(not_found)?, |n| n.node == node)?.process == before.process {
+        .map_err(|error| CliError::not_found(format!("failed to send SIGTERM to node {node}: {error}")))?;
+    while find_node(&lab.reload(world).map_err(CliError::not_found)?, |n| n.node == node)?.process == before.process {
         if start.elapsed() > timeout {
             let message = format!("node {node} did not restart within {}s", timeout.as_secs());
-            return Err(CliError { exit: Exit::Failed, message });
+            return Err(CliError::failed(message));
         }
         sleep(POLL_INTERVAL).await;
     }
@@ -118,11 +115,7 @@ async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration)
 }
 
 fn find_node(lab: &LabManifest, predicate: impl Fn(&ManifestNode) -> bool) -> Result<&ManifestNode, CliError> {
-    lab.nodes.iter().find(|node| predicate(node)).ok_or_else(|| not_found("the lab has no such node".to_owned()))
-}
-
-fn not_found(message: String) -> CliError {
-    CliError { exit: Exit::NotFound, message }
+    lab.nodes.iter().find(|node| predicate(node)).ok_or_else(|| CliError::not_found("the lab has no such node"))
 }
 
 fn elapsed_ms(since: Instant) -> u64 {

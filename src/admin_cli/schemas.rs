@@ -184,8 +184,8 @@ pub(super) async fn run(
             }
             console.print(&render(&check, output, |it| it.reasons.iter().map(|it| printable(it) + "\n").collect()));
             let hint = format!("change the schema, or run `dohle schema config {subject} --compatibility LEVEL`");
-            let message = format!("the schema is not compatible with {subject}\nhint: {hint}");
-            Err(CliError { exit: Exit::Failed, message })
+            let message = format!("the schema is not compatible with {subject}");
+            Err(CliError::failed(message).with_hint(hint))
         }
         SchemaCommand::Delete(args) => delete(args, admin, output, console).await,
         SchemaCommand::Config { subject, compatibility, dry_run } => {
@@ -245,7 +245,6 @@ async fn delete(
 impl SchemaArgs {
     async fn read(self, world: &World) -> Result<NewSchema, CliError> {
         let Self { subject, file, schema_type, reference: references, normalize } = self;
-        let usage = |message| CliError { exit: Exit::Usage, message };
         let schema_type = match (schema_type, file.extension().and_then(|it| it.to_str())) {
             (Some(name), _) => name.to_uppercase(),
             (None, Some("avsc")) => "AVRO".to_owned(),
@@ -253,11 +252,12 @@ impl SchemaArgs {
             (None, Some("proto")) => "PROTOBUF".to_owned(),
             _ => {
                 let hint = "add --type avro, json or protobuf, or name a .avsc, .json or .proto file after the subject";
-                return Err(usage(format!("the schema's type is unknown\nhint: {hint}")));
+                return Err(CliError::usage("the schema's type is unknown").with_hint(hint));
             }
         };
         let text = read_text(&file, world).await;
-        let text = text.map_err(|error| usage(format!("cannot read the schema from {}: {error}", file.display())))?;
+        let text =
+            text.map_err(|error| CliError::usage(format!("cannot read the schema from {}: {error}", file.display())))?;
         Ok(NewSchema { subject, schema_type, text, references, normalize, validate_only: false })
     }
 }

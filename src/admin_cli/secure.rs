@@ -12,6 +12,7 @@ use super::dry_run::DryRun;
 use super::target::{AdminClient, Target};
 use super::{acls, join_ids, render};
 use crate::base::World;
+use crate::base::error::{HintedError, format_hint};
 use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::acls_client::AclsClient;
@@ -147,8 +148,7 @@ async fn advance(
                     return Err(error);
                 }
                 if rejections > MAX_REJECTIONS {
-                    let message = format!("{}\nhint: then run this command again to continue", error.message);
-                    return Err(CliError { message, ..error });
+                    return Err(error.with_hint("then run this command again to continue"));
                 }
                 error
             }
@@ -173,15 +173,20 @@ fn report_progress(status: &SecurityStatus, reported: &mut Vec<String>, output: 
     }
 }
 
-fn format_awaited(AwaitedNode { node_id, reason, hint }: &AwaitedNode) -> String {
-    let hint = hint.as_ref().map(|hint| format!("\nhint: {hint}")).unwrap_or_default();
-    format!("waiting for node {node_id}: {reason}{hint}")
+fn describe_awaited(AwaitedNode { node_id, reason, hint }: &AwaitedNode) -> HintedError {
+    HintedError { message: format!("waiting for node {node_id}: {reason}"), hints: Vec::from_iter(hint.clone()) }
+}
+
+fn format_awaited(node: &AwaitedNode) -> String {
+    describe_awaited(node).to_string()
 }
 
 fn timeout_error(status: &SecurityStatus) -> CliError {
-    let nodes: String = status.waiting_for.iter().map(|node| format!("\n{}", format_awaited(node))).collect();
-    let message = format!("timed out at stage {}{nodes}\nhint: run this command again to continue", status.stage);
-    CliError { exit: Exit::Failed, message }
+    let mut error = HintedError::new(format!("timed out at stage {}", status.stage));
+    for node in &status.waiting_for {
+        error = error.followed_by(HintedError::new("\n")).followed_by(describe_awaited(node));
+    }
+    CliError::failed(error).with_hint("run this command again to continue")
 }
 
 /// Lists the users and ACLs. From the `audit` stage on only administrators can add any, so the lists are complete.
@@ -220,8 +225,8 @@ fn format_status(status: &SecurityStatus) -> String {
     sections.join("\n")
 }
 
-fn next_step(status: &SecurityStatus) -> &'static str {
-    match SecurityStage::from_name(&status.stage) {
+fn next_step(status: &SecurityStatus) -> String {
+    let text = match SecurityStage::from_name(&status.stage) {
         _ if status.is_locked => "the cluster is locked",
         Some(SecurityStage::Locked) => "not every node has confirmed the last stage, so some may still be open",
         Some(SecurityStage::ClientTlsRequired) => {
@@ -235,8 +240,9 @@ fn next_step(status: &SecurityStatus) -> &'static str {
   2. Restart each client with its file. `dohle cluster secure --status` lists the remaining ones.
   3. Run `dohle cluster secure --require-tls`."
         }
-        _ => "the cluster is not locked\nhint: run `dohle cluster secure`",
-    }
+        _ => return format!("the cluster is not locked{}", format_hint("run `dohle cluster secure`")),
+    };
+    text.to_owned()
 }
 
 /// Formats the security line of `dohle cluster status`.

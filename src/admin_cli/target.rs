@@ -14,6 +14,7 @@ use tonic::{Code, Response, Status};
 
 use super::login::{AdminChannel, Login, log_in};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::cli_core::console::{Console, Exit, Output};
 use crate::cli_core::credentials::{ADMIN_CONNECT_TIMEOUT, CredentialArgs};
 use crate::cli_core::error::CliError;
@@ -22,7 +23,7 @@ use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::grpc::admin::cluster_client::ClusterClient;
 use crate::grpc::limits::ADMIN_REQUEST_TIMEOUT;
-use crate::grpc::{STALE_HEADER, Streaming};
+use crate::grpc::{STALE_HEADER, Streaming, split_hints};
 
 const ADMIN_ENV_VAR: &str = "DOHLE_ADMIN";
 const DEFAULT_ADDRESS: &str = "localhost:9094";
@@ -90,7 +91,7 @@ impl AdminClient {
     pub(super) async fn connect_to_node(target: AdminAddress, world: &World) -> Result<Self, CliError> {
         let AdminAddress { address, credentials } = target;
         let address = strip_scheme(&address)?.to_owned();
-        let explicit = credentials.explicit(world).map_err(|message| CliError { exit: Exit::Usage, message })?;
+        let explicit = credentials.explicit(world).map_err(CliError::usage)?;
         let requires_tls = explicit.as_ref().is_some_and(|it| it.security.tls().is_some());
         let result = timeout(ADMIN_CONNECT_TIMEOUT, Box::pin(log_in(world, &address, explicit))).await;
         let result = result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
@@ -104,8 +105,11 @@ impl AdminClient {
 
     /// Fails if the connection fell back to plaintext after a TLS handshake failed, which an attacker could provoke.
     pub(super) fn reject_downgrade(&self) -> Result<(), CliError> {
-        let message = format!("cannot verify the identity of {}{}", self.address, self.login.advice);
-        if self.login.is_downgraded { Err(CliError { exit: Exit::CannotConnect, message }) } else { Ok(()) }
+        if !self.login.is_downgraded {
+            return Ok(());
+        }
+        let error = HintedError::new(format!("cannot verify the identity of {}", self.address));
+        Err(CliError::cannot_connect(error.followed_by(self.login.advice.clone())))
     }
 
     /// Returns the connection from which gRPC service clients are built.
@@ -167,7 +171,7 @@ impl AdminClient {
         let address = &self.address;
         let message =
             format!("timed out after {}s waiting for a response from {address}", ADMIN_REQUEST_TIMEOUT.as_secs());
-        CliError { exit: Exit::CannotConnect, message }
+        CliError::cannot_connect(message)
     }
 
     /// Converts a gRPC error status to a `CliError`, keeping the node's message if there is one.
@@ -177,8 +181,8 @@ impl AdminClient {
         if let Some(cause) = status.source() {
             let cause = root_cause(cause);
             let hint = format!("check that this is an admin port, or change it with --admin or {ADMIN_ENV_VAR}");
-            let message = format!("no response from {address}: {cause}\nhint: {hint}");
-            return CliError { exit: Exit::CannotConnect, message };
+            let message = format!("no response from {address}: {cause}");
+            return CliError::cannot_connect(message).with_hint(hint);
         }
         let exit = match status.code() {
             Code::InvalidArgument => Exit::Usage,
@@ -187,22 +191,25 @@ impl AdminClient {
             Code::Unavailable | Code::DeadlineExceeded => Exit::CannotConnect,
             _ => Exit::Failed,
         };
-        let message = match (status.code(), status.message()) {
+        let reported = split_hints(status.message());
+        let error = match (status.code(), status.message()) {
             // A node sends no message for an unknown method, and HTTP status 404 for an unknown service.
-            (Code::Unimplemented, detail) if detail.is_empty() || detail.ends_with("status code 404") => format!(
-                "{address} does not support this command\nhint: check that this is an admin port, or change it \
-                 with --admin"
+            (Code::Unimplemented, detail) if detail.is_empty() || detail.ends_with("status code 404") => {
+                let hint = "check that this is an admin port, or change it with --admin";
+                HintedError::new(format!("{address} does not support this command")).with_hint(hint)
+            }
+            (code, "") => HintedError::new(format!("{address} rejected the request: {code}")),
+            (Code::Unauthenticated, _) => {
+                reported.with_context(format!("cannot log in to {address}")).followed_by(self.login.advice.clone())
+            }
+            (Code::PermissionDenied, _) => reported.or_hint(
+                "ask an administrator to allow this with `dohle acl`, or pass other credentials with \
+                 --command-config FILE",
             ),
-            (code, "") => format!("{address} rejected the request: {code}"),
-            (Code::Unauthenticated, detail) => format!("cannot log in to {address}: {detail}{}", self.login.advice),
-            (Code::PermissionDenied, detail) if !detail.contains("\nhint: ") => format!(
-                "{detail}\nhint: ask an administrator to allow this with `dohle acl`, or pass other credentials with \
-                 --command-config FILE"
-            ),
-            (Code::Unavailable, detail) => format!("{address} is temporarily unavailable: {detail}"),
-            (_, detail) => detail.to_owned(),
+            (Code::Unavailable, _) => reported.with_context(format!("{address} is temporarily unavailable")),
+            _ => reported,
         };
-        CliError { exit, message }
+        CliError::new(exit, error)
     }
 }
 
@@ -216,10 +223,9 @@ pub(super) fn strip_scheme(address: &str) -> Result<&str, CliError> {
 }
 
 pub(super) fn invalid_address(text: &str) -> CliError {
-    let message = format!(
-        "invalid admin address {text:?}\nhint: set --admin or {ADMIN_ENV_VAR} to HOST:PORT, such as {DEFAULT_ADDRESS}"
-    );
-    CliError { exit: Exit::Usage, message }
+    let message = format!("invalid admin address {text:?}");
+    let hint = format!("set --admin or {ADMIN_ENV_VAR} to HOST:PORT, such as {DEFAULT_ADDRESS}");
+    CliError::usage(message).with_hint(hint)
 }
 
 fn connect_error(address: &str, error: &io::Error) -> CliError {
@@ -227,7 +233,7 @@ fn connect_error(address: &str, error: &io::Error) -> CliError {
         return invalid_address(address);
     }
     let hint = format!("check that the node is running, or set another address with --admin or {ADMIN_ENV_VAR}");
-    CliError { exit: Exit::CannotConnect, message: format!("cannot connect to {address}: {error}\nhint: {hint}") }
+    CliError::cannot_connect(format!("cannot connect to {address}: {error}")).with_hint(hint)
 }
 
 /// Returns the innermost cause of an error. The outer errors only say which library passed the error on.
@@ -296,10 +302,10 @@ mod tests {
         let refused = connect_error("localhost:9094", &io::Error::from(io::ErrorKind::ConnectionRefused));
         let expected = "cannot connect to localhost:9094: connection refused\nhint: check that the node is running, or \
              set another address with --admin or DOHLE_ADMIN";
-        assert_eq!(refused, CliError { exit: Exit::CannotConnect, message: expected.to_owned() });
+        assert_eq!(refused, CliError::cannot_connect(split_hints(expected)));
         let invalid = connect_error("9094", &io::Error::from(io::ErrorKind::InvalidInput));
         let expected =
             "invalid admin address \"9094\"\nhint: set --admin or DOHLE_ADMIN to HOST:PORT, such as localhost:9094";
-        assert_eq!(invalid, CliError { exit: Exit::Usage, message: expected.to_owned() });
+        assert_eq!(invalid, CliError::usage(split_hints(expected)));
     }
 }

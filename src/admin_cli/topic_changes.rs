@@ -8,7 +8,7 @@ use super::topic_views::{count_partitions, fetch_topic, new_client, parse_topic_
 use crate::base::World;
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::calendar::{parse_duration, parse_time};
-use crate::cli_core::console::{Console, Exit, Output, TextTable};
+use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::logs_client::LogsClient;
 use crate::grpc::admin::{AddPartitionsRequest, TrimTopicRequest, TrimmedTopic};
@@ -156,8 +156,8 @@ pub(super) async fn trim(
     let Some(error) = trimmed.partitions.iter().find_map(|it| it.error.as_ref()) else { return Ok(text) };
     console.print(&text);
     let hint = format!("check the start offsets with `dohle topic describe {name}`, and run the command again");
-    let message = format!("the deletion was not confirmed for all partitions: {error}\nhint: {hint}");
-    Err(CliError { exit: Exit::Failed, message })
+    let message = format!("the deletion was not confirmed for all partitions: {error}");
+    Err(CliError::failed(message).with_hint(hint))
 }
 
 /// Counts the deleted offsets. There are fewer records if the topic is compacted or has transaction markers.

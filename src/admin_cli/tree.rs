@@ -84,8 +84,8 @@ pub(super) async fn run(
     let path = printable(path);
     let not_found = || {
         let parent = printable(&segments[..segments.len().saturating_sub(1)].join("/"));
-        let message = format!("path {path} does not exist\nhint: run `dohle metadata ls /{parent}`");
-        CliError { exit: Exit::NotFound, message }
+        let message = format!("path {path} does not exist");
+        CliError::not_found(message).with_hint(format!("run `dohle metadata ls /{parent}`"))
     };
     match (command, &segments[..]) {
         (TreeCommand::Ls { .. }, ["brokers" | "config", "topics"]) => {
@@ -108,8 +108,8 @@ pub(super) async fn run(
             Ok(render(&value, output, |value| printable(&value.to_string()) + "\n"))
         }
         (TreeCommand::Get { .. }, None) => {
-            let message = format!("path {path} has no value\nhint: run `dohle metadata ls {path}`");
-            Err(CliError { exit: Exit::Usage, message })
+            let message = format!("path {path} has no value");
+            Err(CliError::usage(message).with_hint(format!("run `dohle metadata ls {path}`")))
         }
     }
 }
@@ -162,9 +162,8 @@ pub(super) async fn render_past(state: &MetadataState, path: Option<&str>, outpu
             Ok(render(&children, output, |names| names.iter().map(|name| printable(name) + "\n").collect()))
         }
         None => {
-            let message =
-                format!("path {} did not exist at that time\nhint: run `dohle metadata log`", printable(path));
-            Err(CliError { exit: Exit::NotFound, message })
+            let message = format!("path {} did not exist at that time", printable(path));
+            Err(CliError::not_found(message).with_hint("run `dohle metadata log`"))
         }
     }
 }
@@ -233,8 +232,8 @@ async fn status(source: Source<'_>) -> Result<ClusterStatus, CliError> {
     match source {
         Source::Live(admin) => admin.call(admin.cluster_client().status(ClusterStatusRequest {})).await,
         Source::Past(state) if state.cluster_id.is_empty() => {
-            let message = "this path needs the Describe permission on the cluster\nhint: run `dohle acl list`";
-            Err(CliError { exit: Exit::Failed, message: message.to_owned() })
+            let message = "this path needs the Describe permission on the cluster";
+            Err(CliError::failed(message).with_hint("run `dohle acl list`"))
         }
         Source::Past(state) => Ok(ClusterStatus {
             cluster_id: state.cluster_id.clone(),

@@ -13,7 +13,7 @@ use super::listing::print_stream;
 use super::render;
 use super::target::AdminClient;
 use crate::base::World;
-use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
+use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::users_client::UsersClient;
 use crate::grpc::admin::{DeleteUserRequest, ListUsersRequest, ScramKeys, User, UserCredentials};
@@ -140,8 +140,8 @@ pub(super) async fn run(
         let text = client_properties(&user.name, &password, user.ca_certificate.as_deref());
         world.disk.replace_private(&host::absolute(path), text.as_bytes()).map_err(|error| {
             let hint = "run `dohle user set-password` with another file";
-            let message = format!("{done}, but failed to write {}: {error}\nhint: {hint}", path.display());
-            CliError { exit: Exit::Failed, message }
+            let message = format!("{done}, but failed to write {}: {error}", path.display());
+            CliError::failed(message).with_hint(hint)
         })?;
     }
     let client_properties = args.client_properties.map(|path| path.display().to_string());
@@ -155,8 +155,9 @@ pub(super) async fn run(
 
 fn read_password() -> Result<String, CliError> {
     let line = host::read_stdin_line().ok().and_then(|text| text.lines().next().map(str::to_owned));
-    let message = "standard input has no password\nhint: pipe one in, or omit --password-stdin to generate one";
-    line.filter(|line| !line.is_empty()).ok_or_else(|| CliError { exit: Exit::Usage, message: message.to_owned() })
+    let message = "standard input has no password";
+    let hint = "pipe one in, or omit --password-stdin to generate one";
+    line.filter(|line| !line.is_empty()).ok_or_else(|| CliError::usage(message).with_hint(hint))
 }
 
 fn derive(mechanism: ScramMechanism, password: &str, world: &World) -> ScramKeys {

@@ -6,6 +6,8 @@
 
 use std::fmt::Display;
 
+use super::error::HintedError;
+
 /// The only data format that this build reads and writes.
 ///
 /// The number rises with each incompatible change to a stored format, including the metadata records and the state
@@ -16,20 +18,27 @@ pub const DATA_FORMAT: u32 = 4;
 /// The error for a directory or backup that is not in [`DATA_FORMAT`].
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "{subject} is in data format {found}, but this build of Dohle reads only format {DATA_FORMAT}. Nothing was \
-     changed\nhint: {}",
-    hint(*.found)
+    "{subject} is in data format {found}, but this build of Dohle reads only format {DATA_FORMAT}. Nothing was changed"
 )]
 pub struct FormatMismatch {
     subject: String,
     found: u32,
 }
 
-fn hint(found: u32) -> &'static str {
-    if found > DATA_FORMAT {
-        return "use the newer build that wrote it";
+impl FormatMismatch {
+    /// Returns what the operator can do about the error.
+    pub fn hint(&self) -> &'static str {
+        if self.found > DATA_FORMAT {
+            return "use the newer build that wrote it";
+        }
+        "use the build that wrote it, or start a new cluster with empty directories. See docs/upgrade.md"
     }
-    "use the build that wrote it, or start a new cluster with empty directories. See docs/upgrade.md"
+}
+
+impl From<&FormatMismatch> for HintedError {
+    fn from(error: &FormatMismatch) -> Self {
+        Self::new(error.to_string()).with_hint(error.hint())
+    }
 }
 
 /// Fails unless `found` is [`DATA_FORMAT`]. `subject` names the data in the error, for example "the backup".

@@ -17,6 +17,8 @@ use std::sync::Arc;
 use futures_util::FutureExt;
 use tokio::sync::{oneshot, watch};
 
+use super::error::HintedError;
+
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A boxed future that stays on the thread that created it.
@@ -71,10 +73,11 @@ impl dyn Executor {
 
 /// A signal that the process has failed and must stop. Clones share it, and only the first reason is kept.
 #[derive(Clone, Default)]
-pub struct FailureSignal(Arc<watch::Sender<Option<String>>>);
+pub struct FailureSignal(Arc<watch::Sender<Option<HintedError>>>);
 
 impl FailureSignal {
-    pub(crate) fn report(&self, reason: String) {
+    pub(crate) fn report(&self, reason: impl Into<HintedError>) {
+        let reason: HintedError = reason.into();
         self.0.send_if_modified(|current| {
             let is_first = current.is_none();
             current.get_or_insert(reason);
@@ -83,7 +86,7 @@ impl FailureSignal {
     }
 
     /// Waits until a failure is reported, and returns its reason.
-    pub async fn wait(&self) -> String {
+    pub async fn wait(&self) -> HintedError {
         let mut receiver = self.0.subscribe();
         let reason = receiver.wait_for(Option::is_some).await.map(|reason| reason.clone().unwrap_or_default());
         reason.expect("`self` owns the sender")

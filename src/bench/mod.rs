@@ -36,6 +36,7 @@ use self::driver::{DriverError, PhaseConfig, PhaseStats, SETUP_TIMEOUT, Workload
 use self::produce::ProduceWorkload;
 use self::report::{BenchPlan, BenchReport, PhaseResult, ResourceUsage};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::base::executor::{LocalTaskFactory, Reactor};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::cli_core::console::{Console, Exit, Output, UNOPTIMISED_WARNING};
@@ -131,9 +132,22 @@ enum BenchError {
     #[error("a request to the cluster failed: {0}")]
     Client(#[from] ClientError),
     #[error("{0}")]
-    Credentials(String),
+    Credentials(HintedError),
     #[error("{0}")]
     Driver(#[from] DriverError),
+}
+
+impl From<BenchError> for HintedError {
+    fn from(error: BenchError) -> Self {
+        let message = error.to_string();
+        match error {
+            BenchError::Credentials(error) => error,
+            BenchError::Client(cause) | BenchError::Driver(DriverError::Connect(cause)) => {
+                Self { message, hints: Vec::from_iter(cause.hint().map(str::to_owned)) }
+            }
+            BenchError::Io { .. } | BenchError::Driver(_) => Self::new(message),
+        }
+    }
 }
 
 pub(crate) fn run(arguments: &BenchArguments, world: &World, console: &mut Console) -> Exit {
@@ -161,16 +175,17 @@ pub(crate) fn run(arguments: &BenchArguments, world: &World, console: &mut Conso
         }
         Err(BenchError::Client(error)) if is_unreachable(&error) => {
             let hint = "check that a broker is running, or set another address with --bootstrap";
-            console.print_error(&format!("failed to reach the cluster: {error}\nhint: {hint}"), arguments.output);
+            let error = HintedError::from(error).with_context("failed to reach the cluster");
+            console.print_error(error.with_hint(hint), arguments.output);
             Exit::CannotConnect
         }
         Err(BenchError::Client(error)) if needs_credentials(&error) => {
             let hint = "if the cluster uses TLS or SASL, pass matching credentials with --command-config FILE";
-            console.print_error(&format!("{error}\nhint: {hint}"), arguments.output);
+            console.print_error(HintedError::from(error).with_hint(hint), arguments.output);
             Exit::Failed
         }
         Err(error) => {
-            console.print_error(&error, arguments.output);
+            console.print_error(error, arguments.output);
             Exit::Failed
         }
     }

@@ -98,8 +98,9 @@ pub(super) fn run(args: ConfigArgs, world: &World, console: &mut Console) -> Exi
 }
 
 fn fail(error: CliError, cluster: &ClusterAccess, console: &mut Console) -> Exit {
-    console.print_error(&error.message, cluster.output());
-    error.exit
+    let exit = error.exit;
+    console.print_error(error, cluster.output());
+    exit
 }
 
 fn explain(args: ExplainArgs, cluster: &ClusterAccess, world: &World, console: &mut Console) -> Exit {
@@ -114,7 +115,7 @@ fn explain(args: ExplainArgs, cluster: &ClusterAccess, world: &World, console: &
     let format = cluster.output().into();
     let local = report::explain(&key, &settings, format);
     if local.has_errors {
-        return fail(CliError { exit: Exit::Usage, message: local.output.trim_end().to_owned() }, cluster, console);
+        return fail(CliError::usage(local.output.trim_end()), cluster, console);
     }
     let is_local_enough = owner.is_cluster();
     let running = match config.is_none().then(|| cluster.look_up(&key, owner, world)) {

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use crate::base::World;
 use crate::base::disk::OpenMode;
+use crate::base::error::HintedError;
 use crate::cli_core::console::{Console, Exit, Output};
 use crate::host;
 
@@ -68,8 +69,8 @@ pub(super) fn write_man_pages(args: &ManArgs, root: Command, world: &World, cons
             Exit::Success
         }
         Err(error) => {
-            let message = format!("failed to write to {name}: {error}\nhint: choose a directory that you can write to");
-            console.print_error(&message, args.output);
+            let error = HintedError::new(format!("failed to write to {name}: {error}"));
+            console.print_error(error.with_hint("choose a directory that you can write to"), args.output);
             Exit::Failed
         }
     }

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use crate::base::World;
 use crate::cli_core::console::{Console, Exit, Output, TextTable};
+use crate::cli_core::error::CliError;
 use crate::host;
 use crate::security::secret::{ClusterSecret, MAX_PEER_SECRETS, PeerSecret};
 use crate::tls::authority::{generate_secret, parse_secret};
@@ -79,7 +80,7 @@ pub(super) fn run(args: &SecretArgs, world: &World, console: &mut Console) -> Ex
             | SecretCommand::Rotate { dry_run: true, .. }
             | SecretCommand::Retire { dry_run: true, .. }
     );
-    let mut confirm = |question: String, yes: bool| console.confirm(&question, yes || dry_run).map_err(|it| it.message);
+    let mut confirm = |question: String, yes: bool| console.confirm(&question, yes || dry_run);
     let (result, next_step) = match &args.command {
         SecretCommand::Create { file: FileArg { file }, if_not_exists, .. } => {
             (create(world, file, *if_not_exists, dry_run), "Copy the file to every node, and keep it private.")
@@ -109,7 +110,7 @@ pub(super) fn run(args: &SecretArgs, world: &World, console: &mut Console) -> Ex
         }),
         Ok(secret) => print_secret(args, &secret, next_step, console),
         Err(error) => {
-            console.print_error(&error, args.output);
+            console.print_error(error, args.output);
             return Exit::Failed;
         }
     }
@@ -135,23 +136,22 @@ fn print_secret(args: &SecretArgs, secret: &ClusterSecret, next_step: &str, cons
     });
 }
 
-fn create(world: &World, path: &Path, if_not_exists: bool, dry_run: bool) -> Result<ClusterSecret, String> {
+fn create(world: &World, path: &Path, if_not_exists: bool, dry_run: bool) -> Result<ClusterSecret, CliError> {
     match read_bytes(world, path)? {
         None => write(world, path, generate(world)?, dry_run),
         Some(_) if if_not_exists => read(world, path),
         Some(_) => {
-            Err(format!("{} already exists\nhint: use another path, or run `dohle secret rotate`", path.display()))
+            let message = format!("{} already exists", path.display());
+            Err(CliError::failed(message).with_hint("use another path, or run `dohle secret rotate`"))
         }
     }
 }
 
-fn rotate(world: &World, path: &Path, new_ca: bool, dry_run: bool) -> Result<ClusterSecret, String> {
+fn rotate(world: &World, path: &Path, new_ca: bool, dry_run: bool) -> Result<ClusterSecret, CliError> {
     let mut secret = read(world, path)?;
     if secret.peer_secrets.len() >= MAX_PEER_SECRETS {
-        return Err(format!(
-            "the file already has {MAX_PEER_SECRETS} peer secrets\nhint: copy it to every node, then run `dohle secret \
-             retire`"
-        ));
+        let message = format!("the file already has {MAX_PEER_SECRETS} peer secrets");
+        return Err(CliError::failed(message).with_hint("copy it to every node, then run `dohle secret retire`"));
     }
     secret.peer_secrets.insert(0, PeerSecret::generate(&*world.entropy));
     if new_ca {
@@ -160,30 +160,31 @@ fn rotate(world: &World, path: &Path, new_ca: bool, dry_run: bool) -> Result<Clu
     write(world, path, secret, dry_run)
 }
 
-fn retire(world: &World, path: &Path, dry_run: bool) -> Result<ClusterSecret, String> {
+fn retire(world: &World, path: &Path, dry_run: bool) -> Result<ClusterSecret, CliError> {
     let mut secret = read(world, path)?;
     secret.peer_secrets.truncate(1);
     write(world, path, secret, dry_run)
 }
 
-fn generate(world: &World) -> Result<ClusterSecret, String> {
-    generate_secret(world).map_err(|error| format!("failed to generate a secret: {error}"))
+fn generate(world: &World) -> Result<ClusterSecret, CliError> {
+    generate_secret(world).map_err(|error| CliError::failed(format!("failed to generate a secret: {error}")))
 }
 
-fn read(world: &World, path: &Path) -> Result<ClusterSecret, String> {
-    let missing = || format!("{} does not exist\nhint: create it with `dohle secret create`", path.display());
+fn read(world: &World, path: &Path) -> Result<ClusterSecret, CliError> {
+    let hint = "create it with `dohle secret create`";
+    let missing = || CliError::failed(format!("{} does not exist", path.display())).with_hint(hint);
     let bytes = read_bytes(world, path)?.ok_or_else(missing)?;
-    parse_secret(&bytes).map_err(|error| format!("failed to read {}: {error}", path.display()))
+    parse_secret(&bytes).map_err(|error| CliError::failed(format!("failed to read {}: {error}", path.display())))
 }
 
-fn read_bytes(world: &World, path: &Path) -> Result<Option<Vec<u8>>, String> {
-    world.disk.read(path).map_err(|error| format!("failed to read {}: {error}", path.display()))
+fn read_bytes(world: &World, path: &Path) -> Result<Option<Vec<u8>>, CliError> {
+    world.disk.read(path).map_err(|error| CliError::failed(format!("failed to read {}: {error}", path.display())))
 }
 
-fn write(world: &World, path: &Path, secret: ClusterSecret, dry_run: bool) -> Result<ClusterSecret, String> {
+fn write(world: &World, path: &Path, secret: ClusterSecret, dry_run: bool) -> Result<ClusterSecret, CliError> {
     if dry_run {
         return Ok(secret);
     }
     let written = world.disk.replace_private(&host::absolute(path), secret.encode().as_bytes());
-    written.map(|()| secret).map_err(|error| format!("failed to write {}: {error}", path.display()))
+    written.map(|()| secret).map_err(|error| CliError::failed(format!("failed to write {}: {error}", path.display())))
 }

@@ -1,11 +1,11 @@
 //! The output streams, output formats, exit codes and plain-text tables that all commands share.
 
-use std::fmt::Display;
 use std::io::{self, Write};
 
 use clap::ValueEnum;
 
 use super::colour::{self, Colours};
+use crate::base::error::HintedError;
 use crate::config::report;
 
 /// The warning that `server` and `bench` print if they were compiled at opt-level 0.
@@ -63,15 +63,14 @@ impl Console {
     }
 
     /// Writes a command's error to stderr, as text or JSON. Both forms always include a hint on what to do next.
-    pub(crate) fn print_error(&mut self, error: &impl Display, output: Output) {
-        let error = error.to_string();
-        let (message, hint) = match error.split_once("\nhint: ") {
-            Some((message, hint)) => (message, hint.to_owned()),
-            None => (error.as_str(), (self.default_hint)()),
-        };
+    pub(crate) fn print_error(&mut self, error: impl Into<HintedError>, output: Output) {
+        let mut error: HintedError = error.into();
+        if error.hints.is_empty() {
+            error.hints.push((self.default_hint)());
+        }
         self.eprintln(&match output {
-            Output::Table => format!("error: {message}\nhint: {hint}"),
-            Output::Json => serde_json::json!({ "error": message, "hint": hint.replace("\nhint: ", "\n") }).to_string(),
+            Output::Table => format!("error: {error}"),
+            Output::Json => serde_json::json!({ "error": error.message, "hint": error.hints.join("\n") }).to_string(),
         });
     }
 
@@ -170,10 +169,11 @@ pub(crate) mod tests {
 
     #[test]
     fn a_json_error_has_its_hint_in_a_separate_field() {
-        let print = |error: &str, output| capture(|console| console.print_error(&error, output));
-        assert_eq!(print("bad\nhint: a\nhint: b", Output::Table), "error: bad\nhint: a\nhint: b\n");
-        assert_eq!(print("bad\nhint: a\nhint: b", Output::Json).trim(), r#"{"error":"bad","hint":"a\nb"}"#);
-        assert_eq!(print("bad", Output::Json).trim(), r#"{"error":"bad","hint":"see --help"}"#);
+        let print = |error: HintedError, output| capture(|console| console.print_error(error, output));
+        let hinted = HintedError::new("bad").with_hint("a").with_hint("b");
+        assert_eq!(print(hinted.clone(), Output::Table), "error: bad\nhint: a\nhint: b\n");
+        assert_eq!(print(hinted, Output::Json).trim(), r#"{"error":"bad","hint":"a\nb"}"#);
+        assert_eq!(print(HintedError::new("bad"), Output::Json).trim(), r#"{"error":"bad","hint":"see --help"}"#);
     }
 
     #[test]

@@ -10,6 +10,7 @@ use clap::Args;
 use tokio::time::timeout;
 
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::client::ClientSecurity;
 use crate::config::{ConfigFile, NodeConfig, parse_properties};
 use crate::host;
@@ -46,24 +47,24 @@ pub(crate) struct LocalCredentials {
     /// Only files that use TLS.
     pub properties: Vec<ClientProperties>,
     /// The files that could not be used, each with the reason.
-    pub problems: Vec<String>,
+    pub problems: Vec<HintedError>,
 }
 
 impl CredentialArgs {
     /// Reads the file that the flag or the environment names, if any. An empty variable counts as unset.
-    pub fn explicit(&self, world: &World) -> Result<Option<ClientProperties>, String> {
+    pub fn explicit(&self, world: &World) -> Result<Option<ClientProperties>, HintedError> {
         let variable = host::environment().find(|(name, value)| name == COMMAND_CONFIG_ENV_VAR && !value.is_empty());
         let Some(path) = self.command_config.clone().or(variable.map(|(_, value)| value.into())) else {
             return Ok(None);
         };
-        let missing = || format!("{} does not exist", path.display());
-        read_properties(world, &path).and_then(|found| found.ok_or_else(missing)).map(Some).map_err(|problem| {
-            format!("{problem}\nhint: --command-config and {COMMAND_CONFIG_ENV_VAR} take a Java client.properties file")
-        })
+        let missing = || HintedError::new(format!("{} does not exist", path.display()));
+        let properties = read_properties(world, &path).and_then(|found| found.ok_or_else(missing));
+        let hint = format!("--command-config and {COMMAND_CONFIG_ENV_VAR} take a Java client.properties file");
+        properties.map(Some).map_err(|problem| problem.with_hint(hint))
     }
 
     /// Returns the explicit settings, or else local ones that a broker accepts, or else those for plaintext.
-    pub async fn for_brokers(&self, world: &World, brokers: &[String]) -> Result<ClientSecurity, String> {
+    pub async fn for_brokers(&self, world: &World, brokers: &[String]) -> Result<ClientSecurity, HintedError> {
         if let Some(explicit) = self.explicit(world)? {
             return Ok(explicit.security);
         }
@@ -112,15 +113,16 @@ fn data_directories(world: &World) -> Vec<PathBuf> {
     directories
 }
 
-fn read_text(world: &World, path: &Path) -> Result<Option<String>, String> {
+fn read_text(world: &World, path: &Path) -> Result<Option<String>, HintedError> {
     let bytes = world.disk.read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
     Ok(bytes.map(|bytes| String::from_utf8_lossy(&bytes).into_owned()))
 }
 
-fn read_properties(world: &World, path: &Path) -> Result<Option<ClientProperties>, String> {
+fn read_properties(world: &World, path: &Path) -> Result<Option<ClientProperties>, HintedError> {
     let Some(text) = read_text(world, path)? else { return Ok(None) };
-    let properties = parse_properties(&text).map_err(|line| format!("line {line} has an invalid escape sequence"));
+    let invalid = |line: usize| HintedError::new(format!("line {line} has an invalid escape sequence"));
+    let properties = parse_properties(&text).map_err(invalid);
     let security = properties.and_then(|properties| ClientSecurity::from_properties(world, &properties));
-    let security = security.map_err(|problem| format!("cannot use {}: {problem}", path.display()))?;
+    let security = security.map_err(|problem| problem.with_context(format!("cannot use {}", path.display())))?;
     Ok(Some(ClientProperties { path: path.to_owned(), security }))
 }

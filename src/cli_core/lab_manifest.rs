@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::World;
 use crate::base::disk::OpenMode;
+use crate::base::error::HintedError;
 use crate::host;
 
 /// The name prefix of lab directories. A random number follows it.
@@ -52,7 +53,7 @@ impl LabManifest {
     }
 
     /// Finds the running lab that has a node in the address list `admin`, or the only running lab if that is `None`.
-    pub(crate) fn find(world: &World, admin: Option<&str>) -> Result<Self, String> {
+    pub(crate) fn find(world: &World, admin: Option<&str>) -> Result<Self, HintedError> {
         let temp_dir = host::temp_dir();
         let entries = world.disk.list(&temp_dir).map_err(|error| format!("{}: {error}", temp_dir.display()))?;
         let is_lab = |name: &Path| name.to_string_lossy().starts_with(LAB_DIR_PREFIX);
@@ -65,20 +66,23 @@ impl LabManifest {
         let mut labs: Vec<Self> = labs.filter(is_match).collect();
         match (labs.pop(), labs.first()) {
             (Some(lab), None) => Ok(lab),
-            (Some(_), Some(_)) => Err(
-                "multiple labs are running on this machine\nhint: select one by passing a node's address to --admin"
-                    .to_owned(),
-            ),
-            (None, _) => Err("no matching lab is running on this machine\nhint: start one with `dohle lab`".to_owned()),
+            (Some(_), Some(_)) => {
+                let hint = "select one by passing a node's address to --admin";
+                Err(HintedError::new("multiple labs are running on this machine").with_hint(hint))
+            }
+            (None, _) => {
+                let hint = "start one with `dohle lab`";
+                Err(HintedError::new("no matching lab is running on this machine").with_hint(hint))
+            }
         }
     }
 
     /// Reads the current version of this manifest from disk.
-    pub(crate) fn reload(&self, world: &World) -> Result<Self, String> {
+    pub(crate) fn reload(&self, world: &World) -> Result<Self, HintedError> {
         Self::read(world, &self.dir)
     }
 
-    fn read(world: &World, dir: &Path) -> Result<Self, String> {
+    fn read(world: &World, dir: &Path) -> Result<Self, HintedError> {
         let not_running = || format!("the lab in {} is no longer running", dir.display());
         let bytes =
             world.disk.read(&dir.join(MANIFEST_FILE)).map_err(|error| error.to_string())?.ok_or_else(not_running)?;

@@ -8,6 +8,7 @@ use tracing::{info, warn};
 
 use super::console::{Console, Exit, Output, UNOPTIMISED_WARNING};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::config::{ConfigFile, Level, NodeConfig, Origin, Problem, RawSetting, problem, table};
 use crate::host;
 use crate::node::RunningNode;
@@ -151,21 +152,21 @@ pub(crate) fn run(args: &ServerArgs, world: &World, console: &mut Console) -> Ex
     let runtime = match host::control_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
-            console.print_error(&format!("failed to start the async runtime: {error}"), Output::Table);
+            console.print_error(format!("failed to start the async runtime: {error}"), Output::Table);
             return Exit::Failed;
         }
     };
     match runtime.block_on(serve_ignoring_sighup(world, &config)) {
         Ok(()) => Exit::Success,
         Err(error) => {
-            console.print_error(&error, Output::Table);
+            console.print_error(error, Output::Table);
             Exit::Failed
         }
     }
 }
 
 /// Runs the node. Ignores SIGHUP, so that rotating logs or closing the terminal does not stop the node.
-async fn serve_ignoring_sighup(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::error::Error>> {
+async fn serve_ignoring_sighup(world: &World, config: &NodeConfig) -> Result<(), HintedError> {
     let log = || info!(event = "process.sighup_ignored", "ignored SIGHUP; use SIGTERM to stop the node");
     tokio::select! {
         biased;
@@ -174,20 +175,21 @@ async fn serve_ignoring_sighup(world: &World, config: &NodeConfig) -> Result<(),
     }
 }
 
-async fn serve(world: &World, config: &NodeConfig) -> Result<(), Box<dyn std::error::Error>> {
+async fn serve(world: &World, config: &NodeConfig) -> Result<(), HintedError> {
     let mut shutdown_signal = pin!(host::wait_for_stop_signal());
     let node = tokio::select! {
         biased;
         started = RunningNode::start(world, config) => started?,
         signal = &mut shutdown_signal => {
-            info!(event = "node.stopped", signal = signal?, "received a shutdown signal during startup");
+            let signal = signal.map_err(|error| error.to_string())?;
+            info!(event = "node.stopped", signal, "received a shutdown signal during startup");
             return Ok(());
         }
     };
     let signal = tokio::select! {
         biased;
-        reason = node.failed() => return Err(reason.into()),
-        signal = shutdown_signal => signal?,
+        reason = node.failed() => return Err(reason),
+        signal = shutdown_signal => signal.map_err(|error| error.to_string())?,
         never = announce_ready(&node) => never,
     };
     info!(event = "node.stopping", signal, "received a shutdown signal, stopping the node");
@@ -252,6 +254,6 @@ pub(crate) fn read_file(path: &Path, world: &World, console: &mut Console) -> Op
         Ok(None) => "file does not exist".to_owned(),
         Err(error) => error.to_string(),
     };
-    console.print_error(&format!("failed to read {}: {reason}", path.display()), Output::Table);
+    console.print_error(format!("failed to read {}: {reason}", path.display()), Output::Table);
     None
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::base::error::HintedError;
 use crate::base::ids::Offset;
 use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::record::RecordError;
@@ -11,7 +12,7 @@ pub enum ClientError {
     #[error("cannot connect to {address}: {cause}")]
     Unreachable { address: String, cause: String },
     #[error("failed to authenticate with {address}: {cause}")]
-    Authentication { address: String, cause: String },
+    Authentication { address: String, cause: String, hint: Option<&'static str> },
     #[error("lost the connection to {address}: {cause}")]
     Disconnected { address: String, cause: String },
     #[error("{address} did not respond within {} ms", .after.as_millis())]
@@ -74,11 +75,26 @@ impl ClientError {
         }
     }
 
+    /// Returns what the user can do about the error, if the client knows.
+    pub fn hint(&self) -> Option<&'static str> {
+        match self {
+            Self::Authentication { hint, .. } => *hint,
+            Self::Expired { last } => last.hint(),
+            _ => None,
+        }
+    }
+
     /// Returns the error code, if a broker rejected the request.
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Self::Rejected { code, .. } => Some(*code),
             _ => None,
         }
+    }
+}
+
+impl From<ClientError> for HintedError {
+    fn from(error: ClientError) -> Self {
+        Self { message: error.to_string(), hints: Vec::from_iter(error.hint().map(str::to_owned)) }
     }
 }

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::ClientError;
 use crate::base::World;
 use crate::base::entropy::Entropy;
+use crate::base::error::HintedError;
 use crate::base::network::{Connection, Network};
 use crate::kafka_wire::frame::next_frame;
 use crate::kafka_wire::header::ResponseHeader;
@@ -61,16 +62,16 @@ pub(crate) struct SecuredStream {
 
 impl ClientSecurity {
     /// Reads `security.protocol` and the `ssl.*` and `sasl.*` keys. An error names the key that is wrong.
-    pub fn from_properties(world: &World, properties: &BTreeMap<String, String>) -> Result<Self, String> {
+    pub fn from_properties(world: &World, properties: &BTreeMap<String, String>) -> Result<Self, HintedError> {
         let protocol = properties.get("security.protocol").map(|it| it.trim().to_ascii_uppercase());
         let (has_tls, has_login) = match protocol.as_deref() {
             None | Some("PLAINTEXT") => (false, false),
             Some("SSL") => (true, false),
             Some("SASL_PLAINTEXT") => (false, true),
             Some("SASL_SSL") => (true, true),
-            Some(_) => return Err("security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL".to_owned()),
+            Some(_) => return Err("security.protocol must be PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL".into()),
         };
-        let tls = has_tls.then(|| tls::client_config(world, properties)).transpose().map_err(|it| it.to_string())?;
+        let tls = has_tls.then(|| tls::client_config(world, properties)).transpose()?;
         let login = has_login.then(|| Login::from_properties(world, properties)).transpose()?;
         Ok(Self { tls, login: login.map(Arc::new) })
     }
@@ -107,8 +108,11 @@ impl ClientSecurity {
         }
         let Some(login) = &self.login else { return Ok(SecuredStream { stream, replace_at: None }) };
         if login.scram.is_none() && self.tls.is_none() && !is_loopback(&stream) {
-            let hint = "set security.protocol=SASL_SSL, or use a SCRAM mechanism";
-            return Err(failed(address, format!("PLAIN would send the password unencrypted\nhint: {hint}")));
+            return Err(ClientError::Authentication {
+                address: address.to_owned(),
+                cause: "PLAIN would send the password unencrypted".to_owned(),
+                hint: Some("set security.protocol=SASL_SSL, or use a SCRAM mechanism"),
+            });
         }
         let start = Instant::now();
         let lifetime = login.run(&mut Exchange { stream: &mut stream, address }).await?;
@@ -130,17 +134,17 @@ pub(crate) fn is_loopback(stream: &Connection) -> bool {
 }
 
 fn failed(address: &str, cause: impl Display) -> ClientError {
-    ClientError::Authentication { address: address.to_owned(), cause: cause.to_string() }
+    ClientError::Authentication { address: address.to_owned(), cause: cause.to_string(), hint: None }
 }
 
 impl Login {
-    fn from_properties(world: &World, properties: &BTreeMap<String, String>) -> Result<Self, String> {
+    fn from_properties(world: &World, properties: &BTreeMap<String, String>) -> Result<Self, HintedError> {
         let mechanism = properties.get("sasl.mechanism").map_or("", |it| it.trim());
         let scram = match mechanism {
             "SCRAM-SHA-256" => Some(ScramMechanism::Sha256),
             "SCRAM-SHA-512" => Some(ScramMechanism::Sha512),
             "PLAIN" => None,
-            _ => return Err("sasl.mechanism must be SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN".to_owned()),
+            _ => return Err("sasl.mechanism must be SCRAM-SHA-256, SCRAM-SHA-512 or PLAIN".into()),
         };
         let config = properties.get("sasl.jaas.config").ok_or("sasl.jaas.config is missing")?;
         let mut options = jaas::parse(config).map_err(|error| format!("sasl.jaas.config is invalid: {error}"))?.options;

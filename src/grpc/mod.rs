@@ -7,6 +7,7 @@
 
 mod client;
 mod codec;
+mod hints;
 pub(crate) mod limits;
 pub(crate) mod sentences;
 mod server;
@@ -14,6 +15,7 @@ pub mod words;
 
 pub use client::Transport;
 pub use codec::Streaming;
+pub(crate) use hints::{join_hints, split_hints};
 pub use server::ResponseStream;
 
 /// Mirrors the protobuf package hierarchy, because the generated code refers to other packages by relative path.

@@ -111,7 +111,7 @@ mod tests {
     async fn failure_reason(cause: impl AsyncFnOnce(Arc<dyn Executor>)) -> String {
         let threads: Arc<dyn Executor> = Arc::new(ThreadExecutor::default());
         cause(Arc::clone(&threads)).await;
-        timeout(Duration::from_secs(20), threads.failure().wait()).await.expect("no failure was reported")
+        timeout(Duration::from_secs(20), threads.failure().wait()).await.expect("no failure was reported").message
     }
 
     #[tokio::test]

@@ -32,23 +32,15 @@ pub(super) fn run_tool<Flags: Parser>(
         Ok(flags) => flags,
         Err(exit) => return exit,
     };
-    let runtime = host::control_runtime().map_err(|error| failure(format!("failed to start the runtime: {error}")));
+    let runtime =
+        host::control_runtime().map_err(|error| CliError::failed(format!("failed to start the runtime: {error}")));
     match runtime.and_then(|runtime| runtime.block_on(tool(flags, console))) {
         Ok(()) => Exit::Success,
-        Err(CliError { exit, message }) => {
-            console.print_error(&message, Output::Table);
+        Err(error) => {
+            let exit = error.exit;
+            console.print_error(error, Output::Table);
             // Scripts that were written for Kafka's tools expect status 1 when an operation fails.
             if exit == Exit::Usage { exit } else { Exit::Failed }
         }
     }
-}
-
-/// Returns the error for invalid input.
-pub(super) fn usage_error(message: impl Into<String>) -> CliError {
-    CliError { exit: Exit::Usage, message: message.into() }
-}
-
-/// Returns the error for an operation that failed.
-pub(super) fn failure(message: impl Into<String>) -> CliError {
-    CliError { exit: Exit::Failed, message: message.into() }
 }

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Parser};
 
-use super::command::{failure, run_tool, usage_error};
+use super::command::run_tool;
 use super::connection::{ConnectionArgs, REQUEST_TIMEOUT, check, fetch_metadata, read_properties};
 use super::java_format::{DEFAULT_CAPACITY, sort_like_hash_map, string_hash};
 use super::properties::parse_settings;
@@ -162,11 +162,11 @@ impl ConfigsFlags {
         let is_default = self.entity_default || self.broker_defaults;
         match name.as_deref() {
             None if is_default && kind == BROKER => Ok((kind, Some(""))),
-            None if is_default => Err(usage_error("--entity-default requires --entity-type brokers")),
+            None if is_default => Err(CliError::usage("--entity-default requires --entity-type brokers")),
             None if self.describe && [TOPIC, BROKER].contains(&kind) => Ok((kind, None)),
-            None | Some("") => Err(usage_error(format!("--entity-name must name a {}", kind.name))),
+            None | Some("") => Err(CliError::usage(format!("--entity-name must name a {}", kind.name))),
             Some(id) if [BROKER, BROKER_LOGGER].contains(&kind) && id.parse::<i32>().is_err() => {
-                Err(usage_error(format!("{id:?} is not a broker id")))
+                Err(CliError::usage(format!("{id:?} is not a broker id")))
             }
             name => Ok((kind, name)),
         }
@@ -224,7 +224,7 @@ impl Entity {
     async fn call<R: Request>(&self, cluster: &KafkaCluster, request: &R) -> Result<R::Response, CliError> {
         match self.broker() {
             Some(id) if !cluster.brokers().contains_key(&id) => {
-                Err(failure(format!("broker {id} is not running\nhint: run `dohle node list`")))
+                Err(CliError::failed(format!("broker {id} is not running")).with_hint("run `dohle node list`"))
             }
             Some(id) => Ok(cluster.dial(id).await?.call(request, REQUEST_TIMEOUT).await?),
             None => Ok(cluster.call(request, REQUEST_TIMEOUT).await?),

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::Args;
 
-use super::command::{failure, usage_error};
 use crate::base::World;
 use crate::cli_core::console::Console;
 use crate::cli_core::credentials::CredentialArgs;
@@ -61,7 +60,7 @@ impl ConnectionArgs {
             true => CredentialArgs::default().for_brokers(world, &brokers).await,
             false => ClientSecurity::from_properties(world, properties),
         };
-        let runtime = ClientRuntime { security: security.map_err(usage_error)?, ..ClientRuntime::from(world) };
+        let runtime = ClientRuntime { security: security.map_err(CliError::usage)?, ..ClientRuntime::from(world) };
         Ok(KafkaCluster::new(runtime, brokers, properties.get("client.id").map_or(default_client_id, String::as_str)))
     }
 
@@ -81,7 +80,10 @@ fn parse_broker(text: &str) -> Result<String, CliError> {
     match address.rsplit_once(':') {
         Some(("", port)) if port.parse::<u16>().is_ok() => Ok(format!("localhost:{port}")),
         Some((_, port)) if port.parse::<u16>().is_ok() => Ok(address.to_owned()),
-        _ => Err(usage_error(format!("invalid broker address {text:?}\nhint: use HOST:PORT, such as localhost:9092"))),
+        _ => {
+            let message = format!("invalid broker address {text:?}");
+            Err(CliError::usage(message).with_hint("use HOST:PORT, such as localhost:9092"))
+        }
     }
 }
 
@@ -106,22 +108,22 @@ pub(super) async fn fetch_metadata(cluster: &KafkaCluster, topic: Option<&Text>)
 /// Fails if `code` is an error, with the broker's message or else the default message for the code.
 pub(super) fn check(code: ErrorCode, message: Option<&str>) -> Result<(), CliError> {
     let message = message.filter(|message| !message.is_empty()).unwrap_or(code.message());
-    if code.is_error() { Err(failure(message)) } else { Ok(()) }
+    if code.is_error() { Err(CliError::failed(message)) } else { Ok(()) }
 }
 
 /// Reads a text file that a flag names.
 pub(super) fn read_text(path: &Path, world: &World) -> Result<String, CliError> {
     match world.disk.read(path) {
         Ok(Some(bytes)) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
-        Ok(None) => Err(usage_error(format!("{} does not exist", path.display()))),
-        Err(error) => Err(usage_error(format!("cannot read {}: {error}", path.display()))),
+        Ok(None) => Err(CliError::usage(format!("{} does not exist", path.display()))),
+        Err(error) => Err(CliError::usage(format!("cannot read {}: {error}", path.display()))),
     }
 }
 
 /// Reads a Java properties file that a flag names.
 pub(super) fn read_properties(path: &Path, world: &World) -> Result<BTreeMap<String, String>, CliError> {
     parse_properties(&read_text(path, world)?)
-        .map_err(|line| usage_error(format!("line {line} of {} has an invalid escape sequence", path.display())))
+        .map_err(|line| CliError::usage(format!("line {line} of {} has an invalid escape sequence", path.display())))
 }
 
 #[cfg(test)]

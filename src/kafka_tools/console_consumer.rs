@@ -10,7 +10,7 @@ use std::time::Duration;
 use clap::Parser;
 use tokio::time::timeout;
 
-use super::command::{failure, run_tool, usage_error};
+use super::command::run_tool;
 use super::connection::ConnectionArgs;
 use super::formatters::Formatter;
 use super::properties::Properties;
@@ -121,7 +121,7 @@ fn read_options(flags: &Flags, properties: &mut Properties) -> Result<ReadOption
     properties.set("isolation.level", flags.isolation_level.as_ref());
     let group = properties.take("group.id", |text| (!text.is_empty()).then(|| Text::from(text)))?;
     if group.is_some() && flags.partition.is_some() {
-        return Err(usage_error("a group and --partition cannot be used together"));
+        return Err(CliError::usage("a group and --partition cannot be used together"));
     }
     let reset = properties.take("auto.offset.reset", |text| match text {
         "earliest" => Some(EARLIEST),
@@ -172,7 +172,7 @@ async fn print_records(
         }
         match console.out.write_all(&text).and_then(|()| console.out.flush()) {
             Err(error) if error.kind() == ErrorKind::BrokenPipe => return Ok(()),
-            result => result.map_err(|error| failure(format!("failed to write standard output: {error}")))?,
+            result => result.map_err(|error| CliError::failed(format!("failed to write standard output: {error}")))?,
         }
         *count += chunk.records.len();
         if !reader.commit().await? {

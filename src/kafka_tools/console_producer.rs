@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Parser;
 
-use super::command::{failure, run_tool, usage_error};
+use super::command::run_tool;
 use super::connection::ConnectionArgs;
 use super::properties::Properties;
 use crate::base::World;
@@ -85,7 +85,7 @@ async fn produce(flags: &Flags, world: &World, console: &mut Console) -> Result<
     let cluster = flags.connection.connect_with(&properties, "console-producer", world, console).await?;
     let writer = RecordWriter::new(&cluster, options, settings, world.entropy.next_u64());
 
-    let read_failure = |error| failure(format!("failed to read standard input: {error}"));
+    let read_failure = |error| CliError::failed(format!("failed to read standard input: {error}"));
     let max_lines = if flags.sync { 1 } else { MAX_ADMIN_PRODUCE_RECORDS };
     let mut input = host::stdin_line_batches(max_lines).map_err(read_failure)?;
     let name = Text::from(flags.topic.as_str());
@@ -156,7 +156,7 @@ impl LineParser {
         let has_headers = properties.take_bool("parse.headers", false)?;
         let has_key = properties.take_bool("parse.key", false)?;
         let mut separator = |key: &str, default: &str| match properties.take_text(key) {
-            Some(text) if text.is_empty() => Err(usage_error(format!("{key} must not be empty"))),
+            Some(text) if text.is_empty() => Err(CliError::usage(format!("{key} must not be empty"))),
             text => Ok(text.unwrap_or_else(|| default.to_owned())),
         };
         let parser = Self {
@@ -176,7 +176,7 @@ impl LineParser {
             let field = separator.map(|separator| split_off_field(text, separator));
             if field == Some(None) && !self.ignores_errors {
                 let line = String::from_utf8_lossy(&line);
-                return Err(failure(format!("No {name} found on line number {number}: '{line}'")));
+                return Err(CliError::failed(format!("No {name} found on line number {number}: '{line}'")));
             }
             Ok(field.flatten())
         };

@@ -5,7 +5,6 @@ use std::fmt::Write;
 use bytes::Bytes;
 use serde_json::json;
 
-use super::command::{failure, usage_error};
 use super::properties::Properties;
 use crate::base::ids::PartitionIndex;
 use crate::cli_core::error::CliError;
@@ -41,7 +40,7 @@ impl Formatter {
             DEFAULT | LEGACY_DEFAULT => Self::Default(Columns::new(&mut properties)?),
             "org.apache.kafka.tools.consumer.OffsetsMessageFormatter" => Self::Offsets,
             "kafka.coordinator.group.GroupMetadataManager$OffsetsMessageFormatter" => Self::LegacyOffsets,
-            class => return Err(usage_error(format!("unsupported formatter {class:?}"))),
+            class => return Err(CliError::usage(format!("unsupported formatter {class:?}"))),
         };
         properties.finish().map(|()| formatter)
     }
@@ -104,7 +103,9 @@ fn decode_commit(record: &Record) -> Result<Option<(OffsetCommitKey, Option<Offs
     match OffsetsRecord::decode(key, record.value.clone()) {
         Ok(Some(OffsetsRecord::OffsetCommit(key, value))) => Ok(Some((key, value))),
         Ok(_) => Ok(None),
-        Err(error) => Err(failure(format!("failed to decode the record at offset {}: {error}", record.offset))),
+        Err(error) => {
+            Err(CliError::failed(format!("failed to decode the record at offset {}: {error}", record.offset)))
+        }
     }
 }
 

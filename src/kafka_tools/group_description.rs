@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tokio::time::Instant;
 
-use super::command::failure;
 use super::groups::{GroupClient, rejection};
 use super::java_format::{join, or_dash, table};
 use crate::base::ids::PartitionIndex;
@@ -49,7 +48,8 @@ pub(super) async fn print(
                 "\nError: Executing consumer group command failed due to \
                  org.apache.kafka.common.errors.GroupIdNotFoundException: Group {name} not found.\n"
             ));
-            return Err(failure(format!("group {name} does not exist\nhint: run `kafka-consumer-groups --list`")));
+            let message = format!("group {name} does not exist");
+            return Err(CliError::failed(message).with_hint("run `kafka-consumer-groups --list`"));
         };
         match group.state.as_str() {
             "Stable" => {}

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 
-use super::command::{failure, usage_error};
 use super::connection::read_text;
 use super::groups::GroupClient;
 use super::java_format::{DEFAULT_CAPACITY, partition_hash, sort_like_hash_map, string_hash, table};
@@ -87,7 +86,8 @@ pub(super) async fn run(
                 "\nError: Assignments can only be reset if the group '{id}' is inactive, but the current state is \
                  {state}.\n"
             ));
-            result = Err(failure(format!("group {id} has members\nhint: stop its consumers, then try again")));
+            let message = format!("group {id} has members");
+            result = Err(CliError::failed(message).with_hint("stop its consumers, then try again"));
             continue;
         }
         // The offsets to start from are those in the file if there is one, and otherwise the committed ones.
@@ -112,9 +112,9 @@ impl ResetFlags {
         if self.from_file.is_some() {
             Ok(())
         } else if !(has_value || self.to_earliest || self.to_latest || self.to_current) {
-            Err(usage_error("--reset-offsets requires a target, such as --to-earliest or --shift-by N"))
+            Err(CliError::usage("--reset-offsets requires a target, such as --to-earliest or --shift-by N"))
         } else if topics.is_empty() && !self.all_topics {
-            Err(usage_error("--reset-offsets requires --topic or --all-topics"))
+            Err(CliError::usage("--reset-offsets requires --topic or --all-topics"))
         } else {
             Ok(())
         }
@@ -132,7 +132,7 @@ impl ResetFlags {
         let topics: BTreeSet<Text> = partitions.iter().map(|partition| partition.topic.clone()).collect();
         client.cluster.refresh(&topics.into_iter().collect::<Vec<_>>()).await?;
         if let Some(partition) = partitions.iter().find(|partition| client.cluster.leader(partition).is_none()) {
-            return Err(failure(format!("partition {partition} does not exist or has no leader")));
+            return Err(CliError::failed(format!("partition {partition} does not exist or has no leader")));
         }
         let target = match (self, time) {
             (_, Some(time)) => ResetTarget::Time(WallMillis(time)),
@@ -149,7 +149,8 @@ impl ResetFlags {
                 console.print(&format!("\nWarn: {warning} Falling back to latest known offset.\n"));
             }
             let offset = target.new_offset(log, base.get(&partition).map(|offset| offset.0));
-            let offset = offset.ok_or_else(|| failure(format!("{partition} has no committed offset to shift")))?;
+            let offset =
+                offset.ok_or_else(|| CliError::failed(format!("{partition} has no committed offset to shift")))?;
             plan.insert(partition, Offset(offset));
         }
         Ok(plan)
@@ -173,12 +174,12 @@ fn read_plan(path: &Path, ids: &[Text], world: &World) -> Result<BTreeMap<Text, 
     let mut plans: BTreeMap<Text, Offsets> = BTreeMap::new();
     for (number, line) in (1..).zip(read_text(path, world)?.lines()).filter(|(_, line)| !line.trim().is_empty()) {
         let invalid =
-            || usage_error(format!("line {number} of {} is not GROUP,TOPIC,PARTITION,OFFSET", path.display()));
+            || CliError::usage(format!("line {number} of {} is not GROUP,TOPIC,PARTITION,OFFSET", path.display()));
         let (group, partition, offset) = parse(line).ok_or_else(invalid)?;
         plans.entry(group).or_default().insert(partition, offset);
     }
     if !ids.iter().any(|id| plans.contains_key(id)) {
-        return Err(usage_error(format!("{} has no offsets for the selected groups", path.display())));
+        return Err(CliError::usage(format!("{} has no offsets for the selected groups", path.display())));
     }
     Ok(plans)
 }

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Parser};
 
-use super::command::{failure, run_tool, usage_error};
+use super::command::run_tool;
 use super::connection::{ConnectionArgs, check, fetch_metadata};
 use super::group_description::{self, View};
 use super::group_reset::{self, ResetFlags};
 use super::java_format::{DEFAULT_CAPACITY, sort_like_hash_map, string_hash, table};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::base::ids::PartitionIndex;
 use crate::cli_core::console::{Console, Exit, printable};
 use crate::cli_core::error::CliError;
@@ -122,7 +123,7 @@ impl GroupsFlags {
         if self.describe {
             let view = match self.state.as_deref() {
                 Some("") => View::State,
-                Some(_) => return Err(usage_error("--state takes a value only with --list")),
+                Some(_) => return Err(CliError::usage("--state takes a value only with --list")),
                 None if self.members => View::Members,
                 None => View::Offsets,
             };
@@ -134,7 +135,7 @@ impl GroupsFlags {
         } else if let [id] = ids.as_slice() {
             Box::pin(delete_offsets(client, id, &self.topic, console)).await
         } else {
-            Err(usage_error("--delete-offsets takes exactly one --group"))
+            Err(CliError::usage("--delete-offsets takes exactly one --group"))
         }
     }
 
@@ -164,7 +165,9 @@ fn parse_filter(filter: Option<&str>, valid: &[&'static str]) -> Result<Vec<&'st
     let Some(filter) = filter.filter(|filter| !filter.is_empty()) else { return Ok(valid.to_vec()) };
     let parse = |name: &str| {
         let found = valid.iter().copied().find(|it| it.eq_ignore_ascii_case(name.trim()));
-        found.ok_or_else(|| usage_error(format!("invalid value {name:?}\nhint: use {}", valid.join(", "))))
+        found.ok_or_else(|| {
+            CliError::usage(format!("invalid value {name:?}")).with_hint(format!("use {}", valid.join(", ")))
+        })
     };
     filter.split(',').map(parse).collect()
 }
@@ -201,8 +204,8 @@ impl GroupClient {
             }
             let parse = |text: &str| match text.trim().parse::<i32>() {
                 Ok(index) if existing.contains(&index) => Ok(index),
-                Ok(index) => Err(failure(format!("topic {name} has no partition {index}"))),
-                Err(_) => Err(usage_error("--topic takes TOPIC or TOPIC:PARTITION,… such as orders:0,3")),
+                Ok(index) => Err(CliError::failed(format!("topic {name} has no partition {index}"))),
+                Err(_) => Err(CliError::usage("--topic takes TOPIC or TOPIC:PARTITION,… such as orders:0,3")),
             };
             let indexes: Vec<i32> = match list {
                 Some(list) => list.split(',').map(parse).collect::<Result<_, _>>()?,
@@ -246,7 +249,7 @@ async fn delete_groups(client: &GroupClient, ids: &[Text], console: &mut Console
         match client.cluster.with_coordinator(id, client.timeout, delete).await {
             Ok(()) => deleted.push(format!("'{}'", printable(id))),
             Err(error) => {
-                let cause = error.code().map_or_else(|| error.to_string(), exception);
+                let cause = error.code().map_or_else(|| HintedError::from(error.clone()).to_string(), exception);
                 failures += &format!("* Group '{}' could not be deleted due to: {cause}\n", printable(id));
             }
         }
@@ -260,7 +263,7 @@ async fn delete_groups(client: &GroupClient, ids: &[Text], console: &mut Console
     if !deleted.is_empty() {
         console.print(&format!("\nThese consumer groups were deleted successfully: {deleted}\n"));
     }
-    Err(failure("some groups were not deleted\nhint: run `kafka-consumer-groups --list --state`"))
+    Err(CliError::failed("some groups were not deleted").with_hint("run `kafka-consumer-groups --list --state`"))
 }
 
 async fn delete_offsets(
@@ -293,7 +296,8 @@ async fn delete_offsets(
     if has_failed {
         console.print("\nError: Encountered some partition-level error, see the follow-up details.\n");
         console.print(&format!("\n{table}"));
-        return Err(failure("some offsets were not deleted\nhint: stop the consumers of these topics, then try again"));
+        let message = "some offsets were not deleted";
+        return Err(CliError::failed(message).with_hint("stop the consumers of these topics, then try again"));
     }
     console.print(&format!("Request succeeded for deleting offsets from group {id}.\n\n{table}"));
     Ok(())

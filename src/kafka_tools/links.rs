@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 
 use super::TOOLS;
+use crate::base::error::HintedError;
 use crate::cli_core::console::{Console, Exit, Output};
 use crate::host;
 
@@ -37,7 +38,7 @@ pub(crate) fn run(args: &KafkaToolsArgs, console: &mut Console) -> Exit {
     let KafkaToolsCommand::Install { directory, output } = &args.command;
     let names: Vec<String> = TOOLS.iter().flat_map(|(name, _)| [(*name).to_owned(), format!("{name}.sh")]).collect();
     if let Err(error) = host::link_executable(directory, &names) {
-        console.print_error(&describe_error(directory, &error), *output);
+        console.print_error(describe_error(directory, &error), *output);
         return Exit::Failed;
     }
     console.print(&match output {
@@ -49,10 +50,10 @@ pub(crate) fn run(args: &KafkaToolsArgs, console: &mut Console) -> Exit {
     Exit::Success
 }
 
-fn describe_error(directory: &Path, error: &io::Error) -> String {
+fn describe_error(directory: &Path, error: &io::Error) -> HintedError {
     let hint = match error.kind() {
         io::ErrorKind::AlreadyExists => "remove that file, or choose another directory",
         _ => "choose a directory that you can write to",
     };
-    format!("cannot install the links in {}: {error}\nhint: {hint}", directory.display())
+    HintedError::new(format!("cannot install the links in {}: {error}", directory.display())).with_hint(hint)
 }

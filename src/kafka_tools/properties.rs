@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use super::command::usage_error;
 use super::connection::read_properties;
 use crate::base::World;
 use crate::cli_core::arguments::parse_key_value;
@@ -33,7 +32,7 @@ impl Properties {
     /// Removes a property and parses its value. `parse` returns `None` for a value that is not supported.
     pub(super) fn take<T>(&mut self, key: &str, parse: impl FnOnce(&str) -> Option<T>) -> Result<Option<T>, CliError> {
         let Some(value) = self.0.remove(key) else { return Ok(None) };
-        parse(value.trim()).map(Some).ok_or_else(|| usage_error(format!("unsupported value {value:?} for {key}")))
+        parse(value.trim()).map(Some).ok_or_else(|| CliError::usage(format!("unsupported value {value:?} for {key}")))
     }
 
     pub(super) fn take_bool(&mut self, key: &str, default: bool) -> Result<bool, CliError> {
@@ -42,7 +41,7 @@ impl Properties {
 
     /// Fails if any property is left.
     pub(super) fn finish(self) -> Result<(), CliError> {
-        self.0.keys().next().map_or(Ok(()), |key| Err(usage_error(format!("unsupported property {key:?}"))))
+        self.0.keys().next().map_or(Ok(()), |key| Err(CliError::usage(format!("unsupported property {key:?}"))))
     }
 
     /// Returns the properties that configure the connection. Fails if any other property is left.
@@ -65,7 +64,7 @@ pub(super) fn parse_settings(text: &str) -> Result<BTreeMap<String, String>, Cli
     };
     let parse = |pair: &str| {
         let hint = "put a list in brackets, as in cleanup.policy=[compact,delete]";
-        let invalid = |_| usage_error(format!("--add-config takes KEY=VALUE pairs\nhint: {hint}"));
+        let invalid = |_| CliError::usage("--add-config takes KEY=VALUE pairs").with_hint(hint);
         let (key, value) = parse_key_value(pair).map_err(invalid)?;
         let value = value.trim();
         let list = value.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));

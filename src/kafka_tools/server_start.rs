@@ -4,6 +4,7 @@ use clap::Parser;
 
 use super::command::parse;
 use crate::base::World;
+use crate::base::error::{HintedError, format_hint};
 use crate::cli_core::console::{Console, Exit, Output};
 use crate::cli_core::server::{self, ServerArgs};
 
@@ -41,7 +42,7 @@ struct ZooKeeperFlags {
 pub(super) fn run(arguments: &[String], world: &World, console: &mut Console) -> Exit {
     if arguments.iter().any(|argument| argument == "-daemon") {
         let hint = "end the command with `&`, or run Dohle as a systemd service";
-        console.print_error(&format!("-daemon is not supported\nhint: {hint}"), Output::Table);
+        console.print_error(HintedError::new("-daemon is not supported").with_hint(hint), Output::Table);
         return Exit::Usage;
     }
     let flags = parse::<ServerStartFlags>(arguments, console).and_then(|ServerStartFlags { file, overrides }| {
@@ -61,9 +62,9 @@ pub(super) fn run_zookeeper(arguments: &[String], _: &World, console: &mut Conso
     if let Err(exit) = parse::<ZooKeeperFlags>(&arguments, console) {
         return exit;
     }
-    console.print(
-        "Dohle does not need ZooKeeper, because its nodes store the cluster metadata. Nothing was started.\n\
-         hint: run `kafka-server-start.sh config/server.properties` or `dohle server`\n",
-    );
+    let hint = format_hint("run `kafka-server-start.sh config/server.properties` or `dohle server`");
+    console.print(&format!(
+        "Dohle does not need ZooKeeper, because its nodes store the cluster metadata. Nothing was started.{hint}\n"
+    ));
     Exit::Success
 }

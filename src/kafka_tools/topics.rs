@@ -3,7 +3,7 @@
 use clap::{ArgGroup, Parser};
 use regex::bytes::RegexBuilder;
 
-use super::command::{failure, run_tool, usage_error};
+use super::command::run_tool;
 use super::connection::{ConnectionArgs, REQUEST_TIMEOUT, REQUEST_TIMEOUT_MS, check, fetch_metadata};
 use super::topic_description::{self, DescribeFilter};
 use crate::base::World;
@@ -100,7 +100,8 @@ impl TopicsFlags {
             return self.create_topic(pattern.unwrap_or_default(), cluster, console).await;
         }
         if self.alter && self.partitions.is_none() {
-            return Err(usage_error("--alter requires --partitions\nhint: use kafka-configs to change settings"));
+            let message = "--alter requires --partitions";
+            return Err(CliError::usage(message).with_hint("use kafka-configs to change settings"));
         }
         let metadata = fetch_metadata(cluster, None).await?;
         let names = select_topics(&metadata, pattern, self.exclude_internal)?;
@@ -110,7 +111,8 @@ impl TopicsFlags {
         }
         match pattern {
             Some(pattern) if names.is_empty() && !self.if_exists => {
-                Err(failure(format!("Topic '{pattern}' does not exist as expected\nhint: run `kafka-topics --list`")))
+                let message = format!("Topic '{pattern}' does not exist as expected");
+                Err(CliError::failed(message).with_hint("run `kafka-topics --list`"))
             }
             _ if names.is_empty() => Ok(()),
             _ if self.describe => topic_description::print(cluster, &metadata, &names, &self.filter, console).await,
@@ -121,7 +123,7 @@ impl TopicsFlags {
 
     async fn create_topic(&self, name: &str, cluster: &KafkaCluster, console: &mut Console) -> Result<(), CliError> {
         if self.replica_assignment.is_some() && self.partitions.is_some() {
-            return Err(usage_error("--create takes either --partitions or --replica-assignment"));
+            return Err(CliError::usage("--create takes either --partitions or --replica-assignment"));
         }
         let assignment = |(partition_index, broker_ids): (i32, Vec<i32>)| CreatableReplicaAssignment {
             partition_index,
@@ -184,7 +186,7 @@ impl TopicsFlags {
         let Some(text) = &self.replica_assignment else { return Ok(None) };
         let brokers = |list: &str| list.split(':').map(|id| id.trim().parse().ok()).collect::<Option<Vec<i32>>>();
         let partitions = text.split(',').map(brokers).collect::<Option<Vec<_>>>();
-        partitions.map(Some).ok_or_else(|| usage_error("--replica-assignment takes broker ids, such as 1:2,2:3"))
+        partitions.map(Some).ok_or_else(|| CliError::usage("--replica-assignment takes broker ids, such as 1:2,2:3"))
     }
 }
 
@@ -197,7 +199,8 @@ pub(super) fn select_topics(
     let alternatives = pattern.unwrap_or(".*").replace(',', "|").replace(' ', "");
     let anchored = format!("^(?:{})$", alternatives.trim_matches(['"', '\'']));
     let regex = RegexBuilder::new(&anchored).unicode(false).build();
-    let regex = regex.map_err(|error| usage_error(format!("--topic is not a valid regular expression: {error}")))?;
+    let regex =
+        regex.map_err(|error| CliError::usage(format!("--topic is not a valid regular expression: {error}")))?;
     let topics = metadata.topics.iter().filter(|topic| !(exclude_internal && topic.is_internal));
     let mut names: Vec<Text> = topics.filter_map(|topic| topic.name.clone()).collect();
     names.retain(|name| regex.is_match(name.as_bytes()));

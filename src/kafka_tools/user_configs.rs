@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{ArgAction, ArgGroup, Parser};
 
-use super::command::{failure, run_tool, usage_error};
+use super::command::run_tool;
 use super::connection::{ConnectionArgs, REQUEST_TIMEOUT, check};
 use super::java_format::{sort_like_hash_map, string_hash};
 use super::properties::parse_settings;
@@ -146,15 +146,15 @@ impl Flags {
         ];
         selectors.extend(shorthands.into_iter().filter(|(_, name)| name.is_some()));
         if self.entity_name.len() + usize::from(self.entity_default) > self.entity_type.len() {
-            return Err(usage_error("each --entity-name or --entity-default needs its own --entity-type"));
+            return Err(CliError::usage("each --entity-name or --entity-default needs its own --entity-type"));
         }
         if self.alter && selectors.iter().any(|(_, name)| name.is_none()) {
-            return Err(usage_error("--alter requires --entity-name or --entity-default for each --entity-type"));
+            return Err(CliError::usage("--alter requires --entity-name or --entity-default for each --entity-type"));
         }
         match selectors[..] {
             [_] => Ok(selectors),
             [(first, _), (second, _)] if first != second => Ok(selectors),
-            _ => Err(usage_error("select one user, one client, or one of each")),
+            _ => Err(CliError::usage("select one user, one client, or one of each")),
         }
     }
 }
@@ -235,13 +235,13 @@ async fn alter_quotas(
 ) -> Result<(), CliError> {
     let mut ops = Vec::new();
     for (key, value) in added {
-        let value = value.parse().map_err(|_| usage_error(format!("the value of {key} is not a number")))?;
+        let value = value.parse().map_err(|_| CliError::usage(format!("the value of {key} is not a number")))?;
         ops.push(OpData { key: Text::from(key.as_str()), value, ..Default::default() });
     }
     let current = if deleted.is_empty() { Vec::new() } else { fetch_quotas(cluster, selectors).await? };
     for &key in deleted {
         if !current.iter().flat_map(|entry| &entry.values).any(|quota| quota.key.as_str() == key) {
-            return Err(failure(format!("{key} is not set\nhint: list the quotas with --describe")));
+            return Err(CliError::failed(format!("{key} is not set")).with_hint("list the quotas with --describe"));
         }
         ops.push(OpData { key: Text::from(key), remove: true, ..Default::default() });
     }
@@ -264,9 +264,10 @@ async fn alter_credentials(
 ) -> Result<(), CliError> {
     let name = match *selectors {
         [(QuotaEntity::USER, Some(name))] if !name.is_empty() => Text::from(name),
-        _ => return Err(usage_error("SCRAM credentials belong to one named user\nhint: use --user NAME")),
+        _ => return Err(CliError::usage("SCRAM credentials belong to one named user").with_hint("use --user NAME")),
     };
-    let mixed = || usage_error("quotas and SCRAM credentials cannot be changed together\nhint: use two commands");
+    let mixed =
+        || CliError::usage("quotas and SCRAM credentials cannot be changed together").with_hint("use two commands");
     let mut request = AlterUserScramCredentialsRequest::default();
     for key in deleted {
         let mechanism = find_mechanism(key).ok_or_else(mixed)?.code();
@@ -277,7 +278,7 @@ async fn alter_credentials(
         let (iterations, password) = parse_credential(value).ok_or_else(|| {
             let (min, max) = SCRAM_ITERATIONS_RANGE.into_inner();
             let hint = format!("use {key}=[iterations=N,password=TEXT], where N is between {min} and {max}");
-            usage_error(format!("invalid credential for {key}\nhint: {hint}"))
+            CliError::usage(format!("invalid credential for {key}")).with_hint(hint)
         })?;
         let mut random = [0; 32];
         world.entropy.fill(&mut random);

@@ -28,6 +28,7 @@ use tokio::time::sleep;
 use tower::ServiceExt;
 
 use super::gateway::Gateway;
+use super::processes::LabError;
 use super::session::Action;
 use super::state::{LabState, NodeStatus};
 use crate::base::World;
@@ -52,7 +53,7 @@ pub(super) struct ActionRequest {
 }
 
 /// A requested action, and the channel for its message. An error means that the action is not possible.
-pub(super) type PendingAction = (ActionRequest, oneshot::Sender<Result<String, String>>);
+pub(super) type PendingAction = (ActionRequest, oneshot::Sender<Result<String, LabError>>);
 
 /// The parts of the lab that the request handlers use.
 #[derive(Clone)]
@@ -132,8 +133,8 @@ async fn post_action(
     let (reply, outcome) = oneshot::channel();
     // If the lab is stopping, the reply channel is dropped with the request.
     let _ = endpoints.actions.send((request, reply)).await;
-    match outcome.await.unwrap_or_else(|_| Err("the lab is stopping".to_owned())) {
+    match outcome.await.unwrap_or_else(|_| Err(LabError::Refused("the lab is stopping".to_owned()))) {
         Ok(message) => (StatusCode::OK, Json(json!({ "message": message }))),
-        Err(message) => (StatusCode::CONFLICT, Json(json!({ "message": message }))),
+        Err(error) => (StatusCode::CONFLICT, Json(json!({ "message": error.first_line() }))),
     }
 }

@@ -152,7 +152,8 @@ async fn handle_input(
                 None | Some(Key::Char('q') | Key::Ctrl('c')) => return Ok(()),
                 Some(key) => {
                     if let Some(action) = interpret_key(key, &mut session.state) {
-                        session.state.warning = session.act(action, session.state.selected).await.err();
+                        let outcome = session.act(action, session.state.selected).await;
+                        session.state.warning = outcome.err().map(|error| error.first_line());
                     }
                 }
             },

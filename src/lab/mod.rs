@@ -170,7 +170,7 @@ pub(crate) fn run(arguments: &LabArguments, world: &World, console: &mut Console
         Err(cause) => Err(LabError::Io { action: "start the async runtime", cause }),
     };
     result.unwrap_or_else(|error| {
-        console.print_error(&error, arguments.output);
+        console.print_error(error, arguments.output);
         Exit::Failed
     })
 }
@@ -192,7 +192,7 @@ async fn run_lab(arguments: &LabArguments, world: &World, console: &mut Console)
         signal = stop => signal?,
         result = Box::pin(run_scripted(arguments, world, console)) => return result,
     };
-    console.print_error(&format!("interrupted by {signal} before the scenario finished"), arguments.output);
+    console.print_error(format!("interrupted by {signal} before the scenario finished"), arguments.output);
     Ok(Exit::Failed)
 }
 

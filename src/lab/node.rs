@@ -41,7 +41,7 @@ pub(crate) fn run_node(arguments: &NodeArguments, world: &World, console: &mut C
     let network = Arc::new(Switched { inner: Arc::clone(&world.network), switch: switch.clone() });
     let follow_input = |()| host::for_each_stdin_line(move |line| switch.set_cut_off(line == CUT_OFF));
     if let Err(error) = host::die_with_parent(arguments.die_with).and_then(follow_input) {
-        console.print_error(&format!("failed to attach to lab process {}: {error}", arguments.die_with), Output::Table);
+        console.print_error(format!("failed to attach to lab process {}: {error}", arguments.die_with), Output::Table);
         return Exit::Failed;
     }
     server::run(&arguments.server, &World { network, ..world.clone() }, console)

@@ -17,10 +17,12 @@ use super::node::{CUT_OFF, RECONNECT};
 use crate::admin_cli::Operator;
 use crate::base::World;
 use crate::base::disk::{Disk, OpenMode};
+use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
 use crate::cli_core::error::CliError;
 use crate::cli_core::lab_manifest::{LAB_DIR_PREFIX, LabManifest, ManifestNode};
 use crate::client::ClientError;
+use crate::grpc::split_hints;
 use crate::host::{self, Child, ChildExit};
 
 /// Maximum number of bytes that the lab reads from a node's log at a time, so that debug logging cannot stall it.
@@ -450,16 +452,34 @@ pub(super) enum LabError {
     #[error("a request to the cluster failed: {0}")]
     Client(#[from] ClientError),
     #[error("{0}")]
-    Admin(String),
+    Admin(HintedError),
     /// An action is not possible in the current state of the lab.
     #[error("{0}")]
     Refused(String),
     #[error("{0}")]
-    Panicked(String),
+    Panicked(HintedError),
+}
+
+impl LabError {
+    /// Returns the error without its hints and log lines, for which the screen has no room.
+    pub(super) fn first_line(&self) -> String {
+        self.to_string().lines().next().unwrap_or_default().to_owned()
+    }
+}
+
+impl From<LabError> for HintedError {
+    fn from(error: LabError) -> Self {
+        match error {
+            LabError::Admin(error) | LabError::Panicked(error) => error,
+            // A node that has failed ends its log with an error, whose hint applies to the lab too.
+            LabError::NodeExited { .. } | LabError::NotReady { .. } => split_hints(&error.to_string()),
+            LabError::Io { .. } | LabError::Client(_) | LabError::Refused(_) => Self::new(error.to_string()),
+        }
+    }
 }
 
 impl From<CliError> for LabError {
     fn from(failure: CliError) -> Self {
-        Self::Admin(failure.message)
+        Self::Admin(failure.into())
     }
 }

@@ -15,6 +15,7 @@ use serde::{Serialize, Serializer};
 
 use super::check::Findings;
 use super::phases::FailoverPhases;
+use crate::base::error::format_hint;
 use crate::base::ids::{NodeId, PartitionIndex};
 
 /// The events of a lab run, each with its time since the load started.
@@ -422,13 +423,13 @@ impl LabReport {
         let verdict = match self.verdict() {
             Verdict::Valid => "VALID: every acknowledged record was read back exactly once and in order",
             Verdict::Invalid => "INVALID: a check failed; see the counts and errors above",
-            Verdict::Unknown => {
-                "UNKNOWN: too few faults or acknowledged records for a verdict\nhint: increase --seconds, --rate or \
-                 --kills"
-            }
+            Verdict::Unknown => "UNKNOWN: too few faults or acknowledged records for a verdict",
         };
-        text += &format!("\n{verdict}\n");
-        text
+        text += &format!("\n{verdict}");
+        if matches!(self.verdict(), Verdict::Unknown) {
+            text += &format_hint("increase --seconds, --rate or --kills");
+        }
+        text + "\n"
     }
 
     pub(super) fn to_json(&self) -> String {

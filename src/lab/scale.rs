@@ -14,6 +14,7 @@ use super::phases::FailoverPhases;
 use super::processes::LabNodes;
 use super::report::{ClusterChange, FaultReport, LabEvent, ScenarioPlan};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
 use crate::base::rng::Rng;
 use crate::client::KafkaCluster;
@@ -56,7 +57,7 @@ impl<'a> ScaleScenario<'a> {
     }
 
     /// Applies all membership changes in order, and stops at the first error.
-    pub(super) async fn run(&mut self) -> Result<(), String> {
+    pub(super) async fn run(&mut self) -> Result<(), HintedError> {
         let mut initial: Vec<NodeId> = self.nodes.ids().into_iter().collect();
         let rotation = self.rng.below(initial.len());
         initial.rotate_left(rotation);
@@ -68,22 +69,25 @@ impl<'a> ScaleScenario<'a> {
         self.change(ClusterChange::LoseDisk { node: wiped }).await?;
         self.change(ClusterChange::Move { node: moving }).await?;
         sleep_until(self.next_start).await;
-        let status = self.wait_healthy(moving, |_| None).await.map_err(|error| error.to_string())?;
+        let status = self.wait_healthy(moving, |_| None).await?;
         let nodes = voters(&status).iter().map(|voter| voter.node_id).collect();
         self.load.recorder().record(LabEvent::Voters { nodes });
         Ok(())
     }
 
     /// Applies a membership change at its scheduled time, and waits until the cluster is healthy again.
-    async fn change(&mut self, change: ClusterChange) -> Result<(), String> {
+    async fn change(&mut self, change: ClusterChange) -> Result<(), HintedError> {
         sleep_until(self.next_start).await;
         self.next_start += self.interval;
         let recorder = self.load.recorder();
         recorder.lock().timeline.on_change_started(recorder.now(), change);
         match timeout(CHANGE_TIMEOUT, Box::pin(self.apply(change))).await {
             Ok(Ok(())) => recorder.lock().timeline.on_change_completed(recorder.now()),
-            Ok(Err(error)) => return Err(format!("failed to {change}: {error}")),
-            Err(_) => return Err(format!("failed to {change}: timed out after {} s", CHANGE_TIMEOUT.as_secs())),
+            Ok(Err(error)) => return Err(HintedError::from(error).with_context(format!("failed to {change}"))),
+            Err(_) => {
+                let seconds = CHANGE_TIMEOUT.as_secs();
+                return Err(HintedError::new(format!("failed to {change}: timed out after {seconds} s")));
+            }
         }
         Ok(())
     }

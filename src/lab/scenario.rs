@@ -52,7 +52,10 @@ pub(super) async fn run_headless(
     let error = match scenario {
         Scenario::Chaos => runner.run_chaos(&plan).await?,
         Scenario::Saturated => runner.run_saturated(&plan, arguments.load_command.as_deref()).await?,
-        Scenario::Scale => ScaleScenario::new(world, cluster, runner.nodes, &load, &plan).run().await.err(),
+        Scenario::Scale => {
+            let outcome = ScaleScenario::new(world, cluster, runner.nodes, &load, &plan).run().await;
+            outcome.err().map(|error| error.to_string())
+        }
         _ => runner.run(&plan).await?,
     };
     let recorder = load.finish().await;

@@ -73,7 +73,7 @@ impl<'a> Session<'a> {
     }
 
     /// Runs an action. Returns a description of it, or the reason why it is not possible.
-    pub(super) async fn act(&mut self, action: Action, node: Option<NodeId>) -> Result<String, String> {
+    pub(super) async fn act(&mut self, action: Action, node: Option<NodeId>) -> Result<String, LabError> {
         let status = node.and_then(|node| self.state.node(node)).cloned();
         let outcome = match (action, status) {
             (Action::Add, _) => self.add().await,
@@ -81,7 +81,7 @@ impl<'a> Session<'a> {
             (_, None) => Err(LabError::Refused("the lab has no such node".to_owned())),
         };
         self.observe();
-        outcome.map_err(|error| first_line(&error))
+        outcome
     }
 
     async fn act_on(&mut self, action: Action, status: &NodeStatus) -> Result<String, LabError> {
@@ -246,7 +246,7 @@ impl<'a> Session<'a> {
         self.modify(node, |status| status.operation = None);
         let (tone, text) = match result.and_then(|()| self.on_completed(node, operation)) {
             Ok(text) => (Tone::Good, text),
-            Err(error) => (Tone::Warning, format!("node {node} stopped {}: {}", operation.label(), first_line(&error))),
+            Err(error) => (Tone::Warning, format!("node {node} stopped {}: {}", operation.label(), error.first_line())),
         };
         self.record(tone, text);
     }
@@ -334,9 +334,4 @@ fn refusal(action: Action, status: &NodeStatus, lab: &LabState) -> Option<String
         _ => return None,
     };
     Some(format!("node {node} {reason}"))
-}
-
-/// Returns an error without its hints and log lines, for which the screen has no room.
-fn first_line(error: &LabError) -> String {
-    error.to_string().lines().next().unwrap_or_default().to_owned()
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::base::data_format::FormatMismatch;
 use crate::base::disk::is_out_of_resources;
+use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, Offset};
 
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +29,8 @@ pub enum LogError {
     Undecodable { path: PathBuf, position: u64, reason: String },
     #[error("{}, line {line}: {reason}", path.display())]
     Malformed { path: PathBuf, line: usize, reason: &'static str },
-    #[error(transparent)]
+    /// The text includes the hint, because callers log a `LogError` or wrap it in an `io::Error`.
+    #[error("{}", HintedError::from(.0))]
     Format(#[from] FormatMismatch),
     #[error("offset {offset} is outside the log's range of {start} to {end}")]
     OffsetOutOfRange { offset: Offset, start: Offset, end: Offset },

@@ -19,6 +19,7 @@ use super::security_codec::{
 };
 use super::{StateHash, columns};
 use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex,
     NodeId, Offset, PartitionIndex, ProducerId, TopicId, Uuid,
@@ -38,16 +39,11 @@ const MAX_ORIGIN_FIELD_BYTES: usize = 256;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MetadataError {
     #[error(
-        "metadata log entry {at} requires feature level {level}, but this version supports only up to {max}\nhint: \
-         start a newer version of Dohle",
+        "metadata log entry {at} requires feature level {level}, but this version supports only up to {max}",
         max = FeatureLevel::MAX
     )]
     TooNew { at: MetadataIndex, level: FeatureLevel },
-    #[error(
-        "metadata has diverged before entry {at}: the entry expects state {expected}, but this node has {found}\n\
-         hint: keep the data directory. If voters were restored from copies, stop all voters and see \"Restore a copy \
-         of a data directory\" in docs/recovery.md. If only this node is affected, start it with an empty directory"
-    )]
+    #[error("metadata has diverged before entry {at}: the entry expects state {expected}, but this node has {found}")]
     Diverged { at: MetadataIndex, expected: StateHash, found: StateHash },
     #[error("failed to decode record {position} of metadata log entry {at}: {reason}")]
     Malformed { at: MetadataIndex, position: usize, reason: MalformedRecord },
@@ -55,6 +51,27 @@ pub enum MetadataError {
     InvalidRecord { at: MetadataIndex, reason: &'static str },
     #[error("the metadata snapshot at entry {at} is corrupt: expected state hash {expected}, but found {found}")]
     DamagedSnapshot { at: MetadataIndex, expected: StateHash, found: StateHash },
+}
+
+impl MetadataError {
+    /// Returns what the operator can do about the error.
+    pub fn hint(&self) -> Option<&'static str> {
+        match self {
+            Self::TooNew { .. } => Some("start a newer version of Dohle"),
+            Self::Diverged { .. } => Some(
+                "keep the data directory. If voters were restored from copies, stop all voters and see \"Restore a \
+                 copy of a data directory\" in docs/recovery.md. If only this node is affected, start it with an empty \
+                 directory",
+            ),
+            Self::Malformed { .. } | Self::InvalidRecord { .. } | Self::DamagedSnapshot { .. } => None,
+        }
+    }
+}
+
+impl From<MetadataError> for HintedError {
+    fn from(error: MetadataError) -> Self {
+        Self { message: error.to_string(), hints: Vec::from_iter(error.hint().map(str::to_owned)) }
+    }
 }
 
 /// The reason why a metadata record could not be decoded.

@@ -67,7 +67,7 @@ pub(super) async fn promote_to_controller(
     );
     match startup.start_controller(&mut identity, &services).await {
         Ok(_running) => pending().await,
-        Err(error) => world.executor.failure().report(error.to_string()),
+        Err(error) => world.executor.failure().report(error),
     }
 }
 

@@ -18,6 +18,7 @@ use super::error::StartError;
 use crate::base::World;
 use crate::base::data_format::{DATA_FORMAT, FormatMismatch, check_format};
 use crate::base::disk::Disk;
+use crate::base::error::HintedError;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId, RecoveryId};
 use crate::config::{NodeConfig, SeedConfig};
 use crate::log::{LogDir, LogError};
@@ -71,23 +72,25 @@ enum EmptyState {
 pub enum IdentityError {
     #[error("failed to read or write {}: {cause}", .path.display())]
     Disk { path: PathBuf, cause: io::Error },
-    #[error(
-        "failed to parse {}: {reason}\nhint: restore the file from a copy, or start with an empty data directory",
-        .path.display()
-    )]
+    #[error("failed to parse {}: {reason}", .path.display())]
     Corrupt { path: PathBuf, reason: String },
-    #[error(
-        "{} belongs to node {stored} of cluster {cluster}, not to node {requested}\nhint: omit --node-id, or choose \
-         another --data-dir",
-        .path.display()
-    )]
+    #[error("{} belongs to node {stored} of cluster {cluster}, not to node {requested}", .path.display())]
     NodeIdMismatch { path: PathBuf, stored: NodeId, requested: NodeId, cluster: ClusterId },
-    #[error(
-        "{} is missing, but the data directory still contains metadata\nhint: restore the file from a copy, or start \
-         with an empty data directory",
-        .path.display()
-    )]
+    #[error("{} is missing, but the data directory still contains metadata", .path.display())]
     Missing { path: PathBuf },
+}
+
+impl IdentityError {
+    /// Returns what the operator can do about the error.
+    pub fn hint(&self) -> Option<&'static str> {
+        let hint = match self {
+            Self::Corrupt { .. } => "restore the file from a copy, or start with an empty data directory",
+            Self::NodeIdMismatch { .. } => "omit --node-id, or choose another --data-dir",
+            Self::Missing { .. } => "restore the file from a copy, or start with an empty data directory",
+            Self::Disk { .. } => return None,
+        };
+        Some(hint)
+    }
 }
 
 /// The format of `node.toml` in a data directory that belongs to a cluster.
@@ -193,7 +196,8 @@ impl NodeIdentity {
 
         // The cluster knows this directory's replicas and votes under the stored id, so the configuration cannot change
         // that id.
-        let identity = Self::parse(&bytes).map_err(|reason| IdentityError::Corrupt { path: path.clone(), reason })?;
+        let corrupt = |error: HintedError| IdentityError::Corrupt { path: path.clone(), reason: error.message };
+        let identity = Self::parse(&bytes).map_err(corrupt)?;
         match requested.filter(|requested| *requested != identity.node) {
             Some(requested) => Err(IdentityError::NodeIdMismatch {
                 path,
@@ -270,11 +274,12 @@ impl NodeIdentity {
         Ok(format!("# Written by dohle. This file holds the node's identity, so keep it with the data.\n{text}"))
     }
 
-    fn parse(bytes: &[u8]) -> Result<Self, String> {
+    fn parse(bytes: &[u8]) -> Result<Self, HintedError> {
         let text = std::str::from_utf8(bytes).map_err(|error| error.to_string())?;
         let file: NodeFile = toml::from_str(text).map_err(|error| error.to_string())?;
         if file.format_version != DATA_FORMAT {
-            return Err(format!("format version {} is unsupported, expected {DATA_FORMAT}", file.format_version));
+            let found = file.format_version;
+            return Err(HintedError::new(format!("format version {found} is unsupported, expected {DATA_FORMAT}")));
         }
         let directory = |text: &str| text.parse::<DirectoryId>().map_err(|error| error.to_string());
         let member = |entry: ControllerEntry| {
@@ -285,7 +290,7 @@ impl NodeIdentity {
         let bootstrap = file.bootstrap_id.parse::<BootstrapId>().map_err(|error| error.to_string())?;
         let roster = Roster {
             cluster: ClusterIdentity { id, bootstrap, recovery: RecoveryId(file.recovery_id.unwrap_or(0)) },
-            controllers: file.controllers.into_iter().map(member).collect::<Result<_, String>>()?,
+            controllers: file.controllers.into_iter().map(member).collect::<Result<_, HintedError>>()?,
         };
         let directory = directory(&file.directory_id)?;
         Ok(Self { stage: file.state, node: NodeId(file.node_id), directory, roster })
@@ -364,7 +369,7 @@ mod tests {
     fn newer_or_corrupt_node_file_is_rejected() {
         let text = identity().to_toml().unwrap();
         let later = text.replace(&format!("format_version = {DATA_FORMAT}"), "format_version = 99");
-        assert!(NodeIdentity::parse(later.as_bytes()).unwrap_err().contains("format version 99"));
+        assert!(NodeIdentity::parse(later.as_bytes()).unwrap_err().message.contains("format version 99"));
         for damaged in [text.replace("founding", "lost"), text.replace("cluster_id", "cluster"), String::new()] {
             assert!(NodeIdentity::parse(damaged.as_bytes()).is_err(), "{damaged}");
         }

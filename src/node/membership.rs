@@ -91,7 +91,7 @@ const MARKER_FILE: &str = "second-cluster.txt";
 pub(super) fn check_second_cluster_marker(world: &World, data_dir: &Path) -> Result<(), StartError> {
     match world.disk.read(&data_dir.join(MARKER_FILE)) {
         Ok(None) => Ok(()),
-        Ok(Some(text)) => Err(StartError::Failed { reason: String::from_utf8_lossy(&text).trim().to_owned() }),
+        Ok(Some(text)) => Err(StartError::Failed { reason: String::from_utf8_lossy(&text).trim().into() }),
         Err(cause) => Err(StartError::DataDirectory { path: data_dir.to_owned(), cause }),
     }
 }

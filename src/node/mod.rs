@@ -31,9 +31,11 @@ use tracing::info;
 use crate::admin::port::{AdminGate, AdminPort, NodeServices, QuorumQuery};
 use crate::base::World;
 use crate::base::disk::FileLock;
+use crate::base::error::HintedError;
 use crate::base::executor::Task;
 use crate::broker::{Broker, ControllerLink};
 use crate::config::{NodeConfig, key};
+use crate::grpc::split_hints;
 use crate::quorum::{Controller, Quorum, SetOnce};
 use crate::server::peer_port::{PeerPort, PeerServices};
 use crate::server::peer_services;
@@ -178,11 +180,11 @@ impl RunningNode {
 
     /// Waits for a fatal error and returns its description. The fatal errors are unreadable metadata, a failure of the
     /// metadata store, the loss of the last working log directory, and the failure of any of the node's tasks.
-    pub async fn failed(&self) -> String {
+    pub async fn failed(&self) -> HintedError {
         tokio::select! {
             biased;
             // Tasks that depend on the quorum fail when it stops, so prefer the quorum's own error.
-            reason = async { self.services.quorum.wait().await.stopped().await } => reason,
+            reason = async { self.services.quorum.wait().await.stopped().await } => split_hints(&reason),
             reason = self.world.executor.failure().wait() => reason,
         }
     }

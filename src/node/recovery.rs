@@ -23,10 +23,12 @@ use super::{QUORUM_STATUS_TIMEOUT, lock_data_directory};
 use crate::base::World;
 use crate::base::data_format::FormatMismatch;
 use crate::base::disk::FileLock;
+use crate::base::error::HintedError;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, RecoveryId};
 use crate::broker::ControllerLink;
 use crate::config::LOG_SUBDIR;
 use crate::controller::awaited_brokers;
+use crate::grpc::split_hints;
 use crate::log::LogDir;
 use crate::metadata::Image;
 use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
@@ -49,12 +51,9 @@ const MIN_ISR_REMEDY: &str = "start an empty node with the id of each lost node,
 /// An error that aborted a disaster recovery. The data directory is still usable as before.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    #[error("directory {} is in use by a running node\nhint: stop the node first", .0.display())]
+    #[error("directory {} is in use by a running node", .0.display())]
     NodeIsRunning(PathBuf),
-    #[error(
-        "{} holds no metadata\nhint: use the directory with a voter's node.toml, or run `dohle metadata restore`",
-        .0.display()
-    )]
+    #[error("{} holds no metadata", .0.display())]
     NoMetadata(PathBuf),
     #[error("failed to read or write {}: {cause}", .path.display())]
     Io { path: PathBuf, cause: io::Error },
@@ -62,22 +61,50 @@ pub enum RecoveryError {
     Format(#[from] FormatMismatch),
     #[error(transparent)]
     Identity(#[from] IdentityError),
-    #[error("{} does not record a node id\nhint: add --node-id with the id that this node had", .0.display())]
+    #[error("{} does not record a node id", .0.display())]
     UnknownNode(PathBuf),
-    #[error(
-        "the backup belongs to cluster {backup}, but the data directory to cluster {directory}\nhint: check both \
-         paths. If the cluster was bootstrapped again by accident, see docs/recovery.md"
-    )]
+    #[error("the backup belongs to cluster {backup}, but the data directory to cluster {directory}")]
     OtherCluster { backup: ClusterIdentity, directory: String },
-    #[error(
-        "the cluster still has a quorum, which node {0} leads\nhint: start this node normally, and it will rejoin. To \
-         roll the metadata back on purpose, stop all controllers first"
-    )]
+    #[error("the cluster still has a quorum, which node {0} leads")]
     QuorumIsAlive(NodeId),
-    #[error("node {0} is not one of the other voters\nhint: remove it from --wait-for. Brokers are always waited for")]
+    #[error("node {0} is not one of the other voters")]
     NotAVoter(NodeId),
-    #[error("the system clock is too far in the future to derive a leader epoch from it\nhint: correct the clock")]
+    #[error("the system clock is too far in the future to derive a leader epoch from it")]
     ClockTooLate,
+}
+
+impl RecoveryError {
+    /// Returns what the operator can do about the error.
+    pub fn hint(&self) -> Option<&'static str> {
+        let hint = match self {
+            Self::NodeIsRunning(_) => "stop the node first",
+            Self::NoMetadata(_) => "use the directory with a voter's node.toml, or run `dohle metadata restore`",
+            Self::UnknownNode(_) => "add --node-id with the id that this node had",
+            Self::OtherCluster { .. } => {
+                "check both paths. If the cluster was bootstrapped again by accident, see docs/recovery.md"
+            }
+            Self::QuorumIsAlive(_) => {
+                "start this node normally, and it will rejoin. To roll the metadata back on purpose, stop all \
+                 controllers first"
+            }
+            Self::NotAVoter(_) => "remove it from --wait-for. Brokers are always waited for",
+            Self::ClockTooLate => "correct the clock",
+            Self::Format(error) => error.hint(),
+            Self::Identity(error) => error.hint()?,
+            Self::Io { .. } => return None,
+        };
+        Some(hint)
+    }
+}
+
+impl From<RecoveryError> for HintedError {
+    fn from(error: RecoveryError) -> Self {
+        match error {
+            // An `io::Error` has no field for a hint, so any hint is part of its text.
+            RecoveryError::Io { .. } => split_hints(&error.to_string()),
+            _ => Self { message: error.to_string(), hints: Vec::from_iter(error.hint().map(str::to_owned)) },
+        }
+    }
 }
 
 /// A disaster recovery that is prepared but not applied yet. It holds the lock on the data directory.

@@ -217,7 +217,7 @@ impl SecurityManager {
         let executor = Arc::clone(&self.world.executor);
         let run = async move {
             let Err(error) = self.run(&controller, &started).await;
-            self.world.executor.failure().report(error.to_string());
+            self.world.executor.failure().report(error);
             pending().await
         };
         executor.spawn_essential("node.security", Box::pin(run))

@@ -12,8 +12,10 @@ use tokio::sync::watch;
 
 use super::raft::state_machine::{ReplicatedState, SnapshotEncoder};
 use super::raft::types::EncodedRecords;
+use crate::base::error::HintedError;
 use crate::base::ids::MetadataIndex;
 use crate::grpc::controller as proto;
+use crate::metadata::codec::MetadataError;
 use crate::metadata::{Image, StateHash, codec, snapshot};
 
 /// A receiver for the latest metadata image on this controller.
@@ -34,9 +36,9 @@ impl ImageState {
 
 impl ReplicatedState for ImageState {
     fn apply(&mut self, index: MetadataIndex, records: &EncodedRecords) -> io::Result<()> {
-        let batch = codec::decode(index, records.0.clone()).map_err(invalid_data)?;
+        let batch = codec::decode(index, records.0.clone()).map_err(invalid_metadata)?;
         let mut image = Image::clone(&self.image.borrow());
-        image.apply_batch(index, &batch).map_err(invalid_data)?;
+        image.apply_batch(index, &batch).map_err(invalid_metadata)?;
         self.image.send_replace(Arc::new(image));
         Ok(())
     }
@@ -66,6 +68,11 @@ pub(super) fn decode_image(bytes: Bytes) -> io::Result<Image> {
     let index = MetadataIndex(message.index);
     let records = codec::decode_chunk(index, message.chunk).map_err(invalid_data)?;
     snapshot::rebuild(index, StateHash(message.state_hash), records).map_err(invalid_data)
+}
+
+/// Converts an error of the metadata log. The hint becomes part of the text, which is all that openraft passes on.
+pub(super) fn invalid_metadata(error: MetadataError) -> io::Error {
+    invalid_data(HintedError::from(error))
 }
 
 pub(super) fn invalid_data(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::Error {

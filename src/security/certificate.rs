@@ -9,6 +9,7 @@ use x509_parser::asn1_rs::{Tag, ToDer};
 use x509_parser::x509::AttributeTypeAndValue;
 
 use super::principal::Principal;
+use crate::base::error::HintedError;
 
 /// The attributes that have a name in RFC 2253. All others are written as an OID with a hexadecimal value.
 const KEYWORDS: &[(&str, &str)] = &[
@@ -38,7 +39,7 @@ enum Rule {
 
 impl PrincipalMapper {
     /// Parses comma-separated rules, each either `DEFAULT` or `RULE:pattern/replacement/[LU]`.
-    pub fn parse(text: &str) -> Result<Self, String> {
+    pub fn parse(text: &str) -> Result<Self, HintedError> {
         let mut rules = Vec::new();
         let mut rest = text.trim();
         while !rest.is_empty() {
@@ -62,11 +63,11 @@ impl PrincipalMapper {
             let after = after.trim_start();
             rest = if after.is_empty() { after } else { after.strip_prefix(',').ok_or_else(invalid)?.trim_start() };
         }
-        if rules.is_empty() { Err("there are no rules".to_owned()) } else { Ok(Self(rules)) }
+        if rules.is_empty() { Err("there are no rules".into()) } else { Ok(Self(rules)) }
     }
 
     /// Returns the principal of a DER-encoded certificate, or the reason why it has none.
-    pub fn principal(&self, certificate: &[u8]) -> Result<Principal, String> {
+    pub fn principal(&self, certificate: &[u8]) -> Result<Principal, HintedError> {
         let subject = subject(certificate).ok_or("the subject of the client's certificate is malformed")?;
         let name = self.map(&subject).filter(|name| !name.is_empty());
         let name = name.ok_or_else(|| format!("ssl.principal.mapping.rules gives no name for {subject:?}"))?;
@@ -96,10 +97,10 @@ fn split_at_slash(text: &str) -> Option<(&str, &str)> {
 }
 
 /// Compiles a pattern that must match the whole subject. As in Java, classes such as `\w` contain only ASCII.
-fn compile(pattern: &str) -> Result<Regex, String> {
+fn compile(pattern: &str) -> Result<Regex, HintedError> {
     let build = |pattern: &str| RegexBuilder::new(pattern).unicode(false).build();
     // Compile it alone first, or unbalanced parentheses could escape the anchors.
-    build(pattern).and_then(|_| build(&format!("^(?:{pattern})$"))).map_err(|error| error.to_string())
+    build(pattern).and_then(|_| build(&format!("^(?:{pattern})$"))).map_err(|error| HintedError::new(error.to_string()))
 }
 
 /// Substitutes regex capture groups into the replacement text of a mapping rule. As in Java, `$10` means group 1
@@ -233,6 +234,6 @@ mod tests {
             assert!(PrincipalMapper::parse(rules).is_err(), "{rules:?} should be rejected");
         }
         let error = PrincipalMapper::parse("DEFAULT").unwrap().principal(&certificate(Vec::new())).unwrap_err();
-        assert_eq!(error, "ssl.principal.mapping.rules gives no name for \"\"");
+        assert_eq!(error.message, "ssl.principal.mapping.rules gives no name for \"\"");
     }
 }

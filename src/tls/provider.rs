@@ -12,10 +12,11 @@ use rustls::{WantsVerifier, version};
 
 use crate::base::World;
 use crate::base::clock::WallClock;
+use crate::base::error::HintedError;
 
 /// An unusable TLS setting, key store or trust store. The message never contains a key or a password.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{problem}\nhint: {hint}")]
+#[error("{problem}")]
 pub struct TlsError {
     pub(crate) problem: String,
     pub(crate) hint: String,
@@ -24,6 +25,12 @@ pub struct TlsError {
 impl TlsError {
     pub(crate) fn new(problem: impl Into<String>, hint: impl Into<String>) -> Self {
         Self { problem: problem.into(), hint: hint.into() }
+    }
+}
+
+impl From<TlsError> for HintedError {
+    fn from(error: TlsError) -> Self {
+        Self::new(error.problem).with_hint(error.hint)
     }
 }
 

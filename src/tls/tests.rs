@@ -8,6 +8,7 @@ use pkcs8::pkcs5::pbes2::{EncryptionScheme, Kdf, Parameters, ScryptParams};
 
 use super::provider::Algorithms;
 use super::stores::{MAX_KEY_DERIVATION_ITERATIONS, StoreFiles, TlsSettings};
+use crate::base::error::HintedError;
 use crate::base::rng::Rng;
 
 const PASSWORD: &str = "hunter2";
@@ -48,7 +49,7 @@ fn load(file: &[u8], password: &str) -> Result<Vec<u8>, String> {
     let settings = settings(&["ssl.key.password", "ssl.truststore.password"].map(|key| (key, password)));
     let files = StoreFiles { key_store: Some(file.to_vec()), trust_store: Some(file.to_vec()) };
     let (key, roots) = (settings.certified_key(&files), settings.roots(&files));
-    let key = roots.and(key).map_err(|error| error.to_string())?;
+    let key = roots.and(key).map_err(|error| HintedError::from(error).to_string())?;
     Ok(key.unwrap().cert[0].to_vec())
 }
 

@@ -12,6 +12,7 @@ use http::header::{HOST, ORIGIN};
 use http::uri::Authority;
 use tracing::warn;
 
+use crate::base::error::HintedError;
 use crate::config::{NodeConfig, key};
 use crate::telemetry::Exposition;
 
@@ -40,7 +41,7 @@ impl AllowedHosts {
     }
 
     /// Returns the reason if the request must be rejected.
-    pub fn check<B>(&self, request: &Request<B>) -> Result<(), &'static str> {
+    pub fn check<B>(&self, request: &Request<B>) -> Result<(), HintedError> {
         let header = |name| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
         let host = request.uri().authority().map(Authority::as_str).or(header(HOST)).unwrap_or_default();
         let origin = header(ORIGIN);
@@ -48,7 +49,7 @@ impl AllowedHosts {
             // Logging only at powers of two keeps a hostile page from filling the log.
             let total = self.rejections.fetch_add(1, Ordering::Relaxed) + 1;
             if total.is_power_of_two() {
-                let reason = reason.lines().next();
+                let reason = reason.message.as_str();
                 warn!(
                     event = "console.request_rejected",
                     ?host,
@@ -61,22 +62,25 @@ impl AllowedHosts {
         })
     }
 
-    fn check_headers(&self, host: &str, origin: Option<&str>) -> Result<(), &'static str> {
-        let names = self.names.as_ref().ok_or("the console is disabled\nhint: set dohle.console.enable=true")?;
+    fn check_headers(&self, host: &str, origin: Option<&str>) -> Result<(), HintedError> {
+        let disabled = || HintedError::new("the console is disabled").with_hint("set dohle.console.enable=true");
+        let names = self.names.as_ref().ok_or_else(disabled)?;
         let authority = host.parse::<Authority>().ok().filter(|_| !host.contains('@'));
         let is_allowed = |name: &str| {
             name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
                 || names.iter().map(String::as_str).chain(["localhost"]).any(|it| it.eq_ignore_ascii_case(name))
         };
         if !authority.is_some_and(|authority| is_allowed(authority.host())) {
-            return Err("this host name is not allowed\nhint: add it to dohle.console.allowed.hosts");
+            let hint = "add it to dohle.console.allowed.hosts";
+            return Err(HintedError::new("this host name is not allowed").with_hint(hint));
         }
         // Both schemes are accepted, because a reverse proxy may terminate TLS.
         let is_own = |origin: &str| origin.split_once("://").is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(host));
-        match origin.is_none_or(is_own) {
-            true => Ok(()),
-            false => Err("the request comes from another site\nhint: a reverse proxy must preserve the Host header"),
+        if origin.is_none_or(is_own) {
+            return Ok(());
         }
+        let hint = "a reverse proxy must preserve the Host header";
+        Err(HintedError::new("the request comes from another site").with_hint(hint))
     }
 
     pub fn write_metrics(&self, out: &mut Exposition) {

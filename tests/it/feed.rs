@@ -258,7 +258,8 @@ async fn an_unsupported_feature_level_stops_the_broker_with_an_error() {
     let fixture = TestBroker::start(1, [Script { frames: vec![later], disconnects: false }]).await;
     let reason = timeout(TIMEOUT, fixture.world.executor.failure().wait())
         .await
-        .expect("the broker should stop instead of retrying");
+        .expect("the broker should stop instead of retrying")
+        .to_string();
     assert!(reason.contains("entry 7") && reason.contains("start a newer version"), "{reason}");
 }
 
@@ -323,7 +324,8 @@ async fn a_removed_broker_stops_even_if_a_replica_is_offline() {
     let fixture = TestBroker::start_with(dir, 1, [script], Arc::new(on_command)).await;
     let reason = timeout(TIMEOUT, fixture.world.executor.failure().wait())
         .await
-        .expect("the broker should stop instead of retrying");
+        .expect("the broker should stop instead of retrying")
+        .to_string();
     assert!(reason.contains("removed from the cluster"), "{reason}");
     assert_eq!(fixture.running.broker.offline_replicas().len(), 1);
 }

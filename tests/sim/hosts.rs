@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use dohle::base::World;
+use dohle::base::error::HintedError;
 use dohle::base::ids::{ClusterId, ClusterIdentity, NodeId};
 use dohle::broker::Broker;
 use dohle::config::problem::has_errors;
@@ -113,7 +114,7 @@ impl Host {
         let (config, topic) = parse_flags(flags);
         let node = match RunningNode::start(world, &config).await {
             Ok(node) => node,
-            Err(error) => return error.to_string(),
+            Err(error) => return HintedError::from(error).to_string(),
         };
         *self.state() = ProcessState {
             broker: node.broker().cloned(),
@@ -123,7 +124,7 @@ impl Host {
         if let (Some(topic), Some(broker)) = (topic, node.broker()) {
             create_topic(broker, &topic).await;
         }
-        node.failed().await
+        node.failed().await.to_string()
     }
 }
 

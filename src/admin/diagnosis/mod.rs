@@ -26,6 +26,7 @@ use crate::admin::limits::MAX_EXPLAINED_CAUSES;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::grpc::admin::{ChangeOrigin, Explanation, Finding};
+use crate::grpc::join_hints;
 use crate::grpc::limits::{EXPLAIN_HISTORY_TIMEOUT, LOG_STATS_TIMEOUT};
 use crate::grpc::peer::leader_logs_client::LeaderLogsClient;
 use crate::grpc::peer::{FollowersReply, FollowersRequest};
@@ -117,10 +118,11 @@ impl Subject {
             let history = limit.filter(|_| matches!(self, Self::Topic(_)));
             let history = history.map(|limit| format!("; no deletion was found, but {limit}")).unwrap_or_default();
             let hint = match self {
-                Self::Partition(name, _) => format!("\nhint: run `dohle topic describe {name}`"),
-                _ => String::new(),
+                Self::Partition(name, _) => Some(format!("run `dohle topic describe {name}`")),
+                _ => None,
             };
-            return Err(Status::not_found(format!("{} does not exist{history}{hint}", inputs.subject.escape_debug())));
+            let message = format!("{} does not exist{history}", inputs.subject.escape_debug());
+            return Err(Status::not_found(join_hints(message, hint)));
         }
         findings.splice(0..0, resources::explain_lost_quorum(inputs));
         let note = limit.map(|limit| format!("Some times and causes are unknown, because {limit}."));

@@ -6,6 +6,7 @@ use crate::admin::limits::RELAY_RETRY_TIMEOUT;
 use crate::admin::session::{RelaySession, not_found};
 use crate::broker::CONSUMER_OFFSETS;
 use crate::client::{Coordinator, GroupView, MemberView};
+use crate::grpc::join_hints;
 use crate::kafka_wire::Text;
 
 /// Describes the group, or returns `None` if it does not exist.
@@ -39,8 +40,8 @@ pub(super) fn ensure_inactive(group: &GroupView) -> Result<(), Status> {
     }
     let id = group.id.escape_debug();
     let members = members.join(", ");
-    let message = format!("group {id} has active members: {members}\nhint: stop these consumers, then try again");
-    Err(Status::failed_precondition(message))
+    let message = format!("group {id} has active members: {members}");
+    Err(Status::failed_precondition(join_hints(message, ["stop these consumers, then try again"])))
 }
 
 fn format_member(member: &MemberView) -> String {

@@ -13,6 +13,7 @@ use crate::base::ids::{Offset, PartitionIndex};
 use crate::client::{Coordinator, GroupView, KafkaCluster, LogRange, ResetTarget, TopicPartition};
 use crate::grpc::admin::reset_group_request::Target;
 use crate::grpc::admin::{GroupOffset, GroupReset, OffsetChange, PartitionSelector, ResetGroupRequest};
+use crate::grpc::join_hints;
 use crate::kafka_wire::Text;
 use crate::metadata::acls::{Operation, ResourceType};
 
@@ -114,7 +115,8 @@ async fn find_partitions(
     committed: &Committed,
 ) -> Result<Vec<TopicPartition>, Status> {
     if request.all_topics && committed.is_empty() {
-        return Err(Status::invalid_argument("the group has no committed offsets\nhint: select topics with --topic"));
+        let message = "the group has no committed offsets";
+        return Err(Status::invalid_argument(join_hints(message, ["select topics with --topic"])));
     }
     let mut partitions: BTreeSet<TopicPartition> = committed.keys().filter(|_| request.all_topics).cloned().collect();
     let named = request.topics.iter().map(|selector| Text::from(selector.topic.as_str()));
@@ -150,10 +152,9 @@ fn plan(
 ) -> Result<OffsetChange, Status> {
     let before = committed.get(partition).map(|offset| offset.0);
     let Some(after) = to_reset_target(target).new_offset(log, before) else {
-        return Err(Status::invalid_argument(format!(
-            "cannot shift {partition}: the group has no committed offset for it\nhint: use --to-earliest, \
-             --to-latest or --to-offset instead"
-        )));
+        let message = format!("cannot shift {partition}: the group has no committed offset for it");
+        let hint = "use --to-earliest, --to-latest or --to-offset instead";
+        return Err(Status::invalid_argument(join_hints(message, [hint])));
     };
     let topic = partition.topic.to_string();
     let partition = partition.index.0;

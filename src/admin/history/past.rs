@@ -6,6 +6,7 @@ use tonic::Status;
 
 use super::replay::{Reader, Step};
 use crate::base::clock::WallMillis;
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 
 /// Returns the metadata at `time`, or the latest metadata. Fails if the history does not cover that time.
@@ -29,13 +30,13 @@ pub(super) async fn image_at(reader: &Reader, time: Option<WallMillis>) -> Resul
     {
         let from = known_until.to_rfc3339();
         let to = next.start.to_rfc3339();
-        return Err(Status::invalid_argument(format!(
-            "the history has a gap from {from} to {to}\nhint: choose a time outside the gap"
-        )));
+        let message = format!("the history has a gap from {from} to {to}");
+        return Err(Status::invalid_argument(join_hints(message, ["choose a time outside the gap"])));
     }
     Ok(state)
 }
 
 pub(super) fn before_start(start: WallMillis) -> Status {
-    Status::invalid_argument(format!("the history begins at {}\nhint: choose a later time", start.to_rfc3339()))
+    let message = format!("the history begins at {}", start.to_rfc3339());
+    Status::invalid_argument(join_hints(message, ["choose a later time"]))
 }

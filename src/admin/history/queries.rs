@@ -19,6 +19,7 @@ use crate::base::clock::WallMillis;
 use crate::grpc::admin::{
     self as proto, MetadataAtRequest, MetadataDiffRequest, MetadataLogReply, MetadataLogRequest, MetadataState,
 };
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::server::http_auth::{Caller, Limiter, has_loaded_metadata};
@@ -79,14 +80,14 @@ impl HistoryQueries {
             return Err(Status::invalid_argument("a listing that skips the past must follow new changes"));
         }
         if request.since_ms.zip(request.until_ms).is_some_and(|(since, until)| since > until) {
-            return Err(Status::invalid_argument("the start is later than the end\nhint: swap --since and --until"));
+            let message = "the start is later than the end";
+            return Err(Status::invalid_argument(join_hints(message, ["swap --since and --until"])));
         }
         let state = self.node.state()?;
         let base = self.node.image()?;
         if !has_loaded_metadata(&base, state.services.broker.as_ref()) {
-            return Err(Status::unavailable(
-                "this node has not loaded the metadata yet\nhint: use another node with --admin",
-            ));
+            let message = "this node has not loaded the metadata yet";
+            return Err(Status::unavailable(join_hints(message, ["use another node with --admin"])));
         }
         let view = self.view(caller, request.topic.clone())?;
         let view = View { node: request.node_id, include_routine: request.include_routine, ..view };
@@ -131,7 +132,7 @@ impl HistoryQueries {
         let from = self.past_time(request.from_ms)?;
         let to = self.past_time(request.to_ms)?;
         if to.is_some_and(|to| from.is_none_or(|from| from > to)) {
-            return Err(Status::invalid_argument("the first time is later than the second\nhint: swap them"));
+            return Err(Status::invalid_argument(join_hints("the first time is later than the second", ["swap them"])));
         }
         let principal = caller.principal.clone();
         let now = self.node.state()?.world.clock.now();
@@ -183,7 +184,8 @@ impl HistoryQueries {
 
     fn past_time(&self, time_ms: Option<i64>) -> Result<Option<WallMillis>, Status> {
         if time_ms > Some(self.node.state()?.world.clock.now().0 + MAX_FUTURE_QUERY.as_millis() as i64) {
-            return Err(Status::invalid_argument("the time is in the future\nhint: times are in UTC by default"));
+            let message = "the time is in the future";
+            return Err(Status::invalid_argument(join_hints(message, ["times are in UTC by default"])));
         }
         Ok(time_ms.map(WallMillis))
     }

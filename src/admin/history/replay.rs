@@ -19,6 +19,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId};
 use crate::grpc::controller as proto;
 use crate::grpc::controller::history_store_client::HistoryStoreClient;
+use crate::grpc::join_hints;
 use crate::peer_transport::{Lane, Peer};
 use crate::quorum::SegmentDecoder;
 pub(crate) use crate::quorum::{Change, Step};
@@ -208,9 +209,8 @@ impl Reader {
             (last, count_entries(&listing.segments, last), *node == state.services.node)
         });
         let (node, peer, listing) = best.ok_or_else(|| {
-            Status::unavailable(format!(
-                "no controller returned the metadata history{errors}\nhint: run `dohle quorum status`"
-            ))
+            let message = format!("no controller returned the metadata history{errors}");
+            Status::unavailable(join_hints(message, ["run `dohle quorum status`"]))
         })?;
         let mut segments: Vec<Segment> = listing.segments.iter().map(Segment::from).collect();
         segments[0].is_gap = false;
@@ -225,7 +225,8 @@ impl Reader {
         let current = images.wait_for(|image| caller.acl_version.is_none() || image.applied() >= self.last_index);
         let is_current = timeout(HISTORY_READ_TIMEOUT, current).await.is_ok_and(|image| image.is_ok());
         is_current.then_some(()).ok_or_else(|| {
-            Status::unavailable("this node's metadata is older than the history\nhint: use another node with --admin")
+            let message = "this node's metadata is older than the history";
+            Status::unavailable(join_hints(message, ["use another node with --admin"]))
         })
     }
 
@@ -267,7 +268,8 @@ impl Reader {
 
     fn interrupted(&self, reason: &str) -> Status {
         let node = self.node;
-        Status::unavailable(format!("failed to read the history of node {node}: {reason}\nhint: run the command again"))
+        let message = format!("failed to read the history of node {node}: {reason}");
+        Status::unavailable(join_hints(message, ["run the command again"]))
     }
 }
 
@@ -366,10 +368,9 @@ impl Replay {
         let node = self.reader.node;
         let id = segment.id;
         warn!(event = "history.segment_corrupt", %node, segment = id, reason, "read a corrupt history segment");
-        Status::data_loss(format!(
-            "a segment of the metadata history on node {node} is corrupt: {reason}\nhint: delete \
-             history/{id:020}.history in that node's data directory"
-        ))
+        let message = format!("a segment of the metadata history on node {node} is corrupt: {reason}");
+        let hint = format!("delete history/{id:020}.history in that node's data directory");
+        Status::data_loss(join_hints(message, [hint]))
     }
 }
 

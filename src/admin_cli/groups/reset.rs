@@ -5,6 +5,7 @@ use clap::builder::NonEmptyStringValueParser;
 
 use super::lag::number;
 use crate::base::clock::WallMillis;
+use crate::base::error::format_hint;
 use crate::cli_core::calendar;
 use crate::cli_core::console::{TextTable, printable};
 use crate::grpc::admin::reset_group_request::Target;
@@ -116,9 +117,13 @@ pub(super) fn format_reset(reset: &GroupReset) -> String {
     let outcome = match (executed, is_new_group) {
         (true, false) => format!("reset the offsets of group {group}"),
         (true, true) => format!("created group {group} with these offsets"),
-        (false, false) => "dry run: no offsets were changed\nhint: add --execute to apply the reset".to_owned(),
+        (false, false) => {
+            let hint = format_hint("add --execute to apply the reset");
+            format!("dry run: no offsets were changed{hint}")
+        }
         (false, true) => {
-            format!("dry run: group {group} does not exist\nhint: add --execute to create it with these offsets")
+            let hint = format_hint("add --execute to create it with these offsets");
+            format!("dry run: group {group} does not exist{hint}")
         }
     };
     format!("{}\n{outcome}\n", table.render())

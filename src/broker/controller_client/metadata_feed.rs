@@ -19,6 +19,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, error};
 
 use super::link::{ControllerLink, broker_origin, client};
+use crate::base::error::HintedError;
 use crate::base::ids::MetadataIndex;
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
@@ -53,16 +54,18 @@ pub(crate) async fn follow(broker: Broker) {
                 debug!(event = "feed.interrupted", reason, "the metadata feed ended, reconnecting")
             }
             FeedEnd::RolledBack(index) => {
-                subscriber.broker.abort(&format!(
+                let message = format!(
                     "the controllers' metadata lacks changes that this broker has applied (up to index {index}), \
-                     probably because their data directories were restored from an old copy. No log was changed\n\
-                     hint: stop all voters, and run `dohle quorum recover` on one of them. See docs/recovery.md"
-                ));
+                     probably because their data directories were restored from an old copy. No log was changed"
+                );
+                let hint = "stop all voters, and run `dohle quorum recover` on one of them. See docs/recovery.md";
+                subscriber.broker.world().executor.failure().report(HintedError::new(message).with_hint(hint));
                 return pending().await;
             }
             FeedEnd::Undecodable(reason) => {
+                let reason = HintedError::from(reason);
                 error!(event = "feed.apply_failed", %reason, "failed to decode the metadata log; stopping");
-                subscriber.broker.world().executor.failure().report(reason.to_string());
+                subscriber.broker.world().executor.failure().report(reason);
                 return pending().await;
             }
         }

@@ -18,12 +18,13 @@ use super::seeds::Seeds;
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::data_format::{DATA_FORMAT, check_format};
+use crate::base::error::HintedError;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::base::store::{Store, StoreBatch, Table};
 use crate::grpc::controller::probe_reply::State;
 use crate::grpc::{controller as proto, raft};
 use crate::metadata::{self, Image};
-use crate::quorum::image::{decode_image, encode_image, invalid_data};
+use crate::quorum::image::{decode_image, encode_image, invalid_data, invalid_metadata};
 use crate::quorum::limits::SEED_TIMEOUT;
 use crate::quorum::raft::codec;
 use crate::quorum::raft::log::{PURGED_KEY, VOTE_KEY, parse_entry};
@@ -57,8 +58,8 @@ impl StoredMetadata {
         while let Some(value) = store.read(Table::Log, &next.to_be_bytes())? {
             match parse_entry(&value)?.payload {
                 EntryPayload::Normal(records) => {
-                    let batch = metadata::codec::decode(MetadataIndex(next), records.0).map_err(invalid_data)?;
-                    stored.image.apply_batch(MetadataIndex(next), &batch).map_err(invalid_data)?;
+                    let batch = metadata::codec::decode(MetadataIndex(next), records.0).map_err(invalid_metadata)?;
+                    stored.image.apply_batch(MetadataIndex(next), &batch).map_err(invalid_metadata)?;
                     stored.as_of = Some(batch.header.wall);
                 }
                 EntryPayload::Membership(membership) => stored.voters = voters(&membership),
@@ -119,7 +120,7 @@ impl Backup {
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let not_a_backup = || invalid_data("the file is not a metadata backup");
         let (format, rest) = split_format(bytes).ok_or_else(not_a_backup)?;
-        check_format("the backup", format).map_err(invalid_data)?;
+        check_format("the backup", format).map_err(|mismatch| invalid_data(HintedError::from(&mismatch)))?;
         let (checksum, body) = rest.split_first_chunk().ok_or_else(not_a_backup)?;
         if crc32c::crc32c(body).to_be_bytes() != *checksum {
             return Err(invalid_data("checksum mismatch: the backup is corrupt or incomplete"));

@@ -11,7 +11,7 @@ use crate::base::ids::MetadataIndex;
 use crate::grpc::controller as proto;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::{Image, MetadataRecord, codec};
-use crate::quorum::image::invalid_data;
+use crate::quorum::image::{invalid_data, invalid_metadata};
 
 /// One command's effect on the metadata.
 ///
@@ -83,7 +83,7 @@ impl SegmentDecoder {
                 }
                 (Content::Entry(entry), _, true) if entry.index > self.image.applied().0 => {
                     self.index = MetadataIndex(entry.index);
-                    let batch = codec::decode(self.index, entry.batch).map_err(invalid_data)?;
+                    let batch = codec::decode(self.index, entry.batch).map_err(invalid_metadata)?;
                     self.time = batch.header.wall;
                     (self.origins, self.records) = (batch.header.origins.into_iter(), batch.records.into_iter());
                 }

@@ -14,7 +14,7 @@ use crate::grpc::controller as proto;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::{Image, MetadataRecord, StateHash, codec, snapshot};
-use crate::quorum::image::invalid_data;
+use crate::quorum::image::{invalid_data, invalid_metadata};
 use crate::quorum::limits::MAX_SNAPSHOT_FRAME_RECORDS;
 pub(super) use proto::history_frame::Content;
 
@@ -63,7 +63,7 @@ pub(super) fn encode_snapshot(image: &Image, out: &mut Vec<u8>) {
 
 /// Removes the credentials from a log entry. The state hash goes too, because it could confirm a guessed password.
 pub(super) fn redact_entry(entry: proto::Entry) -> io::Result<proto::HistoryEntry> {
-    let mut batch = codec::decode(MetadataIndex(entry.index), entry.batch).map_err(invalid_data)?;
+    let mut batch = codec::decode(MetadataIndex(entry.index), entry.batch).map_err(invalid_metadata)?;
     batch.header.state_hash = StateHash(0);
     batch.records.iter_mut().for_each(redact);
     Ok(proto::HistoryEntry { index: entry.index, time_ms: batch.header.wall.0, batch: codec::encode(&batch) })

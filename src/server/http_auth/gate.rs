@@ -29,6 +29,7 @@ use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::config::listener::Protocol;
 use crate::config::{NodeConfig, Value, key};
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::security::LOCAL_OPERATOR;
 use crate::security::Principal;
@@ -254,7 +255,7 @@ impl AdminGate {
                     warn!(event = "admin.super_user_required", %principal, %address, "rejected an admin request");
                 }
                 let hint = "run the command on the node's machine, or as a user that `super.users` lists";
-                return Err(Status::permission_denied(format!("{principal} is not a super user\nhint: {hint}")));
+                return Err(Status::permission_denied(join_hints(format!("{principal} is not a super user"), [hint])));
             }
         }
         Ok(caller)

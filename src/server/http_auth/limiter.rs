@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tonic::Status;
 
 use crate::base::sync::Mutex;
+use crate::grpc::join_hints;
 use crate::metadata::security::LOCAL_OPERATOR;
 use crate::security::Principal;
 
@@ -52,15 +53,13 @@ impl Limiter {
         let mut usage = self.usage.lock();
         let has_share = *principal != Principal::anonymous() && principal.name() != LOCAL_OPERATOR;
         if has_share && usage.by_principal.get(principal).is_some_and(|used| used >= share) {
-            return Err(Status::resource_exhausted(format!(
-                "{principal} has reached the limit of {share} {resource} for one user\nhint: stop this user's other \
-                 commands, or use another node with --admin"
-            )));
+            let message = format!("{principal} has reached the limit of {share} {resource} for one user");
+            let hint = "stop this user's other commands, or use another node with --admin";
+            return Err(Status::resource_exhausted(join_hints(message, [hint])));
         }
         if usage.total >= *total {
-            return Err(Status::resource_exhausted(format!(
-                "this node has reached its limit of {total} {resource}\nhint: use another node with --admin"
-            )));
+            let message = format!("this node has reached its limit of {total} {resource}");
+            return Err(Status::resource_exhausted(join_hints(message, ["use another node with --admin"])));
         }
         usage.total += amount;
         *usage.by_principal.entry(principal.clone()).or_default() += amount;

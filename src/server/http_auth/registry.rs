@@ -12,6 +12,7 @@ use super::caller::Caller;
 use super::credentials::{Claim, PortKind};
 use super::gate::AdminGate;
 use super::permissions::Access;
+use crate::base::error::HintedError;
 use crate::config::listener::{ListenerConfig, Protocol};
 use crate::config::{NodeConfig, key};
 use crate::security::Principal;
@@ -36,7 +37,7 @@ impl<'a> RegistryLogin<'a> {
 
     /// Returns the reason to reject a web page's request while the port requires no credentials. A browser adds
     /// `Origin` to every request that can change something, and other clients do not.
-    pub fn check_origin(&self, request: &Request) -> Result<(), &'static str> {
+    pub fn check_origin(&self, request: &Request) -> Result<(), HintedError> {
         // A locked port needs no check here, because `Claim::new` treats every request with `Origin` as
         // unauthenticated.
         if self.gate.is_locked(PortKind::Registry) || !request.headers().contains_key(ORIGIN) {

@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::disk::{Disk, OpenMode};
+use crate::base::error::HintedError;
 use crate::base::executor::{Task, Worker};
 use crate::config::sasl::{KeyLocation, KeySource, TokenRules};
 use crate::security::oauth::{KeySet, TokenError, VerifiedToken};
@@ -136,7 +137,7 @@ impl KeyLoader {
         let server_name = ServerName::try_from(authority.host().trim_matches(['[', ']']).to_owned())?;
         let world = self.world.clone();
         let options = self.source.tls_options.clone();
-        let config = self.worker.call(move || tls::client_config(&world, &options)).await?;
+        let config = self.worker.call(move || tls::client_config(&world, &options)).await.map_err(HintedError::from)?;
         let address = format!("{}:{}", authority.host(), authority.port_u16().unwrap_or(443));
         let stream = tls::connect(self.world.network.connect(&address).await?, config, server_name).await?;
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;

@@ -1,4 +1,4 @@
-//! The schema registry's HTTP port. `admin_auth` accepts its connections and authenticates its callers.
+//! The schema registry's HTTP port. `http_auth` accepts its connections and authenticates its callers.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -96,7 +96,7 @@ impl Handler {
         let too_slow = |_| Response::error(408, "timed out waiting for the body of the request");
         let read = timeout(REGISTRY_REQUEST_TIMEOUT, self.read_body(body, &caller.principal));
         let (body, _permit) = read.await.map_err(too_slow)??;
-        origin_check.map_err(|reason| Response::error(403, reason))?;
+        origin_check.map_err(|reason| Response::error(403, &reason.to_string()))?;
         if !is_supported(&head.method, &head.headers) {
             return Err(Response::error(415, "HTTP 415 Unsupported Media Type: use Content-Type: application/json"));
         }

@@ -145,13 +145,13 @@ fn an_unformatted_dir_is_rejected_only_while_a_known_one_is_missing() {
     let ids: Vec<_> = dirs.start(1).log_dirs.ids().map(|id| id.to_string()).collect();
     check(&["a", "b", "c"], &[]).expect("a disk was added");
     check(&["a"], &[]).expect("a disk was removed from the configuration");
-    assert!(check(&["a", "misspelt"], &[]).unwrap_err().to_string().contains(&ids[1]));
+    assert!(check(&["a", "misspelt"], &[]).unwrap_err().hint().contains(&ids[1]));
 
     std::fs::rename(dirs.path("b"), dirs.path("c")).unwrap();
     check(&["a", "b", "c"], &[]).expect("the disk has moved");
     assert!(check(&["a", "b"], &[]).is_err());
     let error = check(&["a", "b"], &ids[..1]).expect_err("the loss of another disk was confirmed");
-    assert!(error.to_string().ends_with(&format!("dohle.lost.log.dir.ids={}", ids.join(","))), "{error}");
+    assert!(error.hint().ends_with(&format!("dohle.lost.log.dir.ids={}", ids.join(","))), "{error}");
     check(&["a", "b"], &ids[1..]).expect("the loss was confirmed");
 
     std::fs::remove_file(dirs.path("data/log_dirs.toml")).unwrap();

@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use dohle::base::World;
+use dohle::base::error::HintedError;
 use dohle::base::ids::{ClusterIdentity, NodeId, PartitionIndex};
 use dohle::broker::{Broker, SubmitError};
 use dohle::config::problem::has_errors;
@@ -206,7 +207,7 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
     let starting = RunningNode::start(world, &config);
     let node = tokio::select! {
         biased;
-        started = starting => started.map_err(|error| error.to_string())?,
+        started = starting => started.map_err(|error| HintedError::from(error).to_string())?,
         () = stop.notified() => return Ok(()),
     };
     let broker = node.broker().cloned().expect("every simulated node is a broker");
@@ -223,7 +224,7 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
     }
     tokio::select! {
         biased;
-        reason = node.failed() => Err(reason),
+        reason = node.failed() => Err(reason.to_string()),
         () = submit_admin_ops(&broker, receiver) => unreachable!("the admin operation loop never returns"),
         () = security::accompany(cluster, index, world, &node) => unreachable!("the security task never returns"),
         () = stop.notified() => {

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dohle::base::World;
+use dohle::base::error::HintedError;
 use dohle::base::ids::NodeId;
 use dohle::metadata::Image;
 use dohle::node::recovery::{PreparedRecovery, RecoveryError};
@@ -33,7 +34,10 @@ pub async fn run_pending(cluster: &Cluster, host: &NodeHost, world: &World) {
     };
     match prepared.and_then(|recovery| recovery.commit(world)) {
         Ok(()) => cluster.on_recovery(replaced),
-        Err(error) => cluster.report_violation(format!("the recovery on {} failed: {error}", host.name)),
+        Err(error) => {
+            let error = HintedError::from(error);
+            cluster.report_violation(format!("the recovery on {} failed: {error}", host.name));
+        }
     }
 }
 

@@ -43,17 +43,28 @@ pub(crate) fn write(disk: &dyn Disk, data_dir: &Path, ids: &DirectoryIds) -> io:
 /// The error raised when one log directory is unformatted and a previously used log directory is missing.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the log directory {} has no meta.properties, and these previously used log directories are missing: {}\nhint: \
-     mount the volumes or correct log.dirs. If the disks are lost for good, use --set dohle.lost.log.dir.ids={}",
+    "the log directory {} has no meta.properties, and these previously used log directories are missing: {}",
     .unformatted.display(),
-    Vec::from_iter(.missing.keys().map(|path| path.to_string_lossy())).join(", "),
-    Vec::from_iter(.lost_ids.iter().cloned().chain(.missing.values().map(ToString::to_string))).join(",")
+    Vec::from_iter(.missing.keys().map(|path| path.to_string_lossy())).join(", ")
 )]
 pub struct MissingLogDir {
     unformatted: PathBuf,
     missing: DirectoryIds,
     /// The ids of the directories that the operator has already confirmed as lost.
     lost_ids: Vec<String>,
+}
+
+impl MissingLogDir {
+    /// Returns what the operator can do about the error.
+    pub fn hint(&self) -> String {
+        let missing_ids = self.missing.values().map(ToString::to_string);
+        let ids: Vec<String> = self.lost_ids.iter().cloned().chain(missing_ids).collect();
+        format!(
+            "mount the volumes or correct log.dirs. If the disks are lost for good, use --set \
+             dohle.lost.log.dir.ids={}",
+            ids.join(",")
+        )
+    }
 }
 
 /// Checks that no unformatted directory in `paths` would replace a log directory that this node has used.
