@@ -3,8 +3,8 @@
 //! Controllers replicate the cluster metadata with Raft. Brokers follow that metadata, store partitions in Kafka's file
 //! formats, replicate them over gRPC and serve Kafka clients. A node can have both roles.
 //!
-//! `docs/architecture.md` is a guided tour of the code. Its table of layers says what each module is for and what it
-//! may import. To build and test the code, read `docs/contributing.md`.
+//! `docs/architecture.md` is a map of the code. Its table of layers says what each module is for and what it may
+//! import. To build and test the code, read `docs/contributing.md`.
 
 pub mod admin;
 mod admin_cli;

@@ -6,8 +6,8 @@
 //!                        └─► probes
 //! ```
 //!
-//! - `port.rs` opens the port. `http_auth` authenticates each request and checks cluster permissions, and the handlers
-//!   check those for topics and groups.
+//! - `port.rs` opens the port. `server/http_auth/` authenticates each request and checks cluster permissions, and the
+//!   handlers check those for topics and groups.
 //! - `metrics.rs` serves `/metrics`. `probes.rs` serves `/livez` and `/readyz`, and `grpc_health.rs` reports the same
 //!   readiness over gRPC.
 //! - `routes.rs` creates the services. Each is in the module of its name, such as `Nodes` in `nodes.rs`, with the

@@ -6,11 +6,13 @@
 //!   other brokers ─► replication ─┘
 //! ```
 //!
-//! A `Partition` holds a state machine (`replica`) and a log (`log`) behind one briefly held mutex. Each call runs
-//! synchronously on the caller's reactor, and never awaits or takes another lock while holding the mutex. Slow or
+//! A `Partition` holds a state machine (`replication_rules`) and a log (`log`) behind one briefly held mutex. Each call
+//! runs synchronously on the caller's reactor, and never awaits or takes another lock while holding the mutex. Slow or
 //! remote work is emitted as a `PartitionEffect`. An idle partition has no task, timer or file descriptor.
 //!
-//! The controller makes all cluster-wide decisions. The broker reaches it only through `rpc`, even in the same process.
+//! The controller makes all cluster-wide decisions. The broker reaches it only over gRPC, even in the same process.
+//!
+//! Start with `handle.rs`. `components.rs` leads to the parts that have their own types, such as the storage.
 
 mod controller_client;
 mod lifecycle;

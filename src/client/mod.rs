@@ -1,5 +1,5 @@
-//! A small Kafka client, used by `dohle lab`, the benchmarks and simulation tests, and by the admin services, which
-//! reach the brokers through their peer ports.
+//! A small Kafka client, used by Kafka's tools, `dohle lab`, the benchmarks and simulation tests, and by the admin
+//! services, which reach the brokers through their peer ports.
 //!
 //! ```text
 //!   Producer ──┐                      ┌── Connection ⇢ broker 1
@@ -10,8 +10,8 @@
 //!
 //! A [`KafkaCluster`] caches broker addresses and partition leaders. Each [`Producer`] and [`Consumer`] is one task
 //! with its own connections, so a waiting fetch never blocks a produce request. Both discover a new leader from the
-//! hint in an
-//! error response (KIP-951), or by refreshing the metadata when a connection breaks or a broker stops responding.
+//! hint in an error response (KIP-951), or by refreshing the metadata when a connection breaks or a broker stops
+//! responding.
 //!
 //! The producer writes each partition's records in the order they were sent, and at most once, despite any failures. An
 //! acknowledged record has been written. A failed record may or may not have been written.

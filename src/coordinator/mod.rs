@@ -1,4 +1,5 @@
-//! The group and transaction coordinators, as state machines whose log is a partition of an internal topic.
+//! The group, transaction and share coordinators and the schema registry, as state machines whose log is a partition of
+//! an internal topic. `share_window.rs` has no log: it holds a share group's record locks on a partition's leader.
 //!
 //! ```text
 //! request ─► validate ─► append to the log ─► update the state ─► respond once the append is committed
@@ -10,8 +11,8 @@
 //!   be something that clients restore by themselves.
 //! - Replaying the log up to any offset gives the same state, with or without compaction.
 //!
-//! The service in `broker/coordinators` runs one state machine for each partition that its broker leads. It passes in
-//! the time, the metadata, the log and random IDs, so this module never reads a clock, draws a random number or blocks.
+//! The service in `broker/coordinators` runs one state machine for each local replica of those topics. It passes in the
+//! time, the metadata, the log and random IDs, so this module never reads a clock, draws a random number or blocks.
 
 pub mod group;
 pub mod registry;

@@ -2,6 +2,9 @@
 //!
 //! The fields are documented in the `.proto` files. The clients and servers come from `proto/services.rs`, and share
 //! the code in `client.rs`, `server.rs` and `codec.rs`.
+//!
+//! Nodes and the command line also share the hints in a status (`hints.rs`), the limits of calls (`limits.rs`), and the
+//! text for the admin API's enums and events (`words.rs`, `sentences.rs`).
 #![allow(unused_qualifications, clippy::large_enum_variant, clippy::too_many_lines, reason = "generated code")]
 #![allow(clippy::doc_overindented_list_items, reason = "prost indents the continued lines of a comment")]
 

@@ -1,7 +1,7 @@
 //! The production implementations of the traits in `base`. Only this module calls the operating system.
 //!
-//! `cli` builds the [`World`] here and passes it down. No other module imports this one, so nothing can bypass those
-//! traits. The simulator's implementations are in `tests/sim/`.
+//! `cli` builds the [`World`] here and passes it down. Only the modules of the command line import this one, so a
+//! node cannot bypass those traits. The simulator's implementations are in `tests/sim/`.
 #![allow(clippy::disallowed_methods, reason = "only this module is allowed to call the operating system directly")]
 
 mod children;

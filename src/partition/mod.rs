@@ -6,8 +6,8 @@
 //! - Side effects run only after the lock is released.
 //! - No sync runs under the lock, so applying a role never waits for one.
 //!
-//! Start with `state` and `role`. Then read `write` (appends and transactions), `read` (fetches), `replication` (the
-//! leader and follower roles) and `maintenance` (flushing, retention and compaction).
+//! Start with `state`. Then read `roles` (leading and following), `write` (appends and transactions), `read` (fetches)
+//! and `maintenance` (flushing, retention and compaction).
 
 mod damage;
 mod effects;

@@ -5,6 +5,7 @@
 //! - `liveness` tracks broker sessions, and fences nodes that have failed.
 //! - `membership` adds, removes and replaces controllers.
 //! - `bootstrap` creates a cluster, or finds and joins an existing one.
+//! - `history` keeps a copy of the committed entries after Raft has purged them.
 //! - `image` holds the committed metadata, and `feed` streams it to subscribers. [`Controller`] is the entry point.
 //!
 //! Votes and entries are synced, in order, before they are acknowledged. A [`RaftId`] is tied to one disk, so a wiped

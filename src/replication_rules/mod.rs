@@ -55,7 +55,7 @@
 //!
 //! # Usage
 //!
-//! `Leader` and `Follower` are pure state machines, without IO, clock or randomness. The caller (`partition/mod.rs`)
+//! `Leader` and `Follower` are pure state machines, without IO, clock or randomness. The caller (`partition/`)
 //! passes in events, executes the resulting effects and reports back, under one short lock around the state machine and
 //! the log. It owns and reuses the effect list, so produce requests and acknowledgements allocate nothing.
 //!

@@ -1,6 +1,6 @@
 //! Converts between replication protobuf frames and the types that partitions use.
 //!
-//! Decoding only checks that a frame is well formed. The `replica` state machines validate its contents.
+//! Decoding only checks that a frame is well formed. The state machines in `replication_rules` validate its contents.
 
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 use crate::grpc::replication as proto;

@@ -1,6 +1,6 @@
 //! Authentication, authorization and quota logic that performs no I/O.
 //!
-//! The `server` module runs this logic for the Kafka and admin ports, and `net` provides TLS. Users, ACLs and quotas
+//! The `server` module runs this logic for the Kafka and admin ports, and `tls` provides TLS. Users, ACLs and quotas
 //! are stored in `metadata`.
 
 pub mod authorizer;

@@ -2,7 +2,7 @@
 //!
 //! [`accept`] and [`connect`] wrap a connection in TLS. The result is a connection again, so the code above this module
 //! does not know whether it is encrypted. [`ServerTls`] and [`client_config`] turn Kafka's `ssl.*` settings into rustls
-//! configurations.
+//! configurations. `authority.rs` is the cluster's own certificate authority.
 //!
 //! The cryptography provider and the clock are passed to every configuration, because a process may run several nodes.
 

@@ -1,4 +1,4 @@
-//! `dohle explain`: reports why a resource is in its current state. Each kind of resource has its own module.
+//! `dohle explain`: reports why a resource is in its current state. `group.rs` formats the report on a group.
 
 mod group;
 

@@ -1,5 +1,5 @@
-//! Runs the group and transaction coordinators and the schema registry, with one shard for each local replica of their
-//! internal topics.
+//! Runs the group, transaction and share coordinators and the schema registry, with one shard for each local replica of
+//! their internal topics.
 //!
 //! ```text
 //!            elected leader            log fully replayed           leadership lost

@@ -13,7 +13,7 @@ use super::state::{Registry, Version};
 use crate::schema::limits::MAX_SCHEMA_REFERENCES;
 use crate::schema::{Budget, Dependency, Schema, SchemaError};
 
-/// Number of bytes of schema text whose parsing costs one of the [`MAX_SCHEMA_STEPS`] of a request.
+/// Number of bytes of schema text whose parsing costs one of the `MAX_SCHEMA_STEPS` of a request.
 pub(super) const SCHEMA_BYTES_PER_STEP: usize = 16;
 
 /// An action that a request needs permission for. `subject` is `None` for the global configuration and mode.

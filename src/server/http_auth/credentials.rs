@@ -114,7 +114,7 @@ impl Claim {
         let header = headers.get(AUTHORIZATION).filter(|value| *value != "None");
         let credentials = match (header, transport) {
             // A browser adds the credentials that it remembers even to a request from a hostile web page. The
-            // console's own requests arrive without the header, because `web` has verified and removed it.
+            // console's own requests arrive without the header, because `web_console` has verified and removed it.
             _ if headers.contains_key(ORIGIN) => Credentials::Unusable("requests from web pages are not accepted"),
             (Some(_), _) if !is_private => Credentials::Unusable("credentials from another machine require TLS"),
             (Some(header), _) => header.to_str().ok().and_then(parse).unwrap_or(Credentials::Unusable(

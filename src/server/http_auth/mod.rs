@@ -1,4 +1,4 @@
-//! Authenticates and authorizes the requests of the admin port.
+//! Authenticates and authorizes the requests of the admin port, and authenticates those of the schema registry's port.
 //!
 //! `accept` performs the handshake of a connection. For each request, `permissions` says what its path requires,
 //! `credentials` reads what it presents, and `gate` verifies both. The handler receives the result as a [`Caller`].

@@ -15,7 +15,7 @@ const { Cluster, eventually, launchBrowser, openPage, run } = require('./harness
 const BINARY = process.argv[2];
 const KAFKA_TOOLS = path.join(__dirname, '../kafka-tools.sh');
 const LOG_TAIL_LINES = 20;
-/** The limit of the same name in src/admin/records_state.rs. */
+/** The limit of the same name in src/admin/records.rs. */
 const MAX_RECORD_READERS_PER_USER = 4;
 /** The browser's time zone. It differs from UTC, so that a missing conversion is detected. */
 const TIME_ZONE = { id: 'Asia/Kolkata', offsetMs: 330 * 60_000 };

@@ -1,7 +1,7 @@
 // Starts a cluster and a headless browser, for the console's tests and screenshots.
 //
-// With CONSOLE_FROM_SOURCE=1, the browser loads the console's files from src/web_console/assets instead of from the binary, so
-// that a change to them needs no build.
+// With CONSOLE_FROM_SOURCE=1, the browser loads the console's files from src/web_console/assets instead of from the
+// binary, so that a change to them needs no build.
 
 const { execFile, execFileSync, spawn } = require('node:child_process');
 const { once } = require('node:events');

@@ -6,7 +6,7 @@
 //!    (`server/kafka/auth.rs`).
 //! 3. Add it to the table in `dispatch.rs`, in API key order. Only the APIs in that table are served and advertised.
 //! 4. Test it in `tests/it/kafka_api/`. There, `golden.rs` compares responses with Kafka's in `tests/frames/`, and
-//!    `mod.rs` needs a recorded or hand-written request to test that access can be denied. Test Kafka's tools in
+//!    `access.rs` needs a recorded or hand-written request to test that access can be denied. Test Kafka's tools in
 //!    `tests/it/clients/tools.rs`.
 //!
 //! If the API changes metadata, follow `update_features.rs`. Its `Command` (`controller/mod.rs`) is validated in
