@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle::base::World;
 use dohle::base::disk::Disk;
+use dohle::base::error::HintedError;
 use dohle::base::ids::{NodeId, Offset, PartitionIndex};
 use dohle::broker::ControllerLink;
 use dohle::client::{
@@ -294,7 +295,10 @@ impl TestCluster<'_> {
             };
             recovery?.commit(&world)
         };
-        Ok(self.hosts.run("recover", recover)?.map_err(|error| format!("the recovery failed: {error}")))
+        Ok(self
+            .hosts
+            .run("recover", recover)?
+            .map_err(|error| format!("the recovery failed: {}", HintedError::from(error))))
     }
 }
 
