@@ -1,11 +1,14 @@
 //! Reads record batches from a segment. Reads that miss the page cache run on a worker thread.
 //!
 //! Callers that inspect or re-frame batches get the bytes. Callers that only forward batches get a file range for a
-//! zero-copy send, which only requires reading the index and a few batch headers.
+//! zero-copy send, which only requires reading the index and the batch headers.
 //!
-//! A result contains only complete batches, exactly as stored, that end before the request's `until` offset.
+//! A result contains only complete batches, exactly as stored, that end before the request's `until` offset. Clients
+//! can verify a batch's checksum, but it does not cover the base offset. Every read therefore passes all of its headers
+//! through a [`Selection`], which stops before a batch whose offsets contradict its neighbours.
 
 use std::io;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,8 +20,17 @@ use crate::base::disk::{File, FileRange};
 use crate::base::ids::Offset;
 use crate::record::{BatchHeader, HEADER_LEN};
 
-/// The read size when scanning for batch headers: one index interval plus one header.
+/// The read size when searching for one batch header: one index interval plus one header.
 const WINDOW_BYTES: usize = 4096 + HEADER_LEN;
+
+/// The read size when checking all headers of a file range that is in the page cache.
+const CACHED_WINDOW_BYTES: usize = 32 * 1024;
+
+/// The same for a range that is not in the page cache. It is larger, because each read may have to wait for the disk.
+const COLD_WINDOW_BYTES: usize = 128 * 1024;
+
+/// The batch size from which it is cheaper to read each cached header by itself than to copy the records between them.
+const LARGE_BATCH_BYTES: usize = if cfg!(test) { 128 } else { 4096 };
 
 /// The size up to which copying batches is cheaper than a zero-copy send, which takes an extra system call.
 pub(super) const MAX_COPY_BYTES: usize = if cfg!(test) { 256 } else { 32 * 1024 };
@@ -78,6 +90,9 @@ pub enum ReadOutcome {
 pub enum ReadLocation {
     /// A small result that is already in memory.
     Memory(LogSlice),
+    /// A large result whose size is known, but whose headers have yet to be checked. That takes time, so a fetch that
+    /// waits for more records calls [`ColdRead::try_select`] only once, when it is about to respond.
+    Measured(ColdRead, usize),
     /// A large file range, which may not be in the page cache, and an exclusive upper bound on its record offsets.
     File(FileRange, Offset),
     /// The index or batch headers are not in the page cache, so a worker must locate the batches.
@@ -89,6 +104,7 @@ impl ReadLocation {
     pub fn size(&self) -> usize {
         match self {
             Self::Memory(slice) => slice.size,
+            Self::Measured(_, size) => *size,
             Self::File(range, _) => range.length,
             Self::Cold(_) => 0,
         }
@@ -104,15 +120,11 @@ impl LogRead {
         }
     }
 
-    /// Locates the batches without blocking on the disk. Call this without holding the partition mutex.
+    /// Reads or measures the batches without blocking on the disk. Call this without holding the partition mutex.
     pub(crate) fn try_locate(self) -> Result<ReadLocation, LogError> {
         match self {
             Self::Memory(slice) => Ok(ReadLocation::Memory(slice)),
-            Self::File(read) => match read.locate_with(Wait::No)? {
-                Ok(location) => Ok(location),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadLocation::Cold(read)),
-                Err(error) => Err(LogError::io(&read.view.path)(error)),
-            },
+            Self::File(read) => read.try_measure(),
         }
     }
 
@@ -120,10 +132,9 @@ impl LogRead {
     pub fn try_read(self) -> Result<ReadOutcome, LogError> {
         match self {
             Self::Memory(slice) => Ok(ReadOutcome::Ready(slice)),
-            Self::File(read) => match read.read_with(Wait::No)? {
-                Ok(slice) => Ok(ReadOutcome::Ready(slice)),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(ReadOutcome::Cold(read)),
-                Err(error) => Err(LogError::io(&read.view.path)(error)),
+            Self::File(read) => match read.view.read(&read.request, Wait::No) {
+                Err(error) if is_uncached(&error) => Ok(ReadOutcome::Cold(read)),
+                slice => slice.map(ReadOutcome::Ready),
             },
         }
     }
@@ -139,41 +150,44 @@ pub struct ColdRead {
 
 impl ColdRead {
     pub fn run(self) -> Result<LogSlice, LogError> {
-        self.read_with(Wait::Yes)?.map_err(LogError::io(&self.view.path))
+        self.view.read(&self.request, Wait::Yes)
     }
 
-    /// Locates the batches, blocking on the disk if necessary.
+    /// Returns the batches or their file range, blocking on the disk if necessary.
     pub(crate) fn locate(self) -> Result<ReadLocation, LogError> {
-        self.locate_with(Wait::Yes)?.map_err(LogError::io(&self.view.path))
+        // If a header is unreadable, a copying read still returns the intact batches before it, or else the error.
+        self.view.select(&self.request, Wait::Yes).or_else(|_| self.run().map(ReadLocation::Memory))
     }
 
-    fn read_with(&self, wait: Wait) -> Result<io::Result<LogSlice>, LogError> {
-        let read = self.view.read(&self.request, wait)?;
-        if let Ok(slice) = &read {
-            self.check_gap(slice)?;
-        }
-        Ok(read)
+    /// Like [`Self::locate`], but returns `Cold` instead of blocking or failing. The worker then reports any error.
+    pub(crate) fn try_select(self) -> ReadLocation {
+        self.view.select(&self.request, Wait::No).unwrap_or(ReadLocation::Cold(self))
     }
 
-    fn locate_with(&self, wait: Wait) -> Result<io::Result<ReadLocation>, LogError> {
-        let located = self.view.locate_range(&self.request, wait)?;
-        if let Ok(ReadLocation::Memory(slice)) = &located {
-            self.check_gap(slice)?;
-        }
-        Ok(located)
-    }
+    fn try_measure(mut self) -> Result<ReadLocation, LogError> {
+        let first = match self.view.find_start(&self.request, Wait::No) {
+            Ok(Some(first)) => first,
+            Ok(None) => return Ok(ReadLocation::Memory(LogSlice::empty(self.request.from))),
+            Err(error) if is_uncached(&error) => return Ok(ReadLocation::Cold(self)),
+            Err(error) => return Err(error),
+        };
 
-    /// Fails if `slice` skips offsets at the end of its segment, because a segment is then missing or was cut short.
-    ///
-    /// An intact segment always ends where the next one starts: a roll starts at the log end, compaction keeps the last
-    /// batch, and a truncation into a gap writes an empty batch.
-    fn check_gap(&self, slice: &LogSlice) -> Result<(), LogError> {
-        let skips_offsets = slice.size == 0 && slice.next > self.request.from;
-        if skips_offsets {
-            return Err(self.view.corrupt(self.view.size, describe_gap(self.request.from, slice.next)));
+        // An error near the end must not hide the batches before it, so it is left to `locate`.
+        let Ok(size) = self.view.measure(&first, &self.request) else { return Ok(ReadLocation::Cold(self)) };
+        self.request.max_bytes = size;
+        if size > MAX_COPY_BYTES {
+            return Ok(ReadLocation::Measured(self, size));
         }
-        Ok(())
+        match self.view.copy(&first, &self.request, Wait::No) {
+            Err(error) if is_uncached(&error) => Ok(ReadLocation::Cold(self)),
+            slice => slice.map(ReadLocation::Memory),
+        }
     }
+}
+
+/// Returns whether a read has failed only because it was not allowed to wait for the disk.
+fn is_uncached(error: &LogError) -> bool {
+    matches!(error, LogError::Io { source, .. } if source.kind() == io::ErrorKind::WouldBlock)
 }
 
 /// Describes the damage of a segment that lacks the offsets `from..until` at its end.
@@ -185,8 +199,9 @@ pub(super) fn describe_gap(from: Offset, until: Offset) -> String {
 pub(super) struct SegmentView {
     pub path: PathBuf,
     pub file: Arc<dyn File>,
-    /// The segment's size in bytes, and its end offset.
+    /// The segment's size in bytes, and the range of its offsets.
     pub size: u64,
+    pub base: Offset,
     pub next: Offset,
     /// The last index entry at or before the first requested offset.
     pub floor: IndexLookup<OffsetEntry>,
@@ -194,153 +209,193 @@ pub(super) struct SegmentView {
     pub ceiling: IndexLookup<OffsetEntry>,
 }
 
+/// A batch that a search has found.
+struct FoundBatch {
+    position: u64,
+    header: BatchHeader,
+    /// The offset at which this batch starts unless it follows a gap.
+    previous_end: Offset,
+}
+
 impl SegmentView {
-    /// Reads the requested batches. The outer error reports corruption. The inner error reports an I/O failure.
-    pub(super) fn read(&self, request: &ReadRequest, wait: Wait) -> Result<io::Result<LogSlice>, LogError> {
-        let (position, first) = match self.find_batch(request.from, wait)? {
-            Ok(Some(found)) => found,
-            Ok(None) => return Ok(Ok(LogSlice::empty(self.next))),
-            Err(error) => return Ok(Err(error)),
-        };
-        self.check_length(position, &first)?;
-        let too_large = first.size() > request.max_bytes && !request.at_least_one;
-        if first.last_offset() >= request.until || too_large {
-            return Ok(Ok(LogSlice::empty(request.from)));
+    /// Reads the requested batches into memory.
+    fn read(&self, request: &ReadRequest, wait: Wait) -> Result<LogSlice, LogError> {
+        match self.find_start(request, wait)? {
+            Some(first) => self.copy(&first, request, wait),
+            None => Ok(LogSlice::empty(request.from)),
         }
-        // The header after the last batch is read too, because it shows whether that batch is misplaced.
-        let max_bytes = request.max_bytes.max(first.size());
-        let len = (max_bytes.saturating_add(HEADER_LEN) as u64).min(self.size - position) as usize;
-        let mut buffer = vec![0; len];
-        // The page cache may hold a batch without the next header, so only a blocking read may stop early.
-        let min_len = if wait == Wait::No { len } else { first.size() };
-        let read = match wait.read(&*self.file, &mut buffer, position) {
-            Ok(read) if read < min_len => {
-                return Ok(Err(wait.short_read_error("the segment file is shorter than expected")));
+    }
+
+    /// Returns the first requested batch, or `None` if there is none or it exceeds a limit of the request.
+    fn find_start(&self, request: &ReadRequest, wait: Wait) -> Result<Option<FoundBatch>, LogError> {
+        let Some(first) = self.search(request.from, wait)? else {
+            // An intact segment always ends where the next one starts: a roll starts at the log end, compaction keeps
+            // the last batch, and a truncation into a gap writes an empty batch.
+            if request.from < self.next {
+                return Err(self.corrupt(self.size, describe_gap(request.from, self.next)));
             }
-            Ok(read) => read,
-            Err(error) => return Ok(Err(error)),
+            return Ok(None);
         };
-        let within_segment = ReadRequest { until: request.until.min(self.next), max_bytes, ..*request };
-        let (size, next) = complete_prefix(&buffer[..read], &within_segment);
-        if size == 0 {
-            return Err(self.corrupt(position, "the batch does not start where the next one shows that it should"));
+
+        // A consumer would take such a batch for the usual incomplete one at the end of a response, and fetch it again
+        // for ever.
+        if first.position + first.header.size() as u64 > self.size {
+            return Err(self.corrupt(first.position, "the batch is longer than the rest of its segment"));
         }
-        buffer.truncate(size);
-        Ok(Ok(LogSlice { parts: vec![Bytes::from(buffer)], size, next }))
+
+        let is_too_large = first.header.size() > request.max_bytes && !request.at_least_one;
+        Ok(Some(first).filter(|first| first.header.last_offset() < request.until && !is_too_large))
     }
 
-    /// Locates the requested batches, and reads them if the result is small. Returns the same errors as `read`.
-    fn locate_range(&self, request: &ReadRequest, wait: Wait) -> Result<io::Result<ReadLocation>, LogError> {
-        let (position, first) = match self.find_batch(request.from, wait)? {
-            Ok(Some(found)) => found,
-            Ok(None) => return Ok(Ok(ReadLocation::Memory(LogSlice::empty(self.next)))),
-            Err(error) => return Ok(Err(error)),
-        };
-        self.check_length(position, &first)?;
-        let too_large = first.size() > request.max_bytes && !request.at_least_one;
-        if first.last_offset() >= request.until || too_large {
-            return Ok(Ok(ReadLocation::Memory(LogSlice::empty(request.from))));
-        }
-        let limit = position.saturating_add(request.max_bytes.max(first.size()) as u64).min(self.size);
-        let (end, next) = match self.find_end(position, limit, request.until, wait)? {
-            Ok(end) => end,
-            Err(error) => return Ok(Err(error)),
-        };
-        let length = (end - position) as usize;
-        if length > MAX_COPY_BYTES {
-            return Ok(Ok(ReadLocation::File(FileRange { file: Arc::clone(&self.file), position, length }, next)));
-        }
-        let capped = ReadRequest { max_bytes: length, ..*request };
-        Ok(self.read(&capped, wait)?.map(ReadLocation::Memory))
+    /// Returns the most bytes that a read from `first` may return.
+    fn byte_limit(&self, first: &FoundBatch, request: &ReadRequest) -> usize {
+        let rest_of_segment = usize::try_from(self.size - first.position).unwrap_or(usize::MAX);
+        request.max_bytes.max(first.header.size()).min(rest_of_segment)
     }
 
-    /// Fails if a batch does not fit in its segment. A consumer would take it for the usual incomplete batch at the end
-    /// of a response, and fetch it again for ever.
-    fn check_length(&self, position: u64, header: &BatchHeader) -> Result<(), LogError> {
-        if position + header.size() as u64 > self.size {
-            return Err(self.corrupt(position, "the batch is longer than the rest of its segment"));
+    /// Reads the requested batches from `first` onwards into memory.
+    fn copy(&self, first: &FoundBatch, request: &ReadRequest, wait: Wait) -> Result<LogSlice, LogError> {
+        // The header after the last batch is read too, because it shows whether that batch is misplaced. The page cache
+        // may hold a batch without that header, so only a blocking read may stop early.
+        let max_bytes = self.byte_limit(first, request);
+        let len = ((max_bytes + HEADER_LEN) as u64).min(self.size - first.position) as usize;
+        let min_len = if wait == Wait::No { len } else { first.header.size() };
+        let mut buffer = vec![0; len];
+        let read = self.read_at_least(min_len, &mut buffer, first.position, wait)?;
+
+        let mut selection = Selection::new(first.previous_end, request.until.min(self.next), max_bytes.min(read));
+        while BatchHeader::parse(&buffer[selection.size..read]).is_ok_and(|header| selection.offer(&header)) {}
+        self.check_not_empty(first, &selection)?;
+
+        buffer.truncate(selection.size);
+        Ok(LogSlice { parts: vec![Bytes::from(buffer)], size: selection.size, next: selection.end })
+    }
+
+    /// Returns the file range of the requested batches, or the batches themselves if they are small.
+    fn select(&self, request: &ReadRequest, wait: Wait) -> Result<ReadLocation, LogError> {
+        let Some(first) = self.find_start(request, wait)? else {
+            return Ok(ReadLocation::Memory(LogSlice::empty(request.from)));
+        };
+        let max_bytes = self.byte_limit(&first, request);
+        if max_bytes <= MAX_COPY_BYTES {
+            return self.copy(&first, request, wait).map(ReadLocation::Memory);
+        }
+
+        // The first header is already known. If its batch is large, the next read is then one of a header alone.
+        let mut selection = Selection::new(first.previous_end, request.until.min(self.next), max_bytes);
+        selection.offer(&first.header);
+        let mut window = vec![0; if wait == Wait::No { CACHED_WINDOW_BYTES } else { COLD_WINDOW_BYTES }];
+        let rest = first.position + first.header.size() as u64..self.size;
+        self.walk_headers(rest, first.header.size(), &mut window, wait, |_, header| Ok(selection.offer(header)))?;
+        self.check_not_empty(&first, &selection)?;
+
+        let length = selection.size;
+        if length <= MAX_COPY_BYTES {
+            return self.copy(&first, &ReadRequest { max_bytes: length, ..*request }, wait).map(ReadLocation::Memory);
+        }
+        let range = FileRange { file: Arc::clone(&self.file), position: first.position, length };
+        Ok(ReadLocation::File(range, selection.end))
+    }
+
+    /// Fails if a selection has withheld its first batch, which `find_start` has found to be within all limits.
+    fn check_not_empty(&self, first: &FoundBatch, selection: &Selection) -> Result<(), LogError> {
+        if selection.size == 0 {
+            return Err(
+                self.corrupt(first.position, "the batch follows a gap in the offsets and overlaps the next one")
+            );
         }
         Ok(())
     }
 
-    /// Returns the file position at which a read ends, and an upper bound on the offsets read. The read ends no later
-    /// than file position `limit` and offset `until`. The batch at position `first` must be within both limits.
-    fn find_end(
-        &self,
-        first: u64,
-        limit: u64,
-        until: Offset,
-        wait: Wait,
-    ) -> Result<io::Result<(u64, Offset)>, LogError> {
-        if limit == self.size && until >= self.next {
-            return Ok(Ok((self.size, self.next)));
+    /// Returns the size of the requested batches from `first` onwards. Reads only a few headers, from the page cache.
+    fn measure(&self, first: &FoundBatch, request: &ReadRequest) -> Result<usize, LogError> {
+        let max_bytes = self.byte_limit(first, request);
+        let limit = first.position + max_bytes as u64;
+        if limit == self.size && request.until >= self.next {
+            return Ok(max_bytes);
         }
-        let before = |entry: &OffsetEntry| entry.last_offset < until && u64::from(entry.position) <= limit;
-        let position = match self.ceiling.find(wait, before) {
-            Ok(entry) => entry.filter(before).map_or(first, |entry| first.max(u64::from(entry.position))),
-            Err(error) => return Ok(Err(error)),
+
+        let is_before = |entry: &OffsetEntry| entry.last_offset < request.until && u64::from(entry.position) <= limit;
+        let entry = self.ceiling.find(Wait::No, is_before).map_err(LogError::io(&self.path))?.filter(is_before);
+        let first_end = first.position + first.header.size() as u64;
+        let from = entry.map_or(first_end, |entry| first_end.max(u64::from(entry.position)));
+        let is_requested = |position: u64, header: &BatchHeader| {
+            Ok(header.last_offset() < request.until && position + header.size() as u64 <= limit)
         };
-        let is_beyond =
-            |at: u64, header: &BatchHeader| header.last_offset() >= until || at + header.size() as u64 > limit;
-        let scanned = self.scan_headers(position, limit.min(position + MAX_SCAN_BYTES), wait, is_beyond)?;
-        let next = |beyond: Option<BatchHeader>| beyond.map_or(until.min(self.next), |header| header.base_offset);
-        Ok(scanned.map(|(end, beyond)| (end, next(beyond))))
+        let positions = from..limit.min(from + MAX_SCAN_BYTES);
+        let end = self.walk_headers(positions, 0, &mut [0; WINDOW_BYTES], Wait::No, is_requested)?;
+        Ok((end - first.position) as usize)
     }
 
-    /// Returns the position and header of the first batch whose last offset is at least `from`.
-    pub(super) fn find_batch(
-        &self,
-        from: Offset,
-        wait: Wait,
-    ) -> Result<io::Result<Option<(u64, BatchHeader)>>, LogError> {
-        let position = match self.floor.find(wait, |entry| entry.last_offset <= from) {
-            Ok(entry) => entry.map_or(0, |entry| u64::from(entry.position)),
-            Err(error) => return Ok(Err(error)),
-        };
-        let scanned = self.scan_headers(position, self.size, wait, |_, header| header.last_offset() >= from)?;
-        Ok(scanned.map(|(position, found)| found.map(|header| (position, header))))
+    /// Returns the position and header of the first batch whose last offset is at least `from`. Blocks on the disk.
+    pub(super) fn find_batch(&self, from: Offset) -> Result<Option<(u64, BatchHeader)>, LogError> {
+        Ok(self.search(from, Wait::Yes)?.map(|found| (found.position, found.header)))
     }
 
-    /// Scans batch headers until one matches or position `to` is reached. Returns the final position and any match.
-    fn scan_headers(
+    fn search(&self, from: Offset, wait: Wait) -> Result<Option<FoundBatch>, LogError> {
+        let entry = self.floor.find(wait, |entry| entry.last_offset <= from).map_err(LogError::io(&self.path))?;
+        let entry = entry.filter(|entry| entry.position > 0); // Kafka pads its index files with zeros
+        let start = entry.map_or(0, |entry| u64::from(entry.position));
+
+        // The search skips the batches that seem to end before `from`, so it must not believe a damaged offset. The
+        // first batch has no neighbour to compare with, but the segment's name or the index entry serves as one.
+        let mut end = if entry.is_none() { Some(self.base) } else { None };
+        let mut indexed = entry.map(|entry| entry.last_offset);
+        let mut found = None;
+        self.walk_headers(start..self.size, 0, &mut [0; WINDOW_BYTES], wait, |position, header| {
+            let previous_end = end.unwrap_or(header.base_offset);
+            let last = header.last_offset();
+            if header.base_offset < previous_end || last < header.base_offset || last >= self.next {
+                return Err(self.corrupt(position, "batch offsets are out of order or outside the segment"));
+            }
+            if indexed.is_some_and(|indexed| last > indexed) {
+                return Err(self.corrupt(position, "batch offsets do not match the offset index"));
+            }
+            indexed = indexed.filter(|indexed| last < *indexed);
+            end = Some(header.next_offset());
+            found = (last >= from).then_some(FoundBatch { position, header: *header, previous_end });
+            Ok(found.is_none())
+        })?;
+        Ok(found)
+    }
+
+    /// Passes the headers that start within `positions` to `visit`, until it returns false. Returns the position at
+    /// which the walk has stopped. `previous_size` is the size of the batch before the first one, or 0 if unknown.
+    fn walk_headers(
         &self,
-        from: u64,
-        to: u64,
+        positions: Range<u64>,
+        mut previous_size: usize,
+        window: &mut [u8],
         wait: Wait,
-        is_match: impl Fn(u64, &BatchHeader) -> bool,
-    ) -> Result<io::Result<(u64, Option<BatchHeader>)>, LogError> {
-        let mut window = [0; WINDOW_BYTES];
-        let mut position = from;
-        let mut prev_end = None;
-        while position < to {
-            let read = match self.read_window(&mut window, position, wait) {
-                Ok(read) => read,
-                Err(error) => return Ok(Err(error)),
-            };
+        mut visit: impl FnMut(u64, &BatchHeader) -> Result<bool, LogError>,
+    ) -> Result<u64, LogError> {
+        let mut position = positions.start;
+        while position < positions.end {
+            // A disk serves a few large reads faster than many small ones, so a blocking read always fills the window.
+            let len = if wait == Wait::No && previous_size >= LARGE_BATCH_BYTES { HEADER_LEN } else { window.len() };
+            let read = self.read_at_least(HEADER_LEN, &mut window[..len], position, wait)?;
+
             let mut at = 0;
-            // The window may include batches that were appended after this view was taken.
-            while at + HEADER_LEN <= read && position < self.size {
+            while at + HEADER_LEN <= read && position < positions.end {
                 let header = BatchHeader::parse(&window[at..read]).map_err(|error| self.corrupt(position, error))?;
-                if header.last_offset() >= self.next || !is_in_order(prev_end, &header) {
-                    return Err(self.corrupt(position, "batch offsets are out of order or outside the segment"));
+                if !visit(position, &header)? {
+                    return Ok(position);
                 }
-                if is_match(position, &header) {
-                    return Ok(Ok((position, Some(header))));
-                }
-                prev_end = Some(header.next_offset());
-                at += header.size();
-                position += header.size() as u64;
+                previous_size = header.size();
+                at += previous_size;
+                position += previous_size as u64;
             }
         }
-        Ok(Ok((position, None)))
+        Ok(position)
     }
 
-    /// Fills `window` from `position`. Fails if less than one batch header was read.
-    fn read_window(&self, window: &mut [u8], position: u64, wait: Wait) -> io::Result<usize> {
-        match wait.read(&*self.file, window, position)? {
-            read if read < HEADER_LEN => Err(wait.short_read_error("the segment file is shorter than expected")),
-            read => Ok(read),
-        }
+    /// Fills `buffer` from `position`, and returns the number of bytes read. Fails if there are fewer than `min_len`.
+    fn read_at_least(&self, min_len: usize, buffer: &mut [u8], position: u64, wait: Wait) -> Result<usize, LogError> {
+        let read = match wait.read(&*self.file, buffer, position) {
+            Ok(read) if read < min_len => Err(wait.short_read_error("the segment file is shorter than expected")),
+            read => read,
+        };
+        read.map_err(LogError::io(&self.path))
     }
 
     pub(super) fn corrupt(&self, position: u64, reason: impl ToString) -> LogError {
@@ -348,38 +403,44 @@ impl SegmentView {
     }
 }
 
-/// Returns whether a batch starts at or after `from` and does not end before it starts. If not, it is corrupt.
-fn is_in_order(from: Option<Offset>, header: &BatchHeader) -> bool {
-    from.is_none_or(|from| header.base_offset >= from) && header.last_offset() >= header.base_offset
+/// The consecutive batches that a read returns. A reader that received a batch whose base offset is too high would skip
+/// the records after it, and one that received a batch whose base offset is too low would skip that batch.
+struct Selection {
+    until: Offset,
+    max_bytes: usize,
+    /// The total size and the end offset of the selected batches.
+    size: usize,
+    end: Offset,
+    /// The values of `size` and `end` before the last batch, if that batch follows a gap in the offsets.
+    before_gap: Option<(usize, Offset)>,
 }
 
-/// Returns whether a batch's base offset is damaged: the batch follows a gap after `end`, but the next one starts as if
-/// there were no gap.
-pub(super) fn is_misplaced(header: &BatchHeader, end: Offset, next_base: Offset) -> bool {
-    header.base_offset > end && next_base == end.plus(i64::from(header.last_offset_delta) + 1)
-}
-
-/// Returns the total size and end offset of the leading batches in `bytes` that are complete, in order and requested.
-fn complete_prefix(bytes: &[u8], request: &ReadRequest) -> (usize, Offset) {
-    let mut size = 0;
-    let mut next = None;
-    while let Ok(header) = BatchHeader::parse(&bytes[size..]) {
-        let Some(rest) = bytes.get(size + header.size()..) else { break };
-        let is_requested = header.last_offset() < request.until && size + header.size() <= request.max_bytes;
-        if !is_requested || !is_in_order(next, &header) {
-            break;
-        }
-        // A follower that received a misplaced batch would skip the records in the gap.
-        let end = next.unwrap_or(request.from);
-        if header.base_offset > end
-            && BatchHeader::parse(rest).is_ok_and(|it| is_misplaced(&header, end, it.base_offset))
-        {
-            break;
-        }
-        size += header.size();
-        next = Some(header.next_offset());
+impl Selection {
+    fn new(previous_end: Offset, until: Offset, max_bytes: usize) -> Self {
+        Self { until, max_bytes, size: 0, end: previous_end, before_gap: None }
     }
-    (size, next.unwrap_or(request.from))
+
+    /// Offers the next batch of the segment, and returns whether it was selected. If not, the selection is complete.
+    fn offer(&mut self, header: &BatchHeader) -> bool {
+        // Of two batches that overlap, one is damaged. Compaction leaves gaps too, so a gap alone proves nothing. But
+        // if the earlier batch follows one, it may be the damaged batch, and is withheld as well.
+        if header.base_offset < self.end {
+            if let Some(before_gap) = self.before_gap {
+                (self.size, self.end) = before_gap;
+            }
+            return false;
+        }
+
+        let has_requested_offsets = (header.base_offset..self.until).contains(&header.last_offset());
+        if !has_requested_offsets || self.size + header.size() > self.max_bytes {
+            return false;
+        }
+
+        self.before_gap = (header.base_offset > self.end).then_some((self.size, self.end));
+        self.size += header.size();
+        self.end = header.next_offset();
+        true
+    }
 }
 
 /// Whether a read may block on the disk.

@@ -27,10 +27,10 @@ use std::sync::Arc;
 
 use super::epochs::{EpochRebuilder, EpochStart};
 use super::file_sync::sync_file;
-use super::reader::{ReadRequest, Wait, is_misplaced};
+use super::reader::ReadRequest;
 use super::segment::Segment;
 use super::segment::dir::{DirListing, FileKind, SegmentDir};
-use super::segment::scan::{BatchDefect, BatchScanner};
+use super::segment::scan::{BatchDefect, BatchScanner, is_misplaced};
 use super::txn_index::TxnIndexCount;
 use super::{Log, LogError, LogOptions, ProducerEntry, checkpoint};
 use crate::base::clock::WallMillis;
@@ -215,8 +215,7 @@ impl Log {
         }
         for index in self.segment_index(from)..self.segments.len() {
             let view = self.view_at(index, &ReadRequest::all(from))?;
-            let begin = view.find_batch(from, Wait::Yes)?.map_err(LogError::io(&view.path))?;
-            let Some((position, _)) = begin else { continue };
+            let Some((position, _)) = view.find_batch(from)? else { continue };
 
             // A marker does not record where its transaction began. Only the visitor knows that, so the entries of the
             // transaction index come from it.

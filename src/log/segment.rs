@@ -358,7 +358,7 @@ impl Segment {
             entry.last_offset < request.until && reach.is_some_and(|reach| u64::from(entry.position) <= reach)
         })?;
         let path = dir.file_path(self.base, FileKind::Log);
-        Ok(SegmentView { path, file: self.open(dir)?, size: self.size, next, floor, ceiling })
+        Ok(SegmentView { path, file: self.open(dir)?, size: self.size, base: self.base, next, floor, ceiling })
     }
 
     pub(super) fn times(&mut self) -> &mut Index<TimeEntry> {

@@ -72,7 +72,7 @@ impl TimestampSearch {
     fn search(&self, times: &IndexLookup<TimeEntry>, view: &SegmentView) -> Result<Option<TimestampMatch>, LogError> {
         let time = times.find(Wait::Yes, |entry| entry.timestamp <= self.target).map_err(LogError::io(&view.path))?;
         let from = time.map_or(self.log_start, |entry| entry.last_offset.max(self.log_start));
-        let Some((position, _)) = view.find_batch(from, Wait::Yes)?.map_err(LogError::io(&view.path))? else {
+        let Some((position, _)) = view.find_batch(from)? else {
             return Ok(None);
         };
         let mut scan = BatchScanner::new(view.file.clone(), position, view.size);

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::{io, slice};
 
-use super::reader::{ReadRequest, Wait, describe_gap};
+use super::reader::{ReadRequest, describe_gap};
 use super::recovery::ignore_retriable;
 use super::segment::Segment;
 use super::segment::dir::{FileKind, SegmentDir};
@@ -96,7 +96,7 @@ impl Log {
     /// Returns the position and header of the first batch that ends at or after `offset`. Searches only one segment.
     fn find_batch(&mut self, offset: Offset) -> Result<Option<(u64, BatchHeader)>, LogError> {
         let view = self.view(&ReadRequest::all(offset))?;
-        view.find_batch(offset, Wait::Yes)?.map_err(LogError::io(&view.path))
+        view.find_batch(offset)
     }
 
     /// Truncates the log to `offset`, or to the start of the batch that contains it. The next flush makes this durable.

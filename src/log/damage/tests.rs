@@ -11,9 +11,9 @@ use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
     CleanerConfig, CleanerInput, ColdRead, Compaction, CompactionStep, Log, LogError, LogOptions, LogRead, Manifest,
-    ReadOutcome, ReadRequest,
+    ReadLocation, ReadOutcome, ReadRequest,
 };
-use crate::record::BatchBuilder;
+use crate::record::{BatchBuilder, BatchHeader};
 
 const DIR: &str = "/log/orders-0";
 const NOW: WallMillis = WallMillis(1_000);
@@ -147,6 +147,70 @@ fn batch_with_a_damaged_base_offset_is_not_read() {
     assert!(matches!(outcome, ReadOutcome::Cold(_)), "a batch that could not be checked was returned");
 }
 
+/// Reads a log as a consumer would, and returns the base offsets of the batches that it receives before any error.
+fn consume(log: &mut Log, from: i64, max_bytes: usize) -> Vec<i64> {
+    let mut request = ReadRequest { max_bytes, ..ReadRequest::all(Offset(from)) };
+    let mut received = Vec::new();
+    while request.from < log.log_end() {
+        let mut location = log.locate(&request).and_then(LogRead::try_locate);
+        if let Ok(ReadLocation::Measured(read, _)) = location {
+            location = Ok(read.try_select());
+        }
+        if let Ok(ReadLocation::Cold(read)) = location {
+            location = read.locate();
+        }
+        let bytes = match location {
+            Ok(ReadLocation::Memory(slice)) => slice.parts.concat(),
+            Ok(ReadLocation::File(range, _)) => {
+                let mut bytes = vec![0; range.length];
+                range.file.read_at(&mut bytes, range.position).unwrap();
+                bytes
+            }
+            Ok(_) => panic!("a blocking read should locate the batches"),
+            Err(error) => {
+                assert!(error.is_damage(), "{error}");
+                break;
+            }
+        };
+        assert!(!bytes.is_empty(), "the consumer would wait for ever at offset {}", request.from);
+        let mut position = 0;
+        while position < bytes.len() {
+            let header = BatchHeader::parse(&bytes[position..]).unwrap();
+            received.push(header.base_offset.0);
+            request.from = header.next_offset();
+            position += header.size();
+        }
+    }
+    received
+}
+
+#[test]
+fn consumer_receives_every_batch_before_a_damaged_base_offset_and_skips_none() {
+    const END: i64 = 16;
+    for (value_bytes, is_cold) in [(5, false), (5, true), (300, false)] {
+        let (disk, mut log) = create_log();
+        log.set_options(LogOptions { tail_bytes: 0, index_interval_bytes: 200, ..LogOptions::default() });
+        log.truncate_fully_and_start_at(Offset(4), NOW).unwrap();
+        let batch = BatchBuilder::new().record(NOW, None, Some(&vec![0; value_bytes]), &[]).build();
+        log.append(&mut vec![batch.clone(); 12], LeaderEpoch(0), NOW).unwrap();
+        let file = disk.open(&segment_path(4), OpenMode::Write).unwrap();
+        let set_base = |offset: i64, base: i64| {
+            file.write_at(&[IoSlice::new(&base.to_be_bytes())], (offset - 4) as u64 * batch.size() as u64).unwrap();
+        };
+        disk.set_cold(is_cold);
+
+        for (damaged, shift) in (4..END).flat_map(|offset| [-3, -1, 1, 3, 1 << 40].map(|shift| (offset, shift))) {
+            set_base(damaged, damaged + shift);
+            for (from, max_bytes) in [(4, usize::MAX), (4, 1), (4, 5 * batch.size()), (damaged, usize::MAX)] {
+                let expected: Vec<i64> = (from..damaged).collect();
+                assert_eq!(consume(&mut log, from, max_bytes), expected, "offset {damaged} was moved by {shift}");
+            }
+            set_base(damaged, damaged);
+        }
+        assert_eq!(consume(&mut log, 4, usize::MAX), (4..END).collect::<Vec<_>>());
+    }
+}
+
 #[test]
 fn batch_that_claims_offsets_beyond_its_segment_is_not_read() {
     let (disk, mut log) = create_log();
@@ -166,7 +230,7 @@ fn batch_that_is_longer_than_its_segment_is_damage() {
     const LENGTH_POSITION: u64 = 8;
     let (disk, mut log) = create_log();
     log.set_options(LogOptions { tail_bytes: 0, ..LogOptions::default() });
-    // The segment must be large enough for a zero-copy send, which reads only the first header.
+    // The segment must be large enough for a zero-copy send.
     let batch = BatchBuilder::new().record(NOW, Some(b"k"), Some(&[0; 1_000]), &[]).build();
     log.append(&mut [batch], LeaderEpoch(0), NOW).unwrap();
     let file = disk.open(&segment_path(3), OpenMode::Write).unwrap();

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::base::disk::File;
 use crate::base::ids::LeaderEpoch;
+use crate::base::ids::Offset;
 use crate::record::{Batch, BatchHeader, EndTxnMarker, HEADER_LEN};
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -156,6 +157,12 @@ impl BatchScanner {
         let from = at.checked_sub(self.buffer_start)? as usize;
         self.buffer.get(from..from + len)
     }
+}
+
+/// Returns whether a batch's base offset is damaged: the batch follows a gap after `end`, but the next one starts as if
+/// there were no gap.
+pub(in crate::log) fn is_misplaced(header: &BatchHeader, end: Offset, next_base: Offset) -> bool {
+    header.base_offset > end && next_base == end.plus(i64::from(header.last_offset_delta) + 1)
 }
 
 #[cfg(test)]

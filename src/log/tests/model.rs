@@ -291,6 +291,9 @@ impl Model {
     /// Reads with `Log::locate`. Returns whether it gave a copy or a file range, as a label, and the batch bytes.
     fn locate(&mut self, request: &ReadRequest) -> (&'static str, Vec<u8>) {
         let mut located = self.log.locate(request).and_then(LogRead::try_locate).expect("offset is in range");
+        if let ReadLocation::Measured(read, _) = located {
+            located = read.try_select();
+        }
         if let ReadLocation::Cold(cold) = located {
             located = cold.locate().expect("disk I/O succeeds");
         }
@@ -301,7 +304,9 @@ impl Model {
                 assert_eq!(range.file.read_at(&mut bytes, range.position).expect("disk I/O succeeds"), range.length);
                 ("in place", bytes)
             }
-            ReadLocation::Cold(_) => unreachable!("a blocking lookup never returns a cold read"),
+            ReadLocation::Measured(..) | ReadLocation::Cold(_) => {
+                unreachable!("a blocking lookup never returns a cold read")
+            }
         }
     }
 

@@ -81,15 +81,26 @@ impl FetchResult {
         matches!(self.records, ReadLocation::Cold(_)) || !self.search.is_empty()
     }
 
+    /// Prepares records that were only measured for sending. If that needs disk I/O, the result becomes incomplete.
+    pub(crate) fn select_records(&mut self) {
+        let placeholder = ReadLocation::Memory(LogSlice::empty(self.log_start));
+        self.records = match std::mem::replace(&mut self.records, placeholder) {
+            ReadLocation::Measured(read, _) => read.try_select(),
+            records => records,
+        };
+    }
+
     /// Locates uncached records and looks up aborted transactions. Blocks on disk I/O.
     pub fn complete(mut self) -> Result<Self, PartitionError> {
-        if let ReadLocation::Cold(read) = self.records {
+        if let ReadLocation::Measured(read, _) | ReadLocation::Cold(read) = self.records {
             self.records = read.locate().map_err(|error| self.partition.on_read_failed(self.version, error))?;
         }
         let until = match &self.records {
             ReadLocation::Memory(slice) => slice.next,
             ReadLocation::File(_, next) => *next,
-            ReadLocation::Cold(_) => unreachable!("`locate` should have resolved the read to a position in a file"),
+            ReadLocation::Measured(..) | ReadLocation::Cold(_) => {
+                unreachable!("`locate` should have resolved the read to a position in a file")
+            }
         };
         let aborted = std::mem::take(&mut self.search).run(until);
         self.aborted = aborted.map_err(|error| self.partition.on_read_failed(self.version, error))?;
@@ -110,6 +121,7 @@ impl FetchResult {
 
     /// Reads the records into memory if that needs no disk I/O, and returns whether it did.
     pub(crate) fn try_load(&mut self) -> bool {
+        self.select_records();
         self.read_range(<dyn File>::read_at_cached).is_ok() && !self.is_incomplete()
     }
 

@@ -97,6 +97,36 @@ fn last_copy_saves_the_records_that_recovery_truncates() {
     cluster.wait_for_event(1, "log.tail_saved");
 }
 
+/// The records are large enough to be sent straight from the file, so the broker reads only their headers.
+#[test]
+fn consumer_does_not_receive_a_batch_with_a_damaged_base_offset() {
+    const BATCHES: usize = 10;
+    const DAMAGED: usize = 5;
+    let mut cluster = Cluster::start(1, &["log.retention.ms=-1"]); // the records have old timestamps
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let id = create(&mut wire, TOPIC, 1);
+    (0..BATCHES).for_each(|_| wire.produce(id, 0, &[7; 20_000]));
+    cluster.stop(1);
+    let log = cluster.partition_dir(1, "spoilt-0").join("00000000000000000000.log");
+    let mut bytes = std::fs::read(&log).unwrap();
+    let intact = bytes[..bytes.len() / BATCHES * DAMAGED].to_vec();
+    bytes[intact.len() + 7] ^= 2; // offset 5 becomes offset 7
+    std::fs::write(&log, &bytes).unwrap();
+    cluster.restart(1);
+
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let mut fetch = |fetch_offset| {
+        let partitions = vec![FetchPartition { fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() }];
+        let topics = vec![FetchTopic { topic_id: id, partitions, ..Default::default() }];
+        let request = FetchRequest { max_bytes: 1 << 20, topics, ..Default::default() };
+        wire.call_latest(&request).responses.remove(0).partitions.remove(0)
+    };
+    let first = poll_until("the partition has a leader", || fetch(0), |it| it.error_code == ErrorCode::None);
+    assert!(first.records.unwrap().bytes()[..] == intact[..], "the response should end before the damaged batch");
+    assert_eq!(fetch(DAMAGED as i64).error_code, ErrorCode::KafkaStorageError);
+    cluster.wait_for_event(1, "partition.damaged");
+}
+
 /// After a crash, nothing shows how many records follow a corrupt batch header.
 #[test]
 fn corrupt_replica_with_an_unknown_end_is_left_untouched_and_reported_offline() {

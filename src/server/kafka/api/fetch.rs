@@ -68,9 +68,12 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
             return Ok(ApiResponse::Ready(context.encode(&FetchResponse { error_code, ..Default::default() })?));
         }
     };
-    let pass = fetch.read(&context);
-    if fetch.has_enough(&pass) && !pass.is_incomplete && !pass.has_out_of_range {
-        return Ok(ApiResponse::Ready(fetch.respond(&context, pass)?));
+    let mut pass = fetch.read(&context);
+    if fetch.has_enough(&pass) && !pass.has_out_of_range {
+        pass.select_records();
+        if !pass.is_incomplete {
+            return Ok(ApiResponse::Ready(fetch.respond(&context, pass)?));
+        }
     }
     Ok(ApiResponse::Deferred(Box::pin(async move {
         let mut pass = fetch.wait(&context, pass).await;
@@ -78,6 +81,7 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
             drop(pass);
             pass = fetch.confirm_out_of_range(&context).await;
         }
+        pass.select_records();
         complete_reads(&mut pass).await;
         fetch.respond(&context, pass)
     })))
@@ -349,7 +353,9 @@ fn success_entry(
             let origin = ReadOrigin { owner: fetched.partition.clone(), version: fetched.version };
             Records::Stored(range, origin)
         }
-        ReadLocation::Cold(_) => unreachable!("disk reads should be completed before the response is built"),
+        ReadLocation::Measured(..) | ReadLocation::Cold(_) => {
+            unreachable!("disk reads should be completed before the response is built")
+        }
     };
     fetched.partition.traffic.add(TrafficKind::BytesOut, records.len() as u64);
     let counts = &context.listener_context().metrics.follower_fetches;

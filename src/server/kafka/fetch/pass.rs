@@ -174,6 +174,14 @@ impl SessionPartition {
 }
 
 impl FetchPass {
+    /// Prepares the records for sending, once it is certain that this pass becomes the response.
+    pub(crate) fn select_records(&mut self) {
+        for fetched in self.outcomes.iter_mut().flat_map(|(_, outcome)| outcome) {
+            fetched.select_records();
+            self.is_incomplete |= fetched.is_incomplete();
+        }
+    }
+
     /// Counts the files of `fetched`, or releases them if the pass already holds too many.
     ///
     /// The two kinds of results have separate limits, so that busy partitions cannot starve those that need the disk.
