@@ -572,7 +572,8 @@ fn no_leader_is_elected_after_a_restore_while_a_failed_disk_may_hold_a_better_co
     assert_eq!(code, Some(0), "{output}");
     fs::rename(&disk, disk.with_extension("away")).unwrap();
     fs::write(&disk, "not a directory").unwrap();
-    start_nodes(&mut cluster, 2);
+    // The restored node starts first, because a running node exits when it learns of a recovery.
+    [1, 2].into_iter().for_each(|node| cluster.restart(node));
     let status = || dohle(&cluster, 1, "cluster status").1;
     poll_until("the election waits", status, |status| status.contains("node 2, which has a failed log directory"));
 
