@@ -15,6 +15,14 @@ pub enum LogError {
     Io { path: PathBuf, source: io::Error },
     #[error("{}: no space left on the device; the write was rolled back", path.display())]
     NoSpace { path: PathBuf },
+    /// Recovery must truncate the last copy of a partition, but has no room to back up what it would remove.
+    #[error(
+        "there is no room to back up the invalid last {bytes} bytes of the partition's only log, which may hold \
+         acknowledged records; the log opens once {} has more than {} bytes of free space",
+        dir.display(),
+        2 * bytes
+    )]
+    TailNotSaved { dir: PathBuf, bytes: u64 },
     /// The process ran out of file descriptors or, rarely, of memory.
     #[error("{}: too many open files or too little memory; raise the limits of this process", path.display())]
     TooManyFiles { path: PathBuf },
@@ -53,8 +61,12 @@ impl LogError {
         Self::Corrupt { path: path.into(), position, reason: reason.to_string() }
     }
 
+    pub(crate) fn unsaved_tail_bytes(&self) -> Option<u64> {
+        if let Self::TailNotSaved { bytes, .. } = self { Some(*bytes) } else { None }
+    }
+
     /// Returns whether the same call on the same log may succeed later.
     pub fn is_retriable(&self) -> bool {
-        matches!(self, Self::NoSpace { .. } | Self::TooManyFiles { .. })
+        matches!(self, Self::NoSpace { .. } | Self::TailNotSaved { .. } | Self::TooManyFiles { .. })
     }
 }

@@ -207,6 +207,49 @@ fn full_follower_frees_space_when_the_leader_deletes_records() {
     cluster.wait_until("the follower rejoins the ISR", || wire.partition(TOPIC).isr_nodes.len() == 2);
 }
 
+#[test]
+fn last_copy_on_a_full_disk_is_truncated_only_after_its_tail_is_saved() {
+    const MAGIC_BYTE: usize = 16;
+    if !mounts::enter_namespace("clients::disks::last_copy_on_a_full_disk_is_truncated_only_after_its_tail_is_saved") {
+        return;
+    }
+    let settings = ["log.dirs={data}/disk", "metadata.log.dir={data}/metadata", "log.retention.ms=-1"];
+    let mut cluster = Cluster::start_with(1, &settings, |_, dir| mounts::mount(&dir.join("disk"), DISK_MIB));
+    let disk = cluster.data_directory(1).join("disk");
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic_on("short", &[1]), topic_on("long", &[1])], false);
+    let short = wire.topic_id("short");
+    let long = wire.topic_id("long");
+    wire.produce(short, 0, b"acknowledged");
+    (0..3).for_each(|_| wire.produce(long, 0, &vec![7; 1_000_000]));
+    cluster.kill(1);
+
+    let segment = |topic: &str| format!("{topic}-0/00000000000000000000.log");
+    let [short_tail, long_tail] = ["short", "long"].map(|topic| {
+        let mut bytes = std::fs::read(disk.join(segment(topic))).unwrap();
+        bytes[MAGIC_BYTE] ^= 0x40;
+        std::fs::write(disk.join(segment(topic)), &bytes).unwrap();
+        bytes
+    });
+    let is_saved = |topic: &str, tail: &[u8]| {
+        let mut archives = std::fs::read_dir(disk.join("truncated")).into_iter().flatten().flatten();
+        archives.any(|archive| std::fs::read(archive.path().join(segment(topic))).is_ok_and(|saved| saved == tail))
+    };
+    mounts::fill(&disk.join("ballast"));
+    cluster.launch(1);
+
+    // The short tail fits in the reserved space. The other log stays closed.
+    let is_refused = |line: &String| line.contains("partition.failed") && line.contains("no room to back up");
+    poll_until("the long log is refused", || cluster.log(1).iter().any(is_refused), |found| *found);
+    poll_until("the short tail is saved", || is_saved("short", &short_tail), |saved| *saved);
+    assert!(std::fs::read(disk.join(segment("long"))).unwrap() == long_tail, "the log should be unchanged");
+
+    std::fs::remove_file(disk.join("ballast")).unwrap();
+    poll_until("the long tail is saved", || is_saved("long", &long_tail), |saved| *saved);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    cluster.wait_until("the partition has a leader", || wire.partition("long").leader_id == 1);
+}
+
 /// Returns the path of node 1's log directory that is out of space, as reported by node 2.
 fn full_disk(cluster: &Cluster) -> String {
     let output =

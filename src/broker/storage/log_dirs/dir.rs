@@ -130,11 +130,22 @@ impl Dir {
         Ok(true)
     }
 
-    /// Writes the checkpoint. If the disk is full, frees the space that was reserved for this case and tries again.
+    /// Returns whether there is room to save the tail of a log. Its truncation frees as much space as the copy takes,
+    /// but other logs need some in the meantime.
+    pub(super) fn has_room_for_tail(&self, bytes: u64) -> bool {
+        self.measure_space().is_none_or(|space| bytes < space.free / 2)
+    }
+
     pub(super) fn write_checkpoint(&self, text: &str) -> Result<(), LogError> {
-        match self.files.write_checkpoint(text) {
+        self.retry_with_spare(|| self.files.write_checkpoint(text))
+    }
+
+    /// Runs a write that must precede any freeing of space. If the disk is full, frees the space that was reserved for
+    /// this case and tries again.
+    pub(super) fn retry_with_spare<T>(&self, write: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
+        match write() {
             Err(LogError::NoSpace { .. }) if self.files.release_spare() => {
-                let written = self.files.write_checkpoint(text);
+                let written = write();
                 self.files.reserve_spare();
                 written
             }

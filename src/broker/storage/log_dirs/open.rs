@@ -109,14 +109,16 @@ impl LogDirs {
     }
 
     fn open_existing(&self, id: CopyId, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, OpenError> {
-        let partition = self.recover(entry, request).map_err(|error| {
-            let bytes = self.dirs[entry.disk].files.size_of(&self.locate(entry).path).ok();
-            self.catalog().update(id, |entry| {
-                (entry.user, entry.bytes) = (User::None, bytes.or(Some(0)));
-                entry.is_damaged = !error.is_retriable();
-            });
-            self.describe(entry, request, &error)
-        })?;
+        let partition =
+            self.check_room_for_tail(entry).and_then(|()| self.recover(entry, request)).map_err(|error| {
+                let bytes = self.dirs[entry.disk].files.size_of(&self.locate(entry).path).ok();
+                self.catalog().update(id, |entry| {
+                    (entry.user, entry.bytes) = (User::None, bytes.or(Some(0)));
+                    entry.is_damaged = !error.is_retriable();
+                    entry.unsaved_tail_bytes = error.unsaved_tail_bytes();
+                });
+                self.describe(entry, request, &error)
+            })?;
 
         // The log is written to from now on, so it needs a crash recovery unless it is closed again. If it ends below
         // its saved high watermark, it has lost committed records, and an election must know that.
@@ -124,7 +126,7 @@ impl LogDirs {
         self.catalog().update(id, |entry| {
             (entry.user, entry.shutdown) = (User::Replica(Arc::clone(&partition)), LastShutdown::Crash);
             (entry.is_damaged, entry.is_superseded) = (false, false);
-            (entry.end, entry.bytes) = (None, None);
+            (entry.end, entry.bytes, entry.unsaved_tail_bytes) = (None, None, None);
             if ends.end < entry.offsets.high_watermark {
                 entry.distrust(LogState::Truncated);
             }
@@ -137,6 +139,16 @@ impl LogDirs {
             return Err(OpenError::Unusable(reason.to_owned()));
         }
         Ok(partition)
+    }
+
+    /// Fails if the last recovery had no room to save the log's tail, and there is still none. Opening is retried
+    /// often, and each recovery would read the log again.
+    fn check_room_for_tail(&self, entry: &Entry) -> Result<(), LogError> {
+        let dir = &self.dirs[entry.disk];
+        match entry.unsaved_tail_bytes.filter(|bytes| !dir.has_room_for_tail(*bytes)) {
+            Some(bytes) => Err(LogError::TailNotSaved { dir: dir.path.to_path_buf(), bytes }),
+            None => Ok(()),
+        }
     }
 
     /// Opens a log. A damaged one is opened only if it is the last copy. Any other is better copied from a leader,
@@ -184,6 +196,7 @@ impl LogDirs {
             let reason = &cut.reason;
             let partition = path.display();
             info!(event = "log.tail_truncated", %partition, %end, bytes, reason, "truncated an incomplete log tail");
+            self.dirs[entry.disk].files.reserve_spare(); // the saved tail may have taken its place
         }
 
         let partition = request.host(opened.log, found, offsets.high_watermark);
@@ -193,40 +206,31 @@ impl LogDirs {
         Ok(partition)
     }
 
-    /// Copies the invalid end of a partition's last copy, before recovery truncates it.
-    ///
-    /// The log opens even if there is no room for the copy, because only an open log can free space.
+    /// Copies the invalid end of a partition's last copy, before recovery truncates it. If there is no room for that,
+    /// the log stays closed and unchanged.
     fn save_tail(&self, entry: &Entry, tail: InvalidTail) -> Result<(), LogError> {
         let dir = &self.dirs[entry.disk];
         let topic = &*entry.name;
         let partition = entry.manifest.partition;
         let bytes = tail.bytes;
-
-        // The truncation frees the space of the copy again, but other logs need some in the meantime.
-        let has_room = dir.measure_space().is_none_or(|space| bytes < space.free / 2);
-        let saved = if has_room {
-            dir.files.save_tail(topic, partition, tail, self.world.entropy.uuid())
-        } else {
-            Err(LogError::NoSpace { path: dir.path.to_path_buf() })
+        let save = || match dir.has_room_for_tail(bytes) {
+            true => dir.files.save_tail(topic, partition, tail, self.world.entropy.uuid()),
+            false => Err(LogError::NoSpace { path: dir.path.to_path_buf() }),
         };
-        match saved {
-            Ok(path) => warn!(
-                event = "log.tail_saved",
-                topic,
-                %partition,
-                bytes,
-                path = %path.display(),
-                "backed up the invalid end of a partition's only log, because it may hold acknowledged records"
-            ),
-            Err(LogError::NoSpace { .. }) => warn!(
-                event = "log.tail_not_saved",
-                topic,
-                %partition,
-                bytes,
-                "found no room to back up the invalid end of a partition's only log before truncating it"
-            ),
-            Err(error) => return Err(error),
-        }
+
+        // Only an open log can free space, so a full disk must not keep a log closed for one incomplete batch.
+        let path = dir.retry_with_spare(save).map_err(|error| match error {
+            LogError::NoSpace { .. } => LogError::TailNotSaved { dir: dir.path.to_path_buf(), bytes },
+            error => error,
+        })?;
+        warn!(
+            event = "log.tail_saved",
+            topic,
+            %partition,
+            bytes,
+            path = %path.display(),
+            "backed up the invalid end of a partition's only log, because it may hold acknowledged records"
+        );
         Ok(())
     }
 
@@ -346,7 +350,10 @@ impl LogDirs {
         if !error.is_retriable() {
             return OpenError::Unusable(error.to_string());
         }
-        request.context.full_log_dirs.mark_full(&self.dirs[entry.disk].path);
+        // A disk that has no room for a long tail may have enough for everything else.
+        if !matches!(error, LogError::TailNotSaved { .. }) {
+            request.context.full_log_dirs.mark_full(&self.dirs[entry.disk].path);
+        }
         OpenError::Delayed(error.to_string())
     }
 
