@@ -101,6 +101,16 @@ pub struct LogEnd {
 
 impl LogEnd {
     pub(crate) const EMPTY: Self = Self { epoch: LeaderEpoch(-1), offset: Offset(0) };
+
+    /// Converts the two fields in which messages carry an optional log end. Both are -1 if there is none.
+    pub(crate) fn from_fields(epoch: i32, offset: i64) -> Option<Self> {
+        (offset >= 0).then_some(Self { epoch: LeaderEpoch(epoch), offset: Offset(offset) })
+    }
+
+    /// The inverse of [`Self::from_fields`].
+    pub(crate) fn to_fields(end: Option<Self>) -> (i32, i64) {
+        end.map_or((-1, -1), |end| (end.epoch.0, end.offset.0))
+    }
 }
 
 /// The completeness of a replica's log, as far as its broker knows. A greater value deserves more trust.

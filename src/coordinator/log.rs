@@ -29,11 +29,11 @@ pub trait CoordinatorLog {
     /// Appends the records atomically and returns the offset of the last one.
     fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
 
-    /// Appends a record even if it exceeds the topic's `max.message.bytes`.
+    /// Like [`Self::append`], but succeeds even if the records exceed the topic's `max.message.bytes`.
     ///
     /// This is for records that end a transaction or a group generation. If one were rejected, every retry would be
     /// too, and the transaction or generation could never end. The caller must bound the size by other means.
-    fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError>;
+    fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
 
     /// Appends records that take effect when the producer's transaction commits. Fails on a non-transactional log.
     fn append_in_transaction(

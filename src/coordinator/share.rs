@@ -287,13 +287,13 @@ impl ShareCoordinatorShard {
     ) -> Result<(), ErrorCode> {
         let written = write_in_chunks(snapshots, |chunk| {
             let mut writer = Writer::for_values(2 * chunk.len());
-            let mut records = collect_batch(chunk.iter().map(|((topic_id, partition), state)| {
+            let records = collect_batch(chunk.iter().map(|((topic_id, partition), state)| {
                 let key = ShareSnapshotKey { group_id: group.clone(), topic_id: *topic_id, partition: *partition };
                 ShareStateRecord::ShareSnapshot(key, state.clone()).encode(&mut writer)
             }))?;
             // The size of a window is bounded, and a window that could not be stored would never advance.
             let offset = match records.len() {
-                1 => env.log.append_unlimited(records.remove(0))?,
+                1 => env.log.append_unlimited(records)?,
                 _ => env.log.append(records)?,
             };
             chunk.iter().for_each(|(key, state)| self.apply(offset, group, *key, state.clone()));
@@ -397,8 +397,8 @@ mod tests {
             Ok(Offset(self.len() as i64 - 1))
         }
 
-        fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError> {
-            CoordinatorLog::append(self, vec![record])
+        fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+            CoordinatorLog::append(self, records)
         }
     }
 

@@ -84,6 +84,12 @@ impl TransactionMarker {
         let outcome = if self.is_commit { TxnOutcome::Commit } else { TxnOutcome::Abort };
         EndTxnMarker { outcome, coordinator_epoch: self.coordinator_epoch }.batch(self.producer, self.epoch, now)
     }
+
+    /// Returns whether this marker's transaction can have written batches in `epoch`. Ending a transaction bumps the
+    /// producer epoch by at most one, so batches from before that belong to an earlier transaction.
+    pub(crate) fn may_cover(&self, epoch: ProducerEpoch) -> bool {
+        epoch.0.saturating_add(1) >= self.epoch.0
+    }
 }
 
 /// A commit or abort marker to be written to a partition.

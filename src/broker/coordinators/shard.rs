@@ -426,16 +426,20 @@ struct PartitionLog<'a> {
 }
 
 impl PartitionLog<'_> {
-    fn write(&mut self, mut batch: BatchBuilder, records: &[LogRecord]) -> Result<Offset, AppendError> {
+    fn write(&mut self, batch: BatchBuilder, records: &[LogRecord]) -> Result<Offset, AppendError> {
         self.check_backlog()?;
+        let result = self.partition.append_in_epoch(self.epoch, self.build_batch(batch, records));
+        self.finish_append(result)
+    }
+
+    fn build_batch(&self, mut batch: BatchBuilder, records: &[LogRecord]) -> Batch {
         let value_bytes = |record: &LogRecord| record.value.as_ref().map_or(0, Bytes::len);
         batch
             .reserve(records.iter().map(|record| record.key.len() + value_bytes(record) + RECORD_OVERHEAD_BYTES).sum());
         for LogRecord { key, value } in records {
             batch.push(self.wall, Some(key), value.as_deref(), &[]);
         }
-        let result = self.partition.append_in_epoch(self.epoch, batch.build());
-        self.finish_append(result)
+        batch.build()
     }
 
     /// Fails if too many records are uncommitted, so that the log cannot grow without bound while commits are stalled.
@@ -467,11 +471,9 @@ impl CoordinatorLog for PartitionLog<'_> {
         self.write(BatchBuilder::new(), &records)
     }
 
-    fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError> {
+    fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.check_backlog()?;
-        let mut batch = BatchBuilder::new();
-        batch.push(self.wall, Some(&record.key), record.value.as_deref(), &[]);
-        let result = self.partition.append_any_size(self.epoch, batch.build());
+        let result = self.partition.append_any_size(self.epoch, self.build_batch(BatchBuilder::new(), &records));
         self.finish_append(result)
     }
 

@@ -20,12 +20,12 @@ use tracing::warn;
 
 use super::markers::build_request;
 use super::state_machine::{CompletionQueue, TxnCompletion};
-use crate::base::ids::NodeId;
+use crate::base::ids::{LogEnd, NodeId};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::coordinator::transaction::{MarkerRequest, PartitionId, TxnCoordinatorShard};
 use crate::kafka_wire::ErrorCode;
-use crate::kafka_wire::messages::write_txn_markers::WriteTxnMarkersResponse;
+use crate::kafka_wire::messages::write_txn_markers::{WritableTxnMarkerPartitionResult, WriteTxnMarkersResponse};
 use crate::metadata::Image;
 use crate::record::TransactionMarker;
 
@@ -47,6 +47,8 @@ const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
 #[derive(Default)]
 struct Attempt {
     written: Vec<PartitionId>,
+    /// Where the marker ends in those partitions that have stored it.
+    ends: Vec<(PartitionId, LogEnd)>,
     /// The partitions that are not in this broker's metadata.
     absent: Vec<PartitionId>,
     remaining: Vec<PartitionId>,
@@ -92,7 +94,7 @@ pub(in crate::broker) async fn refill_producer_ids(broker: Broker) {
 
 async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition, epoch, markers }: TxnCompletion) {
     let Some(shard) = broker.coordinators().shard_at::<TxnCoordinatorShard>(partition) else { return };
-    let MarkerRequest { transactional_id, marker, partitions: mut remaining, after } = markers;
+    let MarkerRequest { transactional_id, marker, partitions: mut remaining, previous, after } = markers;
     let after = after.filter(|_| !Mutant::MarkersBeforeDecision.is_enabled());
     if !shard.wait_for_commit(epoch, after).await {
         return; // the next coordinator finds out whether the decision was committed
@@ -103,10 +105,11 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
     while shard.is_leader_in(epoch) {
         let attempt = {
             let _permit = semaphore.acquire().await;
-            send_markers(broker, &marker, remaining).await
+            send_markers(broker, &marker, remaining, &previous).await
         };
         if !attempt.written.is_empty() || !attempt.absent.is_empty() {
             shard.run_if_active(epoch, |transactions, env| {
+                transactions.on_markers_stored(&transactional_id, &marker, &attempt.ends);
                 transactions.on_markers_sent(env, &transactional_id, &marker, &attempt.written, &attempt.absent);
             });
         }
@@ -120,13 +123,18 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
 }
 
 /// Sends a marker to the leaders of these partitions.
-async fn send_markers(broker: &Broker, marker: &TransactionMarker, partitions: Vec<PartitionId>) -> Attempt {
+async fn send_markers(
+    broker: &Broker,
+    marker: &TransactionMarker,
+    partitions: Vec<PartitionId>,
+    previous: &BTreeMap<PartitionId, LogEnd>,
+) -> Attempt {
     let image = broker.image();
     let (mut attempt, by_leader) = group_by_leader(&image, partitions);
     let mut requests = Vec::new();
     for (leader, partitions) in &by_leader {
         for part in partitions.chunks(MAX_MARKERS_PER_REQUEST) {
-            let response = broker.peers().send(*leader, build_request(&image, marker, part));
+            let response = broker.peers().send(*leader, build_request(&image, marker, part, previous));
             requests.push(async move { (part, response.await) });
         }
     }
@@ -134,12 +142,16 @@ async fn send_markers(broker: &Broker, marker: &TransactionMarker, partitions: V
 
     for (part, response) in join_all(requests).await {
         // The results are in the order of the request. Without a response, no partition counts as written.
-        let mut codes = response.iter().flat_map(error_codes);
+        let mut results = response.iter().flat_map(partition_results);
         for partition in part {
-            match codes.next().is_some_and(is_completed) {
-                true => attempt.written.push(*partition),
-                false => attempt.remaining.push(*partition),
-            }
+            let Some(result) = results.next().filter(|result| is_completed(result.error_code)) else {
+                attempt.remaining.push(*partition);
+                continue;
+            };
+            attempt.written.push(*partition);
+            attempt
+                .ends
+                .extend(LogEnd::from_fields(result.marker_epoch, result.marker_end).map(|end| (*partition, end)));
         }
     }
     attempt
@@ -161,9 +173,9 @@ fn group_by_leader(image: &Image, partitions: Vec<PartitionId>) -> (Attempt, BTr
     (attempt, by_leader)
 }
 
-fn error_codes(response: &WriteTxnMarkersResponse) -> impl Iterator<Item = ErrorCode> {
+fn partition_results(response: &WriteTxnMarkersResponse) -> impl Iterator<Item = &WritableTxnMarkerPartitionResult> {
     let topics = response.markers.iter().flat_map(|marker| &marker.topics);
-    topics.flat_map(|topic| &topic.partitions).map(|partition| partition.error_code)
+    topics.flat_map(|topic| &topic.partitions)
 }
 
 /// Returns whether a marker write with this error code needs no retry. INVALID_PRODUCER_EPOCH counts as success,

@@ -18,7 +18,7 @@ use tonic::Status;
 use tracing::{error, warn};
 
 use super::Transactions;
-use crate::base::ids::{NodeId, PartitionIndex, ProducerEpoch, ProducerId};
+use crate::base::ids::{LogEnd, NodeId, PartitionIndex, ProducerEpoch, ProducerId};
 use crate::broker::TRANSACTION_STATE;
 use crate::broker::peers::connections::parse_topic_id;
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict};
@@ -80,6 +80,38 @@ impl Transactions<'_> {
             }
             unknown.into_iter().take(MAX_LOGGED_UNKNOWN).for_each(log_unknown);
             join_all(ended).await;
+        }
+    }
+
+    /// Ends the producer's open transaction if it is an earlier one than that of `marker`, whose outcome it would
+    /// otherwise share. `previous` is the position of the producer's previous marker in this partition.
+    pub(super) async fn end_earlier(
+        self,
+        partition: &Arc<Partition>,
+        marker: &TransactionMarker,
+        previous: Option<LogEnd>,
+    ) -> Result<(), PartitionError> {
+        let is_earlier =
+            |open: &UnendedTransaction| !marker.may_cover(open.epoch) || partition.has_lost_marker(open, previous);
+        let find_earlier = || partition.open_transaction(marker.producer).filter(is_earlier);
+        let Some(open) = find_earlier() else { return Ok(()) };
+
+        // A coordinator may know the outcome. If none gives one, the transaction must still end, or `marker` would have
+        // to wait for ever.
+        let transaction = (Arc::clone(partition), open);
+        Box::pin(self.end_hanging(vec![transaction.clone()], IfUncertain::Abort)).await;
+        let abort = TransactionOutcome {
+            is_commit: false,
+            producer_epoch: open.epoch.0.into(),
+            coordinator_epoch: marker.coordinator_epoch,
+            transaction_version: 0,
+        };
+        if find_earlier().is_some() {
+            Box::pin(self.apply_outcome(&transaction, abort, Certainty::Presumed)).await;
+        }
+        match find_earlier() {
+            Some(_) => Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions }),
+            None => Ok(()),
         }
     }
 
@@ -222,11 +254,14 @@ fn log_unknown((partition, open): &LocalTransaction) {
 }
 
 fn to_proto((partition, open): &LocalTransaction) -> proto::OpenTransaction {
+    let (inherited_epoch, inherited_end) = LogEnd::to_fields(partition.inherited_end(open));
     proto::OpenTransaction {
         topic_id: partition.topic.0.0.to_vec().into(),
         partition: partition.index.0,
         producer_id: open.producer.0,
         producer_epoch: open.epoch.0.into(),
+        inherited_epoch,
+        inherited_end,
     }
 }
 
@@ -236,6 +271,7 @@ fn from_proto(open: &proto::OpenTransaction) -> Result<OpenTransaction, Status> 
     Ok(OpenTransaction {
         partition: (parse_topic_id(&open.topic_id)?, PartitionIndex(open.partition)),
         producer: ProducerIdAndEpoch { id: ProducerId(open.producer_id), epoch: ProducerEpoch(epoch) },
+        inherited_end: LogEnd::from_fields(open.inherited_epoch, open.inherited_end),
     })
 }
 

@@ -2,13 +2,14 @@
 //!
 //! Markers for `__consumer_offsets` go through the group coordinator, which then applies the transaction's offsets.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::Transactions;
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::CONSUMER_OFFSETS;
@@ -18,8 +19,8 @@ use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::PartitionId;
 use crate::kafka_wire::messages::write_txn_markers::{
-    WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopic,
-    WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
+    PreviousMarker, WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
+    WritableTxnMarkerTopic, WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use crate::kafka_wire::{ApiKey, ErrorCode, Text};
 use crate::metadata::Image;
@@ -43,18 +44,22 @@ pub(super) fn build_request(
     image: &Image,
     marker: &TransactionMarker,
     partitions: &[PartitionId],
+    previous: &BTreeMap<PartitionId, LogEnd>,
 ) -> WriteTxnMarkersRequest {
-    let mut topics: Vec<WritableTxnMarkerTopic> = Vec::new();
-    for (id, index) in partitions {
-        match topics.last_mut().filter(|topic| topic.topic_id == id.0) {
-            Some(topic) => topic.partition_indexes.push(index.0),
-            None => topics.push(WritableTxnMarkerTopic {
-                name: image.topics().get(*id).map(|topic| Text::from(&*topic.name)).unwrap_or_default(),
-                partition_indexes: vec![index.0],
-                topic_id: id.0,
-                ..Default::default()
-            }),
-        }
+    let mut topics = Vec::new();
+    for partitions in partitions.chunk_by(|one, next| one.0 == next.0) {
+        let (id, _) = partitions[0];
+        let to_previous = |partition @ (_, index): &PartitionId| {
+            let (leader_epoch, end_offset) = LogEnd::to_fields(Some(*previous.get(partition)?));
+            Some(PreviousMarker { partition_index: index.0, leader_epoch, end_offset, ..Default::default() })
+        };
+        topics.push(WritableTxnMarkerTopic {
+            name: image.topics().get(id).map(|topic| Text::from(&*topic.name)).unwrap_or_default(),
+            partition_indexes: partitions.iter().map(|(_, index)| index.0).collect(),
+            previous_markers: partitions.iter().filter_map(to_previous).collect(),
+            topic_id: id.0,
+            ..Default::default()
+        });
     }
     let marker = WritableTxnMarker {
         producer_id: marker.producer.0,
@@ -86,18 +91,31 @@ impl Transactions<'_> {
         };
         let WritableTxnMarker { if_hanging, validate_only, .. } = request;
         let topics = join_all(request.topics.into_iter().map(
-            async |WritableTxnMarkerTopic { name, partition_indexes, topic_id, .. }| {
+            async |WritableTxnMarkerTopic { name, partition_indexes, previous_markers, topic_id, .. }| {
+                let to_entry =
+                    |it: PreviousMarker| (it.partition_index, LogEnd::from_fields(it.leader_epoch, it.end_offset));
+                let previous: BTreeMap<i32, Option<LogEnd>> = previous_markers.into_iter().map(to_entry).collect();
                 let partitions = join_all(partition_indexes.into_iter().map(async |partition_index| {
-                    let id = TopicId(topic_id);
-                    let index = PartitionIndex(partition_index);
-                    let written = match if_hanging.then(|| self.find_partition(&name, (id, index))) {
-                        None => self.append_marker(&name, (id, index), marker).await,
-                        Some(Ok(partition)) => Box::pin(self.end_if_hanging(&partition, marker, validate_only)).await,
-                        Some(Err(error)) => Err(error),
+                    let id = (TopicId(topic_id), PartitionIndex(partition_index));
+                    let previous = previous.get(&partition_index).copied().flatten();
+                    let written = match self.find_partition(&name, id) {
+                        Ok(partition) if if_hanging => {
+                            Box::pin(self.end_if_hanging(&partition, marker, validate_only)).await.map(|()| None)
+                        }
+                        Ok(partition) => self.append_marker(&partition, marker, previous).await.map(Some),
+                        Err(error) => Err(error),
                     };
+
+                    let (marker_epoch, marker_end) = LogEnd::to_fields(written.as_ref().ok().copied().flatten());
                     let to_code = |error: PartitionError| error.logged_code(API, client, &name, partition_index);
-                    let error_code = written.map_or_else(to_code, |()| ErrorCode::None);
-                    WritableTxnMarkerPartitionResult { partition_index, error_code, ..Default::default() }
+                    let error_code = written.map_or_else(to_code, |_| ErrorCode::None);
+                    WritableTxnMarkerPartitionResult {
+                        partition_index,
+                        error_code,
+                        marker_epoch,
+                        marker_end,
+                        ..Default::default()
+                    }
                 }));
                 WritableTxnMarkerTopicResult { partitions: partitions.await, name, ..Default::default() }
             },
@@ -105,19 +123,28 @@ impl Transactions<'_> {
         WritableTxnMarkerResult { producer_id: request.producer_id, topics: topics.await, ..Default::default() }
     }
 
-    /// Appends a marker to one partition and waits for it to commit.
+    /// Appends a marker to one partition, waits for it to commit, and returns where it ends. `previous` is the end of
+    /// the producer's previous marker.
     async fn append_marker(
         self,
-        name: &str,
-        (id, index): PartitionId,
+        partition: &Arc<Partition>,
         marker: TransactionMarker,
-    ) -> Result<(), PartitionError> {
-        if name == CONSUMER_OFFSETS.name {
-            return self.append_offsets_marker(index, marker, || true).await;
+        previous: Option<LogEnd>,
+    ) -> Result<LogEnd, PartitionError> {
+        // Only a leader can tell whether it has lost the previous marker.
+        let leader_epoch = partition.require_leader()?;
+        self.end_earlier(partition, &marker, previous).await?;
+
+        if *partition.name == *CONSUMER_OFFSETS.name {
+            // The marker waits while the group coordinator loads, and the log may be replaced in that time.
+            let checked = Arc::clone(partition);
+            let is_same_log = move || checked.require_leader() == Ok(leader_epoch);
+            let at = self.append_offsets_marker(partition.index, marker, is_same_log).await?;
+            return Ok(LogEnd { epoch: leader_epoch, offset: at.plus(1) });
         }
-        let partition = self.find_partition(name, (id, index))?;
         let (epoch, at) = partition.append_marker(&marker)?;
-        wait_for_commit(&partition, epoch, at).await
+        wait_for_commit(partition, epoch, at).await?;
+        Ok(LogEnd { epoch, offset: at.plus(1) })
     }
 
     /// Returns the local replica of a partition. If the topic id is zero, `name` selects the topic.
@@ -136,20 +163,20 @@ impl Transactions<'_> {
         if *partition.name == *CONSUMER_OFFSETS.name {
             let checked = Arc::clone(partition);
             let is_unchanged = move || checked.open_transaction(open.producer) == Some(open);
-            return self.append_offsets_marker(partition.index, marker, is_unchanged).await;
+            return self.append_offsets_marker(partition.index, marker, is_unchanged).await.map(drop);
         }
         let (epoch, at) = partition.append_marker_if_unchanged(open, &marker)?;
         wait_for_commit(partition, epoch, at).await
     }
 
     /// Appends a marker through the group coordinator. `is_wanted` runs under the coordinator's lock, so nothing else
-    /// is appended between it and the marker.
+    /// is appended between it and the marker. Returns the marker's offset.
     async fn append_offsets_marker(
         self,
         index: PartitionIndex,
         marker: TransactionMarker,
         is_wanted: impl FnOnce() -> bool + Send + 'static,
-    ) -> Result<(), PartitionError> {
+    ) -> Result<Offset, PartitionError> {
         let no_replica = PartitionError::NotLeader { leader: None, reason: NotLeaderReason::NoReplica };
         let shard = self.broker.coordinators().shard_at::<GroupCoordinatorShard>(index).ok_or(no_replica)?;
         let ended = shard.submit(move |groups, env| {
@@ -157,7 +184,7 @@ impl Transactions<'_> {
                 return Reply::now(Err(ErrorCode::InvalidTxnState));
             }
             match groups.end_transaction(env, &marker) {
-                Ok(at) => Reply { response: Ok(()), after: Some(at) },
+                Ok(at) => Reply { response: Ok(at), after: Some(at) },
                 Err(error) => Reply::now(Err(error.code())),
             }
         });

@@ -4,8 +4,8 @@
 //! clients add the partition to the transaction themselves. For newer clients, the verification request adds it.
 //!
 //! A coordinator accepts a new transaction only after it has written all markers of the previous one. If the partition
-//! then still has an open transaction of an older producer epoch, that transaction hangs. It is ended first
-//! (`hanging.rs`), because it would otherwise share the outcome of the new one.
+//! then still has an open transaction of an older producer epoch, or from before the producer's last marker, that
+//! transaction hangs. It is ended first (`hanging.rs`), because it would otherwise share the outcome of the new one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 
 use super::Transactions;
 use super::hanging::IfUncertain;
-use crate::base::ids::{ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LogEnd, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::broker::peers::requests::PeerRequest;
 use crate::broker::{Broker, Shard, TRANSACTION_STATE};
@@ -24,8 +24,8 @@ use crate::config::key;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::{TxnCoordinatorShard, TxnResponse, build_result};
 use crate::kafka_wire::messages::add_partitions_to_txn::{
-    AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTopic,
-    AddPartitionsToTxnTransaction,
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
 };
 use crate::kafka_wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use crate::kafka_wire::{ErrorCode, Text};
@@ -86,10 +86,17 @@ impl Transactions<'_> {
             let result = if must_verify { self.query_coordinator(request).await } else { None };
             let mut hanging = Vec::new();
             for (partition, guard, code) in unverified {
-                *code = if must_verify { code_for(partition, result.as_ref()) } else { ErrorCode::None };
-                if !code.is_error() {
-                    hanging.extend(partition.mark_verified(guard).map(|open| (Arc::clone(partition), open)));
+                let found = find_result(partition, result.as_ref());
+                let no_result = if must_verify { ErrorCode::CoordinatorNotAvailable } else { ErrorCode::None };
+                *code = found.map_or(no_result, |found| found.partition_error_code);
+                if code.is_error() {
+                    continue;
                 }
+                let last_marker = found.and_then(|it| LogEnd::from_fields(it.last_marker_epoch, it.last_marker_end));
+                let open = partition.open_transaction(claim.producer);
+                let ended = open.filter(|open| partition.has_lost_marker(open, last_marker));
+                let ended = ended.or_else(|| partition.mark_verified(guard));
+                hanging.extend(ended.map(|open| (Arc::clone(partition), open)));
             }
             if !hanging.is_empty() {
                 Box::pin(self.end_hanging(hanging, IfUncertain::Abort)).await;
@@ -179,12 +186,14 @@ impl TransactionClaim {
     }
 }
 
-/// Returns the coordinator's error code for a partition, or COORDINATOR_NOT_AVAILABLE if there is no result for it.
-fn code_for(partition: &Partition, result: Option<&AddPartitionsToTxnResult>) -> ErrorCode {
+/// Returns the coordinator's result for a partition.
+fn find_result<'a>(
+    partition: &Partition,
+    result: Option<&'a AddPartitionsToTxnResult>,
+) -> Option<&'a AddPartitionsToTxnPartitionResult> {
     let topics = result.into_iter().flat_map(|result| &result.topic_results);
     let mut partitions = topics.filter(|topic| *topic.name == *partition.name).flat_map(|it| &it.results_by_partition);
-    let found = partitions.find(|it| it.partition_index == partition.index.0);
-    found.map_or(ErrorCode::CoordinatorNotAvailable, |it| it.partition_error_code)
+    partitions.find(|it| it.partition_index == partition.index.0)
 }
 
 /// Maps a verification error to a TxnOffsetCommit error. Retriable errors become COORDINATOR_LOAD_IN_PROGRESS, so that

@@ -71,9 +71,9 @@ impl CoordinatorLog for TestLog {
         self.push(Origin::Plain, records)
     }
 
-    fn append_unlimited(&mut self, record: LogRecord) -> Result<Offset, AppendError> {
+    fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         let limit = std::mem::replace(&mut self.max_batch_bytes, usize::MAX);
-        let appended = self.append(vec![record]);
+        let appended = self.append(records);
         self.max_batch_bytes = limit;
         appended
     }

@@ -7,7 +7,7 @@ use super::dispatch::build_result;
 use super::env::Env;
 use super::metadata::{ProducerIdAndEpoch, TXN_VERSION_2, TxnPartition, TxnState};
 use super::shard::TxnCoordinatorShard;
-use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::coordinator::{AppendError, partition_for};
 use crate::kafka_wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 use crate::kafka_wire::messages::add_partitions_to_txn::{AddPartitionsToTxnResult, AddPartitionsToTxnTransaction};
@@ -61,7 +61,16 @@ impl TxnCoordinatorShard {
         txn.check_producer(producer)?;
 
         let code_for = |found: bool| if found { ErrorCode::None } else { ErrorCode::TransactionAbortable };
-        let result = build_result(request, |topic, index| code_for(txn.includes(topic, PartitionIndex(index))));
+        let mut result = build_result(request, |topic, index| code_for(txn.includes(topic, PartitionIndex(index))));
+
+        // The leader must not let the batch join an earlier transaction whose marker it has lost.
+        for (topic, results) in request.topics.iter().zip(&mut result.topic_results) {
+            for partition in &mut results.results_by_partition {
+                let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+                let last_marker = self.last_markers.get(producer.id, id);
+                (partition.last_marker_epoch, partition.last_marker_end) = LogEnd::to_fields(last_marker);
+            }
+        }
 
         // A producer adds partitions by name. If the topic has been replaced since, the new one needs a marker too.
         partitions.retain(|partition| txn.includes(&partition.topic, partition.index));

@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use super::env::{Env, MarkerRequest};
+use super::last_markers::LastMarkers;
 use super::metadata::{Decision, DeferredMarkers, PartitionId, TxnMetadata};
 use super::shard::{RETRY_BACKOFF_MS, TxnCoordinatorShard, TxnEntry};
 use crate::base::time::Millis;
@@ -63,7 +64,7 @@ impl TxnCoordinatorShard {
         let dropped = self.drop_finished(env, id);
         let Some(entry) = self.by_id.get_mut(id) else { return };
         entry.progress.retry_at = dropped.is_err().then(|| env.now.plus(RETRY_BACKOFF_MS));
-        send_deferred(env, id, entry);
+        send_deferred(env, id, entry, &self.last_markers);
 
         // A request that waits for a deferred marker may go on only once the marker's removal is in the log. Otherwise
         // the next coordinator would send the marker again, and could end the producer's next transaction with it.
@@ -95,7 +96,7 @@ impl TxnCoordinatorShard {
 }
 
 /// Requests the deferred markers whose partitions are present, unless they are already being sent.
-fn send_deferred(env: &mut Env<'_>, id: &Text, entry: &mut TxnEntry) {
+fn send_deferred(env: &mut Env<'_>, id: &Text, entry: &mut TxnEntry, last_markers: &LastMarkers) {
     let mut by_decision: BTreeMap<Decision, Vec<PartitionId>> = BTreeMap::new();
     for marker @ (partition, decision) in &entry.transaction.deferred {
         let is_needed = is_present(env.image, *partition) && !entry.progress.written.contains(marker);
@@ -106,7 +107,8 @@ fn send_deferred(env: &mut Env<'_>, id: &Text, entry: &mut TxnEntry) {
     for (decision, partitions) in by_decision {
         let marker = decision.marker(env.coordinator_epoch);
         let after = Some(entry.written_at);
-        env.markers.push(MarkerRequest { transactional_id: id.clone(), marker, partitions, after });
+        let previous = last_markers.find_all(marker.producer, &partitions);
+        env.markers.push(MarkerRequest { transactional_id: id.clone(), marker, partitions, previous, after });
     }
 }
 

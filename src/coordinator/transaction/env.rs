@@ -1,8 +1,10 @@
 //! The inputs, outputs and settings of the transaction coordinator's state machine.
 
+use std::collections::BTreeMap;
+
 use super::metadata::PartitionId;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{Offset, ProducerId};
+use crate::base::ids::{LogEnd, Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::{self, CoordinatorLog};
 use crate::kafka_wire::Text;
@@ -51,6 +53,8 @@ pub struct MarkerRequest {
     pub transactional_id: Text,
     pub marker: TransactionMarker,
     pub partitions: Vec<PartitionId>,
+    /// Where those partitions have stored the producer's previous marker, if that is known.
+    pub previous: BTreeMap<PartitionId, LogEnd>,
     /// The coordinator log offset that must be committed before the marker is written.
     pub after: Option<Offset>,
 }

@@ -10,9 +10,9 @@
 use super::env::Env;
 use super::metadata::{Decision, PartitionId, ProducerIdAndEpoch, TxnMetadata};
 use super::shard::{TxnCoordinatorShard, TxnEntry};
+use crate::base::ids::LogEnd;
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::Text;
-use crate::metadata::Image;
 use crate::record::TransactionMarker;
 
 /// A transaction that is open in a partition, according to the partition's leader.
@@ -20,6 +20,8 @@ use crate::record::TransactionMarker;
 pub struct OpenTransaction {
     pub partition: PartitionId,
     pub producer: ProducerIdAndEpoch,
+    /// The end of the transaction's last batch, if an earlier leader appended it. Only then can its marker be lost.
+    pub inherited_end: Option<LogEnd>,
 }
 
 /// A coordinator's knowledge of an [`OpenTransaction`].
@@ -47,9 +49,13 @@ impl TxnCoordinatorShard {
             let owner = self.by_producer.get(&txn.producer.id).and_then(|id| self.by_id.get_key_value(id));
             // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
             let owner = owner.filter(|(_, entry)| entry.transaction.producer.epoch >= txn.producer.epoch);
+            let last_marker = self.last_markers.get(txn.producer.id, txn.partition);
+            let has_lost_marker = txn.inherited_end.zip(last_marker).is_some_and(|(end, marker)| end < marker);
             verdicts.push(match owner {
                 None => Verdict::Unknown,
-                Some((_, entry)) if expects_marker(env.image, &entry.transaction, txn) => Verdict::Pending,
+                Some((_, entry)) if !has_lost_marker && expects_marker(env, &entry.transaction, txn) => {
+                    Verdict::Pending
+                }
                 Some((id, entry)) => {
                     ended = Some((id, &entry.transaction));
                     Verdict::Ended(decide(entry, txn).marker(env.coordinator_epoch))
@@ -70,16 +76,18 @@ impl TxnCoordinatorShard {
 }
 
 /// Returns whether an open transaction may still get its marker from the coordinator.
-fn expects_marker(image: &Image, txn: &TxnMetadata, open: &OpenTransaction) -> bool {
+fn expects_marker(env: &Env<'_>, txn: &TxnMetadata, open: &OpenTransaction) -> bool {
     let (topic, index) = open.partition;
-    let Some(topic) = image.topics().get(topic) else {
+    let Some(topic) = env.image.topics().get(topic) else {
         return true; // our metadata differs from the leader's, so it must try again later
     };
     // A name can pass to a new topic, and a topic can be adopted under a new name, so either may match.
     let is_included = txn.includes(&Text::from(&*topic.name), index)
         || txn.partitions.iter().any(|partition| partition.id() == open.partition);
-    // Ending a transaction may bump the epoch, so the epochs are compared only while it is ongoing.
-    let is_same_transaction = txn.producer == open.producer || txn.decision().is_some();
+    let is_same_transaction = match txn.decision() {
+        Some(decision) => decision.marker(env.coordinator_epoch).may_cover(open.producer.epoch),
+        None => txn.producer == open.producer,
+    };
     (is_included && is_same_transaction) || txn.has_deferred_marker(open.partition)
 }
 

@@ -27,6 +27,7 @@ mod end;
 mod env;
 mod hanging;
 mod init;
+mod last_markers;
 mod listing;
 mod metadata;
 mod records;

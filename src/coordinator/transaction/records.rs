@@ -2,10 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use super::last_markers::MarkerKey;
 use super::metadata::{Decision, DeferredMarkers, ProducerIdAndEpoch, TxnMetadata, TxnPartition, TxnState};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::kafka_wire::Text;
+use crate::kafka_wire::internal_topics::transaction_state::last_marker::{LastMarkerKey, LastMarkerValue};
 use crate::kafka_wire::internal_topics::transaction_state::transaction_log::{
     DeferredMarkerGroup, PartitionsSchema, TransactionLogKey, TransactionLogValue,
 };
@@ -18,6 +20,21 @@ const NONE: i8 = -1;
 /// Builds the record for a transactional ID, or a tombstone if no metadata is given.
 pub(crate) fn to_record(id: &Text, transaction: Option<&TxnMetadata>) -> TransactionRecord {
     TransactionRecord::TransactionLog(TransactionLogKey { transactional_id: id.clone() }, transaction.map(to_value))
+}
+
+/// Builds the record for the position of a producer's last marker in a partition, or a tombstone if none is given.
+pub(super) fn to_last_marker_record((producer, (topic, index)): MarkerKey, end: Option<LogEnd>) -> TransactionRecord {
+    let key = LastMarkerKey { producer_id: producer.0, topic_id: topic.0, partition: index.0 };
+    let to_value =
+        |end: LogEnd| LastMarkerValue { leader_epoch: end.epoch.0, end_offset: end.offset.0, ..Default::default() };
+    TransactionRecord::LastMarker(key, end.map(to_value))
+}
+
+/// The inverse of [`to_last_marker_record`].
+pub(super) fn from_last_marker(key: &LastMarkerKey, value: Option<LastMarkerValue>) -> (MarkerKey, Option<LogEnd>) {
+    let partition = (TopicId(key.topic_id), PartitionIndex(key.partition));
+    let end = value.and_then(|value| LogEnd::from_fields(value.leader_epoch, value.end_offset));
+    ((ProducerId(key.producer_id), partition), end)
 }
 
 fn to_value(txn: &TxnMetadata) -> TransactionLogValue {

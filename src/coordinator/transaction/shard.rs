@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::deferred::{DeferredProgress, is_present};
 use super::dispatch::PendingRequest;
 use super::env::{Env, MarkerRequest};
+use super::last_markers::LastMarkers;
 use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata, TxnPartition, TxnState};
 use super::records::{self, TransactionRecord};
 use crate::base::clock::WallMillis;
@@ -30,6 +31,7 @@ pub struct TxnCoordinatorShard {
     pub(super) by_id: BTreeMap<Text, TxnEntry>,
     /// The transactional ID that owns each producer ID. A partition's leader knows only the latter.
     pub(super) by_producer: BTreeMap<ProducerId, Text>,
+    pub(super) last_markers: LastMarkers,
     /// The next deadline of each transactional ID, earliest first.
     timers: BTreeSet<(Millis, Text)>,
     /// The time of the next check for expired IDs, or `None` if this broker does not lead the partition.
@@ -50,6 +52,8 @@ pub(super) struct TxnEntry {
     /// completes.
     absent: Vec<PartitionId>,
     pub progress: DeferredProgress,
+    /// The positions of the markers that were written, until the log has them too.
+    pub unsaved_markers: LastMarkers,
     /// The last committed transaction and its partitions, unless compaction has removed its records. It is kept only
     /// with transaction version 2, in which the producer epoch identifies the transaction.
     pub last_commit: Option<(Decision, BTreeSet<PartitionId>)>,
@@ -77,6 +81,12 @@ impl TxnCoordinatorShard {
                 if let Some(transaction) = records::from_value(value) {
                     self.apply(offset, &key.transactional_id, transaction);
                 }
+            }
+            Some(TransactionRecord::LastMarker(key, value)) => {
+                match records::from_last_marker(&key, value) {
+                    (key, Some(end)) => self.last_markers.0.insert(key, end),
+                    (key, None) => self.last_markers.0.remove(&key),
+                };
             }
             None => {}
         }
@@ -118,6 +128,7 @@ impl TxnCoordinatorShard {
             self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
             self.update_all_deferred(env); // no event announces that a deleted topic was purged
             self.expire_ids(env);
+            self.expire_last_markers(env);
         }
     }
 
@@ -150,7 +161,7 @@ impl TxnCoordinatorShard {
     pub(super) fn write(&mut self, env: &mut Env<'_>, id: &Text, transaction: TxnMetadata) -> Result<(), AppendError> {
         let offset = match transaction.state {
             // Skip the size limit: the Ongoing record may have just fit, and the Prepare record is a few bytes larger.
-            TxnState::Prepare(_) | TxnState::Complete(_) => append_unlimited(env, id, &transaction)?,
+            TxnState::Prepare(_) | TxnState::Complete(_) => self.append_unlimited(env, id, &transaction)?,
             TxnState::Empty | TxnState::Ongoing => append(env, &[records::to_record(id, Some(&transaction))])?,
         };
 
@@ -167,8 +178,26 @@ impl TxnCoordinatorShard {
 
     /// Logs and applies a record that leaves the current transaction as it is. Returns the record's offset.
     pub(super) fn rewrite(&mut self, env: &mut Env<'_>, id: &Text, txn: TxnMetadata) -> Result<Offset, AppendError> {
-        let offset = append_unlimited(env, id, &txn)?;
+        let offset = self.append_unlimited(env, id, &txn)?;
         self.apply(offset, id, txn);
+        Ok(offset)
+    }
+
+    /// Appends a transactional ID's record whatever its size, in one batch with the positions of its settled markers.
+    fn append_unlimited(&mut self, env: &mut Env<'_>, id: &Text, txn: &TxnMetadata) -> Result<Offset, AppendError> {
+        let settled = self.by_id.get(id).map(|entry| entry.settled_markers(txn)).unwrap_or_default();
+        let positions = settled.iter().map(|(key, end)| records::to_last_marker_record(*key, Some(*end)));
+        let batch = positions.chain([records::to_record(id, Some(txn))]);
+        let mut writer = Writer::for_values(2 * (settled.len() + 1));
+        let encoded = batch.map(|record| LogRecord::from_encoded(record.encode(&mut writer)));
+        let offset = env.log.append_unlimited(encoded.collect::<Result<_, _>>()?)?;
+
+        if let Some(entry) = self.by_id.get_mut(id) {
+            for (key, end) in settled {
+                entry.unsaved_markers.0.remove(&key);
+                self.last_markers.0.insert(key, end);
+            }
+        }
         Ok(offset)
     }
 
@@ -180,7 +209,8 @@ impl TxnCoordinatorShard {
 
             // The Complete record lists no partitions, so take them from the Prepare record. They are the proof that
             // `hanging.rs` needs to commit a transaction in a partition that has lost its marker.
-            if let Some(decision) = previous.decision().filter(|it| it.is_commit && it.version >= TXN_VERSION_2) {
+            let completed = previous.decision().filter(|decision| entry.transaction.decision() != Some(*decision));
+            if let Some(decision) = completed.filter(|it| it.is_commit && it.version >= TXN_VERSION_2) {
                 entry.last_commit = Some((decision, previous.partitions.iter().map(TxnPartition::id).collect()));
             }
 
@@ -197,6 +227,7 @@ impl TxnCoordinatorShard {
             pending_markers: BTreeSet::new(),
             absent: Vec::new(),
             progress: DeferredProgress::default(),
+            unsaved_markers: LastMarkers::default(),
             last_commit: None,
             waiting: Vec::new(),
             due: None,
@@ -233,10 +264,12 @@ impl TxnCoordinatorShard {
             if entry.pending_markers.is_empty() {
                 entry.due = Some(env.now); // a log written by Kafka can hold a Prepare record with no partitions
             } else {
+                let partitions: Vec<PartitionId> = entry.pending_markers.iter().copied().collect();
                 env.markers.push(MarkerRequest {
                     transactional_id: id.clone(),
                     marker: decision.marker(env.coordinator_epoch),
-                    partitions: entry.pending_markers.iter().copied().collect(),
+                    previous: self.last_markers.find_all(decision.producer.id, &partitions),
+                    partitions,
                     after: Some(entry.written_at),
                 });
             }
@@ -345,12 +378,7 @@ fn marker_targets(image: &Image, txn: &TxnMetadata) -> BTreeSet<PartitionId> {
     targets
 }
 
-fn append_unlimited(env: &mut Env<'_>, id: &Text, txn: &TxnMetadata) -> Result<Offset, AppendError> {
-    let record = records::to_record(id, Some(txn)).encode(&mut Writer::new());
-    env.log.append_unlimited(LogRecord::from_encoded(record)?)
-}
-
-fn append(env: &mut Env<'_>, records: &[TransactionRecord]) -> Result<Offset, AppendError> {
+pub(super) fn append(env: &mut Env<'_>, records: &[TransactionRecord]) -> Result<Offset, AppendError> {
     let mut writer = Writer::for_values(2 * records.len());
     env.log.append(collect_batch(records.iter().map(|record| record.encode(&mut writer)))?)
 }

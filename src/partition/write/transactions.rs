@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::base::time::to_millis;
 use crate::log::{ProducerEntry, ProducerVisitor};
@@ -122,6 +122,19 @@ impl Partition {
     /// Returns whether this replica is the leader, and appended the batch at `offset` in its current leader epoch.
     pub(crate) fn is_in_own_epoch(&self, offset: Offset) -> bool {
         self.lock().is_in_own_epoch(offset)
+    }
+
+    /// Returns the end of a transaction's last batch, if this replica leads and an earlier leader appended that batch.
+    pub(crate) fn inherited_end(&self, open: &UnendedTransaction) -> Option<LogEnd> {
+        let state = self.lock();
+        let is_inherited = matches!(state.role, Role::Leading(_)) && !state.is_in_own_epoch(open.last_offset);
+        let epoch = state.log.epoch_at(open.last_offset).filter(|_| is_inherited)?;
+        Some(LogEnd { epoch, offset: open.last_offset.plus(1) })
+    }
+
+    /// Returns whether this leader has lost the marker of `open`, given where its producer's last marker was committed.
+    pub(crate) fn has_lost_marker(&self, open: &UnendedTransaction, last_marker: Option<LogEnd>) -> bool {
+        last_marker.is_some_and(|marker| self.inherited_end(open).is_some_and(|end| end < marker))
     }
 
     /// Returns the open transactions that have not written to this partition for a while, if this replica leads it.

@@ -17,7 +17,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use serde_json::Value;
 
 use super::create_topic;
-use super::transactions::{begin_with, produce_numbers, read_committed_through, txn_producer};
+use super::transactions::{begin_with, produce_numbers, read_committed_through, send, txn_producer};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::wire::{WireClient, now, produce_request};
@@ -54,6 +54,56 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one() {
     begin_with(&cluster.client(), "billing", TOPIC, "committed").commit_transaction(TIMEOUT).unwrap();
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
     assert_eq!(cluster.wait_for_event(1, "transaction.presumed_aborted")["producer_id"], producer_id);
+}
+
+/// librdkafka keeps its epoch from one transaction to the next.
+#[test]
+fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_in_the_same_epoch() {
+    // The partition either gets the next transaction's first batch, or has lost that too and gets only its marker.
+    for loses_next_batch in [false, true] {
+        let mut cluster = Cluster::start(1, &[]);
+        create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+        let producer = begin_with(&cluster.client(), "billing", TOPIC, "aborted");
+        let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
+        let without_marker = fs::read(&segment).unwrap();
+        producer.abort_transaction(TIMEOUT).unwrap();
+        wait_for_state(&cluster, "billing", "CompleteAbort");
+
+        producer.begin_transaction().unwrap();
+        if loses_next_batch {
+            send(&producer, TOPIC, "lost").unwrap();
+            producer.flush(TIMEOUT).unwrap();
+        }
+        cluster.kill(1);
+        fs::write(segment, without_marker).unwrap();
+        cluster.restart(1);
+        if !loses_next_batch {
+            send(&producer, TOPIC, "committed").unwrap();
+        }
+        producer.commit_transaction(TIMEOUT).unwrap();
+
+        produce_numbers(&cluster.client(), TOPIC, 0..1);
+        let expected = if loses_next_batch { vec!["0"] } else { vec!["0", "committed"] };
+        assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), expected);
+        cluster.wait_for_event(1, "transaction.presumed_aborted");
+    }
+}
+
+#[test]
+fn a_transaction_that_a_new_leader_inherits_continues_and_commits() {
+    let mut cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let producer = begin_with(&cluster.client(), "billing", TOPIC, "aborted");
+    producer.abort_transaction(TIMEOUT).unwrap();
+    producer.begin_transaction().unwrap();
+    for payload in ["first", "second"] {
+        send(&producer, TOPIC, payload).unwrap();
+        producer.flush(TIMEOUT).unwrap();
+        cluster.kill(1);
+        cluster.restart(1);
+    }
+    producer.commit_transaction(TIMEOUT).unwrap();
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "second"), ["first", "second"]);
 }
 
 #[test]

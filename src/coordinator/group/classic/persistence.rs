@@ -52,7 +52,7 @@ impl ClassicGroup {
         let value = GroupMetadataValue { generation, protocol: None, leader: None, ..value };
         let record = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: self.id.clone() }, Some(value));
         let record = LogRecord::from_encoded(record.encode(&mut Writer::new()))?;
-        self.written_at = Some(env.log.append_unlimited(record)?);
+        self.written_at = Some(env.log.append_unlimited(vec![record])?);
         Ok(())
     }
 

@@ -1,13 +1,16 @@
 //! Tests of the verdicts on transactions that a leader reports as open.
 
 use super::harness::*;
-use crate::base::ids::PartitionIndex;
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex};
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, Verdict};
 
 /// Checks a transaction in a partition of `orders`, and describes the verdict.
 fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index: i32) -> String {
-    let open = OpenTransaction { partition: (ORDERS, PartitionIndex(index)), producer };
+    check(shard, OpenTransaction { partition: (ORDERS, PartitionIndex(index)), producer, inherited_end: None })
+}
+
+fn check(shard: &mut TestShard, open: OpenTransaction) -> String {
     let end = shard.log.end();
     let Reply { response, after } = shard.with(|transactions, env| transactions.check_open(env, &[open]));
     match response.unwrap()[0] {
@@ -62,6 +65,59 @@ fn a_commit_without_an_epoch_bump_proves_nothing_about_an_open_transaction() {
     shard.send_end(3, ID, current, true);
     shard.write_markers();
     assert_eq!(verdict(&mut shard, current, 0), "abort in epoch 0");
+}
+
+#[test]
+fn a_marker_that_is_being_written_is_not_that_of_an_earlier_epoch() {
+    let mut shard = TestShard::new();
+    let first = shard.new_producer();
+    let second = first.bump();
+    shard.add(first, &[0]).unwrap();
+    shard.end(first, true).unwrap();
+    shard.write_markers();
+    shard.add(second, &[0]).unwrap();
+    shard.end(second, true).unwrap();
+
+    // Each verdict rewrites the Prepare record, which must not replace the proof of the first commit.
+    for _ in 0..2 {
+        assert_eq!(verdict(&mut shard, first, 0), "commit in epoch 1");
+    }
+    assert_eq!(verdict(&mut shard, second, 0), "Pending");
+}
+
+#[test]
+fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions() {
+    let mut shard = TestShard::new();
+    let producer = shard.new_producer();
+    let partition = (ORDERS, PartitionIndex(0));
+    let at = |epoch, offset| LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) };
+    let store_marker = |shard: &mut TestShard, end| {
+        let request = shard.markers[0].clone();
+        shard.transactions.on_markers_stored(&request.transactional_id, &request.marker, &[(partition, end)]);
+    };
+    shard.send_add(3, ID, producer, &[0], false);
+    shard.send_end(3, ID, producer, false);
+    store_marker(&mut shard, at(1, 10));
+    shard.write_markers();
+    shard.send_add(3, ID, producer, &[0], false);
+    shard.fail_over();
+
+    let open = |end| OpenTransaction { partition, producer, inherited_end: Some(end) };
+    assert_eq!(check(&mut shard, open(at(1, 9))), "abort in epoch 0");
+    assert_eq!(check(&mut shard, open(at(1, 11))), "Pending");
+    assert_eq!(check(&mut shard, open(at(2, 3))), "Pending", "a shorter log has been elected since");
+
+    // A marker that the next coordinator repeats must not be compared with its own position.
+    shard.send_end(3, ID, producer, true);
+    store_marker(&mut shard, at(1, 20));
+    check(&mut shard, open(at(1, 9)));
+    shard.fail_over();
+    assert_eq!(shard.markers[0].previous, [(partition, at(1, 10))].into());
+
+    shard.write_markers();
+    shard.advance(8 * DAY);
+    shard.fail_over();
+    assert!(shard.transactions.last_markers.0.is_empty(), "the positions should expire with their producer");
 }
 
 #[test]

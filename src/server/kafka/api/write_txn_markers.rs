@@ -26,8 +26,11 @@ pub(crate) async fn handle(
     context: Rc<RequestContext>,
     mut request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {
-    // A client selects topics by name. The topic id is an extension that only brokers may use.
-    request.markers.iter_mut().flat_map(|marker| &mut marker.topics).for_each(|topic| topic.topic_id = Uuid::ZERO);
+    // A client selects topics by name. The topic id and the previous markers are extensions that only brokers may use.
+    for topic in request.markers.iter_mut().flat_map(|marker| &mut marker.topics) {
+        topic.topic_id = Uuid::ZERO;
+        topic.previous_markers.clear();
+    }
     request.markers.iter_mut().for_each(dedup_partitions);
     let is_operator = context.access().is_granted(Operation::Alter, Resource::Cluster);
     let permission = if is_operator { Permission::cluster(Operation::Alter) } else { NEEDS };
