@@ -86,7 +86,7 @@ fn wait_until(condition: impl Fn() -> bool) {
 fn check_order(pools: &WorkerPools, worker_count: usize) {
     const JOBS: usize = 500;
     let workers: Vec<_> = (0..worker_count).map(|_| pools.add_worker("flush")).collect();
-    let histories: Vec<_> = workers.iter().map(|_| Arc::new(Mutex::new(Vec::new()))).collect();
+    let histories: Vec<_> = workers.iter().map(|_| Arc::new(std::sync::Mutex::new(Vec::new()))).collect();
     for number in 0..JOBS {
         for (worker, history) in workers.iter().zip(&histories) {
             let history = Arc::clone(history);
