@@ -1,5 +1,5 @@
 //! `dohle config list|explain|check`. These commands work without a running node, although `explain` prefers
-//! the values of a running cluster. `admin/configs.rs` has the other subcommands, which need one.
+//! the values of a running cluster. `admin_cli/configs.rs` has the other subcommands, which need one.
 
 use std::path::PathBuf;
 
