@@ -135,13 +135,13 @@ impl PostUnlock {
         self.watches.push(watch);
     }
 
-    pub(super) fn effect(&mut self, effect: PartitionEffect) {
+    pub(super) fn push(&mut self, effect: PartitionEffect) {
         self.effects.push(effect);
     }
 
     pub(super) fn report_disk_full(&mut self, partition: &Arc<Partition>, is_disk_full: &mut bool) {
         if !std::mem::replace(is_disk_full, true) {
-            self.effect(PartitionEffect::DiskFull(Arc::clone(partition)));
+            self.push(PartitionEffect::DiskFull(Arc::clone(partition)));
         }
     }
 
@@ -191,7 +191,7 @@ impl PostUnlock {
 
 impl Watches {
     /// Arranges for all waiting readers to be notified after the partition lock is released.
-    pub(super) fn fire(&mut self, after: &mut PostUnlock) {
-        self.take().for_each(|watch| after.wake(watch));
+    pub(super) fn fire(&mut self, effects: &mut PostUnlock) {
+        self.take().for_each(|watch| effects.wake(watch));
     }
 }

@@ -44,14 +44,14 @@ pub struct DeleteResult {
 impl Partition {
     /// Deletes the records before `offset`, or before the high watermark if `offset` is `None` (DeleteRecords).
     pub fn delete_before(self: &Arc<Self>, offset: Option<Offset>) -> Result<DeleteResult, PartitionError> {
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             let committed = state.role.as_leader(state.leader_hint)?.high_watermark();
             let before = offset.unwrap_or(committed);
             if before > committed {
                 return Err(PartitionError::OffsetOutOfRange);
             }
-            state.advance_log_start(self, before, after)?;
-            state.request_maintenance(self, after);
+            state.advance_log_start(self, before, effects)?;
+            state.request_maintenance(self, effects);
             Ok(DeleteResult { log_start: state.log.log_start(), replicated: state.wait_for_deletion(before) })
         })
     }
@@ -65,7 +65,7 @@ impl Partition {
     /// Starts a maintenance run. Enforces retention if it is due, and returns whether there are segments to delete.
     pub fn enforce_retention(self: &Arc<Self>) -> Result<bool, PartitionError> {
         let Moment { now, wall } = self.context.moment();
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             state.maintenance.run_requested = false;
             let is_check_due = state.maintenance.retention_check_at.take_if(|at| *at <= now).is_some();
             if is_check_due
@@ -74,16 +74,16 @@ impl Partition {
             {
                 let mut start = state.log.retention_start(&retention, leader.core.high_watermark(), wall)?;
                 if start == state.log.log_end() && start > state.log.log_start() {
-                    match state.roll(self, wall, after) {
+                    match state.roll(self, wall, effects) {
                         // cannot roll: keep this segment
                         Err(PartitionError::NoSpace) => start = state.log.active_base(),
                         rolled => rolled?,
                     }
                 }
-                state.advance_log_start(self, start, after)?;
+                state.advance_log_start(self, start, effects)?;
             }
             if state.log.is_all_deleted() {
-                match state.roll(self, wall, after) {
+                match state.roll(self, wall, effects) {
                     Err(PartitionError::NoSpace) => {} // a failed roll must not block deleting closed segments
                     rolled => rolled?,
                 }
@@ -152,7 +152,7 @@ impl Partition {
         let _flush_guard = self.lock_flush();
         self.flush_exclusively(|error| on_sync_failure(&error)).inspect_err(|_| {
             let now = self.context.now();
-            self.with_state(|state, after| state.settle_truncation(self, now, after));
+            self.with_state(|state, effects| state.settle_truncation(self, now, effects));
         })
     }
 
@@ -191,9 +191,9 @@ impl Partition {
     /// Advances the recovery point after a successful flush and notifies the replica state machine.
     pub fn finish_flush(self: &Arc<Self>, flush: &Flush) {
         let now = self.context.now();
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             state.log.finish_flush(flush);
-            state.settle_truncation(self, now, after);
+            state.settle_truncation(self, now, effects);
             let flushed_end = state.log.recovery_point().min(state.log.log_end());
             match &mut state.role {
                 Role::Leading(leader) => leader.core.on_flushed(flushed_end, now, &mut leader.effects),
@@ -205,26 +205,26 @@ impl Partition {
 
     /// Records that a write to the log failed because the disk is full.
     pub(crate) fn on_disk_full(self: &Arc<Self>) {
-        self.with_state(|state, after| after.report_disk_full(self, &mut state.is_disk_full));
+        self.with_state(|state, effects| effects.report_disk_full(self, &mut state.is_disk_full));
     }
 
     /// Resumes replication and flushing once the log directory has free space again.
     pub fn on_space_freed(self: &Arc<Self>) {
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             if std::mem::take(&mut state.is_disk_full) && matches!(state.role, Role::Following(_)) {
-                after.effect(PartitionEffect::Open(Arc::clone(self), 0));
+                effects.push(PartitionEffect::Open(Arc::clone(self), 0));
             }
-            state.flush_if_required(self, after);
+            state.flush_if_required(self, effects);
         });
     }
 
     /// Marks the log as failed after a flush error, because a later fsync could not prove that the data is on disk.
     pub(crate) fn on_failed_flush(self: &Arc<Self>, error: &LogError) {
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             state.log.fail(error);
             state.failure_reported = true;
             state.leader_hint = None;
-            state.resign(after);
+            state.resign(effects);
         });
     }
 
@@ -236,8 +236,8 @@ impl Partition {
         if has_backlog {
             self.flush_exclusively(drop)?;
         }
-        let flush = self.with_state(|state, after| {
-            state.resign(after);
+        let flush = self.with_state(|state, effects| {
+            state.resign(effects);
             state.follower().core.detach();
             state.write_snapshot();
             state.log.close()
@@ -304,9 +304,9 @@ impl Partition {
     /// Ends a compaction pass and requests another maintenance run. If the pass got stuck at a transaction whose marker
     /// is in the active segment, suspends compaction until that segment is rolled instead.
     pub fn finish_compaction(self: &Arc<Self>, pass: &Compaction, cleaned_to: Offset) {
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             if state.log.finish_compaction(pass, cleaned_to) {
-                state.request_maintenance(self, after);
+                state.request_maintenance(self, effects);
             } else {
                 state.maintenance.compaction_stalled_at = Some(state.log.active_base());
             }
@@ -336,7 +336,7 @@ impl PartitionInner {
         &mut self,
         partition: &Arc<Partition>,
         start: Offset,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
         if start <= self.log.log_start() {
             return Ok(());
@@ -345,8 +345,8 @@ impl PartitionInner {
         if let Role::Leading(leader) = &mut self.role {
             leader.core.on_log_start(start);
         }
-        self.wake_readers(after);
-        self.notify_followers(partition, after);
+        self.wake_readers(effects);
+        self.notify_followers(partition, effects);
         Ok(())
     }
 
@@ -354,11 +354,11 @@ impl PartitionInner {
         &mut self,
         partition: &Arc<Partition>,
         wall: WallMillis,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
         self.log.roll(wall)?;
         self.write_snapshot();
-        self.request_flush(partition, after);
+        self.request_flush(partition, effects);
         Ok(())
     }
 
@@ -376,38 +376,38 @@ impl PartitionInner {
     }
 
     /// Completes the DeleteRecords requests that all live replicas have now applied.
-    pub(crate) fn complete_deletions(&mut self, after: &mut PostUnlock) {
+    pub(crate) fn complete_deletions(&mut self, effects: &mut PostUnlock) {
         let Role::Leading(leader) = &mut self.role else { return };
         if leader.delete_waiters.is_empty() {
             return;
         }
         let low = leader.core.low_watermark();
         for waiter in leader.delete_waiters.extract_if(.., |waiter| waiter.before <= low) {
-            after.reply(waiter.done, Ok(()));
+            effects.reply(waiter.done, Ok(()));
         }
     }
 
     /// Marks the log as used, and requests maintenance unless a run is already scheduled.
-    pub(crate) fn mark_used(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(crate) fn mark_used(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         self.maintenance.used = true;
         if !self.maintenance.run_scheduled {
-            self.request_maintenance(partition, after);
+            self.request_maintenance(partition, effects);
         }
     }
 
     /// Makes sure that maintenance runs regularly while a transaction is open, so that the leader notices if it hangs.
-    pub(crate) fn watch_transactions(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(crate) fn watch_transactions(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         if !self.maintenance.runs_soon && self.producers.has_open_transaction() {
             self.maintenance.runs_soon = true;
-            self.request_maintenance(partition, after);
+            self.request_maintenance(partition, effects);
         }
     }
 
     /// Requests a maintenance run as soon as possible, unless one is already requested.
-    pub(crate) fn request_maintenance(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(crate) fn request_maintenance(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         self.maintenance.run_scheduled = true;
         if !std::mem::replace(&mut self.maintenance.run_requested, true) {
-            after.effect(PartitionEffect::Maintenance(Arc::clone(partition)));
+            effects.push(PartitionEffect::Maintenance(Arc::clone(partition)));
         }
     }
 
@@ -417,18 +417,18 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         rolled: bool,
         now: Millis,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) {
         let unflushed = self.log.log_end().0 - self.log.recovery_point().0;
         if rolled || self.must_flush() || unflushed >= self.settings.flush.records {
-            return self.request_flush(partition, after);
+            return self.request_flush(partition, effects);
         }
         if let Some(ms) = self.settings.flush.ms
             && self.maintenance.flush_at.is_none()
         {
             let at = now.plus(ms);
             self.maintenance.flush_at = Some(at);
-            after.effect(PartitionEffect::WakeAt(Arc::clone(partition), at));
+            effects.push(PartitionEffect::WakeAt(Arc::clone(partition), at));
         }
     }
 
@@ -440,16 +440,16 @@ impl PartitionInner {
 
     /// Requests a flush if `must_flush` is true and the log has unflushed records. Without this, records that an
     /// earlier process left in the page cache would stay unflushed and keep the replica out of the ISR.
-    pub(crate) fn flush_if_required(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(crate) fn flush_if_required(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         let is_flushed = self.log.recovery_point() >= self.log.log_end();
         if self.must_flush() && !is_flushed {
-            self.request_flush(partition, after);
+            self.request_flush(partition, effects);
         }
     }
 
-    pub(crate) fn request_flush(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(crate) fn request_flush(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         if !std::mem::replace(&mut self.maintenance.flush_requested, true) {
-            after.effect(PartitionEffect::Flush(Arc::clone(partition)));
+            effects.push(PartitionEffect::Flush(Arc::clone(partition)));
         }
     }
 }

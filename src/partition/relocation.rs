@@ -12,9 +12,9 @@ impl Partition {
     /// Marks the start or the end of a move. The log is not compacted in between. Waits for a running flush.
     pub(crate) fn set_moving(self: &Arc<Self>, is_moving: bool) {
         let _flush_guard = self.lock_flush();
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             state.log.set_moving(is_moving);
-            state.mark_used(self, after);
+            state.mark_used(self, effects);
         });
     }
 

@@ -333,9 +333,9 @@ impl PartitionInner {
     }
 
     /// Wakes the consumers that wait on this follower, because it may no longer be allowed to serve them.
-    pub(crate) fn wake_follower_readers(&mut self, after: &mut PostUnlock) {
+    pub(crate) fn wake_follower_readers(&mut self, effects: &mut PostUnlock) {
         if std::mem::take(&mut self.has_follower_readers) {
-            self.wake_readers(after);
+            self.wake_readers(effects);
         }
     }
 
@@ -348,18 +348,18 @@ impl PartitionInner {
     }
 
     /// Completes the produce requests and wakes the fetches that were waiting for the high watermark to advance.
-    pub(crate) fn on_high_watermark(&mut self, committed: Offset, after: &mut PostUnlock) {
-        self.commit_waiters.on_high_watermark(committed, |writer| after.reply(writer, Ok(())));
-        self.watches.fire(after);
+    pub(crate) fn on_high_watermark(&mut self, committed: Offset, effects: &mut PostUnlock) {
+        self.commit_waiters.on_high_watermark(committed, |writer| effects.reply(writer, Ok(())));
+        self.watches.fire(effects);
         if self.producers.on_high_watermark(committed) {
-            self.txn_watches.fire(after);
+            self.txn_watches.fire(effects);
         }
     }
 
     /// Wakes all fetches that are waiting for new records in this partition.
-    pub(crate) fn wake_readers(&mut self, after: &mut PostUnlock) {
-        self.watches.fire(after);
-        self.txn_watches.fire(after);
+    pub(crate) fn wake_readers(&mut self, effects: &mut PostUnlock) {
+        self.watches.fire(effects);
+        self.txn_watches.fire(effects);
     }
 
     /// Returns the list in which a fetch waits for new records. Fetches blocked by an open transaction have a separate

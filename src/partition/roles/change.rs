@@ -27,20 +27,20 @@ impl Partition {
         self: &Arc<Self>,
         act: impl FnOnce(&mut PartitionInner, &mut PostUnlock) -> T,
     ) -> T {
-        let mut after = PostUnlock::default();
+        let mut effects = PostUnlock::default();
         let result = {
             let mut state = self.lock();
-            let result = act(&mut state, &mut after);
-            state.run_effects(self, &mut after);
+            let result = act(&mut state, &mut effects);
+            state.run_effects(self, &mut effects);
             result
         };
-        after.run(&self.context.effects);
+        effects.run(&self.context.effects);
         result
     }
 
     /// Switches to the role that the metadata assigns. Applying the same role again has no effect.
     pub fn apply_role(self: &Arc<Self>, target_role: &TargetRole) -> Result<(), PartitionError> {
-        self.with_state(|state, after| state.apply_role(self, target_role, after))
+        self.with_state(|state, effects| state.apply_role(self, target_role, effects))
     }
 
     /// Applies new topic settings and the role atomically, so that a leader never combines settings and an ISR from
@@ -50,11 +50,11 @@ impl Partition {
         settings: TopicSettings,
         target_role: &TargetRole,
     ) -> Result<(), PartitionError> {
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             state.settings = settings;
             state.log.set_options(settings.log);
-            state.request_maintenance(self, after);
-            state.apply_role(self, target_role, after)
+            state.request_maintenance(self, effects);
+            state.apply_role(self, target_role, effects)
         })
     }
 
@@ -93,9 +93,9 @@ impl Partition {
     /// Handles the timer set by a [`PartitionEffect::WakeAt`].
     pub fn tick(self: &Arc<Self>) {
         let now = self.context.now();
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             if state.maintenance.flush_at.is_some_and(|at| at <= now) {
-                state.request_flush(self, after);
+                state.request_flush(self, effects);
             }
             if let Role::Leading(leader) = &mut state.role {
                 leader.core.tick(now, &mut leader.effects);
@@ -145,7 +145,7 @@ impl PartitionInner {
         &mut self,
         partition: &Arc<Partition>,
         target_role: &TargetRole,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
         // A replica cannot lead until its pending reset is done. See `truncation.rs`.
         if let Some(deferred_lead) = self.deferred_lead() {
@@ -158,42 +158,42 @@ impl PartitionInner {
 
         let context = &partition.context;
         let now = partition.context.now();
-        self.wake_follower_readers(after);
+        self.wake_follower_readers(effects);
         match target_role {
             TargetRole::Lead(assignment) => {
-                self.mark_used(partition, after);
-                self.become_leader(context.me, assignment, now, after)?;
-                self.watch_transactions(partition, after);
-                self.append_parked(partition, after);
+                self.mark_used(partition, effects);
+                self.become_leader(context.me, assignment, now, effects)?;
+                self.watch_transactions(partition, effects);
+                self.append_parked(partition, effects);
             }
             TargetRole::Follow(leadership) => {
                 if !self.producers.is_empty() {
-                    self.mark_used(partition, after); // schedules maintenance, which expires idle producers
+                    self.mark_used(partition, effects); // schedules maintenance, which expires idle producers
                 }
                 self.leader_hint = Some((leadership.leader, leadership.leader_epoch));
-                if self.step_down(after) {
+                if self.step_down(effects) {
                     self.is_disk_full = false; // an append that failed as leader must not block following
                 }
                 // Let pending consumer offset commits wait for their outcome. If they failed now, the client's retry
                 // could overwrite later commits that the new leader already has.
                 let awaits_outcome = *partition.name == *CONSUMER_OFFSETS.name && context.lease.is_held(now);
                 if !awaits_outcome {
-                    self.fail_commit_waiters(after);
+                    self.fail_commit_waiters(effects);
                 }
                 let follower = self.follower();
                 follower.core.follow(*leadership, &mut follower.effects);
-                self.reject_parked(after);
+                self.reject_parked(effects);
             }
             TargetRole::Wait => {
                 // The controller may now compare the replicas' logs. This log must stop growing, as leader and as
                 // follower, so that its report stays true until the election.
                 self.leader_hint = None;
-                self.resign(after);
+                self.resign(effects);
                 self.follower().core.detach();
-                self.reject_parked(after);
+                self.reject_parked(effects);
             }
         }
-        self.flush_if_required(partition, after);
+        self.flush_if_required(partition, effects);
         Ok(())
     }
 
@@ -202,7 +202,7 @@ impl PartitionInner {
         me: NodeId,
         assignment: &LeaderAssignment,
         now: Millis,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
         self.leader_hint = Some((me, assignment.leader_epoch));
 
@@ -214,7 +214,7 @@ impl PartitionInner {
                 return Ok(());
             }
             // Producers keep waiting for their commits, because the log is unchanged in the new epoch.
-            self.step_down(after);
+            self.step_down(effects);
         }
 
         // R14: record the new epoch at the log end offset before accepting any append. Followers find from that entry
@@ -225,21 +225,22 @@ impl PartitionInner {
         let Role::Following(follower) = std::mem::replace(&mut self.role, Role::Changing) else {
             unreachable!("a replica that is not the leader must be a follower")
         };
-        let mut effects = LeaderEffects::new();
-        let core = follower.core.lead(me, assignment, self.settings.policy, now, &mut effects);
-        self.role = Role::Leading(LeaderState { core, effects, streams: Vec::new(), delete_waiters: Vec::new() });
+        let mut pending = LeaderEffects::new();
+        let core = follower.core.lead(me, assignment, self.settings.policy, now, &mut pending);
+        self.role =
+            Role::Leading(LeaderState { core, effects: pending, streams: Vec::new(), delete_waiters: Vec::new() });
         Ok(())
     }
 
     /// Steps down if this replica is the leader, and fails the produce requests that are waiting for a commit.
-    pub(in crate::partition) fn resign(&mut self, after: &mut PostUnlock) {
-        self.step_down(after);
-        self.fail_commit_waiters(after);
+    pub(in crate::partition) fn resign(&mut self, effects: &mut PostUnlock) {
+        self.step_down(effects);
+        self.fail_commit_waiters(effects);
     }
 
     /// Switches from leader to follower, and returns whether this replica was the leader. Records that are not
     /// committed yet may still be committed by the next leader.
-    pub(in crate::partition) fn step_down(&mut self, after: &mut PostUnlock) -> bool {
+    pub(in crate::partition) fn step_down(&mut self, effects: &mut PostUnlock) -> bool {
         if !matches!(self.role, Role::Leading(_)) {
             return false;
         }
@@ -249,35 +250,35 @@ impl PartitionInner {
         self.role = Role::follower(leader.core.resign());
         let error = self.resigned_error();
         for DeleteWaiter { done, .. } in leader.delete_waiters {
-            after.reply(done, Err(error.clone()));
+            effects.reply(done, Err(error.clone()));
         }
-        self.wake_readers(after);
-        leader.streams.iter().for_each(|stream| after.reject_stream(stream.id));
+        self.wake_readers(effects);
+        leader.streams.iter().for_each(|stream| effects.reject_stream(stream.id));
         true
     }
 
     /// Fails the produce requests that are waiting for a commit, so that their clients look for the new leader.
-    pub(in crate::partition) fn fail_commit_waiters(&mut self, after: &mut PostUnlock) {
+    pub(in crate::partition) fn fail_commit_waiters(&mut self, effects: &mut PostUnlock) {
         let error = self.resigned_error();
-        self.commit_waiters.drain(|waiter| after.reply(waiter, Err(error.clone())));
+        self.commit_waiters.drain(|waiter| effects.reply(waiter, Err(error.clone())));
     }
 
     pub(in crate::partition) fn resigned_error(&self) -> PartitionError {
         PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Resigned }
     }
 
-    /// Runs the state machine's pending effects. Effects that must not run under the lock are queued in `after`.
-    pub(in crate::partition) fn run_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
-        self.run_leader_effects(partition, after);
-        self.run_follower_effects(partition, after);
-        self.complete_deletions(after);
-        self.report_failed_log(partition, after);
+    /// Runs the state machine's pending effects. Those that must not run under the lock are queued in `effects`.
+    pub(in crate::partition) fn run_effects(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
+        self.run_leader_effects(partition, effects);
+        self.run_follower_effects(partition, effects);
+        self.complete_deletions(effects);
+        self.report_failed_log(partition, effects);
     }
 
     /// If the log has failed and this is not reported yet, tells the broker so that another replica can take over.
-    fn report_failed_log(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    fn report_failed_log(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         if let Some(cause) = self.log.failure_reason().filter(|_| !self.failure_reported) {
-            after.effect(PartitionEffect::LogFailed(Arc::clone(partition), Arc::clone(cause)));
+            effects.push(PartitionEffect::LogFailed(Arc::clone(partition), Arc::clone(cause)));
             self.failure_reported = true;
         }
     }

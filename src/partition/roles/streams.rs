@@ -53,7 +53,7 @@ impl Partition {
         queue: &Arc<SendQueue>,
     ) -> (OpenResponse, Vec<EpochStart>) {
         let now = self.context.now();
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             let Role::Leading(leader) = &mut state.role else { return (OpenResponse::NotLeader, Vec::new()) };
             let opened = leader.core.on_open(from, open, &LogEpochs(&state.log), now, &mut leader.effects);
             let OpenResponse::Ok { high_watermark, log_start } = opened else { return (opened, Vec::new()) };
@@ -71,16 +71,16 @@ impl Partition {
 
             // The follower does not request records. If it is behind, queue the stream now, because there may be no
             // further append to do so.
-            state.notify_followers(self, after);
+            state.notify_followers(self, effects);
             (opened, state.log.epochs_from(open.log_end))
         })
     }
 
     pub(crate) fn on_ack(self: &Arc<Self>, from: NodeId, ack: &Ack) {
         let now = self.context.now();
-        self.with_state(|state, after| match &mut state.role {
+        self.with_state(|state, effects| match &mut state.role {
             Role::Leading(leader) => leader.core.on_ack(from, ack, now, &mut leader.effects),
-            _ => after.reject_stream(ack.stream),
+            _ => effects.reject_stream(ack.stream),
         });
     }
 
@@ -173,7 +173,7 @@ impl Partition {
 
     /// Notes that all records before `end` were sent on `stream`, and queues the stream again if it has more to send.
     pub(crate) fn mark_sent(self: &Arc<Self>, stream: StreamId, end: Offset) {
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             if let Role::Leading(leader) = &mut state.role
                 && let Some(open) = leader.streams.iter_mut().find(|open| open.id == stream)
             {
@@ -182,7 +182,7 @@ impl Partition {
             }
 
             // An append during the read found the stream already queued and did nothing, so look for its records now.
-            state.notify_followers(self, after);
+            state.notify_followers(self, effects);
         });
     }
 
@@ -208,11 +208,11 @@ impl Partition {
     /// Returns the `Open` request to send to the leader for `stream`, or `None` if no stream should be opened now.
     /// The stream's acknowledgements go to `acks`.
     pub fn open(self: &Arc<Self>, stream: StreamId, acks: Arc<dyn AckSink>) -> Option<OpenRequest> {
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             // An earlier truncation must be durable before new records follow it. Until then, a power loss can bring
             // back the records that it removed.
             let can_follow = matches!(state.role, Role::Following(_)) && !state.is_disk_full;
-            if !can_follow || state.defer_open(self, after) {
+            if !can_follow || state.defer_open(self, effects) {
                 return None;
             }
 
@@ -248,14 +248,14 @@ impl Partition {
         batches: &[Batch],
     ) -> Result<(), PartitionError> {
         let moment = self.context.moment();
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             let Role::Following(follower) = &mut state.role else { return Ok(()) };
 
             // The state machine accepts only records that come from the current leader epoch and stream, and that start
             // at the log end (R4). Any others could make this log differ from the leader's.
             if follower.core.on_data(data, &mut follower.effects) == DataAction::Append {
                 let appended = state.log.append_as_follower(batches, moment.wall);
-                state.on_appended(self, appended, batches, marks, moment, after)?;
+                state.on_appended(self, appended, batches, marks, moment, effects)?;
             }
             Ok(())
         })
@@ -281,7 +281,7 @@ impl Partition {
 
 impl PartitionInner {
     /// Adds every stream that has unsent records or watermarks to its connection's send queue.
-    pub(crate) fn notify_followers(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(crate) fn notify_followers(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         let marks = self.watermarks();
         let Role::Leading(leader) = &mut self.role else { return };
         let end = self.log.log_end();
@@ -291,46 +291,46 @@ impl PartitionInner {
         for open in leader.streams.iter_mut().filter(|open| !open.is_queued) {
             if open.sent_end < end {
                 open.is_queued = true;
-                after.send_records(open, partition);
+                effects.send_records(open, partition);
             } else if open.sent != marks && !open.are_marks_queued {
                 open.are_marks_queued = true;
-                after.send_watermarks(open, partition);
+                effects.send_watermarks(open, partition);
             }
         }
     }
 
-    pub(crate) fn run_leader_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(crate) fn run_leader_effects(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         let Role::Leading(leader) = &mut self.role else {
             // Consumers and standby coordinators read from a follower through the page cache.
             return self.tail.limit(&mut self.log, 0);
         };
-        let mut effects = std::mem::take(&mut leader.effects);
-        for effect in effects.drain(..) {
-            self.run_leader_effect(partition, effect, after);
+        let mut pending = std::mem::take(&mut leader.effects);
+        for effect in pending.drain(..) {
+            self.run_leader_effect(partition, effect, effects);
         }
         if let Role::Leading(leader) = &mut self.role {
-            leader.effects = effects; // reuse the allocation
+            leader.effects = pending; // reuse the allocation
             self.log.evict_committed_tail(leader.core.high_watermark(), MAX_COMMITTED_TAIL_BYTES);
             let max_bytes = if leader.streams.is_empty() { MAX_COMMITTED_TAIL_BYTES } else { usize::MAX };
             self.tail.limit(&mut self.log, max_bytes);
         }
     }
 
-    fn run_leader_effect(&mut self, partition: &Arc<Partition>, effect: LeaderEffect, after: &mut PostUnlock) {
+    fn run_leader_effect(&mut self, partition: &Arc<Partition>, effect: LeaderEffect, effects: &mut PostUnlock) {
         match effect {
             LeaderEffect::HighWatermark(committed) => {
-                self.on_high_watermark(committed, after);
-                self.notify_followers(partition, after);
+                self.on_high_watermark(committed, effects);
+                self.notify_followers(partition, effects);
             }
             LeaderEffect::ProposeIsr(proposal) => {
-                after.effect(PartitionEffect::Propose(Arc::clone(partition), proposal));
+                effects.push(PartitionEffect::Propose(Arc::clone(partition), proposal));
             }
-            LeaderEffect::WakeAt(at) => after.effect(PartitionEffect::WakeAt(Arc::clone(partition), at)),
+            LeaderEffect::WakeAt(at) => effects.push(PartitionEffect::WakeAt(Arc::clone(partition), at)),
             LeaderEffect::RejectStream(stream) => {
                 if let Role::Leading(leader) = &mut self.role {
                     leader.streams.retain(|open| open.id != stream);
                 }
-                after.reject_stream(stream);
+                effects.reject_stream(stream);
             }
         }
     }
@@ -342,32 +342,32 @@ impl PartitionInner {
         }
     }
 
-    pub(crate) fn run_follower_effects(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(crate) fn run_follower_effects(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         // Running an effect can report back to the state machine, which may then add further effects.
         while let Role::Following(follower) = &mut self.role
             && !follower.effects.is_empty()
         {
             for effect in std::mem::take(&mut follower.effects) {
-                self.run_follower_effect(partition, effect, after);
+                self.run_follower_effect(partition, effect, effects);
             }
         }
     }
 
-    fn run_follower_effect(&mut self, partition: &Arc<Partition>, effect: FollowerEffect, after: &mut PostUnlock) {
+    fn run_follower_effect(&mut self, partition: &Arc<Partition>, effect: FollowerEffect, effects: &mut PostUnlock) {
         match effect {
             FollowerEffect::OpenAfter { ms } => {
-                self.wake_follower_readers(after);
-                after.effect(PartitionEffect::Open(Arc::clone(partition), ms));
+                self.wake_follower_readers(effects);
+                effects.push(PartitionEffect::Open(Arc::clone(partition), ms));
             }
             // A truncation or reset runs later, on a worker. Its offset is valid only for the current leader, so it
             // carries the leader epoch and is skipped if that has changed by then.
             FollowerEffect::Truncate { to } => {
                 let Some((_, epoch)) = self.leader_hint else { return };
-                after.effect(PartitionEffect::Truncate(Arc::clone(partition), to, epoch));
+                effects.push(PartitionEffect::Truncate(Arc::clone(partition), to, epoch));
             }
             FollowerEffect::RestartAt { log_start } => {
                 let Some((_, epoch)) = self.leader_hint else { return };
-                after.effect(PartitionEffect::ResetLog(Arc::clone(partition), log_start, epoch));
+                effects.push(PartitionEffect::ResetLog(Arc::clone(partition), log_start, epoch));
             }
             FollowerEffect::WarnCommittedTruncated { from, diverged_at, high_watermark } => tracing::warn!(
                 event = "log.truncated_below_high_watermark",
@@ -375,18 +375,18 @@ impl PartitionInner {
                 records = high_watermark.0 - from.0, %from, %diverged_at, %high_watermark,
                 "truncating committed records after an unclean leader election"
             ),
-            FollowerEffect::Ack(ack) => after.acknowledge(self.follower().acks.as_ref(), ack),
+            FollowerEffect::Ack(ack) => effects.acknowledge(self.follower().acks.as_ref(), ack),
             // Producers from this replica's time as leader may still be waiting for a commit.
             FollowerEffect::HighWatermark(committed) => {
-                self.on_high_watermark(committed, after);
+                self.on_high_watermark(committed, effects);
             }
             FollowerEffect::LogStart(log_start) => {
                 self.follow_log_start(log_start);
                 if self.log.has_deletable_segments() || self.log.is_all_deleted() {
-                    self.request_maintenance(partition, after);
+                    self.request_maintenance(partition, effects);
                 }
             }
-            FollowerEffect::Fault(fault) => after.effect(PartitionEffect::Fault(Arc::clone(partition), fault)),
+            FollowerEffect::Fault(fault) => effects.push(PartitionEffect::Fault(Arc::clone(partition), fault)),
         }
     }
 

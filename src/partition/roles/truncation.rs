@@ -53,11 +53,11 @@ impl Partition {
         // Check again, because the lock was released for the checkpoint. If the leader has changed since, these records
         // may be needed, and this replica may even be the leader.
         let moment = self.context.moment();
-        let is_truncated = self.with_state(|state, after| {
+        let is_truncated = self.with_state(|state, effects| {
             if !state.needs_truncation(to, epoch) {
                 return Ok(false);
             }
-            state.apply_truncation(to, moment, after).map(|()| true)
+            state.apply_truncation(to, moment, effects).map(|()| true)
         })?;
 
         // Until the flush, a power loss can bring the removed records back, so the follower opens no stream before it.
@@ -94,11 +94,11 @@ impl Partition {
         // Empty the log and take up a deferred leadership under one lock, so that no append comes in between. The
         // replica leads even if the reset has failed, because `apply_role` has already accepted that role.
         let moment = self.context.moment();
-        let changed = self.with_state(|state, after| {
+        let changed = self.with_state(|state, effects| {
             let pending = state.truncation.as_mut().and_then(|truncation| truncation.reset.take());
-            let emptied = checkpointed.and_then(|()| state.apply_reset(at, moment, after));
+            let emptied = checkpointed.and_then(|()| state.apply_reset(at, moment, effects));
             let led = match pending.and_then(|pending| pending.deferred_lead) {
-                Some(assignment) => state.apply_role(self, &TargetRole::Lead(assignment), after),
+                Some(assignment) => state.apply_role(self, &TargetRole::Lead(assignment), effects),
                 None => Ok(()),
             };
             emptied.and(led)
@@ -124,7 +124,7 @@ impl Partition {
         let report_failure = |error| self.context.effects.push([PartitionEffect::DiskFailed(Arc::clone(self), error)]);
         let flushed = changed.and_then(|()| self.flush_exclusively(report_failure));
         let now = self.context.now();
-        self.with_state(|state, after| state.settle_truncation(self, now, after));
+        self.with_state(|state, effects| state.settle_truncation(self, now, effects));
         flushed
     }
 
@@ -151,9 +151,9 @@ impl PartitionInner {
 
     /// Returns whether the follower must wait for a truncation or reset to become durable before it opens a stream.
     /// If so, `settle_truncation` tells it when to try again.
-    pub(crate) fn defer_open(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) -> bool {
+    pub(crate) fn defer_open(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) -> bool {
         if self.log.has_unsynced_truncation() {
-            self.request_flush(partition, after);
+            self.request_flush(partition, effects);
         } else if self.pending_reset().is_none() {
             return false;
         }
@@ -163,23 +163,23 @@ impl PartitionInner {
 
     /// Lets the follower replicate again if its truncation is durable, and otherwise schedules another flush. Call this
     /// after every flush, including one that failed.
-    pub(crate) fn settle_truncation(&mut self, partition: &Arc<Partition>, now: Millis, after: &mut PostUnlock) {
+    pub(crate) fn settle_truncation(&mut self, partition: &Arc<Partition>, now: Millis, effects: &mut PostUnlock) {
         if self.log.has_unsynced_truncation() {
             let retry_at = now + FLUSH_RETRY;
             let can_flush = self.log.failure_reason().is_none() && !self.log.is_removed();
             if can_flush && self.maintenance.flush_at.is_none_or(|at| at > retry_at) {
                 self.maintenance.flush_at = Some(retry_at);
-                after.effect(PartitionEffect::WakeAt(Arc::clone(partition), retry_at));
+                effects.push(PartitionEffect::WakeAt(Arc::clone(partition), retry_at));
             }
         } else if self.pending_reset().is_none() {
             let is_open_deferred = self.truncation.take().is_some_and(|truncation| truncation.is_open_deferred);
             if is_open_deferred && matches!(self.role, Role::Following(_)) {
-                after.effect(PartitionEffect::Open(Arc::clone(partition), 0));
+                effects.push(PartitionEffect::Open(Arc::clone(partition), 0));
             }
         }
     }
 
-    fn apply_truncation(&mut self, to: Offset, moment: Moment, after: &mut PostUnlock) -> Result<(), PartitionError> {
+    fn apply_truncation(&mut self, to: Offset, moment: Moment, effects: &mut PostUnlock) -> Result<(), PartitionError> {
         self.truncations += 1;
         self.log.truncate_to(to)?;
 
@@ -191,15 +191,15 @@ impl PartitionInner {
         // Other records will take the removed offsets. A request that still waited for them would be acknowledged when
         // those are committed.
         let truncated = PartitionError::NotLeader { leader: self.leader_hint, reason: NotLeaderReason::Truncated };
-        self.commit_waiters.on_truncated(end, |writer| after.reply(writer, Err(truncated.clone())));
+        self.commit_waiters.on_truncated(end, |writer| effects.reply(writer, Err(truncated.clone())));
 
         let follower = self.follower();
         follower.core.on_truncated(end, &mut follower.effects);
         Ok(())
     }
 
-    fn apply_reset(&mut self, at: Offset, moment: Moment, after: &mut PostUnlock) -> Result<(), PartitionError> {
-        self.fail_commit_waiters(after);
+    fn apply_reset(&mut self, at: Offset, moment: Moment, effects: &mut PostUnlock) -> Result<(), PartitionError> {
+        self.fail_commit_waiters(effects);
         self.truncations += 1;
         self.log.truncate_fully_and_start_at(at, moment.wall)?;
         self.producers = ProducerLoader::new(moment).producers;

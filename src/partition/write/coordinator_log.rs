@@ -81,14 +81,14 @@ impl Partition {
         check: fn(&PartitionInner, &Batch) -> Result<(), PartitionError>,
     ) -> Result<Offset, PartitionError> {
         let moment = self.context.moment();
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             state.check_leader_in(self, epoch, moment.now)?;
             check(state, &batch)?;
             state.producers.check_epoch(batch.header().producer_id, batch.header().producer_epoch)?;
             if batch.header().base_sequence != NO_SEQUENCE {
                 batch.set_base_sequence(NO_SEQUENCE); // so followers and later leaders skip sequence validation too
             }
-            let (_, last) = state.append(self, slice::from_mut(&mut batch), epoch, moment, after)?;
+            let (_, last) = state.append(self, slice::from_mut(&mut batch), epoch, moment, effects)?;
             Ok(last)
         })
     }

@@ -28,7 +28,7 @@ impl Partition {
     ///
     /// The commit receiver in the result has no deadline. The API handler enforces the request timeout.
     pub fn produce(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<AppendResult, PartitionError> {
-        self.with_state(|state, after| state.produce(self, &mut batches, acks, after))
+        self.with_state(|state, effects| state.produce(self, &mut batches, acks, effects))
     }
 
     /// Like `produce`, but for batches from several requests. Returns one result per batch, in order.
@@ -37,7 +37,7 @@ impl Partition {
         mut batches: Vec<Batch>,
         acks: Acks,
     ) -> Vec<Result<AppendResult, PartitionError>> {
-        self.with_state(|state, after| state.produce_each(self, &mut batches, acks, after))
+        self.with_state(|state, effects| state.produce_each(self, &mut batches, acks, effects))
     }
 
     /// Returns whether the leader may have just failed. If so, requests should wait for the election rather than fail.
@@ -52,13 +52,13 @@ impl Partition {
 
     /// Appends the batches now if this replica is the leader. Otherwise queues them until it becomes the leader.
     pub fn park(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<ParkedAppend, PartitionError> {
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             let (reply, outcome) = oneshot::channel();
             state.parked.last_id += 1;
             let id = state.parked.last_id;
             if matches!(state.role, Role::Leading(_)) {
-                let result = state.produce_parked(self, &mut batches, acks, after);
-                after.reply_parked(reply, result);
+                let result = state.produce_parked(self, &mut batches, acks, effects);
+                effects.reply_parked(reply, result);
             } else {
                 let bytes: usize = batches.iter().map(Batch::size).sum();
                 if state.parked.bytes + bytes > MAX_PARKED_BYTES {
@@ -91,12 +91,12 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         batches: &mut [Batch],
         acks: Acks,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<AppendResult, PartitionError> {
         let moment = partition.context.moment();
         let (epoch, verdict) = self.validate_append(partition, batches, acks, moment.now)?;
         let (base, last) = match verdict {
-            BatchCheck::Append => self.append(partition, batches, epoch, moment, after)?,
+            BatchCheck::Append => self.append(partition, batches, epoch, moment, effects)?,
             BatchCheck::Duplicate { base_offset, last_offset, .. } => (base_offset, last_offset),
             BatchCheck::OutOfOrderSequence { expected } => {
                 return Err(PartitionError::OutOfOrderSequence { expected: expected.0 });
@@ -113,9 +113,9 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         batches: &mut [Batch],
         acks: Acks,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Vec<Result<AppendResult, PartitionError>> {
-        if batches.len() > 1 && self.append_together(partition, batches, acks, after) {
+        if batches.len() > 1 && self.append_together(partition, batches, acks, effects) {
             let appended = batches.iter().map(|batch| {
                 let header = batch.header();
                 Ok(self.append_result(header.base_offset, header.last_offset(), Some(batch), acks))
@@ -129,7 +129,7 @@ impl PartitionInner {
             if let Some((_, rejection)) = retriable.iter().find(|(id, _)| Some(*id) == producer) {
                 self.check_order(batch).map_err(|_| PartitionError::clone(rejection))?;
             }
-            let result = self.produce(partition, slice::from_mut(batch), acks, after);
+            let result = self.produce(partition, slice::from_mut(batch), acks, effects);
             let rejection = result.as_ref().err().filter(|error| error.code().is_retriable());
             retriable.extend(producer.zip(rejection.cloned()));
             result
@@ -143,7 +143,7 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         batches: &mut [Batch],
         acks: Acks,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> bool {
         let moment = partition.context.moment();
         let bytes: usize = batches.iter().map(Batch::size).sum();
@@ -155,7 +155,7 @@ impl PartitionInner {
             return false;
         };
         let was_full = self.is_disk_full;
-        let is_done = self.append(partition, batches, epoch, moment, after).is_ok();
+        let is_done = self.append(partition, batches, epoch, moment, effects).is_ok();
         if !is_done {
             self.is_disk_full = was_full; // some of the batches may still fit individually
         }
@@ -209,7 +209,7 @@ impl PartitionInner {
         batches: &mut [Batch],
         epoch: LeaderEpoch,
         moment: Moment,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<(Offset, Offset), PartitionError> {
         // Leave any remaining disk space for checkpoints, without which no segment can be deleted.
         if self.is_disk_full {
@@ -217,9 +217,9 @@ impl PartitionInner {
         }
         let marks = self.watermarks();
         let appended = self.log.append(batches, epoch, moment.wall);
-        let appended = self.on_appended(partition, appended, batches, marks, moment, after)?;
+        let appended = self.on_appended(partition, appended, batches, marks, moment, effects)?;
         partition.traffic.on_append(batches);
-        self.watch_transactions(partition, after);
+        self.watch_transactions(partition, effects);
         Ok((appended.base, appended.last))
     }
 
@@ -235,13 +235,13 @@ impl PartitionInner {
     }
 
     /// Appends the batches that were queued during the leader election, ahead of any new request.
-    pub(crate) fn append_parked(&mut self, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    pub(crate) fn append_parked(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         for QueuedAppend { mut batches, acks, reply: outcome, .. } in std::mem::take(&mut self.parked.queue) {
-            let result = self.produce_parked(partition, &mut batches, acks, after);
-            after.reply_parked(outcome, result);
+            let result = self.produce_parked(partition, &mut batches, acks, effects);
+            effects.reply_parked(outcome, result);
         }
         self.parked.bytes = 0;
-        self.wake_readers(after);
+        self.wake_readers(effects);
     }
 
     fn produce_parked(
@@ -249,10 +249,10 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         batches: &mut [Batch],
         acks: Acks,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<AppendResult, PartitionError> {
         batches.first().map_or(Ok(()), |batch| self.check_order(batch))?;
-        self.produce(partition, batches, acks, after)
+        self.produce(partition, batches, acks, effects)
     }
 
     /// Rejects a batch that could overtake earlier batches of its producer.
@@ -274,13 +274,13 @@ impl PartitionInner {
     }
 
     /// Rejects the appends that were queued during the leader election, because this replica did not win.
-    pub(crate) fn reject_parked(&mut self, after: &mut PostUnlock) {
+    pub(crate) fn reject_parked(&mut self, effects: &mut PostUnlock) {
         let Err(error) = self.role.as_leader(self.leader_hint).map(drop) else { return };
         for QueuedAppend { reply: outcome, .. } in std::mem::take(&mut self.parked.queue) {
-            after.reply_parked(outcome, Err(error.clone()));
+            effects.reply_parked(outcome, Err(error.clone()));
         }
         self.parked.bytes = 0;
-        self.wake_readers(after);
+        self.wake_readers(effects);
     }
 
     /// Updates the partition after an attempt to append `batches`. `marks` holds the high watermark and log start
@@ -292,9 +292,9 @@ impl PartitionInner {
         batches: &[Batch],
         marks: Watermarks,
         moment: Moment,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<AppendInfo, PartitionError> {
-        let appended = appended.inspect_err(|error| self.on_failed_append(error, partition, after))?;
+        let appended = appended.inspect_err(|error| self.on_failed_append(error, partition, effects))?;
         if appended.rolled {
             self.write_snapshot_at(appended.base);
         }
@@ -305,29 +305,29 @@ impl PartitionInner {
             Role::Following(follower) => follower.core.on_appended(end, marks, &mut follower.effects),
             Role::Changing => {}
         }
-        self.mark_used(partition, after);
+        self.mark_used(partition, effects);
         if appended.snapshot_due {
             self.write_snapshot();
         }
         if appended.rolled {
-            self.request_maintenance(partition, after);
+            self.request_maintenance(partition, effects);
         }
-        self.flush_after_append(partition, appended.rolled, moment.now, after);
-        self.notify_followers(partition, after);
+        self.flush_after_append(partition, appended.rolled, moment.now, effects);
+        self.notify_followers(partition, effects);
         Ok(appended)
     }
 
     /// Handles a failed append. An I/O error marks the log directory as failed, because the state of the data on disk
     /// is unknown. If the disk is merely full, this sets `is_disk_full` and reports the problem once.
-    fn on_failed_append(&mut self, error: &LogError, partition: &Arc<Partition>, after: &mut PostUnlock) {
+    fn on_failed_append(&mut self, error: &LogError, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         match error {
             LogError::Io { path, source } => {
                 let path = path.clone();
                 let source = io::Error::new(source.kind(), source.to_string());
-                after.effect(PartitionEffect::DiskFailed(Arc::clone(partition), LogError::Io { path, source }));
+                effects.push(PartitionEffect::DiskFailed(Arc::clone(partition), LogError::Io { path, source }));
                 self.failure_reported = true;
             }
-            error if error.is_retriable() => after.report_disk_full(partition, &mut self.is_disk_full),
+            error if error.is_retriable() => effects.report_disk_full(partition, &mut self.is_disk_full),
             _ => {}
         }
     }

@@ -47,7 +47,7 @@ impl Partition {
         marker: &TransactionMarker,
     ) -> Result<(LeaderEpoch, Offset), PartitionError> {
         let moment = self.context.moment();
-        self.with_state(|state, after| state.append_marker_as_leader(self, marker, moment, after))
+        self.with_state(|state, effects| state.append_marker_as_leader(self, marker, moment, effects))
     }
 
     /// Like `append_marker`, but fails with `UnknownTransaction` if the transaction has ended or has grown since `open`
@@ -58,13 +58,13 @@ impl Partition {
         marker: &TransactionMarker,
     ) -> Result<(LeaderEpoch, Offset), PartitionError> {
         let moment = self.context.moment();
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             // The outcome was decided without the partition's lock. A batch that has arrived since may belong to a
             // transaction that is still ongoing, which this marker must not end.
             if state.producers.open_transaction(open.producer) != Some(open) {
                 return Err(PartitionError::UnknownTransaction);
             }
-            state.append_marker_as_leader(self, marker, moment, after)
+            state.append_marker_as_leader(self, marker, moment, effects)
         })
     }
 
@@ -76,9 +76,9 @@ impl Partition {
         marker: &TransactionMarker,
     ) -> Result<Offset, PartitionError> {
         let moment = self.context.moment();
-        self.with_state(|state, after| {
+        self.with_state(|state, effects| {
             state.check_leader_in(self, epoch, moment.now)?;
-            state.append_marker(self, marker, epoch, moment, after)
+            state.append_marker(self, marker, epoch, moment, effects)
         })
     }
 
@@ -168,12 +168,12 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         marker: &TransactionMarker,
         moment: Moment,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<(LeaderEpoch, Offset), PartitionError> {
         let leader = self.active_leader(partition, moment.now)?;
         leader.may_append(Acks::All)?;
         let epoch = leader.leader_epoch();
-        Ok((epoch, self.append_marker(partition, marker, epoch, moment, after)?))
+        Ok((epoch, self.append_marker(partition, marker, epoch, moment, effects)?))
     }
 
     fn append_marker(
@@ -182,11 +182,11 @@ impl PartitionInner {
         marker: &TransactionMarker,
         epoch: LeaderEpoch,
         moment: Moment,
-        after: &mut PostUnlock,
+        effects: &mut PostUnlock,
     ) -> Result<Offset, PartitionError> {
         self.producers.check_marker(marker)?;
         let mut batch = marker.batch(moment.wall);
-        let (at, _) = self.append(partition, slice::from_mut(&mut batch), epoch, moment, after)?;
+        let (at, _) = self.append(partition, slice::from_mut(&mut batch), epoch, moment, effects)?;
         Ok(at)
     }
 
