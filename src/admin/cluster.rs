@@ -129,7 +129,7 @@ impl Cluster for ClusterService {
         let finalized = UpgradeStatus { feature_level: level, nodes };
         let level = level.try_into().unwrap_or(i16::MAX);
         let updates = vec![FeatureUpdate { feature: DOHLE_VERSION.to_owned(), level, is_downgrade: false }];
-        let command = Command::UpdateFeatures(UpdateFeatures { updates, validate_only: false });
+        let command = Command::UpdateFeatures(UpdateFeatures { updates });
         let validate_only = request.get_ref().validate_only;
         self.node.submit_or_validate(command, &origin(&request, "Cluster/FinalizeUpgrade"), validate_only).await?;
         Ok(Response::new(if validate_only { finalized } else { self.upgrade_status().await? }))

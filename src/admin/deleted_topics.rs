@@ -62,7 +62,8 @@ impl DeletedTopics for DeletedTopicsService {
             }
             _ => status,
         };
-        self.node.submit(&Command::RestoreTopic { topic, validate_only }, &origin).await.map_err(hide_name)?;
+        let command = Command::RestoreTopic { topic };
+        self.node.submit_or_validate(command, &origin, validate_only).await.map_err(hide_name)?;
         let waiting = if validate_only {
             predict_waiting(&*self.node.image()?, deleted)
         } else {

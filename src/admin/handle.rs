@@ -167,7 +167,7 @@ impl NodeHandle {
         origin: &RecordOrigin,
         validate_only: bool,
     ) -> Result<Reply, Status> {
-        self.submit(&if validate_only { Command::DryRun(Box::new(command)) } else { command }, origin).await
+        self.submit(&command.dry_run_if(validate_only), origin).await
     }
 
     pub async fn submit(&self, command: &Command, origin: &RecordOrigin) -> Result<Reply, Status> {

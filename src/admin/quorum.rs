@@ -27,7 +27,7 @@ impl Quorum for QuorumService {
         validate_change(&change, &*self.node.image()?, &self.node.quorum_status().await?)?;
         let set = |nodes: &[i32], vote: &str| -> Vec<_> { nodes.iter().map(|node| set_vote(*node, vote)).collect() };
         let resources = [set(&change.add, "always"), set(&change.remove, "never")].concat();
-        let command = Command::AlterConfigs(AlterConfigs { resources, validate_only: false });
+        let command = Command::AlterConfigs(AlterConfigs { resources });
         let reply = self.node.submit_or_validate(command, &origin, change.validate_only).await?;
         let Reply::AlteredConfigs(altered) = reply else {
             return Err(Status::internal("the controller sent an unexpected reply"));

@@ -40,7 +40,7 @@ impl Quotas for QuotasService {
         let changes = changes.chain(unset.iter().map(|key| (key, None)));
         let values = changes.map(|(key, value)| Ok((parse_kind(key)?, value))).collect::<Result<_, Status>>()?;
         let entities = vec![QuotaAlteration { entity: entity.clone(), values }];
-        let command = Command::AlterQuotas(AlterQuotas { entities, validate_only: false });
+        let command = Command::AlterQuotas(AlterQuotas { entities });
         check_outcomes(self.node.submit_or_validate(command, &origin, validate_only).await?)?;
         let mut quota = describe(&*self.node.image()?, &entity);
         if validate_only {

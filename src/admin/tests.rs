@@ -328,7 +328,7 @@ fn new_controller_and_new_node_emit_events() {
 fn omitted_topic_settings_use_the_cluster_defaults() {
     let request = proto::CreateTopicRequest { name: "orders".into(), ..Default::default() };
     let topic = NewTopic { name: "orders".into(), partitions: -1, replication_factor: -1, ..Default::default() };
-    let expected = Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false });
+    let expected = Command::CreateTopics(CreateTopics { topics: vec![topic] });
     assert_eq!(topics::create_command(request).expect("the request should be valid"), expected);
     let too_large = proto::CreateTopicRequest { replication_factor: Some(1 << 20), ..Default::default() };
     let status = topics::create_command(too_large).expect_err("the value should not fit in an i16");

@@ -99,8 +99,9 @@ impl Topics for TopicsService {
         caller.require(&image, Operation::Alter, ResourceType::Topic, &name)?;
         let before = find_topic(&image, &caller, &name)?.partition_count() as u32;
         let topics = vec![NewPartitions { name: name.clone(), count: total, assignments: None }];
-        let command = Command::CreatePartitions(CreatePartitions { topics, validate_only });
-        let Reply::ExpandedTopics(mut topics) = self.node.submit(&command, &origin).await? else {
+        let command = Command::CreatePartitions(CreatePartitions { topics });
+        let reply = self.node.submit_or_validate(command, &origin, validate_only).await?;
+        let Reply::ExpandedTopics(mut topics) = reply else {
             return Err(unexpected_reply());
         };
         topics.pop().ok_or_else(unexpected_reply)?.outcome.map_err(|rejection| to_status(&rejection))?;
@@ -121,7 +122,7 @@ impl Topics for TopicsService {
             (Some(id), Some(topic)) if topic.id.to_string() == id => TopicNameOrId::Id(topic.id),
             (Some(_), _) => return Err(Status::failed_precondition("the topic has been deleted or created again")),
         };
-        let delete = DeleteTopics { topics: vec![topic], validate_only: false };
+        let delete = DeleteTopics { topics: vec![topic] };
         let reply = self.node.submit_or_validate(Command::DeleteTopics(delete), &origin, validate_only).await?;
         let mut deleted = to_deleted_topic(reply)?;
         let image = self.node.image()?;
@@ -182,7 +183,7 @@ pub(super) fn create_command(request: CreateTopicRequest) -> Result<Command, Sta
         assignments: Vec::new(),
         configs: request.configs.into_iter().collect(),
     };
-    Ok(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: request.validate_only }))
+    Ok(Command::CreateTopics(CreateTopics { topics: vec![topic] }).dry_run_if(request.validate_only))
 }
 
 /// Removes the other topic's name from each collision error, unless the caller may describe that topic.

@@ -96,3 +96,51 @@ pub(crate) fn poll_copy(
     }
     stream.poll_write(cx, &chunk)
 }
+
+/// Implements `AsyncRead` and `AsyncWrite` for a wrapper type by forwarding every call to the stream in one field.
+macro_rules! forward_stream {
+    ($wrapper:ty, $field:tt) => {
+        // The block keeps these imports out of the caller's module.
+        const _: () = {
+            use std::io::{IoSlice, Result};
+            use std::pin::Pin;
+            use std::task::{Context, Poll};
+
+            use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+            impl AsyncRead for $wrapper {
+                fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<Result<()>> {
+                    Pin::new(&mut self.get_mut().$field).poll_read(cx, buffer)
+                }
+            }
+
+            impl AsyncWrite for $wrapper {
+                fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<Result<usize>> {
+                    Pin::new(&mut self.get_mut().$field).poll_write(cx, bytes)
+                }
+
+                // Without vectored writes, HTTP/2 would send each frame's header and payload in separate system calls.
+                fn poll_write_vectored(
+                    self: Pin<&mut Self>,
+                    cx: &mut Context<'_>,
+                    slices: &[IoSlice<'_>],
+                ) -> Poll<Result<usize>> {
+                    Pin::new(&mut self.get_mut().$field).poll_write_vectored(cx, slices)
+                }
+
+                fn is_write_vectored(&self) -> bool {
+                    self.$field.is_write_vectored()
+                }
+
+                fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+                    Pin::new(&mut self.get_mut().$field).poll_flush(cx)
+                }
+
+                fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Result<()>> {
+                    Pin::new(&mut self.get_mut().$field).poll_shutdown(cx)
+                }
+            }
+        };
+    };
+}
+pub(crate) use forward_stream;

@@ -90,7 +90,7 @@ impl EffectRunner {
                     self.in_flight.push(Box::pin(async move { broker.flush(partition).await }));
                 }
                 PartitionEffect::DiskFailed(partition, cause) => self.handle_failure(partition, move |broker, it| {
-                    broker.storage().fail_log_dir(broker.0.log_dirs.disk_of(it), &cause.to_string());
+                    broker.storage().fail_log_dir(broker.storage().log_dirs.disk_of(it), &cause.to_string());
                 }),
                 PartitionEffect::LogFailed(partition, cause) => {
                     self.handle_failure(partition, move |broker, it| broker.0.partitions.fail_partition(it, &cause));
@@ -201,7 +201,7 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
         broker.storage().check_free_space(&replica)?;
         replica.truncate(to, epoch, |safe| {
             // Save the records last, because every attempt that fails after this point leaves another copy.
-            broker.0.log_dirs.lower_recovery_point(&replica, safe)?;
+            broker.storage().log_dirs.lower_recovery_point(&replica, safe)?;
             save_if_possibly_committed(&broker, &replica, to)
         })
     };
@@ -215,7 +215,7 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
 fn save_if_possibly_committed(broker: &Broker, partition: &Partition, from: Offset) -> Result<(), PartitionError> {
     let end = partition.end_with_epoch();
     if from < end.offset && partition.size() > 0 && partition.unclean_epoch() > Some(end.epoch) {
-        let path = broker.0.log_dirs.save_records(partition, from)?;
+        let path = broker.storage().log_dirs.save_records(partition, from)?;
         warn!(
             event = "partition.records_saved",
             topic = %partition.name,
@@ -244,7 +244,7 @@ async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch:
         if replica.needs_reset(at, epoch) && at < replica.log_ends().end {
             save_if_possibly_committed(&broker, &replica, Offset(0))?;
         }
-        replica.reset_log(at, epoch, || Ok(broker.0.log_dirs.reset_log_start(&replica, at)?))
+        replica.reset_log(at, epoch, || Ok(broker.storage().log_dirs.reset_log_start(&replica, at)?))
     };
     if let Err(error) = worker.call(job).await {
         on_truncation_failed(&partition, &error);

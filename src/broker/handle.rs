@@ -19,7 +19,7 @@ use super::peers::suspect_wait::wait_for_suspects;
 use super::share::ShareGroupSet;
 use super::storage::Storage;
 use super::storage::directory_queue::DirectoryQueue;
-use super::storage::log_dirs::{DiskStatus, LogDirReport, LogDirs};
+use super::storage::log_dirs::{DiskStatus, LogDirReport};
 use crate::base::World;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
 use crate::base::ids::{BrokerEpoch, ClusterId, ClusterIdentity, MetadataIndex, NodeId, PartitionIndex, TopicId};
@@ -50,7 +50,6 @@ pub struct Broker(pub(super) Arc<Inner>);
 
 pub(super) struct Inner {
     pub(super) context: Arc<BrokerContext>,
-    pub(super) log_dirs: Arc<LogDirs>,
     pub(super) partitions: Arc<Partitions>,
     pub(super) leading: Arc<ReplicationLeader>,
     pub(super) following: ReplicationFollower,
@@ -343,8 +342,8 @@ impl Broker {
     /// Prepares the disks for opening the logs, once `image` has this process's registration. Blocks on disk I/O.
     fn begin_run(&self, image: &Image) {
         let Some(me) = self.registration_in(image) else { return };
-        self.0.log_dirs.begin_run(image, me);
-        if self.0.log_dirs.all_failed() {
+        self.storage().log_dirs.begin_run(image, me);
+        if self.storage().log_dirs.all_failed() {
             self.abort("all log directories have failed");
         }
         self.0.partitions.settle_all(image, |disk, cause| self.0.storage.fail_log_dir(disk, cause));
@@ -403,25 +402,25 @@ impl Broker {
 
     /// Returns the size of this broker's replicas of deleted topics that can still be restored.
     pub(crate) fn deleted_topic_bytes(&self) -> u64 {
-        self.0.log_dirs.kept_sizes().values().sum()
+        self.storage().log_dirs.kept_sizes().values().sum()
     }
 
     pub(crate) fn failed_log_dirs(&self) -> usize {
-        self.0.log_dirs.failed_count()
+        self.storage().log_dirs.failed_count()
     }
 
     /// Describes each log directory and its partitions.
     pub(crate) fn log_dirs(&self) -> Vec<LogDirReport> {
-        self.0.log_dirs.report(&self.0.partitions.all(), &self.0.storage.log_moves())
+        self.storage().log_dirs.report(&self.0.partitions.all(), &self.0.storage.log_moves())
     }
 
     /// Returns the health of each log directory. Does no I/O and takes no partition lock.
     pub(crate) fn disk_statuses(&self) -> Vec<DiskStatus> {
-        self.0.log_dirs.statuses()
+        self.storage().log_dirs.statuses()
     }
 
     pub(crate) fn watch_stalled_disks(&self) -> watch::Receiver<BTreeSet<PathBuf>> {
-        self.0.log_dirs.watch_stalled()
+        self.storage().log_dirs.watch_stalled()
     }
 
     pub(crate) fn damaged_replicas(&self) -> usize {

@@ -111,9 +111,8 @@ impl RunningBroker {
             stopping: watch::Sender::new(false),
             settings: node.clone(),
             openers: (0..LOG_RECOVERY_THREADS).map(|_| world.executor.worker("log-open")).collect(),
-            storage: Storage::new(Arc::clone(&context), Arc::clone(&log_dirs), Arc::clone(&partitions)),
+            storage: Storage::new(Arc::clone(&context), log_dirs, Arc::clone(&partitions)),
             context,
-            log_dirs,
             partitions,
         }));
         let session = world.executor.spawn("broker.session", Box::pin(session::run(broker.clone(), previous_epoch)));
@@ -143,7 +142,7 @@ impl RunningBroker {
         drop(timeout(SHUTDOWN_NOTICE_TIMEOUT, handed_over).await);
         drop(_tasks);
         let worker = broker.0.context.world.executor.worker("log-close");
-        worker.call(move || broker.0.log_dirs.close_all()).await;
+        worker.call(move || broker.storage().log_dirs.close_all()).await;
     }
 }
 

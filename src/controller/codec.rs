@@ -61,30 +61,24 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         }
         Command::AdoptStrays(it) => Request::AdoptStrays(encode_adopt_strays(it)),
         Command::PurgeStrays { topic } => Request::PurgeStrays(proto::PurgeStrays { topic_id: id(topic.0) }),
-        Command::CreateTopics(it) => Request::CreateTopics(proto::CreateTopics {
-            topics: it.topics.iter().map(encode_new_topic).collect(),
-            validate_only: it.validate_only,
-        }),
-        Command::DeleteTopics(it) => Request::DeleteTopics(proto::DeleteTopics {
-            topics: it.topics.iter().map(encode_topic_ref).collect(),
-            validate_only: it.validate_only,
-        }),
-        Command::RestoreTopic { topic, validate_only } => {
-            Request::RestoreTopic(proto::RestoreTopic { topic_id: id(topic.0), validate_only: *validate_only })
+        Command::CreateTopics(it) => {
+            Request::CreateTopics(proto::CreateTopics { topics: it.topics.iter().map(encode_new_topic).collect() })
         }
+        Command::DeleteTopics(it) => {
+            Request::DeleteTopics(proto::DeleteTopics { topics: it.topics.iter().map(encode_topic_ref).collect() })
+        }
+        Command::RestoreTopic { topic } => Request::RestoreTopic(proto::RestoreTopic { topic_id: id(topic.0) }),
         Command::PurgeTopics { topics } => {
             Request::PurgeTopics(proto::PurgeTopics { topic_ids: topics.iter().map(|topic| id(topic.0)).collect() })
         }
         Command::CreatePartitions(it) => Request::CreatePartitions(proto::CreatePartitions {
             topics: it.topics.iter().map(encode_new_partitions).collect(),
-            validate_only: it.validate_only,
         }),
         Command::AlterPartitions(it) => Request::AlterPartitions(encode_alter_partitions(it)),
         Command::ElectLeaders(it) => Request::ElectLeaders(encode_elect_leaders(it)),
         Command::AlterReassignments(it) => Request::AlterReassignments(encode_reassignments(it)),
         Command::AlterConfigs(it) => Request::AlterConfigs(proto::AlterConfigs {
             resources: it.resources.iter().map(encode_config_alteration).collect(),
-            validate_only: it.validate_only,
         }),
         Command::UpdateFeatures(it) => Request::UpdateFeatures(encode_update_features(it)),
         Command::AllocateProducerIds { node, epoch } => {
@@ -131,21 +125,19 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::PurgeStrays(it) => Command::PurgeStrays { topic: topic(&it.topic_id)? },
         Request::CreateTopics(it) => {
             let topics = it.topics.into_iter().map(decode_new_topic).collect::<Result<_, _>>()?;
-            Command::CreateTopics(CreateTopics { topics, validate_only: it.validate_only })
+            Command::CreateTopics(CreateTopics { topics })
         }
         Request::DeleteTopics(it) => {
             let topics = it.topics.into_iter().map(decode_topic_ref).collect::<Result<_, _>>()?;
-            Command::DeleteTopics(DeleteTopics { topics, validate_only: it.validate_only })
+            Command::DeleteTopics(DeleteTopics { topics })
         }
-        Request::RestoreTopic(it) => {
-            Command::RestoreTopic { topic: topic(&it.topic_id)?, validate_only: it.validate_only }
-        }
+        Request::RestoreTopic(it) => Command::RestoreTopic { topic: topic(&it.topic_id)? },
         Request::PurgeTopics(it) => {
             Command::PurgeTopics { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
         }
         Request::CreatePartitions(it) => {
             let topics = it.topics.into_iter().map(decode_new_partitions).collect();
-            Command::CreatePartitions(CreatePartitions { topics, validate_only: it.validate_only })
+            Command::CreatePartitions(CreatePartitions { topics })
         }
         Request::AlterPartitions(it) => Command::AlterPartitions(AlterPartitions {
             leader: NodeId(it.leader),
@@ -156,7 +148,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::AlterReassignments(it) => Command::AlterReassignments(decode_reassignments(it)?),
         Request::AlterConfigs(it) => {
             let resources = it.resources.into_iter().map(decode_config_alteration).collect::<Result<_, _>>()?;
-            Command::AlterConfigs(AlterConfigs { resources, validate_only: it.validate_only })
+            Command::AlterConfigs(AlterConfigs { resources })
         }
         Request::UpdateFeatures(it) => Command::UpdateFeatures(decode_update_features(it)?),
         Request::AllocateProducerIds(it) => {
@@ -645,7 +637,7 @@ fn encode_update_features(it: &UpdateFeatures) -> proto::UpdateFeatures {
         level: it.level.into(),
         is_downgrade: it.is_downgrade,
     };
-    proto::UpdateFeatures { updates: it.updates.iter().map(update).collect(), validate_only: it.validate_only }
+    proto::UpdateFeatures { updates: it.updates.iter().map(update).collect() }
 }
 
 fn decode_update_features(it: proto::UpdateFeatures) -> Result<UpdateFeatures, MalformedRecord> {
@@ -654,7 +646,7 @@ fn decode_update_features(it: proto::UpdateFeatures) -> Result<UpdateFeatures, M
         Ok(FeatureUpdate { feature: it.feature, level, is_downgrade: it.is_downgrade })
     };
     let updates = it.updates.into_iter().map(update).collect::<Result<_, _>>()?;
-    Ok(UpdateFeatures { updates, validate_only: it.validate_only })
+    Ok(UpdateFeatures { updates })
 }
 
 fn decode_recovery(is_recovering: bool) -> LeaderRecovery {

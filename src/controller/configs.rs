@@ -23,8 +23,6 @@ const ELECTION_KEYS: [&str; 4] = [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AlterConfigs {
     pub resources: Vec<ConfigAlteration>,
-    /// Whether to only validate the request, without changing anything.
-    pub validate_only: bool,
 }
 
 /// The configuration changes for one resource.
@@ -64,7 +62,7 @@ pub struct AlteredConfig {
 impl AlterConfigs {
     /// Creates a request that changes the given keys of one resource and keeps its other keys.
     pub fn new(target: ConfigTarget, operations: Vec<(String, ConfigOperation)>) -> Self {
-        Self { resources: vec![ConfigAlteration { target, operations, replace_all: false }], validate_only: false }
+        Self { resources: vec![ConfigAlteration { target, operations, replace_all: false }] }
     }
 }
 
@@ -72,9 +70,6 @@ pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterConfigs) -> Vec<Altere
     let mut results = Vec::with_capacity(request.resources.len());
     for resource in &request.resources {
         results.push(AlteredConfig { target: resource.target.clone(), outcome: alter_one(draft, resource) });
-    }
-    if request.validate_only {
-        draft.discard();
     }
     results
 }

@@ -80,7 +80,7 @@ pub(super) fn purge(draft: &mut Draft<'_>, topics: &[TopicId]) -> Result<(), Rej
     Ok(())
 }
 
-pub(super) fn restore(draft: &mut Draft<'_>, topic: TopicId, validate_only: bool) -> Result<(), Rejection> {
+pub(super) fn restore(draft: &mut Draft<'_>, topic: TopicId) -> Result<(), Rejection> {
     // A repeated request succeeds, because the response to the first one may have been lost.
     if draft.image().topics().get(topic).is_some() {
         return Ok(());
@@ -93,9 +93,6 @@ pub(super) fn restore(draft: &mut Draft<'_>, topic: TopicId, validate_only: bool
     let changes = changes.collect();
     draft.record(MetadataRecord::TopicRestored { topic, changes });
     super::schema_registry::configure_topic(draft);
-    if validate_only {
-        draft.discard();
-    }
     Ok(())
 }
 

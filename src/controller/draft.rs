@@ -46,7 +46,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Drops the collected records. Used for `validate_only` requests.
+    /// Drops the collected records. A dry run ends with this.
     pub(crate) fn discard(&mut self) {
         self.records.clear();
     }

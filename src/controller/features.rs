@@ -17,8 +17,6 @@ use crate::metadata::{Image, MetadataRecord};
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct UpdateFeatures {
     pub updates: Vec<FeatureUpdate>,
-    /// Whether to only validate the request, without changing anything.
-    pub validate_only: bool,
 }
 
 /// The requested level of one feature.
@@ -42,9 +40,6 @@ pub(super) fn update(draft: &mut Draft<'_>, request: &UpdateFeatures) -> Result<
                 update.level, update.feature
             ))
         })?;
-    }
-    if request.validate_only {
-        draft.discard();
     }
     Ok(())
 }

@@ -158,7 +158,6 @@ pub enum Command {
     /// Brings back a deleted topic that has not been purged.
     RestoreTopic {
         topic: TopicId,
-        validate_only: bool,
     },
     /// Ends the grace period of deleted topics, which allows brokers to delete their files.
     PurgeTopics {
@@ -183,6 +182,14 @@ pub enum Command {
     AlterUsers(AlterUsers),
     AlterQuotas(AlterQuotas),
     SetSecurityStage(SetSecurityStage),
+}
+
+impl Command {
+    /// Wraps this command in a [`Command::DryRun`] if the caller only wants it validated.
+    #[must_use]
+    pub(crate) fn dry_run_if(self, validate_only: bool) -> Self {
+        if validate_only { Self::DryRun(Box::new(self)) } else { self }
+    }
 }
 
 /// The response to a [`Command`] that was not rejected as a whole.
@@ -275,9 +282,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
-        Command::RestoreTopic { topic, validate_only } => {
-            deleted_topics::restore(draft, *topic, *validate_only).map(|()| Reply::Done)
-        }
+        Command::RestoreTopic { topic } => deleted_topics::restore(draft, *topic).map(|()| Reply::Done),
         Command::PurgeTopics { topics } => deleted_topics::purge(draft, topics).map(|()| Reply::Done),
         Command::PurgeExpiredTopics => {
             deleted_topics::purge_expired(draft);

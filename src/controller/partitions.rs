@@ -12,8 +12,6 @@ use crate::metadata::nodes::Node;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreatePartitions {
     pub topics: Vec<NewPartitions>,
-    /// Whether to only validate the request, without changing anything.
-    pub validate_only: bool,
 }
 
 /// The partitions to add to one topic.
@@ -47,9 +45,6 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreatePartitions) -> Resul
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         results.push(ExpandedTopic { name: topic.name.clone(), outcome: expand(draft, topic) });
-    }
-    if request.validate_only {
-        draft.discard();
     }
     Ok(results)
 }

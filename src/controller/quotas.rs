@@ -13,8 +13,6 @@ const MAX_QUOTAS: usize = 100_000;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct AlterQuotas {
     pub entities: Vec<QuotaAlteration>,
-    /// Whether to only validate the request, without changing anything.
-    pub validate_only: bool,
 }
 
 /// The changes to the quotas of one entity, which are applied completely or not at all.
@@ -27,11 +25,7 @@ pub struct QuotaAlteration {
 
 pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterQuotas) -> Result<Vec<Result<(), Rejection>>, Rejection> {
     check_request(request.entities.len())?;
-    let outcomes = request.entities.iter().map(|alteration| alter_one(draft, alteration)).collect();
-    if request.validate_only {
-        draft.discard();
-    }
-    Ok(outcomes)
+    Ok(request.entities.iter().map(|alteration| alter_one(draft, alteration)).collect())
 }
 
 fn alter_one(draft: &mut Draft<'_>, alteration: &QuotaAlteration) -> Result<(), Rejection> {

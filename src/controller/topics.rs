@@ -17,8 +17,6 @@ use std::collections::BTreeMap;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct CreateTopics {
     pub topics: Vec<NewTopic>,
-    /// Whether to only validate the request, without changing anything.
-    pub validate_only: bool,
 }
 
 /// A topic to create.
@@ -53,8 +51,6 @@ pub struct TopicSummary {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DeleteTopics {
     pub topics: Vec<TopicNameOrId>,
-    /// Whether to only validate the request, without changing anything.
-    pub validate_only: bool,
 }
 
 /// A reference to a topic by name or by id.
@@ -91,9 +87,6 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreateTopics) -> Result<Ve
             create_one(draft, topic)
         };
         results.push(CreatedTopic { name: topic.name.clone(), outcome });
-    }
-    if request.validate_only {
-        draft.discard();
     }
     Ok(results)
 }
@@ -176,9 +169,6 @@ pub(super) fn delete(draft: &mut Draft<'_>, request: &DeleteTopics) -> Vec<Delet
         results.push(delete_one(draft, target));
     }
     deleted_topics::enforce_limits(draft);
-    if request.validate_only {
-        draft.discard();
-    }
     results
 }
 

@@ -18,21 +18,34 @@ pub(crate) fn read_stdin_line() -> io::Result<String> {
 /// were available at once. The reader thread may block until the program exits.
 pub(crate) fn stdin_line_batches(max_lines: usize) -> io::Result<mpsc::Receiver<io::Result<Vec<Vec<u8>>>>> {
     let (sender, batches) = mpsc::channel(1);
+    spawn_reader(max_lines, move |batch| sender.blocking_send(batch).is_ok())?;
+    Ok(batches)
+}
+
+/// Calls `on_line` on a new thread for each line on standard input, until the input ends or fails.
+pub(crate) fn for_each_stdin_line(on_line: impl Fn(&str) + Send + 'static) -> io::Result<()> {
+    spawn_reader(1, move |batch| {
+        let Ok(lines) = batch else { return false };
+        for line in lines {
+            on_line(&String::from_utf8_lossy(&line));
+        }
+        true
+    })
+}
+
+/// Starts a thread that passes batches of lines to `deliver`, until the input ends or `deliver` returns false.
+fn spawn_reader(
+    max_lines: usize,
+    deliver: impl Fn(io::Result<Vec<Vec<u8>>>) -> bool + Send + 'static,
+) -> io::Result<()> {
     let read = move || {
         let mut input = BufReader::with_capacity(BUFFER_BYTES, io::stdin().lock());
         while let Some(batch) = read_batch(&mut input, max_lines).transpose() {
-            if sender.blocking_send(batch).is_err() {
+            if !deliver(batch) {
                 return;
             }
         }
     };
-    thread::Builder::new().name("stdin".to_owned()).spawn(read)?;
-    Ok(batches)
-}
-
-/// Calls `on_line` on a new thread for each line on standard input.
-pub(crate) fn for_each_stdin_line(on_line: impl Fn(&str) + Send + 'static) -> io::Result<()> {
-    let read = move || io::stdin().lines().map_while(Result::ok).for_each(|line| on_line(&line));
     thread::Builder::new().name("stdin".to_owned()).spawn(read).map(drop)
 }
 

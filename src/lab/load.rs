@@ -277,7 +277,20 @@ pub(super) async fn read_back(
         Ok(ends) => ends,
         Err(error) => return (reads, Some(format!("failed to list the end offsets of the partitions: {error}"))),
     };
-    let mut consumer = Consumer::assign(&cluster, partitions.iter().map(|partition| (partition.clone(), Offset(0))));
+    let outcome = read_from_start(&cluster, writes, &ends, &mut reads).await;
+    (reads, outcome.err())
+}
+
+/// Reads each partition into `reads`, up to its last acknowledged record and its offset in `ends`, if it has one.
+/// The records that were read stay in `reads` if this fails or is cancelled.
+pub(super) async fn read_from_start(
+    cluster: &KafkaCluster,
+    writes: &WriteHistory,
+    ends: &BTreeMap<TopicPartition, Offset>,
+    reads: &mut ReadHistory,
+) -> Result<(), String> {
+    let partitions: Vec<TopicPartition> = partitions().collect();
+    let mut consumer = Consumer::assign(cluster, partitions.iter().map(|partition| (partition.clone(), Offset(0))));
     // Read up to the last acknowledged record, even if the broker reported an earlier end offset.
     let last_acked = writes.last_acked();
     let must_reach = |partition: &TopicPartition| {
@@ -292,13 +305,12 @@ pub(super) async fn read_back(
                     reads.on_record(fetched.partition.index, record.offset, value);
                 }
             }
-            Ok(Err(error)) => return (reads, Some(format!("failed to read the topic to its end: {error}"))),
+            Ok(Err(error)) => return Err(format!("failed to read the topic to its end: {error}")),
             Err(_) => {
                 let seconds = READ_TIMEOUT.as_secs();
-                let error = format!("failed to read the topic to its end: no records arrived for {seconds} s");
-                return (reads, Some(error));
+                return Err(format!("failed to read the topic to its end: no records arrived for {seconds} s"));
             }
         }
     }
-    (reads, None)
+    Ok(())
 }

@@ -3,16 +3,16 @@
 //! A record counts as safe only if a new consumer has read it at the end. It counts as lost if a consumer has passed
 //! its offset without finding it. All other acknowledged records are unverified.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
 use super::check::{LiveChecker, ReadHistory};
-use super::load::partitions;
+use super::load::read_from_start;
 use super::report::Timeline;
-use crate::base::ids::Offset;
-use crate::client::{Consumer, KafkaCluster};
+use crate::client::KafkaCluster;
 
 /// How long a quitting lab waits for its records to be read back. The wait is short, because the cluster may be unable
 /// to respond.
@@ -87,16 +87,9 @@ impl fmt::Display for Summary {
 /// Reads the topic from the start until all acknowledged offsets are reached, or `LAB_READ_BACK_TIMEOUT` has passed.
 pub(super) async fn read_back_briefly(cluster: &KafkaCluster, live: &LiveChecker) -> ReadHistory {
     let mut reads = ReadHistory::new(live.writes.run());
-    let last_acked = live.writes.last_acked();
-    let mut consumer = Consumer::assign(cluster, partitions().map(|partition| (partition, Offset(0))));
-    let read = async {
-        while last_acked.iter().any(|(partition, last)| reads.next_offset(*partition) <= *last) {
-            let Ok(fetched) = consumer.next().await else { return };
-            for record in fetched.records {
-                reads.on_record(fetched.partition.index, record.offset, record.value.as_deref().unwrap_or_default());
-            }
-        }
-    };
+    // The cluster may be unable to report its end offsets, so only the acknowledged offsets set the goal.
+    let ends = BTreeMap::new();
+    let read = read_from_start(cluster, &live.writes, &ends, &mut reads);
     let _ = timeout(LAB_READ_BACK_TIMEOUT, read).await; // the records that remain unread are reported as unverified
     reads
 }
@@ -117,7 +110,7 @@ pub(super) fn format_pause(pause: Duration) -> String {
 mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
-    use crate::base::ids::{NodeId, PartitionIndex};
+    use crate::base::ids::{NodeId, Offset, PartitionIndex};
     use crate::lab::check::{ProducerPartition, RecordStamp, RunId, SeqNo};
     use crate::lab::report::{FaultReport, LabEvent};
 

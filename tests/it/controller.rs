@@ -153,7 +153,7 @@ pub fn create_topics(names: &[&str]) -> Command {
         replication_factor: -1,
         ..NewTopic::default()
     };
-    Command::CreateTopics(CreateTopics { topics: names.iter().map(topic).collect(), validate_only: false })
+    Command::CreateTopics(CreateTopics { topics: names.iter().map(topic).collect() })
 }
 
 /// Applies the controller's metadata stream to `image` until the controller reports its commit index in a `Progress`

@@ -373,7 +373,7 @@ async fn a_retried_deletion_does_not_delete_a_recreated_topic() {
     let world = dohle::host::world();
     let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
     let link = ControllerLink::new(world, IDENTITY, vec![address]);
-    let delete = DeleteTopics { topics: vec![TopicNameOrId::Name("orders".to_owned())], validate_only: false };
+    let delete = DeleteTopics { topics: vec![TopicNameOrId::Name("orders".to_owned())] };
     let (reply, _) = link.submit(&Command::DeleteTopics(delete), &RecordOrigin::default(), TIMEOUT).await.unwrap();
     let Reply::DeletedTopics(deleted) = reply else { panic!("{reply:?}") };
     assert_eq!(deleted, [DeletedTopic { name: Some("orders".to_owned()), id: first, outcome: Ok(()) }]);

@@ -131,7 +131,7 @@ impl Host {
 /// Creates a topic with two partitions and two replicas each, retrying until two nodes are available.
 async fn create_topic(broker: &Broker, topic: &str) {
     let topic = NewTopic { name: topic.to_owned(), partitions: 2, replication_factor: 2, ..NewTopic::default() };
-    let command = Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false });
+    let command = Command::CreateTopics(CreateTopics { topics: vec![topic] });
     while broker.image().topics().iter_by_name().next().is_none() {
         drop(broker.submit(&command, &RecordOrigin::default(), Duration::from_secs(1)).await);
         tokio::time::sleep(Duration::from_millis(50)).await;

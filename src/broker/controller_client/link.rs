@@ -101,12 +101,11 @@ impl ControllerLink {
         timeout: Duration,
     ) -> Result<(Reply, MetadataIndex), SubmitError> {
         let started = Instant::now();
-        let find = Command::DeleteTopics(DeleteTopics { validate_only: true, ..request.clone() });
+        let find = Command::DryRun(Box::new(Command::DeleteTopics(request.clone())));
         let (reply, _) = self.submit_with_retries(&find, origin, timeout).await?;
         let Reply::DeletedTopics(found) = &reply else { unreachable!("unexpected DeleteTopics reply: {reply:?}") };
         let ids = found.iter().filter(|topic| topic.outcome.is_ok()).filter_map(|topic| topic.id);
-        let delete =
-            DeleteTopics { topics: ids.map(TopicNameOrId::Id).collect(), validate_only: request.validate_only };
+        let delete = DeleteTopics { topics: ids.map(TopicNameOrId::Id).collect() };
         let remaining = timeout.saturating_sub(started.elapsed());
         let (_, index) = self.submit_with_retries(&Command::DeleteTopics(delete), origin, remaining).await?;
         // Report success even for topics that were already gone: an attempt whose reply was lost may have deleted them.

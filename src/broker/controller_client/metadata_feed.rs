@@ -45,7 +45,7 @@ const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 /// Streams metadata from a controller for as long as the broker runs, switching controllers when a stream ends.
 pub(crate) async fn follow(broker: Broker) {
     let (image, snapshot_records, tried) = Default::default();
-    let unverified = broker.0.log_dirs.metadata_position();
+    let unverified = broker.storage().log_dirs.metadata_position();
     let mut subscriber = MetadataSubscriber { broker, image, snapshot_records, tried, may_wait: true, unverified };
     loop {
         match subscriber.follow_next().await {

@@ -44,8 +44,8 @@ pub(crate) async fn run(broker: Broker, previous_epoch: Option<BrokerEpoch>) {
     let epoch = register(&broker, previous_epoch).await;
     broker.controller().epoch.send_replace(Some(epoch));
     info!(event = "broker.registered", node = %broker.node(), %epoch, "registered with the controller");
-    let mut strays = broker.0.log_dirs.watch_strays();
-    let mut stalled = broker.0.log_dirs.watch_stalled();
+    let mut strays = broker.storage().log_dirs.watch_strays();
+    let mut stalled = broker.storage().log_dirs.watch_stalled();
     let mut sessions: BTreeMap<String, Task> = BTreeMap::new();
     let mut images = broker.0.image.subscribe();
     let mut was_unfenced = false;
@@ -179,7 +179,7 @@ fn own_registration<'a>(broker: &Broker, image: &'a Image, epoch: BrokerEpoch) -
 /// Reports replicas that are on disk but not assigned to this broker. Returns false until the disks have been scanned.
 async fn report_strays(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<bool, SubmitError> {
     let Some(me) = own_registration(broker, image, epoch) else { return Ok(true) };
-    let Some(strays) = broker.0.log_dirs.watch_strays().borrow().clone() else { return Ok(false) };
+    let Some(strays) = broker.storage().log_dirs.watch_strays().borrow().clone() else { return Ok(false) };
     if strays == me.strays {
         return Ok(true);
     }
@@ -219,7 +219,7 @@ fn stop_reason(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Option<Str
 async fn report_log_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let full = broker.0.context.full_log_dirs.full();
     let full: Vec<_> = full.iter().map(|dir| dir.display().to_string()).collect();
-    let failed = broker.0.log_dirs.dirs().iter().filter(|dir| !dir.is_usable());
+    let failed = broker.storage().log_dirs.dirs().iter().filter(|dir| !dir.is_usable());
     let failed: Vec<_> = failed.map(|dir| dir.path.display().to_string()).collect();
     let me = own_registration(broker, image, epoch);
     if me.is_none_or(|me| me.full_log_dirs == full && me.failed_log_dirs == failed) {
@@ -231,7 +231,7 @@ async fn report_log_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> 
 
 /// Reports this broker's total disk size, which determines its share of the replicas.
 async fn report_disk_size(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
-    let bytes = broker.0.log_dirs.disk_bytes();
+    let bytes = broker.storage().log_dirs.disk_bytes();
     let me = own_registration(broker, image, epoch);
     if me.is_none_or(|me| me.disk_bytes == Some(bytes)) {
         return Ok(());
@@ -378,7 +378,7 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
 /// that knows of no other active one keeps serving what it can.
 async fn wait_while_blocked(broker: &Broker) {
     let is_successor = |node: &Node| node.id != broker.node() && node.is_broker() && node.is_active();
-    if broker.0.log_dirs.is_any_stalled() && broker.image().nodes().iter().any(is_successor) {
+    if broker.storage().log_dirs.is_any_stalled() && broker.image().nodes().iter().any(is_successor) {
         drop(broker.0.applied.lock().await);
     }
 }

@@ -52,7 +52,7 @@ impl Coordinators<'_> {
             assignments: Vec::new(),
             configs: configs(topic, settings, replication_factor),
         };
-        let command = Command::CreateTopics(CreateTopics { topics: vec![new], validate_only: false });
+        let command = Command::CreateTopics(CreateTopics { topics: vec![new] });
         let max_wait = INTERNAL_TOPIC_TIMEOUT;
         let created = match self.broker.submit(&command, &broker_origin("CreateTopics"), max_wait).await? {
             Reply::CreatedTopics(created) => created,

@@ -93,7 +93,7 @@ impl Cluster {
         }
         let assignments = vec![(INDEX, nodes)];
         let topic = NewTopic { name: TOPIC_NAME.into(), partitions: -1, replication_factor: -1, assignments, configs };
-        cluster.run_controller(&Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }));
+        cluster.run_controller(&Command::CreateTopics(CreateTopics { topics: vec![topic] }));
         cluster.topic = cluster.image.topics().named(TOPIC_NAME).expect("the topic should have been created").id;
         cluster.publish_metadata();
         cluster

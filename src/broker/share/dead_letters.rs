@@ -229,7 +229,7 @@ async fn repair_destination(
         let configs = [(DEAD_LETTERS_ENABLED, "true"), ("message.timestamp.type", "CreateTime")];
         let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let new = NewTopic { name: name.clone(), partitions: -1, replication_factor: -1, configs, assignments: vec![] };
-        let command = Command::CreateTopics(CreateTopics { topics: vec![new], validate_only: false });
+        let command = Command::CreateTopics(CreateTopics { topics: vec![new] });
         let describe =
             |error: &dyn std::fmt::Display| format!("failed to create topic {}: {error}", name.escape_debug());
         let reply = broker.submit(&command, &broker_origin("CreateDeadLetterTopic"), INTERNAL_TOPIC_TIMEOUT).await;

@@ -34,7 +34,8 @@ pub(crate) struct CompactionQueue {
 
 impl CompactionQueue {
     pub(crate) fn new(broker: &Broker, disk: DiskIndex) -> Self {
-        let worker = broker.world().executor.disk_worker("log-compaction", &broker.0.log_dirs.dirs()[disk].path);
+        let worker =
+            broker.world().executor.disk_worker("log-compaction", &broker.storage().log_dirs.dirs()[disk].path);
         Self { broker: broker.clone(), disk, worker, queued: BTreeMap::new(), current_pass: None }
     }
 
@@ -75,7 +76,7 @@ async fn compact(
     worker: Arc<dyn Worker>,
 ) -> Vec<(DeletedFiles, Duration)> {
     let settings = broker.settings();
-    let disks = broker.0.log_dirs.dirs().len();
+    let disks = broker.storage().log_dirs.dirs().len();
     let key_bytes = usize::try_from(settings.number(key!("log.cleaner.dedupe.buffer.size"))).unwrap_or(usize::MAX);
     let key_bytes = key_bytes / disks;
     let bytes_per_second = (settings.double(key!("log.cleaner.io.max.bytes.per.second")) / disks as f64).max(1.0);
@@ -88,9 +89,9 @@ async fn compact(
         let begin = move || {
             let Some(dirty_range) = partition.dirty_range()? else { return Ok(None) };
             // `begin_compaction` requires that the recovery point has been checkpointed.
-            let written = broker.0.log_dirs.checkpoint(disk, std::iter::once(&partition));
-            let is_written =
-                broker.storage().check_checkpoint(disk, written) && broker.0.log_dirs.disk_of(&partition) == disk;
+            let written = broker.storage().log_dirs.checkpoint(disk, std::iter::once(&partition));
+            let is_written = broker.storage().check_checkpoint(disk, written)
+                && broker.storage().log_dirs.disk_of(&partition) == disk;
             if is_written { partition.begin_compaction(&dirty_range, key_bytes) } else { Ok(None) }
         };
         worker.call(begin).await

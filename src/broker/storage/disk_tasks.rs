@@ -39,7 +39,7 @@ const MIN_TICKS_PER_DEADLINE: u32 = 4;
 pub(crate) async fn run(broker: Broker) {
     // The broker is fenced until its logs are loaded, so no client or leader depends on these tasks before that.
     broker.wait_until_caught_up().await;
-    let disks = 0..broker.0.log_dirs.dirs().len();
+    let disks = 0..broker.storage().log_dirs.dirs().len();
     let tasks = disks.flat_map(|disk| {
         [
             process_directory_queue(broker.clone(), disk).boxed(),
@@ -58,7 +58,7 @@ async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
     let mut has_discarded = true; // the last run may have left some
     loop {
         if has_discarded {
-            let log_dirs = Arc::clone(&broker.0.log_dirs);
+            let log_dirs = Arc::clone(&broker.storage().log_dirs);
             workers.remover.submit(Box::new(move || log_dirs.remove_discarded(disk))).await;
         }
         queue.wait_for_work().await;
@@ -85,12 +85,12 @@ async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
 }
 
 async fn write_checkpoints(broker: Broker, disk: DiskIndex) {
-    let dir = &broker.0.log_dirs.dirs()[disk];
+    let dir = &broker.storage().log_dirs.dirs()[disk];
     while dir.is_usable() {
         let handle = broker.clone();
         let job = move || {
-            handle.0.log_dirs.note_metadata(&handle.image());
-            handle.storage().check_checkpoint(disk, handle.0.log_dirs.checkpoint_all(disk));
+            handle.storage().log_dirs.note_metadata(&handle.image());
+            handle.storage().check_checkpoint(disk, handle.storage().log_dirs.checkpoint_all(disk));
             handle.storage().recheck_full_dir(disk);
         };
         broker.storage().disks[disk].checkpoint.call(job).await;
@@ -158,8 +158,8 @@ fn start_follow_ups(broker: &Broker, outcome: &mut MaintenanceOutcome) -> Vec<Bo
 
 /// Marks the disk as stalled while a call exceeds its deadline. Takes no partition lock and does no I/O itself.
 async fn watch_disk(broker: Broker, disk: DiskIndex) {
-    let log_dirs = &broker.0.log_dirs;
-    let dir = &broker.0.log_dirs.dirs()[disk];
+    let log_dirs = &broker.storage().log_dirs;
+    let dir = &broker.storage().log_dirs.dirs()[disk];
     let deadline = broker.settings().number(key!("dohle.log.dir.stall.timeout.ms"));
     let deadline = Duration::from_millis(deadline.unsigned_abs());
     let tick = MAX_WATCHDOG_TICK.min(deadline / MIN_TICKS_PER_DEADLINE);
@@ -190,10 +190,10 @@ async fn watch_disk(broker: Broker, disk: DiskIndex) {
 
 /// Measures the disk's free space, and checks that it is still mounted. This also finds a hung disk that is idle.
 async fn probe(broker: Broker, disk: DiskIndex) {
-    let call = broker.0.log_dirs.dirs()[disk].gate.begin_call();
+    let call = broker.storage().log_dirs.dirs()[disk].gate.begin_call();
     let handle = broker.clone();
     let job = move || {
-        let log_dirs = &handle.0.log_dirs;
+        let log_dirs = &handle.storage().log_dirs;
         let dir = &log_dirs.dirs()[disk];
         dir.measure_space();
         let is_present = dir.check_present();

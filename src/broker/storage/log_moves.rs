@@ -74,7 +74,7 @@ impl Storage {
 /// Carries out the requested moves, for as long as the broker runs.
 pub(crate) async fn run(broker: Broker) {
     let mut requests = broker.storage().moves.subscribe();
-    let mut stalled = broker.0.log_dirs.watch_stalled();
+    let mut stalled = broker.storage().log_dirs.watch_stalled();
     let mut running: BTreeMap<PartitionKey, LogMove> = BTreeMap::new();
     let mut tasks = FuturesUnordered::new();
     loop {
@@ -149,7 +149,7 @@ impl Mover {
     /// Returns whether the replica was moved, or false if the move was canceled.
     async fn run(&self) -> Result<bool, MoveError> {
         let LogMove { partition, target, .. } = self.request.clone();
-        let log_dirs = Arc::clone(&self.broker.0.log_dirs);
+        let log_dirs = Arc::clone(&self.broker.storage().log_dirs);
         // An earlier move may have left a copy under the log's name on the target, which must be deleted first.
         self.broker.0.partitions.queue(log_dirs.check_target(&target, 0)?).wait_until_idle().await;
         let worker = self.broker.world().executor.disk_worker("log-move", &target);
@@ -189,7 +189,7 @@ impl Mover {
 
     /// Runs one step and publishes the progress. Returns the number of bytes copied, or `None` if the move is done.
     fn step(&self, relocation: &mut Relocation, max_bytes: u64) -> Result<Option<u64>, MoveError> {
-        let copied = self.broker.0.log_dirs.move_step(relocation, max_bytes);
+        let copied = self.broker.storage().log_dirs.move_step(relocation, max_bytes);
         let copy = &relocation.copy;
         self.broker.storage().moves.send_if_modified(|moves| {
             if let Some(it) = moves.get_mut(&self.key()).filter(|it| self.is_for(it)) {
@@ -203,10 +203,11 @@ impl Mover {
     fn finish(&self, relocation: Relocation) {
         let partition = &self.request.partition;
         let broker = &self.broker;
-        let disk = broker.0.log_dirs.disk_of(partition);
-        broker.0.log_dirs.finish_move(relocation, |error| broker.storage().fail_log_dir(disk, &error.to_string()));
+        let storage = broker.storage();
+        let disk = storage.log_dirs.disk_of(partition);
+        storage.log_dirs.finish_move(relocation, |error| storage.fail_log_dir(disk, &error.to_string()));
         // The target may have failed, and its replicas gone offline, just before this replica arrived.
-        if let Some(cause) = broker.0.log_dirs.failure_reason(partition) {
+        if let Some(cause) = storage.log_dirs.failure_reason(partition) {
             broker.0.partitions.fail_dir(disk, cause);
         }
         broker.0.partitions.revisit(self.key());

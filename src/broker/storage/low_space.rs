@@ -33,16 +33,16 @@ const PURGE_LEAD_CHECKS: u64 = 10;
 
 /// Purges deleted topics whenever `disk` holds their replicas and is low on space. Never returns.
 pub(crate) async fn purge_when_low(broker: Broker, disk: DiskIndex) {
-    let dir = Arc::clone(&broker.0.log_dirs.dirs()[disk].path);
+    let dir = Arc::clone(&broker.storage().log_dirs.dirs()[disk].path);
     let mut previous = None;
     loop {
         sleep(PURGE_CHECK_INTERVAL).await;
-        if !broker.0.log_dirs.kept_sizes().keys().any(|(path, _)| **path == *dir) {
+        if !broker.storage().log_dirs.kept_sizes().keys().any(|(path, _)| **path == *dir) {
             previous = None;
             continue;
         }
         // This worker also deletes files, so the measurement includes the space that earlier purges have freed.
-        let log_dirs = Arc::clone(&broker.0.log_dirs);
+        let log_dirs = Arc::clone(&broker.storage().log_dirs);
         let measure = move || {
             let sizes = log_dirs.kept_sizes();
             log_dirs.remove_discarded(disk);

@@ -60,7 +60,10 @@ impl LogMaintenance {
         Self {
             disk,
             intervals: [key!("log.retention.check.interval.ms"), key!("log.cleaner.backoff.ms")].map(interval),
-            worker: broker.world().executor.disk_worker("log-maintenance", &broker.0.log_dirs.dirs()[disk].path),
+            worker: broker
+                .world()
+                .executor
+                .disk_worker("log-maintenance", &broker.storage().log_dirs.dirs()[disk].path),
             by_time: BTreeMap::new(),
             by_key: BTreeMap::new(),
             obsolete: BTreeMap::new(),
@@ -168,7 +171,7 @@ fn run_round(
     mut due: Vec<Arc<Partition>>,
     [check, backoff]: [Duration; 2],
 ) -> MaintenanceOutcome {
-    let log_dirs = &broker.0.log_dirs;
+    let log_dirs = &broker.storage().log_dirs;
     due.retain(|partition| broker.has_partition(partition));
     for moved in due.extract_if(.., |partition| log_dirs.disk_of(partition) != disk) {
         broker.storage().workers_of(&moved).request_maintenance(Arc::clone(&moved));

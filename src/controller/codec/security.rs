@@ -77,7 +77,7 @@ pub(super) fn encode_alter_quotas(it: &AlterQuotas) -> Request {
         changes: it.values.iter().map(|(kind, value)| encode_quota(*kind, *value)).collect(),
     };
     let entities = it.entities.iter().map(encode).collect();
-    Request::AlterQuotas(proto::AlterQuotas { entities, validate_only: it.validate_only })
+    Request::AlterQuotas(proto::AlterQuotas { entities })
 }
 
 pub(super) fn decode_alter_quotas(it: proto::AlterQuotas) -> Decoded<Command> {
@@ -85,7 +85,7 @@ pub(super) fn decode_alter_quotas(it: proto::AlterQuotas) -> Decoded<Command> {
         Ok(QuotaAlteration { entity: decode_entity(it.entity)?, values: decode_all(it.changes, decode_quota)? })
     };
     let entities = decode_all(it.entities, decode)?;
-    Ok(Command::AlterQuotas(AlterQuotas { entities, validate_only: it.validate_only }))
+    Ok(Command::AlterQuotas(AlterQuotas { entities }))
 }
 
 pub(super) fn encode_set_stage(it: &SetSecurityStage) -> Request {

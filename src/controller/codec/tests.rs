@@ -90,9 +90,9 @@ fn commands() -> Vec<Command> {
         }),
         Command::Remove { node },
         Command::DryRun(Box::new(Command::Remove { node })),
-        Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()], validate_only: true }),
-        Command::DeleteTopics(DeleteTopics { topics: deleted, validate_only: true }),
-        Command::CreatePartitions(CreatePartitions { topics: expanded, validate_only: false }),
+        Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()] }).dry_run_if(true),
+        Command::DeleteTopics(DeleteTopics { topics: deleted }).dry_run_if(true),
+        Command::CreatePartitions(CreatePartitions { topics: expanded }),
         Command::AlterPartitions(AlterPartitions {
             leader: node,
             epoch,
@@ -109,8 +109,8 @@ fn commands() -> Vec<Command> {
         Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Preferred, partitions: None }),
         Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Unclean, partitions: Some(all) }),
         reassignments(),
-        Command::AlterConfigs(AlterConfigs { resources: resources.into(), validate_only: true }),
-        Command::UpdateFeatures(UpdateFeatures { updates, validate_only: true }),
+        Command::AlterConfigs(AlterConfigs { resources: resources.into() }).dry_run_if(true),
+        Command::UpdateFeatures(UpdateFeatures { updates }).dry_run_if(true),
         Command::AllocateProducerIds { node, epoch },
     ]
 }
@@ -143,7 +143,7 @@ fn security_commands() -> Vec<Command> {
         Command::CreateAcls(CreateAcls { acls: vec![acl(ACL)] }),
         Command::DeleteAcls(DeleteAcls { filters: vec![AclFilter::default(), matching, AclFilter::from(&acl(ACL))] }),
         Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: "ada".to_owned(), credentials }] }),
-        Command::AlterQuotas(AlterQuotas { entities: vec![QuotaAlteration { entity, values }], validate_only: true }),
+        Command::AlterQuotas(AlterQuotas { entities: vec![QuotaAlteration { entity, values }] }).dry_run_if(true),
         Command::SetSecurityStage(SetSecurityStage { stage: SecurityStage::Audit, admin_credentials }),
     ]
 }

@@ -15,7 +15,7 @@ fn place_topic(racks: &[(Option<&str>, i32)], partitions: i32, replication_facto
             .join(crate::metadata::nodes::Registration { rack: rack.map(str::to_owned), ..registration(number) }, None);
     }
     let topic = NewTopic { name: "t".into(), partitions, replication_factor, ..NewTopic::default() };
-    world.run_ok(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }));
+    world.run_ok(Command::CreateTopics(CreateTopics { topics: vec![topic] }));
     let topic = world.image.topics().named("t").expect("the topic should exist");
     let partitions = topic.partitions().map(|(_, partition)| partition.clone()).collect();
     (world, partitions)

@@ -19,7 +19,7 @@ fn rebalance_converges_with_any_batch_size() {
             let mut world = World::with_nodes(before);
             let (name, partitions) = ("orders".into(), PARTITIONS as i32);
             let topic = NewTopic { name, partitions, replication_factor: replicas, ..Default::default() };
-            world.run_ok(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }));
+            world.run_ok(Command::CreateTopics(CreateTopics { topics: vec![topic] }));
             (before + 1..=after).for_each(|node| world.join(registration(node), None));
             let copied = rebalance(&mut world, at_once);
             let share = PARTITIONS * replicas as usize / after as usize;
@@ -36,7 +36,7 @@ fn a_new_broker_gets_its_share_of_every_topic() {
     let topic =
         |name: &str| NewTopic { name: name.into(), partitions: 12, replication_factor: 3, ..Default::default() };
     let topics = ["a", "b", "c"].map(topic).into();
-    world.run_ok(Command::CreateTopics(CreateTopics { topics, validate_only: false }));
+    world.run_ok(Command::CreateTopics(CreateTopics { topics }));
     world.join(registration(4), None);
     assert_eq!(rebalance(&mut world, 5), 27);
     for node in 1..=4 {
@@ -52,7 +52,7 @@ fn large_partitions_are_spread_without_changing_the_replica_counts() {
         let mut world = World::with_nodes(4);
         let topic = |n| NewTopic { name: format!("t{n}"), partitions, replication_factor, ..Default::default() };
         let topics = (0..topics).map(topic).collect();
-        world.run_ok(Command::CreateTopics(CreateTopics { topics, validate_only: false }));
+        world.run_ok(Command::CreateTopics(CreateTopics { topics }));
         rebalance(&mut world, 1_000);
         let mut sizes = BTreeMap::new();
         for topic in world.image.topics().iter() {

@@ -102,7 +102,7 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         // Without a grace period there is nothing to restore or purge, so these steps advance reassignments instead.
         85..88 if world.defaults.delete_grace_ms == 0 => reassign(rng, world),
         88..92 if world.defaults.delete_grace_ms == 0 => alter(rng, world),
-        85..88 => Command::RestoreTopic { topic: deleted_topic(rng, world), validate_only: rng.one_in(8) },
+        85..88 => Command::RestoreTopic { topic: deleted_topic(rng, world) }.dry_run_if(rng.one_in(8)),
         88..89 => Command::PurgeTopics { topics: (0..=rng.below(2)).map(|_| deleted_topic(rng, world)).collect() },
         89..90 => Command::PurgeExpiredTopics,
         90..92 => delete(rng),
@@ -191,16 +191,16 @@ fn create(rng: &mut Rng) -> Command {
     let (name, partitions) = (name(rng), 1 + rng.below(4) as i32);
     let topic =
         NewTopic { name, partitions, replication_factor: 1 + rng.below(4) as i16, assignments: vec![], configs };
-    Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false })
+    Command::CreateTopics(CreateTopics { topics: vec![topic] })
 }
 
 fn delete(rng: &mut Rng) -> Command {
-    Command::DeleteTopics(DeleteTopics { topics: vec![TopicNameOrId::Name(name(rng))], validate_only: rng.one_in(4) })
+    Command::DeleteTopics(DeleteTopics { topics: vec![TopicNameOrId::Name(name(rng))] }).dry_run_if(rng.one_in(4))
 }
 
 fn grow(rng: &mut Rng) -> Command {
     let topic = NewPartitions { name: name(rng), count: 2 + rng.below(5) as i32, assignments: None };
-    Command::CreatePartitions(CreatePartitions { topics: vec![topic], validate_only: false })
+    Command::CreatePartitions(CreatePartitions { topics: vec![topic] })
 }
 
 /// Generates a request that replaces one replica, moves a partition to random nodes, or cancels a reassignment.
@@ -244,7 +244,7 @@ fn configure(rng: &mut Rng) -> Command {
     let operation =
         if rng.one_in(4) { ConfigOperation::Delete } else { ConfigOperation::Set(rng.choose(&values).to_owned()) };
     let resource = ConfigAlteration { target, operations: vec![(key.to_owned(), operation)], replace_all: false };
-    Command::AlterConfigs(AlterConfigs { resources: vec![resource], validate_only: false })
+    Command::AlterConfigs(AlterConfigs { resources: vec![resource] })
 }
 
 /// Generates an ISR change, sometimes with stale epochs or inactive members.

@@ -251,15 +251,14 @@ impl ScriptRunner {
             "impaired" => self.report_health(args, ReplicaHealth::Impaired),
             "offline" => self.report_health(args, ReplicaHealth::Offline),
             "create" => self.create(args),
-            "delete" => Command::DeleteTopics(DeleteTopics {
-                topics: self.names(args),
-                validate_only: args.has("validate-only"),
-            }),
+            "delete" => {
+                Command::DeleteTopics(DeleteTopics { topics: self.names(args) }).dry_run_if(args.has("validate-only"))
+            }
             "restore" => {
                 let deleted = self.world.image.restorable().oldest_first();
                 let newest = deleted.into_iter().rfind(|it| &*it.topic.name == args.plain[0]);
                 let topic = newest.map_or_else(|| self.topic(args.plain[0]), |it| it.topic.id);
-                Command::RestoreTopic { topic, validate_only: args.has("validate-only") }
+                Command::RestoreTopic { topic }.dry_run_if(args.has("validate-only"))
             }
             "expire" => Command::PurgeExpiredTopics,
             "grow" => self.grow(args),
@@ -331,7 +330,7 @@ impl ScriptRunner {
         };
         let named = |name: &&str| NewTopic { name: expand_name(name), ..topic.clone() };
         let topics = names.map(named).collect();
-        Command::CreateTopics(CreateTopics { topics, validate_only: args.has("validate-only") })
+        Command::CreateTopics(CreateTopics { topics }).dry_run_if(args.has("validate-only"))
     }
 
     fn names(&self, args: &Args<'_>) -> Vec<TopicNameOrId> {
@@ -347,7 +346,7 @@ impl ScriptRunner {
             assignments: args.named.get("assign").map(|text| text.split('/').map(nodes).collect()),
         };
         let topics = args.plain[0].split(',').map(topic).collect();
-        Command::CreatePartitions(CreatePartitions { topics, validate_only: args.has("validate-only") })
+        Command::CreatePartitions(CreatePartitions { topics }).dry_run_if(args.has("validate-only"))
     }
 
     /// Builds an ISR change. The sender and the epochs default to the partition's current leader and epochs.
@@ -400,7 +399,7 @@ impl ScriptRunner {
         };
         let operations = args.named.iter().map(operation).collect();
         let resources = vec![ConfigAlteration { target, operations, replace_all: args.has("replace") }];
-        Command::AlterConfigs(AlterConfigs { resources, validate_only: args.has("validate-only") })
+        Command::AlterConfigs(AlterConfigs { resources }).dry_run_if(args.has("validate-only"))
     }
 
     fn update_features(args: &Args<'_>) -> Command {
@@ -411,7 +410,7 @@ impl ScriptRunner {
             is_downgrade,
         };
         let updates = args.named.iter().map(update).collect();
-        Command::UpdateFeatures(UpdateFeatures { updates, validate_only: args.has("validate-only") })
+        Command::UpdateFeatures(UpdateFeatures { updates }).dry_run_if(args.has("validate-only"))
     }
 
     /// Returns the planned reassignments, one per line.

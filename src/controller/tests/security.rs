@@ -34,7 +34,7 @@ pub(super) fn command(verb: &str, args: &Args<'_>) -> Option<Command> {
             let value = |key: &str, text: &str| Some((QuotaKind::from_name(key)?, text.parse().ok().map(QuotaValue)));
             let values = args.named.iter().filter_map(|(key, text)| value(key, text)).collect();
             let entities = vec![QuotaAlteration { entity, values }];
-            Command::AlterQuotas(AlterQuotas { entities, validate_only: args.plain.contains(&"validate-only") })
+            Command::AlterQuotas(AlterQuotas { entities }).dry_run_if(args.plain.contains(&"validate-only"))
         }
         "stage" => Command::SetSecurityStage(SetSecurityStage {
             stage: SecurityStage::from_name(args.plain[0])?,

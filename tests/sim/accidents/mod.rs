@@ -93,7 +93,7 @@ fn majority_is_wiped(cluster: &mut TestCluster<'_>) -> Outcome {
     start_and_fill(cluster, 3)?;
     // Partitions that were never written to must also become available again.
     let idle = NewTopic { name: "idle".to_owned(), partitions: 3, replication_factor: 3, ..NewTopic::default() };
-    cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![idle], validate_only: false }))?;
+    cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![idle] }))?;
     cluster.hosts.advance(Duration::from_secs(4))?;
     let (survivor, before) = (cluster.random_below(VOTERS), cluster.image());
     (0..VOTERS).for_each(|index| cluster.hosts.kill(index));
@@ -180,7 +180,7 @@ fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
     let reassignments = AlterReassignments { partitions: vec![moved], keeps_replication_factor: true };
     cluster.submit(Command::AlterReassignments(reassignments))?;
     let grown = NewPartitions { name: TOPIC.to_owned(), count: PARTITIONS + 1, assignments: None };
-    cluster.submit(Command::CreatePartitions(CreatePartitions { topics: vec![grown], validate_only: false }))?;
+    cluster.submit(Command::CreatePartitions(CreatePartitions { topics: vec![grown] }))?;
     cluster.create_topic("later", 1, 2)?;
     cluster.start(cluster.random_below(cluster.size));
     cluster.write(TOPIC, PARTITIONS + 1)?;
@@ -314,7 +314,7 @@ fn replaced_controller_is_elected_again(cluster: &mut TestCluster<'_>) -> Outcom
 
     other_voters(first).for_each(|index| cluster.hosts.sim.partition(NAMES[index], NAMES[first]));
     let topic = NewTopic { name: "pending".to_owned(), partitions: 1, replication_factor: 3, ..NewTopic::default() };
-    let command = Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false });
+    let command = Command::CreateTopics(CreateTopics { topics: vec![topic] });
     let submission = cluster.prepare_submission(&[NAMES[first]], command, Duration::from_millis(500))?;
     if cluster.hosts.run("submit a command without a quorum", submission)?.is_ok() {
         return Err("a controller without a quorum committed a command".to_owned());
@@ -382,12 +382,12 @@ fn directory_operations_hang(cluster: &mut TestCluster<'_>) -> Outcome {
     for _ in 0..cluster.rng.between(1, 3) {
         gates.iter().for_each(|gate| gate.close());
         let topics = vec![TopicNameOrId::Name(NAME.to_owned())];
-        cluster.submit(Command::DeleteTopics(DeleteTopics { topics, validate_only: false }))?;
+        cluster.submit(Command::DeleteTopics(DeleteTopics { topics }))?;
         // Unblock one node, so that it may be opening a log when the topic is deleted again.
         gates[cluster.random_below(VOTERS)].open();
         let topic =
             NewTopic { name: NAME.to_owned(), partitions: PARTITIONS, replication_factor: 3, ..Default::default() };
-        cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }))?;
+        cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic] }))?;
     }
     gates.iter().for_each(|gate| gate.close());
     let victim = cluster.random_below(VOTERS);
@@ -410,7 +410,7 @@ fn many_topics_are_created_on_a_slow_disk(cluster: &mut TestCluster<'_>) -> Outc
     cluster.hosts.all[VOTERS].machine.set_sync_latency(200);
     for name in (0..40).map(|number| format!("topic-{number}")) {
         let topic = NewTopic { name, partitions: 1, replication_factor: 4, ..Default::default() };
-        cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }))?;
+        cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic] }))?;
     }
     cluster.hosts.advance(Duration::from_millis(600))?;
     topic_id(&cluster.hosts.all[VOTERS].image(), "topic-39")
@@ -423,7 +423,7 @@ fn fill_partition_on(cluster: &mut TestCluster<'_>, nodes: &[usize], durability:
     let assignments = vec![(PartitionIndex(0), nodes.iter().copied().map(node_at).collect())];
     let (name, configs) = (TOPIC.to_owned(), vec![("durability".to_owned(), durability.to_owned())]);
     let topic = NewTopic { name, partitions: -1, replication_factor: -1, assignments, configs };
-    cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic], validate_only: false }))?;
+    cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic] }))?;
     cluster.wait_for("the topic exists", |image| image.topics().named(TOPIC).is_some())?;
     cluster.write(TOPIC, 1)
 }

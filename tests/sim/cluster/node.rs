@@ -103,7 +103,7 @@ impl AdminOp {
                 let operations = vec![(QUORUM_MEMBER.to_owned(), change)];
                 let resources =
                     vec![ConfigAlteration { target: ConfigTarget::Node(node), operations, replace_all: false }];
-                vec![Command::AlterConfigs(AlterConfigs { resources, validate_only: false })]
+                vec![Command::AlterConfigs(AlterConfigs { resources })]
             }
             Self::Reassign { topic, partition, replicas } => {
                 let change = Reassignment { topic: topic.to_owned(), partition, replicas };

@@ -212,12 +212,12 @@ impl TestTopic<'_> {
 
     async fn delete(&self, topic: TopicId) -> Result<(), Rejection> {
         let topics = vec![TopicNameOrId::Id(topic)];
-        self.submit(Command::DeleteTopics(DeleteTopics { topics, validate_only: false })).await
+        self.submit(Command::DeleteTopics(DeleteTopics { topics })).await
     }
 
     async fn restore(&self) -> Result<(), Rejection> {
         loop {
-            let restored = self.submit(Command::RestoreTopic { topic: self.id, validate_only: false }).await;
+            let restored = self.submit(Command::RestoreTopic { topic: self.id }).await;
             let Some(replaced) = self.cluster.replaced_metadata() else { return restored };
             if replaced.topics().was_deleted(self.id) {
                 // Older metadata can bring back a purged topic, but not its records.

@@ -27,7 +27,7 @@ pub(crate) async fn handle(
     let AlterClientQuotasRequest { entries, validate_only, .. } = request;
     let mut alterations: Vec<_> = entries.iter().map(to_alteration).collect();
     reject_duplicates(&mut alterations);
-    let to_command = |entities| Command::AlterQuotas(AlterQuotas { entities, validate_only });
+    let to_command = |entities| Command::AlterQuotas(AlterQuotas { entities }).dry_run_if(validate_only);
     let outcomes = context.submit_items(context.authorize_strictly(Resource::Cluster), alterations, to_command).await;
     let results = entries.into_iter().zip(outcomes).map(|(entry, outcome)| {
         let (error_code, error_message) = error_fields(outcome);

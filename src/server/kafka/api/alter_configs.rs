@@ -145,7 +145,7 @@ async fn submit(
     let results = if resources.is_empty() {
         Ok(Vec::new())
     } else {
-        let command = Command::AlterConfigs(AlterConfigs { resources, validate_only });
+        let command = Command::AlterConfigs(AlterConfigs { resources }).dry_run_if(validate_only);
         match context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT).await {
             Ok(Reply::AlteredConfigs(altered)) => Ok(altered),
             Ok(other) => unreachable!("unexpected reply to AlterConfigs: {other:?}"),

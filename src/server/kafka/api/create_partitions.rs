@@ -52,7 +52,7 @@ async fn create(
         topic.map_or(0, |topic| usize::try_from(new.count).unwrap_or(0).saturating_sub(topic.partition_count()))
     });
     let topics = items.iter().flatten().cloned().collect();
-    let command = Command::CreatePartitions(CreatePartitions { topics, validate_only });
+    let command = Command::CreatePartitions(CreatePartitions { topics }).dry_run_if(validate_only);
     let decided = match context.submit(&command, authorized, client_timeout(timeout_ms)).await {
         Ok(Reply::ExpandedTopics(grown)) => Ok(grown),
         Ok(other) => unreachable!("unexpected response to CreatePartitions: {other:?}"),

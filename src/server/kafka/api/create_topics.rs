@@ -52,7 +52,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsReq
         if request.validate_only { 0 } else { partitions_to_create(&context, topics, topic) }
     });
     let topics = items.iter().flatten().cloned().collect();
-    let command = Command::CreateTopics(CreateTopics { topics, validate_only: request.validate_only });
+    let command = Command::CreateTopics(CreateTopics { topics }).dry_run_if(request.validate_only);
     let decided = match context.submit(&command, authorized, client_timeout(request.timeout_ms)).await {
         Ok(Reply::CreatedTopics(decided)) => Ok(decided),
         Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),

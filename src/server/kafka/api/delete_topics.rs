@@ -116,7 +116,7 @@ async fn delete(
     if !context.listener_context().settings().boolean(key!("delete.topic.enable")) {
         return Err(ApiError::with_reason(ErrorCode::TopicDeletionDisabled, "see delete.topic.enable"));
     }
-    let command = Command::DeleteTopics(DeleteTopics { topics, validate_only: false });
+    let command = Command::DeleteTopics(DeleteTopics { topics });
     match context.submit(&command, authorized, client_timeout(timeout_ms)).await? {
         Reply::DeletedTopics(deleted) => Ok(deleted),
         other => unreachable!("unexpected response to DeleteTopics: {other:?}"),

@@ -175,7 +175,7 @@ async fn create_with_defaults(
     let mut new: Vec<_> = names.iter().map(|name| Ok(new_topic(name))).collect();
     let mutations = context.admit_mutations(&mut new, |topics, topic| partitions_to_create(context, topics, topic));
     let allowed = new.into_iter().flatten().collect();
-    let command = Command::CreateTopics(CreateTopics { topics: allowed, validate_only: false });
+    let command = Command::CreateTopics(CreateTopics { topics: allowed });
     let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_TIMEOUT).await {
         Ok(Reply::CreatedTopics(created)) => created,
         Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),

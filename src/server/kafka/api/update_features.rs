@@ -33,7 +33,7 @@ async fn update(context: &RequestContext, request: &UpdateFeaturesRequest) -> Re
     let authorized = context.authorize_strictly(Resource::Cluster)?;
     let updates = request.feature_updates.iter().map(|update| to_update(context.version(), update));
     let updates = updates.collect::<Result<_, _>>()?;
-    let command = Command::UpdateFeatures(UpdateFeatures { updates, validate_only: request.validate_only });
+    let command = Command::UpdateFeatures(UpdateFeatures { updates }).dry_run_if(request.validate_only);
     context.submit(&command, authorized, client_timeout(request.timeout_ms)).await.map(drop)
 }
 
