@@ -98,7 +98,7 @@ fn check_order(pools: &WorkerPools, worker_count: usize) {
     }
     for (worker, history) in workers.iter().zip(&histories) {
         run_probe(&**worker);
-        assert_eq!(*lock(history), Vec::from_iter(0..JOBS));
+        assert_eq!(*history.lock().unwrap(), Vec::from_iter(0..JOBS));
     }
 }
 
