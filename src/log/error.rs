@@ -18,11 +18,10 @@ pub enum LogError {
     /// Recovery must truncate the last copy of a partition, but has no room to back up what it would remove.
     #[error(
         "there is no room to back up the invalid last {bytes} bytes of the partition's only log, which may hold \
-         acknowledged records; the log opens once {} has more than {} bytes of free space",
-        dir.display(),
-        2 * bytes
+         acknowledged records; the log opens once {} has more than {needed} bytes of free space",
+        dir.display()
     )]
-    TailNotSaved { dir: PathBuf, bytes: u64 },
+    TailNotSaved { dir: PathBuf, bytes: u64, needed: u64 },
     /// The process ran out of file descriptors or, rarely, of memory.
     #[error("{}: too many open files or too little memory; raise the limits of this process", path.display())]
     TooManyFiles { path: PathBuf },

@@ -21,6 +21,9 @@ const SPARE_FILE: &str = ".spare";
 /// The disk space reserved for writing checkpoints on a full disk, enough for 20,000 partitions.
 const SPARE_BYTES: u64 = 2 << 20;
 
+/// The part of that space that nothing but checkpoints may use.
+const MIN_SPARE_BYTES: u64 = SPARE_BYTES / 2;
+
 /// The contents of `meta.properties`, which identify a log directory and the node that owns it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirMeta {
@@ -107,7 +110,18 @@ impl LogDir {
     /// which would fail without this reserve. Does nothing if the disk is already full.
     pub fn reserve_spare(&self) {
         let spare = self.disk.open(&self.path.join(SPARE_FILE), OpenMode::Create);
-        drop(spare.and_then(|file| file.reserve(SPARE_BYTES)));
+        drop(spare.and_then(|file| file.reserve(SPARE_BYTES).or_else(|_| file.reserve(MIN_SPARE_BYTES))));
+    }
+
+    /// Returns the free space that saving a log's tail needs. The truncation frees as much as the copy takes, but other
+    /// logs and the checkpoint need some space in the meantime.
+    pub(crate) fn space_for_tail(bytes: u64) -> u64 {
+        bytes + bytes.max(MIN_SPARE_BYTES)
+    }
+
+    /// Returns whether a tail is short enough to be saved in the reserved space.
+    pub(crate) fn fits_in_spare(bytes: u64) -> bool {
+        Self::space_for_tail(bytes) < SPARE_BYTES
     }
 
     /// Frees the reserved disk space. Returns `false` if none was reserved.

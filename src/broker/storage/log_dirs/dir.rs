@@ -130,10 +130,13 @@ impl Dir {
         Ok(true)
     }
 
-    /// Returns whether there is room to save the tail of a log. Its truncation frees as much space as the copy takes,
-    /// but other logs need some in the meantime.
     pub(super) fn has_room_for_tail(&self, bytes: u64) -> bool {
-        self.measure_space().is_none_or(|space| bytes < space.free / 2)
+        self.measure_space().is_none_or(|space| LogDir::space_for_tail(bytes) < space.free)
+    }
+
+    /// Returns the error for a tail for which there is no room.
+    pub(super) fn tail_error(&self, bytes: u64) -> LogError {
+        LogError::TailNotSaved { dir: self.path.to_path_buf(), bytes, needed: LogDir::space_for_tail(bytes) }
     }
 
     pub(super) fn write_checkpoint(&self, text: &str) -> Result<(), LogError> {

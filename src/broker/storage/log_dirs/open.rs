@@ -12,7 +12,9 @@ use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
-use crate::log::{Generation, InvalidTail, LastShutdown, Log, LogError, Manifest, RecoveredLog, RecoveryParams};
+use crate::log::{
+    Generation, InvalidTail, LastShutdown, Log, LogDir, LogError, Manifest, RecoveredLog, RecoveryParams,
+};
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, ProducerLoader, TopicSettings};
@@ -141,12 +143,13 @@ impl LogDirs {
         Ok(partition)
     }
 
-    /// Fails if the last recovery had no room to save the log's tail, and there is still none. Opening is retried
+    /// Fails if the last recovery had no room to save a long tail, and there is still none. Opening is retried
     /// often, and each recovery would read the log again.
     fn check_room_for_tail(&self, entry: &Entry) -> Result<(), LogError> {
         let dir = &self.dirs[entry.disk];
-        match entry.unsaved_tail_bytes.filter(|bytes| !dir.has_room_for_tail(*bytes)) {
-            Some(bytes) => Err(LogError::TailNotSaved { dir: dir.path.to_path_buf(), bytes }),
+        match entry.unsaved_tail_bytes.filter(|bytes| !LogDir::fits_in_spare(*bytes) && !dir.has_room_for_tail(*bytes))
+        {
+            Some(bytes) => Err(dir.tail_error(bytes)),
             None => Ok(()),
         }
     }
@@ -220,7 +223,7 @@ impl LogDirs {
 
         // Only an open log can free space, so a full disk must not keep a log closed for one incomplete batch.
         let path = dir.retry_with_spare(save).map_err(|error| match error {
-            LogError::NoSpace { .. } => LogError::TailNotSaved { dir: dir.path.to_path_buf(), bytes },
+            LogError::NoSpace { .. } => dir.tail_error(bytes),
             error => error,
         })?;
         warn!(
