@@ -636,6 +636,7 @@ fn target_role(image: &Image, topic: &Topic, index: PartitionIndex, me: NodeId) 
         Some(leader) if leader == me => TargetRole::Lead(LeaderAssignment {
             leader_epoch: state.leader_epoch,
             partition_epoch: state.partition_epoch,
+            unclean_epoch: state.unclean_epoch,
             replicas: replicas(image, assigned),
             awaits_flush: !state.isr.is_subset_of(state.flushed) && image.configs().commits_are_flushed(topic.id),
         }),

@@ -34,6 +34,8 @@ const PROPOSAL_BACKOFF_MS: u64 = 100;
 pub struct LeaderAssignment {
     pub leader_epoch: LeaderEpoch,
     pub partition_epoch: PartitionEpoch,
+    /// The latest leader epoch whose leader was not known to have all committed records.
+    pub unclean_epoch: Option<LeaderEpoch>,
     /// All replicas, including the leader.
     pub replicas: Vec<ReplicaInfo>,
     /// Whether the leader must confirm to the controller that the ISR has flushed every committed record. This is
@@ -72,6 +74,7 @@ pub(crate) struct Leader {
     my_broker_epoch: BrokerEpoch,
     leader_epoch: LeaderEpoch,
     partition_epoch: PartitionEpoch,
+    unclean_epoch: Option<LeaderEpoch>,
     self_adding: bool,
     awaits_flush: bool,
     policy: IsrPolicy,
@@ -120,6 +123,7 @@ impl Leader {
             my_broker_epoch: local.status.broker_epoch,
             leader_epoch: assignment.leader_epoch,
             partition_epoch: assignment.partition_epoch,
+            unclean_epoch: assignment.unclean_epoch,
             self_adding: local.adding,
             awaits_flush: assignment.awaits_flush,
             policy,
@@ -379,6 +383,11 @@ impl Leader {
 
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.leader_epoch
+    }
+
+    /// Returns whether the log may lack committed records that followed a batch of leader epoch `epoch`.
+    pub fn may_have_lost_records_after(&self, epoch: LeaderEpoch) -> bool {
+        self.unclean_epoch > Some(epoch)
     }
 
     #[cfg(test)]

@@ -464,6 +464,7 @@ impl Cluster {
         LeaderAssignment {
             leader_epoch: state.leader_epoch,
             partition_epoch: state.partition_epoch,
+            unclean_epoch: state.unclean_epoch,
             replicas: (0..REPLICAS).map(describe).collect(),
             awaits_flush: self.settings.durability == Durability::Fsync && !state.isr.is_subset_of(state.flushed),
         }

@@ -11,6 +11,7 @@
 //! current leader epoch, because a log cannot lose a marker without an election. An older one may have committed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::slice;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
@@ -57,6 +58,12 @@ enum Certainty {
     Presumed,
 }
 
+impl Certainty {
+    fn of((partition, open): &LocalTransaction, outcome: TransactionOutcome) -> Self {
+        if outcome.is_commit || partition.is_in_own_epoch(open.first_offset) { Self::Known } else { Self::Presumed }
+    }
+}
+
 impl Transactions<'_> {
     /// Queries the coordinators about these transactions, and ends those that hang. After any failure, a transaction
     /// stays open, and the next maintenance run of its partition tries again.
@@ -65,15 +72,12 @@ impl Transactions<'_> {
             let (known, have_all_responded) = self.query_coordinators(part, false).await;
             let mut ended = Vec::new();
             let mut unknown = Vec::new();
-            for (position, transaction @ (partition, open)) in (0..).zip(part) {
+            for (position, transaction) in (0..).zip(part) {
                 match known.get(&position) {
-                    Some(Some(outcome)) if outcome.is_commit || partition.is_in_own_epoch(open.first_offset) => {
-                        ended.push(self.apply_outcome(transaction, *outcome, Certainty::Known));
-                    }
-                    Some(Some(outcome)) if if_uncertain == IfUncertain::Abort => {
-                        ended.push(self.apply_outcome(transaction, *outcome, Certainty::Presumed));
-                    }
-                    Some(Some(_)) => unknown.push(transaction),
+                    Some(Some(outcome)) => match Certainty::of(transaction, *outcome) {
+                        Certainty::Presumed if if_uncertain == IfUncertain::LeaveOpen => unknown.push(transaction),
+                        certainty => ended.push(self.apply_outcome(transaction, *outcome, certainty)),
+                    },
                     None if have_all_responded => unknown.push(transaction),
                     Some(None) | None => {}
                 }
@@ -83,36 +87,33 @@ impl Transactions<'_> {
         }
     }
 
-    /// Ends the producer's open transaction if it is an earlier one than that of `marker`, whose outcome it would
-    /// otherwise share. `previous` is the position of the producer's previous marker in this partition.
+    /// Ends `open`, an earlier transaction than that of `marker`, whose outcome it would otherwise share.
     pub(super) async fn end_earlier(
         self,
         partition: &Arc<Partition>,
+        open: UnendedTransaction,
         marker: &TransactionMarker,
-        previous: Option<LogEnd>,
     ) -> Result<(), PartitionError> {
-        let is_earlier =
-            |open: &UnendedTransaction| !marker.may_cover(open.epoch) || partition.has_lost_marker(open, previous);
-        let find_earlier = || partition.open_transaction(marker.producer).filter(is_earlier);
-        let Some(open) = find_earlier() else { return Ok(()) };
-
-        // A coordinator may know the outcome. If none gives one, the transaction must still end, or `marker` would have
-        // to wait for ever.
+        // A coordinator may know that the transaction has committed, so wait for its response. If that has no outcome,
+        // the transaction must still end, or `marker` would have to wait for ever.
         let transaction = (Arc::clone(partition), open);
-        Box::pin(self.end_hanging(vec![transaction.clone()], IfUncertain::Abort)).await;
+        let (known, have_all_responded) = self.query_coordinators(slice::from_ref(&transaction), false).await;
         let abort = TransactionOutcome {
             is_commit: false,
             producer_epoch: open.epoch.0.into(),
             coordinator_epoch: marker.coordinator_epoch,
             transaction_version: 0,
         };
-        if find_earlier().is_some() {
-            Box::pin(self.apply_outcome(&transaction, abort, Certainty::Presumed)).await;
+        let outcome = match known.get(&0) {
+            Some(outcome) => outcome.unwrap_or(abort),
+            None if have_all_responded => abort,
+            None => return Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable }),
+        };
+        self.apply_outcome(&transaction, outcome, Certainty::of(&transaction, outcome)).await;
+        if partition.open_transaction(open.producer).is_some_and(|now| now.first_offset == open.first_offset) {
+            return Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions });
         }
-        match find_earlier() {
-            Some(_) => Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions }),
-            None => Ok(()),
-        }
+        Ok(())
     }
 
     /// Appends an operator's marker, unless a coordinator is going to end the transaction or may know its outcome.
@@ -254,14 +255,14 @@ fn log_unknown((partition, open): &LocalTransaction) {
 }
 
 fn to_proto((partition, open): &LocalTransaction) -> proto::OpenTransaction {
-    let (inherited_epoch, inherited_end) = LogEnd::to_fields(partition.inherited_end(open));
+    let (last_epoch, end) = LogEnd::to_fields(partition.end_if_in_doubt(open));
     proto::OpenTransaction {
         topic_id: partition.topic.0.0.to_vec().into(),
         partition: partition.index.0,
         producer_id: open.producer.0,
         producer_epoch: open.epoch.0.into(),
-        inherited_epoch,
-        inherited_end,
+        last_epoch,
+        end,
     }
 }
 
@@ -271,7 +272,7 @@ fn from_proto(open: &proto::OpenTransaction) -> Result<OpenTransaction, Status> 
     Ok(OpenTransaction {
         partition: (parse_topic_id(&open.topic_id)?, PartitionIndex(open.partition)),
         producer: ProducerIdAndEpoch { id: ProducerId(open.producer_id), epoch: ProducerEpoch(epoch) },
-        inherited_end: LogEnd::from_fields(open.inherited_epoch, open.inherited_end),
+        end: LogEnd::from_fields(open.last_epoch, open.end),
     })
 }
 

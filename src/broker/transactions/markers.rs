@@ -133,7 +133,11 @@ impl Transactions<'_> {
     ) -> Result<LogEnd, PartitionError> {
         // Only a leader can tell whether it has lost the previous marker.
         let leader_epoch = partition.require_leader()?;
-        self.end_earlier(partition, &marker, previous).await?;
+        if let Some(open) = partition.open_transaction(marker.producer)
+            && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, previous))
+        {
+            Box::pin(self.end_earlier(partition, open, &marker)).await?;
+        }
 
         if *partition.name == *CONSUMER_OFFSETS.name {
             // The marker waits while the group coordinator loads, and the log may be replaced in that time.

@@ -37,12 +37,24 @@ impl TxnCoordinatorShard {
         };
         let producer =
             ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
-        if request.verify_only {
-            return self.verify_partitions(env, id, producer, partitions, request);
+        let mut result = if request.verify_only {
+            self.verify_partitions(env, id, producer, partitions, request)?
+        } else {
+            let client_version = if version >= MIN_BROKER_REQUEST_VERSION { TXN_VERSION_2 } else { 0 };
+            self.add_to_transaction(env, id, producer, partitions, client_version)?;
+            build_result(request, |_, _| ErrorCode::None)
+        };
+
+        // A leader must not let the batch join an earlier transaction whose marker it has lost. Only a leader's request
+        // has topic ids, so a client gets no positions.
+        for (topic, results) in request.topics.iter().zip(&mut result.topic_results) {
+            for partition in &mut results.results_by_partition {
+                let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
+                let last_marker = self.last_markers.get(producer.id, id);
+                (partition.last_marker_epoch, partition.last_marker_end) = LogEnd::to_fields(last_marker);
+            }
         }
-        let client_version = if version >= MIN_BROKER_REQUEST_VERSION { TXN_VERSION_2 } else { 0 };
-        self.add_to_transaction(env, id, producer, partitions, client_version)?;
-        Ok(build_result(request, |_, _| ErrorCode::None))
+        Ok(result)
     }
 
     /// Reports for each partition whether it is part of the transaction.
@@ -61,16 +73,7 @@ impl TxnCoordinatorShard {
         txn.check_producer(producer)?;
 
         let code_for = |found: bool| if found { ErrorCode::None } else { ErrorCode::TransactionAbortable };
-        let mut result = build_result(request, |topic, index| code_for(txn.includes(topic, PartitionIndex(index))));
-
-        // The leader must not let the batch join an earlier transaction whose marker it has lost.
-        for (topic, results) in request.topics.iter().zip(&mut result.topic_results) {
-            for partition in &mut results.results_by_partition {
-                let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
-                let last_marker = self.last_markers.get(producer.id, id);
-                (partition.last_marker_epoch, partition.last_marker_end) = LogEnd::to_fields(last_marker);
-            }
-        }
+        let result = build_result(request, |topic, index| code_for(txn.includes(topic, PartitionIndex(index))));
 
         // A producer adds partitions by name. If the topic has been replaced since, the new one needs a marker too.
         partitions.retain(|partition| txn.includes(&partition.topic, partition.index));

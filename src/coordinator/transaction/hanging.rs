@@ -20,8 +20,8 @@ use crate::record::TransactionMarker;
 pub struct OpenTransaction {
     pub partition: PartitionId,
     pub producer: ProducerIdAndEpoch,
-    /// The end of the transaction's last batch, if an earlier leader appended it. Only then can its marker be lost.
-    pub inherited_end: Option<LogEnd>,
+    /// The end of the transaction's last batch, if an unclean election followed it. Only then can its marker be lost.
+    pub end: Option<LogEnd>,
 }
 
 /// A coordinator's knowledge of an [`OpenTransaction`].
@@ -50,7 +50,7 @@ impl TxnCoordinatorShard {
             // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
             let owner = owner.filter(|(_, entry)| entry.transaction.producer.epoch >= txn.producer.epoch);
             let last_marker = self.last_markers.get(txn.producer.id, txn.partition);
-            let has_lost_marker = txn.inherited_end.zip(last_marker).is_some_and(|(end, marker)| end < marker);
+            let has_lost_marker = txn.end.zip(last_marker).is_some_and(|(end, marker)| end < marker);
             verdicts.push(match owner {
                 None => Verdict::Unknown,
                 Some((_, entry)) if !has_lost_marker && expects_marker(env, &entry.transaction, txn) => {

@@ -50,7 +50,10 @@ impl TxnEntry {
 impl TxnCoordinatorShard {
     /// Records where partitions have committed a marker. Call this before [`Self::on_markers_sent`].
     pub fn on_markers_stored(&mut self, id: &Text, marker: &TransactionMarker, ends: &[(PartitionId, LogEnd)]) {
-        let Some(entry) = self.by_id.get_mut(id).filter(|_| marker.version < TXN_VERSION_2) else { return };
+        // An abort is recorded even if it has bumped the epoch, because the coordinator also aborts for older clients.
+        // Their next commit leaves that epoch unchanged, and so looks like the end of the aborted transaction.
+        let needs_position = !marker.is_commit || marker.version < TXN_VERSION_2;
+        let Some(entry) = self.by_id.get_mut(id).filter(|_| needs_position) else { return };
         entry.unsaved_markers.0.extend(ends.iter().map(|(partition, end)| ((marker.producer, *partition), *end)));
     }
 

@@ -124,17 +124,20 @@ impl Partition {
         self.lock().is_in_own_epoch(offset)
     }
 
-    /// Returns the end of a transaction's last batch, if this replica leads and an earlier leader appended that batch.
-    pub(crate) fn inherited_end(&self, open: &UnendedTransaction) -> Option<LogEnd> {
+    /// Returns the end of a transaction's last batch, if this replica leads and may have lost what followed that batch.
+    ///
+    /// A later transaction is never in doubt. That also keeps it from being compared with a marker of another history,
+    /// whose leader epochs can be higher if an outdated copy of the log was adopted.
+    pub(crate) fn end_if_in_doubt(&self, open: &UnendedTransaction) -> Option<LogEnd> {
         let state = self.lock();
-        let is_inherited = matches!(state.role, Role::Leading(_)) && !state.is_in_own_epoch(open.last_offset);
-        let epoch = state.log.epoch_at(open.last_offset).filter(|_| is_inherited)?;
+        let leader = state.role.as_leader(None).ok()?;
+        let epoch = state.log.epoch_at(open.last_offset).filter(|epoch| leader.may_have_lost_records_after(*epoch))?;
         Some(LogEnd { epoch, offset: open.last_offset.plus(1) })
     }
 
     /// Returns whether this leader has lost the marker of `open`, given where its producer's last marker was committed.
     pub(crate) fn has_lost_marker(&self, open: &UnendedTransaction, last_marker: Option<LogEnd>) -> bool {
-        last_marker.is_some_and(|marker| self.inherited_end(open).is_some_and(|end| end < marker))
+        last_marker.is_some_and(|marker| self.end_if_in_doubt(open).is_some_and(|end| end < marker))
     }
 
     /// Returns the open transactions that have not written to this partition for a while, if this replica leads it.

@@ -140,6 +140,7 @@ impl Harness {
         let assignment = LeaderAssignment {
             leader_epoch: LeaderEpoch(0),
             partition_epoch: PartitionEpoch(0),
+            unclean_epoch: None,
             replicas: Vec::new(),
             awaits_flush: false,
         };

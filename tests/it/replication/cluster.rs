@@ -234,6 +234,7 @@ impl Cluster {
             TargetRole::Lead(LeaderAssignment {
                 leader_epoch,
                 partition_epoch: PartitionEpoch(epoch),
+                unclean_epoch: None,
                 replicas: replicas.collect(),
                 awaits_flush: false,
             })

@@ -216,6 +216,7 @@ pub fn sole_leader(epoch: i32) -> TargetRole {
     TargetRole::Lead(LeaderAssignment {
         leader_epoch: LeaderEpoch(epoch),
         partition_epoch: PartitionEpoch(0),
+        unclean_epoch: None,
         replicas: vec![ReplicaInfo { id: ME, in_isr: true, adding: false, status }],
         awaits_flush: false,
     })

@@ -7,7 +7,7 @@ use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, Verdi
 
 /// Checks a transaction in a partition of `orders`, and describes the verdict.
 fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index: i32) -> String {
-    check(shard, OpenTransaction { partition: (ORDERS, PartitionIndex(index)), producer, inherited_end: None })
+    check(shard, OpenTransaction { partition: (ORDERS, PartitionIndex(index)), producer, end: None })
 }
 
 fn check(shard: &mut TestShard, open: OpenTransaction) -> String {
@@ -102,7 +102,7 @@ fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions(
     shard.send_add(3, ID, producer, &[0], false);
     shard.fail_over();
 
-    let open = |end| OpenTransaction { partition, producer, inherited_end: Some(end) };
+    let open = |end| OpenTransaction { partition, producer, end: Some(end) };
     assert_eq!(check(&mut shard, open(at(1, 9))), "abort in epoch 0");
     assert_eq!(check(&mut shard, open(at(1, 11))), "Pending");
     assert_eq!(check(&mut shard, open(at(2, 3))), "Pending", "a shorter log has been elected since");
@@ -118,6 +118,24 @@ fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions(
     shard.advance(8 * DAY);
     shard.fail_over();
     assert!(shard.transactions.last_markers.0.is_empty(), "the positions should expire with their producer");
+}
+
+#[test]
+fn an_abort_that_bumps_the_epoch_is_told_apart_from_the_commit_of_an_older_client() {
+    let mut shard = TestShard::new();
+    let first = shard.new_producer();
+    let partition = (ORDERS, PartitionIndex(0));
+    let at = |offset| LogEnd { epoch: LeaderEpoch(1), offset: Offset(offset) };
+    shard.send_add(3, ID, first, &[0], false);
+    shard.advance(TIMEOUT_MS as u64 + 1);
+    let abort = shard.markers[0].clone();
+    shard.transactions.on_markers_stored(&abort.transactional_id, &abort.marker, &[(partition, at(10))]);
+    shard.write_markers();
+
+    shard.send_add(3, ID, first.bump(), &[0], false);
+    shard.send_end(3, ID, first.bump(), true);
+    assert_eq!(shard.markers[0].previous, [(partition, at(10))].into());
+    assert_eq!(check(&mut shard, OpenTransaction { partition, producer: first, end: Some(at(9)) }), "abort in epoch 0");
 }
 
 #[test]

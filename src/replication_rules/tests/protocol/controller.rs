@@ -35,6 +35,7 @@ impl Metadata {
         LeaderAssignment {
             leader_epoch: self.leader_epoch,
             partition_epoch: self.partition_epoch,
+            unclean_epoch: None,
             replicas: replicas.collect(),
             awaits_flush: self.durability == Durability::Fsync && !self.isr.iter().all(|id| self.flushed.contains(id)),
         }
