@@ -11,14 +11,8 @@
 
 use std::collections::BTreeMap;
 
-use super::env::Env;
-use super::metadata::{PartitionId, TXN_VERSION_2, TxnMetadata};
-use super::records::to_last_marker_record;
-use super::shard::{TxnCoordinatorShard, TxnEntry, append};
+use super::metadata::{PartitionId, TxnMetadata};
 use crate::base::ids::{LogEnd, ProducerId};
-use crate::coordinator::log::write_in_chunks;
-use crate::kafka_wire::Text;
-use crate::record::TransactionMarker;
 
 /// A producer, and a partition that it has written to.
 pub(super) type MarkerKey = (ProducerId, PartitionId);
@@ -36,42 +30,11 @@ impl LastMarkers {
     pub fn find_all(&self, producer: ProducerId, partitions: &[PartitionId]) -> BTreeMap<PartitionId, LogEnd> {
         partitions.iter().filter_map(|partition| Some((*partition, self.get(producer, *partition)?))).collect()
     }
-}
 
-impl TxnEntry {
     /// Returns the positions to write with the record of `txn`: those of the markers that it no longer asks for.
-    pub(super) fn settled_markers(&self, txn: &TxnMetadata) -> Vec<(MarkerKey, LogEnd)> {
+    pub fn find_settled(&self, txn: &TxnMetadata) -> Vec<(MarkerKey, LogEnd)> {
         let is_settled = |partition: PartitionId| txn.decision().is_none() && !txn.has_deferred_marker(partition);
-        let settled = self.unsaved_markers.0.iter().filter(|((_, partition), _)| is_settled(*partition));
+        let settled = self.0.iter().filter(|((_, partition), _)| is_settled(*partition));
         settled.map(|(key, end)| (*key, *end)).collect()
-    }
-}
-
-impl TxnCoordinatorShard {
-    /// Records where partitions have committed a marker. Call this before [`Self::on_markers_sent`].
-    pub fn on_markers_stored(&mut self, id: &Text, marker: &TransactionMarker, ends: &[(PartitionId, LogEnd)]) {
-        // An abort is recorded even if it has bumped the epoch, because the coordinator also aborts for older clients.
-        // Their next commit leaves that epoch unchanged, and so looks like the end of the aborted transaction.
-        let needs_position = !marker.is_commit || marker.version < TXN_VERSION_2;
-        let Some(entry) = self.by_id.get_mut(id).filter(|_| needs_position) else { return };
-        entry.unsaved_markers.0.extend(ends.iter().map(|(partition, end)| ((marker.producer, *partition), *end)));
-    }
-
-    /// Deletes the positions of producers that no longer exist, and those in topics that were purged.
-    pub(super) fn expire_last_markers(&mut self, env: &mut Env<'_>) {
-        let is_obsolete = |(producer, (topic, _)): &MarkerKey| {
-            !self.by_producer.contains_key(producer) || env.image.topics().was_deleted(*topic)
-        };
-        let obsolete: Vec<MarkerKey> = self.last_markers.0.keys().copied().filter(is_obsolete).collect();
-
-        let delete = |chunk: &[MarkerKey]| {
-            let tombstones: Vec<_> = chunk.iter().map(|key| to_last_marker_record(*key, None)).collect();
-            append(env, &tombstones)?;
-            for key in chunk {
-                self.last_markers.0.remove(key);
-            }
-            Ok(())
-        };
-        let _ = write_in_chunks(&obsolete, delete); // a failed append is retried at the next check
     }
 }

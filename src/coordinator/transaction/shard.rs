@@ -7,11 +7,11 @@ use bytes::Bytes;
 use super::deferred::{DeferredProgress, is_present};
 use super::dispatch::PendingRequest;
 use super::env::{Env, MarkerRequest};
-use super::last_markers::LastMarkers;
+use super::last_markers::{LastMarkers, MarkerKey};
 use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata, TxnPartition, TxnState};
 use super::records::{self, TransactionRecord};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{Offset, ProducerId};
+use crate::base::ids::{LogEnd, Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::log::{collect_batch, write_in_chunks};
 use crate::coordinator::{AppendError, LogRecord};
@@ -53,7 +53,7 @@ pub(super) struct TxnEntry {
     absent: Vec<PartitionId>,
     pub progress: DeferredProgress,
     /// The positions of the markers that were written, until the log has them too.
-    pub unsaved_markers: LastMarkers,
+    unsaved_markers: LastMarkers,
     /// The last committed transaction and its partitions, unless compaction has removed its records. It is kept only
     /// with transaction version 2, in which the producer epoch identifies the transaction.
     pub last_commit: Option<(Decision, BTreeSet<PartitionId>)>,
@@ -185,7 +185,7 @@ impl TxnCoordinatorShard {
 
     /// Appends a transactional ID's record whatever its size, in one batch with the positions of its settled markers.
     fn append_unlimited(&mut self, env: &mut Env<'_>, id: &Text, txn: &TxnMetadata) -> Result<Offset, AppendError> {
-        let settled = self.by_id.get(id).map(|entry| entry.settled_markers(txn)).unwrap_or_default();
+        let settled = self.by_id.get(id).map(|entry| entry.unsaved_markers.find_settled(txn)).unwrap_or_default();
         let positions = settled.iter().map(|(key, end)| records::to_last_marker_record(*key, Some(*end)));
         let batch = positions.chain([records::to_record(id, Some(txn))]);
         let mut writer = Writer::for_values(2 * (settled.len() + 1));
@@ -277,6 +277,15 @@ impl TxnCoordinatorShard {
         self.reschedule(id, env.now);
     }
 
+    /// Records where partitions have committed a marker. Call this before [`Self::on_markers_sent`].
+    pub fn on_markers_stored(&mut self, id: &Text, marker: &TransactionMarker, ends: &[(PartitionId, LogEnd)]) {
+        // An abort is recorded even if it has bumped the epoch, because the coordinator also aborts for older clients.
+        // Their next commit leaves that epoch unchanged, and so looks like the end of the aborted transaction.
+        let needs_position = !marker.is_commit || marker.version < TXN_VERSION_2;
+        let Some(entry) = self.by_id.get_mut(id).filter(|_| needs_position) else { return };
+        entry.unsaved_markers.0.extend(ends.iter().map(|(partition, end)| ((marker.producer, *partition), *end)));
+    }
+
     /// Records that a marker of a [`MarkerRequest`] was committed in the partitions `written`, and that the partitions
     /// `absent` are not in the metadata. Completes the transaction once that holds for all of its partitions.
     pub fn on_markers_sent(
@@ -350,6 +359,24 @@ impl TxnCoordinatorShard {
         let _ = write_in_chunks(&expired, delete); // a failed append is retried at the next check
     }
 
+    /// Deletes the marker positions of producers that no longer exist, and those in topics that were purged.
+    fn expire_last_markers(&mut self, env: &mut Env<'_>) {
+        let is_obsolete = |(producer, (topic, _)): &MarkerKey| {
+            !self.by_producer.contains_key(producer) || env.image.topics().was_deleted(*topic)
+        };
+        let obsolete: Vec<MarkerKey> = self.last_markers.0.keys().copied().filter(is_obsolete).collect();
+
+        let delete = |chunk: &[MarkerKey]| {
+            let tombstones: Vec<_> = chunk.iter().map(|key| records::to_last_marker_record(*key, None)).collect();
+            append(env, &tombstones)?;
+            for key in chunk {
+                self.last_markers.0.remove(key);
+            }
+            Ok(())
+        };
+        let _ = write_in_chunks(&obsolete, delete); // a failed append is retried at the next check
+    }
+
     /// Updates the timer of a transactional ID to match its current state. The timer fires no earlier than
     /// `not_before`.
     pub(super) fn reschedule(&mut self, id: &Text, not_before: Millis) {
@@ -378,7 +405,7 @@ fn marker_targets(image: &Image, txn: &TxnMetadata) -> BTreeSet<PartitionId> {
     targets
 }
 
-pub(super) fn append(env: &mut Env<'_>, records: &[TransactionRecord]) -> Result<Offset, AppendError> {
+fn append(env: &mut Env<'_>, records: &[TransactionRecord]) -> Result<Offset, AppendError> {
     let mut writer = Writer::for_values(2 * records.len());
     env.log.append(collect_batch(records.iter().map(|record| record.encode(&mut writer)))?)
 }
