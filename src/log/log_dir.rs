@@ -107,21 +107,16 @@ impl LogDir {
     }
 
     /// Reserves disk space for checkpoint files. Freeing space on a full disk requires writing a checkpoint first,
-    /// which would fail without this reserve. Does nothing if the disk is already full.
-    pub fn reserve_spare(&self) {
-        let spare = self.disk.open(&self.path.join(SPARE_FILE), OpenMode::Create);
-        drop(spare.and_then(|file| file.reserve(SPARE_BYTES).or_else(|_| file.reserve(MIN_SPARE_BYTES))));
+    /// which would fail without this reserve. Returns the bytes reserved, which are fewer on a full disk.
+    pub fn reserve_spare(&self) -> u64 {
+        let Ok(spare) = self.disk.open(&self.path.join(SPARE_FILE), OpenMode::Create) else { return 0 };
+        [SPARE_BYTES, MIN_SPARE_BYTES].into_iter().find(|bytes| spare.reserve(*bytes).is_ok()).unwrap_or(0)
     }
 
     /// Returns the free space that saving a log's tail needs. The truncation frees as much as the copy takes, but other
     /// logs and the checkpoint need some space in the meantime.
     pub(crate) fn space_for_tail(bytes: u64) -> u64 {
         bytes + bytes.max(MIN_SPARE_BYTES)
-    }
-
-    /// Returns whether a tail is short enough to be saved in the reserved space.
-    pub(crate) fn fits_in_spare(bytes: u64) -> bool {
-        Self::space_for_tail(bytes) < SPARE_BYTES
     }
 
     /// Frees the reserved disk space. Returns `false` if none was reserved.

@@ -9,9 +9,9 @@
 //! the volume can have been mounted again.
 //!
 //! Data below the recovery point is never truncated. It was durable, so its loss is reported as [`LogError::Corrupt`]
-//! and the partition is fetched again from other replicas. If there are none, [`Log::salvage`] opens the log with its
-//! damage in place. It also saves what it truncates, because above the recovery point, damage to an acknowledged record
-//! looks just like an incomplete write.
+//! and the partition is fetched again from other replicas. If none is assigned, [`Log::salvage`] opens the log with
+//! its damage in place. It also saves what it truncates, because above the recovery point, damage to an acknowledged
+//! record looks just like an incomplete write.
 //!
 //! A missed sync is treated like a crash, and the batches above the recovery point are also written again and synced.
 //! After a failed sync, Linux keeps the unwritten pages in its cache but marks them as clean. They pass validation, and

@@ -34,6 +34,8 @@ pub(crate) struct Dir {
     /// The space that the running rebuilds will need.
     pub(super) promised_bytes: AtomicU64,
     space: Mutex<Option<DiskSpace>>,
+    /// The space that is reserved for a full disk. The lock is held while a write uses that space.
+    spare_file_bytes: Mutex<u64>,
     /// Held while the checkpoint is prepared and written. Older offsets can therefore never overwrite newer ones.
     checkpoint_lock: Mutex<()>,
     /// The reason that the directory failed, if it has.
@@ -54,6 +56,7 @@ impl Dir {
             checkpoint_due: Notify::new(),
             promised_bytes: AtomicU64::new(0),
             space: Mutex::default(),
+            spare_file_bytes: Mutex::default(),
             checkpoint_lock: Mutex::default(),
             failure: OnceLock::new(),
         }
@@ -126,12 +129,23 @@ impl Dir {
         let found = self.gate.open(&probe, OpenMode::Create).and_then(|file| file.reserve(wanted));
         self.gate.remove_file(&probe)?;
         found?;
-        self.files.reserve_spare();
+        self.reserve_spare();
         Ok(true)
     }
 
     pub(super) fn has_room_for_tail(&self, bytes: u64) -> bool {
         self.measure_space().is_none_or(|space| LogDir::space_for_tail(bytes) < space.free)
+    }
+
+    /// Like [`Self::has_room_for_tail`], but also counts the reserved space.
+    pub(super) fn can_make_room_for_tail(&self, bytes: u64) -> bool {
+        let spare_bytes = *self.spare_file_bytes.lock();
+        self.measure_space().is_none_or(|space| LogDir::space_for_tail(bytes) < space.free.saturating_add(spare_bytes))
+    }
+
+    pub(super) fn reserve_spare(&self) {
+        let mut spare_bytes = self.spare_file_bytes.lock();
+        *spare_bytes = self.files.reserve_spare();
     }
 
     /// Returns the error for a tail for which there is no room.
@@ -146,14 +160,17 @@ impl Dir {
     /// Runs a write that must precede any freeing of space. If the disk is full, frees the space that was reserved for
     /// this case and tries again.
     pub(super) fn retry_with_spare<T>(&self, write: impl Fn() -> Result<T, LogError>) -> Result<T, LogError> {
-        match write() {
-            Err(LogError::NoSpace { .. }) if self.files.release_spare() => {
-                let written = write();
-                self.files.reserve_spare();
-                written
-            }
-            written => written,
+        let written = write();
+        if !matches!(written, Err(LogError::NoSpace { .. })) {
+            return written;
         }
+        let mut spare_bytes = self.spare_file_bytes.lock();
+        if !self.files.release_spare() {
+            return written;
+        }
+        let written = write();
+        *spare_bytes = self.files.reserve_spare();
+        written
     }
 }
 

@@ -12,9 +12,7 @@ use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
-use crate::log::{
-    Generation, InvalidTail, LastShutdown, Log, LogDir, LogError, Manifest, RecoveredLog, RecoveryParams,
-};
+use crate::log::{Generation, InvalidTail, LastShutdown, Log, LogError, Manifest, RecoveredLog, RecoveryParams};
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, ProducerLoader, TopicSettings};
@@ -143,12 +141,11 @@ impl LogDirs {
         Ok(partition)
     }
 
-    /// Fails if the last recovery had no room to save a long tail, and there is still none. Opening is retried
+    /// Fails if the last recovery had no room to save the log's tail, and there is still none. Opening is retried
     /// often, and each recovery would read the log again.
     fn check_room_for_tail(&self, entry: &Entry) -> Result<(), LogError> {
         let dir = &self.dirs[entry.disk];
-        match entry.unsaved_tail_bytes.filter(|bytes| !LogDir::fits_in_spare(*bytes) && !dir.has_room_for_tail(*bytes))
-        {
+        match entry.unsaved_tail_bytes.filter(|bytes| !dir.can_make_room_for_tail(*bytes)) {
             Some(bytes) => Err(dir.tail_error(bytes)),
             None => Ok(()),
         }
@@ -199,7 +196,7 @@ impl LogDirs {
             let reason = &cut.reason;
             let partition = path.display();
             info!(event = "log.tail_truncated", %partition, %end, bytes, reason, "truncated an incomplete log tail");
-            self.dirs[entry.disk].files.reserve_spare(); // the saved tail may have taken its place
+            self.dirs[entry.disk].reserve_spare(); // the saved tail may have taken its place
         }
 
         let partition = request.host(opened.log, found, offsets.high_watermark);

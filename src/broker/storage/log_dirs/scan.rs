@@ -69,7 +69,7 @@ pub(super) fn read_disk(
             return Err(LogError::Malformed { path: dir.path.join("meta.properties"), line: 1, reason });
         }
     });
-    files.reserve_spare();
+    dir.reserve_spare();
     dir.measure_space();
     if let Some(bytes) = files.read_checkpoint()? {
         let (run, saved) = checkpoint::parse(&files.checkpoint_path(), &bytes, disk)?;
