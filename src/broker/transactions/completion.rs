@@ -109,7 +109,7 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
         };
         if !attempt.written.is_empty() || !attempt.absent.is_empty() {
             shard.run_if_active(epoch, |transactions, env| {
-                transactions.on_markers_stored(&transactional_id, &marker, &attempt.ends);
+                transactions.on_markers_stored(env, &transactional_id, &marker, &attempt.ends);
                 transactions.on_markers_sent(env, &transactional_id, &marker, &attempt.written, &attempt.absent);
             });
         }

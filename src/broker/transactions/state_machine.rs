@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
+use crate::base::ids::{BootstrapId, LeaderEpoch, Offset, PartitionIndex};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::broker::controller_client::producer_ids::ProducerIds;
@@ -16,6 +16,7 @@ use crate::kafka_wire::DecodeError;
 /// The resources that all transaction coordinators of a broker share.
 pub struct TransactionContext {
     pub settings: TransactionSettings,
+    pub bootstrap: BootstrapId,
     pub producer_ids: Arc<ProducerIds>,
     pub completions: Arc<CompletionQueue>,
 }
@@ -33,6 +34,7 @@ impl ShardStateMachine for TxnCoordinatorShard {
             now: step.moment.now,
             wall: step.moment.wall,
             image: step.image,
+            bootstrap: step.context.bootstrap,
             settings: &step.context.settings,
             log: step.log,
             coordinator_epoch: step.epoch.0,

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::metadata::PartitionId;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LogEnd, Offset, ProducerId};
+use crate::base::ids::{BootstrapId, LogEnd, Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::{self, CoordinatorLog};
 use crate::kafka_wire::Text;
@@ -22,6 +22,7 @@ pub struct Env<'a> {
     /// The wall-clock time, used for timestamps in log records.
     pub wall: WallMillis,
     pub image: &'a Image,
+    pub bootstrap: BootstrapId,
     pub settings: &'a TransactionSettings,
     pub log: &'a mut dyn CoordinatorLog,
     /// The leader epoch of the coordinator's partition, which is included in transaction markers.

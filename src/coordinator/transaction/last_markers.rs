@@ -11,30 +11,48 @@
 
 use std::collections::BTreeMap;
 
+use super::env::Env;
 use super::metadata::{PartitionId, TxnMetadata};
-use crate::base::ids::{LogEnd, ProducerId};
+use crate::base::ids::{BootstrapId, LogEnd, ProducerId};
 
 /// A producer, and a partition that it has written to.
-pub(super) type MarkerKey = (ProducerId, PartitionId);
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct MarkerKey {
+    /// Positions are comparable only within one bootstrap of the cluster. After another one, an outdated copy of the
+    /// partition may be adopted, and reuse leader epochs.
+    pub bootstrap: BootstrapId,
+    pub producer: ProducerId,
+    pub partition: PartitionId,
+}
+
+impl MarkerKey {
+    pub fn new(env: &Env<'_>, producer: ProducerId, partition: PartitionId) -> Self {
+        Self { bootstrap: env.bootstrap, producer, partition }
+    }
+}
 
 /// The end of a partition's log just after a producer's last marker.
 #[derive(Default)]
 pub(super) struct LastMarkers(pub BTreeMap<MarkerKey, LogEnd>);
 
 impl LastMarkers {
-    pub fn get(&self, producer: ProducerId, partition: PartitionId) -> Option<LogEnd> {
-        self.0.get(&(producer, partition)).copied()
+    pub fn get(&self, env: &Env<'_>, producer: ProducerId, partition: PartitionId) -> Option<LogEnd> {
+        self.0.get(&MarkerKey::new(env, producer, partition)).copied()
     }
 
     /// Returns the known positions of a producer's last markers in these partitions.
-    pub fn find_all(&self, producer: ProducerId, partitions: &[PartitionId]) -> BTreeMap<PartitionId, LogEnd> {
-        partitions.iter().filter_map(|partition| Some((*partition, self.get(producer, *partition)?))).collect()
+    pub fn find_all(
+        &self,
+        env: &Env<'_>,
+        producer: ProducerId,
+        partitions: &[PartitionId],
+    ) -> BTreeMap<PartitionId, LogEnd> {
+        partitions.iter().filter_map(|partition| Some((*partition, self.get(env, producer, *partition)?))).collect()
     }
 
     /// Returns the positions to write with the record of `txn`: those of the markers that it no longer asks for.
     pub fn find_settled(&self, txn: &TxnMetadata) -> Vec<(MarkerKey, LogEnd)> {
-        let is_settled = |partition: PartitionId| txn.decision().is_none() && !txn.has_deferred_marker(partition);
-        let settled = self.0.iter().filter(|((_, partition), _)| is_settled(*partition));
-        settled.map(|(key, end)| (*key, *end)).collect()
+        let is_settled = |key: &MarkerKey| txn.decision().is_none() && !txn.has_deferred_marker(key.partition);
+        self.0.iter().filter(|(key, _)| is_settled(key)).map(|(key, end)| (*key, *end)).collect()
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::last_markers::MarkerKey;
 use super::metadata::{Decision, DeferredMarkers, ProducerIdAndEpoch, TxnMetadata, TxnPartition, TxnState};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{BootstrapId, LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::kafka_wire::Text;
 use crate::kafka_wire::internal_topics::transaction_state::last_marker::{LastMarkerKey, LastMarkerValue};
 use crate::kafka_wire::internal_topics::transaction_state::transaction_log::{
@@ -23,8 +23,10 @@ pub(crate) fn to_record(id: &Text, transaction: Option<&TxnMetadata>) -> Transac
 }
 
 /// Builds the record for the position of a producer's last marker in a partition, or a tombstone if none is given.
-pub(super) fn to_last_marker_record((producer, (topic, index)): MarkerKey, end: Option<LogEnd>) -> TransactionRecord {
-    let key = LastMarkerKey { producer_id: producer.0, topic_id: topic.0, partition: index.0 };
+pub(super) fn to_last_marker_record(key: MarkerKey, end: Option<LogEnd>) -> TransactionRecord {
+    let MarkerKey { bootstrap, producer, partition: (topic, index) } = key;
+    let key =
+        LastMarkerKey { bootstrap_id: bootstrap.0, producer_id: producer.0, topic_id: topic.0, partition: index.0 };
     let to_value =
         |end: LogEnd| LastMarkerValue { leader_epoch: end.epoch.0, end_offset: end.offset.0, ..Default::default() };
     TransactionRecord::LastMarker(key, end.map(to_value))
@@ -34,7 +36,7 @@ pub(super) fn to_last_marker_record((producer, (topic, index)): MarkerKey, end: 
 pub(super) fn from_last_marker(key: &LastMarkerKey, value: Option<LastMarkerValue>) -> (MarkerKey, Option<LogEnd>) {
     let partition = (TopicId(key.topic_id), PartitionIndex(key.partition));
     let end = value.and_then(|value| LogEnd::from_fields(value.leader_epoch, value.end_offset));
-    ((ProducerId(key.producer_id), partition), end)
+    (MarkerKey { bootstrap: BootstrapId(key.bootstrap_id), producer: ProducerId(key.producer_id), partition }, end)
 }
 
 fn to_value(txn: &TxnMetadata) -> TransactionLogValue {

@@ -265,11 +265,12 @@ impl TxnCoordinatorShard {
                 entry.due = Some(env.now); // a log written by Kafka can hold a Prepare record with no partitions
             } else {
                 let partitions: Vec<PartitionId> = entry.pending_markers.iter().copied().collect();
+                let previous = self.last_markers.find_all(env, decision.producer.id, &partitions);
                 env.markers.push(MarkerRequest {
                     transactional_id: id.clone(),
                     marker: decision.marker(env.coordinator_epoch),
-                    previous: self.last_markers.find_all(decision.producer.id, &partitions),
                     partitions,
+                    previous,
                     after: Some(entry.written_at),
                 });
             }
@@ -278,12 +279,20 @@ impl TxnCoordinatorShard {
     }
 
     /// Records where partitions have committed a marker. Call this before [`Self::on_markers_sent`].
-    pub fn on_markers_stored(&mut self, id: &Text, marker: &TransactionMarker, ends: &[(PartitionId, LogEnd)]) {
+    pub fn on_markers_stored(
+        &mut self,
+        env: &Env<'_>,
+        id: &Text,
+        marker: &TransactionMarker,
+        ends: &[(PartitionId, LogEnd)],
+    ) {
         // An abort is recorded even if it has bumped the epoch, because the coordinator also aborts for older clients.
         // Their next commit leaves that epoch unchanged, and so looks like the end of the aborted transaction.
         let needs_position = !marker.is_commit || marker.version < TXN_VERSION_2;
         let Some(entry) = self.by_id.get_mut(id).filter(|_| needs_position) else { return };
-        entry.unsaved_markers.0.extend(ends.iter().map(|(partition, end)| ((marker.producer, *partition), *end)));
+        for (partition, end) in ends {
+            entry.unsaved_markers.0.insert(MarkerKey::new(env, marker.producer, *partition), *end);
+        }
     }
 
     /// Records that a marker of a [`MarkerRequest`] was committed in the partitions `written`, and that the partitions
@@ -359,10 +368,11 @@ impl TxnCoordinatorShard {
         let _ = write_in_chunks(&expired, delete); // a failed append is retried at the next check
     }
 
-    /// Deletes the marker positions of producers that no longer exist, and those in topics that were purged.
+    /// Deletes the marker positions of earlier bootstraps, of expired producers and of purged topics.
     fn expire_last_markers(&mut self, env: &mut Env<'_>) {
-        let is_obsolete = |(producer, (topic, _)): &MarkerKey| {
-            !self.by_producer.contains_key(producer) || env.image.topics().was_deleted(*topic)
+        let is_obsolete = |MarkerKey { bootstrap, producer, partition: (topic, _) }: &MarkerKey| {
+            let is_purged = env.image.topics().was_deleted(*topic);
+            *bootstrap != env.bootstrap || !self.by_producer.contains_key(producer) || is_purged
         };
         let obsolete: Vec<MarkerKey> = self.last_markers.0.keys().copied().filter(is_obsolete).collect();
 

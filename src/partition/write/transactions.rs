@@ -125,9 +125,6 @@ impl Partition {
     }
 
     /// Returns the end of a transaction's last batch, if this replica leads and may have lost what followed that batch.
-    ///
-    /// A later transaction is never in doubt. That also keeps it from being compared with a marker of another history,
-    /// whose leader epochs can be higher if an outdated copy of the log was adopted.
     pub(crate) fn end_if_in_doubt(&self, open: &UnendedTransaction) -> Option<LogEnd> {
         let state = self.lock();
         let leader = state.role.as_leader(None).ok()?;

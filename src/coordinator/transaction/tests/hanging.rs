@@ -1,7 +1,7 @@
 //! Tests of the verdicts on transactions that a leader reports as open.
 
 use super::harness::*;
-use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex};
+use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, Offset, PartitionIndex, Uuid};
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, Verdict};
 
@@ -20,6 +20,15 @@ fn check(shard: &mut TestShard, open: OpenTransaction) -> String {
         }
         other => format!("{other:?}"),
     }
+}
+
+/// Reports where the first partition of `orders` has stored the marker that the coordinator has requested.
+fn store_marker(shard: &mut TestShard, end: LogEnd) {
+    let request = shard.markers[0].clone();
+    let ends = [((ORDERS, PartitionIndex(0)), end)];
+    shard.with(|transactions, env| {
+        transactions.on_markers_stored(env, &request.transactional_id, &request.marker, &ends)
+    });
 }
 
 #[test]
@@ -91,10 +100,6 @@ fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions(
     let producer = shard.new_producer();
     let partition = (ORDERS, PartitionIndex(0));
     let at = |epoch, offset| LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) };
-    let store_marker = |shard: &mut TestShard, end| {
-        let request = shard.markers[0].clone();
-        shard.transactions.on_markers_stored(&request.transactional_id, &request.marker, &[(partition, end)]);
-    };
     shard.send_add(3, ID, producer, &[0], false);
     shard.send_end(3, ID, producer, false);
     store_marker(&mut shard, at(1, 10));
@@ -114,6 +119,12 @@ fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions(
     shard.fail_over();
     assert_eq!(shard.markers[0].previous, [(partition, at(1, 10))].into());
 
+    // In a cluster that was bootstrapped again, the partition may have reused its leader epochs.
+    let original = std::mem::replace(&mut shard.bootstrap, BootstrapId(Uuid([7; 16])));
+    shard.fail_over();
+    assert_eq!(check(&mut shard, open(at(1, 9))), "Pending");
+
+    shard.bootstrap = original;
     shard.write_markers();
     shard.advance(8 * DAY);
     shard.fail_over();
@@ -128,8 +139,7 @@ fn an_abort_that_bumps_the_epoch_is_told_apart_from_the_commit_of_an_older_clien
     let at = |offset| LogEnd { epoch: LeaderEpoch(1), offset: Offset(offset) };
     shard.send_add(3, ID, first, &[0], false);
     shard.advance(TIMEOUT_MS as u64 + 1);
-    let abort = shard.markers[0].clone();
-    shard.transactions.on_markers_stored(&abort.transactional_id, &abort.marker, &[(partition, at(10))]);
+    store_marker(&mut shard, at(10));
     shard.write_markers();
 
     shard.send_add(3, ID, first.bump(), &[0], false);

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
+use crate::base::ids::{
+    BootstrapId, MetadataIndex, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid,
+};
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
@@ -35,6 +37,7 @@ pub(crate) struct TestShard {
     pub committed: Option<Offset>,
     pub now: u64,
     pub coordinator_epoch: i32,
+    pub bootstrap: BootstrapId,
     /// The number of producer IDs that can still be allocated.
     pub ids_left: i64,
     /// The markers that the coordinator has requested and the test has not yet written.
@@ -66,6 +69,7 @@ impl TestShard {
             committed: None,
             now: 0,
             coordinator_epoch: 0,
+            bootstrap: BootstrapId::default(),
             ids_left: i64::MAX,
             markers: Vec::new(),
             last_id: 999,
@@ -100,6 +104,7 @@ impl TestShard {
                 now: Millis(self.now),
                 wall: WallMillis(START_TIME_MS + self.now as i64),
                 image: &self.image,
+                bootstrap: self.bootstrap,
                 settings: &self.settings,
                 log: &mut self.log,
                 coordinator_epoch: self.coordinator_epoch,
