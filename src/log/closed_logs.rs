@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::LogError;
 use super::log_dir::{LogDir, PartitionDirEntry};
 use super::manifest::{FoundManifest, MANIFEST_FILE, Manifest};
-use super::recovery::InvalidTail;
+use super::recovery::last_copy::InvalidTail;
 use super::segment::dir::EPOCHS_FILE;
 use super::segment::scan::BatchScanner;
 use crate::base::disk::{Disk, File, OpenMode};

@@ -82,7 +82,7 @@ mod segment;
 mod tail_cache;
 
 mod recovery;
-pub(crate) use recovery::InvalidTail;
+pub(crate) use recovery::last_copy::{InvalidTail, LastCopy};
 pub use recovery::{LastShutdown, ProducerVisitor, RecoveredLog, RecoveryParams, TruncatedTail};
 
 pub use recovery::snapshot::ProducerEntry;

@@ -19,12 +19,14 @@
 //!
 //! The caller rebuilds its producer state through a [`ProducerVisitor`].
 
+pub(crate) mod last_copy;
 pub(crate) mod snapshot;
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use self::last_copy::{InvalidTail, LastCopy};
 use super::epochs::{EpochRebuilder, EpochStart};
 use super::file_sync::sync_file;
 use super::reader::ReadRequest;
@@ -93,18 +95,6 @@ pub struct RecoveredLog {
     pub damage: Option<LogError>,
 }
 
-/// The bytes that recovery is about to truncate: the end of one segment, and all later segments.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct InvalidTail {
-    /// The base offset of the first segment, and the position of its first invalid byte.
-    pub segment: Offset,
-    pub position: u64,
-    pub bytes: u64,
-}
-
-/// A function that makes a durable copy of a log's tail, before recovery truncates it.
-pub(crate) type SaveTail<'a> = &'a dyn Fn(InvalidTail) -> Result<(), LogError>;
-
 /// The incomplete data that recovery removed from the end of a log after a crash.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TruncatedTail {
@@ -130,7 +120,7 @@ impl Log {
         Self::recover(&SegmentDir::new(disk, path), options, params, OnDamage::Fail, None, visitor, now)
     }
 
-    /// Like [`Self::open`], but for the last copy of a partition. Calls `save_tail` before it truncates anything.
+    /// Like [`Self::open`], but for the last copy of a partition. Saves the tail before it truncates anything.
     ///
     /// Damage to durable records stays in place, for reads to report. This still fails if the damage hides where the
     /// log ends, because new records could then get offsets that were already used. It also fails if the damage hides
@@ -140,12 +130,12 @@ impl Log {
         path: &Path,
         options: LogOptions,
         params: RecoveryParams,
-        save_tail: SaveTail<'_>,
+        last_copy: LastCopy<'_>,
         visitor: &mut dyn ProducerVisitor,
         now: WallMillis,
     ) -> Result<RecoveredLog, LogError> {
         let dir = SegmentDir::new(disk, path);
-        let mut recover = |on_damage| Self::recover(&dir, options, params, on_damage, Some(save_tail), visitor, now);
+        let mut recover = |on_damage| Self::recover(&dir, options, params, on_damage, Some(last_copy), visitor, now);
         // Try a strict recovery first, because only its error describes the damage.
         match recover(OnDamage::Fail) {
             Err(error @ LogError::Corrupt { .. }) => {
@@ -160,7 +150,7 @@ impl Log {
         options: LogOptions,
         params: RecoveryParams,
         on_damage: OnDamage,
-        save_tail: Option<SaveTail<'_>>,
+        last_copy: Option<LastCopy<'_>>,
         visitor: &mut dyn ProducerVisitor,
         now: WallMillis,
     ) -> Result<RecoveredLog, LogError> {
@@ -174,7 +164,7 @@ impl Log {
 
         // Load the segments, and decide which of them the last shutdown can have left incomplete. The scan of those
         // finds the log end. It truncates what a crash can explain, and treats any other defect as damage.
-        let mut recovery = Recovery { on_damage, save_tail, ..Recovery::new(dir, options, params, &files, now)? };
+        let mut recovery = Recovery { on_damage, last_copy, ..Recovery::new(dir, options, params, &files, now)? };
         recovery.find_unindexed_abort()?;
         recovery.validate(&files, now)?;
 
@@ -255,7 +245,7 @@ struct Recovery<'a> {
     options: LogOptions,
     params: RecoveryParams,
     on_damage: OnDamage,
-    save_tail: Option<SaveTail<'a>>,
+    last_copy: Option<LastCopy<'a>>,
     segments: Vec<Segment>,
     epochs: EpochRebuilder,
     /// The index of the first segment to validate. If `rebuild` is set, validation also rebuilds segment indexes.
@@ -322,7 +312,7 @@ impl<'a> Recovery<'a> {
             options,
             params,
             on_damage: OnDamage::Fail,
-            save_tail: None,
+            last_copy: None,
             segments,
             epochs,
             first,
@@ -588,6 +578,14 @@ impl<'a> Recovery<'a> {
         if next_base.is_some_and(|next_base| is_misplaced(header, end, next_base)) {
             return Ok(Err(offset_mismatch(header.base_offset, end)));
         }
+
+        // Nothing follows the last batch. Another replica is rebuilt if it ends after a gap, but this one would serve
+        // the batch at the wrong offsets.
+        let is_new = header.count > 0 && header.next_offset() > self.params.recovery_point.max(self.params.log_start);
+        let needs_no_gap = next_base.is_none() && is_new && self.last_copy.is_some_and(|copy| !copy.may_have_gaps);
+        if needs_no_gap && header.base_offset > end {
+            return Ok(Err(offset_mismatch(header.base_offset, end)));
+        }
         Ok(match next.filter(|next| next.base_offset == header.next_offset()).map(|next| next.leader_epoch) {
             Some(to) if (last_epoch..header.leader_epoch).contains(&to) => {
                 Err(BatchDefect::EpochDecreases { from: header.leader_epoch, to })
@@ -640,7 +638,7 @@ impl<'a> Recovery<'a> {
 
     /// Saves everything after the valid part of the segment at `index`, if this is the partition's last copy.
     fn save_invalid_tail(&mut self, index: usize) -> Result<(), LogError> {
-        let Some(save_tail) = self.save_tail else { return Ok(()) };
+        let Some(LastCopy { save_tail, .. }) = self.last_copy else { return Ok(()) };
         let later_bytes: u64 = self.segments[index + 1..].iter().map(Segment::size).sum();
 
         // Validation has reduced this segment's size to its valid part.

@@ -660,7 +660,8 @@ fn salvage(disk: &MemoryDisk, shutdown: LastShutdown, recovery_point: i64) -> Re
         txn_indexes: TxnIndexCount::default(),
     };
     let (disk, mut visitor) = (Arc::new(disk.clone()), RecordingVisitor::default());
-    Ok(Log::salvage(disk, Path::new(DIR), LogOptions::default(), params, &|_| Ok(()), &mut visitor, NOW)?.log)
+    let last_copy = crate::log::LastCopy { save_tail: &|_| Ok(()), may_have_gaps: false };
+    Ok(Log::salvage(disk, Path::new(DIR), LogOptions::default(), params, last_copy, &mut visitor, NOW)?.log)
 }
 
 /// Creates a closed log with three batches of 500 bytes.

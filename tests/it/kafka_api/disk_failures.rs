@@ -127,6 +127,34 @@ fn consumer_does_not_receive_a_batch_with_a_damaged_base_offset() {
     cluster.wait_for_event(1, "partition.damaged");
 }
 
+#[test]
+fn last_copy_does_not_serve_its_last_batch_at_a_damaged_offset() {
+    for is_crash in [false, true] {
+        let mut cluster = Cluster::start(1, &["log.retention.ms=-1"]); // the records have old timestamps
+        let mut wire = WireClient::connect(&cluster.bootstrap());
+        let id = create(&mut wire, TOPIC, 1);
+        (0..2).for_each(|_| wire.produce(id, 0, b"acknowledged"));
+        if is_crash {
+            cluster.kill(1);
+        } else {
+            cluster.stop(1);
+        }
+        let log = cluster.partition_dir(1, "spoilt-0").join("00000000000000000000.log");
+        let mut bytes = std::fs::read(&log).unwrap();
+        let last_batch = bytes.len() / 2;
+        bytes[last_batch + 5] ^= 1; // offset 1 becomes offset 65,537
+        std::fs::write(&log, &bytes).unwrap();
+        cluster.restart(1);
+
+        // After a crash, the batch is saved and truncated. Otherwise it stays in place, and reading it fails.
+        let mut wire = WireClient::connect(&cluster.bootstrap());
+        let send = || append(&mut wire, id, 0);
+        let appended = poll_until("the log accepts writes", send, |it| it.error_code == ErrorCode::None);
+        assert_eq!(appended.base_offset, if is_crash { 1 } else { 2 });
+        cluster.wait_for_event(1, if is_crash { "log.tail_saved" } else { "partition.damaged" });
+    }
+}
+
 /// After a crash, nothing shows how many records follow a corrupt batch header.
 #[test]
 fn corrupt_replica_with_an_unknown_end_is_left_untouched_and_reported_offline() {

@@ -12,7 +12,9 @@ use super::LogDirs;
 use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
-use crate::log::{Generation, InvalidTail, LastShutdown, Log, LogError, Manifest, RecoveredLog, RecoveryParams};
+use crate::log::{
+    Generation, InvalidTail, LastCopy, LastShutdown, Log, LogError, Manifest, RecoveredLog, RecoveryParams,
+};
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
 use crate::partition::{BrokerContext, FullLogDirs, Partition, ProducerLoader, TopicSettings};
@@ -171,7 +173,9 @@ impl LogDirs {
         let is_last_copy = request.assigned.is_only_copy(self.me);
         let mut opened = if is_last_copy {
             let save_tail = |tail| self.save_tail(entry, tail);
-            Log::salvage(disk, &path, request.settings.log, params, &save_tail, &mut found, now)?
+            let last_copy =
+                LastCopy { save_tail: &save_tail, may_have_gaps: request.settings.cleanup.compact.is_some() };
+            Log::salvage(disk, &path, request.settings.log, params, last_copy, &mut found, now)?
         } else {
             Log::open(disk, &path, request.settings.log, params, &mut found, now)?
         };
