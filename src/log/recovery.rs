@@ -211,7 +211,7 @@ impl Log {
             // transaction index come from it.
             let mut scan = BatchScanner::new(Arc::clone(&view.file), position, view.size);
             let mut aborted = Vec::new();
-            while let Some(header) = scan.header().map_err(LogError::io(&view.path))? {
+            while let Some(header) = scan.ordered_header(view.base..view.next).map_err(LogError::io(&view.path))? {
                 let header = header.map_err(|defect| view.corrupt(scan.position(), defect))?;
                 let marker = scan.marker(&header).map_err(LogError::io(&view.path))?;
                 let marker = marker.map_err(|defect| view.corrupt(scan.position(), defect))?;
@@ -654,12 +654,13 @@ impl<'a> Recovery<'a> {
 
     /// Rebuilds the indexes of a sealed segment.
     fn reindex(&mut self, index: usize) -> Result<(), LogError> {
+        let offsets = self.segments[index].base()..self.segments[index + 1].base();
         let segment = &mut self.segments[index];
         let path = self.dir.file_path(segment.base(), FileKind::Log);
         let size = segment.size();
         segment.rewind_to_start();
         let mut scan = BatchScanner::new(segment.open(self.dir)?, 0, size);
-        while let Some(header) = scan.header().map_err(LogError::io(&path))? {
+        while let Some(header) = scan.ordered_header(offsets.clone()).map_err(LogError::io(&path))? {
             let header = match header {
                 Ok(header) => header,
                 Err(_) if self.on_damage == OnDamage::Keep => break, // reads report the rest as missing

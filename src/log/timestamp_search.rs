@@ -76,7 +76,7 @@ impl TimestampSearch {
             return Ok(None);
         };
         let mut scan = BatchScanner::new(view.file.clone(), position, view.size);
-        while let Some(header) = scan.header().map_err(LogError::io(&view.path))? {
+        while let Some(header) = scan.ordered_header(view.base..view.next).map_err(LogError::io(&view.path))? {
             let header = header.map_err(|defect| view.corrupt(scan.position(), defect))?;
             if header.max_timestamp >= self.target
                 && header.next_offset() > self.log_start

@@ -195,7 +195,7 @@ impl SourceReader {
     ) -> Result<Option<BatchHeader>, LogError> {
         let source = &self.sources[cursor.source];
         let path = self.dir.file_path(source.base, FileKind::Log);
-        match scan.header().map_err(LogError::io(&path))? {
+        match scan.ordered_header(source.base..source.next).map_err(LogError::io(&path))? {
             None => {
                 if source.size == 0 {
                     self.check_end(source, source.base)?;

@@ -212,6 +212,31 @@ fn consumer_receives_every_batch_before_a_damaged_base_offset_and_skips_none() {
 }
 
 #[test]
+fn compaction_and_timestamp_searches_do_not_believe_a_damaged_base_offset() {
+    for damaged_base in [2_i64, 4, 6, 466] {
+        // The segment of offset 3 also gets the offsets 4 to 7, of which 5 is the first with a later timestamp.
+        let (disk, mut log) = create_log();
+        log.set_options(LogOptions { tail_bytes: 0, ..LogOptions::default() });
+        let later = WallMillis(NOW.0 + 1);
+        let batch = |time| BatchBuilder::new().record(time, Some(b"k"), Some(b"value"), &[]).build();
+        log.append(&mut [NOW, later, later, later].map(batch), LeaderEpoch(0), NOW).unwrap();
+        log.set_options(LogOptions { segment_bytes: 1, tail_bytes: 0, ..LogOptions::default() });
+        log.append(&mut [batch(later)], LeaderEpoch(0), NOW).unwrap();
+        let flush = log.begin_flush().unwrap();
+        flush.run().unwrap();
+        log.finish_flush(&flush);
+        let file = disk.open(&segment_path(3), OpenMode::Write).unwrap();
+        file.write_at(&[IoSlice::new(&damaged_base.to_be_bytes())], 2 * batch(NOW).size() as u64).unwrap();
+
+        let found = log.search_timestamp(later).unwrap().run();
+        assert!(found.is_err_and(|error| error.is_damage()), "a search believed offset {damaged_base}");
+        let mut pass = begin_compaction(&mut log);
+        let error = run_until_error(&mut pass);
+        assert!(log.is_source_damaged(&pass, &error), "{error}");
+    }
+}
+
+#[test]
 fn batch_that_claims_offsets_beyond_its_segment_is_not_read() {
     let (disk, mut log) = create_log();
     log.set_options(LogOptions { tail_bytes: 0, ..LogOptions::default() });

@@ -1,13 +1,13 @@
 //! Scans the batches of a segment file sequentially through a bounded buffer.
 
 use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
 use crate::base::disk::File;
-use crate::base::ids::LeaderEpoch;
-use crate::base::ids::Offset;
+use crate::base::ids::{LeaderEpoch, Offset};
 use crate::record::{Batch, BatchHeader, EndTxnMarker, HEADER_LEN};
 
 const BUFFER_BYTES: usize = 256 << 10;
@@ -59,6 +59,25 @@ impl BatchScanner {
             Ok(header) => Ok(header),
             Err(error) => Err(BatchDefect::Corrupt(error.to_string())),
         }))
+    }
+
+    /// Like [`Self::header`], but also fails if the batch overlaps the next one or lies outside the offsets of its
+    /// segment. No checksum covers a base offset, so use this wherever one is believed. The scan must start at the
+    /// beginning of the segment, or at a batch that has been compared with the one before it.
+    pub(crate) fn ordered_header(
+        &mut self,
+        segment: Range<Offset>,
+    ) -> io::Result<Option<Result<BatchHeader, BatchDefect>>> {
+        let header = match self.header()? {
+            Some(Ok(header)) => header,
+            other => return Ok(other),
+        };
+        let limit = self.next_header(&header)?.map_or(segment.end, |next| next.base_offset.min(segment.end));
+        if header.base_offset < segment.start || header.next_offset() > limit {
+            let reason = "the batch overlaps the next one, or has offsets outside its segment";
+            return Ok(Some(Err(BatchDefect::Corrupt(reason.to_owned()))));
+        }
+        Ok(Some(Ok(header)))
     }
 
     /// Returns the header of the batch after the current one, if it is valid. Does not advance.
