@@ -24,6 +24,9 @@ const SPARE_BYTES: u64 = 2 << 20;
 /// The part of that space that nothing but checkpoints may use.
 const MIN_SPARE_BYTES: u64 = SPARE_BYTES / 2;
 
+/// The smallest amount that is worth reserving, which is one block of most file systems.
+const MIN_SPARE_STEP_BYTES: u64 = 4096;
+
 /// The contents of `meta.properties`, which identify a log directory and the node that owns it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct DirMeta {
@@ -110,7 +113,16 @@ impl LogDir {
     /// which would fail without this reserve. Returns the bytes reserved, which are fewer on a full disk.
     pub fn reserve_spare(&self) -> u64 {
         let Ok(spare) = self.disk.open(&self.path.join(SPARE_FILE), OpenMode::Create) else { return 0 };
-        [SPARE_BYTES, MIN_SPARE_BYTES].into_iter().find(|bytes| spare.reserve(*bytes).is_ok()).unwrap_or(0)
+        // A file system may grant all of a request or nothing, so take what is left in ever smaller steps.
+        let mut reserved = 0;
+        let mut step = SPARE_BYTES;
+        while reserved < SPARE_BYTES && step >= MIN_SPARE_STEP_BYTES {
+            if spare.reserve(reserved + step).is_ok() {
+                reserved += step;
+            }
+            step /= 2;
+        }
+        reserved
     }
 
     /// Returns the free space that saving a log's tail needs. The truncation frees as much as the copy takes, but other
