@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use crate::base::ids::Uuid;
+use crate::base::ids::{LogEnd, Uuid};
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult, WritableTxnMarkerTopicResult,
@@ -37,12 +37,22 @@ pub(crate) async fn handle(
     let error_code = match context.authorize_one_with(permission, Resource::Cluster) {
         Ok(_) if has_too_many_checks(&request) => ErrorCode::InvalidRequest,
         Ok(authorized) => {
-            return context.broker(&authorized).transactions().write_markers(request, context.client_id()).await;
+            let response = context.broker(&authorized).transactions().write_markers(request, context.client_id()).await;
+            return remove_positions(response);
         }
         Err(error) => error.code,
     };
     let markers = request.markers.into_iter().map(|marker| error_result(marker, error_code)).collect();
     WriteTxnMarkersResponse { markers, ..Default::default() }
+}
+
+/// Removes the positions of the markers, which are an extension for coordinators.
+fn remove_positions(mut response: WriteTxnMarkersResponse) -> WriteTxnMarkersResponse {
+    let topics = response.markers.iter_mut().flat_map(|marker| &mut marker.topics);
+    for partition in topics.flat_map(|topic| &mut topic.partitions) {
+        (partition.marker_epoch, partition.marker_end) = LogEnd::to_fields(None);
+    }
+    response
 }
 
 /// Returns whether the request checks more than one partition for a hanging transaction. Each check involves all
