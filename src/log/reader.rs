@@ -16,6 +16,7 @@ use bytes::Bytes;
 
 use super::LogError;
 use super::index::{IndexLookup, OffsetEntry};
+use super::segment::scan::BatchScanner;
 use crate::base::disk::{File, FileRange};
 use crate::base::ids::Offset;
 use crate::record::{BatchHeader, HEADER_LEN};
@@ -329,7 +330,18 @@ impl SegmentView {
 
     /// Returns the position and header of the first batch whose last offset is at least `from`. Blocks on the disk.
     pub(super) fn find_batch(&self, from: Offset) -> Result<Option<(u64, BatchHeader)>, LogError> {
-        Ok(self.search(from, Wait::Yes)?.map(|found| (found.position, found.header)))
+        let Some(FoundBatch { position, header, previous_end }) = self.search(from, Wait::Yes)? else {
+            return Ok(None);
+        };
+
+        // Only the next batch can show that a gap is not the work of compaction.
+        if header.base_offset > previous_end {
+            let mut scan = BatchScanner::new(Arc::clone(&self.file), position, self.size);
+            if let Some(Err(defect)) = scan.ordered_header(self.base..self.next).map_err(LogError::io(&self.path))? {
+                return Err(self.corrupt(position, defect));
+            }
+        }
+        Ok(Some((position, header)))
     }
 
     fn search(&self, from: Offset, wait: Wait) -> Result<Option<FoundBatch>, LogError> {

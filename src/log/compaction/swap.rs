@@ -179,6 +179,18 @@ impl SegmentDir {
             scan.skip(&header);
         }
 
+        // The active segment is never a source, so a segment starts where the sources end. If none does, the last
+        // batch's offset is damaged, and segments that were not compacted would be deleted.
+        let segments = self.list_files()?.logs;
+        let replaced: Vec<Offset> = segments.iter().copied().filter(|other| *other > base && *other < next).collect();
+        if !replaced.is_empty() && !segments.contains(&next) {
+            return Err(LogError::corrupt(
+                &path,
+                size,
+                &format!("no segment starts at offset {next}, where this one ends"),
+            ));
+        }
+
         // The crash may have come between the renames, so each of these indexes can belong to the old or the new
         // segment.
         for kind in [FileKind::OffsetIndex, FileKind::TimeIndex] {
@@ -186,8 +198,8 @@ impl SegmentDir {
         }
 
         // Rename the log file last. Until then, another crash makes the next start repeat all of these steps.
-        for replaced in self.list_files()?.logs.into_iter().filter(|other| *other > base && *other < next) {
-            FileKind::SEGMENT.into_iter().try_for_each(|kind| self.remove(replaced, kind))?;
+        for source in replaced {
+            FileKind::SEGMENT.into_iter().try_for_each(|kind| self.remove(source, kind))?;
         }
         if has_aborted {
             self.rename(&swaps.file_path(base, FileKind::TxnIndex), &self.file_path(base, FileKind::TxnIndex))?;

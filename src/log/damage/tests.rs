@@ -141,6 +141,9 @@ fn batch_with_a_damaged_base_offset_is_not_read() {
         assert!(read.run().is_err_and(|error| error.is_damage()), "a read of {max_bytes} bytes");
     }
 
+    let truncation = log.prepare_truncation(Offset(5));
+    assert!(truncation.is_err_and(|error| error.is_damage()), "the truncation would remove offset 4");
+
     // The page cache now ends just before the header that reveals the damage.
     disk.set_cached_bytes(2 * batch.header().size() as u64);
     let outcome = LogRead::File(begin_read(&mut log, 3)).try_read().unwrap();

@@ -173,8 +173,7 @@ impl LogDirs {
         let is_last_copy = request.assigned.is_only_copy(self.me);
         let mut opened = if is_last_copy {
             let save_tail = |tail| self.save_tail(entry, tail);
-            let last_copy =
-                LastCopy { save_tail: &save_tail, may_have_gaps: request.settings.cleanup.compact.is_some() };
+            let last_copy = LastCopy { save_tail: &save_tail, may_have_gaps: may_have_gaps(entry, &request.settings) };
             Log::salvage(disk, &path, request.settings.log, params, last_copy, &mut found, now)?
         } else {
             Log::open(disk, &path, request.settings.log, params, &mut found, now)?
@@ -394,11 +393,16 @@ fn find_inconsistency(opened: &RecoveredLog, entry: &Entry, settings: &TopicSett
     if opened.log.log_start() > entry.offsets.log_start {
         return Some(format!("the segments below offset {} are missing", opened.log.log_start()));
     }
-    // A topic may have been compacted in the past, which at worst causes a needless rebuild. An unfinished rebuild is
-    // exempt, because it would not be replaced again.
-    let may_have_gaps = settings.cleanup.compact.is_some() || entry.state == LogState::Missing;
-    let has_wrong_end = opened.ends_after_gap && !may_have_gaps;
+    let has_wrong_end = opened.ends_after_gap && !may_have_gaps(entry, settings);
     has_wrong_end.then(|| "the last batch follows a gap in the offsets, but the topic is not compacted".to_owned())
+}
+
+/// Returns whether a gap before a log's last batch may be the work of compaction.
+///
+/// A topic may also have been compacted in the past. That at worst causes a needless rebuild, or moves the last copy's
+/// unflushed last batch to `truncated/`. An unfinished rebuild is exempt, because it would not be replaced again.
+fn may_have_gaps(entry: &Entry, settings: &TopicSettings) -> bool {
+    settings.cleanup.compact.is_some() || entry.state == LogState::Missing
 }
 
 impl OpenRequest<'_> {
