@@ -1,8 +1,8 @@
 //! The `Explain` service, which reports why a resource is in its current state.
 //!
-//! The node that receives a request checks the caller's permission, and then asks the group's coordinator through the
-//! `Diagnostics` service of its peer port. The coordinator converts its deadlines to durations, so the answer does not
-//! depend on the clock of any other machine.
+//! The node that receives a request checks the caller's permission. For a group, it then asks the coordinator through
+//! the `Diagnostics` service of its peer port. The coordinator converts its deadlines to durations, so the answer does
+//! not depend on the clock of any other machine.
 
 use std::sync::Arc;
 

@@ -2,10 +2,10 @@
 //! services, which reach the brokers through their peer ports.
 //!
 //! ```text
-//!   Producer ──┐                      ┌── Connection ⇢ broker 1
+//!   Producer ──┐                      ┌── BrokerConnection ⇢ broker 1
 //!              ├── ConnectionPool ────┤
-//!   Consumer ──┘         │            └── Connection ⇢ broker 2
-//!                     Cluster: caches partition leaders, refreshed from any broker
+//!   Consumer ──┘         │            └── BrokerConnection ⇢ broker 2
+//!                  KafkaCluster: caches partition leaders, refreshed from any broker
 //! ```
 //!
 //! A [`KafkaCluster`] caches broker addresses and partition leaders. Each [`Producer`] and [`Consumer`] is one task

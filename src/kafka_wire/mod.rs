@@ -23,7 +23,7 @@
 //! - Unknown tagged fields are preserved, in order.
 //!
 //! The record format is in `record/`, authorization in `server/kafka/auth.rs`, and sockets in `server/`. Kafka's
-//! inter-broker and controller APIs are not implemented, because Dohle's nodes use `grpc/`.
+//! replication and controller APIs are not implemented, because Dohle's nodes use `grpc/`.
 
 pub mod api;
 pub mod error;

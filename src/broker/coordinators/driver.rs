@@ -1,4 +1,4 @@
-//! The background task that loads and activates this broker's group and transaction coordinators and runs timers.
+//! The background task that loads and activates this broker's coordinators and runs timers.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;

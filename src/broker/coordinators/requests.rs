@@ -1,4 +1,4 @@
-//! Passes requests from API handlers to a group or transaction coordinator, and queues them while it is loading.
+//! Passes requests from API handlers to a coordinator, and queues them while it is loading.
 
 use std::future::Future;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Defines the state machine trait for group and transaction coordinators, and implements it for groups.
+//! Defines the state machine trait for all coordinators, and implements it for groups.
 
 use std::fmt::Display;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Lets a group or transaction coordinator append to and replay the partition that stores its records.
+//! Lets a coordinator append to and replay the partition that stores its records.
 //!
 //! ```text
 //!   load:     replay_range ──► read_for_replay up to the log end

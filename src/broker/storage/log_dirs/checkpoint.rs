@@ -9,7 +9,7 @@
 //! crc <checksum>
 //! ```
 //!
-//! Each copy of a log has one line. Its last two fields are `-` unless the copy is set aside. The file is replaced as a
+//! Each copy of a log has one line. Its last two fields are `-` while the log is open. The file is replaced as a
 //! whole, so the offsets and states in it always belong together.
 
 use std::fmt::Write;

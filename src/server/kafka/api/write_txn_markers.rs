@@ -1,6 +1,6 @@
 //! WriteTxnMarkers (27), versions 1-2. Writes transaction markers on the leader and responds once they are committed.
 //! Administrators use this API to end hanging transactions. Transaction coordinators send their markers over the
-//! inter-broker port instead (`broker/transactions/markers.rs`).
+//! peer port instead (`broker/transactions/markers.rs`).
 //!
 //! Errors (per partition): UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, INVALID_PRODUCER_EPOCH,
 //! TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT; CLUSTER_AUTHORIZATION_FAILED unless the client has ALTER or
