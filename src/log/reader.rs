@@ -92,7 +92,7 @@ pub enum ReadLocation {
     /// A small result that is already in memory.
     Memory(LogSlice),
     /// A large result whose size is known, but whose headers have yet to be checked. That takes time, so a fetch that
-    /// waits for more records calls [`ColdRead::try_select`] only once, when it is about to respond.
+    /// waits for more records calls `ColdRead::try_select` only once, when it is about to respond.
     Measured(ColdRead, usize),
     /// A large file range, which may not be in the page cache, and an exclusive upper bound on its record offsets.
     File(FileRange, Offset),
