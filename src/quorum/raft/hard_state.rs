@@ -70,7 +70,13 @@ impl HardState {
         let file = disk.open(&path, OpenMode::Create)?;
         let mut bytes = vec![0; 2 * SLOT_BYTES];
         let read = file.read_at(&mut bytes, 0)?;
-        bytes.truncate(read);
+
+        // Allocate both slots now. A write that had to grow the file would fail on a full disk and stop the controller,
+        // so that nobody could delete a topic to free space.
+        if read < bytes.len() {
+            file.write_at(&[IoSlice::new(&bytes[read..])], read as u64)?;
+        }
+
         let newest = bytes.chunks(SLOT_BYTES).filter_map(decode_slot).max_by_key(|(sequence, _)| *sequence);
         let (sequence, acked) = match newest {
             Some((sequence, acked)) => (sequence + 1, acked),
@@ -157,9 +163,6 @@ fn encode_slot(sequence: u64, acked: AckedState) -> Vec<u8> {
 
 /// Decodes one stored copy of the state and its sequence number. Returns `None` if it is blank or partly written.
 fn decode_slot(slot: &[u8]) -> Option<(u64, AckedState)> {
-    if slot.len() < SLOT_BYTES {
-        return None;
-    }
     let (mut head, rest) = slot.split_at(HEADER_BYTES);
     let magic = head.get_u32();
     let checksum = head.get_u32();
@@ -172,4 +175,19 @@ fn decode_slot(slot: &[u8]) -> Option<(u64, AckedState)> {
     let vote = hard_state.vote.map(codec::decode_vote);
     let last = hard_state.last_log_id.map(codec::decode_log_id);
     Some((sequence, AckedState { vote, last }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::tests::memory_disk::MemoryDisk;
+
+    #[test]
+    fn a_new_file_has_room_for_both_slots() {
+        let disk = MemoryDisk::default();
+        disk.create_dir(Path::new("/node")).unwrap();
+        let hard_state = HardState::open(&disk, Path::new("/node/metadata")).unwrap();
+        assert_eq!(hard_state.file.len().unwrap(), 2 * SLOT_BYTES as u64);
+        assert_eq!(HardState::open(&disk, Path::new("/node/metadata")).unwrap().sequence, 0);
+    }
 }
