@@ -11,7 +11,7 @@ use super::log_dir::{LogDir, PartitionDirEntry};
 use super::manifest::{FoundManifest, MANIFEST_FILE, Manifest};
 use super::recovery::last_copy::InvalidTail;
 use super::segment::dir::EPOCHS_FILE;
-use super::segment::scan::BatchScanner;
+use super::segment::scan::{BatchScanner, is_misplaced};
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
 
@@ -98,7 +98,7 @@ impl LogDir {
     ) -> Result<PathBuf, LogError> {
         self.save_with(name, index, tag, |segments, target| {
             let first = segments.iter().rposition(|(base, _)| *base <= from).unwrap_or(0);
-            segments[first..].iter().try_for_each(|(_, path)| copy_batches(&*self.disk, path, from, target))
+            segments[first..].iter().try_for_each(|(base, path)| copy_batches(&*self.disk, path, *base, from, target))
         })
     }
 
@@ -165,19 +165,23 @@ impl LogDir {
     }
 }
 
-/// Copies a segment's batches to a new segment in `target`, skipping those that are entirely below `from`.
-fn copy_batches(disk: &dyn Disk, segment: &Path, from: Offset, target: &Path) -> io::Result<()> {
+/// Copies the batches of the segment that starts at `base` to a new segment in `target`. Skips only those that are
+/// certainly below `from`, so everything after a defect is copied.
+fn copy_batches(disk: &dyn Disk, segment: &Path, base: Offset, from: Offset, target: &Path) -> io::Result<()> {
     let source = disk.open(segment, OpenMode::Read)?;
     let length = source.len()?;
     let mut scan = BatchScanner::new(source.clone(), 0, length);
-    let base = loop {
-        match scan.header()? {
-            Some(Ok(header)) if header.next_offset() <= from => scan.skip(&header),
-            Some(Ok(header)) => break header.base_offset,
-            Some(Err(_)) | None => return Ok(()),
+    let mut skipped_end = base;
+    loop {
+        match scan.ordered_header(skipped_end..Offset(i64::MAX))? {
+            Some(Ok(header)) if header.next_offset() <= from => {
+                skipped_end = header.next_offset();
+                scan.skip(&header);
+            }
+            Some(_) => return copy_rest(disk, &*source, scan.position(), target, skipped_end),
+            None => return Ok(()),
         }
-    };
-    copy_rest(disk, &*source, scan.position(), target, base)
+    }
 }
 
 /// Durably copies `source` from position `start` onwards to a new segment in `target`, which is named after `base`.
@@ -224,12 +228,14 @@ fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<Lo
     // The active segment may be empty, so the scan includes the segment that ends at the recovery point.
     let first = segments.partition_point(|(base, _)| *base < recovery_point).saturating_sub(1);
     let mut end = LogEnd::EMPTY;
+    let mut last_gap = 0;
     for (position, (base, path)) in segments[first..].iter().enumerate() {
         // Above the recovery point, a gap means that a crash lost a segment. Recovery drops everything after it.
         if position > 0 && *base > end.offset.max(recovery_point) {
             break;
         }
         end.offset = *base;
+        last_gap = 0;
         let file = disk.open(path, OpenMode::Read)?;
         let length = file.len()?;
         file.sync_data()?;
@@ -237,7 +243,18 @@ fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<Lo
         while let Some(Ok(header)) = scan.header()?
             && scan.verify(&header)?.is_ok()
         {
-            end = LogEnd { epoch: header.leader_epoch, offset: header.next_offset() };
+            // The checksum does not cover the base offset, and one that is too high could win an election.
+            let next = scan.next_header(&header)?;
+            let is_shifted = next.is_some_and(|next| is_misplaced(&header, end.offset, next.base_offset));
+            let is_damaged = is_shifted || header.base_offset < end.offset;
+
+            // Recovery would truncate the log at such a batch, unless it was flushed.
+            if is_damaged && end.offset >= recovery_point {
+                break;
+            }
+            let base = if is_damaged { end.offset } else { header.base_offset };
+            last_gap = if header.count > 0 { base.0 - end.offset.0 } else { 0 };
+            end = LogEnd { epoch: header.leader_epoch, offset: base.plus(i64::from(header.last_offset_delta) + 1) };
             scan.skip(&header);
         }
         if scan.position() < length {
@@ -245,6 +262,10 @@ fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<Lo
         }
     }
     disk.sync_dir(log)?;
+
+    // No later batch confirms a gap before the last one, so it counts only as far as the log was flushed.
+    end.offset = end.offset.plus(-last_gap).max(end.offset.min(recovery_point));
+
     // Include epochs in which this replica led without appending, because a new leader epoch must exceed them too.
     let begun = read_epochs(disk, log)?.into_iter().filter(|(_, start)| *start <= end.offset);
     Ok(LogEnd { epoch: begun.map(|(epoch, _)| epoch).fold(end.epoch, Ord::max), ..end })

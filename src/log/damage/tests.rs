@@ -10,8 +10,8 @@ use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
-    CleanerConfig, CleanerInput, ColdRead, Compaction, CompactionStep, Log, LogError, LogOptions, LogRead, Manifest,
-    ReadLocation, ReadOutcome, ReadRequest,
+    CleanerConfig, CleanerInput, ColdRead, Compaction, CompactionStep, Log, LogDir, LogError, LogOptions, LogRead,
+    Manifest, ReadLocation, ReadOutcome, ReadRequest,
 };
 use crate::record::{BatchBuilder, BatchHeader};
 
@@ -310,4 +310,41 @@ fn lack_of_resources_is_not_damage() {
     const ENOSPC: i32 = 28;
     let is_damage = |code| LogError::io(DIR)(io::Error::from_raw_os_error(code)).is_damage();
     assert_eq!([EIO, ENOMEM, EMFILE, ENOSPC].map(is_damage), [true, false, false, false]);
+}
+
+/// Writes a closed log of three batches with these base offsets. Returns its log directory and the size of a batch.
+fn write_closed_log(base_offsets: [i64; 3]) -> (LogDir, u64) {
+    let batch = BatchBuilder::new().record(NOW, None, Some(b"value"), &[]).build();
+    let bytes = batch.parts().map(|part| &part[..]).concat();
+    let batches = base_offsets.map(|offset| [&offset.to_be_bytes()[..], &bytes[8..]].concat());
+
+    let disk = MemoryDisk::default();
+    disk.create_dir(Path::new("/log")).unwrap();
+    disk.create_dir(Path::new(DIR)).unwrap();
+    disk.open(&segment_path(0), OpenMode::Create).unwrap().write_at(&[IoSlice::new(&batches.concat())], 0).unwrap();
+    (LogDir::new(Arc::new(disk), Path::new("/log")), bytes.len() as u64)
+}
+
+#[test]
+fn a_damaged_base_offset_does_not_lengthen_a_closed_log() {
+    let end = |base_offsets, recovery_point| {
+        let (dir, _) = write_closed_log(base_offsets);
+        dir.inspect(Path::new(DIR), Offset(recovery_point)).unwrap().offset.0
+    };
+    assert_eq!(end([0, 1, 2], 0), 3);
+    assert_eq!(end([0, 1, 1026], 0), 3);
+    assert_eq!(end([0, 1025, 2], 0), 1);
+    assert_eq!(end([1024, 1, 2], 3), 3, "a copy that seemed empty could be deleted");
+    assert_eq!(end([0, 1, 1026], 1027), 1027, "a flush confirms a gap that compaction has left");
+}
+
+#[test]
+fn a_damaged_base_offset_does_not_keep_records_from_being_saved() {
+    let saved_batches = |base_offsets| {
+        let (dir, batch_bytes) = write_closed_log(base_offsets);
+        let saved = dir.save_records("orders", PartitionIndex(0), Offset(2), Uuid([1; 16])).unwrap();
+        dir.size_of(&saved).unwrap() / batch_bytes
+    };
+    assert_eq!(saved_batches([0, 1, 2]), 1);
+    assert_eq!(saved_batches([0, 1, 0]), 2, "either of two batches that overlap may be the damaged one");
 }
