@@ -313,6 +313,11 @@ impl Partition {
         }
     }
 
+    /// Returns whether this replica leads, and has advanced the high watermark since its leader epoch began.
+    pub fn has_committed_as_leader(&self) -> bool {
+        matches!(&self.lock().role, Role::Leading(leader) if leader.core.has_committed_in_own_epoch())
+    }
+
     pub fn log_ends(&self) -> LogOffsets {
         log_ends(&self.lock().log)
     }

@@ -81,6 +81,8 @@ pub(crate) struct Leader {
     log: LogOffsets,
     /// The log end offset when this leader epoch began.
     epoch_start: Offset,
+    /// The high watermark when this leader epoch began.
+    inherited_high_watermark: Offset,
     high_watermark: Offset,
     /// The followers, sorted by id.
     followers: Vec<RemoteReplica>,
@@ -129,6 +131,7 @@ impl Leader {
             policy,
             log,
             epoch_start: log.end,
+            inherited_high_watermark: high_watermark,
             high_watermark,
             followers: assignment.followers(me).map(|replica| RemoteReplica::new(replica, log.end, now)).collect(),
             proposal_state: ProposalState::Idle,
@@ -383,6 +386,10 @@ impl Leader {
 
     pub fn leader_epoch(&self) -> LeaderEpoch {
         self.leader_epoch
+    }
+
+    pub fn has_committed_in_own_epoch(&self) -> bool {
+        self.high_watermark > self.inherited_high_watermark
     }
 
     /// Returns whether the log may lack committed records that followed a batch of leader epoch `epoch`.

@@ -17,7 +17,6 @@
 //! - Every acknowledged record is on at least `min.insync.replicas` replicas (I1).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -85,7 +84,7 @@ pub struct Monitor {
     /// The replicas that joined an ISR in the current simulation step, as (partition, leader epoch, host).
     joined: Vec<(PartitionIndex, LeaderEpoch, usize)>,
     /// The leaders that advanced a high watermark in the current simulation step, as (partition, leader epoch, host).
-    committing: Vec<(PartitionIndex, RangeInclusive<LeaderEpoch>, usize)>,
+    committing: Vec<(PartitionIndex, LeaderEpoch, usize)>,
     is_fsync: bool,
     is_compacted: bool,
     /// The hosts that may have lost data, each as (broker epoch at the time of the loss, whether logs were wiped).
@@ -119,6 +118,8 @@ pub struct ReplicaState {
     flushed_end: Offset,
     pub high_watermark: Offset,
     pub led_epoch: Option<LeaderEpoch>,
+    /// Whether the replica has committed records in `led_epoch`, and not just before that epoch began.
+    has_committed_as_leader: bool,
     /// The newest leader epoch known on this node. It may be newer than the epoch in the node's published metadata.
     known_epoch: Option<LeaderEpoch>,
     /// Whether the ISR was large enough to commit records, according to this node's metadata or the newest metadata.
@@ -413,6 +414,7 @@ impl Monitor {
             flushed_end: ends.flushed_end,
             high_watermark: partition.checkpoint()[0],
             led_epoch: partition.epoch_if_leader(),
+            has_committed_as_leader: partition.has_committed_as_leader(),
             known_epoch: published_epoch.max(partition.leader().map(|(_, epoch)| epoch)),
             may_commit: may_commit(&image) || may_commit(&self.newest),
         };
@@ -483,9 +485,8 @@ impl Monitor {
             ));
         }
         let is_committing = now.led_epoch.is_some() && now.high_watermark > before.high_watermark;
-        if let Some(epoch) = now.led_epoch.filter(|_| is_committing) {
-            // A leader that has begun a new epoch during this step may have committed just before, in its previous one.
-            self.committing.push((index, before.led_epoch.unwrap_or(epoch)..=epoch, host));
+        if let Some(epoch) = now.led_epoch.filter(|_| is_committing && now.has_committed_as_leader) {
+            self.committing.push((index, epoch, host));
         }
         if is_committing && before.led_epoch == now.led_epoch && !before.may_commit && !now.may_commit {
             self.report_violation(format!(
@@ -512,8 +513,7 @@ impl Monitor {
     /// Reports a violation if a leader advanced its high watermark while an ISR member was still in an older leader
     /// epoch. Only acknowledgements from the current epoch may commit records.
     fn check_committing(&mut self, nodes: &[(usize, Arc<NodeHandle>)]) {
-        for (index, epochs, leader) in std::mem::take(&mut self.committing) {
-            let (earliest, epoch) = epochs.into_inner();
+        for (index, epoch, leader) in std::mem::take(&mut self.committing) {
             let Some(node) = nodes.iter().find(|(host, _)| *host == leader).map(|(_, node)| node) else { continue };
             let isr_in = |image: &Image| -> BTreeSet<usize> {
                 let partition = image.topics().named(TOPIC).and_then(|topic| topic.partition(index));
@@ -523,7 +523,7 @@ impl Monitor {
             let members = &isr_in(&node.broker.image()) & &isr_in(&self.newest);
             for member in members.into_iter().filter(|member| *member != leader) {
                 let known = self.live_replica(nodes, member, index).and_then(|replica| replica.known_epoch);
-                if let Some(known) = known.filter(|known| *known < earliest) {
+                if let Some(known) = known.filter(|known| *known < epoch) {
                     let (leader, member) = (NAMES[leader], NAMES[member]);
                     let message =
                         format!("{leader} committed {index} in epoch {epoch} while ISR member {member} is in {known}");
