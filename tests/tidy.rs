@@ -5,7 +5,7 @@
 //! - `layers.rs`: modules import only what their layer allows, pure modules stay pure, and only `host` does real I/O.
 //! - `cycles.rs`: dependency cycles between files stay small.
 //! - `patterns.rs`: there are no unfinished-work markers, unbounded queues, or tests that sleep or are ignored. Every
-//!   `select!` is biased, and every log line has an event id.
+//!   `select!` is biased, every log line has an event id, and production code has no `String` errors.
 //! - `files.rs`: files have a header and stay small, every Rust file is compiled, and every test script is used.
 //! - `repository.rs`: the top level has only known entries, dependencies have a reason, Markdown pages have one title,
 //!   files named in comments exist, and there are no large files or machine-specific paths.

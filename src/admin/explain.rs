@@ -80,7 +80,7 @@ impl Explain for ExplainService {
         let caller = Caller::of(&request)?;
         let name = request.into_inner().name;
         caller.require(&*self.node.image()?, Operation::Describe, ResourceType::Topic, &name)?;
-        crate::metadata::topics::check_name(&name).map_err(Status::invalid_argument)?;
+        crate::metadata::topics::check_name(&name).map_err(|error| Status::invalid_argument(error.message))?;
         self.diagnoser.diagnose(caller, Subject::Topic(name)).await.map(Response::new)
     }
 
@@ -174,7 +174,7 @@ impl Diagnostics for DiagnosticsService {
         request: Request<DiagnoseGroupRequest>,
     ) -> Result<Response<GroupExplanation>, Status> {
         let DiagnoseGroupRequest { cluster_id, group } = request.into_inner();
-        self.node.state()?.services.cluster.check_peer(&cluster_id).map_err(Status::failed_precondition)?;
+        self.node.state()?.services.cluster.check_peer(&cluster_id)?;
         self.explain_local_group(group).await.map(Response::new)
     }
 }

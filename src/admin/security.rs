@@ -20,6 +20,7 @@ use tracing::info;
 use super::acls;
 use super::handle::{JoinedNode, NodeHandle};
 use super::limits::SECRET_RELOAD_INTERVAL;
+use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
 use crate::controller::{Command, SetSecurityStage};
 use crate::grpc::admin::{
@@ -42,7 +43,7 @@ use crate::tls::authority::generate_secret;
 const SECURITY_SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The security status that each node reported, or the reason why it could not be obtained.
-type Survey = BTreeMap<NodeId, Result<NodeSecurityStatus, String>>;
+type Survey = BTreeMap<NodeId, Result<NodeSecurityStatus, HintedError>>;
 
 /// Reports this node's security state to its peers, and collects theirs for the `Cluster` and `Acls` services.
 #[derive(Clone)]
@@ -56,7 +57,7 @@ pub(super) struct SecurityService {
 impl Security for SecurityService {
     async fn describe(&self, request: Request<DescribeRequest>) -> Result<Response<NodeSecurityStatus>, Status> {
         let cluster = &self.node.state()?.services.cluster;
-        cluster.check_peer(&request.get_ref().cluster_id).map_err(Status::failed_precondition)?;
+        cluster.check_peer(&request.get_ref().cluster_id)?;
         self.local_security().map(Response::new)
     }
 }
@@ -126,7 +127,7 @@ impl SecurityService {
                 Err(PeerError::Rejected { status, .. }) => Err(format!("{address} failed: {}", status.message())),
                 Err(error) => Err(error.to_string()),
             };
-            (node, report)
+            (node, report.map_err(HintedError::new))
         };
         let mut survey: Survey = join_all(nodes.into_iter().map(ask)).await.into_iter().collect();
         survey.insert(services.node, Ok(self.local_security()?));
@@ -166,7 +167,7 @@ impl SecurityService {
             return Ok(assess(current, node, survey));
         };
         if !force {
-            check_order(next, goal).map_err(Status::failed_precondition)?;
+            check_order(next, goal)?;
         }
         let lacks_secret = |report: &Result<NodeSecurityStatus, _>| {
             report.as_ref().is_ok_and(|status| status.secret_fingerprint.is_none())
@@ -180,7 +181,7 @@ impl SecurityService {
             return Ok(status);
         }
         if !force {
-            check_clients(next, &status.nodes).map_err(Status::failed_precondition)?;
+            check_clients(next, &status.nodes)?;
         }
         self.set_stage(next, origin, validate_only).await?;
         if validate_only {
@@ -236,11 +237,11 @@ fn assess(stage: SecurityStage, responder: NodeId, survey: Survey) -> SecuritySt
     let source = holders.min_by_key(|node| node.node_id != responder.0);
     // The nodes of a locked cluster have different secrets during a rotation.
     let source = source.filter(|_| stage != SecurityStage::Locked);
-    let find_problem = |(node, report): (&NodeId, &Result<NodeSecurityStatus, String>)| {
+    let find_problem = |(node, report): (&NodeId, &Result<NodeSecurityStatus, HintedError>)| {
         let (reason, hint) = match (report, source) {
             (Err(error), _) => {
                 let hint = format!("start the node, or stop its process for good and run `dohle node remove {node}`");
-                (error.clone(), Some(hint))
+                (error.to_string(), Some(hint))
             }
             (Ok(status), Some(source)) if status.secret_fingerprint != source.secret_fingerprint => {
                 let from = &source.secret_file;
@@ -266,18 +267,19 @@ fn assess(stage: SecurityStage, responder: NodeId, survey: Survey) -> SecuritySt
 
 /// Fails if going to `goal` would pass straight through `Audit` or `ClientTlsRequired`. The cluster must pause at those
 /// security stages, so that the nodes can detect clients that the next stage would cut off.
-fn check_order(next: SecurityStage, goal: SecurityStage) -> Result<(), String> {
+fn check_order(next: SecurityStage, goal: SecurityStage) -> Result<(), Status> {
     let first = match next {
         _ if goal == next || goal <= SecurityStage::Audit => return Ok(()),
         SecurityStage::ClientTlsRequired => "dohle cluster secure --require-tls",
         _ => "dohle cluster secure",
     };
-    Err(join_hints("the cluster has not completed the previous step", [format!("run `{first}` first, or add --force")]))
+    let hint = format!("run `{first}` first, or add --force");
+    Err(Status::failed_precondition(join_hints("the cluster has not completed the previous step", [hint])))
 }
 
 /// Fails if security stage `next` would cut off clients that the nodes have seen connecting without TLS, or attempting
 /// operations that no ACL allows.
-fn check_clients(next: SecurityStage, nodes: &[NodeSecurityStatus]) -> Result<(), String> {
+fn check_clients(next: SecurityStage, nodes: &[NodeSecurityStatus]) -> Result<(), Status> {
     let clients = nodes.iter().flat_map(|node| &node.plaintext_clients);
     let clients: BTreeSet<_> = clients.map(|client| (&client.client_id, &client.host)).collect();
     let lacks_acls = nodes.iter().any(|node| !node.missing_acls.is_empty() || node.has_unlisted_accesses);
@@ -286,11 +288,11 @@ fn check_clients(next: SecurityStage, nodes: &[NodeSecurityStatus]) -> Result<()
             let message = format!("clients have recently connected without TLS: {}", clients.len());
             let hint = "list them with `dohle cluster secure --status`, which shows a client until a minute after it \
                         has left, or add --force to cut them off";
-            Err(join_hints(message, [hint]))
+            Err(Status::failed_precondition(join_hints(message, [hint])))
         }
         SecurityStage::Locked if lacks_acls => {
             let hint = "review them with `dohle acl missing`, or add --force to deny them";
-            Err(join_hints("clients have attempted operations that no ACL allows", [hint]))
+            Err(Status::failed_precondition(join_hints("clients have attempted operations that no ACL allows", [hint])))
         }
         _ => Ok(()),
     }
@@ -312,7 +314,7 @@ mod tests {
                 secret_fingerprint: secret.map(str::to_owned),
                 ..NodeSecurityStatus::default()
             });
-            (NodeId(node_id), status.ok_or_else(String::new))
+            (NodeId(node_id), status.ok_or_else(HintedError::default))
         };
         let status = assess(stage, NodeId(2), (1..).zip(nodes).map(report).collect());
         (status.is_locked, status.waiting_for.iter().map(|node| node.node_id).collect())

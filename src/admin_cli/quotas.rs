@@ -9,6 +9,7 @@ use super::dry_run::DryRun;
 use super::listing::print_stream;
 use super::target::AdminClient;
 use super::{configs, render, users};
+use crate::base::error::HintedError;
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
@@ -67,7 +68,7 @@ pub(crate) struct EntityArgs {
     default_client_id: bool,
 }
 
-fn parse_limit(text: &str) -> Result<(String, f64), String> {
+fn parse_limit(text: &str) -> Result<(String, f64), HintedError> {
     let (key, value) = parse_key_value(text)?;
     Ok((key, value.parse().map_err(|_| format!("{value:?} is not a number"))?))
 }

@@ -165,18 +165,18 @@ enum Since {
     Timestamp(i64),
 }
 
-fn parse_since(text: &str) -> Result<Since, String> {
+fn parse_since(text: &str) -> Result<Since, HintedError> {
     let since = parse_duration(text).map(Since::MillisAgo).or_else(|_| parse_time(text).map(Since::Timestamp));
-    since.map_err(|_| "expected a duration such as 10m, or a timestamp such as 2024-03-01T12:30:00".to_owned())
+    since.map_err(|_| HintedError::new("expected a duration such as 10m, or a timestamp such as 2024-03-01T12:30:00"))
 }
 
-fn parse_offset(text: &str) -> Result<Start, String> {
+fn parse_offset(text: &str) -> Result<Start, HintedError> {
     match (text, text.parse::<i64>()) {
         ("start", _) => Ok(Start::Offset(0)),
         ("end", _) => Ok(Start::BeforeEnd(0)),
         (_, Ok(offset)) if text.starts_with('-') => Ok(Start::BeforeEnd(offset.unsigned_abs())),
         (_, Ok(offset)) => Ok(Start::Offset(offset)),
-        (_, Err(_)) => Err("expected start, end, an offset, or a negative number".to_owned()),
+        (_, Err(_)) => Err(HintedError::new("expected start, end, an offset, or a negative number")),
     }
 }
 

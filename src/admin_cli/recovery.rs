@@ -19,7 +19,6 @@ use crate::cli_core::console::{Console, Exit, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::BackupRequest;
 use crate::grpc::admin::metadata_client::MetadataClient;
-use crate::grpc::split_hints;
 use crate::host;
 use crate::node::recovery::{Backup, PreparedRecovery, RecoveryError, RecoverySummary, RejectingTopics};
 
@@ -232,9 +231,9 @@ fn format_summary(summary: &RecoverySummary) -> String {
     text
 }
 
-/// Describes a failure to read or write a backup. The `io::Error` for another data format has a hint in its text.
+/// Describes a failure to read or write a backup. The `io::Error` for another data format carries a hint.
 fn file_error(action: &str, file: &Path, error: &io::Error) -> CliError {
-    let cause = split_hints(&error.to_string());
+    let cause = HintedError::from_io(error);
     CliError::failed(cause.with_context(format!("failed to {action} {}", file.display())))
 }
 

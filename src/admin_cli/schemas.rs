@@ -10,6 +10,7 @@ use super::confirm::will_prompt;
 use super::target::AdminClient;
 use super::{join_ids, listing, render};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::schemas_client::SchemasClient;
@@ -122,7 +123,7 @@ pub(crate) struct DeleteArgs {
 }
 
 /// Parses `ID`, `SUBJECT` or `SUBJECT:VERSION`. A subject that looks like one of the others needs `:latest`.
-pub(super) fn parse_selector(text: &str) -> Result<DescribeSchemaRequest, String> {
+pub(super) fn parse_selector(text: &str) -> Result<DescribeSchemaRequest, HintedError> {
     if let Ok(id) = text.parse() {
         return Ok(DescribeSchemaRequest { id: Some(id), ..Default::default() });
     }
@@ -131,7 +132,7 @@ pub(super) fn parse_selector(text: &str) -> Result<DescribeSchemaRequest, String
         _ => (text, "latest"),
     };
     if subject.is_empty() {
-        return Err("expected a subject or a schema id".to_owned());
+        return Err(HintedError::new("expected a subject or a schema id"));
     }
     Ok(DescribeSchemaRequest { subject: subject.to_owned(), version: version.parse().ok(), ..Default::default() })
 }

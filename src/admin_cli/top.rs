@@ -10,6 +10,7 @@ use tokio::time::sleep_until;
 use super::target::{AdminClient, Target, join_ids, to_json};
 use super::usage::{Measurement, RATE_COLUMNS, Sample, Usage, format_bytes};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::cli_core::calendar::{format_utc, parse_duration};
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
@@ -53,10 +54,10 @@ pub(crate) struct TopArgs {
     pub(super) target: Target,
 }
 
-fn parse_interval(text: &str) -> Result<Duration, String> {
+fn parse_interval(text: &str) -> Result<Duration, HintedError> {
     match parse_duration(text) {
         Ok(ms @ 1_000..=86_400_000) => Ok(Duration::from_millis(ms as u64)),
-        _ => Err("expected a duration from 1s to 1d, such as 5s".to_owned()),
+        _ => Err(HintedError::new("expected a duration from 1s to 1d, such as 5s")),
     }
 }
 

@@ -4,6 +4,10 @@
 //! hint from a `hint` method, and is converted to a [`HintedError`] before it is printed or logged.
 
 use std::fmt::{self, Display};
+use std::io;
+
+/// The text before each hint, both on the terminal and in the message of a gRPC status.
+pub(crate) const HINT_SEPARATOR: &str = "\nhint: ";
 
 /// An error message with any number of hints. It displays each hint on a line of its own, after the message.
 #[derive(Clone, Default, PartialEq, Eq, Debug)]
@@ -17,6 +21,12 @@ pub struct HintedError {
 impl HintedError {
     pub(crate) fn new(message: impl Into<String>) -> Self {
         Self { message: message.into(), hints: Vec::new() }
+    }
+
+    /// Converts an `io::Error`. It has hints only if it was created with a `HintedError` as its payload.
+    pub(crate) fn from_io(error: &io::Error) -> Self {
+        let payload = error.get_ref().and_then(|payload| payload.downcast_ref::<Self>());
+        payload.cloned().unwrap_or_else(|| Self::new(error.to_string()))
     }
 
     /// Adds a hint after the existing ones.
@@ -68,7 +78,7 @@ impl From<&str> for HintedError {
 
 /// Formats a hint as a new line, which follows an error message or the text of a report.
 pub(crate) fn format_hint(hint: &str) -> String {
-    format!("\nhint: {hint}")
+    format!("{HINT_SEPARATOR}{hint}")
 }
 
 #[cfg(test)]
@@ -80,6 +90,13 @@ mod tests {
         let error = HintedError::new("bad").with_hint("a").with_context("failed").or_hint("b");
         assert_eq!(error.to_string(), "failed: bad\nhint: a");
         assert_eq!(HintedError::new("bad").or_hint("b").hints, ["b"]);
+    }
+
+    #[test]
+    fn hints_survive_an_io_error() {
+        let error = HintedError::new("bad").with_hint("a");
+        assert_eq!(HintedError::from_io(&io::Error::other(error.clone())), error);
+        assert_eq!(HintedError::from_io(&io::Error::other("bad")), HintedError::new("bad"));
     }
 
     #[test]

@@ -315,13 +315,22 @@ impl ClusterIdentity {
     }
 
     /// Checks the identity in a peer's request.
-    pub(crate) fn check_peer(self, encoded: &[u8]) -> Result<(), String> {
+    pub(crate) fn check_peer(self, encoded: &[u8]) -> Result<(), ClusterMismatch> {
         match Self::decode(encoded) {
             Some(peer) if peer == self => Ok(()),
-            Some(peer) => Err(format!("this node belongs to cluster {self}, but the caller belongs to cluster {peer}")),
-            None => Err(format!("this node belongs to cluster {self}, but the caller belongs to another cluster")),
+            Some(peer) => Err(ClusterMismatch::Different { ours: self, theirs: peer }),
+            None => Err(ClusterMismatch::Undecodable { ours: self }),
         }
     }
+}
+
+/// The reason that a peer's request does not count as coming from this cluster.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ClusterMismatch {
+    #[error("this node belongs to cluster {ours}, but the caller belongs to cluster {theirs}")]
+    Different { ours: ClusterIdentity, theirs: ClusterIdentity },
+    #[error("this node belongs to cluster {ours}, but the caller belongs to another cluster")]
+    Undecodable { ours: ClusterIdentity },
 }
 
 impl fmt::Display for ClusterIdentity {

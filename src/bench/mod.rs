@@ -117,11 +117,13 @@ pub(crate) struct BenchArguments {
     output: Output,
 }
 
-fn parse_acks(text: &str) -> Result<i16, String> {
+fn parse_acks(text: &str) -> Result<i16, HintedError> {
     match text {
         "all" | "-1" => Ok(-1),
         "1" => Ok(1),
-        _ => Err("acks must be `1` or `all`, because the benchmark counts only acknowledged requests".to_owned()),
+        _ => {
+            Err(HintedError::new("acks must be `1` or `all`, because the benchmark counts only acknowledged requests"))
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 
 use crate::admin_cli::{ClusterAccess, Owner, SettingCommand};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::cli_core::console::{Console, Exit};
 use crate::cli_core::error::CliError;
 use crate::cli_core::server::read_file;
@@ -121,10 +122,10 @@ fn explain(args: ExplainArgs, cluster: &ClusterAccess, world: &World, console: &
     let running = match config.is_none().then(|| cluster.look_up(&key, owner, world)) {
         Some(Ok(running)) => Ok(running),
         Some(Err(error)) if !is_local_enough => return fail(error, cluster, console),
-        Some(Err(error)) => Err(error.message.lines().next().unwrap_or_default().to_owned()),
-        None => Err("--config was given".to_owned()),
+        Some(Err(error)) => Err(HintedError::new(error.message.lines().next().unwrap_or_default())),
+        None => Err(HintedError::new("--config was given")),
     };
-    let look_up = |found| running.as_ref().map(|running| running.values(&key, found)).map_err(String::clone);
+    let look_up = |found| running.as_ref().map(|running| running.values(&key, found)).map_err(HintedError::clone);
     console.print(&report::explain_running(&key, &settings, format, look_up).output);
     Exit::Success
 }

@@ -4,6 +4,7 @@ use jiff::civil::{Date, DateTime};
 use toml::value::{Datetime, Offset, Time};
 
 use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
 
 const SECOND_MS: i64 = 1000;
 const MINUTE_MS: i64 = 60 * SECOND_MS;
@@ -19,8 +20,8 @@ pub(crate) fn format_utc(ms: i64) -> String {
 
 /// Parses a timestamp into milliseconds since the Unix epoch. The default time zone is UTC, as in Kafka's tools.
 /// Uses the TOML parser, because TOML dates are RFC 3339 timestamps in which parts may be omitted.
-pub(crate) fn parse_time(text: &str) -> Result<i64, String> {
-    let expected = || "expected a timestamp such as 2024-03-01T12:30:00 or 2024-03-01T12:30:00+02:00".to_owned();
+pub(crate) fn parse_time(text: &str) -> Result<i64, HintedError> {
+    let expected = || HintedError::new("expected a timestamp such as 2024-03-01T12:30:00 or 2024-03-01T12:30:00+02:00");
     let Ok(Datetime { date: Some(date), time, offset }) = text.parse() else { return Err(expected()) };
     let Time { hour, minute, second, nanosecond } = time.unwrap_or(MIDNIGHT);
     let in_day = i64::from(hour) * HOUR_MS
@@ -38,12 +39,12 @@ pub(crate) fn parse_time(text: &str) -> Result<i64, String> {
 const MIDNIGHT: Time = Time { hour: 0, minute: 0, second: None, nanosecond: None };
 
 /// Parses a duration into milliseconds. Accepts `1d12h`, and the ISO 8601 form `P1DT12H` that Kafka's tools use.
-pub(crate) fn parse_duration(text: &str) -> Result<i64, String> {
+pub(crate) fn parse_duration(text: &str) -> Result<i64, HintedError> {
     const DAYS: (char, i64) = ('D', DAY_MS);
     const TIMES: [(char, i64); 3] = [('H', HOUR_MS), ('M', MINUTE_MS), ('S', SECOND_MS)];
     // In systemd and other tools, `6M` means six months. Taking it for minutes could delete almost a whole topic.
     if text.contains('M') && !text.starts_with(['P', 'p']) {
-        return Err("`M` is ambiguous; use `m` for minutes, or `d` for days".to_owned());
+        return Err(HintedError::new("`M` is ambiguous; use `m` for minutes, or `d` for days"));
     }
     let text = text.to_ascii_uppercase();
     let total = match text.strip_prefix('P') {
@@ -54,7 +55,7 @@ pub(crate) fn parse_duration(text: &str) -> Result<i64, String> {
         None => sum_units(&text, &[&[DAYS][..], &TIMES].concat()),
     };
     let has_digit = text.contains(|character: char| character.is_ascii_digit());
-    total.filter(|_| has_digit).ok_or_else(|| "expected a duration such as 90m, 1d12h or P1DT12H".to_owned())
+    total.filter(|_| has_digit).ok_or_else(|| HintedError::new("expected a duration such as 90m, 1d12h or P1DT12H"))
 }
 
 /// Sums a sequence of integers with unit suffixes, such as `1H30M`, in milliseconds.

@@ -17,6 +17,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::limits::MAX_CLIENT_RESPONSE_BYTES;
 use super::{ClientError, ClientRuntime, SecuredStream};
+use crate::base::error::HintedError;
 use crate::base::executor::Task;
 use crate::base::network;
 use crate::base::sync::Mutex;
@@ -251,7 +252,7 @@ async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<VecDeque<
             match next_frame(&mut received, MAX_CLIENT_RESPONSE_BYTES) {
                 Ok(Some(frame)) => {
                     if let Err(cause) = dispatch(frame, in_flight) {
-                        return cause;
+                        return cause.to_string();
                     }
                 }
                 Ok(None) => break,
@@ -268,7 +269,7 @@ async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<VecDeque<
 }
 
 /// Passes a response to the oldest in-flight request.
-fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<SentRequest>>) -> Result<(), String> {
+fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<SentRequest>>) -> Result<(), HintedError> {
     let oldest = in_flight.lock().pop_front();
     let request = oldest.ok_or("received a response with no request in flight")?;
     let decoded = ResponseHeader::decode(request.api, request.version, frame);
@@ -289,7 +290,7 @@ fn dispatch(frame: Bytes, in_flight: &Mutex<VecDeque<SentRequest>>) -> Result<()
         Err(cause) => {
             // Requeue the request, so that `run` fails it with the same error as the other in-flight requests.
             in_flight.lock().push_front(request);
-            Err(cause)
+            Err(HintedError::new(cause))
         }
     }
 }

@@ -8,6 +8,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::error::HintedError;
+
 /// A key-value pair from a file, with its line number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Entry {
@@ -31,7 +33,7 @@ pub(super) fn parse(text: &str) -> (Vec<Entry>, Vec<SyntaxError>) {
         let (key, value) = split(&logical);
         match (unescape(key), unescape(value)) {
             (Ok(key), Ok(value)) => entries.push(Entry { line, key, value }),
-            (Err(reason), _) | (_, Err(reason)) => malformed.push(SyntaxError { line, reason }),
+            (Err(error), _) | (_, Err(error)) => malformed.push(SyntaxError { line, reason: error.message }),
         }
     }
     (entries, malformed)
@@ -87,7 +89,7 @@ fn split(line: &str) -> (&str, &str) {
 }
 
 /// Decodes escapes. Uses UTF-16 internally, because `\uXXXX` can be half of a surrogate pair.
-fn unescape(text: &str) -> Result<String, String> {
+fn unescape(text: &str) -> Result<String, HintedError> {
     let mut units: Vec<u16> = Vec::with_capacity(text.len());
     let mut characters = text.chars();
     while let Some(character) = characters.next() {
@@ -105,14 +107,15 @@ fn unescape(text: &str) -> Result<String, String> {
         };
         units.extend_from_slice(plain.encode_utf16(&mut [0; 2]));
     }
-    String::from_utf16(&units).map_err(|_| "unpaired surrogate: \\uD800 to \\uDFFF must be used in pairs".to_owned())
+    String::from_utf16(&units)
+        .map_err(|_| HintedError::new("unpaired surrogate: \\uD800 to \\uDFFF must be used in pairs"))
 }
 
-fn parse_code_unit(characters: &mut std::str::Chars<'_>) -> Result<u16, String> {
+fn parse_code_unit(characters: &mut std::str::Chars<'_>) -> Result<u16, HintedError> {
     let digits: String = characters.by_ref().take(4).collect();
     let all_hex = digits.len() == 4 && digits.bytes().all(|digit| digit.is_ascii_hexdigit());
     let unit = all_hex.then(|| u16::from_str_radix(&digits, 16).ok()).flatten();
-    unit.ok_or_else(|| format!("invalid escape \\u{digits}: expected four hexadecimal digits after \\u"))
+    unit.ok_or_else(|| format!("invalid escape \\u{digits}: expected four hexadecimal digits after \\u").into())
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use super::load::{ConfigFile, ResolvedConfig, unknown_key_message, variable_name
 use super::node_config::NodeConfig;
 use super::problem::{Level, Origin, Problem, has_errors};
 use super::{ignore_reason, table, unsupported_reason};
+use crate::base::error::HintedError;
 
 /// The output format of a report.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -118,7 +119,7 @@ pub(crate) fn explain_running(
     name: &str,
     settings: &ResolvedConfig,
     format: Format,
-    look_up: impl Fn(&'static Key) -> Result<Vec<SourcedValue>, String>,
+    look_up: impl Fn(&'static Key) -> Result<Vec<SourcedValue>, HintedError>,
 ) -> Report {
     explain_with(name, settings, format, |key, details| match look_up(key) {
         Ok(values) => {
@@ -127,7 +128,7 @@ pub(crate) fn explain_running(
             let overrides = values.filter(|it| it.set_by != Origin::Default.to_string()).collect();
             Some(KeyDetails { value, set_by, changed, overrides, source: Some("cluster"), ..details })
         }
-        Err(reason) => Some(KeyDetails { source: Some("local"), local_because: Some(reason), ..details }),
+        Err(error) => Some(KeyDetails { source: Some("local"), local_because: Some(error.message), ..details }),
     })
 }
 

@@ -38,7 +38,7 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
         let key = key.clone();
         let value = value.clone();
         (draft.env.check_config)(&scope, &key, &value)
-            .map_err(|reason| RejectionCode::InvalidConfig.because(reason))?;
+            .map_err(|error| RejectionCode::InvalidConfig.because(error.message))?;
         draft.record(MetadataRecord::ConfigSet { scope, key, value });
     }
     Ok(())

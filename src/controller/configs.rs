@@ -135,7 +135,7 @@ fn new_values(
     let kept = draft.image().configs().entries(scope).filter(|(key, _)| !values.contains_key(*key));
     let updated = values.iter().filter_map(|(key, value)| Some((key.as_str(), value.as_deref()?)));
     (draft.env.check_combined)(scope, &kept.chain(updated).collect())
-        .map_err(|reason| RejectionCode::InvalidConfig.because(reason))?;
+        .map_err(|error| RejectionCode::InvalidConfig.because(error.message))?;
     Ok(values)
 }
 
@@ -154,7 +154,7 @@ fn find_scope(draft: &Draft<'_>, target: &ConfigTarget) -> Result<ConfigScope, R
         ConfigTarget::Node(node) if draft.image().nodes().directory_of(*node).is_some() => Ok(ConfigScope::Node(*node)),
         ConfigTarget::Node(node) => draft.registered(*node).map(|node| ConfigScope::Node(node.id)),
         ConfigTarget::Topic(name) => {
-            check_name(name).map_err(|reason| RejectionCode::InvalidTopic.because(reason))?;
+            check_name(name).map_err(|error| RejectionCode::InvalidTopic.because(error.message))?;
             let unknown =
                 || RejectionCode::UnknownTopicOrPartition.because(format!("The topic '{name}' does not exist."));
             draft.image().topics().named(name).map(|topic| ConfigScope::Topic(topic.id)).ok_or_else(unknown)
@@ -218,7 +218,7 @@ fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&st
         ConfigScope::Topic(_) | ConfigScope::Group(_) => RejectionCode::InvalidConfig,
         ConfigScope::Cluster | ConfigScope::Node(_) => RejectionCode::InvalidRequest,
     };
-    draft.check_config(scope, key, value).map_err(|reason| code.because(reason))
+    draft.check_config(scope, key, value).map_err(|error| code.because(error.message))
 }
 
 /// Updates the partitions that a configuration change affects, in the same batch of records as the change.

@@ -3,6 +3,7 @@
 
 use super::{Rejection, RejectionCode};
 use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, RecoveryId, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::metadata::configs::ConfigScope;
@@ -56,7 +57,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Validates a configuration entry.
-    pub(crate) fn check_config(&self, scope: &ConfigScope, key: &str, value: &str) -> Result<(), String> {
+    pub(crate) fn check_config(&self, scope: &ConfigScope, key: &str, value: &str) -> Result<(), HintedError> {
         (self.env.check_config)(scope, key, value)
     }
 
@@ -147,9 +148,9 @@ pub struct Env<'a> {
     /// Returns whether the process that last registered as this node is connected to the controller, even if fenced.
     pub is_connected: &'a dyn Fn(&Node) -> bool,
     /// Validates the value of one configuration key.
-    pub check_config: &'a dyn Fn(&ConfigScope, &str, &str) -> Result<(), String>,
+    pub check_config: &'a dyn Fn(&ConfigScope, &str, &str) -> Result<(), HintedError>,
     /// Checks that the config values of one resource, such as a topic or broker, are consistent with each other.
-    pub check_combined: &'a dyn Fn(&ConfigScope, &ConfigValues<'_>) -> Result<(), String>,
+    pub check_combined: &'a dyn Fn(&ConfigScope, &ConfigValues<'_>) -> Result<(), HintedError>,
     /// Returns the default value of a list-typed configuration key, or `None` for other keys.
     pub list_default: &'a dyn Fn(&ConfigScope, &str) -> Option<String>,
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 
 use super::draft::{ControllerLevel, Draft};
 use super::{Rejection, RejectionCode};
+use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
 use crate::metadata::features::{DOHLE_VERSION, Feature, TEST_FEATURE};
 use crate::metadata::record::FeatureLevel;
@@ -44,7 +45,7 @@ pub(super) fn update(draft: &mut Draft<'_>, request: &UpdateFeatures) -> Result<
     Ok(())
 }
 
-fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), String> {
+fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), HintedError> {
     let FeatureUpdate { feature: name, level, is_downgrade } = update;
     if name == DOHLE_VERSION {
         return finalize_upgrade(draft, FeatureLevel(u32::try_from(*level).unwrap_or(0)));
@@ -55,16 +56,19 @@ fn update_one(draft: &mut Draft<'_>, update: &FeatureUpdate) -> Result<(), Strin
         Feature::named(name).ok_or_else(|| format!("Local controller {controller} does not support this feature."))?;
     if !feature.supports(*level) {
         let Feature { lowest, highest, .. } = feature;
-        return Err(format!("Local controller {controller} only supports versions {lowest}-{highest}"));
+        return Err(HintedError::new(format!(
+            "Local controller {controller} only supports versions {lowest}-{highest}"
+        )));
     }
     let current = cluster.level_of(feature);
     if *level < current && !is_downgrade {
-        return Err("Can't downgrade the version of this feature without setting the upgrade type to either safe or \
-                    unsafe downgrade."
-            .to_owned());
+        return Err(HintedError::new(
+            "Can't downgrade the version of this feature without setting the upgrade type to either safe or \
+             unsafe downgrade.",
+        ));
     }
     if *level > current && *is_downgrade {
-        return Err("Can't downgrade to a newer version.".to_owned());
+        return Err(HintedError::new("Can't downgrade to a newer version."));
     }
     if *level != current {
         draft.record(MetadataRecord::FeatureSet { feature: feature.name, level: *level });
@@ -102,20 +106,23 @@ pub(super) fn initial_level(draft: &Draft<'_>) -> FeatureLevel {
 }
 
 /// Raises the cluster's feature level to `level`. Fails on a downgrade, or if a node does not support `level`.
-fn finalize_upgrade(draft: &mut Draft<'_>, level: FeatureLevel) -> Result<(), String> {
+fn finalize_upgrade(draft: &mut Draft<'_>, level: FeatureLevel) -> Result<(), HintedError> {
     let current = draft.image().cluster().feature_level;
     if level < current {
-        return Err(format!("The cluster is at feature level {current} and cannot be downgraded."));
+        return Err(HintedError::new(format!("The cluster is at feature level {current} and cannot be downgraded.")));
     }
     if !level.is_known() {
-        return Err(format!("The active controller only supports versions up to {}.", FeatureLevel::MAX));
+        return Err(HintedError::new(format!(
+            "The active controller only supports versions up to {}.",
+            FeatureLevel::MAX
+        )));
     }
     let levels = supported_levels(draft.image(), draft.env.controllers);
     if let Some((node, supported)) = levels.into_iter().find(|(_, supported)| *supported < level) {
-        return Err(format!(
+        return Err(HintedError::new(format!(
             "Node {node} is only known to support versions up to {supported}: start it with a newer release, or \
              remove it."
-        ));
+        )));
     }
     if level > current {
         draft.record(MetadataRecord::FeatureLevelSet { level });

@@ -105,7 +105,7 @@ fn create_topic(draft: &mut Draft<'_>, request: &AdoptStrays, name: String) -> R
     draft.record(MetadataRecord::TopicCreated { topic, name });
     for (key, value) in configs {
         let scope = ConfigScope::Topic(topic);
-        draft.check_config(&scope, key, value).map_err(|reason| RejectionCode::InvalidConfig.because(reason))?;
+        draft.check_config(&scope, key, value).map_err(|error| RejectionCode::InvalidConfig.because(error.message))?;
         draft.record(MetadataRecord::ConfigSet { scope, key: key.to_owned(), value: value.to_owned() });
     }
     Ok(())

@@ -6,6 +6,7 @@
 use super::draft::Draft;
 use super::placement::{self, Assignment};
 use super::{Rejection, RejectionCode, deleted_topics, schema_registry};
+use crate::base::error::HintedError;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
@@ -98,7 +99,7 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
     schema_registry::check_new_topic(draft.image(), &topic.name, size.partitions, &topic.configs)?;
     let id = draft.generate_topic_id();
     for (key, value) in &topic.configs {
-        let invalid = |reason: String| RejectionCode::InvalidConfig.because(reason);
+        let invalid = |error: HintedError| RejectionCode::InvalidConfig.because(error.message);
         draft.check_config(&ConfigScope::Topic(id), key, value).map_err(invalid)?;
     }
     let assignment = match manual_replicas(topic)? {
@@ -150,7 +151,7 @@ fn manual_replicas(topic: &NewTopic) -> Result<Option<Vec<&[NodeId]>>, Rejection
 
 /// Checks that `name` is valid and not in use.
 pub(super) fn check_new_name(draft: &Draft<'_>, name: &str) -> Result<(), Rejection> {
-    check_name(name).map_err(|reason| RejectionCode::InvalidTopic.because(reason))?;
+    check_name(name).map_err(|error| RejectionCode::InvalidTopic.because(error.message))?;
     match draft.image().topics().find_colliding(name) {
         None => Ok(()),
         Some(topic) if topic.name.as_ref() == name => {

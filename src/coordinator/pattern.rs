@@ -5,6 +5,8 @@
 
 use regex::bytes::{Regex, RegexBuilder};
 
+use crate::base::error::HintedError;
+
 /// The maximum length of a client's regular expression. A topic subscription must fit in a `__consumer_offsets` record.
 const MAX_PATTERN_BYTES: usize = i16::MAX as usize;
 
@@ -17,14 +19,14 @@ const COMPILED_BYTES_PER_CHARACTER: usize = 64;
 ///
 /// # Errors
 /// Returns a human-readable message if the pattern is invalid or too large.
-pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
+pub(crate) fn compile(pattern: &str) -> Result<Regex, HintedError> {
     if pattern.len() > MAX_PATTERN_BYTES {
-        return Err(format!("the regular expression is longer than {MAX_PATTERN_BYTES} bytes"));
+        return Err(HintedError::new(format!("the regular expression is longer than {MAX_PATTERN_BYTES} bytes")));
     }
     let size_limit = BASE_COMPILED_BYTES + pattern.len() * COMPILED_BYTES_PER_CHARACTER;
     let build = |pattern: &str| {
         let built = RegexBuilder::new(pattern).unicode(false).size_limit(size_limit).build();
-        built.map_err(|error| error.to_string())
+        built.map_err(|error| HintedError::new(error.to_string()))
     };
     let pattern = translate(pattern)?;
     build(&pattern)?; // validate the bare pattern, since the parentheses added below would make `a)(b` valid
@@ -32,7 +34,7 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
 }
 
 /// Translates RE2's `\Q...\E` quoting and Unicode classes into the syntax of the `regex` crate.
-fn translate(pattern: &str) -> Result<String, String> {
+fn translate(pattern: &str) -> Result<String, HintedError> {
     let mut translated = String::with_capacity(pattern.len());
     let mut rest = pattern;
     while let Some((before, escaped)) = rest.split_once('\\') {
@@ -61,7 +63,7 @@ fn translate(pattern: &str) -> Result<String, String> {
 }
 
 /// Parses the class name in `\pL`, `\p{Lu}` or `\p{^Lu}`. Returns the equivalent ASCII class and the remaining text.
-fn parse_unicode_class(is_negated: bool, text: &str) -> Result<(String, &str), String> {
+fn parse_unicode_class(is_negated: bool, text: &str) -> Result<(String, &str), HintedError> {
     let (name, rest) = match text.strip_prefix('{') {
         Some(text) => text.split_once('}').ok_or("unclosed Unicode class")?,
         None => split_first(text),
@@ -81,7 +83,7 @@ fn parse_unicode_class(is_negated: bool, text: &str) -> Result<(String, &str), S
         // These classes contain no character that is legal in a topic name.
         "C" | "Cc" | "Cf" | "Co" | "Cs" | "Lm" | "Lo" | "Lt" | "M" | "Mc" | "Me" | "Mn" | "Nl" | "No" | "Pe" | "Pf"
         | "Pi" | "Ps" | "S" | "Sc" | "Sk" | "Sm" | "So" | "Z" | "Zl" | "Zp" | "Zs" => r"\x80-\xFF",
-        _ => return Err(format!("unsupported Unicode class `{name}`")),
+        _ => return Err(HintedError::new(format!("unsupported Unicode class `{name}`"))),
     };
     Ok((format!("[{}{characters}]", if is_negated { "^" } else { "" }), rest))
 }

@@ -4,25 +4,23 @@
 
 use std::fmt::Display;
 
-use crate::base::error::HintedError;
-
-const SEPARATOR: &str = "\nhint: ";
+use crate::base::error::{HINT_SEPARATOR, HintedError};
 
 /// Builds the message of a status from what failed and the hints on what to do next.
 pub(crate) fn join_hints(message: impl Display, hints: impl IntoIterator<Item = impl Display>) -> String {
     let mut text = message.to_string();
     for hint in hints {
-        text += &format!("{SEPARATOR}{hint}");
+        text += &format!("{HINT_SEPARATOR}{hint}");
     }
     text
 }
 
 /// Splits the message of a status into what failed and its hints.
 ///
-/// A displayed [`HintedError`] has the same format. This function therefore also restores an error that was reduced to
-/// text by openraft, by an `io::Error` or by the log of a child process.
+/// A displayed [`HintedError`] has the same format. This function therefore also restores an error from the log of a
+/// child process. Use it only for text from another process: within a process, hints stay in their field.
 pub(crate) fn split_hints(text: &str) -> HintedError {
-    let mut parts = text.split(SEPARATOR).map(str::to_owned);
+    let mut parts = text.split(HINT_SEPARATOR).map(str::to_owned);
     let message = parts.next().unwrap_or_default();
     HintedError { message, hints: parts.collect() }
 }

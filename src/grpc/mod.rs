@@ -16,6 +16,8 @@ pub(crate) mod sentences;
 mod server;
 pub mod words;
 
+use crate::base::ids::ClusterMismatch;
+
 pub use client::Transport;
 pub use codec::Streaming;
 pub(crate) use hints::{join_hints, split_hints};
@@ -69,3 +71,9 @@ pub const ADMIN_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/a
 
 /// The header that marks an admin response whose data may be out of date.
 pub const STALE_HEADER: &str = "dohle-stale";
+
+impl From<ClusterMismatch> for tonic::Status {
+    fn from(mismatch: ClusterMismatch) -> Self {
+        Self::failed_precondition(mismatch.to_string())
+    }
+}

@@ -13,6 +13,8 @@
 //!    started would inherit its low priority.
 //! 5. If the operating system refuses a thread, the jobs stay queued. The starter tries again, and the spare thread
 //!    runs them in the meantime. The starter never runs a job, because that job could block for a long time.
+//!
+//! No job runs under a lock of this module, so a panic cannot leave the data of a lock half changed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -74,7 +76,7 @@ impl WorkerPools {
 
     /// Adds a worker to the pool with this name.
     pub fn add_worker(&self, name: &'static str) -> Arc<dyn Worker> {
-        let mut pools = lock(&self.pools.0);
+        let mut pools = self.pools.0.lock();
         let existing = pools.get(name).and_then(Weak::upgrade);
         let pool = existing.unwrap_or_else(|| {
             Arc::new(Pool {
@@ -98,7 +100,7 @@ struct PoolList(Arc<Mutex<BTreeMap<&'static str, Weak<Pool>>>>);
 
 impl PoolList {
     fn all(&self) -> Vec<Arc<Pool>> {
-        lock(&self.0).values().filter_map(Weak::upgrade).collect()
+        self.0.lock().values().filter_map(Weak::upgrade).collect()
     }
 }
 
@@ -112,7 +114,7 @@ fn run_starter(
     // A shortage is logged once. It ends when a thread starts.
     let mut is_shortage_logged = false;
     while wakeups.recv().is_ok() {
-        while let Some(pool) = pools.all().into_iter().find(|pool| lock(&pool.state).lacks_thread()) {
+        while let Some(pool) = pools.all().into_iter().find(|pool| pool.state.lock().lacks_thread()) {
             match pool.start_thread(spawn) {
                 Ok(()) => is_shortage_logged = false,
                 Err(error) => {
@@ -177,7 +179,7 @@ impl PoolState {
 impl Pool {
     /// Adds a worker to the ready list, and finds a thread for it.
     fn schedule(&self, queue: Arc<Queue>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.ready.push_back(queue);
         let parked = state.parked.pop();
         let lacks_thread = state.lacks_thread();
@@ -195,7 +197,7 @@ impl Pool {
 
     /// Starts a thread, unless the pool no longer lacks one.
     fn start_thread(self: &Arc<Self>, spawn: &dyn Fn(&str, Job) -> io::Result<()>) -> io::Result<()> {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         if !state.lacks_thread() {
             return Ok(());
         }
@@ -205,14 +207,14 @@ impl Pool {
         let pool = Arc::clone(self);
         let started = spawn(self.name, Box::new(move || pool.run_thread()));
         if started.is_err() {
-            lock(&self.state).free_threads -= 1;
+            self.state.lock().free_threads -= 1;
         }
         started
     }
 
     /// Runs jobs on the calling thread until it has been idle for too long.
     fn run_thread(self: Arc<Self>) {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.threads += 1;
         loop {
             state = self.wait_for_ready_worker(state);
@@ -233,7 +235,7 @@ impl Pool {
 
             // The worker and the thread become free under one lock. Otherwise the worker's next job could find no free
             // thread, and start one more than the pool has workers.
-            state = lock(&self.state);
+            state = self.state.lock();
             state.free_threads += 1;
             if queue.end_turn() {
                 state.ready.push_back(queue);
@@ -250,7 +252,7 @@ impl Pool {
             state.parked.push(this_thread.clone());
             drop(state);
             thread::park_timeout(remaining);
-            state = lock(&self.state);
+            state = self.state.lock();
             // The thread is still in the list if it woke up by itself.
             state.parked.retain(|thread| thread.id() != this_thread.id());
             if idle_since.elapsed() >= self.idle_timeout {
@@ -262,7 +264,7 @@ impl Pool {
 
     /// Runs one job on the calling thread, which is not part of the pool. Returns `false` if no job is waiting.
     fn run_job_on_spare(&self) -> bool {
-        let Some(queue) = lock(&self.state).ready.pop_front() else { return false };
+        let Some(queue) = self.state.lock().ready.pop_front() else { return false };
         queue.run_next_job();
         if queue.end_turn() {
             self.schedule(queue);
@@ -290,7 +292,7 @@ impl Queue {
     fn push(self: &Arc<Self>, job: Job, place: SemaphorePermit<'_>) {
         // `run_next_job` returns the permit when the job leaves the queue.
         place.forget();
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.jobs.push_back(job);
         let was_scheduled = mem::replace(&mut state.is_scheduled, true);
         drop(state);
@@ -301,7 +303,7 @@ impl Queue {
     }
 
     fn run_next_job(&self) {
-        let job = lock(&self.state).jobs.pop_front().expect("a ready worker should have a job");
+        let job = self.state.lock().jobs.pop_front().expect("a ready worker should have a job");
         self.room.add_permits(1);
 
         // A job may depend on the ones before it, so the jobs after a panic are dropped. The panic stops the node.
@@ -315,7 +317,7 @@ impl Queue {
 
     /// Records that a job has finished. Returns `true` if the worker has more jobs, and so must be made ready again.
     fn end_turn(&self) -> bool {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         state.is_scheduled = !state.jobs.is_empty();
         state.is_scheduled
     }
@@ -341,11 +343,6 @@ impl Worker for WorkerHandle {
 
 fn spawn_thread(name: &str, run: Job) -> io::Result<()> {
     thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
-}
-
-/// No job runs under these locks, so a panic cannot leave their data half changed.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock()
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use super::connection::ConnectionArgs;
 use super::formatters::Formatter;
 use super::properties::Properties;
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::console::{Console, Exit};
@@ -87,12 +88,12 @@ struct Flags {
     command_property: Vec<(String, String)>,
 }
 
-fn parse_offset(text: &str) -> Result<StartPosition, String> {
+fn parse_offset(text: &str) -> Result<StartPosition, HintedError> {
     match (text.to_ascii_lowercase().as_str(), text.parse::<i64>()) {
         ("earliest", _) => Ok(EARLIEST),
         ("latest", _) => Ok(LATEST),
         (_, Ok(offset @ 0..)) => Ok(StartPosition::Offset(Offset(offset))),
-        _ => Err("expected earliest, latest or an offset".to_owned()),
+        _ => Err(HintedError::new("expected earliest, latest or an offset")),
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::check::{LiveChecker, ProducerPartition, ReadHistory, RecordStamp, RunId, SeqNo, WriteHistory};
 use super::report::{LabEvent, Timeline};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::base::executor::Task;
 use crate::base::ids::{NodeId, Offset, PartitionIndex};
 use crate::base::sync::Mutex;
@@ -278,7 +279,7 @@ pub(super) async fn read_back(
         Err(error) => return (reads, Some(format!("failed to list the end offsets of the partitions: {error}"))),
     };
     let outcome = read_from_start(&cluster, writes, &ends, &mut reads).await;
-    (reads, outcome.err())
+    (reads, outcome.err().map(|error| error.to_string()))
 }
 
 /// Reads each partition into `reads`, up to its last acknowledged record and its offset in `ends`, if it has one.
@@ -288,7 +289,7 @@ pub(super) async fn read_from_start(
     writes: &WriteHistory,
     ends: &BTreeMap<TopicPartition, Offset>,
     reads: &mut ReadHistory,
-) -> Result<(), String> {
+) -> Result<(), HintedError> {
     let partitions: Vec<TopicPartition> = partitions().collect();
     let mut consumer = Consumer::assign(cluster, partitions.iter().map(|partition| (partition.clone(), Offset(0))));
     // Read up to the last acknowledged record, even if the broker reported an earlier end offset.
@@ -305,10 +306,12 @@ pub(super) async fn read_from_start(
                     reads.on_record(fetched.partition.index, record.offset, value);
                 }
             }
-            Ok(Err(error)) => return Err(format!("failed to read the topic to its end: {error}")),
+            Ok(Err(error)) => return Err(HintedError::new(format!("failed to read the topic to its end: {error}"))),
             Err(_) => {
                 let seconds = READ_TIMEOUT.as_secs();
-                return Err(format!("failed to read the topic to its end: no records arrived for {seconds} s"));
+                return Err(HintedError::new(format!(
+                    "failed to read the topic to its end: no records arrived for {seconds} s"
+                )));
             }
         }
     }

@@ -355,11 +355,13 @@ impl LabNodes {
         self.dir.path.join(format!("n{node}.log"))
     }
 
-    fn log_tail(&self, node: NodeId) -> String {
+    /// Returns the last lines of a node's log. A node that has failed ends its log with an error, which may have hints.
+    fn log_tail(&self, node: NodeId) -> HintedError {
         let bytes = self.world.disk.read(&self.log_path(node)).ok().flatten().unwrap_or_default();
         let text = String::from_utf8_lossy(&bytes);
         let lines: Vec<&str> = text.lines().collect();
-        lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n")
+        let tail = lines[lines.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
+        split_hints(&tail)
     }
 }
 
@@ -445,10 +447,14 @@ impl Drop for TempDir {
 pub(super) enum LabError {
     #[error("failed to {action}: {cause}")]
     Io { action: &'static str, cause: io::Error },
-    #[error("node {node} exited unexpectedly ({status}); its last log lines were:\n{log}")]
-    NodeExited { node: NodeId, status: String, log: String },
-    #[error("node {node} was not ready after {} s: {reason}\nits last log lines were:\n{log}", .timeout.as_secs())]
-    NotReady { node: NodeId, timeout: Duration, reason: String, log: String },
+    #[error("node {node} exited unexpectedly ({status}); its last log lines were:\n{}", .log.message)]
+    NodeExited { node: NodeId, status: String, log: HintedError },
+    #[error(
+        "node {node} was not ready after {} s: {reason}\nits last log lines were:\n{}",
+        .timeout.as_secs(),
+        .log.message
+    )]
+    NotReady { node: NodeId, timeout: Duration, reason: String, log: HintedError },
     #[error("a request to the cluster failed: {0}")]
     Client(#[from] ClientError),
     #[error("{0}")]
@@ -469,11 +475,12 @@ impl LabError {
 
 impl From<LabError> for HintedError {
     fn from(error: LabError) -> Self {
+        let message = error.to_string();
         match error {
             LabError::Admin(error) | LabError::Panicked(error) => error,
-            // A node that has failed ends its log with an error, whose hint applies to the lab too.
-            LabError::NodeExited { .. } | LabError::NotReady { .. } => split_hints(&error.to_string()),
-            LabError::Io { .. } | LabError::Client(_) | LabError::Refused(_) => Self::new(error.to_string()),
+            // The hints of a node that has failed apply to the lab too.
+            LabError::NodeExited { log, .. } | LabError::NotReady { log, .. } => Self { message, hints: log.hints },
+            LabError::Io { .. } | LabError::Client(_) | LabError::Refused(_) => Self::new(message),
         }
     }
 }

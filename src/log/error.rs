@@ -36,7 +36,7 @@ pub enum LogError {
     Undecodable { path: PathBuf, position: u64, reason: String },
     #[error("{}, line {line}: {reason}", path.display())]
     Malformed { path: PathBuf, line: usize, reason: &'static str },
-    /// The text includes the hint, because callers log a `LogError` or wrap it in an `io::Error`.
+    /// The text includes the hint, because most callers only log a `LogError`.
     #[error("{}", HintedError::from(.0))]
     Format(#[from] FormatMismatch),
     #[error("offset {offset} is outside the log's range of {start} to {end}")]
@@ -45,6 +45,15 @@ pub enum LogError {
     OffsetOverlap { base: Offset, end: Offset },
     #[error("cannot append leader epoch {epoch} after the newer epoch {last}")]
     EpochRegression { epoch: LeaderEpoch, last: LeaderEpoch },
+}
+
+impl From<LogError> for HintedError {
+    fn from(error: LogError) -> Self {
+        match error {
+            LogError::Format(mismatch) => Self::from(&mismatch),
+            _ => Self::new(error.to_string()),
+        }
+    }
 }
 
 impl LogError {

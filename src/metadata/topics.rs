@@ -6,6 +6,7 @@
 
 use super::hash::{Digest, DigestKind};
 use super::partitions::Partition;
+use crate::base::error::HintedError;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId, Uuid};
 use imbl::OrdMap;
 use std::borrow::Cow;
@@ -26,7 +27,7 @@ pub(crate) const MAX_NAME_LEN: usize = 249;
 const CHUNK_PARTITIONS: usize = 64;
 
 /// Validates a topic name. Fails with Kafka's error message.
-pub(crate) fn check_name(name: &str) -> Result<(), String> {
+pub(crate) fn check_name(name: &str) -> Result<(), HintedError> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     let reason = if name.is_empty() {
         "the empty string is not allowed".to_owned()
@@ -39,7 +40,7 @@ pub(crate) fn check_name(name: &str) -> Result<(), String> {
     } else {
         return Ok(());
     };
-    Err(format!("Topic name is invalid: {reason}"))
+    Err(HintedError::new(format!("Topic name is invalid: {reason}")))
 }
 
 #[derive(Clone, PartialEq, Eq, Debug)]

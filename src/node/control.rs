@@ -13,6 +13,7 @@ use super::error::StartError;
 use super::identity::{DirectoryStage, NodeIdentity, load_or_create_directory_id};
 use super::{health, recovery};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::base::executor::Task;
 use crate::base::ids::{DirectoryId, NodeId};
 use crate::base::mutants::Mutant;
@@ -273,7 +274,7 @@ impl Startup<'_> {
         services: &ControlServices,
     ) -> Result<ControlPlane, StartError> {
         let dir = identity.store_path(&self.config.data_dir);
-        let failed = |cause| StartError::Metadata { path: dir.clone(), cause };
+        let failed = |cause: io::Error| StartError::Metadata { path: dir.clone(), cause: HintedError::from_io(&cause) };
         let worker = self.world.executor.worker("raft-log");
         let stores = self.world.stores.clone();
         let disk = self.world.disk.clone();
@@ -321,7 +322,7 @@ impl Startup<'_> {
         identity: &NodeIdentity,
         services: &ControlServices,
         quorum: &Quorum,
-    ) -> Result<String, QuorumError> {
+    ) -> Result<HintedError, QuorumError> {
         if identity.stage == DirectoryStage::Founding && !quorum.is_initialized().await? {
             for _ in 0..identity.roster.position_of(identity.directory) {
                 sleep(BOOTSTRAP_STAGGER).await;
@@ -344,7 +345,7 @@ impl Startup<'_> {
         select! {
             biased;
             ended = self.run_raft(identity, services, &plane.quorum) => {
-                return Err(StartError::ControllerStopped { reason: ended? });
+                return Err(StartError::ControllerStopped { cause: ended? });
             }
             () = wait_until_current(&plane.controller) => {}
         }

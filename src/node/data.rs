@@ -69,7 +69,7 @@ impl DataPlane {
         }
         let identity = broker_identity(config, membership, listeners, admin_address);
         let running = RunningBroker::start(world, identity, &config.settings, reactors)
-            .map_err(|cause| StartError::LogDirs { cause: cause.to_string() })?;
+            .map_err(|cause| StartError::LogDirs { cause: cause.into() })?;
         let check = check_authorizer(running.broker.clone(), security.authorizer.clone());
         let _authorizer_check = world.executor.spawn("authorizer.check", Box::pin(check));
         let port = KafkaPort::open(&running.broker, reactors, bound, security);

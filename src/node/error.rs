@@ -9,7 +9,6 @@ use crate::base::error::HintedError;
 use crate::base::ids::{ClusterId, ClusterIdentity, NodeId, RecoveryId};
 use crate::broker::MissingLogDir;
 use crate::controller::Rejection;
-use crate::grpc::split_hints;
 use crate::metadata::record::FeatureLevel;
 use crate::quorum::QuorumError;
 use crate::tls::TlsError;
@@ -25,8 +24,8 @@ pub enum StartError {
     Listen { port_name: &'static str, flag: &'static str, address: String, cause: io::Error },
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("failed to open the log directories: {cause}")]
-    LogDirs { cause: String },
+    #[error("failed to open the log directories: {}", .cause.message)]
+    LogDirs { cause: HintedError },
     #[error(
         "the data directory {} has no node.toml, but the log dir {found} has one",
         .configured.display(),
@@ -46,12 +45,12 @@ pub enum StartError {
     Identity(#[from] IdentityError),
     #[error("this node has not joined a cluster, and cannot bootstrap one without the controller role")]
     NoSeeds,
-    #[error("failed to open the metadata store in {}: {cause}", .path.display())]
-    Metadata { path: PathBuf, cause: io::Error },
+    #[error("failed to open the metadata store in {}: {}", .path.display(), .cause.message)]
+    Metadata { path: PathBuf, cause: HintedError },
     #[error(transparent)]
     Quorum(#[from] QuorumError),
-    #[error("the controller stopped: {reason}")]
-    ControllerStopped { reason: String },
+    #[error("the controller stopped: {}", .cause.message)]
+    ControllerStopped { cause: HintedError },
     #[error("{reason}")]
     Failed { reason: HintedError },
     #[error("node.toml belongs to cluster {ours}, but the metadata store belongs to cluster {found}")]
@@ -80,7 +79,7 @@ pub enum StartError {
 }
 
 impl StartError {
-    /// Returns what the operator can do about the error, unless its cause already includes a hint.
+    /// Returns what the operator can do about the error, unless its cause has the hints.
     pub fn hint(&self) -> Option<String> {
         let hint = match self {
             Self::DataDirectory { .. } => "check its permissions, or set another --data-dir".to_owned(),
@@ -122,14 +121,14 @@ impl StartError {
 
 impl From<StartError> for HintedError {
     fn from(error: StartError) -> Self {
+        let message = error.to_string();
         match error {
             StartError::Failed { reason } => reason,
-            // These causes arrive as text from openraft or in an `io::Error`, so any hint is part of that text.
-            StartError::LogDirs { .. }
-            | StartError::Metadata { .. }
-            | StartError::Quorum(_)
-            | StartError::ControllerStopped { .. } => split_hints(&error.to_string()),
-            _ => Self { message: error.to_string(), hints: Vec::from_iter(error.hint()) },
+            StartError::LogDirs { cause }
+            | StartError::Metadata { cause, .. }
+            | StartError::Quorum(QuorumError::Start { cause } | QuorumError::Bootstrap { cause })
+            | StartError::ControllerStopped { cause } => Self { message, hints: cause.hints },
+            _ => Self { message, hints: Vec::from_iter(error.hint()) },
         }
     }
 }

@@ -35,7 +35,6 @@ use crate::base::error::HintedError;
 use crate::base::executor::Task;
 use crate::broker::{Broker, ControllerLink};
 use crate::config::{NodeConfig, key};
-use crate::grpc::split_hints;
 use crate::quorum::{Controller, Quorum, SetOnce};
 use crate::server::peer_port::{PeerPort, PeerServices};
 use crate::server::peer_services;
@@ -184,7 +183,7 @@ impl RunningNode {
         tokio::select! {
             biased;
             // Tasks that depend on the quorum fail when it stops, so prefer the quorum's own error.
-            reason = async { self.services.quorum.wait().await.stopped().await } => split_hints(&reason),
+            reason = async { self.services.quorum.wait().await.stopped().await } => reason,
             reason = self.world.executor.failure().wait() => reason,
         }
     }

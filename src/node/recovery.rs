@@ -28,7 +28,6 @@ use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId, RecoveryId};
 use crate::broker::ControllerLink;
 use crate::config::LOG_SUBDIR;
 use crate::controller::awaited_brokers;
-use crate::grpc::split_hints;
 use crate::log::LogDir;
 use crate::metadata::Image;
 use crate::metadata::recovery::{highest_leader_epoch, recovered_image};
@@ -55,8 +54,8 @@ pub enum RecoveryError {
     NodeIsRunning(PathBuf),
     #[error("{} holds no metadata", .0.display())]
     NoMetadata(PathBuf),
-    #[error("failed to read or write {}: {cause}", .path.display())]
-    Io { path: PathBuf, cause: io::Error },
+    #[error("failed to read or write {}: {}", .path.display(), .cause.message)]
+    Io { path: PathBuf, cause: HintedError },
     #[error(transparent)]
     Format(#[from] FormatMismatch),
     #[error(transparent)]
@@ -74,7 +73,7 @@ pub enum RecoveryError {
 }
 
 impl RecoveryError {
-    /// Returns what the operator can do about the error.
+    /// Returns what the operator can do about the error, unless its cause has the hints.
     pub fn hint(&self) -> Option<&'static str> {
         let hint = match self {
             Self::NodeIsRunning(_) => "stop the node first",
@@ -99,10 +98,10 @@ impl RecoveryError {
 
 impl From<RecoveryError> for HintedError {
     fn from(error: RecoveryError) -> Self {
+        let message = error.to_string();
         match error {
-            // An `io::Error` has no field for a hint, so any hint is part of its text.
-            RecoveryError::Io { .. } => split_hints(&error.to_string()),
-            _ => Self { message: error.to_string(), hints: Vec::from_iter(error.hint().map(str::to_owned)) },
+            RecoveryError::Io { cause, .. } => Self { message, hints: cause.hints },
+            _ => Self { message, hints: Vec::from_iter(error.hint().map(str::to_owned)) },
         }
     }
 }
@@ -344,7 +343,7 @@ fn new_identity(
     node: Option<NodeId>,
 ) -> Result<NodeIdentity, RecoveryError> {
     let meta = log_dirs(world, path).iter().find_map(|log_dir| log_dir.read_meta().transpose()).transpose();
-    let meta = meta.map_err(io::Error::other).map_err(io_error(path))?;
+    let meta = meta.map_err(|cause| RecoveryError::Io { path: path.to_owned(), cause: cause.into() })?;
     if let Some(meta) = meta.as_ref().filter(|meta| meta.cluster != backup.cluster.id.to_string()) {
         return Err(RecoveryError::OtherCluster { backup: backup.cluster, directory: meta.cluster.clone() });
     }
@@ -389,13 +388,13 @@ async fn check_quorum_is_lost(
 fn lock(world: &World, data_dir: &Path) -> Result<Box<dyn FileLock>, RecoveryError> {
     check_data_formats(world, log_dirs(world, data_dir).iter().map(LogDir::path))?;
     lock_data_directory(world, data_dir).map_err(|error| match error {
-        StartError::DataDirectory { path, cause } => RecoveryError::Io { path, cause },
+        StartError::DataDirectory { path, cause } => RecoveryError::Io { path, cause: HintedError::from_io(&cause) },
         _ => RecoveryError::NodeIsRunning(data_dir.to_owned()),
     })
 }
 
 fn io_error(path: &Path) -> impl FnOnce(io::Error) -> RecoveryError {
-    |cause| RecoveryError::Io { path: path.to_owned(), cause }
+    |cause: io::Error| RecoveryError::Io { path: path.to_owned(), cause: HintedError::from_io(&cause) }
 }
 
 /// Joins the new controller quorum if an operator ran a disaster recovery while this node was away. Call this before

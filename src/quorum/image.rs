@@ -70,7 +70,7 @@ pub(super) fn decode_image(bytes: Bytes) -> io::Result<Image> {
     snapshot::rebuild(index, StateHash(message.state_hash), records).map_err(invalid_data)
 }
 
-/// Converts an error of the metadata log. The hint becomes part of the text, which is all that openraft passes on.
+/// Converts an error of the metadata log. `HintedError::from_io` recovers its hint.
 pub(super) fn invalid_metadata(error: MetadataError) -> io::Error {
     invalid_data(HintedError::from(error))
 }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use prost::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
+use crate::base::error::HintedError;
 use crate::base::executor::BoxFuture;
 use crate::base::network::{Connection, Listener, Network};
 use crate::grpc::peer::{RelayAccess, RelayHeader};
@@ -64,13 +65,13 @@ impl Network for RelayNetwork {
 /// Runs the broker's side of the handshake, in which `admit` decides on the header. The caller must set a timeout.
 pub(crate) async fn accept<T>(
     connection: &mut Connection,
-    admit: impl FnOnce(RelayHeader) -> Result<T, String>,
+    admit: impl FnOnce(RelayHeader) -> Result<T, HintedError>,
 ) -> io::Result<T> {
     connection.write_u8(READY).await?;
     connection.flush().await?;
     let header = RelayHeader::decode(&*read_frame(connection).await?).map_err(io::Error::other)?;
     let outcome = admit(header);
-    let rejection = outcome.as_ref().err().cloned().unwrap_or_default();
+    let rejection = outcome.as_ref().err().map(ToString::to_string).unwrap_or_default();
     write_frame(connection, rejection.as_bytes()).await?;
     outcome.map_err(io::Error::other)
 }

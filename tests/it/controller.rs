@@ -352,7 +352,9 @@ async fn an_entry_with_the_wrong_state_hash_stops_the_node_with_an_error() {
     let outcome = fixture.quorum.propose(leader_term, Bytes::from_static(&[0x52, 0x02, 0x7a, 0x00])).await;
     assert!(matches!(outcome, Err(ProposeError::Unknown(_))), "{outcome:?}");
     let reason = timeout(TIMEOUT, fixture.quorum.stopped()).await.unwrap();
-    assert!(reason.contains("metadata has diverged before entry"), "{reason}");
+    assert!(reason.message.contains("metadata has diverged before entry"), "{reason}");
+    assert!(!reason.message.contains("hint:"), "{reason}");
+    assert!(matches!(&reason.hints[..], [hint] if hint.starts_with("keep the data directory")), "{reason}");
 }
 
 type SessionMessage = Result<proto::SessionRequest, Status>;

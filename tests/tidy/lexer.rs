@@ -81,6 +81,22 @@ impl<'a> Source<'a> {
         self.len()
     }
 
+    /// Returns the index of the `>` that closes the `<` at `open`, or the end of the file if there is none.
+    pub fn closing_angle_bracket(&self, open: usize) -> usize {
+        let mut depth = 0;
+        for token in open..self.len() {
+            match self.word(token) {
+                "<" => depth += 1,
+                ">" if self.word(token - 1) != "-" => depth -= 1, // the arrow of a function type closes nothing
+                _ => {}
+            }
+            if depth == 0 {
+                return token;
+            }
+        }
+        self.len()
+    }
+
     /// Returns the name and token range of each inline module, outermost first.
     pub fn inline_modules(&self) -> Vec<(&str, Range<usize>)> {
         let is_inline = |token: &usize| self.word(*token) == "mod" && self.word(token + 2) == "{";

@@ -12,6 +12,7 @@ pub fn check(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut
     check_selects(source, report);
     check_events(source, report);
     check_views(source, report);
+    check_error_types(source, report);
 }
 
 /// Reports `FIXME` and `XXX` markers outside of tests.
@@ -99,6 +100,29 @@ fn check_views(source: &Source<'_>, report: &mut Report) {
             report.add(source.path, line, "the handler bypasses the client's authorized view of the metadata", fix);
         }
     }
+}
+
+/// Reports a `Result` in production code whose error type is `String`, which is not an `Error` and cannot carry hints.
+fn check_error_types(source: &Source<'_>, report: &mut Report) {
+    if !source.path.starts_with("src/") {
+        return;
+    }
+    for token in source.find("Result") {
+        let line = source.line(token);
+        let open = if source.word(token + 1) == "::" { token + 2 } else { token + 1 };
+        if source.word(open) == "<" && has_string_error(source, open) && !source.is_test(line) {
+            let fix = "use `HintedError` if a person reads the error, or an enum if code must tell failures apart";
+            report.add(source.path, line, "the error type is `String`", fix);
+        }
+    }
+}
+
+/// Returns whether the type arguments that start at the `<` at `open` end with a second argument of type `String`.
+fn has_string_error(source: &Source<'_>, open: usize) -> bool {
+    let close = source.closing_angle_bracket(open);
+    // A list that is split over several lines ends with a comma.
+    let last = if source.word(close - 1) == "," { close - 2 } else { close - 1 };
+    source.word(last) == "String" && source.word(last - 1) == ","
 }
 
 fn is_event_id(text: &str) -> bool {

@@ -339,6 +339,32 @@ fn reports_handlers_that_bypass_the_authorized_view() {
 }
 
 #[test]
+fn reports_string_as_an_error_type() {
+    assert_marked_lines(
+        "src/broker/table.rs",
+        "
+        fn a() -> Result<(), String> {} //~
+        fn b() -> Result<BTreeMap<String, String>, String> {} //~
+        fn c() -> Result<Result<u8, String>, E> {} //~
+        fn d() -> Result<Box<dyn Fn() -> u8>, String> {} //~
+        fn e() { all.collect::<Result<_, String>>() } //~
+        fn f() { Result::<u8, String>::Ok(1) } //~
+        fn g() -> Result<BTreeMap<String, String>, E> {}
+        fn h() -> Result<(String, String), E> {}
+        fn i() -> io::Result<String> {}
+        fn j() -> io::Result<BTreeMap<u8, String>> {}
+        fn k() -> BTreeMap<Result<u8, E>, String> {}
+        // Result<(), String>
+        #[cfg(test)]
+        mod tests { fn l() -> Result<(), String> {} }
+        ",
+    );
+    let split = "//! A file.\nfn a() -> Result<\n    u8,\n    String,\n> {}\n";
+    assert_eq!(reported_lines("src/broker/table.rs", split), [2]);
+    assert_tidy("tests/it/topics.rs", split);
+}
+
+#[test]
 fn reports_large_dependency_cycles() {
     /// Builds a module from pairs of a file name and that file's imports.
     fn module(files: &[(&str, &str)]) -> Tree {

@@ -6,6 +6,7 @@ use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 
 use super::target::{AdminClient, render};
+use crate::base::error::HintedError;
 use crate::cli_core::console::{Output, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::explain_client::ExplainClient;
@@ -79,12 +80,12 @@ pub(super) async fn run(command: ExplainCommand, admin: &AdminClient, output: Ou
     Ok(render(&explanation, output, format_findings))
 }
 
-fn parse_partition(text: &str) -> Result<ExplainPartitionRequest, String> {
+fn parse_partition(text: &str) -> Result<ExplainPartitionRequest, HintedError> {
     let parts = text.rsplit_once('-').filter(|(topic, _)| !topic.is_empty());
     let parsed = parts.and_then(|(topic, index)| {
         Some(ExplainPartitionRequest { topic: topic.to_owned(), partition: index.parse().ok()? })
     });
-    parsed.ok_or_else(|| "expected TOPIC-N, such as orders-3".to_owned())
+    parsed.ok_or_else(|| HintedError::new("expected TOPIC-N, such as orders-3"))
 }
 
 fn format_findings(explanation: &Explanation) -> String {

@@ -5,7 +5,7 @@ use clap::builder::NonEmptyStringValueParser;
 
 use super::lag::number;
 use crate::base::clock::WallMillis;
-use crate::base::error::format_hint;
+use crate::base::error::{HintedError, format_hint};
 use crate::cli_core::calendar;
 use crate::cli_core::console::{TextTable, printable};
 use crate::grpc::admin::reset_group_request::Target;
@@ -52,7 +52,7 @@ pub(crate) struct ResetScope {
     pub(super) all_topics: bool,
 }
 
-fn parse_selector(text: &str) -> Result<PartitionSelector, String> {
+fn parse_selector(text: &str) -> Result<PartitionSelector, HintedError> {
     let (topic, partitions) = text.split_once(':').map_or((text, None), |(topic, rest)| (topic, Some(rest)));
     let index = |text: &str| text.parse().ok().filter(|index: &i32| *index >= 0);
     let partitions = partitions.into_iter().flat_map(|list| list.split(',')).map(index).collect::<Option<_>>();

@@ -19,6 +19,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
 use crate::base::sync::Mutex;
 use crate::broker::limits::CONTROLLER_RETRY;
@@ -157,14 +158,14 @@ impl ControllerLink {
         &self,
         request: &proto::DescribeRequest,
         timeout: Duration,
-    ) -> Result<proto::QuorumState, String> {
+    ) -> Result<proto::QuorumState, HintedError> {
         use proto::describe_reply::Result as Described;
         let call = |channel| async move { client(channel).describe(request.clone()).await };
         let (address, reply) = self.call_controller(timeout, call).await?;
         match reply.result {
             Some(Described::State(state)) => Ok(state),
             Some(Described::NotActive(redirect)) => Err(self.follow_redirect(&address, redirect)),
-            None => Err(format!("{address} sent an empty reply")),
+            None => Err(HintedError::new(format!("{address} sent an empty reply"))),
         }
     }
 
@@ -173,7 +174,7 @@ impl ControllerLink {
         &self,
         request: &proto::SubmitRequest,
         timeout: Duration,
-    ) -> Result<Result<(Reply, MetadataIndex), SubmitError>, String> {
+    ) -> Result<Result<(Reply, MetadataIndex), SubmitError>, HintedError> {
         use proto::submit_reply::Result as Kind;
         let call = |channel| async move {
             match client(channel).submit(request.clone()).await {
@@ -194,7 +195,7 @@ impl ControllerLink {
             Some(Kind::UnknownOutcome(unknown)) => Ok(Err(SubmitError::Unknown(unknown.message))),
             other => match decode_reply(other) {
                 Ok(Ok(reply)) => Ok(Ok((reply, index))),
-                Ok(Err(error)) if error.code.is_transient() => Err(error.message),
+                Ok(Err(error)) if error.code.is_transient() => Err(HintedError::new(error.message)),
                 Ok(Err(error)) => Ok(Err(error.into())),
                 Err(malformed) => Ok(Err(SubmitError::Unknown(format!("invalid reply from {address}: {malformed}")))),
             },
@@ -206,7 +207,7 @@ impl ControllerLink {
         &self,
         timeout: Duration,
         call: impl FnOnce(Channel) -> F,
-    ) -> Result<(String, T), String>
+    ) -> Result<(String, T), HintedError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -216,9 +217,11 @@ impl ControllerLink {
         let response = tokio::select! {
             biased;
             response = self.unless_suspected(&address, peer.call(timeout, call)) => response,
-            () = self.wait_until_lost(&address) => Err(format!("{address} was replaced, or is not responding")),
+            () = self.wait_until_lost(&address) => {
+                Err(HintedError::new(format!("{address} was replaced, or is not responding")))
+            }
         };
-        match response.and_then(|response| response.map_err(|error| error.to_string())) {
+        match response.and_then(|response| response.map_err(|error| HintedError::new(error.to_string()))) {
             Ok(response) => Ok((address, response)),
             Err(reason) => {
                 self.clear_active(&address);
@@ -239,10 +242,10 @@ impl ControllerLink {
         }
     }
 
-    /// Records the active controller that a redirect names. Returns a message that explains the redirect.
-    fn follow_redirect(&self, address: &str, redirect: proto::NotActive) -> String {
+    /// Records the active controller that a redirect names. Returns an error that explains the redirect.
+    fn follow_redirect(&self, address: &str, redirect: proto::NotActive) -> HintedError {
         self.set_active(Some(redirect.leader_address).filter(|leader| !leader.is_empty()));
-        format!("{address} is not the active controller")
+        HintedError::new(format!("{address} is not the active controller"))
     }
 
     /// Picks the active controller if known, or else picks round-robin. Unresponsive controllers are picked last.
@@ -269,7 +272,11 @@ impl ControllerLink {
     }
 
     /// Awaits `call`. Gives up early if the called controller misses heartbeats and another controller is responsive.
-    pub(crate) async fn unless_suspected<T>(&self, address: &str, call: impl Future<Output = T>) -> Result<T, String> {
+    pub(crate) async fn unless_suspected<T>(
+        &self,
+        address: &str,
+        call: impl Future<Output = T>,
+    ) -> Result<T, HintedError> {
         let mut suspects = self.suspects.subscribe();
         // The old address of a controller that has moved stays suspected forever, so only check current addresses.
         let has_others = |suspects: &BTreeSet<String>| self.addresses().iter().any(|other| !suspects.contains(other));
@@ -277,7 +284,9 @@ impl ControllerLink {
         tokio::select! {
             biased;
             response = call => Ok(response),
-            Ok(_) = suspects.wait_for(should_skip) => Err(format!("{address} is not responding to heartbeats")),
+            Ok(_) = suspects.wait_for(should_skip) => {
+                Err(HintedError::new(format!("{address} is not responding to heartbeats")))
+            }
         }
     }
 
@@ -382,8 +391,8 @@ impl Retries {
         Ok(remaining)
     }
 
-    async fn back_off(&mut self, reason: String) {
-        self.last_error = reason;
+    async fn back_off(&mut self, reason: HintedError) {
+        self.last_error = reason.to_string();
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         sleep(CONTROLLER_RETRY.min(remaining)).await;
     }

@@ -88,6 +88,12 @@ impl From<String> for FeedEnd {
     }
 }
 
+impl From<HintedError> for FeedEnd {
+    fn from(reason: HintedError) -> Self {
+        Self::Interrupted(reason.to_string())
+    }
+}
+
 impl From<MetadataError> for FeedEnd {
     fn from(reason: MetadataError) -> Self {
         Self::Undecodable(reason)

@@ -14,6 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::link::{ControllerLink, SubmitError, broker_origin, client};
+use crate::base::error::HintedError;
 use crate::base::executor::Task;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId};
 use crate::broker::Broker;
@@ -299,18 +300,23 @@ async fn request_unfence(
 
 /// Keeps a session open with one controller, reconnecting as needed, until the broker stops.
 async fn maintain_session(broker: Broker, address: String, epoch: BrokerEpoch, peer_address: String) {
-    while let Err(reason) = run_session(&broker, &address, epoch, &peer_address).await {
+    while let Err(error) = run_session(&broker, &address, epoch, &peer_address).await {
         if *broker.0.stopping.borrow() {
             return;
         }
-        debug!(event = "session.ended", address, reason, "a controller session ended, reconnecting");
+        debug!(event = "session.ended", address, reason = error.message, "a controller session ended, reconnecting");
         broker.controller().link.session(&address).disconnect();
         sleep(CONTROLLER_RETRY).await;
     }
 }
 
 /// Runs one session with a controller, until the broker stops or the session fails.
-async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_address: &str) -> Result<(), String> {
+async fn run_session(
+    broker: &Broker,
+    address: &str,
+    epoch: BrokerEpoch,
+    peer_address: &str,
+) -> Result<(), HintedError> {
     let (sender, messages) = mpsc::channel(MAX_QUEUED_SESSION_MESSAGES);
     let cluster_id = broker.controller().link.cluster().encode();
     let node_id = broker.node().0;
@@ -346,12 +352,12 @@ async fn run_session(broker: &Broker, address: &str, epoch: BrokerEpoch, peer_ad
                     }
                     prober.probe(response.suspects.into_iter().map(NodeId));
                 }
-                None => return Err("the controller ended the session".to_owned()),
+                None => return Err(HintedError::new("the controller ended the session")),
             },
             report = prober.next_probe_report() => send(&sender, report).await?,
             _ = heartbeats.tick() => {
                 if last_response.elapsed() > max_silence {
-                    return Err("the controller stopped responding".to_owned());
+                    return Err(HintedError::new("the controller stopped responding"));
                 }
                 if last_response.elapsed() > HEARTBEAT_TIMEOUT {
                     link.suspect(address);
@@ -388,7 +394,7 @@ async fn wait_for_open<T>(
     link: &ControllerLink,
     address: &str,
     opening: impl Future<Output = Result<T, impl ToString>>,
-) -> Result<T, String> {
+) -> Result<T, HintedError> {
     let mut opening = std::pin::pin!(opening);
     let outcome = match timeout(HEARTBEAT_TIMEOUT, &mut opening).await {
         Ok(outcome) => outcome,
@@ -397,7 +403,7 @@ async fn wait_for_open<T>(
             opening.await
         }
     };
-    outcome.map_err(|error| error.to_string())
+    outcome.map_err(|error| HintedError::new(error.to_string()))
 }
 
 async fn wait_for_stop(stopping: &mut watch::Receiver<bool>) {
@@ -405,9 +411,9 @@ async fn wait_for_stop(stopping: &mut watch::Receiver<bool>) {
     drop(stopping.wait_for(|is_stopping| *is_stopping).await);
 }
 
-async fn send(sender: &mpsc::Sender<proto::SessionRequest>, message: Message) -> Result<(), String> {
+async fn send(sender: &mpsc::Sender<proto::SessionRequest>, message: Message) -> Result<(), HintedError> {
     let sent = sender.send(proto::SessionRequest { message: Some(message) }).await;
-    sent.map_err(|_| "the session stream was closed".to_owned())
+    sent.map_err(|_| HintedError::new("the session stream was closed"))
 }
 
 /// Checks whether other nodes are reachable, on behalf of one controller.

@@ -12,6 +12,7 @@ use tracing::error;
 
 use super::shard::{Shard, ShardPhase, ShardState};
 use super::{Coordinators, InternalTopic, ShardStateMachine, StepContext};
+use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
 use crate::base::time::Millis;
 use crate::config::internal_topics::SCHEMAS;
@@ -79,7 +80,11 @@ impl ShardStateMachine for Registry {
 
     fn activate(&mut self, env: &mut RegistryEnv<'_>) {
         if let Err(error) = check_schemas_topic(env.image) {
-            error!(event = "registry.topic_unusable", error, "the schema registry cannot use its topic");
+            error!(
+                event = "registry.topic_unusable",
+                error = error.message,
+                "the schema registry cannot use its topic"
+            );
         }
     }
 
@@ -91,12 +96,12 @@ impl ShardStateMachine for Registry {
 }
 
 /// Fails if an existing `_schemas` has several partitions. The controller ensures that the topic is compacted.
-pub(crate) fn check_schemas_topic(image: &Image) -> Result<(), String> {
+pub(crate) fn check_schemas_topic(image: &Image) -> Result<(), HintedError> {
     match image.topics().named(SCHEMAS.name).map(|topic| topic.partition_count()) {
-        Some(count) if count > 1 => Err(format!(
+        Some(count) if count > 1 => Err(HintedError::new(format!(
             "topic _schemas has {count} partitions, but the schema registry needs exactly one; turn the registry off, \
              recreate the topic with one partition and the same records, and turn the registry on again"
-        )),
+        ))),
         _ => Ok(()),
     }
 }

@@ -1,6 +1,8 @@
-//! Fetches end offsets from partition leaders, from which a metrics scrape computes consumer lag.
+//! Fetches end offsets from partition leaders, to compute the lag in metrics and in DescribeShareGroupOffsets.
 //!
-//! Brokers use ListOffsets for this, but support only the query for the latest offset.
+//! Brokers use ListOffsets for this, but support only the query for the latest offset. The admin port's
+//! `LeaderLogs.Describe` also returns end offsets, but costs more: it measures every partition of a topic, and adds up
+//! the sizes of all their segments.
 
 use std::time::Duration;
 

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use tracing::{debug, warn};
 
 use super::log_dirs::DiskIndex;
+use crate::base::error::HintedError;
 use crate::base::executor::Worker;
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::broker::Broker;
@@ -151,7 +152,7 @@ enum StepOutcome {
 }
 
 /// Runs one step of a compaction pass. Returns the pass, unless it has ended, and the outcome of the step.
-fn step(partition: &Arc<Partition>, mut pass: Compaction) -> (Option<Compaction>, Result<StepOutcome, String>) {
+fn step(partition: &Arc<Partition>, mut pass: Compaction) -> (Option<Compaction>, Result<StepOutcome, HintedError>) {
     let outcome = match partition.step_compaction(&mut pass) {
         Ok(CompactionStep::More { bytes }) => Ok(StepOutcome::Progress { bytes, replaced: None }),
         Ok(CompactionStep::Swap(cleaned)) => match partition.swap_segments(*cleaned) {
@@ -170,7 +171,7 @@ fn step(partition: &Arc<Partition>, mut pass: Compaction) -> (Option<Compaction>
         Err(reason) => {
             partition.on_compaction_failed();
             let cleanup = pass.abort().map_err(|error| format!("{reason}; failed to abort the compaction: {error}"));
-            (None, Err(cleanup.err().unwrap_or(reason)))
+            (None, Err(HintedError::new(cleanup.err().unwrap_or(reason))))
         }
     }
 }

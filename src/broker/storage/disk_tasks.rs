@@ -148,7 +148,8 @@ fn start_follow_ups(broker: &Broker, outcome: &mut MaintenanceOutcome) -> Vec<Bo
     }
     let transactions = std::mem::take(&mut outcome.old_transactions);
     if !transactions.is_empty() {
-        let (broker, handle) = (broker.clone(), broker.clone());
+        let broker = broker.clone();
+        let handle = broker.clone();
         let task =
             Box::pin(async move { handle.transactions().end_hanging(transactions, IfUncertain::LeaveOpen).await });
         tasks.push(Box::pin(async move { broker.run_on_reactor(task).await }));

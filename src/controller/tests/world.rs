@@ -2,6 +2,7 @@
 
 use super::invariants::InvariantChecker;
 use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId,
     RecoveryId, Uuid,
@@ -147,10 +148,10 @@ impl World {
 }
 
 /// Validates a few config keys, as a stand-in for the broker's full config validation.
-fn check_config(_: &ConfigScope, key: &str, value: &str) -> Result<(), String> {
+fn check_config(_: &ConfigScope, key: &str, value: &str) -> Result<(), HintedError> {
     match key {
         "min.insync.replicas" | "retention.ms" if value.parse::<i64>().is_err() => {
-            Err(format!("{key} is a number, not {value:?}"))
+            Err(HintedError::new(format!("{key} is a number, not {value:?}")))
         }
         "min.insync.replicas"
         | "retention.ms"
@@ -161,7 +162,7 @@ fn check_config(_: &ConfigScope, key: &str, value: &str) -> Result<(), String> {
         | "dohle.value.schema.validation"
         | "unclean.leader.election.enable"
         | "log.cleaner.threads" => Ok(()),
-        _ => Err(format!("there is no configuration {key}")),
+        _ => Err(HintedError::new(format!("there is no configuration {key}"))),
     }
 }
 

@@ -37,7 +37,7 @@ impl GroupCoordinatorShard {
             Some(GroupKind::Classic(group)) if group.written_at().is_some() || !group.is_empty() => {
                 check_upgrade(env, request, group)?;
                 let records = ConsumerGroup::upgrade_records(id, group, env.image)
-                    .map_err(|reason| upgrade_error(id, &reason))?;
+                    .map_err(|error| upgrade_error(id, &error.message))?;
                 let tombstone = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: id.clone() }, None);
                 let tombstone = group.written_at().map(|_| tombstone);
                 let replies = group.rejoin_responses();

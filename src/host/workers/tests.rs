@@ -111,7 +111,7 @@ fn workers_share_an_idle_thread() {
     let pool = pools.pools.all().remove(0);
     for worker in &workers {
         assert_eq!(run_probe(&**worker), "flush");
-        wait_until(|| lock(&pool.state).parked.len() == 1);
+        wait_until(|| pool.state.lock().parked.len() == 1);
     }
     assert_eq!(threads.started(), 1);
 }

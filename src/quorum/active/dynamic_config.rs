@@ -1,12 +1,13 @@
 //! Validates dynamic configuration changes.
 
+use crate::base::error::HintedError;
 use crate::config::key::{Key, Scope, Value, ValueType};
 use crate::config::{ResolvedConfig, ignore_reason, rejection_reason, table};
 use crate::controller::ConfigValues;
 use crate::metadata::configs::ConfigScope;
 
 /// Checks that the key `name` can be set to `value` in `scope`.
-pub(crate) fn validate(scope: &ConfigScope, name: &str, value: &str) -> Result<(), String> {
+pub(crate) fn validate(scope: &ConfigScope, name: &str, value: &str) -> Result<(), HintedError> {
     let key = match scope {
         ConfigScope::Topic(_) => table::topic_key(name).ok_or_else(|| unknown_key("topic", name, table::topic()))?,
         ConfigScope::Group(_) => table::group_key(name).ok_or_else(|| unknown_key("group", name, table::group()))?,
@@ -14,13 +15,17 @@ pub(crate) fn validate(scope: &ConfigScope, name: &str, value: &str) -> Result<(
     };
     let value = key.parse(value).map_err(|error| error.to_kafka_message())?;
     if let Some(reason) = rejection_reason(key, &value) {
-        return Err(format!("{name} = {value} would have no effect: {reason}"));
+        return Err(HintedError::new(format!("{name} = {value} would have no effect: {reason}")));
     }
     if key.name == "ssl.client.auth" && value.to_string().eq_ignore_ascii_case("required") {
-        return Err(format!("{name} is read only at startup, so clients would still need no certificate"));
+        return Err(HintedError::new(format!(
+            "{name} is read only at startup, so clients would still need no certificate"
+        )));
     }
     if name != key.name && key.name.starts_with("max.connection") && value == Value::Integer(0) {
-        return Err(format!("{name} must be at least 1, because 0 would lock every client out of the listener"));
+        return Err(HintedError::new(format!(
+            "{name} must be at least 1, because 0 would lock every client out of the listener"
+        )));
     }
     Ok(())
 }
@@ -36,17 +41,23 @@ pub(crate) fn validate_together(
     node: &ResolvedConfig,
     scope: &ConfigScope,
     set: &ConfigValues<'_>,
-) -> Result<(), String> {
+) -> Result<(), HintedError> {
     let ConfigScope::Group(_) = scope else { return Ok(()) };
     let keys = set.iter().filter_map(|(name, text)| Some((table::group_key(name)?, text)));
     for (key, text) in keys {
         let Ok(Value::Integer(number)) = key.parse(text) else { continue };
         let [min, max] = node.bounds(key);
         if let Some((min, bound)) = min.filter(|(_, bound)| number < *bound) {
-            return Err(format!("{} must be greater than or equal to {min}, which is {bound}", key.name));
+            return Err(HintedError::new(format!(
+                "{} must be greater than or equal to {min}, which is {bound}",
+                key.name
+            )));
         }
         if let Some((max, bound)) = max.filter(|(_, bound)| number > *bound) {
-            return Err(format!("{} must be less than or equal to {max}, which is {bound}", key.name));
+            return Err(HintedError::new(format!(
+                "{} must be less than or equal to {max}, which is {bound}",
+                key.name
+            )));
         }
     }
     ["consumer", "share", "streams"].iter().try_for_each(|kind| {
@@ -60,7 +71,7 @@ pub(crate) fn validate_together(
         });
         match (session, heartbeat) {
             (Value::Integer(session), Value::Integer(heartbeat)) if is_set && session <= heartbeat => {
-                Err(format!("{} must be greater than {}, which is {heartbeat}", names[0], names[1]))
+                Err(HintedError::new(format!("{} must be greater than {}, which is {heartbeat}", names[0], names[1])))
             }
             _ => Ok(()),
         }
@@ -77,7 +88,7 @@ pub(crate) fn list_default(scope: &ConfigScope, name: &str) -> Option<String> {
     key.filter(|key| key.kind == ValueType::List).map(|key| key.default().to_string())
 }
 
-fn dynamic_key(scope: &ConfigScope, name: &str) -> Result<&'static Key, String> {
+fn dynamic_key(scope: &ConfigScope, name: &str) -> Result<&'static Key, HintedError> {
     let key = table::server_key(name).ok_or_else(|| match ignore_reason(name) {
         Some(reason) => format!("{name} would have no effect: {reason}"),
         None => format!("{name} is not a broker configuration"),
@@ -85,8 +96,10 @@ fn dynamic_key(scope: &ConfigScope, name: &str) -> Result<&'static Key, String> 
     match key.scope {
         Scope::ClusterWide => Ok(key),
         Scope::PerBroker if *scope != ConfigScope::Cluster => Ok(key),
-        Scope::PerBroker => Err(format!("{name} can only be set per broker")),
-        _ => Err(format!("Cannot update these configs dynamically: [{name}]; nodes read it when they start")),
+        Scope::PerBroker => Err(HintedError::new(format!("{name} can only be set per broker"))),
+        _ => Err(HintedError::new(format!(
+            "Cannot update these configs dynamically: [{name}]; nodes read it when they start"
+        ))),
     }
 }
 
@@ -101,21 +114,25 @@ mod tests {
         let (topic, node) = (&ConfigScope::Topic(TopicId::default()), &ConfigScope::Node(NodeId(1)));
         assert_eq!(validate(topic, "min.insync.replicas", "2"), Ok(()));
         assert_eq!(validate(&ConfigScope::Cluster, "min.insync.replicas", "2"), Ok(()));
-        assert!(validate(topic, "min.insync.replicas", "none").unwrap_err().contains("Not a number of type INT"));
-        assert!(validate(topic, "node.id", "1").unwrap_err().contains("Unknown topic config name: node.id"));
-        let misspelled = validate(topic, "retenton.ms", "5").unwrap_err();
+        assert!(
+            validate(topic, "min.insync.replicas", "none").unwrap_err().message.contains("Not a number of type INT")
+        );
+        assert!(validate(topic, "node.id", "1").unwrap_err().message.contains("Unknown topic config name: node.id"));
+        let misspelled = validate(topic, "retenton.ms", "5").unwrap_err().message;
         assert_eq!(misspelled, "Unknown topic config name: retenton.ms; did you mean retention.ms?");
-        assert!(validate(node, "no.such.key", "1").unwrap_err().contains("not a broker configuration"));
+        assert!(validate(node, "no.such.key", "1").unwrap_err().message.contains("not a broker configuration"));
         let ignored = validate(node, "sasl.kerberos.min.time.before.relogin", "58000");
         assert_eq!(ignored, Ok(()), "a Kafka key that Dohle ignores should be accepted");
         assert!(validate(node, "sasl.enabled.mechanisms", "PLAIN").is_err(), "SASL settings are read only at startup");
-        assert!(validate(node, "zookeeper.connect", "localhost").unwrap_err().contains("dohle.seeds"));
+        assert!(validate(node, "zookeeper.connect", "localhost").unwrap_err().message.contains("dohle.seeds"));
         assert_eq!(validate(node, "listener.name.outside.max.connections", "1"), Ok(()));
-        assert!(validate(node, "listener.name.outside.max.connections", "0").unwrap_err().contains("at least 1"));
-        assert!(validate(node, "node.id", "1").unwrap_err().contains("nodes read it when they start"));
+        assert!(
+            validate(node, "listener.name.outside.max.connections", "0").unwrap_err().message.contains("at least 1")
+        );
+        assert!(validate(node, "node.id", "1").unwrap_err().message.contains("nodes read it when they start"));
         assert_eq!(validate(node, "ssl.client.auth", "none"), Ok(()));
         let required = validate(node, "listener.name.a.ssl.client.auth", "required");
-        assert!(required.unwrap_err().contains("need no certificate"));
+        assert!(required.unwrap_err().message.contains("need no certificate"));
         assert_eq!(list_default(topic, "cleanup.policy").as_deref(), Some("delete"));
         assert_eq!(list_default(topic, "retention.ms"), None);
     }
@@ -145,7 +162,7 @@ mod tests {
             (("streams.num.standby.replicas", "3"), "group.streams.max.standby.replicas, which is 2"),
         ];
         for (set, expected) in invalid {
-            let error = validate_all(&[set]).unwrap_err();
+            let error = validate_all(&[set]).unwrap_err().message;
             assert!(error.contains(expected), "{error}");
         }
     }

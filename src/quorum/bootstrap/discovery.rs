@@ -35,6 +35,7 @@ use super::recovery::find_recovery;
 use super::seeds::Seeds;
 use crate::base::World;
 use crate::base::data_format::DATA_FORMAT;
+use crate::base::error::HintedError;
 use crate::base::ids::{BootstrapId, ClusterId, ClusterIdentity, DirectoryId, NodeId};
 use crate::base::limits::MAX_INITIAL_VOTERS;
 use crate::base::mutants::Mutant;
@@ -241,7 +242,7 @@ impl Bootstrap {
     }
 
     /// Handles a proposal to form a new cluster. If accepted, returns once the proposal is on disk and Raft is running.
-    pub async fn on_prepare(&self, request: proto::PrepareRequest) -> Result<(), String> {
+    pub async fn on_prepare(&self, request: proto::PrepareRequest) -> Result<(), HintedError> {
         let plan =
             Roster::from_message(&request.cluster_id, &request.members).ok_or("the bootstrap plan is invalid")?;
         self.check_plan(&plan)?;
@@ -255,11 +256,11 @@ impl Bootstrap {
             }
             BootstrapState::Bootstrapping { plan: adopted, .. } if adopted == plan => {}
             BootstrapState::Member(Roster { cluster, .. }) if cluster == plan.cluster => {
-                return Err("the cluster already exists; its leader will contact the node".to_owned());
+                return Err(HintedError::new("the cluster already exists; its leader will contact the node"));
             }
             BootstrapState::Bootstrapping { plan: Roster { cluster, .. }, .. }
             | BootstrapState::Member(Roster { cluster, .. }) => {
-                return Err(format!("this node already belongs to cluster {cluster}"));
+                return Err(HintedError::new(format!("this node already belongs to cluster {cluster}")));
             }
         }
 
@@ -273,21 +274,24 @@ impl Bootstrap {
         let max_wait = SEED_TIMEOUT;
         match timeout(max_wait, state.wait_for(listening)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err("the bootstrap plan was persisted, but Raft is still starting".to_owned()),
+            Ok(Err(_)) | Err(_) => {
+                Err(HintedError::new("the bootstrap plan was persisted, but Raft is still starting"))
+            }
         }
     }
 
     /// Checks that a new cluster's initial voters include this node's directory id, with its node id if configured.
-    fn check_plan(&self, plan: &Roster) -> Result<(), String> {
+    fn check_plan(&self, plan: &Roster) -> Result<(), HintedError> {
         // The plan must name this directory, not merely this address. A wiped node has forgotten its votes, so it must
         // not take the place of the voter that it used to be.
         let directory = self.me.directory;
         let not_listed = || format!("directory {directory} is not an initial voter; it can join after the bootstrap");
         let member = plan.by_directory(directory).ok_or_else(not_listed)?;
         match self.me.node {
-            Some(configured) if configured != member.node => {
-                Err(format!("this node has id {configured}, but the bootstrap plan assigns it id {}", member.node))
-            }
+            Some(configured) if configured != member.node => Err(HintedError::new(format!(
+                "this node has id {configured}, but the bootstrap plan assigns it id {}",
+                member.node
+            ))),
             _ => Ok(()),
         }
     }
@@ -443,7 +447,7 @@ impl Bootstrap {
     }
 
     /// Decides from the seed nodes' replies whether to create a cluster, join one, or keep waiting.
-    fn evaluate_replies(&self, replies: &[Result<State, String>], world: &World) -> RoundOutcome {
+    fn evaluate_replies(&self, replies: &[Result<State, HintedError>], world: &World) -> RoundOutcome {
         // Find this node among the seeds by its directory id, because the list may spell its address differently.
         let position = replies.iter().position(|reply| match reply {
             Ok(State::Uninitialized(it)) => it.directory_id.as_ref() == self.me.directory.0.0,
@@ -470,7 +474,7 @@ impl Bootstrap {
         // Only the first seed creates a plan. Each plan has a random identity, so the plans of several seeds would
         // compete, and all of them could miss a majority.
         match (self.create_plan(replies, world), position) {
-            (Err(missing), _) => RoundOutcome::Wait(missing),
+            (Err(missing), _) => RoundOutcome::Wait(missing.to_string()),
             (Ok(plan), Some(0)) => RoundOutcome::Discovery(Discovery::Plan(plan)),
             (Ok(_), Some(_)) => {
                 RoundOutcome::Wait(format!("waiting for {} to bootstrap the cluster", self.me.seeds[0]))
@@ -491,7 +495,7 @@ impl Bootstrap {
     }
 
     /// Plans a new cluster if every seed node is reachable and belongs to no cluster. Otherwise returns the problems.
-    fn create_plan(&self, replies: &[Result<State, String>], world: &World) -> Result<Roster, String> {
+    fn create_plan(&self, replies: &[Result<State, HintedError>], world: &World) -> Result<Roster, HintedError> {
         // One unusable seed prevents the plan. A majority is not enough here, because an unreachable seed may belong to
         // a cluster that already exists.
         let mut voters = Vec::with_capacity(replies.len());
@@ -499,7 +503,7 @@ impl Bootstrap {
         for (position, (reply, address)) in replies.iter().zip(&self.me.seeds).enumerate() {
             match to_initial_voter(position, reply, address, hash_seeds(&self.me.seeds)) {
                 Ok(voter) => voters.push(voter),
-                Err(problem) => problems.push(problem),
+                Err(problem) => problems.push(problem.to_string()),
             }
         }
 
@@ -520,7 +524,7 @@ impl Bootstrap {
             let cluster = self.new_identity(world);
             return Ok(Roster { cluster, controllers: voters });
         }
-        Err(problems.join("; "))
+        Err(HintedError::new(problems.join("; ")))
     }
 }
 
@@ -541,30 +545,30 @@ fn has_replaced_controller(ours: &Roster, theirs: &Roster, seed: &str) -> bool {
 /// Converts a seed's probe reply into an initial voter, or returns why the seed cannot be one.
 fn to_initial_voter(
     position: usize,
-    reply: &Result<State, String>,
+    reply: &Result<State, HintedError>,
     address: &str,
     seeds: u64,
-) -> Result<Member, String> {
+) -> Result<Member, HintedError> {
     let seed = match reply {
         Ok(State::Uninitialized(seed)) => seed,
-        Ok(State::Initialized(_)) => return Err(format!("{address} already belongs to a cluster")),
+        Ok(State::Initialized(_)) => return Err(HintedError::new(format!("{address} already belongs to a cluster"))),
         Err(problem) => return Err(problem.clone()),
     };
 
     // The seed list decides which seed creates the plan and which default ids the nodes get, so all seeds must agree on
     // it.
     if seed.seeds_hash != seeds {
-        return Err(format!("{address} was started with different seeds or a different seed order"));
+        return Err(HintedError::new(format!("{address} was started with different seeds or a different seed order")));
     }
     if !seed.is_controller {
-        return Err(format!("{address} does not have the controller role"));
+        return Err(HintedError::new(format!("{address} does not have the controller role")));
     }
 
     // A seed that has stored a plan may be a voter of a cluster that is already running.
     if seed.pending_cluster_id.is_some() {
-        return Err(format!(
+        return Err(HintedError::new(format!(
             "{address} is bootstrapping another cluster; if that cluster lost its quorum, wipe the node's data"
-        ));
+        )));
     }
 
     let directory = decode_directory(&seed.directory_id).ok_or_else(|| format!("{address} has no directory id"))?;

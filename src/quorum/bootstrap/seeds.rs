@@ -9,6 +9,7 @@ use tonic::transport::Channel;
 
 use crate::base::World;
 use crate::base::data_format::DATA_FORMAT;
+use crate::base::error::HintedError;
 use crate::base::network::Network;
 use crate::grpc::controller as proto;
 use crate::kafka_wire::messages::api_versions::ApiVersionsRequest;
@@ -43,7 +44,7 @@ impl Seeds {
     }
 
     /// Probes all seeds concurrently, and returns their states in order.
-    pub async fn probe(&self) -> Vec<Result<State, String>> {
+    pub async fn probe(&self) -> Vec<Result<State, HintedError>> {
         join_all(self.iter().map(Seed::probe)).await
     }
 
@@ -64,27 +65,29 @@ impl Seeds {
 
 impl Seed {
     /// Requests the seed's identity and cluster state.
-    pub(crate) async fn probe(&self) -> Result<State, String> {
+    pub(crate) async fn probe(&self) -> Result<State, HintedError> {
         let address = &self.address;
         let send = |channel| async { ControllerClient::new(channel).probe(proto::ProbeRequest {}).await };
         match call(&self.peer, send).await {
             Ok(reply) => read_probe_reply(address, reply),
-            Err(error @ PeerError::Unreachable { .. }) => Err(error.to_string()),
+            Err(error @ PeerError::Unreachable { .. }) => Err(HintedError::new(error.to_string())),
             Err(_) if serves_kafka(&*self.network, address).await => {
-                Err(format!("{address} is a Kafka client port; a seed needs a peer port"))
+                Err(HintedError::new(format!("{address} is a Kafka client port; a seed needs a peer port")))
             }
-            Err(error) => Err(error.to_string()),
+            Err(error) => Err(HintedError::new(error.to_string())),
         }
     }
 }
 
 /// Returns the state of a seed that this node can form a cluster with.
-fn read_probe_reply(address: &str, reply: proto::ProbeReply) -> Result<State, String> {
+fn read_probe_reply(address: &str, reply: proto::ProbeReply) -> Result<State, HintedError> {
     // An empty node would otherwise store the other format's records, and label them with its own format.
     if reply.data_format != DATA_FORMAT {
-        return Err(format!("{address} does not use data format {DATA_FORMAT}; run the same build on all nodes"));
+        return Err(HintedError::new(format!(
+            "{address} does not use data format {DATA_FORMAT}; run the same build on all nodes"
+        )));
     }
-    reply.state.ok_or_else(|| format!("{address} sent an unrecognized response"))
+    reply.state.ok_or_else(|| HintedError::new(format!("{address} sent an unrecognized response")))
 }
 
 /// Makes one RPC to a seed node. The timeout is doubled, since the seed may have to start Raft before it replies.
@@ -127,7 +130,7 @@ mod tests {
             |data_format| read_probe_reply("n2:9093", proto::ProbeReply { state: Some(state.clone()), data_format });
         assert_eq!(read(DATA_FORMAT), Ok(state.clone()));
         for other in [0, DATA_FORMAT - 1, DATA_FORMAT + 1] {
-            assert!(read(other).unwrap_err().contains("run the same build on all nodes"));
+            assert!(read(other).unwrap_err().message.contains("run the same build on all nodes"));
         }
     }
 }

@@ -411,7 +411,7 @@ impl<S: Stream<Item = Result<proto::SessionRequest, Status>> + Unpin> Session<S>
     }
 
     async fn on_hello(&mut self, hello: proto::Hello) -> Result<SessionEvent, Status> {
-        self.cluster.check_peer(&hello.cluster_id).map_err(Status::failed_precondition)?;
+        self.cluster.check_peer(&hello.cluster_id)?;
         let node = NodeId(hello.node_id);
         let epoch = BrokerEpoch(hello.broker_epoch);
         let info = StreamInfo { node, stream: self.stream, epoch, address: hello.peer_address.into() };

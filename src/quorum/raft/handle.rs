@@ -17,11 +17,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::log::RaftLog;
 use super::network::{RaftConnections, check_recipient, invalid_request, receive_snapshot};
-use super::state_machine::StateMachine;
+use super::state_machine::{FatalHints, StateMachine};
 use super::timeouts::{SharedTimeouts, Timeouts};
 use super::types::{EncodedRecords, Member, Raft, RaftId, Runtime, Types, members_by_id};
 use super::{codec, timers};
 use crate::base::World;
+use crate::base::error::HintedError;
 use crate::base::executor::Task;
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::base::limits::LEADER_TRANSFER_TIMEOUT;
@@ -54,6 +55,7 @@ pub struct Quorum {
     /// The highest feature level that this node advertises.
     pub(crate) max_level: FeatureLevel,
     freshness: Arc<Mutex<Freshness>>,
+    fatal_hints: FatalHints,
     /// Stops the timer task when the last handle is dropped. `None` in that task's own handle, to avoid a cycle.
     _timers: Option<Arc<Task>>,
 }
@@ -97,10 +99,10 @@ pub struct LeaderTerm {
 /// An error from starting or initializing Raft.
 #[derive(Debug, thiserror::Error)]
 pub enum QuorumError {
-    #[error("failed to start Raft: {0}")]
-    Start(String),
-    #[error("failed to bootstrap the quorum: {0}")]
-    Bootstrap(String),
+    #[error("failed to start Raft: {}", .cause.message)]
+    Start { cause: HintedError },
+    #[error("failed to bootstrap the quorum: {}", .cause.message)]
+    Bootstrap { cause: HintedError },
 }
 
 /// The reason why a proposal failed or has an unknown outcome.
@@ -124,20 +126,22 @@ impl Quorum {
         machine: StateMachine,
         tuning: RaftTuning,
     ) -> Result<Self, QuorumError> {
-        let config = raft_config(tuning).map_err(|error| QuorumError::Start(error.to_string()))?;
+        let config = raft_config(tuning).map_err(|error| QuorumError::Start { cause: error.to_string().into() })?;
         let [heartbeat, election, request] =
             [tuning.heartbeat_ms, tuning.election_ms, tuning.request_ms].map(Duration::from_millis);
         let timeouts = SharedTimeouts::new(Timeouts::new(heartbeat, election, request, Instant::now()));
         let sender = codec::RequestSender { cluster: cluster.encode(), address: myself.address.clone() };
         let connections = RaftConnections::new(Arc::clone(&world.network), sender, timeouts);
         let me = myself.raft_id();
+        let fatal_hints = machine.fatal_hints.clone();
         let raft = Raft::new(me, Arc::new(config), connections.clone(), log.clone(), machine);
         let raft = Runtime::scope(world.entropy.next_u64(), raft).await;
-        let raft = raft.map_err(|error| QuorumError::Start(error.to_string()))?;
+        let raft = raft.map_err(|error| QuorumError::Start { cause: fatal_hints.attach(error) })?;
         let myself = Arc::new(myself);
         let max_level = FeatureLevel::MAX;
         let freshness = Arc::default();
-        let quorum = Self { cluster, me, myself, raft, log, connections, max_level, freshness, _timers: None };
+        let quorum =
+            Self { cluster, me, myself, raft, log, connections, max_level, freshness, fatal_hints, _timers: None };
         let timers = timers::run(quorum.clone(), tuning, Arc::clone(&world.entropy));
         Ok(Self { _timers: Some(Arc::new(world.executor.spawn("quorum.timers", Box::pin(timers)))), ..quorum })
     }
@@ -152,13 +156,16 @@ impl Quorum {
         self.connections.timeouts.lock().on_election(Instant::now());
         match self.raft.initialize(members_by_id(members)).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(error) => Err(QuorumError::Bootstrap(error.to_string())),
+            Err(error) => Err(QuorumError::Bootstrap { cause: self.fatal_hints.attach(error) }),
         }
     }
 
     /// Returns whether Raft has been initialized, which is the case once the log has an entry.
     pub async fn is_initialized(&self) -> Result<bool, QuorumError> {
-        self.raft.is_initialized().await.map_err(|error| QuorumError::Bootstrap(error.to_string()))
+        self.raft
+            .is_initialized()
+            .await
+            .map_err(|error| QuorumError::Bootstrap { cause: self.fatal_hints.attach(error) })
     }
 
     /// Starts an election immediately if this node is the only voter.
@@ -323,14 +330,14 @@ impl Quorum {
     }
 
     /// Waits until Raft stops, and returns the reason, such as a store failure or an entry that cannot be applied.
-    pub async fn stopped(&self) -> String {
+    pub async fn stopped(&self) -> HintedError {
         let mut metrics = self.raft.metrics();
         loop {
             if let Err(fatal) = &metrics.borrow_watched().running_state {
-                return fatal.to_string();
+                return self.fatal_hints.attach(fatal);
             }
             if metrics.changed().await.is_err() {
-                return "Raft has stopped".to_owned();
+                return HintedError::new("Raft has stopped");
             }
         }
     }

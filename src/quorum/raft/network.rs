@@ -346,7 +346,7 @@ pub(crate) async fn receive_snapshot(
 
 /// Checks that a request comes from our cluster and is addressed to this voter.
 pub(crate) fn check_recipient(ours: ClusterIdentity, me: RaftId, cluster: &[u8], to: u64) -> Result<(), Status> {
-    ours.check_peer(cluster).map_err(Status::failed_precondition)?;
+    ours.check_peer(cluster)?;
     if to == me.0 {
         return Ok(());
     }

@@ -3,6 +3,7 @@
 //! The state is kept in memory. At startup, it is rebuilt from the snapshot and the log entries that follow it. At most
 //! one snapshot is stored, and it is fully synced before it is reported to Raft or sent to a peer.
 
+use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,10 +17,12 @@ use prost::Message;
 
 use super::codec;
 use super::types::{EncodedRecords, Types};
+use crate::base::error::HintedError;
 use crate::base::executor::Worker;
 use crate::base::ids::MetadataIndex;
 use crate::base::mutants::Mutant;
 use crate::base::store::{Store, StoreBatch, Table};
+use crate::base::sync::Mutex;
 use crate::grpc::raft as proto;
 
 pub(crate) const SNAPSHOT_KEY: &[u8] = b"snapshot";
@@ -40,19 +43,44 @@ pub trait ReplicatedState: Send + Sync + 'static {
 /// A closure that encodes a previously captured state.
 pub type SnapshotEncoder = Box<dyn FnOnce() -> Bytes + Send + Sync>;
 
+/// The hints for an entry that could not be applied. They are kept here because openraft reduces an error to text.
+///
+/// Such an entry stops Raft, so the hints apply to every error that Raft returns afterwards.
+#[derive(Clone, Default)]
+pub(super) struct FatalHints(Arc<Mutex<Vec<String>>>);
+
+impl FatalHints {
+    /// Keeps the hints of an error that goes to openraft. Returns the error without them, so that none is shown twice.
+    fn detach(&self, error: io::Error) -> io::Error {
+        let HintedError { message, hints } = HintedError::from_io(&error);
+        if hints.is_empty() {
+            return error;
+        }
+        *self.0.lock() = hints;
+        io::Error::new(error.kind(), message)
+    }
+
+    /// Adds the hints, if there are any, to an error that openraft has returned.
+    pub(super) fn attach(&self, error: impl Display) -> HintedError {
+        let hints = self.0.lock().clone();
+        HintedError { message: error.to_string(), hints }
+    }
+}
+
 /// The adapter between openraft's state machine interface and a `ReplicatedState`.
 pub struct StateMachine {
     state: Box<dyn ReplicatedState>,
     applied: Option<LogIdOf<Types>>,
     membership: StoredMembershipOf<Types>,
     snapshots: SnapshotStore,
+    pub(super) fatal_hints: FatalHints,
 }
 
 impl StateMachine {
     pub fn new(store: Arc<dyn Store>, worker: Arc<dyn Worker>, state: impl ReplicatedState) -> Self {
         let membership = StoredMembershipOf::<Types>::default();
         let snapshots = SnapshotStore { store, worker, last_index: Arc::default() };
-        Self { state: Box::new(state), applied: None, membership, snapshots }
+        Self { state: Box::new(state), applied: None, membership, snapshots, fatal_hints: FatalHints::default() }
     }
 
     fn meta(&self) -> SnapshotMetaOf<Types> {
@@ -75,7 +103,10 @@ impl RaftStateMachine<Types> for StateMachine {
         while let Some((entry, responder)) = entries.try_next().await? {
             self.applied = Some(entry.log_id);
             match entry.payload {
-                EntryPayload::Normal(records) => self.state.apply(MetadataIndex(entry.log_id.index()), &records)?,
+                EntryPayload::Normal(records) => {
+                    let index = MetadataIndex(entry.log_id.index());
+                    self.state.apply(index, &records).map_err(|error| self.fatal_hints.detach(error))?;
+                }
                 EntryPayload::Membership(members) => {
                     self.membership = StoredMembershipOf::<Types>::new(Some(entry.log_id), members);
                 }

@@ -27,7 +27,7 @@ impl ClientTraffic for ClientTrafficService {
     async fn measure(&self, request: Request<MeasureTrafficRequest>) -> Result<Response<BusiestClients>, Status> {
         let handler = self.0.get()?;
         let request = request.into_inner();
-        handler.broker().cluster_identity().check_peer(&request.cluster_id).map_err(Status::failed_precondition)?;
+        handler.broker().cluster_identity().check_peer(&request.cluster_id)?;
         let (min, max) = CLIENT_MEASUREMENT_TIME.into_inner();
         let duration = Duration::from_millis(request.duration_ms.into()).clamp(min, max);
         let mut clients = handler.clients().measure(duration).await;
@@ -38,7 +38,7 @@ impl ClientTraffic for ClientTrafficService {
     async fn describe(&self, request: Request<BrokerTrafficRequest>) -> Result<Response<BrokerTraffic>, Status> {
         let handler = self.0.get()?;
         let broker = handler.broker();
-        broker.cluster_identity().check_peer(&request.get_ref().cluster_id).map_err(Status::failed_precondition)?;
+        broker.cluster_identity().check_peer(&request.get_ref().cluster_id)?;
         let epoch = broker.epoch().ok_or_else(|| Status::unavailable("this broker has not registered yet"))?;
         // Only partitions have counters, because reactors would contend for those of a whole broker.
         let mut total = broker.traffic_of_deleted();

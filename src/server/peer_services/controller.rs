@@ -89,7 +89,8 @@ impl proto::controller_server::Controller for ControllerService {
     }
 
     async fn prepare(&self, request: Request<proto::PrepareRequest>) -> Result<Response<proto::PrepareReply>, Status> {
-        let rejection_reason = self.bootstrap.on_prepare(request.into_inner()).await.err();
+        let rejection_reason =
+            self.bootstrap.on_prepare(request.into_inner()).await.err().map(|error| error.to_string());
         Ok(Response::new(proto::PrepareReply { rejection_reason }))
     }
 }
@@ -99,7 +100,7 @@ impl ControllerService {
     fn controller_for(&self, cluster: &Bytes) -> Result<&Controller, Status> {
         self.bootstrap.record_call(cluster, "");
         let controller = self.controller.get()?;
-        controller.cluster().check_peer(cluster).map_err(Status::failed_precondition)?;
+        controller.cluster().check_peer(cluster)?;
         Ok(controller)
     }
 }

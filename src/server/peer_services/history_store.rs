@@ -36,7 +36,7 @@ impl proto::history_store_server::HistoryStore for HistoryService {
 impl HistoryService {
     fn store(&self, cluster: &[u8]) -> Result<&HistoryStore, Status> {
         let controller = self.0.get()?;
-        controller.cluster().check_peer(cluster).map_err(Status::failed_precondition)?;
+        controller.cluster().check_peer(cluster)?;
         controller.history()
     }
 }

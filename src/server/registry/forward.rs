@@ -199,7 +199,7 @@ impl Forwarder {
 
 /// Handles a request that another node has forwarded.
 pub(super) async fn receive(leader: &Leader, request: RegistryRequest) -> Result<RegistryReply, Status> {
-    leader.broker.cluster_identity().check_peer(&request.cluster_id).map_err(Status::failed_precondition)?;
+    leader.broker.cluster_identity().check_peer(&request.cluster_id)?;
     let epoch = request.leader_epoch.map(LeaderEpoch);
     let result = match decode(leader, request) {
         Ok(operation) => {
@@ -240,7 +240,7 @@ fn check_usable(image: &Image) -> Result<(), Response> {
         let message = "the schema registry is not enabled; start a broker with --schema-registry-listen";
         return Err(Response::error(codes::DISABLED, message));
     }
-    check_schemas_topic(image).map_err(|problem| Response::error(codes::STORE_ERROR, &problem))
+    check_schemas_topic(image).map_err(|problem| Response::error(codes::STORE_ERROR, &problem.message))
 }
 
 /// Returns the leader of `_schemas`, or a broker that can create the topic.

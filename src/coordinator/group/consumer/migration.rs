@@ -7,6 +7,7 @@ use super::ConsumerGroup;
 use super::change::{AssignmentEpoch, Change, GroupEpoch};
 use super::classic::{encode_assignment, resolve_partitions};
 use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
+use crate::base::error::HintedError;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::{ClassicGroup, ClassicMember};
 use crate::coordinator::group::records::{GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord};
@@ -24,10 +25,10 @@ impl ConsumerGroup {
         group: &Text,
         classic: &ClassicGroup,
         image: &Image,
-    ) -> Result<Vec<OffsetsRecord>, String> {
+    ) -> Result<Vec<OffsetsRecord>, HintedError> {
         let epoch = classic.generation();
         let members = classic.members().map(|(id, member)| Ok((id, UpgradedMember::from_classic(member, image)?)));
-        let members: Vec<(&Text, UpgradedMember)> = members.collect::<Result<_, String>>()?;
+        let members: Vec<(&Text, UpgradedMember)> = members.collect::<Result<_, HintedError>>()?;
         let mut claimed: BTreeSet<TopicIdPartition> =
             members.iter().flat_map(|(_, it)| &it.assigned).copied().collect();
         let with_epoch = |partition| (partition, epoch);
@@ -117,16 +118,17 @@ struct UpgradedMember {
 }
 
 impl UpgradedMember {
-    fn from_classic(member: &ClassicMember, image: &Image) -> Result<Self, String> {
+    fn from_classic(member: &ClassicMember, image: &Image) -> Result<Self, HintedError> {
         let malformed = "the embedded consumer protocol is malformed";
         // A consumer sends the same subscription with each of its protocols, so read the first one.
         let metadata = member.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
         let subscription = ConsumerSubscription::decode(metadata).map_err(|_| malformed)?;
         let assignment = ConsumerAssignment::decode(member.assignment.clone()).map_err(|_| malformed)?;
         if !assignment.user_data.is_empty() {
-            return Err("an unsupported custom assignor is in use. Please refer to the documentation or switch \
-                        to a default assignor before re-attempting the upgrade"
-                .to_owned());
+            return Err(HintedError::new(
+                "an unsupported custom assignor is in use. Please refer to the documentation or switch \
+                 to a default assignor before re-attempting the upgrade",
+            ));
         }
         let partitions = |named: &NamedPartitions| {
             let partitions = named.iter().flat_map(|(topic, indexes)| resolve_partitions(image, topic, indexes));

@@ -134,7 +134,7 @@ impl ConfigDescriber<'_> {
             let unknown =
                 || ApiError::with_reason(ErrorCode::UnknownTopicOrPartition, format!("there is no topic {name}"));
             check_name(name)
-                .map_or_else(|reason| ApiError::new(ErrorCode::InvalidTopicException, reason), |()| unknown())
+                .map_or_else(|reason| ApiError::new(ErrorCode::InvalidTopicException, reason.message), |()| unknown())
         })?;
         let id: TopicId = topic.id;
         // Replicas that a reassignment is adding do not count towards the default of `min.insync.replicas`.

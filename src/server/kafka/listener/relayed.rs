@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{catch_panic, serve_client};
+use crate::base::error::HintedError;
 use crate::base::executor::{LocalFuture, Reactor};
 use crate::base::network::Connection;
 use crate::grpc::peer::{RelayAccess, RelayHeader};
@@ -101,10 +102,11 @@ impl RelayAcceptor {
     }
 
     /// Checks a connection's header, and returns its caller or the reason for a rejection.
-    fn admit(&self, header: RelayHeader) -> Result<RelayedCaller, String> {
+    fn admit(&self, header: RelayHeader) -> Result<RelayedCaller, HintedError> {
         let security = &self.context.security;
         let access = header.access();
-        self.context.raw_broker().cluster_identity().check_peer(&header.cluster_id)?;
+        let cluster = self.context.raw_broker().cluster_identity();
+        cluster.check_peer(&header.cluster_id).map_err(|mismatch| mismatch.to_string())?;
         relay::check_access(access, security.is_admin_locked(), security.authorizer.is_enabled())?;
         let address: SocketAddr = header.address.parse().map_err(|_| "the caller's address is invalid")?;
         let slot = self.quota.try_acquire(address.ip().to_canonical()).and_then(Result::ok);
