@@ -234,6 +234,17 @@ mod tests {
     }
 
     #[test]
+    fn the_spare_file_takes_what_is_left_of_a_nearly_full_disk() {
+        let disk = MemoryDisk::default();
+        let dir = LogDir::open(Arc::new(disk.clone()), Path::new("/log")).expect("open failed");
+        assert_eq!(dir.reserve_spare(), SPARE_BYTES);
+
+        assert!(dir.release_spare());
+        disk.set_free_bytes(Some(73 * 4096 + 100));
+        assert_eq!(dir.reserve_spare(), 73 * 4096);
+    }
+
+    #[test]
     fn partitions_are_parsed_from_directory_names() {
         let dir = dir();
         for name in ["orders-0", "a-b-12", "orders-x", "orders-01", "-3", "plain"] {

@@ -111,7 +111,7 @@ fn check_error_types(source: &Source<'_>, report: &mut Report) {
         let line = source.line(token);
         let open = if source.word(token + 1) == "::" { token + 2 } else { token + 1 };
         if source.word(open) == "<" && has_string_error(source, open) && !source.is_test(line) {
-            let fix = "use `HintedError` if a person reads the error, or an enum if code must tell failures apart";
+            let fix = "use `HintedError` if a person reads the error, or an enum if code must distinguish failures";
             report.add(source.path, line, "the error type is `String`", fix);
         }
     }

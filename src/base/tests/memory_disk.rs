@@ -359,8 +359,9 @@ impl File for MemoryFile {
         Ok(())
     }
 
-    fn reserve(&self, _length: u64) -> io::Result<()> {
-        Ok(())
+    fn reserve(&self, length: u64) -> io::Result<()> {
+        let is_full = self.disk.state().free_bytes.is_some_and(|free_bytes| (free_bytes as u64) < length);
+        if is_full { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
 
     fn len(&self) -> io::Result<u64> {

@@ -348,3 +348,17 @@ fn a_damaged_base_offset_does_not_keep_records_from_being_saved() {
     assert_eq!(saved_batches([0, 1, 2]), 1);
     assert_eq!(saved_batches([0, 1, 0]), 2, "either of two batches that overlap may be the damaged one");
 }
+
+#[test]
+fn a_damaged_base_offset_in_an_interrupted_compaction_deletes_no_segment() {
+    let (disk, log) = create_log();
+    let disk: &dyn Disk = &disk;
+    let mut batch = disk.read(&segment_path(0)).unwrap().unwrap();
+    batch[..8].copy_from_slice(&1024_i64.to_be_bytes());
+    let swap = disk.open(&segment_path(0).with_extension("log.swap"), OpenMode::Create).unwrap();
+    swap.write_at(&[IoSlice::new(&batch)], 0).unwrap();
+
+    let staged = log.dir.list_files().unwrap().swaps;
+    assert!(matches!(log.dir.complete_swaps(&staged), Err(LogError::Corrupt { .. })));
+    assert_eq!(log.dir.list_files().unwrap().logs, [0, 1, 2, 3].map(Offset));
+}

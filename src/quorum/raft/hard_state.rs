@@ -72,7 +72,7 @@ impl HardState {
         let read = file.read_at(&mut bytes, 0)?;
 
         // Allocate both slots now. A write that had to grow the file would fail on a full disk and stop the controller,
-        // so that nobody could delete a topic to free space.
+        // which is needed to delete a topic and so free space.
         if read < bytes.len() {
             file.write_at(&[IoSlice::new(&bytes[read..])], read as u64)?;
         }
