@@ -14,10 +14,19 @@ use super::segment::dir::EPOCHS_FILE;
 use super::segment::scan::{BatchScanner, is_misplaced};
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
+use crate::record::BatchHeader;
 
 const STRAY_DIR: &str = "stray";
 const TRUNCATED_DIR: &str = "truncated";
 const COPY_BUFFER_BYTES: usize = 1 << 20;
+
+/// The result of [`LogDir::inspect`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Inspection {
+    pub end: LogEnd,
+    /// Whether damage may have made `end` wrong, so that it must not be a reason to delete any log.
+    pub is_doubtful: bool,
+}
 
 impl LogDir {
     /// Returns the directory that holds the stray logs of a topic.
@@ -160,7 +169,7 @@ impl LogDir {
 
     /// Returns where a log would end after its recovery, and syncs it up to there. Reads all batches from the segment
     /// that holds `recovery_point` onwards.
-    pub fn inspect(&self, log: &Path, recovery_point: Offset) -> Result<LogEnd, LogError> {
+    pub(crate) fn inspect(&self, log: &Path, recovery_point: Offset) -> Result<Inspection, LogError> {
         inspect(&*self.disk, log, recovery_point).map_err(LogError::io(log))
     }
 }
@@ -223,19 +232,20 @@ fn move_directory(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<LogEnd> {
+fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<Inspection> {
     let segments = list_segments(disk, log)?;
     // The active segment may be empty, so the scan includes the segment that ends at the recovery point.
     let first = segments.partition_point(|(base, _)| *base < recovery_point).saturating_sub(1);
     let mut end = LogEnd::EMPTY;
-    let mut last_gap = 0;
-    for (position, (base, path)) in segments[first..].iter().enumerate() {
+    let mut is_doubtful = false;
+    let mut is_compacted = false;
+    for (position, (base, path)) in segments.iter().enumerate().skip(first) {
         // Above the recovery point, a gap means that a crash lost a segment. Recovery drops everything after it.
-        if position > 0 && *base > end.offset.max(recovery_point) {
+        if position > first && *base > end.offset.max(recovery_point) {
             break;
         }
         end.offset = *base;
-        last_gap = 0;
+        let next_segment = segments.get(position + 1).map(|(base, _)| *base);
         let file = disk.open(path, OpenMode::Read)?;
         let length = file.len()?;
         file.sync_data()?;
@@ -243,18 +253,26 @@ fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<Lo
         while let Some(Ok(header)) = scan.header()?
             && scan.verify(&header)?.is_ok()
         {
-            // The checksum does not cover the base offset, and one that is too high could win an election.
-            let next = scan.next_header(&header)?;
-            let is_shifted = next.is_some_and(|next| is_misplaced(&header, end.offset, next.base_offset));
-            let is_damaged = is_shifted || header.base_offset < end.offset;
-
-            // Recovery would truncate the log at such a batch, unless it was flushed.
-            if is_damaged && end.offset >= recovery_point {
+            // The checksum does not cover the base offset, and one that is too high could win an election. Recovery
+            // truncates the log at a batch that contradicts its neighbours, unless that batch was flushed.
+            let next_base = scan.next_header(&header)?.map(|next| next.base_offset).or(next_segment);
+            let is_shifted = next_base.is_some_and(|next_base| is_misplaced(&header, end.offset, next_base));
+            let is_out_of_order = is_shifted || header.base_offset < end.offset;
+            is_doubtful |= is_out_of_order;
+            if is_out_of_order && end.offset >= recovery_point {
                 break;
             }
-            let base = if is_damaged { end.offset } else { header.base_offset };
-            last_gap = if header.count > 0 { base.0 - end.offset.0 } else { 0 };
-            end = LogEnd { epoch: header.leader_epoch, offset: base.plus(i64::from(header.last_offset_delta) + 1) };
+
+            // The next batch or a flush can confirm a gap. Any other gap counts only if earlier ones show that the log
+            // was compacted.
+            let follows_gap = !is_out_of_order && header.base_offset > end.offset;
+            let fits_before_next = next_base.is_some_and(|next_base| next_base >= header.next_offset());
+            let is_confirmed = fits_before_next || header.count == 0 || header.next_offset() <= recovery_point;
+            is_compacted |= follows_gap && is_confirmed;
+            is_doubtful |= follows_gap && !is_confirmed;
+
+            let base_offset = if follows_gap && is_compacted { header.base_offset } else { end.offset };
+            end = LogEnd { epoch: header.leader_epoch, offset: BatchHeader { base_offset, ..header }.next_offset() };
             scan.skip(&header);
         }
         if scan.position() < length {
@@ -263,12 +281,10 @@ fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<Lo
     }
     disk.sync_dir(log)?;
 
-    // No later batch confirms a gap before the last one, so it counts only as far as the log was flushed.
-    end.offset = end.offset.plus(-last_gap).max(end.offset.min(recovery_point));
-
     // Include epochs in which this replica led without appending, because a new leader epoch must exceed them too.
     let begun = read_epochs(disk, log)?.into_iter().filter(|(_, start)| *start <= end.offset);
-    Ok(LogEnd { epoch: begun.map(|(epoch, _)| epoch).fold(end.epoch, Ord::max), ..end })
+    end.epoch = begun.map(|(epoch, _)| epoch).fold(end.epoch, Ord::max);
+    Ok(Inspection { end, is_doubtful: is_doubtful || end.offset < recovery_point })
 }
 
 /// Reads the epochs of a log that is not open, with their start offsets. Damaged lines are skipped.

@@ -68,6 +68,8 @@ pub(crate) struct CopyInfo {
     pub state: LogState,
     /// The end of the log, if it has been read.
     pub end: Option<LogEnd>,
+    /// Whether damage may have made `end` wrong. It then still ranks the copy, but proves nothing.
+    pub is_end_doubtful: bool,
 }
 
 /// The decision about one copy.
@@ -116,7 +118,8 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     let rank = |copy: &CopyInfo| {
         let is_certain = is_newest_unique && Some(copy.generation) == newest && copy.state == LogState::Intact;
         let planted_bug = Mutant::OldestCopyChosen.is_enabled().then_some(std::cmp::Reverse(copy.generation));
-        (copy.access == Access::Open, planted_bug, is_certain, copy.end, copy.generation, copy.state)
+        let completeness = (copy.end, !copy.is_end_doubtful);
+        (copy.access == Access::Open, planted_bug, is_certain, completeness, copy.generation, copy.state)
     };
     let candidates = copies.iter().enumerate().filter(|(_, copy)| is_candidate(copy));
     let Some((position, live)) = candidates.max_by_key(|(_, copy)| rank(copy)) else { return dispositions };
@@ -147,7 +150,8 @@ fn is_left_by_move(copy: &CopyInfo, live: &CopyInfo) -> bool {
     let is_same_log = copy.generation == live.generation && copy.generation != Generation::UNKNOWN;
     // Two logs that end in different epochs may have diverged, if one of them was unreadable for a while.
     let is_prefix = copy.end.zip(live.end).is_some_and(|(own, other)| own.epoch == other.epoch && own <= other);
-    is_same_log && (copy.is_superseded || is_prefix)
+    let is_doubtful = copy.is_end_doubtful || live.is_end_doubtful;
+    is_same_log && (copy.is_superseded || is_prefix && !is_doubtful)
 }
 
 /// Returns whether a copy may become the replica's log, which replication then truncates to match the leader's.
@@ -168,8 +172,8 @@ fn may_use(copy: &CopyInfo, partition: &Partition, is_being_added: bool, recover
 fn may_have_other_records(copy: &CopyInfo, partition: &Partition, recovery: RecoveryId) -> bool {
     let state = &partition.state;
 
-    // A copy that could not be read may hold anything.
-    let Some(end) = copy.end else { return true };
+    // A copy that could not be read to its end may hold anything.
+    let Some(end) = copy.end.filter(|_| !copy.is_end_doubtful) else { return true };
 
     // Replicas lose committed records only in an unclean election or a recovery of the metadata, so the question is
     // whether the copy predates one. A copy that is still catching up ends in an old epoch, but it has only seen the

@@ -222,6 +222,7 @@ impl LogDirs {
             is_superseded: entry.is_superseded,
             state: entry.state,
             end: entry.end,
+            is_end_doubtful: entry.is_end_doubtful,
         }
     }
 

@@ -326,16 +326,35 @@ fn write_closed_log(base_offsets: [i64; 3]) -> (LogDir, u64) {
 }
 
 #[test]
-fn a_damaged_base_offset_does_not_lengthen_a_closed_log() {
-    let end = |base_offsets, recovery_point| {
+fn a_damaged_base_offset_makes_the_end_of_a_closed_log_doubtful() {
+    let inspect = |base_offsets, recovery_point| {
         let (dir, _) = write_closed_log(base_offsets);
-        dir.inspect(Path::new(DIR), Offset(recovery_point)).unwrap().offset.0
+        let found = dir.inspect(Path::new(DIR), Offset(recovery_point)).unwrap();
+        (found.end.offset.0, found.is_doubtful)
     };
-    assert_eq!(end([0, 1, 2], 0), 3);
-    assert_eq!(end([0, 1, 1026], 0), 3);
-    assert_eq!(end([0, 1025, 2], 0), 1);
-    assert_eq!(end([1024, 1, 2], 3), 3, "a copy that seemed empty could be deleted");
-    assert_eq!(end([0, 1, 1026], 1027), 1027, "a flush confirms a gap that compaction has left");
+    assert_eq!(inspect([0, 1, 2], 0), (3, false));
+    assert_eq!(inspect([0, 1, 2], 4), (3, true), "a flushed batch is missing");
+    assert_eq!(inspect([0, 1, 1026], 0), (3, true));
+    assert_eq!(inspect([0, 1, i64::MAX], 0), (3, true));
+    assert_eq!(inspect([0, 1025, 2], 0), (1, true));
+    assert_eq!(inspect([1024, 1, 2], 3), (3, true));
+
+    // Compaction leaves gaps too. Only a later batch or a flush confirms one.
+    assert_eq!(inspect([0, 10, 11], 0), (12, false));
+    assert_eq!(inspect([0, 1, 100], 101), (101, false));
+    assert_eq!(inspect([0, 10, 100], 0), (101, true));
+    assert_eq!(inspect([0, 1025, 5], 0), (3, true));
+}
+
+#[test]
+fn a_wrong_checksum_in_a_closed_log_is_damage_only_below_the_recovery_point() {
+    let (dir, batch_bytes) = write_closed_log([0, 1, 2]);
+    let segment = dir.disk.open(&segment_path(0), OpenMode::Write).unwrap();
+    segment.write_at(&[IoSlice::new(&[0xff])], 2 * batch_bytes - 1).unwrap();
+    for (recovery_point, is_doubtful) in [(1, false), (2, true)] {
+        let found = dir.inspect(Path::new(DIR), Offset(recovery_point)).unwrap();
+        assert_eq!((found.end.offset, found.is_doubtful), (Offset(1), is_doubtful));
+    }
 }
 
 #[test]

@@ -1,10 +1,12 @@
 //! Tests of deleted and unassigned partitions. A stale handle must not affect a new partition with the same name.
 
+use std::io::IoSlice;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
-use dohle::base::disk::Disk;
+use dohle::base::disk::{Disk, OpenMode};
 use dohle::base::ids::{BootstrapId, LeaderEpoch, LogState, Offset, TopicId, Uuid};
 use dohle::controller::ReplicaHealth;
 use dohle::log::{CleanerConfig, Compaction, CompactionStep, EpochStart, LogOptions};
@@ -196,6 +198,27 @@ fn a_moved_replica_is_kept_if_it_missed_an_unclean_election() {
         start(&machine, &image_of(OLD, NAME, moved)).remove_discarded();
         assert_eq!(copies(&machine), Vec::from_iter(unclean_epoch.map(|_| stray_path(OLD))));
     }
+}
+
+#[test]
+fn a_moved_replica_that_missed_an_unclean_election_is_kept_if_damage_makes_it_look_empty() {
+    let (machine, mut node) = start_empty();
+    node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0)]));
+    let partition = node.replica(OLD);
+    lead_and_append(&partition, 0, 3);
+    flush(&partition);
+    node.checkpoint();
+
+    // Overwrite the checksum of the first batch.
+    let path = Path::new("/log/orders-0/00000000000000000000.log");
+    let segment = machine.boot_process().disk.open(path, OpenMode::Write).unwrap();
+    segment.write_at(&[IoSlice::new(b"junk")], 17).unwrap();
+    segment.sync_data().unwrap();
+
+    let mut moved = led_by_first(&[OTHER], 2);
+    moved.state.unclean_epoch = Some(LeaderEpoch(1));
+    start(&machine, &image_of(OLD, NAME, moved)).remove_discarded();
+    assert_eq!(copies(&machine), [stray_path(OLD)]);
 }
 
 #[test]

@@ -31,7 +31,16 @@ fn end(epoch: i32, offset: i64) -> Option<LogEnd> {
 /// Returns a closed and intact copy that was created in the broker's run number `run`.
 fn intact(run: i64, end: Option<LogEnd>) -> CopyInfo {
     let (created_in, access, state) = (LeaderEpoch(0), Access::Closed, LogState::Intact);
-    CopyInfo { generation: generation(run), created_in, access, is_detached: false, is_superseded: false, state, end }
+    CopyInfo {
+        generation: generation(run),
+        created_in,
+        access,
+        is_detached: false,
+        is_superseded: false,
+        state,
+        end,
+        is_end_doubtful: false,
+    }
 }
 
 fn truncated(run: i64, end: Option<LogEnd>) -> CopyInfo {
@@ -111,6 +120,25 @@ fn a_replica_that_has_moved_away_is_kept_if_it_may_have_other_records() {
     ];
     check(Assignment::Elsewhere(&partition(Some(LeaderEpoch(4)))), NO_RECOVERY, after_a_break);
     check(Assignment::Elsewhere(&partition(None)), RECOVERY, after_a_break);
+}
+
+#[test]
+fn a_doubtful_end_is_no_reason_to_delete_a_copy() {
+    let doubtful = |copy| CopyInfo { is_end_doubtful: true, ..copy };
+    let short = intact(1, end(2, 10));
+    let long = intact(1, end(2, 20));
+    let after_move: [Case<'_>; 4] = [
+        ("both ends are certain", &[short, long], &[Garbage, LIVE]),
+        ("the shorter one may be longer", &[doubtful(short), long], &[Replaced, LIVE]),
+        ("a tie", &[long, doubtful(long)], &[LIVE, Replaced]),
+        ("the longer one may be shorter", &[short, doubtful(long)], &[Replaced, LIVE]),
+    ];
+    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, &after_move);
+
+    let empty = intact(1, end(2, 0));
+    let after_unclean_election: [Case<'_>; 2] =
+        [("it is empty", &[empty], &[Garbage]), ("it may have records", &[doubtful(empty)], &[Kept])];
+    check(Assignment::Elsewhere(&partition(Some(LeaderEpoch(4)))), NO_RECOVERY, &after_unclean_election);
 }
 
 #[test]

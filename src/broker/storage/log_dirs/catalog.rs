@@ -42,6 +42,8 @@ pub(super) struct Entry {
     /// The end and the size of a log that is not open, if they are known.
     pub end: Option<LogEnd>,
     pub bytes: Option<u64>,
+    /// Whether damage may have made `end` wrong.
+    pub is_end_doubtful: bool,
     /// The size of the invalid tail that keeps the log closed, because there was no room to save it.
     pub unsaved_tail_bytes: Option<u64>,
 }
@@ -101,6 +103,7 @@ impl Entry {
             is_damaged: false,
             is_superseded: false,
             origin: None,
+            is_end_doubtful: false,
             end: None,
             bytes: None,
             unsaved_tail_bytes: None,

@@ -64,8 +64,9 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
         Some(origin) => write!(text, " {origin}")?,
         None => text.push_str(" -"),
     }
-    // The end of a log that was not closed can change in a crash.
-    match entry.end.zip(entry.bytes).filter(|_| entry.shutdown == LastShutdown::CleanStop && !entry.may_be_open) {
+    // The end of a log that was not closed can change in a crash. A doubtful end is read again after a restart.
+    let is_final = entry.shutdown == LastShutdown::CleanStop && !entry.may_be_open && !entry.is_end_doubtful;
+    match entry.end.zip(entry.bytes).filter(|_| is_final) {
         Some((end, bytes)) => writeln!(text, " {}/{}/{bytes}", end.epoch, end.offset),
         None => writeln!(text, " -"),
     }

@@ -301,7 +301,11 @@ impl LogDirs {
             let inspect =
                 || Ok::<_, LogError>((files.inspect(&path, entry.offsets.recovery_point)?, files.size_of(&path)?));
             match inspect() {
-                Ok((end, bytes)) => self.catalog().update(id, |it| (it.end, it.bytes) = (Some(end), Some(bytes))),
+                Ok((found, bytes)) => self.catalog().update(id, |it| {
+                    it.end = Some(found.end);
+                    it.is_end_doubtful = found.is_doubtful;
+                    it.bytes = Some(bytes);
+                }),
                 Err(error) => warn!(event = "partition.unreadable", %error, "failed to read a log that is not open"),
             }
         }
