@@ -7,26 +7,17 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
 use super::LogError;
+use super::inspection::{EndEstimate, inspect, read_epochs};
 use super::log_dir::{LogDir, PartitionDirEntry};
 use super::manifest::{FoundManifest, MANIFEST_FILE, Manifest};
 use super::recovery::last_copy::InvalidTail;
-use super::segment::dir::EPOCHS_FILE;
-use super::segment::scan::{BatchScanner, is_misplaced};
+use super::segment::scan::BatchScanner;
 use crate::base::disk::{Disk, File, OpenMode};
-use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
-use crate::record::BatchHeader;
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 
 const STRAY_DIR: &str = "stray";
 const TRUNCATED_DIR: &str = "truncated";
 const COPY_BUFFER_BYTES: usize = 1 << 20;
-
-/// The result of [`LogDir::inspect`].
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Inspection {
-    pub end: LogEnd,
-    /// Whether damage may have made `end` wrong, so that it must not be a reason to delete any log.
-    pub is_doubtful: bool,
-}
 
 impl LogDir {
     /// Returns the directory that holds the stray logs of a topic.
@@ -151,7 +142,7 @@ impl LogDir {
     /// Returns the highest leader epoch of any replica in this log directory, skipping unreadable checkpoints.
     pub fn highest_leader_epoch(&self) -> Option<LeaderEpoch> {
         let epochs = |replica: PartitionDirEntry| read_epochs(&*self.disk, &replica.path).unwrap_or_default();
-        self.partitions().ok()?.into_iter().flat_map(epochs).map(|(epoch, _)| epoch).max()
+        self.partitions().ok()?.into_iter().flat_map(epochs).map(|entry| entry.epoch).max()
     }
 
     /// Returns the size in bytes of the segments of a log that is not open.
@@ -167,9 +158,8 @@ impl LogDir {
         Ok(segments.first().zip(segments.last()).map(|((first, _), (last, _))| (*first, *last)))
     }
 
-    /// Returns where a log would end after its recovery, and syncs it up to there. Reads all batches from the segment
-    /// that holds `recovery_point` onwards.
-    pub(crate) fn inspect(&self, log: &Path, recovery_point: Offset) -> Result<Inspection, LogError> {
+    /// Estimates where a log ends, and syncs it up to there. This can read several segments.
+    pub(crate) fn inspect(&self, log: &Path, recovery_point: Offset) -> Result<EndEstimate, LogError> {
         inspect(&*self.disk, log, recovery_point).map_err(LogError::io(log))
     }
 }
@@ -209,7 +199,7 @@ fn copy_rest(disk: &dyn Disk, source: &dyn File, start: u64, target: &Path, base
 }
 
 /// Lists the segment files of a log in the order of their base offsets.
-fn list_segments(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(Offset, PathBuf)>> {
+pub(super) fn list_segments(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(Offset, PathBuf)>> {
     let segment = |name: &Path| Some((Offset(name.to_str()?.strip_suffix(".log")?.parse().ok()?), log.join(name)));
     Ok(disk.list(log)?.iter().filter_map(|entry| segment(&entry.name)).collect())
 }
@@ -230,69 +220,4 @@ fn move_directory(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
         }
         result => result,
     }
-}
-
-fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io::Result<Inspection> {
-    let segments = list_segments(disk, log)?;
-    // The active segment may be empty, so the scan includes the segment that ends at the recovery point.
-    let first = segments.partition_point(|(base, _)| *base < recovery_point).saturating_sub(1);
-    let mut end = LogEnd::EMPTY;
-    let mut is_doubtful = false;
-    let mut is_compacted = false;
-    for (position, (base, path)) in segments.iter().enumerate().skip(first) {
-        // Above the recovery point, a gap means that a crash lost a segment. Recovery drops everything after it.
-        if position > first && *base > end.offset.max(recovery_point) {
-            break;
-        }
-        end.offset = *base;
-        let next_segment = segments.get(position + 1).map(|(base, _)| *base);
-        let file = disk.open(path, OpenMode::Read)?;
-        let length = file.len()?;
-        file.sync_data()?;
-        let mut scan = BatchScanner::new(file, 0, length);
-        while let Some(Ok(header)) = scan.header()?
-            && scan.verify(&header)?.is_ok()
-        {
-            // The checksum does not cover the base offset, and one that is too high could win an election. Recovery
-            // truncates the log at a batch that contradicts its neighbours, unless that batch was flushed.
-            let next_base = scan.next_header(&header)?.map(|next| next.base_offset).or(next_segment);
-            let is_shifted = next_base.is_some_and(|next_base| is_misplaced(&header, end.offset, next_base));
-            let is_out_of_order = is_shifted || header.base_offset < end.offset;
-            is_doubtful |= is_out_of_order;
-            if is_out_of_order && end.offset >= recovery_point {
-                break;
-            }
-
-            // The next batch or a flush can confirm a gap. Any other gap counts only if earlier ones show that the log
-            // was compacted.
-            let follows_gap = !is_out_of_order && header.base_offset > end.offset;
-            let fits_before_next = next_base.is_some_and(|next_base| next_base >= header.next_offset());
-            let is_confirmed = fits_before_next || header.count == 0 || header.next_offset() <= recovery_point;
-            is_compacted |= follows_gap && is_confirmed;
-            is_doubtful |= follows_gap && !is_confirmed;
-
-            let base_offset = if follows_gap && is_compacted { header.base_offset } else { end.offset };
-            end = LogEnd { epoch: header.leader_epoch, offset: BatchHeader { base_offset, ..header }.next_offset() };
-            scan.skip(&header);
-        }
-        if scan.position() < length {
-            break;
-        }
-    }
-    disk.sync_dir(log)?;
-
-    // Include epochs in which this replica led without appending, because a new leader epoch must exceed them too.
-    let begun = read_epochs(disk, log)?.into_iter().filter(|(_, start)| *start <= end.offset);
-    end.epoch = begun.map(|(epoch, _)| epoch).fold(end.epoch, Ord::max);
-    Ok(Inspection { end, is_doubtful: is_doubtful || end.offset < recovery_point })
-}
-
-/// Reads the epochs of a log that is not open, with their start offsets. Damaged lines are skipped.
-fn read_epochs(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(LeaderEpoch, Offset)>> {
-    let parse = |line: &str| {
-        let (epoch, start) = line.split_once(' ')?;
-        Some((LeaderEpoch(epoch.parse().ok()?), Offset(start.parse().ok()?)))
-    };
-    let bytes = disk.read(&log.join(EPOCHS_FILE))?.unwrap_or_default();
-    Ok(String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect())
 }

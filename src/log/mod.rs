@@ -100,3 +100,6 @@ mod log_dir;
 pub(crate) use log_dir::LogDir;
 pub use log_dir::{DirMeta, PartitionDirEntry};
 mod closed_logs;
+
+mod inspection;
+pub(crate) use inspection::EndEstimate;

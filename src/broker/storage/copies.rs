@@ -7,9 +7,9 @@
 //! A copy is garbage only on a positive order: its topic was purged, its replica was assigned to another broker, or a
 //! move has replaced it with a copy that has everything it has. Any other copy may hold the only copy of some records.
 
-use crate::base::ids::{LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, RecoveryId, TopicId};
+use crate::base::ids::{LeaderEpoch, LogState, NodeId, PartitionIndex, RecoveryId, TopicId};
 use crate::base::mutants::Mutant;
-use crate::log::Generation;
+use crate::log::{EndEstimate, Generation};
 use crate::metadata::Image;
 use crate::metadata::partitions::Partition;
 
@@ -67,9 +67,7 @@ pub(crate) struct CopyInfo {
     pub is_superseded: bool,
     pub state: LogState,
     /// The end of the log, if it has been read.
-    pub end: Option<LogEnd>,
-    /// Whether damage may have made `end` wrong. It then still ranks the copy, but proves nothing.
-    pub is_end_doubtful: bool,
+    pub end: Option<EndEstimate>,
 }
 
 /// The decision about one copy.
@@ -118,7 +116,7 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     let rank = |copy: &CopyInfo| {
         let is_certain = is_newest_unique && Some(copy.generation) == newest && copy.state == LogState::Intact;
         let planted_bug = Mutant::OldestCopyChosen.is_enabled().then_some(std::cmp::Reverse(copy.generation));
-        let completeness = (copy.end, !copy.is_end_doubtful);
+        let completeness = copy.end.map(|end| (end.likely, end.at_least));
         (copy.access == Access::Open, planted_bug, is_certain, completeness, copy.generation, copy.state)
     };
     let candidates = copies.iter().enumerate().filter(|(_, copy)| is_candidate(copy));
@@ -149,9 +147,11 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
 fn is_left_by_move(copy: &CopyInfo, live: &CopyInfo) -> bool {
     let is_same_log = copy.generation == live.generation && copy.generation != Generation::UNKNOWN;
     // Two logs that end in different epochs may have diverged, if one of them was unreadable for a while.
-    let is_prefix = copy.end.zip(live.end).is_some_and(|(own, other)| own.epoch == other.epoch && own <= other);
-    let is_doubtful = copy.is_end_doubtful || live.is_end_doubtful;
-    is_same_log && (copy.is_superseded || is_prefix && !is_doubtful)
+    let is_prefix = |(own, other): (EndEstimate, EndEstimate)| {
+        let has_same_epochs = own.at_least.epoch == other.at_least.epoch && own.at_most.epoch == other.at_most.epoch;
+        has_same_epochs && own.at_most.offset <= other.at_least.offset
+    };
+    is_same_log && (copy.is_superseded || copy.end.zip(live.end).is_some_and(is_prefix))
 }
 
 /// Returns whether a copy may become the replica's log, which replication then truncates to match the leader's.
@@ -161,7 +161,7 @@ fn may_use(copy: &CopyInfo, partition: &Partition, is_being_added: bool, recover
     }
 
     // A detached log cannot have seen the current epoch, unless the metadata has gone back and used it a second time.
-    let is_older = copy.end.is_some_and(|end| end.epoch < partition.state.leader_epoch);
+    let is_older = copy.end.is_some_and(|end| end.likely.epoch < partition.state.leader_epoch);
 
     // A new replica can start empty, so it has no reason to use up a copy that an operator may still need.
     let is_reserved = is_being_added && may_have_other_records(copy, partition, recovery);
@@ -172,18 +172,18 @@ fn may_use(copy: &CopyInfo, partition: &Partition, is_being_added: bool, recover
 fn may_have_other_records(copy: &CopyInfo, partition: &Partition, recovery: RecoveryId) -> bool {
     let state = &partition.state;
 
-    // A copy that could not be read to its end may hold anything.
-    let Some(end) = copy.end.filter(|_| !copy.is_end_doubtful) else { return true };
+    // A copy that could not be read may hold anything.
+    let Some(end) = copy.end else { return true };
 
     // Replicas lose committed records only in an unclean election or a recovery of the metadata, so the question is
     // whether the copy predates one. A copy that is still catching up ends in an old epoch, but it has only seen the
     // history since its creation.
-    let last_seen = end.epoch.max(copy.created_in);
+    let last_seen = end.at_least.epoch.max(copy.created_in);
     let missed_recovery = recovery.separates(last_seen, state.leader_epoch);
     let missed_election = state.unclean_epoch > Some(last_seen);
 
     // An epoch that the metadata has not reached shows that the metadata was rolled back.
-    end.epoch > state.leader_epoch || end.offset > Offset(0) && (missed_recovery || missed_election)
+    end.at_most.epoch > state.leader_epoch || !end.is_certainly_empty() && (missed_recovery || missed_election)
 }
 
 #[cfg(test)]

@@ -31,7 +31,7 @@ use crate::base::disk::DiskSpace;
 use crate::base::ids::{BootstrapId, ClusterIdentity, DirectoryId, LogState, NodeId, Offset, RecoveryId, TopicId};
 use crate::base::sync::Mutex;
 use crate::base::world::World;
-use crate::log::{DirMeta, DiskStats, LastShutdown, LogError};
+use crate::log::{DirMeta, DiskStats, EndEstimate, LastShutdown, LogError};
 use crate::metadata::nodes::Strays;
 use crate::partition::{Partition, PartitionError};
 pub use catalog::DiskIndex;
@@ -222,7 +222,6 @@ impl LogDirs {
             is_superseded: entry.is_superseded,
             state: entry.state,
             end: entry.end,
-            is_end_doubtful: entry.is_end_doubtful,
         }
     }
 
@@ -418,7 +417,7 @@ impl LogDirs {
         if self.failure_reason(partition).is_none() {
             partition.wait_for_disk_calls();
         }
-        let end = partition.end_with_epoch();
+        let end = EndEstimate::exactly(partition.end_with_epoch());
         let bytes = partition.size();
         self.update_used(partition, |entry| {
             (entry.user, entry.end, entry.bytes) = (User::None, Some(end), Some(bytes))

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::{
     CleanerConfig, CleanerInput, ColdRead, Compaction, CompactionStep, Log, LogDir, LogError, LogOptions, LogRead,
@@ -326,11 +326,11 @@ fn write_closed_log(base_offsets: [i64; 3]) -> (LogDir, u64) {
 }
 
 #[test]
-fn a_damaged_base_offset_makes_the_end_of_a_closed_log_doubtful() {
+fn a_damaged_base_offset_makes_the_end_of_a_closed_log_uncertain() {
     let inspect = |base_offsets, recovery_point| {
         let (dir, _) = write_closed_log(base_offsets);
         let found = dir.inspect(Path::new(DIR), Offset(recovery_point)).unwrap();
-        (found.end.offset.0, found.is_doubtful)
+        (found.likely.offset.0, found.at_least.offset != found.at_most.offset)
     };
     assert_eq!(inspect([0, 1, 2], 0), (3, false));
     assert_eq!(inspect([0, 1, 2], 4), (3, true), "a flushed batch is missing");
@@ -347,14 +347,45 @@ fn a_damaged_base_offset_makes_the_end_of_a_closed_log_doubtful() {
 }
 
 #[test]
-fn a_wrong_checksum_in_a_closed_log_is_damage_only_below_the_recovery_point() {
-    let (dir, batch_bytes) = write_closed_log([0, 1, 2]);
-    let segment = dir.disk.open(&segment_path(0), OpenMode::Write).unwrap();
-    segment.write_at(&[IoSlice::new(&[0xff])], 2 * batch_bytes - 1).unwrap();
-    for (recovery_point, is_doubtful) in [(1, false), (2, true)] {
-        let found = dir.inspect(Path::new(DIR), Offset(recovery_point)).unwrap();
-        assert_eq!((found.end.offset, found.is_doubtful), (Offset(1), is_doubtful));
+fn no_damaged_bit_puts_the_true_end_of_a_closed_log_outside_its_bounds() {
+    let (disk, last_batch) = write_log_with_two_epochs();
+    let dir = LogDir::new(Arc::new(disk.clone()), Path::new("/log"));
+    let disk: &dyn Disk = &disk;
+    let true_end = LogEnd { epoch: LeaderEpoch(4), offset: Offset(3) };
+    let inspect = |recovery_point| dir.inspect(Path::new(DIR), recovery_point).unwrap();
+    assert_eq!(inspect(Offset(0)).if_exact(), Some(true_end));
+
+    for path in [segment_path(0), Path::new(DIR).join("leader-epoch-checkpoint")] {
+        let original = disk.read(&path).unwrap().unwrap();
+        for bit in 0..8 * original.len() {
+            let mut damaged = original.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            disk.replace(&path, &damaged).unwrap();
+            for found in [Offset(0), true_end.offset].map(inspect) {
+                let has_epoch = (found.at_least.epoch..=found.at_most.epoch).contains(&true_end.epoch);
+                let has_offset = (found.at_least.offset..=found.at_most.offset).contains(&true_end.offset);
+                assert!(has_epoch && has_offset, "bit {bit} of {path:?} gave {found:?}");
+            }
+
+            // A flushed batch with a wrong epoch must not make its log look more complete than an intact copy.
+            if (last_batch + 12..last_batch + 16).contains(&(bit / 8)) {
+                assert_eq!(inspect(true_end.offset).likely, true_end, "bit {bit}");
+            }
+        }
+        disk.replace(&path, &original).unwrap();
     }
+}
+
+/// Writes one segment with two batches of epoch 2 and one of epoch 4. Also returns the position of the last batch.
+fn write_log_with_two_epochs() -> (MemoryDisk, usize) {
+    let disk = MemoryDisk::default();
+    let manifest = Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0));
+    let mut log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest, LogOptions::default(), NOW).unwrap();
+    let batch = BatchBuilder::new().record(NOW, None, Some(b"value"), &[]).build();
+    for epoch in [2, 2, 4] {
+        log.append(&mut [batch.clone()], LeaderEpoch(epoch), NOW).unwrap();
+    }
+    (disk, 2 * batch.header().size())
 }
 
 #[test]

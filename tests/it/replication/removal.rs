@@ -200,24 +200,54 @@ fn a_moved_replica_is_kept_if_it_missed_an_unclean_election() {
     }
 }
 
-#[test]
-fn a_moved_replica_that_missed_an_unclean_election_is_kept_if_damage_makes_it_look_empty() {
+/// Starts a node with a log of one batch in epoch 0, and overwrites some of its bytes. Returns the machine.
+fn damage_only_batch(position: u64, bytes: &[u8], is_flushed: bool) -> Machine {
     let (machine, mut node) = start_empty();
     node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0)]));
     let partition = node.replica(OLD);
-    lead_and_append(&partition, 0, 3);
-    flush(&partition);
-    node.checkpoint();
+    lead_and_append(&partition, 0, 1);
+    if is_flushed {
+        flush(&partition);
+        node.checkpoint();
+    }
 
-    // Overwrite the checksum of the first batch.
     let path = Path::new("/log/orders-0/00000000000000000000.log");
     let segment = machine.boot_process().disk.open(path, OpenMode::Write).unwrap();
-    segment.write_at(&[IoSlice::new(b"junk")], 17).unwrap();
+    segment.write_at(&[IoSlice::new(bytes)], position).unwrap();
     segment.sync_data().unwrap();
+    machine
+}
 
-    let mut moved = led_by_first(&[OTHER], 2);
-    moved.state.unclean_epoch = Some(LeaderEpoch(1));
-    start(&machine, &image_of(OLD, NAME, moved)).remove_discarded();
+#[test]
+fn a_moved_replica_that_missed_an_unclean_election_is_kept_whatever_its_damage() {
+    // A wrong length or checksum makes the log look empty, and a wrong epoch makes it look newer than the election.
+    let mut deleted = Vec::new();
+    for (field, position) in [("length", 7), ("epoch", 12), ("checksum", 17)] {
+        for is_flushed in [true, false] {
+            let machine = damage_only_batch(position, &[0, 0, 0, 2], is_flushed);
+            let mut moved = led_by_first(&[OTHER], 2);
+            moved.state.unclean_epoch = Some(LeaderEpoch(1));
+            start(&machine, &image_of(OLD, NAME, moved)).remove_discarded();
+            if copies(&machine) != [stray_path(OLD)] {
+                deleted.push((field, is_flushed));
+            }
+        }
+    }
+    assert_eq!(deleted, []);
+}
+
+#[test]
+fn an_incomplete_write_does_not_keep_a_replica_after_an_ordinary_move() {
+    let machine = damage_only_batch(17, b"junk", false);
+    start(&machine, &image_of(OLD, NAME, led_by_first(&[OTHER], 2))).remove_discarded();
+    assert_eq!(copies(&machine), Vec::<String>::new());
+}
+
+#[test]
+fn an_empty_log_does_not_replace_a_stray_that_only_looks_empty() {
+    let machine = damage_only_batch(17, b"junk", false);
+    let node = start_in(9, &machine, &image_of(OLD, NAME, led_by_first(&[ME], 0)));
+    assert!(node.partitions.get(OLD, PARTITION).is_none());
     assert_eq!(copies(&machine), [stray_path(OLD)]);
 }
 

@@ -1,7 +1,7 @@
 //! Tests for the classification of copies: a table of named cases, and invariants over all combinations.
 
 use super::*;
-use crate::base::ids::BrokerEpoch;
+use crate::base::ids::{BrokerEpoch, LogEnd, Offset};
 use crate::metadata::partitions::PartitionState;
 use Disposition::{Garbage, Kept, Replaced};
 
@@ -24,26 +24,21 @@ fn generation(run: i64) -> Generation {
     Generation { run: BrokerEpoch(run), sequence: 1 }
 }
 
-fn end(epoch: i32, offset: i64) -> Option<LogEnd> {
-    Some(LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) })
+fn at(epoch: i32, offset: i64) -> LogEnd {
+    LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) }
+}
+
+fn end(epoch: i32, offset: i64) -> Option<EndEstimate> {
+    Some(EndEstimate::exactly(at(epoch, offset)))
 }
 
 /// Returns a closed and intact copy that was created in the broker's run number `run`.
-fn intact(run: i64, end: Option<LogEnd>) -> CopyInfo {
+fn intact(run: i64, end: Option<EndEstimate>) -> CopyInfo {
     let (created_in, access, state) = (LeaderEpoch(0), Access::Closed, LogState::Intact);
-    CopyInfo {
-        generation: generation(run),
-        created_in,
-        access,
-        is_detached: false,
-        is_superseded: false,
-        state,
-        end,
-        is_end_doubtful: false,
-    }
+    CopyInfo { generation: generation(run), created_in, access, is_detached: false, is_superseded: false, state, end }
 }
 
-fn truncated(run: i64, end: Option<LogEnd>) -> CopyInfo {
+fn truncated(run: i64, end: Option<EndEstimate>) -> CopyInfo {
     CopyInfo { state: LogState::Truncated, ..intact(run, end) }
 }
 
@@ -123,22 +118,33 @@ fn a_replica_that_has_moved_away_is_kept_if_it_may_have_other_records() {
 }
 
 #[test]
-fn a_doubtful_end_is_no_reason_to_delete_a_copy() {
-    let doubtful = |copy| CopyInfo { is_end_doubtful: true, ..copy };
+fn only_the_bounds_of_an_end_are_a_reason_to_delete_a_copy() {
+    let or_more =
+        |copy: CopyInfo, at_most| CopyInfo { end: copy.end.map(|end| EndEstimate { at_most, ..end }), ..copy };
+    let or_less =
+        |copy: CopyInfo, at_least| CopyInfo { end: copy.end.map(|end| EndEstimate { at_least, ..end }), ..copy };
     let short = intact(1, end(2, 10));
     let long = intact(1, end(2, 20));
-    let after_move: [Case<'_>; 4] = [
+    let after_move: &[Case<'_>] = &[
         ("both ends are certain", &[short, long], &[Garbage, LIVE]),
-        ("the shorter one may be longer", &[doubtful(short), long], &[Replaced, LIVE]),
-        ("a tie", &[long, doubtful(long)], &[LIVE, Replaced]),
-        ("the longer one may be shorter", &[short, doubtful(long)], &[Replaced, LIVE]),
+        ("the shorter one may be longer", &[or_more(short, at(2, 30)), long], &[Replaced, LIVE]),
+        ("the last epoch has no records", &[or_less(short, at(1, 10)), or_less(long, at(1, 20))], &[Garbage, LIVE]),
+        ("a tie", &[or_less(long, at(1, 5)), long], &[Replaced, LIVE]),
+        ("a tie in the other order", &[long, or_less(long, at(1, 5))], &[LIVE, Replaced]),
+        ("the longer one may be shorter", &[short, or_less(long, at(2, 5))], &[Replaced, LIVE]),
+        ("the longer one may have diverged", &[short, or_more(long, at(3, 20))], &[Replaced, LIVE]),
     ];
-    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, &after_move);
+    check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, after_move);
 
     let empty = intact(1, end(2, 0));
-    let after_unclean_election: [Case<'_>; 2] =
-        [("it is empty", &[empty], &[Garbage]), ("it may have records", &[doubtful(empty)], &[Kept])];
-    check(Assignment::Elsewhere(&partition(Some(LeaderEpoch(4)))), NO_RECOVERY, &after_unclean_election);
+    let current = intact(1, end(4, 10));
+    let after_unclean_election: &[Case<'_>] = &[
+        ("it is empty", &[empty], &[Garbage]),
+        ("it may have records", &[or_more(empty, at(2, 1))], &[Kept]),
+        ("it may have missed the election", &[or_less(current, at(3, 5))], &[Kept]),
+        ("it may be newer than the metadata", &[or_more(current, at(6, 10))], &[Kept]),
+    ];
+    check(Assignment::Elsewhere(&partition(Some(LeaderEpoch(4)))), NO_RECOVERY, after_unclean_election);
 }
 
 #[test]
@@ -154,7 +160,7 @@ fn all_copies() -> Vec<CopyInfo> {
     for generation in [Generation::UNKNOWN, generation(1), generation(2)] {
         for access in [Access::Open, Access::Closed, Access::Unreadable, Access::Gone] {
             for state in [LogState::Missing, LogState::Truncated, LogState::MaybeTruncated, LogState::Intact] {
-                for end in [None, Some(LogEnd::EMPTY), end(2, 10), end(2, 20), end(5, 15), end(6, 15)] {
+                for end in [None, end(-1, 0), end(2, 10), end(2, 20), end(5, 15), end(6, 15)] {
                     let copy = CopyInfo { generation, access, state, ..intact(0, end) };
                     copies.extend([copy, detached(copy)]);
                 }
@@ -237,6 +243,7 @@ fn classify_and_check(copies: &[CopyInfo], assignment: Assignment<'_>, recovery:
 
 /// Returns whether there is a positive order to delete a copy. This restates the rule for the values of `all_copies`.
 fn may_delete(copy: &CopyInfo, live: Option<&CopyInfo>, assignment: Assignment<'_>, recovery: RecoveryId) -> bool {
+    let own_end = copy.end.map(|end| end.likely);
     match assignment {
         Assignment::Purged => true,
         Assignment::Deleted | Assignment::Unknown => false,
@@ -244,12 +251,13 @@ fn may_delete(copy: &CopyInfo, live: Option<&CopyInfo>, assignment: Assignment<'
             let has_break = recovery == RECOVERY || partition.state.unclean_epoch.is_some();
             let first_shared_epoch = LeaderEpoch(if has_break { 4 } else { 0 });
             let is_shared = |end: LogEnd| (first_shared_epoch..=CURRENT_EPOCH).contains(&end.epoch);
-            !copy.is_detached && copy.end.is_some_and(|end| end.offset == Offset(0) || is_shared(end))
+            !copy.is_detached && own_end.is_some_and(|end| end.offset == Offset(0) || is_shared(end))
         }
         Assignment::Here { .. } => live.is_some_and(|live| {
             let is_same_log = live.generation == copy.generation && copy.generation != Generation::UNKNOWN;
-            let is_same_epoch = live.end.map(|end| end.epoch) == copy.end.map(|end| end.epoch);
-            is_same_log && copy.end.is_some() && is_same_epoch && live.end >= copy.end
+            let live_end = live.end.map(|end| end.likely);
+            let is_same_epoch = live_end.map(|end| end.epoch) == own_end.map(|end| end.epoch);
+            is_same_log && own_end.is_some() && is_same_epoch && live_end >= own_end
         }),
     }
 }

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::ids::{BootstrapId, LogEnd, LogState, Offset, TopicId};
+use crate::base::ids::{BootstrapId, LogState, Offset, TopicId};
 use crate::broker::storage::copies::PartitionKey;
-use crate::log::{LastShutdown, Manifest, TxnIndexCount};
+use crate::log::{EndEstimate, LastShutdown, Manifest, TxnIndexCount};
 use crate::partition::Partition;
 
 /// The position of a log directory in `log.dirs`.
@@ -40,10 +40,8 @@ pub(super) struct Entry {
     /// The cluster that wrote the log, if its disk has joined another one since.
     pub origin: Option<BootstrapId>,
     /// The end and the size of a log that is not open, if they are known.
-    pub end: Option<LogEnd>,
+    pub end: Option<EndEstimate>,
     pub bytes: Option<u64>,
-    /// Whether damage may have made `end` wrong.
-    pub is_end_doubtful: bool,
     /// The size of the invalid tail that keeps the log closed, because there was no room to save it.
     pub unsaved_tail_bytes: Option<u64>,
 }
@@ -103,7 +101,6 @@ impl Entry {
             is_damaged: false,
             is_superseded: false,
             origin: None,
-            is_end_doubtful: false,
             end: None,
             bytes: None,
             unsaved_tail_bytes: None,

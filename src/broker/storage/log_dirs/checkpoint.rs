@@ -17,7 +17,7 @@ use std::path::Path;
 
 use super::catalog::{DiskIndex, Entry, Place, SavedOffsets};
 use crate::base::ids::{BrokerEpoch, LeaderEpoch, LogEnd, LogState, Offset, PartitionIndex};
-use crate::log::{LastShutdown, LogError, Manifest, TxnIndexCount};
+use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
 
 /// The word that a checkpoint stores for each kind of shutdown. The words are part of the file format.
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
@@ -64,9 +64,9 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
         Some(origin) => write!(text, " {origin}")?,
         None => text.push_str(" -"),
     }
-    // The end of a log that was not closed can change in a crash. A doubtful end is read again after a restart.
-    let is_final = entry.shutdown == LastShutdown::CleanStop && !entry.may_be_open && !entry.is_end_doubtful;
-    match entry.end.zip(entry.bytes).filter(|_| is_final) {
+    // The end of a log that was not closed can change in a crash. An inexact end is read again after a restart.
+    let is_final = entry.shutdown == LastShutdown::CleanStop && !entry.may_be_open;
+    match entry.end.and_then(EndEstimate::if_exact).zip(entry.bytes).filter(|_| is_final) {
         Some((end, bytes)) => writeln!(text, " {}/{}/{bytes}", end.epoch, end.offset),
         None => writeln!(text, " -"),
     }
@@ -123,7 +123,8 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
         entry.origin = Some(origin.parse().ok()?);
     }
     if let [epoch, offset, bytes] = end.split('/').collect::<Vec<_>>()[..] {
-        entry.end = Some(LogEnd { epoch: LeaderEpoch(epoch.parse().ok()?), offset: Offset(offset.parse().ok()?) });
+        let end = LogEnd { epoch: LeaderEpoch(epoch.parse().ok()?), offset: Offset(offset.parse().ok()?) };
+        entry.end = Some(EndEstimate::exactly(end));
         entry.bytes = Some(bytes.parse().ok()?);
     }
     Some(entry)
@@ -143,7 +144,7 @@ mod tests {
             offsets: SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() },
             shutdown: LastShutdown::CleanStop,
             origin: Some(BootstrapId(Uuid([1; 16]))),
-            end: Some(LogEnd { epoch: LeaderEpoch(-1), offset: Offset(8) }),
+            end: Some(EndEstimate::exactly(LogEnd { epoch: LeaderEpoch(-1), offset: Offset(8) })),
             bytes: Some(100),
             ..open.clone()
         };
@@ -151,6 +152,10 @@ mod tests {
         let (parsed_run, entries) = parse(Path::new("f"), text.as_bytes(), 0).unwrap();
         assert_eq!(encode(&parsed_run, entries.iter()), text);
         assert_eq!((entries[1].offsets, entries[1].end), (kept.offsets, kept.end));
+
+        let inexact = Entry { end: kept.end.map(|end| EndEstimate { at_least: LogEnd::EMPTY, ..end }), ..kept };
+        let (_, entries) = parse(Path::new("f"), encode(&run, [&inexact].into_iter()).as_bytes(), 0).unwrap();
+        assert_eq!(entries[0].end, None, "a restart must not make an end exact");
 
         for position in 0..text.len() {
             let mut flipped = text.clone().into_bytes();

@@ -129,7 +129,6 @@ impl LogDirs {
             (entry.user, entry.shutdown) = (User::Replica(Arc::clone(&partition)), LastShutdown::Crash);
             (entry.is_damaged, entry.is_superseded) = (false, false);
             (entry.end, entry.bytes, entry.unsaved_tail_bytes) = (None, None, None);
-            entry.is_end_doubtful = false;
             if ends.end < entry.offsets.high_watermark {
                 entry.distrust(LogState::Truncated);
             }
@@ -294,7 +293,7 @@ impl LogDirs {
         let mut replaced_bytes = None;
         for (_, entry) in catalog.of((request.topic.id, request.index)) {
             let dir = &self.dirs[entry.disk];
-            let is_empty = entry.end.is_some_and(|end| end.offset == Offset(0)) && !entry.is_end_doubtful;
+            let is_empty = entry.end.is_some_and(|end| end.is_certainly_empty());
             match self.info_of(entry).access {
                 // The size of a log on a disk that failed before this start is unknown, so it might fill another disk.
                 Access::Unreadable if !request.may_rebuild || entry.bytes.is_none() => {

@@ -13,7 +13,7 @@ use super::catalog::{CopyId, DiskIndex, Entry, SavedOffsets, User};
 use crate::base::ids::LogState;
 use crate::broker::storage::relocation_state::MoveError;
 use crate::log::copy::MAX_LOG_MOVE_STEP_BYTES;
-use crate::log::{LogCopy, LogError};
+use crate::log::{EndEstimate, LogCopy, LogError};
 use crate::partition::{Partition, PartitionError};
 
 /// A move in progress. It must be ended with [`LogDirs::finish_move`].
@@ -99,7 +99,7 @@ impl LogDirs {
         }
         copy.step(&files, MAX_LOG_MOVE_STEP_BYTES)?;
         partition.switch_log(copy, (offsets.log_start, offsets.recovery_point), || {
-            let end = partition.end_with_epoch();
+            let end = EndEstimate::exactly(partition.end_with_epoch());
             let mut catalog = self.catalog();
             let source = catalog.used_by(partition).map(|(id, entry)| (id, entry.state));
             // Without a source, the replica has just been released. Both copies are then equal, and either will do.

@@ -301,9 +301,8 @@ impl LogDirs {
             let inspect =
                 || Ok::<_, LogError>((files.inspect(&path, entry.offsets.recovery_point)?, files.size_of(&path)?));
             match inspect() {
-                Ok((found, bytes)) => self.catalog().update(id, |it| {
-                    it.end = Some(found.end);
-                    it.is_end_doubtful = found.is_doubtful;
+                Ok((end, bytes)) => self.catalog().update(id, |it| {
+                    it.end = Some(end);
                     it.bytes = Some(bytes);
                 }),
                 Err(error) => warn!(event = "partition.unreadable", %error, "failed to read a log that is not open"),
@@ -351,7 +350,7 @@ impl LogDirs {
                 (stray.name, stray.bytes) = (entry.name.to_string(), stray.bytes + bytes);
                 // An unreadable copy counts as empty, so that it is reported but not preferred as leader.
                 let end = stray.partitions.entry(index).or_insert(LogEnd::EMPTY);
-                *end = entry.end.unwrap_or(LogEnd::EMPTY).max(*end);
+                *end = entry.end.map_or(LogEnd::EMPTY, |end| end.likely).max(*end);
             }
         }
         drop(catalog);
