@@ -15,7 +15,7 @@ use crate::kafka_api::WireClient;
 use crate::kafka_api::wire::batch;
 use crate::process::{eventually, poll_until};
 
-const CLUSTER_ID: &str = "dohle.cluster.id=4L6g3nShT-eMCtK--X86sw";
+pub const CLUSTER_ID: &str = "dohle.cluster.id=4L6g3nShT-eMCtK--X86sw";
 const RECORDS: i64 = 20;
 
 /// Creates a topic with one partition on three nodes, and appends [`RECORDS`] records to it.
@@ -97,15 +97,19 @@ fn a_wiped_sole_seed_stops_when_its_former_cluster_returns() {
     assert_eq!(end_offset(&cluster, "orders"), RECORDS);
 }
 
+/// Deletes the metadata and the identity of a stopped node, and leaves its logs.
+pub fn delete_metadata(cluster: &Cluster, id: usize) {
+    let directory = cluster.data_directory(id);
+    fs::remove_dir_all(directory.join("metadata")).unwrap();
+    ["node.toml", "session.toml", "hard_state"].iter().for_each(|it| fs::remove_file(directory.join(it)).unwrap());
+}
+
 #[test]
 fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
     let mut cluster = Cluster::start(3, &[CLUSTER_ID]);
     ["orders", "scratch"].iter().for_each(|topic| create_and_fill(&cluster, topic));
     (1..=3).for_each(|id| cluster.kill(id));
-    for directory in (1..=3).map(|id| cluster.data_directory(id)) {
-        fs::remove_dir_all(directory.join("metadata")).unwrap();
-        ["node.toml", "session.toml", "hard_state"].iter().for_each(|it| fs::remove_file(directory.join(it)).unwrap());
-    }
+    (1..=3).for_each(|id| delete_metadata(&cluster, id));
     (1..=3).for_each(|id| cluster.launch(id));
     let strays = |count| {
         let has_count = |strays: &Value| strays.as_array().is_some_and(|strays| strays.len() == count);

@@ -253,7 +253,7 @@ impl Cluster {
         command.args(["server", "--log", "json", "--listen", &node.kafka]);
         command.args(["--peer-listen", &node.peer, "--admin-listen", &node.admin]);
         command.arg("--data-dir").arg(&directory);
-        if self.nodes.len() > 1 {
+        if self.nodes.len() > 1 || self.only_seed.is_some() {
             command.args(["--seeds", &seeds.join(",")]);
         }
         // With the default, every test of a classic group would wait three seconds for its first rebalance.

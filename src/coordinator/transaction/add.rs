@@ -50,7 +50,7 @@ impl TxnCoordinatorShard {
         for (topic, results) in request.topics.iter().zip(&mut result.topic_results) {
             for partition in &mut results.results_by_partition {
                 let id = (TopicId(topic.topic_id), PartitionIndex(partition.partition_index));
-                let last_marker = self.last_markers.get(env, producer.id, id);
+                let last_marker = self.last_markers.get(producer.id, id);
                 (partition.last_marker_epoch, partition.last_marker_end) = LogEnd::to_fields(last_marker);
             }
         }
@@ -119,8 +119,11 @@ impl TxnCoordinatorShard {
             return Err(ErrorCode::ConcurrentTransactions);
         }
 
+        self.translate_last_markers(env, id, &partitions).map_err(AppendError::code)?;
+
         // Partitions that were already added need no new record. The response still waits until the record that added
         // them is committed.
+        let txn = self.get(id)?;
         if txn.state == TxnState::Ongoing && partitions.is_subset(&txn.partitions) {
             return Ok(());
         }

@@ -107,7 +107,7 @@ fn send_deferred(env: &mut Env<'_>, id: &Text, entry: &mut TxnEntry, last_marker
     for (decision, partitions) in by_decision {
         let marker = decision.marker(env.coordinator_epoch);
         let after = Some(entry.written_at);
-        let previous = last_markers.find_all(env, marker.producer, &partitions);
+        let previous = last_markers.find_all(marker.producer, &partitions);
         env.markers.push(MarkerRequest { transactional_id: id.clone(), marker, partitions, previous, after });
     }
 }

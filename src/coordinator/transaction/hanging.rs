@@ -49,7 +49,7 @@ impl TxnCoordinatorShard {
             let owner = self.by_producer.get(&txn.producer.id).and_then(|id| self.by_id.get_key_value(id));
             // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
             let owner = owner.filter(|(_, entry)| entry.transaction.producer.epoch >= txn.producer.epoch);
-            let last_marker = self.last_markers.get(env, txn.producer.id, txn.partition);
+            let last_marker = self.last_markers.get(txn.producer.id, txn.partition);
             let has_lost_marker = txn.end.zip(last_marker).is_some_and(|(end, marker)| end < marker);
             verdicts.push(match owner {
                 None => Verdict::Unknown,

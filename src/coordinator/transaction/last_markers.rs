@@ -13,46 +13,53 @@ use std::collections::BTreeMap;
 
 use super::env::Env;
 use super::metadata::{PartitionId, TxnMetadata};
-use crate::base::ids::{BootstrapId, LogEnd, ProducerId};
+use crate::base::ids::{BootstrapId, LogEnd, Offset, ProducerId};
 
 /// A producer, and a partition that it has written to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct MarkerKey {
-    /// Positions are comparable only within one bootstrap of the cluster. After another one, an outdated copy of the
-    /// partition may be adopted, and reuse leader epochs.
-    pub bootstrap: BootstrapId,
     pub producer: ProducerId,
     pub partition: PartitionId,
 }
 
-impl MarkerKey {
-    pub fn new(env: &Env<'_>, producer: ProducerId, partition: PartitionId) -> Self {
-        Self { bootstrap: env.bootstrap, producer, partition }
-    }
+/// The end of a partition's log just after a producer's last marker.
+#[derive(Clone, Copy)]
+pub(super) struct MarkerPosition {
+    /// The bootstrap of the cluster whose leader epochs `end` refers to.
+    pub bootstrap: BootstrapId,
+    pub end: LogEnd,
 }
 
-/// The end of a partition's log just after a producer's last marker.
 #[derive(Default)]
-pub(super) struct LastMarkers(pub BTreeMap<MarkerKey, LogEnd>);
+pub(super) struct LastMarkers(pub BTreeMap<MarkerKey, MarkerPosition>);
 
 impl LastMarkers {
-    pub fn get(&self, env: &Env<'_>, producer: ProducerId, partition: PartitionId) -> Option<LogEnd> {
-        self.0.get(&MarkerKey::new(env, producer, partition)).copied()
+    pub fn get(&self, producer: ProducerId, partition: PartitionId) -> Option<LogEnd> {
+        self.0.get(&MarkerKey { producer, partition }).map(|position| position.end)
     }
 
     /// Returns the known positions of a producer's last markers in these partitions.
-    pub fn find_all(
-        &self,
-        env: &Env<'_>,
-        producer: ProducerId,
-        partitions: &[PartitionId],
-    ) -> BTreeMap<PartitionId, LogEnd> {
-        partitions.iter().filter_map(|partition| Some((*partition, self.get(env, producer, *partition)?))).collect()
+    pub fn find_all(&self, producer: ProducerId, partitions: &[PartitionId]) -> BTreeMap<PartitionId, LogEnd> {
+        partitions.iter().filter_map(|partition| Some((*partition, self.get(producer, *partition)?))).collect()
     }
 
     /// Returns the positions to write with the record of `txn`: those of the markers that it no longer asks for.
-    pub fn find_settled(&self, txn: &TxnMetadata) -> Vec<(MarkerKey, LogEnd)> {
+    pub fn find_settled(&self, txn: &TxnMetadata) -> Vec<(MarkerKey, MarkerPosition)> {
         let is_settled = |key: &MarkerKey| txn.decision().is_none() && !txn.has_deferred_marker(key.partition);
-        self.0.iter().filter(|(key, _)| is_settled(key)).map(|(key, end)| (*key, *end)).collect()
+        self.0.iter().filter(|(key, _)| is_settled(key)).map(|(key, position)| (*key, *position)).collect()
+    }
+
+    /// Returns the replacement for a position that dates from another bootstrap of the cluster. It must be stored
+    /// before the producer writes to the partition again.
+    ///
+    /// An adopted log may have lost the marker's leader epoch, and then uses that epoch a second time. New batches
+    /// could therefore seem to precede the marker. An adoption counts as an unclean election, so the start of the last
+    /// unclean epoch lies after all of the producer's old batches and before all of its new ones.
+    pub fn translate(&self, env: &Env<'_>, key: MarkerKey) -> Option<MarkerPosition> {
+        let old = self.0.get(&key).filter(|position| position.bootstrap != env.bootstrap)?;
+        let (topic, index) = key.partition;
+        let state = env.image.topics().get(topic)?.partition(index)?.state;
+        let epoch_start = LogEnd { epoch: state.unclean_epoch.unwrap_or_default(), offset: Offset(0) };
+        Some(MarkerPosition { bootstrap: env.bootstrap, end: old.end.min(epoch_start) })
     }
 }

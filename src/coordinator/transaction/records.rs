@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::last_markers::MarkerKey;
+use super::last_markers::{MarkerKey, MarkerPosition};
 use super::metadata::{Decision, DeferredMarkers, ProducerIdAndEpoch, TxnMetadata, TxnPartition, TxnState};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BootstrapId, LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
@@ -23,20 +23,29 @@ pub(crate) fn to_record(id: &Text, transaction: Option<&TxnMetadata>) -> Transac
 }
 
 /// Builds the record for the position of a producer's last marker in a partition, or a tombstone if none is given.
-pub(super) fn to_last_marker_record(key: MarkerKey, end: Option<LogEnd>) -> TransactionRecord {
-    let MarkerKey { bootstrap, producer, partition: (topic, index) } = key;
-    let key =
-        LastMarkerKey { bootstrap_id: bootstrap.0, producer_id: producer.0, topic_id: topic.0, partition: index.0 };
-    let to_value =
-        |end: LogEnd| LastMarkerValue { leader_epoch: end.epoch.0, end_offset: end.offset.0, ..Default::default() };
-    TransactionRecord::LastMarker(key, end.map(to_value))
+pub(super) fn to_last_marker_record(key: MarkerKey, position: Option<MarkerPosition>) -> TransactionRecord {
+    let MarkerKey { producer, partition: (topic, index) } = key;
+    let key = LastMarkerKey { producer_id: producer.0, topic_id: topic.0, partition: index.0 };
+    let value = position.map(|MarkerPosition { bootstrap, end }| LastMarkerValue {
+        bootstrap_id: bootstrap.0,
+        leader_epoch: end.epoch.0,
+        end_offset: end.offset.0,
+        ..Default::default()
+    });
+    TransactionRecord::LastMarker(key, value)
 }
 
 /// The inverse of [`to_last_marker_record`].
-pub(super) fn from_last_marker(key: &LastMarkerKey, value: Option<LastMarkerValue>) -> (MarkerKey, Option<LogEnd>) {
+pub(super) fn from_last_marker(
+    key: &LastMarkerKey,
+    value: Option<LastMarkerValue>,
+) -> (MarkerKey, Option<MarkerPosition>) {
     let partition = (TopicId(key.topic_id), PartitionIndex(key.partition));
-    let end = value.and_then(|value| LogEnd::from_fields(value.leader_epoch, value.end_offset));
-    (MarkerKey { bootstrap: BootstrapId(key.bootstrap_id), producer: ProducerId(key.producer_id), partition }, end)
+    let position = value.and_then(|value| {
+        let end = LogEnd::from_fields(value.leader_epoch, value.end_offset)?;
+        Some(MarkerPosition { bootstrap: BootstrapId(value.bootstrap_id), end })
+    });
+    (MarkerKey { producer: ProducerId(key.producer_id), partition }, position)
 }
 
 fn to_value(txn: &TxnMetadata) -> TransactionLogValue {

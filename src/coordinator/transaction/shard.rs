@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::deferred::{DeferredProgress, is_present};
 use super::dispatch::PendingRequest;
 use super::env::{Env, MarkerRequest};
-use super::last_markers::{LastMarkers, MarkerKey};
+use super::last_markers::{LastMarkers, MarkerKey, MarkerPosition};
 use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata, TxnPartition, TxnState};
 use super::records::{self, TransactionRecord};
 use crate::base::clock::WallMillis;
@@ -84,7 +84,7 @@ impl TxnCoordinatorShard {
             }
             Some(TransactionRecord::LastMarker(key, value)) => {
                 match records::from_last_marker(&key, value) {
-                    (key, Some(end)) => self.last_markers.0.insert(key, end),
+                    (key, Some(position)) => self.last_markers.0.insert(key, position),
                     (key, None) => self.last_markers.0.remove(&key),
                 };
             }
@@ -186,16 +186,16 @@ impl TxnCoordinatorShard {
     /// Appends a transactional ID's record whatever its size, in one batch with the positions of its settled markers.
     fn append_unlimited(&mut self, env: &mut Env<'_>, id: &Text, txn: &TxnMetadata) -> Result<Offset, AppendError> {
         let settled = self.by_id.get(id).map(|entry| entry.unsaved_markers.find_settled(txn)).unwrap_or_default();
-        let positions = settled.iter().map(|(key, end)| records::to_last_marker_record(*key, Some(*end)));
+        let positions = settled.iter().map(|(key, position)| records::to_last_marker_record(*key, Some(*position)));
         let batch = positions.chain([records::to_record(id, Some(txn))]);
         let mut writer = Writer::for_values(2 * (settled.len() + 1));
         let encoded = batch.map(|record| LogRecord::from_encoded(record.encode(&mut writer)));
         let offset = env.log.append_unlimited(encoded.collect::<Result<_, _>>()?)?;
 
         if let Some(entry) = self.by_id.get_mut(id) {
-            for (key, end) in settled {
+            for (key, position) in settled {
                 entry.unsaved_markers.0.remove(&key);
-                self.last_markers.0.insert(key, end);
+                self.last_markers.0.insert(key, position);
             }
         }
         Ok(offset)
@@ -265,7 +265,7 @@ impl TxnCoordinatorShard {
                 entry.due = Some(env.now); // a log written by Kafka can hold a Prepare record with no partitions
             } else {
                 let partitions: Vec<PartitionId> = entry.pending_markers.iter().copied().collect();
-                let previous = self.last_markers.find_all(env, decision.producer.id, &partitions);
+                let previous = self.last_markers.find_all(decision.producer.id, &partitions);
                 env.markers.push(MarkerRequest {
                     transactional_id: id.clone(),
                     marker: decision.marker(env.coordinator_epoch),
@@ -291,8 +291,28 @@ impl TxnCoordinatorShard {
         let needs_position = !marker.is_commit || marker.version < TXN_VERSION_2;
         let Some(entry) = self.by_id.get_mut(id).filter(|_| needs_position) else { return };
         for (partition, end) in ends {
-            entry.unsaved_markers.0.insert(MarkerKey::new(env, marker.producer, *partition), *end);
+            let key = MarkerKey { producer: marker.producer, partition: *partition };
+            entry.unsaved_markers.0.insert(key, MarkerPosition { bootstrap: env.bootstrap, end: *end });
         }
+    }
+
+    /// Stores the replacements for those of a producer's marker positions that date from another bootstrap.
+    pub(super) fn translate_last_markers(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        partitions: &BTreeSet<TxnPartition>,
+    ) -> Result<(), AppendError> {
+        let Some(entry) = self.by_id.get_mut(id) else { return Ok(()) };
+        let producer = entry.transaction.producer.id;
+        let keys = partitions.iter().map(|partition| MarkerKey { producer, partition: partition.id() });
+        let translated: Vec<_> = keys.filter_map(|key| Some((key, self.last_markers.translate(env, key)?))).collect();
+        if translated.is_empty() {
+            return Ok(());
+        }
+        entry.unsaved_markers.0.extend(translated);
+        let unchanged = entry.transaction.clone();
+        self.rewrite(env, id, unchanged).map(drop)
     }
 
     /// Records that a marker of a [`MarkerRequest`] was committed in the partitions `written`, and that the partitions
@@ -368,11 +388,11 @@ impl TxnCoordinatorShard {
         let _ = write_in_chunks(&expired, delete); // a failed append is retried at the next check
     }
 
-    /// Deletes the marker positions of earlier bootstraps, of expired producers and of purged topics.
+    /// Deletes the marker positions of expired producers and of purged topics.
     fn expire_last_markers(&mut self, env: &mut Env<'_>) {
-        let is_obsolete = |MarkerKey { bootstrap, producer, partition: (topic, _) }: &MarkerKey| {
+        let is_obsolete = |MarkerKey { producer, partition: (topic, _) }: &MarkerKey| {
             let is_purged = env.image.topics().was_deleted(*topic);
-            *bootstrap != env.bootstrap || !self.by_producer.contains_key(producer) || is_purged
+            !self.by_producer.contains_key(producer) || is_purged
         };
         let obsolete: Vec<MarkerKey> = self.last_markers.0.keys().copied().filter(is_obsolete).collect();
 

@@ -18,6 +18,7 @@ use serde_json::Value;
 
 use super::create_topic;
 use super::transactions::{begin_with, produce_numbers, read_committed_through, send, txn_producer};
+use crate::accidents::{CLUSTER_ID, delete_metadata};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::wire::{WireClient, now, produce_request};
@@ -87,6 +88,35 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_in_the_same_
         assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), expected);
         cluster.wait_for_event(1, "transaction.presumed_aborted");
     }
+}
+
+#[test]
+fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_after_a_new_bootstrap() {
+    let mut cluster = Cluster::start(1, &[CLUSTER_ID, "auto.create.topics.enable=false"]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let producer = begin_with(&cluster.client(), "billing", TOPIC, "aborted");
+    let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
+    let without_marker = fs::read(&segment).unwrap();
+    producer.abort_transaction(TIMEOUT).unwrap();
+    wait_for_state(&cluster, "billing", "CompleteAbort");
+
+    cluster.kill(1);
+    fs::write(segment, without_marker).unwrap();
+    delete_metadata(&cluster, 1);
+    cluster.set_only_seed(1);
+    cluster.restart(1);
+    let has_both = |strays: &Value| strays[1]["topic_id"].is_string();
+    let strays = poll_until("the strays are reported", || json_at(cluster.admin(1), "stray list"), has_both);
+    for stray in strays.as_array().unwrap() {
+        json(&cluster, 1, &format!("stray adopt {}", stray["topic_id"].as_str().unwrap()));
+    }
+
+    // The producer may have been told that its topic does not exist.
+    producer.client().fetch_metadata(Some(TOPIC), TIMEOUT).unwrap();
+    producer.begin_transaction().unwrap();
+    send(&producer, TOPIC, "committed").unwrap();
+    producer.commit_transaction(TIMEOUT).unwrap();
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
 }
 
 #[test]

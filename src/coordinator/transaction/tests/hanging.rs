@@ -4,6 +4,7 @@ use super::harness::*;
 use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, Offset, PartitionIndex, Uuid};
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, Verdict};
+use crate::metadata::MetadataRecord;
 
 /// Checks a transaction in a partition of `orders`, and describes the verdict.
 fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index: i32) -> String {
@@ -119,16 +120,38 @@ fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions(
     shard.fail_over();
     assert_eq!(shard.markers[0].previous, [(partition, at(1, 10))].into());
 
-    // In a cluster that was bootstrapped again, the partition may have reused its leader epochs.
-    let original = std::mem::replace(&mut shard.bootstrap, BootstrapId(Uuid([7; 16])));
-    shard.fail_over();
-    assert_eq!(check(&mut shard, open(at(1, 9))), "Pending");
-
-    shard.bootstrap = original;
     shard.write_markers();
     shard.advance(8 * DAY);
     shard.fail_over();
     assert!(shard.transactions.last_markers.0.is_empty(), "the positions should expire with their producer");
+}
+
+#[test]
+fn a_marker_from_another_bootstrap_precedes_new_batches_even_if_its_epoch_is_reused() {
+    let mut shard = TestShard::new();
+    let producer = shard.new_producer();
+    let partition = (ORDERS, PartitionIndex(0));
+    let at = |epoch, offset| LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) };
+    shard.send_add(3, ID, producer, &[0], false);
+    shard.send_end(3, ID, producer, false);
+    store_marker(&mut shard, at(7, 10));
+    shard.write_markers();
+
+    // A log that ends in epoch 3 is adopted. The position must not follow the later unclean election.
+    shard.bootstrap = BootstrapId(Uuid([7; 16]));
+    for unclean_epoch in [4, 5] {
+        let mut elected = shard.image.topics().get(ORDERS).unwrap().partition(PartitionIndex(0)).unwrap().clone();
+        elected.state.partition_epoch = elected.state.partition_epoch.next();
+        elected.state.unclean_epoch = Some(LeaderEpoch(unclean_epoch));
+        let partitions = vec![(PartitionIndex(0), elected)];
+        shard.image.apply(shard.image.applied(), &MetadataRecord::PartitionsReassigned { topic: ORDERS, partitions });
+        shard.send_add(3, ID, producer, &[0], false);
+        shard.fail_over();
+
+        let open = |end| OpenTransaction { partition, producer, end: Some(end) };
+        assert_eq!(check(&mut shard, open(at(3, 5))), "abort in epoch 0");
+        assert_eq!(check(&mut shard, open(at(4, 7))), "Pending");
+    }
 }
 
 #[test]

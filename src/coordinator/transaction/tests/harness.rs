@@ -43,7 +43,7 @@ pub(crate) struct TestShard {
     /// The markers that the coordinator has requested and the test has not yet written.
     pub markers: Vec<MarkerRequest>,
     last_id: i64,
-    image: Image,
+    pub image: Image,
     settings: TransactionSettings,
     last_request: u64,
     replies: BTreeMap<RequestId, DelayedTxnReply>,
