@@ -44,9 +44,12 @@ pub const TRANSACTION_STATE: InternalTopic = InternalTopic {
     segment_bytes: key!("transaction.state.log.segment.bytes"),
     min_isr: Some(key!("transaction.state.log.min.isr")),
     // Unclean elections are disabled: a stale leader could miss a transaction's outcome and commit only part of it.
+    // A power loss must not undo an outcome either. A coordinator that forgot the end of a transaction could send a
+    // commit marker for records that their producer has aborted, and no partition could tell.
     configs: &[
         ("cleanup.policy", "compact"),
         ("compression.type", "producer"),
+        ("durability", "fsync"),
         ("unclean.leader.election.enable", "false"),
     ],
 };
@@ -59,6 +62,11 @@ pub const SHARE_GROUP_STATE: InternalTopic = InternalTopic {
     segment_bytes: key!("share.coordinator.state.topic.segment.bytes"),
     min_isr: Some(key!("share.coordinator.state.topic.min.isr")),
     // After an unclean election, accepted records would be delivered again.
+    configs: &[
+        ("cleanup.policy", "compact"),
+        ("compression.type", "producer"),
+        ("unclean.leader.election.enable", "false"),
+    ],
     ..TRANSACTION_STATE
 };
 

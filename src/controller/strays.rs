@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
+use crate::config::internal_topics::InternalTopic;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
@@ -98,7 +99,8 @@ fn create_topic(draft: &mut Draft<'_>, request: &AdoptStrays, name: String) -> R
     topics::check_new_name(draft, &name)?;
     let mut configs: BTreeMap<&str, &str> = UNLIMITED_RETENTION.into();
     if draft.image().is_internal_topic(&name) {
-        configs.insert("cleanup.policy", "compact");
+        let internal = InternalTopic::ALL.into_iter().filter(|internal| internal.name == name);
+        configs.extend(internal.flat_map(|internal| internal.configs).copied());
     }
     configs.extend(request.configs.iter().map(|(key, value)| (key.as_str(), value.as_str())));
 

@@ -157,6 +157,7 @@ fn check_config(_: &ConfigScope, key: &str, value: &str) -> Result<(), HintedErr
         | "retention.ms"
         | "retention.bytes"
         | "cleanup.policy"
+        | "compression.type"
         | "durability"
         | "dohle.topic.delete.grace.ms"
         | "dohle.value.schema.validation"
