@@ -575,6 +575,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         Mutant::UnknownTopicDeleted
         | Mutant::BootstrapIdOmitted
         | Mutant::LastLeaderElected
+        | Mutant::JoinBelowEpochStart
         | Mutant::MachineCrashUnnoticed
         | Mutant::FixedRaftTimeouts
         | Mutant::StaleProposal

@@ -3,6 +3,7 @@
 //! A seed selects a scenario and its details: the cluster size, the victims, and the order in which nodes return.
 //! Every scenario ends by reading back each acknowledged record.
 
+mod lost_writes;
 pub mod test_cluster;
 
 use std::sync::Arc;
@@ -34,7 +35,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 15] = [
+const SCENARIOS: [(&str, Scenario); 17] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -50,6 +51,8 @@ const SCENARIOS: [(&str, Scenario); 15] = [
     ("a wiped voter returns over a slow link", wiped_voter_returns_over_a_slow_link),
     ("the controller dies while syncs take two seconds", controller_dies_while_syncs_take_two_seconds),
     ("a replaced controller is elected again", replaced_controller_is_elected_again),
+    ("a follower loses records during a failover", lost_writes::follower_loses_records_during_a_failover),
+    ("the power fails after an abort", lost_writes::power_fails_after_an_abort),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.
@@ -62,7 +65,9 @@ pub fn run(seed: u64, trace: Trace) -> Report {
     let (name, scenario) = SCENARIOS[((seed - 1) % COUNT) as usize];
     let outcome = scenario(&mut cluster).and_then(|()| cluster.verify());
     let mut violations = Vec::from_iter(outcome.err().map(|reason| format!("{name}: {reason}")));
-    violations.extend(errors.take().into_iter().map(|(source, message)| format!("{source} logged: {message}")));
+    let mut errors = errors.take();
+    errors.retain(|(_, message)| cluster.expected_error.is_none_or(|event| !message.contains(event)));
+    violations.extend(errors.into_iter().map(|(source, message)| format!("{source} logged: {message}")));
     Report { stats: [("acknowledged".to_owned(), cluster.written)].into(), violations }
 }
 

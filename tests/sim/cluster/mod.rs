@@ -37,7 +37,7 @@ mod replicas;
 mod restored_topic;
 mod schemas;
 mod security;
-mod transactions;
+pub mod transactions;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;

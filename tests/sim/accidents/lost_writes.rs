@@ -1,0 +1,114 @@
+//! Scenarios in which a machine loses unsynced writes at a moment that random faults almost never choose.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use dohle::base::ids::{Offset, PartitionIndex};
+use dohle::client::ClientError;
+use dohle::metadata::Image;
+use tokio::sync::watch;
+
+use super::test_cluster::{Outcome, TestCluster, VOTERS, partitions};
+use super::{PARTITIONS, TOPIC, fill_partition_on, topic_id};
+use crate::cluster::transactions::{Requester, TxnProducer, VERSION_1, fetch_committed};
+use crate::hosts::{NAMES, node_at};
+
+/// A new leader does not know which of its records are committed. A follower that has lost them must therefore copy
+/// them all before it rejoins the ISR, although it has already reached the leader's high watermark.
+pub fn follower_loses_records_during_a_failover(cluster: &mut TestCluster<'_>) -> Outcome {
+    let [leader, successor, follower] = [VOTERS, VOTERS + 1, VOTERS + 2];
+    cluster.size = VOTERS + 3;
+    cluster.min_insync_replicas = 2;
+    cluster.start_all(0..cluster.size)?;
+    cluster.wait_until_healthy()?;
+    fill_partition_on(cluster, &[leader, successor, follower], "replicated")?;
+    let short_log = cluster.copy(follower, &["log"]);
+
+    // The successor acknowledges the next records, but never hears that they are committed.
+    for index in [leader, follower] {
+        cluster.hosts.sim.set_link_latency(NAMES[index], NAMES[successor], Duration::from_millis(300));
+    }
+    cluster.write(TOPIC, 1)?;
+    cluster.hosts.sim.hold(NAMES[leader], NAMES[successor]);
+    cluster.hosts.kill(leader);
+    let has_failed_over = |image: &Image| partitions(image).all(|it| it.state.leader == Some(node_at(successor)));
+    cluster.wait_for("the successor leads", has_failed_over)?;
+
+    let is_in_isr = |image: &Image| partitions(image).all(|it| it.is_in(node_at(follower), it.state.isr));
+    cluster.hosts.kill(follower);
+    cluster.wait_for("the follower has left the ISR", |image| !is_in_isr(image))?;
+    cluster.restore(&short_log)?;
+    cluster.start(follower);
+    cluster.wait_for("the follower has rejoined the ISR", is_in_isr)?;
+
+    // The follower is now the only replica from which the acknowledged records can be read.
+    cluster.hosts.sim.hold(NAMES[follower], NAMES[successor]);
+    cluster.hosts.kill(successor);
+    cluster.wait_for("the successor is fenced", |image| !image.nodes().is_active(node_at(successor)))?;
+    cluster.start(leader);
+    cluster.write(TOPIC, 1)
+}
+
+/// The only machine loses power just after each abort of a producer that keeps its epoch, as librdkafka does. If the
+/// partition and the coordinator both forgot the abort, the producer's next commit would expose the aborted record.
+pub fn power_fails_after_an_abort(cluster: &mut TestCluster<'_>) -> Outcome {
+    /// A power loss keeps a random part of the unsynced writes, so one round may lose nothing.
+    const ROUNDS: usize = 6;
+    const PAYMENTS: &str = "payments";
+
+    cluster.size = 1;
+    cluster.seeds = "n1:9093";
+    cluster.expected_error = Some("transaction.presumed_aborted");
+    cluster.start(0);
+    cluster.wait_until_healthy()?;
+    cluster.create_topic(TOPIC, PARTITIONS, 1)?;
+    cluster.create_topic(PAYMENTS, 1, 1)?;
+    let id = topic_id(&cluster.image(), PAYMENTS)?;
+
+    let client = cluster.client();
+    let host = cluster.hosts.all[0].clone();
+    let (awaits_power_loss, mut changes) = watch::channel(false);
+    let signal = awaits_power_loss.clone();
+    let result = cluster.hosts.spawn(async move {
+        let record = |value: &'static str| [(Bytes::new(), Bytes::from(value))];
+        let mut producer = TxnProducer::init(&client, "billing".into(), VERSION_1, 60_000).await?;
+        for _ in 0..ROUNDS {
+            producer.produce(PAYMENTS, PartitionIndex(0), &record("aborted")).await?;
+            host.machine.disk.write_back();
+            producer.end(false).await?;
+            signal.send_replace(true);
+            changes.wait_for(|is_waiting| !is_waiting).await.expect("this task holds a sender");
+            producer.produce(PAYMENTS, PartitionIndex(0), &record("committed")).await?;
+            producer.end(true).await?;
+        }
+
+        let mut requester = Requester::new(&client);
+        let mut values = Vec::new();
+        let mut from = Offset(0);
+        while values.iter().filter(|value| *value == "committed").count() < ROUNDS {
+            let (records, next) = fetch_committed(&mut requester, PAYMENTS, id, from).await?;
+            values.extend(records.into_iter().filter_map(|record| record.value));
+            from = next;
+        }
+        Ok::<Vec<Bytes>, ClientError>(values)
+    });
+
+    loop {
+        let has_paused = || *awaits_power_loss.borrow() || result.borrow().is_some();
+        cluster.hosts.wait_until("the producer has aborted or finished", |_| has_paused())?;
+        match result.take() {
+            Some(Ok(values)) if values.iter().all(|value| value != "aborted") => return Ok(()),
+            Some(Ok(_)) => return Err("a read_committed consumer received an aborted record".to_owned()),
+            Some(Err(error)) => return Err(format!("the transactional client failed: {error}")),
+            None => {}
+        }
+
+        // The power fails either before or after the coordinator has completed the transaction.
+        cluster.hosts.advance(Duration::from_millis(*cluster.rng.pick(&[0, 200])))?;
+        cluster.hosts.kill(0);
+        cluster.hosts.all[0].machine.disk.crash_machine();
+        cluster.start(0);
+        cluster.wait_until_healthy()?;
+        awaits_power_loss.send_replace(false);
+    }
+}
