@@ -100,6 +100,8 @@ pub enum NotLeaderReason {
     Removed,
     #[error("the batch is out of order: the producer must first retry an earlier batch")]
     OutOfOrder,
+    #[error("the batch's transaction has not been verified in the current leader epoch")]
+    OutdatedVerification,
 }
 
 impl From<LogError> for PartitionError {

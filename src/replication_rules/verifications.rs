@@ -83,6 +83,15 @@ impl Verifications {
         }
     }
 
+    /// Withdraws all confirmations, including those that have been requested and have yet to arrive.
+    pub fn invalidate_all(&mut self) {
+        for entry in &mut self.entries {
+            self.count += 1;
+            entry.guard.number = self.count;
+            entry.is_confirmed = false;
+        }
+    }
+
     pub fn is_confirmed(&self, producer: ProducerId, epoch: ProducerEpoch) -> bool {
         self.find(producer, epoch).is_some_and(|entry| entry.is_confirmed)
     }

@@ -137,6 +137,11 @@ impl Transactions<'_> {
             && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, previous))
         {
             Box::pin(self.end_earlier(partition, open, &marker)).await?;
+
+            // If this replica has followed another leader since, a truncation may have reopened an older transaction.
+            if partition.require_leader()? != leader_epoch {
+                return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Resigned });
+            }
         }
 
         if *partition.name == *CONSUMER_OFFSETS.name {

@@ -79,9 +79,11 @@ impl Transactions<'_> {
                 break;
             }
             // An open transaction of an earlier leader may have ended since. A batch must never join it unchecked.
-            let has_open =
-                unverified.iter().any(|(partition, ..)| partition.open_transaction(claim.producer).is_some());
-            let must_verify = must_verify || has_open;
+            // After a loss of records, the coordinator may also have to update the position of the last marker.
+            let is_at_risk = |partition: &Partition| {
+                partition.open_transaction(claim.producer).is_some() || partition.may_have_lost_records()
+            };
+            let must_verify = must_verify || unverified.iter().any(|(partition, ..)| is_at_risk(partition));
             let request = claim.to_request(unverified.iter().map(|(partition, ..)| partition));
             let result = if must_verify { self.query_coordinator(request).await } else { None };
             let mut hanging = Vec::new();

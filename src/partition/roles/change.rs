@@ -229,6 +229,12 @@ impl PartitionInner {
         let core = follower.core.lead(me, assignment, self.settings.policy, now, &mut pending);
         self.role =
             Role::Leading(LeaderState { core, effects: pending, streams: Vec::new(), delete_waiters: Vec::new() });
+
+        // A follower verifies batches too, so that it can append them as soon as it is elected. It relies on seeing the
+        // marker if their transaction ends in the meantime, but an unclean election can lose that marker.
+        if self.may_have_lost_records() {
+            self.verifications.invalidate_all();
+        }
         Ok(())
     }
 

@@ -21,7 +21,7 @@ use crate::log::{ProducerEntry, ProducerVisitor};
 use crate::partition::effects::PostUnlock;
 use crate::partition::limits::MAX_PRODUCERS_PER_PARTITION;
 use crate::partition::state::{Partition, PartitionInner, Role};
-use crate::partition::{Moment, PartitionError};
+use crate::partition::{Moment, NotLeaderReason, PartitionError};
 use crate::record::{AbortedTransaction, Batch, BatchHeader, EndTxnMarker, NO_SEQUENCE, TransactionMarker};
 use crate::replication_rules::leader::Acks;
 use crate::replication_rules::producers::{
@@ -94,8 +94,7 @@ impl Partition {
         first: Option<Sequence>,
     ) -> Option<VerificationGuard> {
         let mut state = self.lock();
-        let open = state.producers.open_transaction(producer);
-        if open.is_some_and(|open| open.epoch == epoch && state.is_in_own_epoch(open.last_offset)) {
+        if state.is_open_in_own_epoch(producer, epoch) {
             return None;
         }
         state.verifications.start(producer, epoch, first)
@@ -122,6 +121,11 @@ impl Partition {
     /// Returns whether this replica is the leader, and appended the batch at `offset` in its current leader epoch.
     pub(crate) fn is_in_own_epoch(&self, offset: Offset) -> bool {
         self.lock().is_in_own_epoch(offset)
+    }
+
+    /// Returns whether this replica leads a partition that has ever had an unclean election.
+    pub(crate) fn may_have_lost_records(&self) -> bool {
+        self.lock().may_have_lost_records()
     }
 
     /// Returns the end of a transaction's last batch, if this replica leads and may have lost what followed that batch.
@@ -159,6 +163,16 @@ impl Partition {
 }
 
 impl PartitionInner {
+    pub(in crate::partition) fn may_have_lost_records(&self) -> bool {
+        self.role.as_leader(None).is_ok_and(|leader| leader.may_have_lost_records_after(LogEnd::EMPTY.epoch))
+    }
+
+    /// Returns whether the producer has an open transaction in `epoch`, to which this leader has appended.
+    fn is_open_in_own_epoch(&self, producer: ProducerId, epoch: ProducerEpoch) -> bool {
+        let open = self.producers.open_transaction(producer);
+        open.is_some_and(|open| open.epoch == epoch && self.is_in_own_epoch(open.last_offset))
+    }
+
     fn is_in_own_epoch(&self, offset: Offset) -> bool {
         matches!(self.role, Role::Leading(_)) && self.log.epochs().last().is_some_and(|epoch| offset >= epoch.start)
     }
@@ -200,10 +214,17 @@ impl PartitionInner {
             let is_first = || batches[..index].iter().all(|earlier| earlier.stamp.is_none_or(|it| it.id != stamp.id));
             let opens =
                 |earlier: &BatchInfo| earlier.is_transactional && earlier.stamp.is_some_and(|it| it.id == stamp.id);
+            let is_confirmed = || self.verifications.is_confirmed(stamp.id, stamp.epoch);
+            let is_verified = || self.is_open_in_own_epoch(stamp.id, stamp.epoch) || is_confirmed();
             match batch.is_transactional {
+                // An election may have invalidated the confirmation. The batch's retry is verified again.
+                true if self.may_have_lost_records() && !is_verified() => {
+                    let reason = NotLeaderReason::OutdatedVerification;
+                    return Err(PartitionError::NotLeader { leader: self.leader_hint, reason });
+                }
                 // The lock was not held during verification, so a marker may have invalidated the confirmation since.
                 // The batch would then open a transaction that never ends.
-                true if !is_open && !self.verifications.is_confirmed(stamp.id, stamp.epoch) => {
+                true if !is_open && !is_confirmed() => {
                     return Err(PartitionError::UnknownTransaction);
                 }
                 true if !is_open && is_first() => self.check_first_sequence(&stamp)?,

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
 use dohle::log::{CleanerConfig, ReadLocation};
-use dohle::partition::{FetchSpec, Isolation, Partition, PartitionError, Watch, WatchQueue};
+use dohle::partition::{FetchSpec, Isolation, Partition, PartitionError, TargetRole, Watch, WatchQueue};
 use dohle::record::{Batch, BatchBuilder, TransactionMarker};
 use dohle::replication_rules::leader::Acks;
 use dohle::replication_rules::producers::Sequence;
 
 use super::cluster::{Cluster, batch, wait_until};
+use super::node::sole_leader;
 
 const ONE: ProducerId = ProducerId(1);
 const TWO: ProducerId = ProducerId(2);
@@ -116,6 +117,36 @@ fn read_committed_stops_at_the_first_open_transaction_and_lists_aborted_ones() {
     cluster.elect(0, 3, 2);
     cluster.broker(3).produce_committed(0, 1, 10);
     assert_eq!(read_committed(&cluster.broker(3).partition(0), 0), (14, vec![(2, 3, 7), (1, 9, 12)]));
+}
+
+#[test]
+fn after_an_unclean_election_only_the_leader_can_verify_that_a_transaction_is_still_open() {
+    // The batch begins or continues its transaction, and the coordinator responds before or after the election.
+    for (sequence, is_response_late) in [(0, false), (0, true), (2, false), (2, true)] {
+        let cluster = Cluster::new(1);
+        cluster.create(0);
+        cluster.elect(0, 1, 0);
+        let replica = cluster.broker(1).partition(0);
+        if sequence > 0 {
+            append(&replica, ONE, 0).unwrap();
+        }
+
+        replica.apply_role(&TargetRole::Wait).unwrap();
+        let guard = replica.begin_verification(ONE, EPOCH, None).expect("the replica does not lead");
+        if !is_response_late {
+            replica.mark_verified(guard);
+        }
+        let TargetRole::Lead(mut assignment) = sole_leader(2) else { unreachable!() };
+        assignment.unclean_epoch = Some(assignment.leader_epoch);
+        replica.apply_role(&TargetRole::Lead(assignment)).unwrap();
+        replica.mark_verified(guard);
+
+        let result = replica.produce(vec![txn_batch(ONE, EPOCH, sequence)], Acks::Leader).map(|produced| produced.base);
+        assert!(result.is_err_and(|error| error.code().is_retriable()), "the log may have lost a marker");
+        for sequence in [sequence, sequence + 2] {
+            assert_eq!(append(&replica, ONE, sequence), Ok(Offset(sequence.into())));
+        }
+    }
 }
 
 #[test]
