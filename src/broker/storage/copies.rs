@@ -151,7 +151,10 @@ fn is_left_by_move(copy: &CopyInfo, live: &CopyInfo) -> bool {
         let has_same_epochs = own.at_least.epoch == other.at_least.epoch && own.at_most.epoch == other.at_most.epoch;
         has_same_epochs && own.at_most.offset <= other.at_least.offset
     };
-    is_same_log && (copy.is_superseded || copy.end.zip(live.end).is_some_and(is_prefix))
+
+    // A detached copy may come from a history that has used the same epochs for other records.
+    let is_comparable = !copy.is_detached && !live.is_detached;
+    is_same_log && (copy.is_superseded || is_comparable && copy.end.zip(live.end).is_some_and(is_prefix))
 }
 
 /// Returns whether a copy may become the replica's log, which replication then truncates to match the leader's.

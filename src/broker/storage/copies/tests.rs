@@ -67,6 +67,7 @@ fn an_assigned_replica_uses_its_best_copy() {
         ("the only copy", &[intact(1, None)], &[LIVE]),
         ("a crash during a move", &[old, truncated(1, long)], &[Garbage, LIVE]),
         ("a finished move", &[CopyInfo { is_superseded: true, ..old }, open], &[Garbage, LIVE]),
+        ("a move in another cluster", &[detached(old), truncated(1, long)], &[Replaced, LIVE]),
         ("a move whose flush failed", &[old, open], &[Replaced, LIVE]),
         ("a move whose target was repaired", &[intact(1, short), truncated(1, long)], &[Garbage, LIVE]),
         ("a move whose source went on alone", &[intact(1, end(3, 5)), truncated(1, long)], &[LIVE, Replaced]),
