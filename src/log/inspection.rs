@@ -2,7 +2,7 @@
 //!
 //! The result decides which copy of a log is used, and whether another one may be deleted. No checksum covers a batch's
 //! length, base offset or leader epoch, and damage can look just like an incomplete write. The result therefore has
-//! bounds as well as a likely value. Copies are ranked by the likely value, but only the bounds can justify a deletion.
+//! bounds as well as a likely value. Copies are ranked by the likely value, and the bounds can prevent a deletion.
 
 use std::io;
 use std::path::Path;

@@ -128,7 +128,7 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
         *disposition = match copy.access {
             Access::Gone => Disposition::Garbage,
             _ if !is_candidate(copy) => Disposition::Kept,
-            _ if is_left_by_move(copy, live) => Disposition::Garbage,
+            _ if is_left_by_move(copy, live, partition) => Disposition::Garbage,
             _ => Disposition::Replaced,
         };
     }
@@ -144,17 +144,21 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
 }
 
 /// Returns whether a move has made `copy` and `live` from one log, and `live` has everything that `copy` has.
-fn is_left_by_move(copy: &CopyInfo, live: &CopyInfo) -> bool {
+fn is_left_by_move(copy: &CopyInfo, live: &CopyInfo, partition: &Partition) -> bool {
     let is_same_log = copy.generation == live.generation && copy.generation != Generation::UNKNOWN;
-    // Two logs that end in different epochs may have diverged, if one of them was unreadable for a while.
+
+    // Two logs that end in different epochs may have diverged, if one of them was unreadable for a while. An invalid
+    // tail that a crash can explain does not count, because a recovery would truncate it too.
     let is_prefix = |(own, other): (EndEstimate, EndEstimate)| {
-        let has_same_epochs = own.at_least.epoch == other.at_least.epoch && own.at_most.epoch == other.at_most.epoch;
-        has_same_epochs && own.at_most.offset <= other.at_least.offset
+        let is_same_epoch = own.likely.epoch == other.likely.epoch && own.at_most.epoch == own.likely.epoch;
+        is_same_epoch && own.likely.offset <= other.at_least.offset
     };
 
-    // A detached copy may come from a history that has used the same epochs for other records.
-    let is_comparable = !copy.is_detached && !live.is_detached;
-    is_same_log && (copy.is_superseded || is_comparable && copy.end.zip(live.end).is_some_and(is_prefix))
+    // A detached copy may come from a history that has used the same epochs for other records. And the ends say nothing
+    // about damage in older segments, which only another replica could repair.
+    let is_only_replica = partition.replicas.iter().any(|node| partition.is_only_copy(*node));
+    let do_ends_suffice = !copy.is_detached && !live.is_detached && !is_only_replica;
+    is_same_log && (copy.is_superseded || do_ends_suffice && copy.end.zip(live.end).is_some_and(is_prefix))
 }
 
 /// Returns whether a copy may become the replica's log, which replication then truncates to match the leader's.

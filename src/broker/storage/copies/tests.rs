@@ -17,7 +17,7 @@ type Case<'a> = (&'a str, &'a [CopyInfo], &'a [Disposition]);
 
 fn partition(unclean_epoch: Option<LeaderEpoch>) -> Partition {
     let state = PartitionState { leader_epoch: CURRENT_EPOCH, unclean_epoch, ..PartitionState::default() };
-    Partition { replicas: [NodeId(1)].into(), state }
+    Partition { replicas: [NodeId(1), NodeId(2)].into(), state }
 }
 
 fn generation(run: i64) -> Generation {
@@ -119,23 +119,31 @@ fn a_replica_that_has_moved_away_is_kept_if_it_may_have_other_records() {
 }
 
 #[test]
-fn only_the_bounds_of_an_end_are_a_reason_to_delete_a_copy() {
+fn a_copy_is_kept_if_damage_may_hide_records_that_only_it_has() {
     let or_more =
         |copy: CopyInfo, at_most| CopyInfo { end: copy.end.map(|end| EndEstimate { at_most, ..end }), ..copy };
     let or_less =
         |copy: CopyInfo, at_least| CopyInfo { end: copy.end.map(|end| EndEstimate { at_least, ..end }), ..copy };
     let short = intact(1, end(2, 10));
     let long = intact(1, end(2, 20));
+    let damaged = or_more(or_less(long, at(1, 5)), at(i32::MAX, i64::MAX));
     let after_move: &[Case<'_>] = &[
         ("both ends are certain", &[short, long], &[Garbage, LIVE]),
-        ("the shorter one may be longer", &[or_more(short, at(2, 30)), long], &[Replaced, LIVE]),
+        ("the shorter one has an incomplete write", &[or_more(short, at(2, i64::MAX)), long], &[Garbage, LIVE]),
+        ("the shorter one is damaged", &[or_more(short, at(i32::MAX, i64::MAX)), long], &[Replaced, LIVE]),
         ("the last epoch has no records", &[or_less(short, at(1, 10)), or_less(long, at(1, 20))], &[Garbage, LIVE]),
-        ("a tie", &[or_less(long, at(1, 5)), long], &[Replaced, LIVE]),
-        ("a tie in the other order", &[long, or_less(long, at(1, 5))], &[LIVE, Replaced]),
+        ("a tie", &[damaged, long], &[Replaced, LIVE]),
+        ("a tie in the other order", &[long, damaged], &[LIVE, Replaced]),
         ("the longer one may be shorter", &[short, or_less(long, at(2, 5))], &[Replaced, LIVE]),
-        ("the longer one may have diverged", &[short, or_more(long, at(3, 20))], &[Replaced, LIVE]),
     ];
     check(Assignment::Here { partition: &partition(None), is_being_added: false }, NO_RECOVERY, after_move);
+
+    let single = Partition { replicas: [NodeId(1)].into(), ..partition(None) };
+    let without_other_replicas: &[Case<'_>] = &[
+        ("an interrupted move", &[short, long], &[Replaced, LIVE]),
+        ("a finished move", &[CopyInfo { is_superseded: true, ..short }, long], &[Garbage, LIVE]),
+    ];
+    check(Assignment::Here { partition: &single, is_being_added: false }, NO_RECOVERY, without_other_replicas);
 
     let empty = intact(1, end(2, 0));
     let current = intact(1, end(4, 10));
