@@ -125,9 +125,8 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
 /// Refuses to create an internal topic while brokers hold logs of an earlier topic with that name. Restoring those logs
 /// would require deleting the new topic, and internal topics cannot be deleted.
 fn check_no_internal_strays(image: &Image, name: &str) -> Result<(), Rejection> {
-    let strays = image.nodes().iter().filter(|_| image.is_internal_topic(name)).flat_map(|node| node.strays.iter());
-    match strays.filter(|(id, _)| !image.topics().was_deleted(**id)).find(|(_, stray)| stray.name == name) {
-        Some((id, _)) => Err(RejectionCode::PolicyViolation.because(format!(
+    match image.find_internal_stray(name) {
+        Some(id) => Err(RejectionCode::PolicyViolation.because(format!(
             "brokers hold stray replicas of an earlier topic {name} (id {id}): first restore them with \
              `dohle stray adopt` or delete them with `dohle stray purge`"
         ))),

@@ -16,7 +16,7 @@ use super::record::{Activation, FeatureLevel};
 use super::security::{AclVersion, SecurityStage};
 use super::topics::{INTERNAL_TOPICS, Topics};
 use super::users::Users;
-use crate::base::ids::{ClusterId, ControllerEpoch, MetadataIndex, NodeId, ProducerId};
+use crate::base::ids::{ClusterId, ControllerEpoch, MetadataIndex, NodeId, ProducerId, TopicId};
 use crate::config::internal_topics::SCHEMAS;
 
 /// An immutable view of all cluster metadata as of one log index.
@@ -61,6 +61,13 @@ impl Image {
     /// built-in schema registry is off, `_schemas` is an ordinary topic that an external registry can use.
     pub(crate) fn is_internal_topic(&self, name: &str) -> bool {
         INTERNAL_TOPICS.contains(&name) || self.is_schema_registry_topic(name)
+    }
+
+    /// Returns the id of an earlier internal topic with this name, if brokers still hold it as a stray.
+    pub(crate) fn find_internal_stray(&self, name: &str) -> Option<TopicId> {
+        let holders = self.nodes().iter().filter(|_| self.is_internal_topic(name));
+        let mut strays = holders.flat_map(|node| node.strays.iter());
+        strays.find(|(id, stray)| stray.name == name && !self.topics().was_deleted(**id)).map(|(id, _)| *id)
     }
 
     /// Returns whether the built-in schema registry is enabled and stores its state in the topic.

@@ -163,7 +163,11 @@ impl Transactions<'_> {
     /// Returns the brokers that lead partitions of `__transaction_state`, and the number of its partitions.
     fn find_txn_coordinators(self) -> (BTreeSet<NodeId>, usize) {
         let image = self.broker.image();
-        let Some(topic) = image.topics().named(TRANSACTION_STATE.name) else { return (BTreeSet::new(), 0) };
+        let Some(topic) = image.topics().named(TRANSACTION_STATE.name) else {
+            // A stray may hold the outcome, so it counts as a partition without a leader until it is adopted or purged.
+            let has_stray = image.find_internal_stray(TRANSACTION_STATE.name).is_some();
+            return (BTreeSet::new(), usize::from(has_stray));
+        };
         let mut leaders = BTreeSet::new();
         leaders.extend(topic.partitions().filter_map(|(_, partition)| partition.state.leader));
         (leaders, topic.partition_count())

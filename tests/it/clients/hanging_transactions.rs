@@ -90,6 +90,37 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_in_the_same_
     }
 }
 
+/// Starts a stopped node without its metadata, so that all of its logs become strays.
+fn bootstrap_again(cluster: &mut Cluster) {
+    delete_metadata(cluster, 1);
+    cluster.set_only_seed(1);
+    cluster.restart(1);
+}
+
+fn adopt(cluster: &Cluster, topic: &str) {
+    let find = || json_at(cluster.admin(1), "stray list").as_array()?.iter().find(|it| it["name"] == topic).cloned();
+    let stray = poll_until("the stray is reported", find, Option::is_some).unwrap();
+    json(cluster, 1, &format!("stray adopt {}", stray["topic_id"].as_str().unwrap()));
+}
+
+#[test]
+fn an_operator_cannot_abort_a_transaction_while_the_log_of_its_coordinator_is_a_stray() {
+    let mut cluster = Cluster::start(1, &[CLUSTER_ID]);
+    let producer_id = lose_marker(&mut cluster);
+    bootstrap_again(&mut cluster);
+    adopt(&cluster, TOPIC);
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+
+    let topic = WritableTxnMarkerTopic { name: TOPIC.into(), partition_indexes: vec![0], ..Default::default() };
+    let marker = WritableTxnMarker { producer_id, if_hanging: true, topics: vec![topic], ..Default::default() };
+    let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let mut abort = || wire.call_latest(&request).markers[0].topics[0].partitions[0].error_code;
+    assert_eq!(abort(), ErrorCode::CoordinatorNotAvailable);
+    adopt(&cluster, "__transaction_state");
+    poll_until("the transaction is aborted", abort, |code| *code == ErrorCode::None);
+}
+
 #[test]
 fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_after_a_new_bootstrap() {
     let mut cluster = Cluster::start(1, &[CLUSTER_ID, "auto.create.topics.enable=false"]);
@@ -102,14 +133,9 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_after_a_new_
 
     cluster.kill(1);
     fs::write(segment, without_marker).unwrap();
-    delete_metadata(&cluster, 1);
-    cluster.set_only_seed(1);
-    cluster.restart(1);
-    let has_both = |strays: &Value| strays[1]["topic_id"].is_string();
-    let strays = poll_until("the strays are reported", || json_at(cluster.admin(1), "stray list"), has_both);
-    for stray in strays.as_array().unwrap() {
-        json(&cluster, 1, &format!("stray adopt {}", stray["topic_id"].as_str().unwrap()));
-    }
+    bootstrap_again(&mut cluster);
+    adopt(&cluster, "__transaction_state");
+    adopt(&cluster, TOPIC);
 
     // The producer may have been told that its topic does not exist.
     producer.client().fetch_metadata(Some(TOPIC), TIMEOUT).unwrap();
