@@ -53,6 +53,8 @@ struct Inspection {
     highest_epoch: LeaderEpoch,
     /// Whether the scan has met no sign of damage so far.
     is_intact: bool,
+    /// Whether a batch with a valid checksum may have a wrong base offset. An incomplete write does not explain that.
+    has_doubtful_offset: bool,
     /// Whether the scan has met a gap in the offsets that compaction must have made.
     is_compacted: bool,
 }
@@ -107,6 +109,7 @@ impl Inspection {
             last_epoch: LogEnd::EMPTY.epoch,
             highest_epoch: LogEnd::EMPTY.epoch,
             is_intact: true,
+            has_doubtful_offset: false,
             is_compacted: false,
         }
     }
@@ -125,7 +128,7 @@ impl Inspection {
         let end = self.likely.offset;
         let is_shifted = next_base.is_some_and(|next_base| is_misplaced(header, end, next_base));
         let is_out_of_order = is_shifted || header.base_offset < end;
-        self.is_intact &= !is_out_of_order;
+        self.has_doubtful_offset |= is_out_of_order;
         if is_out_of_order && end >= self.recovery_point {
             return None;
         }
@@ -136,7 +139,8 @@ impl Inspection {
         let fits_before_next = next_base.is_some_and(|next_base| next_base >= header.next_offset());
         let is_confirmed = fits_before_next || header.count == 0 || header.next_offset() <= self.recovery_point;
         self.is_compacted |= follows_gap && is_confirmed;
-        self.is_intact &= !follows_gap || is_confirmed;
+        self.has_doubtful_offset |= follows_gap && !is_confirmed;
+        self.is_intact &= !self.has_doubtful_offset;
 
         let base_offset = if follows_gap && self.is_compacted { header.base_offset } else { end };
         Some(BatchHeader { base_offset, ..*header }.next_offset())
@@ -166,9 +170,9 @@ impl Inspection {
         let likely = LogEnd { epoch: begun.map(|entry| entry.epoch).fold(self.likely.epoch, Ord::max), ..self.likely };
 
         // Any number of records can follow a defect. Where a crash can explain it, the epoch file still limits their
-        // epochs. Otherwise the disk has damaged durable data, and that file proves nothing either.
+        // epochs. Otherwise the disk has damaged the log, and that file proves nothing either.
         let highest_epoch = self.epochs.iter().map(|entry| entry.epoch).fold(self.highest_epoch, Ord::max);
-        let at_most = if self.at_least.offset < self.recovery_point {
+        let at_most = if self.has_doubtful_offset || self.at_least.offset < self.recovery_point {
             LogEnd { epoch: LeaderEpoch(i32::MAX), offset: Offset(i64::MAX) }
         } else if self.is_intact {
             LogEnd { epoch: highest_epoch, offset: likely.offset }

@@ -5,7 +5,8 @@
 //! decides between them. It is a pure function of the copies of one partition and the metadata.
 //!
 //! A copy is garbage only on a positive order: its topic was purged, its replica was assigned to another broker, or a
-//! move has replaced it with a copy that has everything it has. Any other copy may hold the only copy of some records.
+//! move has replaced it with a copy that has all of its valid records. Any other copy may hold records that exist
+//! nowhere else.
 
 use crate::base::ids::{LeaderEpoch, LogState, NodeId, PartitionIndex, RecoveryId, TopicId};
 use crate::base::mutants::Mutant;
@@ -143,7 +144,7 @@ pub(crate) fn classify(copies: &[CopyInfo], assignment: Assignment<'_>, recovery
     dispositions
 }
 
-/// Returns whether a move has made `copy` and `live` from one log, and `live` has everything that `copy` has.
+/// Returns whether a move has made `copy` and `live` from one log, and `live` has all valid records of `copy`.
 fn is_left_by_move(copy: &CopyInfo, live: &CopyInfo, partition: &Partition) -> bool {
     let is_same_log = copy.generation == live.generation && copy.generation != Generation::UNKNOWN;
 

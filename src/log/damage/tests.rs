@@ -330,7 +330,7 @@ fn a_damaged_base_offset_makes_the_end_of_a_closed_log_uncertain() {
     let inspect = |base_offsets, recovery_point| {
         let (dir, _) = write_closed_log(base_offsets);
         let found = dir.inspect(Path::new(DIR), Offset(recovery_point)).unwrap();
-        (found.likely.offset.0, found.at_least.offset != found.at_most.offset)
+        (found.likely.offset.0, found.at_most.epoch == LeaderEpoch(i32::MAX))
     };
     assert_eq!(inspect([0, 1, 2], 0), (3, false));
     assert_eq!(inspect([0, 1, 2], 4), (3, true), "a flushed batch is missing");
