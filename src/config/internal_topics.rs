@@ -45,7 +45,7 @@ pub const TRANSACTION_STATE: InternalTopic = InternalTopic {
     min_isr: Some(key!("transaction.state.log.min.isr")),
     // Unclean elections are disabled: a stale leader could miss a transaction's outcome and commit only part of it.
     // A power loss must not undo an outcome either. A coordinator that forgot the end of a transaction could send a
-    // commit marker for records that their producer has aborted, and no partition could tell.
+    // commit marker for records that their producer has aborted, and no partition could notice.
     configs: &[
         ("cleanup.policy", "compact"),
         ("compression.type", "producer"),

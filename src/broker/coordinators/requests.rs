@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -10,7 +11,7 @@ use super::shard::{Shard, ShardPhase, ShardState};
 use super::state_machine::ShardStateMachine;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::time::Millis;
-use crate::broker::limits::{COORDINATOR_COMMIT_TIMEOUT, COORDINATOR_LOAD_TIMEOUT};
+use crate::broker::limits::COORDINATOR_LOAD_TIMEOUT;
 use crate::coordinator::{Reply, RequestId};
 use crate::kafka_wire::ErrorCode;
 use crate::partition::PartitionError;
@@ -56,7 +57,7 @@ impl<C: ShardStateMachine> Shard<C> {
             shard.defer_response(response, epoch, after)
         });
         let shard = Arc::clone(self);
-        async move { shard.wait_for_result(submission).await?.wait_for_commit().await }
+        async move { shard.wait_for_result(submission).await?.wait_for_commit(C::COMMIT_TIMEOUT).await }
     }
 
     /// Runs a request that the coordinator may answer long after `action` has returned.
@@ -78,7 +79,7 @@ impl<C: ShardStateMachine> Shard<C> {
         async move {
             // The sender is dropped when leadership is lost, and the client must then find the new coordinator.
             let pending = shard.wait_for_result(submission).await?.await.map_err(|_| ErrorCode::NotCoordinator)?;
-            pending.wait_for_commit().await
+            pending.wait_for_commit(C::COMMIT_TIMEOUT).await
         }
     }
 
@@ -149,9 +150,9 @@ pub(super) struct PendingResponse<T> {
 }
 
 impl<T> PendingResponse<T> {
-    async fn wait_for_commit(self) -> Result<T, ErrorCode> {
+    async fn wait_for_commit(self, max_wait: Duration) -> Result<T, ErrorCode> {
         let Some(committed) = self.committed else { return Ok(self.response) };
-        match timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await {
+        match timeout(max_wait, committed).await {
             Ok(Ok(Ok(()))) => Ok(self.response),
             Ok(_) => Err(ErrorCode::NotCoordinator),
             Err(_) => Err(ErrorCode::CoordinatorNotAvailable),

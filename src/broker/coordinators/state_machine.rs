@@ -12,6 +12,7 @@ use super::{CONSUMER_OFFSETS, InternalTopic};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
+use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::coordinator::group::{
     ConsumerSettings, Env, GroupCoordinatorShard, GroupResponse, GroupSettings, MemberBudget, MigrationPolicy,
@@ -32,6 +33,8 @@ const MEMBER_MEMORY: KeyName<i64> = key!("dohle.group.member.memory.bytes");
 /// A coordinator's state machine, whose state is rebuilt by replaying one partition of its internal topic.
 pub trait ShardStateMachine: Default + Send + 'static {
     const TOPIC: &'static InternalTopic;
+    /// How long a response waits for the records that it depends on to commit.
+    const COMMIT_TIMEOUT: Duration = COORDINATOR_COMMIT_TIMEOUT;
     /// Resources specific to this kind of coordinator, such as its settings.
     type Context: Send + Sync + 'static;
     /// The context that is passed to the state machine's methods for the duration of one call.

@@ -1,6 +1,7 @@
 //! Implements `ShardStateMachine` for the transaction coordinator, and queues the transactions that need markers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -23,6 +24,9 @@ pub struct TransactionContext {
 
 impl ShardStateMachine for TxnCoordinatorShard {
     const TOPIC: &'static InternalTopic = &TRANSACTION_STATE;
+    /// A commit waits for flushes, and each retry of a new producer's InitProducerId writes another record. With a
+    /// timeout below the time of two slow flushes, no attempt might ever succeed.
+    const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
     type Context = TransactionContext;
     type Env<'a> = Env<'a>;
     type Response = TxnResponse;

@@ -54,7 +54,7 @@ impl LastMarkers {
     ///
     /// An adopted log may have lost the marker's leader epoch, and then uses that epoch a second time. New batches
     /// could therefore seem to precede the marker. An adoption counts as an unclean election, so the start of the last
-    /// unclean epoch lies after all of the producer's old batches and before all of its new ones.
+    /// unclean epoch comes after all of the producer's old batches and before all of its new ones.
     pub fn translate(&self, env: &Env<'_>, key: MarkerKey) -> Option<MarkerPosition> {
         let old = self.0.get(&key).filter(|position| position.bootstrap != env.bootstrap)?;
         let (topic, index) = key.partition;

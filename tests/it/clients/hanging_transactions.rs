@@ -137,7 +137,7 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_after_a_new_
     adopt(&cluster, "__transaction_state");
     adopt(&cluster, TOPIC);
 
-    // The producer may have been told that its topic does not exist.
+    // The producer may have cached metadata that lacks its topic.
     producer.client().fetch_metadata(Some(TOPIC), TIMEOUT).unwrap();
     producer.begin_transaction().unwrap();
     send(&producer, TOPIC, "committed").unwrap();

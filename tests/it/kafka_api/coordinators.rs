@@ -130,6 +130,25 @@ fn commits_fail_below_min_isr_while_heartbeats_succeed() {
     assert_eq!(wire.call(1, &heartbeat).error_code, ErrorCode::None);
 }
 
+/// A retry would write another record, so on a slow disk every attempt could time out.
+#[test]
+fn a_new_transactional_producer_waits_longer_for_its_record_than_an_offset_commit() {
+    let mut cluster = Cluster::start(3, &["min.insync.replicas=3", "transaction.state.log.min.isr=3"]);
+    create(&mut WireClient::connect(cluster.kafka(1)), vec![topic(TOPIC, 1, 3)], false);
+    let coordinators = [0, TRANSACTION].map(|key_type| find_coordinator(cluster.kafka(1), key_type, GROUP));
+    let [mut consumer, mut producer] = coordinators.map(|id| WireClient::connect(cluster.kafka(id)));
+    let transactional_id = Some(GROUP.into());
+    let init = InitProducerIdRequest { transactional_id, transaction_timeout_ms: 60_000, ..Default::default() };
+    poll_until("the first producer has an id", || producer.call(4, &init).error_code, |code| !code.is_error());
+
+    let follower = (1..=3).find(|id| !coordinators.contains(id)).unwrap();
+    cluster.stop(follower);
+    producer.send(4, &init);
+    assert_eq!(consumer.call(9, &commit(1)).topics[0].partitions[0].error_code, ErrorCode::CoordinatorNotAvailable);
+    cluster.restart(follower);
+    assert_eq!(producer.read_response::<InitProducerIdRequest>(4).error_code, ErrorCode::None);
+}
+
 #[test]
 fn leave_after_a_pending_join_takes_effect_if_the_client_disconnects() {
     let mut cluster = Cluster::start(1, &["group.initial.rebalance.delay.ms=600000"]);

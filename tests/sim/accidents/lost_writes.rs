@@ -24,7 +24,7 @@ pub fn follower_loses_records_during_a_failover(cluster: &mut TestCluster<'_>) -
     fill_partition_on(cluster, &[leader, successor, follower], "replicated")?;
     let short_log = cluster.copy(follower, &["log"]);
 
-    // The successor acknowledges the next records, but never hears that they are committed.
+    // The successor acknowledges the next records, but never learns that they are committed.
     for index in [leader, follower] {
         cluster.hosts.sim.set_link_latency(NAMES[index], NAMES[successor], Duration::from_millis(300));
     }
