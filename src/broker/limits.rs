@@ -17,7 +17,7 @@ pub(super) const COORDINATOR_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a coordinator that is being loaded. A failed load is retried after the same time.
 pub(super) const COORDINATOR_LOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Timeout for a Kafka request between brokers. It is longer than most coordinators wait to load and commit.
+/// Timeout for a Kafka request between brokers. It is longer than a query waits for a load and a commit.
 pub(crate) const PEER_REQUEST_TIMEOUT: Duration =
     COORDINATOR_LOAD_TIMEOUT.saturating_mul(2).saturating_add(COORDINATOR_COMMIT_TIMEOUT);
 

@@ -11,7 +11,7 @@ use super::shard::{Shard, ShardPhase, ShardState};
 use super::state_machine::ShardStateMachine;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::time::Millis;
-use crate::broker::limits::COORDINATOR_LOAD_TIMEOUT;
+use crate::broker::limits::{COORDINATOR_COMMIT_TIMEOUT, COORDINATOR_LOAD_TIMEOUT};
 use crate::coordinator::{Reply, RequestId};
 use crate::kafka_wire::ErrorCode;
 use crate::partition::PartitionError;
@@ -57,7 +57,7 @@ impl<C: ShardStateMachine> Shard<C> {
             shard.defer_response(response, epoch, after)
         });
         let shard = Arc::clone(self);
-        async move { shard.wait_for_result(submission).await?.wait_for_commit(C::COMMIT_TIMEOUT).await }
+        async move { shard.wait_for_result(submission).await?.wait_for_commit(COORDINATOR_COMMIT_TIMEOUT).await }
     }
 
     /// Runs a request that the coordinator may answer long after `action` has returned.
@@ -79,7 +79,7 @@ impl<C: ShardStateMachine> Shard<C> {
         async move {
             // The sender is dropped when leadership is lost, and the client must then find the new coordinator.
             let pending = shard.wait_for_result(submission).await?.await.map_err(|_| ErrorCode::NotCoordinator)?;
-            pending.wait_for_commit(C::COMMIT_TIMEOUT).await
+            pending.wait_for_commit(C::RESPONSE_COMMIT_TIMEOUT).await
         }
     }
 

@@ -33,8 +33,9 @@ const MEMBER_MEMORY: KeyName<i64> = key!("dohle.group.member.memory.bytes");
 /// A coordinator's state machine, whose state is rebuilt by replaying one partition of its internal topic.
 pub trait ShardStateMachine: Default + Send + 'static {
     const TOPIC: &'static InternalTopic;
-    /// How long a response waits for the records that it depends on to commit.
-    const COMMIT_TIMEOUT: Duration = COORDINATOR_COMMIT_TIMEOUT;
+    /// How long a `Response` waits for its records to commit. Queries always use the default, because one request can
+    /// combine several shards, and a stalled one must not hide the results of the others.
+    const RESPONSE_COMMIT_TIMEOUT: Duration = COORDINATOR_COMMIT_TIMEOUT;
     /// Resources specific to this kind of coordinator, such as its settings.
     type Context: Send + Sync + 'static;
     /// The context that is passed to the state machine's methods for the duration of one call.

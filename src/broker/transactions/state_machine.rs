@@ -26,7 +26,7 @@ impl ShardStateMachine for TxnCoordinatorShard {
     const TOPIC: &'static InternalTopic = &TRANSACTION_STATE;
     /// A commit waits for flushes, and each retry of a new producer's InitProducerId writes another record. With a
     /// timeout below the time of two slow flushes, no attempt might ever succeed.
-    const COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
+    const RESPONSE_COMMIT_TIMEOUT: Duration = Duration::from_secs(60);
     type Context = TransactionContext;
     type Env<'a> = Env<'a>;
     type Response = TxnResponse;
