@@ -67,7 +67,6 @@ pub const SHARE_GROUP_STATE: InternalTopic = InternalTopic {
         ("compression.type", "producer"),
         ("unclean.leader.election.enable", "false"),
     ],
-    ..TRANSACTION_STATE
 };
 
 /// The topic that stores the built-in schema registry's state. It is internal only while that registry is enabled, and
