@@ -24,11 +24,12 @@ pub fn follower_loses_records_during_a_failover(cluster: &mut TestCluster<'_>) -
     fill_partition_on(cluster, &[leader, successor, follower], "replicated")?;
     let short_log = cluster.copy(follower, &["log"]);
 
-    // The successor acknowledges the next records, but never learns that they are committed.
+    // The successor acknowledges one more record, but never learns that it is committed. A second batch would carry the
+    // new high watermark.
     for index in [leader, follower] {
         cluster.hosts.sim.set_link_latency(NAMES[index], NAMES[successor], Duration::from_millis(300));
     }
-    cluster.write(TOPIC, 1)?;
+    cluster.write_exactly(1, TOPIC, 1)?;
     cluster.hosts.sim.hold(NAMES[leader], NAMES[successor]);
     cluster.hosts.kill(leader);
     let has_failed_over = |image: &Image| partitions(image).all(|it| it.state.leader == Some(node_at(successor)));

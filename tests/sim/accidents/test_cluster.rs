@@ -224,6 +224,11 @@ impl TestCluster<'_> {
     /// Writes records to each partition with a new producer. Every record must be acknowledged at a new offset.
     pub fn write(&mut self, topic: &'static str, partitions: i32) -> Outcome {
         let count = u64::from(partitions.unsigned_abs()) * self.rng.between(5, 30);
+        self.write_exactly(count, topic, partitions)
+    }
+
+    /// Like [`Self::write`], but with `count` records in total.
+    pub fn write_exactly(&mut self, count: u64, topic: &'static str, partitions: i32) -> Outcome {
         let numbers = self.written..self.written + count;
         self.written += count;
         let delivered = self.run_client("write", async move |client| {
