@@ -100,7 +100,9 @@ pub(super) fn inspect(disk: &dyn Disk, log: &Path, recovery_point: Offset) -> io
 }
 
 impl Inspection {
-    fn new(recovery_point: Offset, epochs: Vec<EpochStart>) -> Self {
+    fn new(recovery_point: Offset, mut epochs: Vec<EpochStart>) -> Self {
+        // Otherwise one damaged entry could mislead the binary search for batches that it has nothing to do with.
+        epochs.sort_by_key(|entry| entry.start);
         Self {
             recovery_point,
             epochs,
@@ -149,7 +151,8 @@ impl Inspection {
     /// Compares the epoch of the batch that ends at `end` with the epoch file and with the batch before it.
     fn check_epoch(&mut self, epoch: LeaderEpoch, end: Offset) {
         // The file has no entry for the batches below the log start offset.
-        let listed = self.epochs.iter().rfind(|entry| entry.start < end).map(|entry| entry.epoch);
+        let begun = self.epochs.partition_point(|entry| entry.start < end);
+        let listed = self.epochs[..begun].last().map(|entry| entry.epoch);
         let is_contradicted = listed.is_some_and(|listed| listed != epoch);
         self.is_intact &= !is_contradicted && epoch >= self.last_epoch;
         if self.is_intact && listed.is_some() {

@@ -347,6 +347,18 @@ fn a_damaged_base_offset_makes_the_end_of_a_closed_log_uncertain() {
 }
 
 #[test]
+fn a_wrong_checksum_in_a_closed_log_is_damage_only_below_the_recovery_point() {
+    let (dir, batch_bytes) = write_closed_log([0, 1, 2]);
+    let segment = dir.disk.open(&segment_path(0), OpenMode::Write).unwrap();
+    segment.write_at(&[IoSlice::new(&[0xff])], 2 * batch_bytes - 1).unwrap();
+    for (recovery_point, is_damage) in [(1, false), (2, true)] {
+        let found = dir.inspect(Path::new(DIR), Offset(recovery_point)).unwrap();
+        assert_eq!((found.likely.offset, found.at_most.offset), (Offset(1), Offset(i64::MAX)));
+        assert_eq!(found.at_most.epoch == LeaderEpoch(i32::MAX), is_damage, "damage leaves the epoch unbounded");
+    }
+}
+
+#[test]
 fn no_damaged_bit_puts_the_true_end_of_a_closed_log_outside_its_bounds() {
     let (disk, last_batch) = write_log_with_two_epochs();
     let dir = LogDir::new(Arc::new(disk.clone()), Path::new("/log"));
