@@ -160,6 +160,10 @@ impl<'a> Elector<'a> {
         // after the log stopped growing.
         if new.leader != old.leader || plan.bumps_leader_epoch {
             new.leader_epoch = old.leader_epoch.next(); // rule R11: a new leader gets a new epoch
+
+            // A leader recovery belongs to one epoch. A leader without followers never reports its end, so every later
+            // election would otherwise look unclean too.
+            new.recovery = if basis == Basis::Unclean { LeaderRecovery::Recovering } else { LeaderRecovery::Recovered };
         }
 
         // Only an intact log proves that no committed record was lost. After any other election, a follower that has
@@ -218,9 +222,6 @@ impl<'a> Elector<'a> {
         // once they have caught up with it (rule R8).
         set_leader(partition, new, slot);
         new.isr = ReplicaSet::at(slot);
-        if basis == Basis::Unclean {
-            new.recovery = LeaderRecovery::Recovering;
-        }
         basis
     }
 

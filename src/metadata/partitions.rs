@@ -69,7 +69,7 @@ pub struct PartitionState {
 pub enum LeaderRecovery {
     #[default]
     Recovered,
-    /// The leader was elected uncleanly, and is the only ISR member until it reports that it has recovered.
+    /// An unclean election began this leader epoch, and its leader is still the only ISR member.
     Recovering,
 }
 
