@@ -12,7 +12,6 @@ use std::sync::Arc;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
-use crate::config::internal_topics::InternalTopic;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
@@ -98,10 +97,7 @@ fn create_topic(draft: &mut Draft<'_>, request: &AdoptStrays, name: String) -> R
     let topic = request.topic;
     topics::check_new_name(draft, &name)?;
     let mut configs: BTreeMap<&str, &str> = UNLIMITED_RETENTION.into();
-    if draft.image().is_internal_topic(&name) {
-        let internal = InternalTopic::ALL.into_iter().filter(|internal| internal.name == name);
-        configs.extend(internal.flat_map(|internal| internal.configs).copied());
-    }
+    configs.extend(draft.image().internal_topic_configs(&name).iter().copied());
     configs.extend(request.configs.iter().map(|(key, value)| (key.as_str(), value.as_str())));
 
     draft.record(MetadataRecord::TopicCreated { topic, name });

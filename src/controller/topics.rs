@@ -110,15 +110,15 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
         None => Assignment::automatic(draft.image(), id, 0..size.partitions, size.replication_factor)?,
     };
     draft.record(MetadataRecord::TopicCreated { topic: id, name: topic.name.clone() });
-    for (key, value) in &topic.configs {
+    let requested = topic.configs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
+    let mut defaults = draft.image().internal_topic_configs(&topic.name).to_vec();
+    defaults.retain(|(key, _)| topic.configs.iter().all(|(requested, _)| requested != key));
+    for (key, value) in requested.chain(defaults) {
         let scope = ConfigScope::Topic(id);
-        draft.record(MetadataRecord::ConfigSet { scope, key: key.clone(), value: value.clone() });
+        draft.record(MetadataRecord::ConfigSet { scope, key: key.to_owned(), value: value.to_owned() });
     }
     let partitions = assignment.into_partitions(draft.image(), id);
     draft.record(MetadataRecord::PartitionsCreated { topic: id, first: PartitionIndex(0), partitions });
-    if draft.image().is_schema_registry_topic(&topic.name) {
-        schema_registry::configure_topic(draft);
-    }
     Ok(TopicSummary { id, partitions: size.partitions, replication_factor: size.replication_factor })
 }
 

@@ -17,7 +17,7 @@ use super::security::{AclVersion, SecurityStage};
 use super::topics::{INTERNAL_TOPICS, Topics};
 use super::users::Users;
 use crate::base::ids::{ClusterId, ControllerEpoch, MetadataIndex, NodeId, ProducerId, TopicId};
-use crate::config::internal_topics::SCHEMAS;
+use crate::config::internal_topics::{InternalTopic, SCHEMAS};
 
 /// An immutable view of all cluster metadata as of one log index.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -61,6 +61,13 @@ impl Image {
     /// built-in schema registry is off, `_schemas` is an ordinary topic that an external registry can use.
     pub(crate) fn is_internal_topic(&self, name: &str) -> bool {
         INTERNAL_TOPICS.contains(&name) || self.is_schema_registry_topic(name)
+    }
+
+    /// Returns the settings that a topic needs if it is internal, whether a broker creates it, or an operator creates
+    /// or adopts it. With the cluster's defaults, retention or a power loss could remove the state of its coordinators.
+    pub(crate) fn internal_topic_configs(&self, name: &str) -> &'static [(&'static str, &'static str)] {
+        let internal = InternalTopic::ALL.into_iter().find(|topic| topic.name == name && self.is_internal_topic(name));
+        internal.map_or(&[], |topic| topic.configs)
     }
 
     /// Returns the id of an earlier internal topic with this name, if brokers still hold it as a stray.

@@ -197,6 +197,10 @@ impl MetadataView {
         self.image.is_internal_topic(name)
     }
 
+    pub(crate) fn internal_topic_configs(&self, name: &str) -> &'static [(&'static str, &'static str)] {
+        self.image.internal_topic_configs(name)
+    }
+
     pub(crate) fn nodes(&self) -> &Nodes {
         self.image.nodes()
     }

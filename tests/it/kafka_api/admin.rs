@@ -53,6 +53,20 @@ pub fn create(wire: &mut WireClient, topics: Vec<CreatableTopic>, validate_only:
 }
 
 #[test]
+fn internal_topic_that_a_client_creates_gets_the_settings_of_its_coordinators() {
+    const NAME: &str = "__transaction_state";
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let request = CreateTopicsRequest { topics: vec![topic(NAME, 1, 1)], timeout_ms: 30_000, ..Default::default() };
+    let listed = wire.call_latest(&request).topics.remove(0).configs.unwrap();
+    let described = describe(&mut wire, TOPIC, NAME);
+    for (key, expected) in [("cleanup.policy", "compact"), ("durability", "fsync")] {
+        assert_eq!(value(&described, key).0, Some(expected));
+        assert_eq!(listed.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref()), Some(expected));
+    }
+}
+
+#[test]
 fn invalid_topics_are_rejected_with_the_right_error() {
     let cluster = Cluster::start(1, &[]);
     let mut wire = WireClient::connect(&cluster.bootstrap());

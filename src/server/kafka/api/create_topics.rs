@@ -161,7 +161,7 @@ fn to_result(
     }
 }
 
-/// Returns every topic configuration key, with the value from the request or else the default for new topics.
+/// Returns every topic configuration key, with the value that the new topic gets.
 fn list_configs(
     context: &RequestContext,
     view: &MetadataView,
@@ -169,11 +169,14 @@ fn list_configs(
     replicas: usize,
 ) -> Vec<CreatableTopicConfigs> {
     let values = context.config_lookup(view);
+    let internal = view.internal_topic_configs(&topic.name);
     let mut keys: Vec<_> = table::topic().iter().collect();
     keys.sort_by_key(|key| key.name);
     let config = |key: &'static Key| {
-        let explicit = topic.configs.iter().find(|config| config.name == key.name);
-        let explicit = explicit.and_then(|config| key.parse(config.value.as_deref()?).ok());
+        let requested = topic.configs.iter().find(|config| config.name == key.name);
+        let requested = requested.and_then(|config| config.value.as_deref());
+        let needed = internal.iter().find(|(name, _)| *name == key.name).map(|(_, value)| *value);
+        let explicit = requested.or(needed).and_then(|value| key.parse(value).ok());
         let (value, source) =
             explicit.map_or_else(|| values.topic_default(replicas, key), |value| (value, ConfigSource::Topic));
         let name = Text::from_static(key.name);
