@@ -146,10 +146,14 @@ pub enum Mutant {
     AbsentMarkerDropped,
     /// Planted bug: compaction removes a tombstone that a replica which is out of sync has not copied yet.
     TombstoneNotAwaited,
+    /// Planted bug: a leader accepts a marker from a coordinator that its metadata shows to be replaced.
+    ReplacedCoordinatorAccepted,
+    /// Planted bug: a coordinator that is cut off holds its responses back for as long as one with a slow disk.
+    IsolatedCoordinatorWaits,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 68] = [
+    pub const ALL: [Self; 70] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -218,6 +222,8 @@ impl Mutant {
         Self::RemountUnnoticed,
         Self::AbsentMarkerDropped,
         Self::TombstoneNotAwaited,
+        Self::ReplacedCoordinatorAccepted,
+        Self::IsolatedCoordinatorWaits,
     ];
 
     /// Returns whether this mutant is enabled.

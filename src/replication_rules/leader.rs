@@ -392,9 +392,10 @@ impl Leader {
         self.high_watermark > self.inherited_high_watermark
     }
 
-    /// Returns whether the log may lack committed records that followed a batch of leader epoch `epoch`.
-    pub fn may_have_lost_records_after(&self, epoch: LeaderEpoch) -> bool {
-        self.unclean_epoch > Some(epoch)
+    /// Returns the leader epoch of the latest unclean election. The log may lack committed records that followed any
+    /// batch of an earlier epoch.
+    pub fn unclean_epoch(&self) -> Option<LeaderEpoch> {
+        self.unclean_epoch
     }
 
     #[cfg(test)]

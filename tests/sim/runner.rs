@@ -580,7 +580,9 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::FixedRaftTimeouts
         | Mutant::StaleProposal
         | Mutant::StaleLeaderOutOfRange
-        | Mutant::RolledBackMoveDeleted => Suite::Accidents,
+        | Mutant::RolledBackMoveDeleted
+        | Mutant::ReplacedCoordinatorAccepted
+        | Mutant::IsolatedCoordinatorWaits => Suite::Accidents,
         Mutant::TopicIdNotAuthorized
         | Mutant::DenyIgnored
         | Mutant::FetchSessionOwnerIgnored

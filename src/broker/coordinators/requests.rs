@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use super::shard::{Shard, ShardPhase, ShardState};
 use super::state_machine::ShardStateMachine;
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::broker::limits::{COORDINATOR_COMMIT_TIMEOUT, COORDINATOR_LOAD_TIMEOUT};
 use crate::coordinator::{Reply, RequestId};
@@ -57,7 +58,10 @@ impl<C: ShardStateMachine> Shard<C> {
             shard.defer_response(response, epoch, after)
         });
         let shard = Arc::clone(self);
-        async move { shard.wait_for_result(submission).await?.wait_for_commit(COORDINATOR_COMMIT_TIMEOUT).await }
+        async move {
+            let pending = shard.wait_for_result(submission).await?;
+            shard.wait_for_response(pending, COORDINATOR_COMMIT_TIMEOUT).await
+        }
     }
 
     /// Runs a request that the coordinator may answer long after `action` has returned.
@@ -79,7 +83,7 @@ impl<C: ShardStateMachine> Shard<C> {
         async move {
             // The sender is dropped when leadership is lost, and the client must then find the new coordinator.
             let pending = shard.wait_for_result(submission).await?.await.map_err(|_| ErrorCode::NotCoordinator)?;
-            pending.wait_for_commit(C::RESPONSE_COMMIT_TIMEOUT).await
+            shard.wait_for_response(pending, C::RESPONSE_COMMIT_TIMEOUT).await
         }
     }
 
@@ -141,21 +145,29 @@ impl<C: ShardStateMachine> Shard<C> {
     ) -> PendingResponse<T> {
         PendingResponse { response, committed: after.and_then(|last| self.partition.commit_waiter(epoch, last)) }
     }
+
+    /// Waits until the records that a response depends on are committed, and returns the response.
+    async fn wait_for_response<T>(&self, pending: PendingResponse<T>, max_wait: Duration) -> Result<T, ErrorCode> {
+        let Some(mut committed) = pending.committed else { return Ok(pending.response) };
+        let mut waited = Duration::ZERO;
+        loop {
+            match timeout(COORDINATOR_COMMIT_TIMEOUT, &mut committed).await {
+                Ok(Ok(Ok(()))) => return Ok(pending.response),
+                Ok(_) => return Err(ErrorCode::NotCoordinator),
+                Err(_) => waited += COORDINATOR_COMMIT_TIMEOUT,
+            }
+
+            // A coordinator that is cut off does not learn that it was replaced, so no change of role ends the wait.
+            let is_cut_off = self.current_epoch().is_none() && !Mutant::IsolatedCoordinatorWaits.is_enabled();
+            if is_cut_off || waited >= max_wait {
+                return Err(ErrorCode::CoordinatorNotAvailable);
+            }
+        }
+    }
 }
 
 /// A response that is held back until the records it depends on are committed.
 pub(super) struct PendingResponse<T> {
     response: T,
     committed: Option<oneshot::Receiver<Result<(), PartitionError>>>,
-}
-
-impl<T> PendingResponse<T> {
-    async fn wait_for_commit(self, max_wait: Duration) -> Result<T, ErrorCode> {
-        let Some(committed) = self.committed else { return Ok(self.response) };
-        match timeout(max_wait, committed).await {
-            Ok(Ok(Ok(()))) => Ok(self.response),
-            Ok(_) => Err(ErrorCode::NotCoordinator),
-            Err(_) => Err(ErrorCode::CoordinatorNotAvailable),
-        }
-    }
 }

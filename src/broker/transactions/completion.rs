@@ -18,9 +18,9 @@ use tokio::sync::Semaphore;
 use tokio::time::sleep;
 use tracing::warn;
 
-use super::markers::build_request;
+use super::markers::{build_request, coordinator_epoch};
 use super::state_machine::{CompletionQueue, TxnCompletion};
-use crate::base::ids::{LogEnd, NodeId};
+use crate::base::ids::{LogEnd, NodeId, PartitionIndex};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::coordinator::transaction::{MarkerRequest, PartitionId, TxnCoordinatorShard};
@@ -105,7 +105,7 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
     while shard.is_leader_in(epoch) {
         let attempt = {
             let _permit = semaphore.acquire().await;
-            send_markers(broker, &marker, remaining, &previous).await
+            send_markers(broker, partition, &marker, remaining, &previous).await
         };
         if !attempt.written.is_empty() || !attempt.absent.is_empty() {
             shard.run_if_active(epoch, |transactions, env| {
@@ -125,16 +125,23 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
 /// Sends a marker to the leaders of these partitions.
 async fn send_markers(
     broker: &Broker,
+    coordinator: PartitionIndex,
     marker: &TransactionMarker,
     partitions: Vec<PartitionId>,
     previous: &BTreeMap<PartitionId, LogEnd>,
 ) -> Attempt {
+    // A broker publishes its metadata after it has changed roles. Metadata from before this coordinator's election may
+    // name a leader that an unclean election has replaced, and that would still commit the marker.
     let image = broker.image();
+    if coordinator_epoch(&image, coordinator) < Some(marker.coordinator_epoch) {
+        return Attempt { remaining: partitions, ..Attempt::default() };
+    }
+
     let (mut attempt, by_leader) = group_by_leader(&image, partitions);
     let mut requests = Vec::new();
     for (leader, partitions) in &by_leader {
         for part in partitions.chunks(MAX_MARKERS_PER_REQUEST) {
-            let response = broker.peers().send(*leader, build_request(&image, marker, part, previous));
+            let response = broker.peers().send(*leader, build_request(&image, coordinator, marker, part, previous));
             requests.push(async move { (part, response.await) });
         }
     }

@@ -1,5 +1,10 @@
 //! Handles WriteTxnMarkers from coordinators and administrators for the partitions that this broker leads.
 //!
+//! A replaced coordinator can still be sending the marker of a transaction that its successor has completed, and that
+//! marker could end the producer's next transaction. The successor's marker normally fences it, but an unclean election
+//! can lose that marker. A leader that knows of the unclean election also knows of the successor, which was elected
+//! earlier, so it checks its metadata too.
+//!
 //! Markers for `__consumer_offsets` go through the group coordinator, which then applies the transaction's offsets.
 
 use std::collections::BTreeMap;
@@ -12,7 +17,7 @@ use super::Transactions;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
-use crate::broker::coordinators::CONSUMER_OFFSETS;
+use crate::broker::coordinators::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::broker::peers::requests::PeerRequest;
 use crate::coordinator::Reply;
@@ -39,9 +44,11 @@ impl PeerRequest for WriteTxnMarkersRequest {
     }
 }
 
-/// Builds the request that writes `marker` to these partitions, and lists them in the same order.
+/// Builds the request that writes `marker` to these partitions, and lists them in the same order. `coordinator` is the
+/// sender's partition of `__transaction_state`.
 pub(super) fn build_request(
     image: &Image,
+    coordinator: PartitionIndex,
     marker: &TransactionMarker,
     partitions: &[PartitionId],
     previous: &BTreeMap<PartitionId, LogEnd>,
@@ -67,10 +74,17 @@ pub(super) fn build_request(
         transaction_result: marker.is_commit,
         topics,
         coordinator_epoch: marker.coordinator_epoch,
+        coordinator_index: coordinator.0,
         transaction_version: i8::try_from(marker.version).unwrap_or(i8::MAX),
         ..Default::default()
     };
     WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() }
+}
+
+/// Returns the epoch of a transaction coordinator, which is the leader epoch of its partition of `__transaction_state`.
+pub(super) fn coordinator_epoch(image: &Image, index: PartitionIndex) -> Option<i32> {
+    let partition = image.topics().named(TRANSACTION_STATE.name)?.partition(index)?;
+    Some(partition.state.leader_epoch.0)
 }
 
 impl Transactions<'_> {
@@ -90,6 +104,7 @@ impl Transactions<'_> {
             version: request.transaction_version.into(),
         };
         let WritableTxnMarker { if_hanging, validate_only, .. } = request;
+        let coordinator = PartitionIndex(request.coordinator_index);
         let topics = join_all(request.topics.into_iter().map(
             async |WritableTxnMarkerTopic { name, partition_indexes, previous_markers, topic_id, .. }| {
                 let to_entry =
@@ -102,7 +117,7 @@ impl Transactions<'_> {
                         Ok(partition) if if_hanging => {
                             Box::pin(self.end_if_hanging(&partition, marker, validate_only)).await.map(|()| None)
                         }
-                        Ok(partition) => self.append_marker(&partition, marker, previous).await.map(Some),
+                        Ok(partition) => self.append_marker(&partition, coordinator, marker, previous).await.map(Some),
                         Err(error) => Err(error),
                     };
 
@@ -128,11 +143,13 @@ impl Transactions<'_> {
     async fn append_marker(
         self,
         partition: &Arc<Partition>,
+        coordinator: PartitionIndex,
         marker: TransactionMarker,
         previous: Option<LogEnd>,
     ) -> Result<LogEnd, PartitionError> {
         // Only a leader can tell whether it has lost the previous marker.
         let leader_epoch = partition.require_leader()?;
+        self.check_coordinator(coordinator, marker.coordinator_epoch)?;
         if let Some(open) = partition.open_transaction(marker.producer)
             && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, previous))
         {
@@ -154,6 +171,17 @@ impl Transactions<'_> {
         let (epoch, at) = partition.append_marker(&marker)?;
         wait_for_commit(partition, epoch, at).await?;
         Ok(LogEnd { epoch, offset: at.plus(1) })
+    }
+
+    /// Fails if the metadata shows that the coordinator of this partition of `__transaction_state` has left `epoch`. An
+    /// administrator's marker names no partition, and passes.
+    fn check_coordinator(self, index: PartitionIndex, epoch: i32) -> Result<(), PartitionError> {
+        match coordinator_epoch(&self.broker.image(), index) {
+            Some(current) if current > epoch && !Mutant::ReplacedCoordinatorAccepted.is_enabled() => {
+                Err(PartitionError::CoordinatorFenced { current })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the local replica of a partition. If the topic id is zero, `name` selects the topic.

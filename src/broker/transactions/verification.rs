@@ -7,7 +7,7 @@
 //! then still has an open transaction of an older producer epoch, or from before the producer's last marker, that
 //! transaction hangs. It is ended first (`hanging.rs`), because it would otherwise share the outcome of the new one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::slice;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use futures_util::future::join_all;
 
 use super::Transactions;
 use super::hanging::IfUncertain;
-use crate::base::ids::{LogEnd, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::broker::peers::requests::PeerRequest;
 use crate::broker::{Broker, Shard, TRANSACTION_STATE};
@@ -25,7 +25,7 @@ use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::{TxnCoordinatorShard, TxnResponse, build_result};
 use crate::kafka_wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult,
-    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction, UncleanElection,
 };
 use crate::kafka_wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use crate::kafka_wire::{ErrorCode, Text};
@@ -41,6 +41,9 @@ const MIN_ABORTABLE_VERSION: i16 = 4;
 
 /// The first version of TxnOffsetCommit in which the broker adds the offsets partition to the transaction.
 const MIN_IMPLICIT_ADD_VERSION: i16 = 5;
+
+/// Some partitions of one topic by their indexes, each with the leader epoch of its latest unclean election.
+type UncleanEpochs = BTreeMap<i32, Option<LeaderEpoch>>;
 
 /// The transaction that a batch belongs to, according to its producer.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -81,7 +84,7 @@ impl Transactions<'_> {
             // An open transaction of an earlier leader may have ended since. A batch must never join it unchecked.
             // After a loss of records, the coordinator may also have to update the position of the last marker.
             let is_at_risk = |partition: &Partition| {
-                partition.open_transaction(claim.producer).is_some() || partition.may_have_lost_records()
+                partition.open_transaction(claim.producer).is_some() || partition.unclean_epoch().is_some()
             };
             let must_verify = must_verify || unverified.iter().any(|(partition, ..)| is_at_risk(partition));
             let request = claim.to_request(unverified.iter().map(|(partition, ..)| partition));
@@ -167,13 +170,18 @@ impl TransactionClaim {
         &self,
         partitions: impl Iterator<Item = &'a &'a Arc<Partition>>,
     ) -> AddPartitionsToTxnTransaction {
-        let mut topics: BTreeMap<(&str, TopicId), BTreeSet<i32>> = BTreeMap::new();
+        let mut topics: BTreeMap<(&str, TopicId), UncleanEpochs> = BTreeMap::new();
         for partition in partitions {
-            topics.entry((&partition.name, partition.topic)).or_default().insert(partition.index.0);
+            let topic = topics.entry((&partition.name, partition.topic)).or_default();
+            topic.insert(partition.index.0, partition.unclean_epoch());
         }
-        let topic = |((name, id), partitions): ((&str, TopicId), BTreeSet<i32>)| AddPartitionsToTxnTopic {
+        let to_election = |(index, epoch): (i32, Option<LeaderEpoch>)| {
+            Some(UncleanElection { partition_index: index, leader_epoch: epoch?.0, ..Default::default() })
+        };
+        let topic = |((name, id), partitions): ((&str, TopicId), UncleanEpochs)| AddPartitionsToTxnTopic {
             name: name.into(),
-            partitions: partitions.into_iter().collect(),
+            partitions: partitions.keys().copied().collect(),
+            unclean_elections: partitions.into_iter().filter_map(to_election).collect(),
             topic_id: id.0,
             ..Default::default()
         };

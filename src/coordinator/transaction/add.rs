@@ -10,7 +10,9 @@ use super::shard::TxnCoordinatorShard;
 use crate::base::ids::{LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::coordinator::{AppendError, partition_for};
 use crate::kafka_wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
-use crate::kafka_wire::messages::add_partitions_to_txn::{AddPartitionsToTxnResult, AddPartitionsToTxnTransaction};
+use crate::kafka_wire::messages::add_partitions_to_txn::{
+    AddPartitionsToTxnResult, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+};
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 
@@ -35,6 +37,13 @@ impl TxnCoordinatorShard {
                 code_for(partition_exists(env.image, topic, partition))
             }));
         };
+
+        // With older metadata than the leader's, this coordinator could send the marker to a replaced leader. After an
+        // unclean election, that broker may still commit it, which would leave the transaction open at its successor.
+        if !request.topics.iter().all(|topic| knows_unclean_elections(env.image, topic)) {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
+
         let producer =
             ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
         let mut result = if request.verify_only {
@@ -145,6 +154,16 @@ fn find_partitions(image: &Image, request: &AddPartitionsToTxnTransaction) -> Op
         }
     }
     Some(partitions)
+}
+
+/// Returns whether the metadata includes all unclean elections that a leader has listed for a topic. Leader
+/// epochs only rise, so metadata that has reached an election's epoch includes that election.
+fn knows_unclean_elections(image: &Image, requested: &AddPartitionsToTxnTopic) -> bool {
+    requested.unclean_elections.iter().all(|election| {
+        let topic = image.topics().get(TopicId(requested.topic_id));
+        let partition = topic.and_then(|topic| topic.partition(PartitionIndex(election.partition_index)));
+        partition.is_some_and(|partition| partition.state.leader_epoch.0 >= election.leader_epoch)
+    })
 }
 
 fn partition_exists(image: &Image, topic: &Text, partition: i32) -> bool {

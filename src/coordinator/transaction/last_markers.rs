@@ -55,11 +55,15 @@ impl LastMarkers {
     /// An adopted log may have lost the marker's leader epoch, and then uses that epoch a second time. New batches
     /// could therefore seem to precede the marker. An adoption counts as an unclean election, so the start of the last
     /// unclean epoch comes after all of the producer's old batches and before all of its new ones.
-    pub fn translate(&self, env: &Env<'_>, key: MarkerKey) -> Option<MarkerPosition> {
+    ///
+    /// The exception is a transaction that has stayed open since the old bootstrap, as `is_still_open` says. Its
+    /// batches follow the old position, which therefore must not move forwards.
+    pub fn translate(&self, env: &Env<'_>, key: MarkerKey, is_still_open: bool) -> Option<MarkerPosition> {
         let old = self.0.get(&key).filter(|position| position.bootstrap != env.bootstrap)?;
         let (topic, index) = key.partition;
         let state = env.image.topics().get(topic)?.partition(index)?.state;
         let epoch_start = LogEnd { epoch: state.unclean_epoch.unwrap_or_default(), offset: Offset(0) };
-        Some(MarkerPosition { bootstrap: env.bootstrap, end: old.end.min(epoch_start) })
+        let end = if is_still_open { old.end.min(epoch_start) } else { epoch_start };
+        Some(MarkerPosition { bootstrap: env.bootstrap, end })
     }
 }

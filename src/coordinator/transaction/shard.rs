@@ -304,9 +304,13 @@ impl TxnCoordinatorShard {
         partitions: &BTreeSet<TxnPartition>,
     ) -> Result<(), AppendError> {
         let Some(entry) = self.by_id.get_mut(id) else { return Ok(()) };
-        let producer = entry.transaction.producer.id;
-        let keys = partitions.iter().map(|partition| MarkerKey { producer, partition: partition.id() });
-        let translated: Vec<_> = keys.filter_map(|key| Some((key, self.last_markers.translate(env, key)?))).collect();
+        let txn = &entry.transaction;
+        let translate = |partition: &TxnPartition| {
+            let key = MarkerKey { producer: txn.producer.id, partition: partition.id() };
+            let is_still_open = txn.state == TxnState::Ongoing && txn.partitions.contains(partition);
+            Some((key, self.last_markers.translate(env, key, is_still_open)?))
+        };
+        let translated: Vec<_> = partitions.iter().filter_map(translate).collect();
         if translated.is_empty() {
             return Ok(());
         }

@@ -192,9 +192,10 @@ impl Partition {
         state.leader_hint.filter(|_| matches!(state.role, Role::Following(_)))
     }
 
-    /// Returns the leader epoch of the latest unclean election, if there was one and this replica follows a leader.
+    /// Returns the leader epoch of the latest unclean election, if there was one and this replica leads or follows.
     pub(crate) fn unclean_epoch(&self) -> Option<LeaderEpoch> {
         match &self.lock().role {
+            Role::Leading(leader) => leader.core.unclean_epoch(),
             Role::Following(follower) => follower.core.unclean_epoch(),
             _ => None,
         }

@@ -123,16 +123,11 @@ impl Partition {
         self.lock().is_in_own_epoch(offset)
     }
 
-    /// Returns whether this replica leads a partition that has ever had an unclean election.
-    pub(crate) fn may_have_lost_records(&self) -> bool {
-        self.lock().may_have_lost_records()
-    }
-
     /// Returns the end of a transaction's last batch, if this replica leads and may have lost what followed that batch.
     pub(crate) fn end_if_in_doubt(&self, open: &UnendedTransaction) -> Option<LogEnd> {
         let state = self.lock();
         let leader = state.role.as_leader(None).ok()?;
-        let epoch = state.log.epoch_at(open.last_offset).filter(|epoch| leader.may_have_lost_records_after(*epoch))?;
+        let epoch = state.log.epoch_at(open.last_offset).filter(|epoch| leader.unclean_epoch() > Some(*epoch))?;
         Some(LogEnd { epoch, offset: open.last_offset.plus(1) })
     }
 
@@ -163,8 +158,9 @@ impl Partition {
 }
 
 impl PartitionInner {
+    /// Returns whether this replica leads a partition that has ever had an unclean election.
     pub(in crate::partition) fn may_have_lost_records(&self) -> bool {
-        self.role.as_leader(None).is_ok_and(|leader| leader.may_have_lost_records_after(LogEnd::EMPTY.epoch))
+        self.role.as_leader(None).is_ok_and(|leader| leader.unclean_epoch().is_some())
     }
 
     /// Returns whether the producer has an open transaction in `epoch`, to which this leader has appended.

@@ -17,7 +17,7 @@ use rdkafka::{Offset, TopicPartitionList};
 use serde_json::Value;
 
 use super::create_topic;
-use super::transactions::{begin_with, produce_numbers, read_committed_through, send, txn_producer};
+use super::transactions::{TxnProducer, begin_with, produce_numbers, read_committed_through, send, txn_producer};
 use crate::accidents::{CLUSTER_ID, delete_metadata};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
@@ -31,19 +31,28 @@ fn wait_for_state(cluster: &Cluster, id: &str, state: &str) {
     poll_until(state, describe, |transaction| transaction["state"] == state);
 }
 
-/// Aborts a transaction. Then kills the node, and removes the marker from the log as a power loss could. Returns the
-/// producer id.
-fn lose_marker(cluster: &mut Cluster) -> i64 {
+/// Aborts a transaction. Returns its producer, and a function that kills the node and then removes the marker and all
+/// later batches from the log, as a power loss could.
+fn abort_transaction(cluster: &Cluster) -> (TxnProducer, impl FnOnce(&mut Cluster) + use<>) {
     create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
     let producer = begin_with(&cluster.client(), "billing", TOPIC, "aborted");
     let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
     let without_marker = fs::read(&segment).unwrap();
-
     producer.abort_transaction(TIMEOUT).unwrap();
     wait_for_state(cluster, "billing", "CompleteAbort");
+
+    let lose_power = move |cluster: &mut Cluster| {
+        cluster.kill(1);
+        fs::write(segment, without_marker).unwrap();
+    };
+    (producer, lose_power)
+}
+
+/// Leaves the node stopped, with an aborted transaction that has no marker. Returns the producer id.
+fn lose_marker(cluster: &mut Cluster) -> i64 {
+    let (_producer, lose_power) = abort_transaction(cluster);
     let producer_id = json(cluster, 1, "transaction describe billing")["producer_id"].as_i64().unwrap();
-    cluster.kill(1);
-    fs::write(segment, without_marker).unwrap();
+    lose_power(cluster);
     producer_id
 }
 
@@ -63,20 +72,14 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_in_the_same_
     // The partition either gets the next transaction's first batch, or has lost that too and gets only its marker.
     for loses_next_batch in [false, true] {
         let mut cluster = Cluster::start(1, &[]);
-        create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
-        let producer = begin_with(&cluster.client(), "billing", TOPIC, "aborted");
-        let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
-        let without_marker = fs::read(&segment).unwrap();
-        producer.abort_transaction(TIMEOUT).unwrap();
-        wait_for_state(&cluster, "billing", "CompleteAbort");
+        let (producer, lose_power) = abort_transaction(&cluster);
 
         producer.begin_transaction().unwrap();
         if loses_next_batch {
             send(&producer, TOPIC, "lost").unwrap();
             producer.flush(TIMEOUT).unwrap();
         }
-        cluster.kill(1);
-        fs::write(segment, without_marker).unwrap();
+        lose_power(&mut cluster);
         cluster.restart(1);
         if !loses_next_batch {
             send(&producer, TOPIC, "committed").unwrap();
@@ -124,15 +127,8 @@ fn an_operator_cannot_abort_a_transaction_while_the_log_of_its_coordinator_is_a_
 #[test]
 fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_after_a_new_bootstrap() {
     let mut cluster = Cluster::start(1, &[CLUSTER_ID, "auto.create.topics.enable=false"]);
-    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
-    let producer = begin_with(&cluster.client(), "billing", TOPIC, "aborted");
-    let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
-    let without_marker = fs::read(&segment).unwrap();
-    producer.abort_transaction(TIMEOUT).unwrap();
-    wait_for_state(&cluster, "billing", "CompleteAbort");
-
-    cluster.kill(1);
-    fs::write(segment, without_marker).unwrap();
+    let (producer, lose_power) = abort_transaction(&cluster);
+    lose_power(&mut cluster);
     bootstrap_again(&mut cluster);
     adopt(&cluster, "__transaction_state");
     adopt(&cluster, TOPIC);
@@ -193,6 +189,23 @@ fn a_batch_does_not_join_an_ended_transaction_even_without_verification() {
     let mut wire = WireClient::connect(cluster.kafka(1));
     let send = || send_late_batch(&mut wire, producer_id, 1);
     let code = poll_until("the leader has decided", send, |code| !code.is_retriable());
+    assert!(matches!(code, ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable), "{code:?}");
+}
+
+/// Otherwise the coordinator could not update the position of the producer's last marker before the batch is appended.
+#[test]
+fn after_an_unclean_election_batches_are_verified_even_without_verification() {
+    let mut cluster = Cluster::start(1, &[CLUSTER_ID, "transaction.partition.verification.enable=false"]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+    cluster.stop(1);
+    bootstrap_again(&mut cluster);
+    adopt(&cluster, TOPIC);
+    produce_numbers(&cluster.client(), TOPIC, 1..2);
+
+    let _idle = txn_producer(&cluster.client(), "billing").unwrap();
+    let producer_id = json(&cluster, 1, "transaction describe billing")["producer_id"].as_i64().unwrap();
+    let code = send_late_batch(&mut WireClient::connect(cluster.kafka(1)), producer_id, 0);
     assert!(matches!(code, ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable), "{code:?}");
 }
 

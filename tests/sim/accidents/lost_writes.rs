@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use dohle::base::ids::{Offset, PartitionIndex};
-use dohle::client::ClientError;
+use dohle::base::ids::PartitionIndex;
 use dohle::metadata::Image;
-use tokio::sync::watch;
 
 use super::test_cluster::{Outcome, TestCluster, VOTERS, partitions};
+use super::transactions::{PAYMENTS, Script, TIMEOUT_MS, read_commits, record};
 use super::{PARTITIONS, TOPIC, fill_partition_on, topic_id};
-use crate::cluster::transactions::{Requester, TxnProducer, VERSION_1, fetch_committed};
+use crate::cluster::transactions::{TxnProducer, VERSION_1};
 use crate::hosts::{NAMES, node_at};
 
 /// A new leader does not know which of its records are committed. A follower that has lost them must therefore copy
@@ -55,7 +53,6 @@ pub fn follower_loses_records_during_a_failover(cluster: &mut TestCluster<'_>) -
 pub fn power_fails_after_an_abort(cluster: &mut TestCluster<'_>) -> Outcome {
     /// A power loss keeps a random part of the unsynced writes, so one round may lose nothing.
     const ROUNDS: usize = 6;
-    const PAYMENTS: &str = "payments";
 
     cluster.size = 1;
     cluster.seeds = "n1:9093";
@@ -66,43 +63,22 @@ pub fn power_fails_after_an_abort(cluster: &mut TestCluster<'_>) -> Outcome {
     cluster.create_topic(PAYMENTS, 1, 1)?;
     let id = topic_id(&cluster.image(), PAYMENTS)?;
 
-    let client = cluster.client();
     let host = cluster.hosts.all[0].clone();
-    let (awaits_power_loss, mut changes) = watch::channel(false);
-    let signal = awaits_power_loss.clone();
-    let result = cluster.hosts.spawn(async move {
-        let record = |value: &'static str| [(Bytes::new(), Bytes::from(value))];
-        let mut producer = TxnProducer::init(&client, "billing".into(), VERSION_1, 60_000).await?;
+    let script = Script::start(cluster, async move |client, pause| {
+        let mut producer = TxnProducer::init(client, "billing".into(), VERSION_1, TIMEOUT_MS).await?;
         for _ in 0..ROUNDS {
             producer.produce(PAYMENTS, PartitionIndex(0), &record("aborted")).await?;
             host.machine.disk.write_back();
             producer.end(false).await?;
-            signal.send_replace(true);
-            changes.wait_for(|is_waiting| !is_waiting).await.expect("this task holds a sender");
+            pause.wait().await;
             producer.produce(PAYMENTS, PartitionIndex(0), &record("committed")).await?;
             producer.end(true).await?;
         }
-
-        let mut requester = Requester::new(&client);
-        let mut values = Vec::new();
-        let mut from = Offset(0);
-        while values.iter().filter(|value| *value == "committed").count() < ROUNDS {
-            let (records, next) = fetch_committed(&mut requester, PAYMENTS, id, from).await?;
-            values.extend(records.into_iter().filter_map(|record| record.value));
-            from = next;
-        }
-        Ok::<Vec<Bytes>, ClientError>(values)
+        read_commits(client, id, ROUNDS).await
     });
 
-    loop {
-        let has_paused = || *awaits_power_loss.borrow() || result.borrow().is_some();
-        cluster.hosts.wait_until("the producer has aborted or finished", |_| has_paused())?;
-        match result.take() {
-            Some(Ok(values)) if values.iter().all(|value| value != "aborted") => return Ok(()),
-            Some(Ok(_)) => return Err("a read_committed consumer received an aborted record".to_owned()),
-            Some(Err(error)) => return Err(format!("the transactional client failed: {error}")),
-            None => {}
-        }
+    for _ in 0..ROUNDS {
+        script.run_until_paused(cluster)?;
 
         // The power fails either before or after the coordinator has completed the transaction.
         cluster.hosts.advance(Duration::from_millis(*cluster.rng.pick(&[0, 200])))?;
@@ -110,6 +86,6 @@ pub fn power_fails_after_an_abort(cluster: &mut TestCluster<'_>) -> Outcome {
         cluster.hosts.all[0].machine.disk.crash_machine();
         cluster.start(0);
         cluster.wait_until_healthy()?;
-        awaits_power_loss.send_replace(false);
     }
+    script.finish(cluster)
 }

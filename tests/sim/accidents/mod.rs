@@ -3,8 +3,10 @@
 //! A seed selects a scenario and its details: the cluster size, the victims, and the order in which nodes return.
 //! Every scenario ends by reading back each acknowledged record.
 
+mod coordinators;
 mod lost_writes;
 pub mod test_cluster;
+mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,7 +37,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 17] = [
+const SCENARIOS: [(&str, Scenario); 19] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -53,6 +55,8 @@ const SCENARIOS: [(&str, Scenario); 17] = [
     ("a replaced controller is elected again", replaced_controller_is_elected_again),
     ("a follower loses records during a failover", lost_writes::follower_loses_records_during_a_failover),
     ("the power fails after an abort", lost_writes::power_fails_after_an_abort),
+    ("a replaced coordinator sends a marker", coordinators::replaced_coordinator_sends_a_marker),
+    ("a coordinator is cut off during a request", coordinators::coordinator_is_cut_off_during_a_request),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.

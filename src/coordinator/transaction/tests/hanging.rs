@@ -1,10 +1,15 @@
 //! Tests of the verdicts on transactions that a leader reports as open.
 
 use super::harness::*;
-use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, Offset, PartitionIndex, Uuid};
+use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, Uuid};
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, Verdict};
+use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::messages::add_partitions_to_txn::{
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction, UncleanElection,
+};
 use crate::metadata::MetadataRecord;
+use crate::metadata::partitions::ReplicaSet;
 
 /// Checks a transaction in a partition of `orders`, and describes the verdict.
 fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index: i32) -> String {
@@ -30,6 +35,35 @@ fn store_marker(shard: &mut TestShard, end: LogEnd) {
     shard.with(|transactions, env| {
         transactions.on_markers_stored(env, &request.transactional_id, &request.marker, &ends)
     });
+}
+
+fn at(epoch: i32, offset: i64) -> LogEnd {
+    LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) }
+}
+
+/// Aborts a transaction in the first partition of `orders` without an epoch bump. Its marker ends at `end`.
+fn abort_as_older_client(shard: &mut TestShard, end: LogEnd) -> ProducerIdAndEpoch {
+    let producer = shard.new_producer();
+    shard.send_add(3, ID, producer, &[0], false);
+    shard.send_end(3, ID, producer, false);
+    store_marker(shard, end);
+    shard.write_markers();
+    producer
+}
+
+/// Changes the leader of the first partition of `orders` until it has reached `epoch`, whose election is unclean.
+fn elect_uncleanly(shard: &mut TestShard, epoch: i32) {
+    let mut elected = shard.image.topics().get(ORDERS).unwrap().partition(PartitionIndex(0)).unwrap().clone();
+    while elected.state.leader_epoch < LeaderEpoch(epoch) {
+        let state = &mut elected.state;
+        state.leader = state.leader.xor(Some(NodeId(1)));
+        state.isr = if state.leader.is_some() { ReplicaSet::at(0) } else { ReplicaSet::EMPTY };
+        state.leader_epoch = state.leader_epoch.next();
+        state.partition_epoch = state.partition_epoch.next();
+        state.unclean_epoch = Some(state.leader_epoch);
+        let partitions = vec![(PartitionIndex(0), elected.clone())];
+        shard.image.apply(shard.image.applied(), &MetadataRecord::PartitionsReassigned { topic: ORDERS, partitions });
+    }
 }
 
 #[test]
@@ -98,13 +132,8 @@ fn a_marker_that_is_being_written_is_not_that_of_an_earlier_epoch() {
 #[test]
 fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions() {
     let mut shard = TestShard::new();
-    let producer = shard.new_producer();
+    let producer = abort_as_older_client(&mut shard, at(1, 10));
     let partition = (ORDERS, PartitionIndex(0));
-    let at = |epoch, offset| LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) };
-    shard.send_add(3, ID, producer, &[0], false);
-    shard.send_end(3, ID, producer, false);
-    store_marker(&mut shard, at(1, 10));
-    shard.write_markers();
     shard.send_add(3, ID, producer, &[0], false);
     shard.fail_over();
 
@@ -129,22 +158,13 @@ fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions(
 #[test]
 fn a_marker_from_another_bootstrap_precedes_new_batches_even_if_its_epoch_is_reused() {
     let mut shard = TestShard::new();
-    let producer = shard.new_producer();
+    let producer = abort_as_older_client(&mut shard, at(7, 10));
     let partition = (ORDERS, PartitionIndex(0));
-    let at = |epoch, offset| LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) };
-    shard.send_add(3, ID, producer, &[0], false);
-    shard.send_end(3, ID, producer, false);
-    store_marker(&mut shard, at(7, 10));
-    shard.write_markers();
 
     // A log that ends in epoch 3 is adopted. The position must not follow the later unclean election.
     shard.bootstrap = BootstrapId(Uuid([7; 16]));
     for unclean_epoch in [4, 5] {
-        let mut elected = shard.image.topics().get(ORDERS).unwrap().partition(PartitionIndex(0)).unwrap().clone();
-        elected.state.partition_epoch = elected.state.partition_epoch.next();
-        elected.state.unclean_epoch = Some(LeaderEpoch(unclean_epoch));
-        let partitions = vec![(PartitionIndex(0), elected)];
-        shard.image.apply(shard.image.applied(), &MetadataRecord::PartitionsReassigned { topic: ORDERS, partitions });
+        elect_uncleanly(&mut shard, unclean_epoch);
         shard.send_add(3, ID, producer, &[0], false);
         shard.fail_over();
 
@@ -155,20 +175,68 @@ fn a_marker_from_another_bootstrap_precedes_new_batches_even_if_its_epoch_is_reu
 }
 
 #[test]
+fn a_batch_from_another_bootstrap_continues_only_a_transaction_that_is_still_open() {
+    for (is_still_open, expected) in [(false, "abort in epoch 0"), (true, "Pending")] {
+        let mut shard = TestShard::new();
+        let producer = abort_as_older_client(&mut shard, at(1, 10));
+        if is_still_open {
+            shard.send_add(3, ID, producer, &[0], false);
+        }
+
+        // The adopted log has a batch after the last marker that this coordinator knows of.
+        shard.bootstrap = BootstrapId(Uuid([7; 16]));
+        elect_uncleanly(&mut shard, 4);
+        shard.send_add(3, ID, producer, &[0], false);
+        let open = OpenTransaction { partition: (ORDERS, PartitionIndex(0)), producer, end: Some(at(3, 20)) };
+        assert_eq!(check(&mut shard, open), expected);
+    }
+}
+
+#[test]
+fn a_batch_is_verified_only_once_the_coordinator_knows_of_its_leaders_unclean_election() {
+    let mut shard = TestShard::new();
+    let producer = shard.new_producer();
+    shard.send_add(3, ID, producer, &[0], false);
+    let topic = AddPartitionsToTxnTopic {
+        name: "orders".into(),
+        partitions: vec![0],
+        unclean_elections: vec![UncleanElection { leader_epoch: 4, ..Default::default() }],
+        topic_id: ORDERS.0,
+        ..Default::default()
+    };
+    let request = AddPartitionsToTxnTransaction {
+        transactional_id: ID.into(),
+        producer_id: producer.id.0,
+        producer_epoch: producer.epoch.0,
+        verify_only: true,
+        topics: vec![topic],
+        ..Default::default()
+    };
+
+    for (known_epoch, expected) in [(3, Err(ErrorCode::CoordinatorLoadInProgress)), (4, Ok(None)), (5, Ok(None))] {
+        elect_uncleanly(&mut shard, known_epoch);
+        let sent = shard.send(|transactions, env, id| transactions.add_partitions(env, 5, &request, id));
+        assert_eq!(shard.result_now(sent), expected, "the coordinator knows epoch {known_epoch}");
+    }
+}
+
+#[test]
 fn an_abort_that_bumps_the_epoch_is_told_apart_from_the_commit_of_an_older_client() {
     let mut shard = TestShard::new();
     let first = shard.new_producer();
     let partition = (ORDERS, PartitionIndex(0));
-    let at = |offset| LogEnd { epoch: LeaderEpoch(1), offset: Offset(offset) };
     shard.send_add(3, ID, first, &[0], false);
     shard.advance(TIMEOUT_MS as u64 + 1);
-    store_marker(&mut shard, at(10));
+    store_marker(&mut shard, at(1, 10));
     shard.write_markers();
 
     shard.send_add(3, ID, first.bump(), &[0], false);
     shard.send_end(3, ID, first.bump(), true);
-    assert_eq!(shard.markers[0].previous, [(partition, at(10))].into());
-    assert_eq!(check(&mut shard, OpenTransaction { partition, producer: first, end: Some(at(9)) }), "abort in epoch 0");
+    assert_eq!(shard.markers[0].previous, [(partition, at(1, 10))].into());
+    assert_eq!(
+        check(&mut shard, OpenTransaction { partition, producer: first, end: Some(at(1, 9)) }),
+        "abort in epoch 0"
+    );
 }
 
 #[test]

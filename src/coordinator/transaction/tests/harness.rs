@@ -188,7 +188,7 @@ impl TestShard {
         self.with(TxnCoordinatorShard::update_all_deferred);
     }
 
-    fn send(&mut self, act: impl FnOnce(&mut TxnCoordinatorShard, &mut Env<'_>, RequestId)) -> RequestId {
+    pub fn send(&mut self, act: impl FnOnce(&mut TxnCoordinatorShard, &mut Env<'_>, RequestId)) -> RequestId {
         self.last_request += 1;
         let request_id = RequestId(self.last_request);
         self.with(|transactions, env| act(transactions, env, request_id));
@@ -271,7 +271,7 @@ impl TestShard {
         })
     }
 
-    fn result_now(&mut self, request_id: RequestId) -> TxnResult {
+    pub fn result_now(&mut self, request_id: RequestId) -> TxnResult {
         self.result(request_id).expect("the request should complete immediately")
     }
 

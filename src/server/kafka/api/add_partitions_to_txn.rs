@@ -76,8 +76,11 @@ fn add(
     context: &Rc<RequestContext>,
     mut txn: AddPartitionsToTxnTransaction,
 ) -> impl Future<Output = AddPartitionsToTxnResult> + use<> {
-    // Access is checked by name. The topic id is an extension that only brokers may use.
-    txn.topics.iter_mut().for_each(|topic| topic.topic_id = Uuid::ZERO);
+    // Access is checked by name. The topic id and the elections are extensions that only brokers may use.
+    for topic in &mut txn.topics {
+        topic.topic_id = Uuid::ZERO;
+        topic.unclean_elections.clear();
+    }
     if let Some(result) = check_access(context, &txn) {
         return Either::Left(ready(result));
     }

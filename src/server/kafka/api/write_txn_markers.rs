@@ -31,7 +31,10 @@ pub(crate) async fn handle(
         topic.topic_id = Uuid::ZERO;
         topic.previous_markers.clear();
     }
-    request.markers.iter_mut().for_each(dedup_partitions);
+    for marker in &mut request.markers {
+        marker.coordinator_index = -1; // a client is not a coordinator
+        dedup_partitions(marker);
+    }
     let is_operator = context.access().is_granted(Operation::Alter, Resource::Cluster);
     let permission = if is_operator { Permission::cluster(Operation::Alter) } else { NEEDS };
     let error_code = match context.authorize_one_with(permission, Resource::Cluster) {

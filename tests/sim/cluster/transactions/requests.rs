@@ -18,7 +18,7 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(40);
 
 /// The coordinator types (`key_type`) of a FindCoordinator request.
 pub const GROUP_KEY_TYPE: i8 = 0;
-const TXN_KEY_TYPE: i8 = 1;
+pub const TXN_KEY_TYPE: i8 = 1;
 
 /// The destination of a request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -1,0 +1,122 @@
+//! Scenarios in which a transaction coordinator is cut off, and does not learn that it has been replaced.
+
+use std::time::Duration;
+
+use dohle::base::ids::PartitionIndex;
+use dohle::client::ClientError;
+use dohle::controller::{Command, CreateTopics, NewTopic};
+use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::{ErrorCode, Text};
+
+use super::test_cluster::{Outcome, TestCluster, VOTERS};
+use super::transactions::{PAYMENTS, Script, TIMEOUT_MS, read_commits, record};
+use super::{other_voters, start_and_fill, topic_id};
+use crate::cluster::transactions::{TXN_KEY_TYPE, TxnProducer, VERSION_1, find_coordinator};
+use crate::hosts::{NAMES, node_at};
+
+/// The node that is cut off. Clients get their metadata from the first node.
+const COORDINATOR: usize = VOTERS - 1;
+
+/// The coordinator's marker is delayed until its successor has completed the transaction, and the partition has lost
+/// that transaction. The producer keeps its epoch, so the marker could commit its next transaction.
+pub fn replaced_coordinator_sends_a_marker(cluster: &mut TestCluster<'_>) -> Outcome {
+    // The leader joins last, so that it has no replica of the coordinator's log.
+    let leader = VOTERS;
+    let id = start_with_transactional_id(cluster)?;
+    cluster.size += 1;
+    cluster.start(leader);
+    cluster.wait_until_healthy()?;
+
+    let assignments = vec![(PartitionIndex(0), vec![node_at(leader)])];
+    let name = PAYMENTS.to_owned();
+    let topic = NewTopic { name, partitions: -1, replication_factor: -1, assignments, ..Default::default() };
+    cluster.submit(Command::CreateTopics(CreateTopics { topics: vec![topic] }))?;
+    cluster.wait_for("the topic exists", |image| image.topics().named(PAYMENTS).is_some())?;
+    cluster.write(PAYMENTS, 1)?;
+    let short_log = cluster.copy(leader, &["log"]);
+
+    let topic = topic_id(&cluster.image(), PAYMENTS)?;
+    let script = Script::start(cluster, async move |client, pause| {
+        let mut producer = TxnProducer::init(client, id, VERSION_1, TIMEOUT_MS).await?;
+        for (value, is_commit) in [("lost", true), ("aborted", false)] {
+            producer.produce(PAYMENTS, PartitionIndex(0), &record(value)).await?;
+            pause.wait().await;
+            producer.end(is_commit).await?;
+            pause.wait().await;
+        }
+        producer.produce(PAYMENTS, PartitionIndex(0), &record("committed")).await?;
+        producer.end(true).await?;
+        read_commits(client, topic, 1).await
+    });
+
+    // The coordinator decides to commit, but only its successor reaches the leader.
+    script.run_until_paused(cluster)?;
+    cluster.hosts.sim.hold(NAMES[COORDINATOR], NAMES[leader]);
+    script.run_until_paused(cluster)?;
+    cut_off_coordinator(cluster);
+    cluster
+        .hosts
+        .wait_until("the coordinator is fenced", |all| !all[leader].image().nodes().is_active(node_at(COORDINATOR)))?;
+    cluster.hosts.advance(Duration::from_secs(3))?;
+
+    cluster.hosts.kill(leader);
+    cluster.restore(&short_log)?;
+    cluster.start(leader);
+    cluster.hosts.advance(Duration::from_secs(3))?;
+
+    // The next transaction is open while the former coordinator retries its marker.
+    script.run_until_paused(cluster)?;
+    cluster.hosts.sim.release(NAMES[COORDINATOR], NAMES[leader]);
+    cluster.hosts.advance(Duration::from_secs(10))?;
+    script.run_until_paused(cluster)?;
+    script.finish(cluster)?;
+    reconnect_coordinator(cluster)
+}
+
+/// A response may wait a long time for slow flushes. A coordinator that is cut off must not hold it back for that long,
+/// because the client's transaction could time out at the successor.
+pub fn coordinator_is_cut_off_during_a_request(cluster: &mut TestCluster<'_>) -> Outcome {
+    const MAX_WAIT: Duration = Duration::from_secs(20);
+
+    let transactional_id = Some(start_with_transactional_id(cluster)?);
+    let client = cluster.client();
+    cut_off_coordinator(cluster);
+    let response = cluster.hosts.run("initialize a producer", async move {
+        client.refresh(&[]).await?;
+        let connection = client.dial(node_at(COORDINATOR)).await?;
+        let request =
+            InitProducerIdRequest { transactional_id, transaction_timeout_ms: TIMEOUT_MS, ..Default::default() };
+        connection.call(&request, MAX_WAIT).await
+    })?;
+    match response.map(|response| response.error_code) {
+        Ok(ErrorCode::CoordinatorNotAvailable | ErrorCode::NotCoordinator) => reconnect_coordinator(cluster),
+        other => Err(format!("the coordinator that was cut off returned {other:?}")),
+    }
+}
+
+/// Starts the voters, and returns a transactional id that belongs to `COORDINATOR`.
+fn start_with_transactional_id(cluster: &mut TestCluster<'_>) -> Outcome<Text> {
+    start_and_fill(cluster, 3)?;
+    let client = cluster.client();
+    let found = cluster.hosts.run("find a transactional id", async move {
+        for number in 0.. {
+            let id = Text::from(format!("billing-{number}"));
+            TxnProducer::init(&client, id.clone(), VERSION_1, TIMEOUT_MS).await?;
+            if find_coordinator(&client, TXN_KEY_TYPE, &id).await? == node_at(COORDINATOR) {
+                return Ok::<Text, ClientError>(id);
+            }
+        }
+        unreachable!("the numbers do not end")
+    })?;
+    cluster.wait_until_healthy()?;
+    found.map_err(|error| format!("failed to find a transactional id: {error}"))
+}
+
+fn cut_off_coordinator(cluster: &TestCluster<'_>) {
+    other_voters(COORDINATOR).for_each(|index| cluster.hosts.sim.hold(NAMES[COORDINATOR], NAMES[index]));
+}
+
+fn reconnect_coordinator(cluster: &mut TestCluster<'_>) -> Outcome {
+    other_voters(COORDINATOR).for_each(|index| cluster.hosts.sim.release(NAMES[COORDINATOR], NAMES[index]));
+    cluster.wait_until_healthy()
+}
