@@ -8,13 +8,16 @@ use dohle::client::{
     ClientError, ClientRuntime, Consumer, KafkaCluster as Client, Producer, ProducerOptions, TopicPartition, TopicSpec,
 };
 use dohle::config::internal_topics::SCHEMAS;
+use dohle::controller::{Command, ElectLeaders, ElectionKind};
 use dohle::kafka_wire::Text;
+use dohle::metadata::Image;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::sleep;
 
 use super::history::RecordId;
+use super::monitor::unclean;
 use super::node::{KAFKA_PORT, NAMES};
 use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
 use super::{
@@ -102,6 +105,7 @@ async fn change_topics(cluster: &Cluster, machine: &Machine, rng: &SharedRng) {
         recreated_topic::create_and_delete(cluster, &client, rng.fork()),
         write_unclean_topic(cluster, &client, rng.fork()),
         restored_topic::delete_and_restore(cluster, &client, rng.fork()),
+        request_elections(cluster, rng),
     );
 }
 
@@ -113,7 +117,7 @@ async fn create_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientE
     }
     let topics = [
         (true, TOPIC, PARTITIONS, plan.topic_configs()),
-        (workload.has_topic_changes, UNCLEAN, 1, Plan::unclean_configs()),
+        (workload.has_topic_changes, UNCLEAN, 1, plan.unclean_configs()),
         (workload.has_transactions(), OUTPUT, OUTPUT_PARTITIONS, plan.topic_configs()),
         (workload.has_schema_registry, SCHEMAS.name, 1, Plan::schemas_configs()),
         (workload.has_queues(), queues::DEAD_LETTERS, 1, plan.dead_letter_configs()),
@@ -164,6 +168,20 @@ async fn write_unclean_topic(cluster: &Cluster, client: &Client, rng: SharedRng)
         }
     }
     cluster.history().in_flight -= 1;
+}
+
+/// Acts as an operator who requests an unclean election whenever the topic that may lose records has no leader.
+async fn request_elections(cluster: &Cluster, rng: &SharedRng) {
+    while cluster.plan.requests_elections && cluster.phase() != Phase::Done {
+        sleep(Duration::from_millis(rng.between(50, 600))).await;
+        let host = *rng.pick(&cluster.healthy_hosts());
+        let is_leaderless = |image: Arc<Image>| unclean(&image).is_some_and(|it| it.state.leader.is_none());
+        if host.node().is_some_and(|node| is_leaderless(node.broker.image())) {
+            let partitions = Some(vec![(UNCLEAN.to_owned(), PartitionIndex(0))]);
+            let election = ElectLeaders { kind: ElectionKind::Unclean, partitions };
+            drop(host.submit_command(Command::ElectLeaders(election)).await); // the next round repeats a failed request
+        }
+    }
 }
 
 async fn run_writer(cluster: &Cluster, client: &Client, writer: u16, rng: SharedRng) {

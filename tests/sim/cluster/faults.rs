@@ -89,6 +89,9 @@ pub enum Action {
     RepairAll,
     /// Stops all nodes, and recovers the metadata on this one.
     Recover(usize),
+    /// Kills the node, and soon afterwards removes it from the cluster if the other nodes can do without it.
+    Retire(usize),
+    RemoveNode(usize),
 }
 
 /// The actions of a fault, each with its delay from now in milliseconds.
@@ -142,6 +145,8 @@ enum FaultKind {
     /// Like `Move`, for any other topic.
     OtherMove,
     Recovery,
+    /// An operator removes a node that is down. It later returns with its disk.
+    Removal,
 }
 
 /// The relative weight of each kind of fault. A seed may double a weight or set it to zero.
@@ -185,11 +190,12 @@ const WEIGHTS: [(u64, FaultKind); 36] = [
 ];
 
 /// The weights of the faults that only the mixed suite has.
-const MIXED_WEIGHTS: [(u64, FaultKind); 4] = [
+const MIXED_WEIGHTS: [(u64, FaultKind); 5] = [
     (8, FaultKind::RemountedLeader),
     (8, FaultKind::RepairedDisk),
     (6, FaultKind::OtherMove),
     (10, FaultKind::Recovery),
+    (6, FaultKind::Removal),
 ];
 
 /// The faults that delay handshakes, logins and ACL changes. They are more frequent in a secured cluster.
@@ -412,6 +418,7 @@ impl FaultInjector {
             FaultKind::RepairedDisk => disks::repaired_disk(&self.rng, cluster, monitor),
             FaultKind::OtherMove => self.schedule_other_move(monitor, host, duration_ms),
             FaultKind::Recovery => self.schedule_recovery(sim, cluster, host),
+            FaultKind::Removal => vec![(0, Action::Retire(host)), (duration_ms + 1_000, Action::Start(host))],
         }
     }
 
@@ -474,6 +481,8 @@ impl FaultInjector {
             }
             Action::RepairAll => self.heal(sim, cluster, monitor),
             Action::Recover(host) => self.recover(sim, cluster, monitor, host),
+            Action::Retire(host) => self.retire(sim, cluster, monitor, host),
+            Action::RemoveNode(host) => submit(cluster, monitor, AdminOp::Remove { node: node_at(host) }),
         }
     }
 
@@ -550,21 +559,29 @@ impl FaultInjector {
     }
 
     fn wipe(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &mut Monitor, host: usize) {
-        // Skip the wipe if a voter is about to be removed, because the remaining quorum of two tolerates no failure.
-        let is_leaving =
-            |host| monitor.newest().configs().value(&ConfigScope::Node(node_at(host)), QUORUM_MEMBER) == Some("never");
-        let all_nodes_vote = all_nodes_vote(cluster, monitor) && !(0..NAMES.len()).any(is_leaving);
-        self.kill(sim, cluster, host);
-        if !all_nodes_vote || !self.can_lose_data(monitor, host) {
+        if !self.kill_and_give_up(sim, cluster, monitor, host) {
             return self.log(
                 sim,
                 format_args!("skipped the disk wipe of {}: it could lose the quorum or committed records", NAMES[host]),
             );
         }
-        self.lossy.insert(host, monitor.broker_epoch(host));
         cluster.hosts[host].machine.disk.wipe();
         monitor.on_data_loss(host, Loss::Everything);
         *self.counts.entry("wiped disks").or_default() += 1;
+    }
+
+    /// Kills a node. Returns whether the others can do without its vote and its logs, and if so, counts them as lost.
+    fn kill_and_give_up(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &Monitor, host: usize) -> bool {
+        // If a voter is about to be removed, the remaining quorum of two tolerates no failure.
+        let is_leaving =
+            |host| monitor.newest().configs().value(&ConfigScope::Node(node_at(host)), QUORUM_MEMBER) == Some("never");
+        let all_nodes_vote = all_nodes_vote(cluster, monitor) && !(0..NAMES.len()).any(is_leaving);
+        self.kill(sim, cluster, host);
+        let is_dispensable = all_nodes_vote && self.can_lose_data(monitor, host);
+        if is_dispensable {
+            self.lossy.insert(host, monitor.broker_epoch(host));
+        }
+        is_dispensable
     }
 
     /// Returns whether every partition has all its committed records on some host other than this one.

@@ -349,6 +349,9 @@ pub const MIXED_COVERAGE: Coverage = Coverage {
         "quorum recoveries",
         "restored backups",
         "adopted topics",
+        "purged topics",
+        "requested elections",
+        "removed nodes",
         "faults at the end",
     ],
 };
@@ -585,6 +588,7 @@ impl Driver {
     fn counters(&self, sim: &Sim<'_>) -> Stats {
         let (history, group, outcomes) = (self.cluster.history(), self.cluster.group(), self.cluster.outcomes());
         let (restores, schemas) = (self.cluster.restores(), self.cluster.schemas());
+        let plan = &self.cluster.plan;
         let counters = [
             ("simulated seconds", sim.elapsed().as_secs()),
             ("acknowledged", history.acknowledged() as u64),
@@ -597,12 +601,16 @@ impl Driver {
             ("restored topics", restores.restored),
             ("rejected restores", restores.rejected),
             ("adopted topics", restores.adopted),
+            ("purged topics", restores.purged),
+            ("purged strays", restores.purged_strays),
             ("transactions of deleted topics", restores.transactions),
             ("faults at the end", u64::from(self.cluster.excused().is_some())),
             ("registered schemas", schemas.names.len() as u64),
             ("deleted schemas", schemas.deleted),
             ("compacted schema logs", replicas::count_compacted(&self.cluster.hosts, SCHEMAS.name) as u64),
             ("unclean elections", self.monitor.unclean_elections as u64),
+            ("requested elections", self.monitor.unclean_elections as u64 * u64::from(plan.requests_elections)),
+            ("removed nodes", self.monitor.removed_nodes as u64),
             ("log moves", self.monitor.log_moves),
             ("rebuilt replicas", self.monitor.rebuilds),
             ("offset commits", group.commits),

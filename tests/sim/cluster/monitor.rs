@@ -105,6 +105,7 @@ pub struct Monitor {
     pub rebuilds: u64,
     pub truncations: usize,
     pub unclean_elections: usize,
+    pub removed_nodes: usize,
     violations: Vec<String>,
     now: Duration,
 }
@@ -301,6 +302,7 @@ impl Monitor {
             (state.recovery == LeaderRecovery::Recovering).then_some(state.leader_epoch)
         };
         self.unclean_elections += usize::from(elected(image) > elected(&older));
+        self.removed_nodes += older.nodes().iter().filter(|node| image.nodes().get(node.id).is_none()).count();
         let Some(topic) = image.topics().named(TOPIC) else { return };
         for (index, now) in topic.partitions() {
             let before = older.topics().named(TOPIC).and_then(|topic| topic.partition(index));
@@ -580,7 +582,7 @@ impl Monitor {
     }
 }
 
-fn unclean(image: &Image) -> Option<&PartitionInfo> {
+pub fn unclean(image: &Image) -> Option<&PartitionInfo> {
     image.topics().named(UNCLEAN)?.partition(PartitionIndex(0))
 }
 

@@ -86,6 +86,8 @@ pub enum AdminOp {
     /// Sets whether a node may be a voter in the controller quorum. If `votes` is false, the node is removed from the
     /// voters. If it is true, the node may be added again when the quorum needs another voter.
     Vote { node: NodeId, votes: bool },
+    /// Removes a node from the cluster, unless it is running.
+    Remove { node: NodeId },
     /// Reassigns a partition to these replicas. `None` cancels its reassignment.
     Reassign { topic: &'static str, partition: PartitionIndex, replicas: Option<Vec<NodeId>> },
 }
@@ -105,6 +107,7 @@ impl AdminOp {
                     vec![ConfigAlteration { target: ConfigTarget::Node(node), operations, replace_all: false }];
                 vec![Command::AlterConfigs(AlterConfigs { resources })]
             }
+            Self::Remove { node } => vec![Command::Remove { node }],
             Self::Reassign { topic, partition, replicas } => {
                 let change = Reassignment { topic: topic.to_owned(), partition, replicas };
                 let partitions = vec![change];
@@ -179,7 +182,10 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     let result = Box::pin(run_node(&cluster, index, &world, &stop)).await;
     trace.event(format_args!("process exited: {result:?}"));
     let is_recovered = cluster.replaced_metadata().is_some();
-    let wants_restart = is_recovered && result.as_ref().is_err_and(|it| it.ends_with("Restart this node to rejoin"));
+    let has_error = |ending| result.as_ref().is_err_and(|reason| reason.ends_with(ending));
+    // A delayed request to remove a node can arrive after that node has started again.
+    let is_removed = cluster.workload.is_mixed && has_error("was removed from the cluster. Restart it to rejoin");
+    let wants_restart = is_removed || is_recovered && has_error("Restart this node to rejoin");
     let may_fail = {
         let mut process = host.process();
         process.node = None;

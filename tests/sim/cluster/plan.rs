@@ -112,6 +112,8 @@ pub struct Plan {
     pub snapshot_entries: u64,
     /// How long deleted topics are kept. The short period lets some of them expire during a run.
     pub delete_grace_ms: u64,
+    /// Whether an operator requests the unclean elections of the topic that may lose records, instead of its setting.
+    pub requests_elections: bool,
 }
 
 impl Plan {
@@ -132,6 +134,7 @@ impl Plan {
             uses_group: rng.chance(50),
             snapshot_entries: *rng.pick(&[1, 3, 10_000]),
             delete_grace_ms,
+            requests_elections: workload.is_mixed && rng.chance(50),
         }
     }
 
@@ -139,11 +142,11 @@ impl Plan {
         if self.is_fsync { "fsync" } else { "replicated" }
     }
 
-    pub fn unclean_configs() -> BTreeMap<&'static str, String> {
+    pub fn unclean_configs(&self) -> BTreeMap<&'static str, String> {
         BTreeMap::from([
             ("min.insync.replicas", "1".to_owned()),
             ("durability", "fsync".to_owned()),
-            ("unclean.leader.election.enable", "true".to_owned()),
+            ("unclean.leader.election.enable", (!self.requests_elections).to_string()),
         ])
     }
 

@@ -3,6 +3,7 @@
 //! - After each restore, and again after the faults end, every acknowledged record can be read at its offset.
 //! - A transaction that ends while the topic is deleted has the same outcome in the restored topic.
 //! - A restore fails only because the topic was purged or its name is in use. The client then starts a new topic.
+//! - A topic that the client has purged can be neither restored nor adopted.
 //!
 //! If a recovery of the metadata has forgotten the topic, the client adopts its logs, and the same checks apply.
 //!
@@ -40,6 +41,8 @@ pub struct RestoreProgress {
     pub restored: u64,
     pub rejected: u64,
     pub adopted: u64,
+    pub purged: u64,
+    pub purged_strays: u64,
     /// The number of transactions that were confirmed to have ended after their topic was deleted.
     pub transactions: u64,
     /// Whether the client has yet to finish its last read.
@@ -131,7 +134,13 @@ impl TestTopic<'_> {
             }
             // After a short pause, a broker may apply the deletion and the restore together.
             sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300, 1_500]))).await;
+            let is_purged = self.purge_at_random(Command::PurgeTopics { topics: vec![self.id] }).await;
+            self.cluster.restores().purged += u64::from(is_purged);
             self.restore().await?;
+            // A purge skips a topic that a recovery has forgotten, and that topic can still be adopted.
+            if is_purged && self.cluster.replaced_metadata().is_none() && self.cluster.phase() != Phase::Done {
+                self.cluster.report_violation(format!("topic {NAME} was restored after it had been purged"));
+            }
             for (delivery, value) in deliveries {
                 let Ok(offset) = delivery.await else { continue };
                 if self.expected.acknowledged.insert(offset, value).is_some() {
@@ -250,11 +259,23 @@ impl TestTopic<'_> {
         if !newest.nodes().iter().all(|node| newest.nodes().is_active(node.id)) && self.cluster.phase() != Phase::Done {
             return Err(Rejection { code: RejectionCode::BrokerNotAvailable, message: String::new() });
         }
+        let is_purged = self.purge_at_random(Command::PurgeStrays { topic: self.id }).await;
+        self.cluster.restores().purged_strays += u64::from(is_purged);
+
         let configs = self.cluster.plan.topic_configs().into_iter().map(|(key, value)| (key.to_owned(), value));
         let adoption = AdoptStrays { topic: self.id, name: None, configs: configs.collect() };
         self.submit(Command::AdoptStrays(adoption)).await?;
+        if is_purged && self.cluster.phase() != Phase::Done {
+            self.cluster.report_violation(format!("topic {NAME} was adopted after it had been purged"));
+        }
         self.cluster.restores().adopted += 1;
         Ok(())
+    }
+
+    /// In the mixed suite, sometimes submits a purge. Returns whether it has succeeded.
+    async fn purge_at_random(&self, purge: Command) -> bool {
+        let is_chosen = self.cluster.workload.is_mixed && self.cluster.phase() <= Phase::Faults && self.rng.chance(12);
+        is_chosen && self.submit(purge).await.is_ok()
     }
 
     /// Submits a command through random brokers until its outcome is known or the run ends.

@@ -1,5 +1,5 @@
-//! The faults and operator actions that only the mixed suite has: recoveries of the metadata, reassignments of any
-//! topic, and a fault that is still present at the end.
+//! The faults and operator actions that only the mixed suite has: recoveries of the metadata, removals of nodes,
+//! reassignments of any topic, and a fault that is still present at the end.
 //!
 //! The cluster must converge without the host that has the lasting fault. The fault is repaired only if the cluster
 //! cannot do without that host by its own rules, for example because it has the only complete log of a partition.
@@ -27,6 +27,8 @@ use crate::hosts::node_at;
 const LATEST_RECOVERY: Duration = Duration::from_secs(14);
 /// The time that the cluster gets to settle before a recovery.
 const SETTLING_MS: u64 = 2_000;
+/// The time between killing a node and removing it. The node is normally fenced by then.
+const REMOVAL_DELAY: Duration = Duration::from_millis(700);
 /// How long the cluster must depend on the host with the lasting fault before that fault is repaired.
 const REPAIR_DELAY: Duration = Duration::from_secs(5);
 /// How often that dependency is checked. Checking at every step would slow the simulation down.
@@ -82,6 +84,14 @@ impl FaultInjector {
             self.pending.push((start_at, Action::Start(other)));
         }
         self.next = start_at + Duration::from_millis(self.rng.between(500, 2_000));
+    }
+
+    /// Kills a node and schedules its removal. Elections take the logs of a removed node for lost, like wiped ones.
+    pub(super) fn retire(&mut self, sim: &mut Sim<'_>, cluster: &Cluster, monitor: &Monitor, host: usize) {
+        if !self.kill_and_give_up(sim, cluster, monitor, host) {
+            return self.log(sim, "skipped the removal: it could lose the quorum or committed records");
+        }
+        self.pending.push((sim.elapsed() + REMOVAL_DELAY, Action::RemoveNode(host)));
     }
 
     /// Sometimes replaces the backup with the current metadata. Always does so if it lacks a topic that must survive.
