@@ -218,6 +218,9 @@ impl Disk for MemoryDisk {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
         let state = self.state();
+        if !state.dirs.contains(dir) {
+            return Err(io::ErrorKind::NotFound.into());
+        }
         let inside = |path: &PathBuf| path.parent() == Some(dir);
         let name = |path: &Path| path.file_name().expect("the path has no file name").into();
         let dirs = state.dirs.iter().filter(|p| inside(p)).map(|p| DirEntry { name: name(p), is_dir: true });

@@ -1,4 +1,4 @@
-//! Tests of logs whose files are closed by the disk's file cache, and of the syncs that a truncation leaves to a flush.
+//! Tests of logs whose files are closed by the disk's file cache, and of the syncs that are left to a flush.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -6,12 +6,13 @@ use std::sync::Arc;
 use super::txn_tracker::TxnTracker;
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::ids::{LeaderEpoch, Offset, ProducerId};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::segment::dir::{FileKind, SegmentDir};
 use crate::log::{
-    DiskGate, LastShutdown, Log, LogError, LogOptions, LogRead, ReadRequest, RecoveryParams, TxnIndexCount,
+    DiskGate, LastShutdown, Log, LogCopy, LogDir, LogError, LogOptions, LogRead, Manifest, ReadRequest, RecoveryParams,
+    TxnIndexCount,
 };
 use crate::record::{AbortedTransaction, BatchBuilder};
 
@@ -186,4 +187,27 @@ fn a_truncation_syncs_nothing_and_the_next_flush_makes_it_durable() {
         let recovered_end = recover(&disk, log.dir(), recovery_point).log_end();
         assert!(recovered_end == end || (recovered_end > end && !is_flushed), "seed {seed}: ends at {recovered_end}");
     }
+}
+
+#[test]
+fn the_last_step_of_a_move_syncs_nothing() {
+    let (_, gate) = gated_disk(usize::MAX);
+    let mut log = create(&gate, 0);
+    append(&mut log).unwrap();
+    log.flush_all().unwrap();
+
+    let target = LogDir::new(Arc::<DiskGate>::clone(&gate), Path::new("/target"));
+    gate.create_dir(target.path()).unwrap();
+    let mut copy = LogCopy::new(&target, "topic".into(), PartitionIndex(0), Uuid([1; 16]));
+    let files = log.files().unwrap();
+    copy.step(&files, u64::MAX).unwrap();
+    copy.make_recoverable(&files).unwrap();
+    copy.publish(&Manifest::unknown(TopicId(Uuid([1; 16])), PartitionIndex(0))).unwrap();
+
+    // The switch runs under the partition's lock, and has a batch left to copy.
+    append(&mut log).unwrap();
+    let syncs = gate.stats().syncs.calls;
+    assert!(log.switch_to(&mut copy, Offset(1)).unwrap());
+    assert_eq!(gate.stats().syncs.calls, syncs);
+    assert!(log.dir().starts_with("/target") && !log.is_flushed());
 }

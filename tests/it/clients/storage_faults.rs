@@ -2,11 +2,12 @@
 //!
 //! The tests only start and stop nodes and change their files, so they need no privileges. Node 1 answers all queries.
 
-use std::fs::{self, File};
-use std::io::Read;
+mod hung_disks;
+
+use std::fs;
 use std::ops::Range;
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
 
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::elect_leaders::ElectLeadersRequest;
@@ -21,7 +22,7 @@ use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::wire::{batch, produce_request};
 use crate::kafka_api::{WireClient, create, topic, topic_on};
-use crate::process::poll_until;
+use crate::process::{http_text, poll_until};
 
 const TOPIC: &str = "orders";
 const TWO_DISKS: &str = "log.dirs={data}/first,{data}/second";
@@ -194,6 +195,48 @@ fn two_of_three_killed_nodes_elect_a_leader() {
 }
 
 #[test]
+fn records_that_an_unclean_election_gives_up_are_saved_before_they_are_truncated() {
+    let mut cluster = start_with_one_controller(3, &[]);
+    create_on(&cluster, TOPIC, &[2, 3]);
+    append(&cluster, TOPIC, 0..5);
+    cluster.stop(3);
+    wait_for_isr(&cluster, TOPIC, &[2]);
+    let read_log = |dir: &Path| fs::read(&segments(dir)[0]).unwrap();
+    let shared_bytes = read_log(&cluster.partition_dir(3, "orders-0")).len();
+    append(&cluster, TOPIC, 5..10);
+    cluster.stop(2);
+    let given_up = read_log(&cluster.partition_dir(2, "orders-0")).split_off(shared_bytes);
+
+    cluster.restart(3);
+    json(&cluster, 1, "topic alter orders --config unclean.leader.election.enable=true");
+    wait_for_isr(&cluster, TOPIC, &[3]);
+    cluster.restart(2);
+    let saved = cluster.wait_for_event(2, "partition.records_saved");
+    wait_for_isr(&cluster, TOPIC, &[2, 3]);
+    assert_records(&cluster, 5);
+    assert!(!given_up.is_empty() && read_log(Path::new(saved["path"].as_str().unwrap())) == given_up, "{saved}");
+}
+
+#[test]
+fn only_replica_counts_one_unclean_election_however_often_it_restarts_afterwards() {
+    let mut cluster = start_with_one_controller(2, &[]);
+    create_on(&cluster, TOPIC, &[2]);
+    append(&cluster, TOPIC, 0..5);
+    cluster.stop(2);
+    fs::remove_file(cluster.partition_dir(2, "orders-0").with_file_name("checkpoint")).unwrap();
+
+    // The first stop is a clean one, which saves that the log is intact again.
+    for stop in [Cluster::stop, Cluster::kill, Cluster::stop] {
+        cluster.restart(2);
+        wait_for_isr(&cluster, TOPIC, &[2]);
+        stop(&mut cluster, 2);
+        wait_for_isr(&cluster, TOPIC, &[]);
+    }
+    let (_, metrics) = http_text(cluster.admin(1), "/metrics").unwrap();
+    assert!(metrics.contains("\nkafka_controller_controllerstats_uncleanleaderelections_total 1\n"), "{metrics}");
+}
+
+#[test]
 fn rebuilt_replica_takes_part_in_an_election_while_its_old_disk_is_broken() {
     let mut cluster = start_with_one_controller(4, &[TWO_DISKS]);
     create_on(&cluster, TOPIC, &[2, 3, 4]);
@@ -343,6 +386,15 @@ fn leader_with_an_overwritten_segment_is_replaced_and_repaired() {
 #[test]
 fn leader_with_a_deleted_segment_is_replaced_and_repaired() {
     check_failover_and_repair(|segment| fs::remove_file(segment).unwrap());
+}
+
+#[test]
+fn leader_whose_reads_fail_is_replaced_and_repaired() {
+    // No process maps its first pages, so reading them fails with EIO, as a bad sector does.
+    check_failover_and_repair(|segment| {
+        fs::remove_file(segment).unwrap();
+        symlink("/proc/self/mem", segment).unwrap();
+    });
 }
 
 #[test]
@@ -616,6 +668,23 @@ fn stray_is_not_adopted_while_a_failed_disk_may_hold_a_better_copy() {
 }
 
 #[test]
+fn log_without_a_manifest_can_be_adopted_under_another_name() {
+    let mut cluster = start(1, &[]);
+    create_on(&cluster, "original", &[1]);
+    append(&cluster, "original", 0..10);
+    cluster.stop(1);
+    let dir = cluster.partition_dir(1, "original-0");
+    fs::write(dir.join("partition.metadata"), "damaged").unwrap();
+    fs::remove_file(dir.with_file_name("checkpoint")).unwrap();
+
+    cluster.restart(1);
+    let is_listed = |strays: &Value| strays[0]["topic_id"].is_string();
+    let strays = poll_until("the stray is reported", || json_at(cluster.admin(1), "stray list"), is_listed);
+    json(&cluster, 1, &format!("stray adopt {} --name {TOPIC}", strays[0]["topic_id"].as_str().unwrap()));
+    assert_records(&cluster, 10);
+}
+
+#[test]
 fn more_partitions_than_file_descriptors_accept_writes() {
     const PARTITIONS: i32 = 300;
     let cluster = start(1, &[]);
@@ -632,159 +701,4 @@ fn more_partitions_than_file_descriptors_accept_writes() {
         poll_until("the record is acknowledged", send, |code| *code == ErrorCode::None);
     }
     assert!(!has_logged(&cluster, "log_dir.failed"), "a lack of descriptors is not a disk failure");
-}
-
-/// A log directory in which every read of `meta.properties` blocks, because that file is a FIFO without a writer. The
-/// broker reads the file whenever it probes the disk or creates a log on it.
-struct HungDisk {
-    dir: PathBuf,
-}
-
-impl HungDisk {
-    fn hang(dir: PathBuf) -> Self {
-        let [meta, saved, fifo, link] = ["meta.properties", "meta.saved", "fifo", "fifo.link"].map(|it| dir.join(it));
-        assert!(Command::new("mkfifo").arg(&fifo).status().unwrap().success());
-        fs::copy(&meta, saved).unwrap();
-        // The file must never be absent, or the broker would take the disk for an unmounted one.
-        fs::hard_link(&fifo, &link).unwrap();
-        fs::rename(link, meta).unwrap();
-        Self { dir }
-    }
-
-    /// Ends the hang. The caller must keep the returned writer open until the blocked calls have returned.
-    fn release(self) -> File {
-        fs::rename(self.dir.join("meta.saved"), self.dir.join("meta.properties")).unwrap();
-        File::options().read(true).write(true).open(self.dir.join("fifo")).unwrap()
-    }
-}
-
-/// Starts three nodes, of which node 1 leads [`TOPIC`] from its second disk. Returns the path of that disk too.
-fn start_with_short_deadline() -> (Cluster, PathBuf) {
-    let mut cluster = Cluster::new(3, &[TWO_DISKS, MIN_ISR_OF_TWO, NO_REBALANCE]);
-    cluster.configure(1, &["dohle.log.dir.stall.timeout.ms=1000", "log.retention.check.interval.ms=100"]);
-    start_nodes(&mut cluster, 3);
-    create_on(&cluster, TOPIC, &[1, 2, 3]);
-    let disk = place(&cluster, 1, TOPIC, "second");
-    append(&cluster, TOPIC, 0..10);
-    (cluster, disk)
-}
-
-#[test]
-fn leader_on_a_hung_disk_is_replaced_and_rejoins_without_a_rebuild() {
-    let (cluster, disk) = start_with_short_deadline();
-    let hung = HungDisk::hang(disk.clone());
-    wait_for_isr(&cluster, TOPIC, &[2, 3]);
-    append(&cluster, TOPIC, 10..20);
-    let health = || dohle(&cluster, 1, "health").1;
-    poll_until("the node reports the disk", health, |health| health.contains("a log directory does not respond"));
-
-    let _writer = hung.release();
-    wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
-    poll_until("the node is healthy again", health, |health| !health.contains("degraded"));
-    elect_node_1(&cluster);
-    assert_records(&cluster, 20);
-    assert!(disk.join("orders-0").exists(), "the replica should stay on its disk");
-    for event in ["partition.rebuilding", "log_dir.failed"] {
-        assert!(!has_logged(&cluster, event), "a hang should not cause {event}");
-    }
-}
-
-#[test]
-fn new_topics_accept_writes_while_a_disk_hangs() {
-    let (cluster, disk) = start_with_short_deadline();
-    let _hung = HungDisk::hang(disk);
-
-    // These topics are created before the hang is noticed, so the creation of some of their logs blocks.
-    let early = ["early-a", "early-b", "early-c"];
-    let topics = early.iter().map(|name| topic_on(name, &[1, 2, 3])).collect();
-    create(&mut WireClient::connect(cluster.kafka(2)), topics, false);
-    json(&cluster, 2, "topic delete orders --yes");
-    for name in early {
-        let is_usable = |partition: &Value| {
-            let is_on_healthy_disk = cluster.data_directory(1).join(format!("first/{name}-0")).exists();
-            is_on_healthy_disk || partition["leader"].as_u64() > Some(1)
-        };
-        poll_until("the leader has a usable log", || describe(&cluster, 1, name), is_usable);
-        append(&cluster, name, 0..1);
-    }
-
-    // A topic without another replica can only work on the healthy disk.
-    poll_until("the hang is noticed", || has_logged(&cluster, "log_dir.stalled"), |is_logged| *is_logged);
-    create_on(&cluster, "late", &[1]);
-    append(&cluster, "late", 0..1);
-    assert!(cluster.data_directory(1).join("first/late-0").exists());
-}
-
-#[test]
-fn retention_continues_on_the_other_disk_while_a_disk_hangs() {
-    let (mut cluster, disk) = start_with_short_deadline();
-    create_on(&cluster, "events", &[1]);
-    let dir = place(&cluster, 1, "events", "first").join("events-0");
-    for setting in ["retention.ms=100", "segment.ms=100", "file.delete.delay.ms=0"] {
-        json(&cluster, 1, &format!("topic alter events --config {setting}"));
-    }
-    let _hung = HungDisk::hang(disk);
-    cluster.wait_for_event(1, "log_dir.stalled");
-
-    for round in 0..3 {
-        let newest_segment = || {
-            append(&cluster, "events", round..round + 1);
-            segments(&dir).pop()
-        };
-        let newest = poll_until("the log has a segment", newest_segment, Option::is_some).unwrap();
-        let write_and_check = || {
-            append(&cluster, "events", round..round + 1);
-            newest.exists()
-        };
-        poll_until("the segment expires", write_and_check, |exists| !exists);
-    }
-}
-
-/// A process that holds a lease on a file. Opening the file for writing blocks until the lease ends, for at most the
-/// kernel's `lease-break-time` of 45 s.
-struct Lease(Child);
-
-impl Lease {
-    fn take(path: &Path) -> Self {
-        // 1024 is F_SETLEASE and 0 is F_RDLCK. The signal asks the holder to give the lease up.
-        let script =
-            "$SIG{IO} = 'IGNORE'; $| = 1; open(F, '<', $ARGV[0]) && fcntl(F, 1024, 0) or die $!; print 1; <STDIN>";
-        let mut command = Command::new("perl");
-        let mut child =
-            command.args(["-e", script]).arg(path).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        child.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("the lease should be granted");
-        Self(child)
-    }
-}
-
-impl Drop for Lease {
-    fn drop(&mut self) {
-        // Waiting closes the standard input, which ends the script.
-        self.0.wait().unwrap();
-    }
-}
-
-#[test]
-fn broker_that_a_hung_call_keeps_from_applying_metadata_is_fenced_and_returns() {
-    let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO, "dohle.log.dir.stall.timeout.ms=1000"]);
-    create_on(&cluster, TOPIC, &[2, 1, 3]);
-    append(&cluster, TOPIC, 0..10);
-    // A log that was moved writes its leader epochs when it becomes the leader, on the thread that applies metadata.
-    place(&cluster, 1, TOPIC, "first");
-    let epochs = place(&cluster, 1, TOPIC, "second").join("orders-0/leader-epoch-checkpoint.tmp");
-    fs::write(&epochs, "").unwrap();
-    let lease = Lease::take(&epochs);
-    cluster.stop(2);
-    cluster.restart(2);
-
-    // A broker that stayed active would get the leadership of new partitions, and could not take it up.
-    let state = || json_at(cluster.admin(3), "node list")[0]["state"].clone();
-    poll_until("node 1 is fenced", state, |state| *state == "fenced");
-    assert!(epochs.exists(), "the call should still hang");
-    assert!(describe(&cluster, 3, TOPIC)["leader"].as_u64() > Some(1));
-
-    drop(lease);
-    wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
-    assert_records(&cluster, 10);
-    assert!(!has_logged(&cluster, "partition.rebuilding"), "a hang should not cause a rebuild");
 }

@@ -12,6 +12,7 @@ use dohle::kafka_wire::{ErrorCode, Text};
 use super::admin::{
     BROKER, DEFAULT_SOURCE, DELETE, SET, TOPIC, alter, change, create, describe, topic, topic_on, value,
 };
+use super::coordinators::group_coordinator;
 use super::wire::{WireClient, batch};
 use crate::cluster::Cluster;
 
@@ -140,7 +141,8 @@ fn min_isr_defaults_to_two_for_topics_with_three_replicas() {
     }
     let mut wire = WireClient::connect(cluster.kafka(1));
     create(&mut wire, vec![topic_on("triple", &[1, 2, 3]), topic_on("pair", &[1, 2])], false);
-    for (name, expected) in [("triple", "2"), ("pair", "1")] {
+    group_coordinator(cluster.kafka(1), "readers");
+    for (name, expected) in [("triple", "2"), ("pair", "1"), ("__consumer_offsets", "2")] {
         let described = describe(&mut wire, TOPIC, name);
         assert_eq!(value(&described, "min.insync.replicas"), (Some(expected), DEFAULT_SOURCE), "{name}");
     }

@@ -103,6 +103,26 @@ fn a_possibly_truncated_log_stays_so_until_it_rejoins_the_isr() {
 }
 
 #[test]
+fn a_log_that_ends_below_its_saved_high_watermark_is_truncated_even_without_a_reboot() {
+    for (loses_record, expected) in [(false, LogState::MaybeTruncated), (true, LogState::Truncated)] {
+        let machine = new_machine(1);
+        let node = start(&machine);
+        let partition = node.replica(TOPIC);
+        lead_and_append(&partition, 0, 1);
+        flush(&partition);
+        let flushed_bytes = partition.size();
+        lead_and_append(&partition, 0, 1);
+        node.checkpoint();
+
+        if loses_record {
+            let segment = Path::new("/a/orders-0/00000000000000000000.log");
+            machine.disk.new_process_handle().open(segment, OpenMode::Write).unwrap().set_len(flushed_bytes).unwrap();
+        }
+        assert_eq!(state(&start(&machine)), expected);
+    }
+}
+
+#[test]
 fn removing_an_empty_disk_leaves_the_logs_of_the_other_disk_intact() {
     let (machine, node) = start_with_records();
     node.log_dirs.close_all();
