@@ -50,15 +50,18 @@ pub(super) fn load_membership(
 }
 
 /// Keeps the broker connected to the controllers. If no known controller responds, looks up new addresses. The
-/// addresses come from the local controller if this node runs one, and from the seed nodes otherwise.
+/// addresses come from the local controller if this node runs one, and from the seed nodes unless it is a voter.
 pub(super) async fn follow_controllers(world: World, bootstrap: Bootstrap, broker: Broker, quorum: SetOnce<Quorum>) {
     loop {
         if !broker.has_controller_contact() {
-            let found = match quorum.get() {
-                Ok(quorum) => quorum.leader().into_iter().collect(),
-                Err(_) => bootstrap.controllers_among_seeds(&world).await,
-            };
-            found.into_iter().for_each(|controller| broker.add_controller_address(controller.address));
+            let add_address = |controller: Member| broker.add_controller_address(controller.address);
+            quorum.get().ok().and_then(|quorum| quorum.leader()).into_iter().for_each(add_address);
+
+            // A learner hears only from the leader. Once it is cut off from that node, it would never learn of voters
+            // that were added in the meantime, although it may be able to reach them.
+            if !quorum.get().is_ok_and(|quorum| quorum.is_voter()) {
+                bootstrap.controllers_among_seeds(&world).await.into_iter().for_each(add_address);
+            }
         } else if quorum.get().is_err() {
             // On a controller, `quorum::follow_controllers` updates the roster instead.
             bootstrap.update_controllers(broker.controllers().iter().filter_map(Member::from_message).collect());
