@@ -261,5 +261,9 @@ fn parse_batch(bytes: &[u8], before: Option<&BatchId>) -> Result<(BatchId, usize
         return Err(format!("{batch:?} cannot follow {before:?}"));
     }
     let size = 12 + usize::try_from(length).map_err(|_| format!("{batch:?} has a negative length"))?;
+    // A lost page reads as zeros, which would otherwise pass for a batch at offset 0.
+    if size < HEADER_LEN {
+        return Err(format!("{batch:?} is shorter than its header"));
+    }
     if size > bytes.len() { Err("the log ends in the middle of a batch".to_owned()) } else { Ok((batch, size)) }
 }

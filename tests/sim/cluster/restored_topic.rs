@@ -9,6 +9,7 @@
 //!
 //! Restores are not part of the Kafka protocol, so a random broker submits the commands to the controller.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -19,6 +20,9 @@ use dohle::client::{KafkaCluster as Client, Producer, TopicSpec};
 use dohle::controller::{AdoptStrays, Command, DeleteTopics, Rejection, RejectionCode, TopicNameOrId};
 use dohle::kafka_wire::Text;
 use dohle::record::Record;
+use futures_util::future::{pending, try_join};
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use tokio::time::{sleep, timeout};
 
 use super::clients::OPTIONS;
@@ -60,7 +64,9 @@ pub async fn delete_and_restore(cluster: &Cluster, client: &Client, rng: SharedR
     while cluster.phase() <= Phase::Faults {
         let Ok(view) = client.create_topic(&spec, CREATE_TIMEOUT).await else { continue };
         let expected = ExpectedRecords::default();
-        let mut topic = TestTopic { cluster, client, rng: &rng, id: view.id, expected, producer: None };
+        let has_met_earlier_topic = Cell::new(false);
+        let mut topic =
+            TestTopic { cluster, client, rng: &rng, id: view.id, expected, producer: None, has_met_earlier_topic };
         let Err(rejection) = Box::pin(topic.run()).await else { break };
         topic.trace(format_args!("was not restored: {rejection}"));
         cluster.restores().rejected += 1;
@@ -112,37 +118,47 @@ struct TestTopic<'a> {
     expected: ExpectedRecords,
     /// The transactional producer. It is replaced after any failure.
     producer: Option<TxnProducer<'a>>,
+    /// Whether an earlier topic with the same name had to be deleted in the current round.
+    has_met_earlier_topic: Cell<bool>,
 }
 
 impl TestTopic<'_> {
     /// Writes, deletes, restores and reads until the faults end or the controller rejects a command.
     async fn run(&mut self) -> Result<(), Rejection> {
         while self.cluster.phase() <= Phase::Faults {
+            self.has_met_earlier_topic.set(false);
+            let cluster = self.cluster;
             let producer = Producer::new(self.client, OPTIONS);
-            let mut deliveries = Vec::new();
+            let mut deliveries = FuturesUnordered::new();
+            let mut acknowledgements = Vec::new();
             let open = self.begin_transaction().await;
             for _ in 0..self.rng.between(3, 10) {
-                sleep(Duration::from_millis(self.rng.between(1, 300))).await;
+                // The deliveries are polled during the pause, so that each one notes when it was acknowledged.
+                let pause = Duration::from_millis(self.rng.between(1, 300));
+                let collect = async {
+                    while let Some(acknowledgement) = deliveries.next().await {
+                        acknowledgements.push(acknowledgement);
+                    }
+                    pending::<()>().await
+                };
+                timeout(pause, collect).await.expect_err("only the pause ends the wait");
+
                 let (name, value) = (Text::from_static(NAME), self.new_value());
                 let delivery = producer.send(&name, PartitionIndex(0), Some(value.clone()), Some(value.clone()));
-                deliveries.push((delivery, value));
+                deliveries.push(async move {
+                    let offset = delivery.await.ok()?;
+                    let is_after_recovery = cluster.replaced_metadata().is_some();
+                    Some((offset, value, is_after_recovery))
+                });
             }
+
             // The last record is still in flight when the deletion starts.
-            self.delete(self.id).await?;
-            if let Some(value) = open {
-                self.end_transaction(value).await;
-            }
-            // After a short pause, a broker may apply the deletion and the restore together.
-            sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300, 1_500]))).await;
-            let is_purged = self.purge_at_random(Command::PurgeTopics { topics: vec![self.id] }).await;
-            self.cluster.restores().purged += u64::from(is_purged);
-            self.restore().await?;
-            // A purge skips a topic that a recovery has forgotten, and that topic can still be adopted.
-            if is_purged && self.cluster.replaced_metadata().is_none() && self.cluster.phase() != Phase::Done {
-                self.cluster.report_violation(format!("topic {NAME} was restored after it had been purged"));
-            }
-            for (delivery, value) in deliveries {
-                let Ok(offset) = delivery.await else { continue };
+            let ((), rest) = try_join(self.delete_and_restore(open), deliveries.collect::<Vec<_>>().map(Ok)).await?;
+            for (offset, value, is_after_recovery) in acknowledgements.into_iter().chain(rest).flatten() {
+                // A producer writes by name, so an earlier topic that a recovery has brought back may have this record.
+                if is_after_recovery && self.has_met_earlier_topic.get() {
+                    continue;
+                }
                 if self.expected.acknowledged.insert(offset, value).is_some() {
                     self.cluster.report_violation(format!("topic {NAME} acknowledged offset {offset} twice"));
                 }
@@ -151,6 +167,25 @@ impl TestTopic<'_> {
             self.cluster.restores().restored += 1;
         }
         self.check_records().await
+    }
+
+    /// Deletes the topic, ends the transaction that wrote `open`, and restores the topic.
+    async fn delete_and_restore(&mut self, open: Option<Bytes>) -> Result<(), Rejection> {
+        self.delete(self.id).await?;
+        if let Some(value) = open {
+            self.end_transaction(value).await;
+        }
+        // After a short pause, a broker may apply the deletion and the restore together.
+        sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300, 1_500]))).await;
+        let is_purged = self.purge_at_random(Command::PurgeTopics { topics: vec![self.id] }).await;
+        self.cluster.restores().purged += u64::from(is_purged);
+        self.restore().await?;
+
+        // A purge skips a topic that a recovery has forgotten, and that topic can still be adopted.
+        if is_purged && self.cluster.replaced_metadata().is_none() && self.cluster.phase() != Phase::Done {
+            self.cluster.report_violation(format!("topic {NAME} was restored after it had been purged"));
+        }
+        Ok(())
     }
 
     /// Returns a unique value. It is also used as the key, so that compaction removes no record.
@@ -253,6 +288,7 @@ impl TestTopic<'_> {
         let images = self.cluster.hosts.iter().filter_map(|host| Some(host.node()?.broker.image()));
         let newest = images.max_by_key(|image| image.applied()).unwrap_or_default();
         if let Some(earlier) = newest.topics().named(NAME).filter(|topic| topic.id != self.id) {
+            self.has_met_earlier_topic.set(true);
             self.delete(earlier.id).await?;
         }
         // Until all brokers are back, the logs may not have been reported.
