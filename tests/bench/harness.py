@@ -27,12 +27,14 @@ def frame(api, version, body=b""):
 
 
 @functools.cache
-def batch(records):
-    """Returns a record batch whose records have 50 bytes each."""
+def batch(records, producer=None):
+    """Returns a batch whose records have 50 bytes each. A producer's id, epoch and sequence make it transactional."""
     delta = lambda n: bytes([n * 2 & 127 | 128, n >> 6])
     values = b"".join(b"\x62\0\0" + delta(n) + b"\x01\x54" + bytes(42) + b"\0" for n in range(records))
     now = int(time.time() * 1000)
-    body, crc = encode("hiqqqhii", 0, records - 1, now, now, -1, -1, -1, records) + values, 0xFFFFFFFF
+    attributes = 0x10 if producer else 0
+    body = encode("hiqqqhii", attributes, records - 1, now, now, *(producer or (-1, -1, -1)), records) + values
+    crc = 0xFFFFFFFF
     for byte in body:
         crc ^= byte
         for _ in range(8):
