@@ -128,7 +128,7 @@ impl TxnCoordinatorShard {
             return Err(ErrorCode::ConcurrentTransactions);
         }
 
-        self.translate_last_markers(env, id, &partitions).map_err(AppendError::code)?;
+        self.translate_last_markers(env, id, &partitions, client_version).map_err(AppendError::code)?;
 
         // Partitions that were already added need no new record. The response still waits until the record that added
         // them is committed.

@@ -56,14 +56,14 @@ impl LastMarkers {
     /// could therefore seem to precede the marker. An adoption counts as an unclean election, so the start of the last
     /// unclean epoch comes after all of the producer's old batches and before all of its new ones.
     ///
-    /// The exception is a transaction that has stayed open since the old bootstrap, as `is_still_open` says. Its
-    /// batches follow the old position, which therefore must not move forwards.
-    pub fn translate(&self, env: &Env<'_>, key: MarkerKey, is_still_open: bool) -> Option<MarkerPosition> {
+    /// The exception is a transaction that the new batches continue, as `may_continue` says. Its batches from the old
+    /// bootstrap follow the old position, which therefore must not move forwards.
+    pub fn translate(&self, env: &Env<'_>, key: MarkerKey, may_continue: bool) -> Option<MarkerPosition> {
         let old = self.0.get(&key).filter(|position| position.bootstrap != env.bootstrap)?;
         let (topic, index) = key.partition;
         let state = env.image.topics().get(topic)?.partition(index)?.state;
         let epoch_start = LogEnd { epoch: state.unclean_epoch.unwrap_or_default(), offset: Offset(0) };
-        let end = if is_still_open { old.end.min(epoch_start) } else { epoch_start };
+        let end = if may_continue { old.end.min(epoch_start) } else { epoch_start };
         Some(MarkerPosition { bootstrap: env.bootstrap, end })
     }
 }

@@ -302,13 +302,17 @@ impl TxnCoordinatorShard {
         env: &mut Env<'_>,
         id: &Text,
         partitions: &BTreeSet<TxnPartition>,
+        client_version: i16,
     ) -> Result<(), AppendError> {
         let Some(entry) = self.by_id.get_mut(id) else { return Ok(()) };
         let txn = &entry.transaction;
+
+        // With version 2, all batches of an epoch belong to one transaction, even if an adopted log has forgotten it.
+        let epoch_identifies_transaction = client_version >= TXN_VERSION_2;
         let translate = |partition: &TxnPartition| {
             let key = MarkerKey { producer: txn.producer.id, partition: partition.id() };
-            let is_still_open = txn.state == TxnState::Ongoing && txn.partitions.contains(partition);
-            Some((key, self.last_markers.translate(env, key, is_still_open)?))
+            let is_known_open = txn.state == TxnState::Ongoing && txn.partitions.contains(partition);
+            Some((key, self.last_markers.translate(env, key, is_known_open || epoch_identifies_transaction)?))
         };
         let translated: Vec<_> = partitions.iter().filter_map(translate).collect();
         if translated.is_empty() {

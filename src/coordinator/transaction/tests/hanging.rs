@@ -5,9 +5,7 @@ use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, NodeId, Offset, Partiti
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, Verdict};
 use crate::kafka_wire::ErrorCode;
-use crate::kafka_wire::messages::add_partitions_to_txn::{
-    AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction, UncleanElection,
-};
+use crate::kafka_wire::messages::add_partitions_to_txn::UncleanElection;
 use crate::metadata::MetadataRecord;
 use crate::metadata::partitions::ReplicaSet;
 
@@ -193,25 +191,27 @@ fn a_batch_from_another_bootstrap_continues_only_a_transaction_that_is_still_ope
 }
 
 #[test]
+fn a_newer_client_continues_a_transaction_that_the_adopted_log_of_its_coordinator_has_lost() {
+    let mut shard = TestShard::new();
+    let producer = abort_as_older_client(&mut shard, at(1, 10));
+
+    // Only the partition knows of the open transaction. If it were aborted, the next commit would be partial.
+    shard.bootstrap = BootstrapId(Uuid([7; 16]));
+    elect_uncleanly(&mut shard, 4);
+    shard.send_add(5, ID, producer, &[0], false);
+    let open = |end| OpenTransaction { partition: (ORDERS, PartitionIndex(0)), producer, end: Some(end) };
+    assert_eq!(check(&mut shard, open(at(3, 20))), "Pending");
+    assert_eq!(check(&mut shard, open(at(1, 9))), "abort in epoch 0");
+}
+
+#[test]
 fn a_batch_is_verified_only_once_the_coordinator_knows_of_its_leaders_unclean_election() {
     let mut shard = TestShard::new();
     let producer = shard.new_producer();
     shard.send_add(3, ID, producer, &[0], false);
-    let topic = AddPartitionsToTxnTopic {
-        name: "orders".into(),
-        partitions: vec![0],
-        unclean_elections: vec![UncleanElection { leader_epoch: 4, ..Default::default() }],
-        topic_id: ORDERS.0,
-        ..Default::default()
-    };
-    let request = AddPartitionsToTxnTransaction {
-        transactional_id: ID.into(),
-        producer_id: producer.id.0,
-        producer_epoch: producer.epoch.0,
-        verify_only: true,
-        topics: vec![topic],
-        ..Default::default()
-    };
+    let mut request = build_add_request(ID, producer, &[0], true);
+    request.topics[0].topic_id = ORDERS.0;
+    request.topics[0].unclean_elections = vec![UncleanElection { leader_epoch: 4, ..Default::default() }];
 
     for (known_epoch, expected) in [(3, Err(ErrorCode::CoordinatorLoadInProgress)), (4, Ok(None)), (5, Ok(None))] {
         elect_uncleanly(&mut shard, known_epoch);

@@ -215,16 +215,7 @@ impl TestShard {
         indexes: &[i32],
         verify: bool,
     ) -> RequestId {
-        let topic =
-            AddPartitionsToTxnTopic { name: "orders".into(), partitions: indexes.to_vec(), ..Default::default() };
-        let request = AddPartitionsToTxnTransaction {
-            transactional_id: id.into(),
-            producer_id: sender.id.0,
-            producer_epoch: sender.epoch.0,
-            verify_only: verify,
-            topics: vec![topic],
-            ..Default::default()
-        };
+        let request = build_add_request(id, sender, indexes, verify);
         self.send(|transactions, env, request_id| transactions.add_partitions(env, version, &request, request_id))
     }
 
@@ -323,4 +314,22 @@ fn create_topic(image: &mut Image, topic: TopicId, name: &str, partitions: usize
     let (first, partitions) = (PartitionIndex(0), vec![partition; partitions]);
     image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.to_owned() });
     image.apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic, first, partitions });
+}
+
+/// Builds the request that [`TestShard::send_add`] sends.
+pub fn build_add_request(
+    id: &str,
+    sender: ProducerIdAndEpoch,
+    indexes: &[i32],
+    verify: bool,
+) -> AddPartitionsToTxnTransaction {
+    let topic = AddPartitionsToTxnTopic { name: "orders".into(), partitions: indexes.to_vec(), ..Default::default() };
+    AddPartitionsToTxnTransaction {
+        transactional_id: id.into(),
+        producer_id: sender.id.0,
+        producer_epoch: sender.epoch.0,
+        verify_only: verify,
+        topics: vec![topic],
+        ..Default::default()
+    }
 }
