@@ -581,6 +581,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::StaleProposal
         | Mutant::StaleLeaderOutOfRange
         | Mutant::RolledBackMoveDeleted
+        | Mutant::TombstoneNotAwaited
         | Mutant::ReplacedCoordinatorAccepted
         | Mutant::IsolatedCoordinatorWaits => Suite::Accidents,
         Mutant::TopicIdNotAuthorized
@@ -591,8 +592,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         Mutant::RemountUnnoticed
         | Mutant::OldestCopyChosen
         | Mutant::StalledDiskIgnored
-        | Mutant::AbsentMarkerDropped
-        | Mutant::TombstoneNotAwaited => Suite::Mixed,
+        | Mutant::AbsentMarkerDropped => Suite::Mixed,
         _ => Suite::Cluster,
     }
 }

@@ -3,6 +3,7 @@
 //! A seed selects a scenario and its details: the cluster size, the victims, and the order in which nodes return.
 //! Every scenario ends by reading back each acknowledged record.
 
+mod compaction;
 mod coordinators;
 mod lost_writes;
 pub mod test_cluster;
@@ -14,12 +15,14 @@ use std::time::Duration;
 use dohle::base::ids::{NodeId, PartitionIndex, TopicId};
 use dohle::client::ClientError;
 use dohle::controller::{
-    AdoptStrays, AlterReassignments, Command, CreatePartitions, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind,
-    NewPartitions, NewTopic, Reassignment, TopicNameOrId,
+    AdoptStrays, AlterConfigs, AlterReassignments, Command, ConfigAlteration, ConfigOperation, ConfigTarget,
+    CreatePartitions, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind, NewPartitions, NewTopic, Reassignment,
+    TopicNameOrId,
 };
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::metadata::Image;
+use dohle::metadata::configs::QUORUM_MEMBER;
 use dohle::quorum::{Backup, StoredMetadata};
 use tokio::time::sleep;
 
@@ -37,7 +40,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 19] = [
+const SCENARIOS: [(&str, Scenario); 21] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -57,6 +60,8 @@ const SCENARIOS: [(&str, Scenario); 19] = [
     ("the power fails after an abort", lost_writes::power_fails_after_an_abort),
     ("a replaced coordinator sends a marker", coordinators::replaced_coordinator_sends_a_marker),
     ("a coordinator is cut off during a request", coordinators::coordinator_is_cut_off_during_a_request),
+    ("a key is deleted while a replica is away", compaction::key_is_deleted_while_a_replica_is_away),
+    ("a learner is cut off from the only voter", learner_is_cut_off_from_the_only_voter),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.
@@ -514,4 +519,29 @@ fn wiped_voter_returns_over_a_slow_link(cluster: &mut TestCluster<'_>) -> Outcom
     cluster.start(victim);
     cluster.hosts.wait_until("the node with the new disk becomes a voter", |all| voters(all) != before)?;
     cluster.wait_until_healthy()
+}
+
+/// A learner hears only from the active controller. If that link fails, it must find the voters that are added later.
+fn learner_is_cut_off_from_the_only_voter(cluster: &mut TestCluster<'_>) -> Outcome {
+    let (voter, promoted, learner) = (0, 1, 2);
+    let count_voters = |host: &Host| host.broker().map_or(0, |broker| broker.controllers().len());
+    start_and_fill(cluster, 3)?;
+    wait_for_voters(cluster)?;
+    set_quorum_member(cluster, promoted, "never")?;
+    set_quorum_member(cluster, learner, "never")?;
+    cluster.hosts.wait_until("one voter is left", |all| all[..VOTERS].iter().all(|host| count_voters(host) == 1))?;
+
+    cluster.hosts.sim.partition(NAMES[voter], NAMES[learner]);
+    set_quorum_member(cluster, promoted, "always")?;
+    cluster.hosts.wait_until("a second node votes", |all| count_voters(&all[voter]) == 2)?;
+    let applied = cluster.image().applied();
+    cluster.hosts.wait_until("the learner catches up", |all| all[learner].image().applied() >= applied)?;
+    cluster.hosts.sim.repair(NAMES[voter], NAMES[learner]);
+    cluster.wait_until_healthy()
+}
+
+fn set_quorum_member(cluster: &mut TestCluster<'_>, index: usize, mode: &str) -> Outcome {
+    let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(mode.to_owned()))];
+    let change = ConfigAlteration { target: ConfigTarget::Node(node_at(index)), operations, replace_all: false };
+    cluster.submit(Command::AlterConfigs(AlterConfigs { resources: vec![change] }))
 }

@@ -31,7 +31,7 @@ use crate::world::trace::Trace;
 
 pub const VOTERS: usize = 3;
 pub const DATA_DIR: &str = "/data";
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub type Outcome<T = ()> = Result<T, String>;
 
@@ -180,7 +180,7 @@ impl TestCluster<'_> {
         )
     }
 
-    fn run_client<T: 'static>(
+    pub fn run_client<T: 'static>(
         &mut self,
         description: &str,
         task: impl AsyncFnOnce(KafkaCluster) -> Result<T, ClientError> + 'static,

@@ -17,6 +17,7 @@ mod operator;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use dohle::base::ids::{BrokerEpoch, NodeId, PartitionIndex};
@@ -482,7 +483,10 @@ impl FaultInjector {
             Action::RepairAll => self.heal(sim, cluster, monitor),
             Action::Recover(host) => self.recover(sim, cluster, monitor, host),
             Action::Retire(host) => self.retire(sim, cluster, monitor, host),
-            Action::RemoveNode(host) => submit(cluster, monitor, AdminOp::Remove { node: node_at(host) }),
+            Action::RemoveNode(host) => {
+                cluster.hosts[host].is_removal_requested.store(true, Ordering::Relaxed);
+                submit(cluster, monitor, AdminOp::Remove { node: node_at(host) });
+            }
         }
     }
 

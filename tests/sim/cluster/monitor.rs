@@ -264,10 +264,19 @@ impl Monitor {
                 self.on_replica(*host, node, index, may_fail);
             }
         }
+        hosts.iter().for_each(|host| self.note_final_ends(host));
         self.check_joined(&nodes);
         self.check_committing(&nodes);
         self.check_isr(&nodes);
         std::mem::take(&mut self.violations)
+    }
+
+    /// Records the appends that a process made after it was last inspected, if it has exited since.
+    fn note_final_ends(&mut self, host: &NodeHost) {
+        for (index, partition) in std::mem::take(&mut host.process().final_replicas) {
+            let end = partition.log_ends().end;
+            self.replicas.entry((host.index, index)).and_modify(|replica| replica.end = end);
+        }
     }
 
     fn on_voters(&mut self, host: usize, voters: VoterSets) {

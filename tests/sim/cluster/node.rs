@@ -1,6 +1,7 @@
 //! Runs a node on a simulated host as `dohle server` would. Lets the test inspect the node and stop its process.
 
 use std::future::pending;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -17,11 +18,12 @@ use dohle::controller::{
 use dohle::metadata::configs::QUORUM_MEMBER;
 use dohle::metadata::record::RecordOrigin;
 use dohle::node::RunningNode;
+use dohle::partition::Partition;
 use dohle::quorum::{Controller, SetOnce};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::recovery::{self, Recovery};
-use super::{Cluster, queues, security};
+use super::{Cluster, TOPIC, queues, security};
 use crate::world::Machine;
 
 pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -46,6 +48,8 @@ pub struct NodeHost {
     process: Mutex<ProcessState>,
     /// The recovery that the operator runs before the next process starts.
     pub recovery: Mutex<Option<Recovery>>,
+    /// Whether the operator has ever asked to remove this node.
+    pub is_removal_requested: AtomicBool,
 }
 
 /// The state of the current process on a host.
@@ -61,6 +65,9 @@ pub struct ProcessState {
     pub has_exited: bool,
     /// Whether the process has exited with a request to be restarted, which a service manager would follow.
     pub wants_restart: bool,
+    /// The replicas of the test topic, if the process has exited in this step. Its reactors may still append to them
+    /// until the step ends.
+    pub final_replicas: Vec<(PartitionIndex, Arc<Partition>)>,
     stop: Arc<Notify>,
     admin_ops: Option<mpsc::Sender<QueuedCommand>>,
 }
@@ -75,6 +82,16 @@ pub struct NodeHandle {
     pub broker: Broker,
     /// The node's controller, set when it starts. After a disk wipe, a node runs without a controller at first.
     pub controller: SetOnce<Controller>,
+}
+
+impl NodeHandle {
+    /// Returns the open replicas of the test topic.
+    fn replicas(&self) -> Vec<(PartitionIndex, Arc<Partition>)> {
+        let image = self.broker.image();
+        let Some(topic) = image.topics().named(TOPIC) else { return Vec::new() };
+        let find = |index| Some((index, self.broker.partition(topic.id, index).ok()?));
+        topic.partitions().filter_map(|(index, _)| find(index)).collect()
+    }
 }
 
 /// An administrative operation, as an operator would request it.
@@ -120,7 +137,15 @@ impl AdminOp {
 impl NodeHost {
     pub fn new(index: usize, machine: Machine) -> Self {
         let log_dirs = Mutex::new(LOG_DIRS.to_vec());
-        Self { index, name: NAMES[index], machine, log_dirs, process: Mutex::default(), recovery: Mutex::default() }
+        Self {
+            index,
+            name: NAMES[index],
+            machine,
+            log_dirs,
+            process: Mutex::default(),
+            recovery: Mutex::default(),
+            is_removal_requested: AtomicBool::new(false),
+        }
     }
 
     pub fn log_dirs(&self) -> Vec<&'static str> {
@@ -184,11 +209,12 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     let is_recovered = cluster.replaced_metadata().is_some();
     let has_error = |ending| result.as_ref().is_err_and(|reason| reason.ends_with(ending));
     // A delayed request to remove a node can arrive after that node has started again.
-    let is_removed = cluster.workload.is_mixed && has_error("was removed from the cluster. Restart it to rejoin");
+    let may_be_removed = host.is_removal_requested.load(Ordering::Relaxed);
+    let is_removed = may_be_removed && has_error("was removed from the cluster. Restart it to rejoin");
     let wants_restart = is_removed || is_recovered && has_error("Restart this node to rejoin");
     let may_fail = {
         let mut process = host.process();
-        process.node = None;
+        process.final_replicas = process.node.take().map(|node| node.replicas()).unwrap_or_default();
         process.has_exited = true;
         process.wants_restart = wants_restart;
         process.may_fail || wants_restart
