@@ -10,6 +10,7 @@ pub mod data_format;
 pub mod error;
 pub mod ids;
 pub mod limits;
+pub mod quote;
 pub mod rng;
 pub mod spelling;
 pub mod sync;
