@@ -17,6 +17,7 @@ use super::topics::find_topic;
 use crate::base::clock::WallMillis;
 use crate::base::executor::LocalFuture;
 use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::quote::excerpt;
 use crate::base::time::Millis;
 use crate::broker::limits::PEER_REQUEST_TIMEOUT;
 use crate::broker::{CONSUMER_OFFSETS, GroupReport};
@@ -207,7 +208,7 @@ impl DiagnosticsService {
 }
 
 fn group_not_found(group: &str) -> Status {
-    Status::not_found(format!("group {} does not exist", group.escape_debug()))
+    Status::not_found(format!("group {} does not exist", excerpt(group)))
 }
 
 fn coordinator_error(node: NodeId, error: &PeerError) -> Status {

@@ -9,30 +9,39 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 use tonic::{Code, Status};
+use tracing::info;
 
 use super::registry_client::RegistryClient;
 use crate::base::executor::Worker;
+use crate::base::sync::Mutex;
 use crate::coordinator::registry::SchemaMessage;
 use crate::grpc::admin::{DecodedData, SchemaDependency};
 use crate::record::split_schema_id;
-use crate::schema::limits::MAX_RESOLVED_SCHEMA_BYTES;
-use crate::schema::{Dependency, Schema, SchemaError};
+use crate::schema::{Budget, Dependency, MAX_OPERATION_BYTES, Schema, SchemaError};
 use crate::server::registry::catch_panic;
 
 /// How long a reader of the admin API caches schemas and failed lookups. It then notices new schemas and changed ACLs.
+/// A reader also gets a new budget for each such period, because a stream has no end at which one budget could stop.
 const READER_SCHEMA_LIFETIME: Duration = Duration::from_secs(10);
 
-/// The number of cached schemas, and the size of their texts, at which a reader empties its cache. They bound its
-/// memory, since each record of a topic can have another schema.
-const MAX_READER_SCHEMAS: usize = 256;
-const MAX_READER_SCHEMA_BYTES: usize = MAX_RESOLVED_SCHEMA_BYTES;
+/// The number of cached schemas, and their parsed size, beyond which a reader empties its cache. They bound its
+/// memory, since each record of a topic can have another schema. The largest schema just fits.
+const MAX_READER_SCHEMAS: usize = 512;
+const MAX_READER_SCHEMA_BYTES: usize = MAX_OPERATION_BYTES;
 
 /// Maximum number of failed lookups per `READER_SCHEMA_LIFETIME`. Binary data can have another "id" in every record.
 const MAX_READER_UNKNOWN_SCHEMAS: usize = 32;
 
-/// Decodes either the keys or the values of one reader, so that binary keys cannot use up the lookups for values.
+/// The part of a record that is decoded.
+#[derive(Clone, Copy)]
+pub(super) enum Part {
+    Key,
+    Value,
+}
+
+/// Decodes the keys and the values of one reader.
 pub(super) struct RecordDecoder {
     client: RegistryClient,
     cache: SchemaCache,
@@ -42,10 +51,25 @@ pub(super) struct RecordDecoder {
 struct SchemaCache {
     /// The schemas by id. An id maps to `None` if its schema is unknown, invalid or hidden from the caller.
     schemas: BTreeMap<i32, Option<Arc<Schema>>>,
-    text_bytes: usize,
-    failed_lookups: usize,
+    parsed_bytes: usize,
+    /// The count for each [`Part`], so that binary keys cannot use up the lookups for values.
+    failed_lookups: [usize; 2],
+    /// Pays for parsing until the cache expires. The worker holds the lock while it parses.
+    budget: Arc<Mutex<Budget>>,
     /// Set after the first lookup.
     expires_at: Option<Instant>,
+}
+
+impl SchemaCache {
+    fn insert(&mut self, id: i32, schema: Option<Arc<Schema>>) {
+        let size = schema.as_deref().map_or(0, Schema::size);
+        if self.parsed_bytes + size > MAX_READER_SCHEMA_BYTES || self.schemas.len() >= MAX_READER_SCHEMAS {
+            self.schemas.clear();
+            self.parsed_bytes = 0;
+        }
+        self.parsed_bytes += size;
+        self.schemas.insert(id, schema);
+    }
 }
 
 impl RecordDecoder {
@@ -53,52 +77,66 @@ impl RecordDecoder {
         Self { client, cache: SchemaCache::default() }
     }
 
-    pub async fn decode(&mut self, data: Option<&Bytes>) -> Option<DecodedData> {
+    pub async fn decode(&mut self, part: Part, data: Option<&Bytes>) -> Option<DecodedData> {
         let (schema_id, payload) = split_schema_id(data?)?;
-        let schema = self.find(schema_id).await?;
+        let schema = self.find(part, schema_id).await?;
         let payload = data?.slice_ref(payload);
         let json = call_catching_panic(&self.client.worker, move || schema.decode(&payload)).await.ok()?;
         Some(DecodedData { schema_id, json })
     }
 
-    async fn find(&mut self, id: i32) -> Option<Arc<Schema>> {
+    async fn find(&mut self, part: Part, id: i32) -> Option<Arc<Schema>> {
         if self.cache.expires_at.is_some_and(|time| time <= Instant::now()) {
             self.cache = SchemaCache::default();
         }
-        if self.cache.schemas.contains_key(&id) || self.cache.failed_lookups >= MAX_READER_UNKNOWN_SCHEMAS {
+        let has_given_up = self.cache.failed_lookups[part as usize] >= MAX_READER_UNKNOWN_SCHEMAS;
+        if has_given_up || self.cache.schemas.contains_key(&id) {
             return self.cache.schemas.get(&id)?.clone();
         }
-        let result = Box::pin(load(&self.client, id)).await;
+        self.wait_for_budget().await;
+
         let cache = &mut self.cache;
-        if cache.text_bytes > MAX_READER_SCHEMA_BYTES || cache.schemas.len() >= MAX_READER_SCHEMAS {
-            (cache.schemas, cache.text_bytes) = (BTreeMap::new(), 0);
-        }
+        let result = Box::pin(load(&self.client, id, Arc::clone(&cache.budget))).await;
         cache.expires_at.get_or_insert_with(|| Instant::now() + READER_SCHEMA_LIFETIME);
         match &result {
-            Ok((_, text_bytes)) => cache.text_bytes += text_bytes,
+            Ok(_) => {}
             // The registry is off or has no leader, so other lookups would fail too, and each might take seconds.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::Unavailable) => {
-                cache.failed_lookups = MAX_READER_UNKNOWN_SCHEMAS;
+                cache.failed_lookups.fill(MAX_READER_UNKNOWN_SCHEMAS);
                 cache.expires_at = Some(Instant::now() + READER_SCHEMA_LIFETIME);
             }
-            Err(_) => cache.failed_lookups += 1,
+            Err(_) => cache.failed_lookups[part as usize] += 1,
         }
-        cache.schemas.entry(id).or_insert(result.ok().map(|(schema, _)| schema)).clone()
+        let schema = result.ok();
+        cache.insert(id, schema.clone());
+        schema
+    }
+
+    /// Waits for the next period if this one's budget may be too small for another schema. Parsing without enough
+    /// budget would make a valid record look as if it had no schema.
+    async fn wait_for_budget(&mut self) {
+        let can_afford_schema = self.cache.budget.lock().can_afford_parse();
+        let Some(expires_at) = self.cache.expires_at.filter(|_| !can_afford_schema) else { return };
+        info!(
+            event = "admin.decoding_paused",
+            principal = %self.client.caller.principal,
+            "paused a reader that has used up its budget for parsing schemas"
+        );
+        self.cache = SchemaCache::default();
+        sleep_until(expires_at).await;
     }
 }
 
-/// Fetches and parses a schema. Also returns the size of its text, including that of its references.
-async fn load(client: &RegistryClient, id: i32) -> Result<(Arc<Schema>, usize), Status> {
+/// Fetches and parses a schema.
+async fn load(client: &RegistryClient, id: i32, budget: Arc<Mutex<Budget>>) -> Result<Arc<Schema>, Status> {
     let message: SchemaMessage = client.get(&format!("/schemas/ids/{id}")).await?;
     let dependencies = client.resolve(&message).await?;
-    let text_bytes = message.schema.len() + dependencies.iter().map(|it| it.text.len()).sum::<usize>();
     let parse = move || {
         let list: Vec<_> =
             dependencies.iter().map(|SchemaDependency { name, text }| Dependency { name, text }).collect();
-        Schema::parse(message.schema_type, &message.schema, &list).map(Arc::new)
+        Schema::parse(message.schema_type, &message.schema, &list, &mut budget.lock()).map(Arc::new)
     };
-    let schema = call_catching_panic(&client.worker, parse).await.map_err(|error| Status::invalid_argument(error.0))?;
-    Ok((schema, text_bytes))
+    call_catching_panic(&client.worker, parse).await.map_err(|error| Status::invalid_argument(error.0))
 }
 
 /// Runs `job` on the worker, and turns a panic into an error, so that a schema or a record cannot stop the node.

@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::{Request, Response, Status};
 
 use super::handle::NodeHandle;
-use super::record_decoder::RecordDecoder;
+use super::record_decoder::{Part, RecordDecoder};
 use super::registry_client::{RegistryClient, RegistryClientFactory};
 use super::relay::Relay;
 use super::search::Search;
@@ -426,11 +426,11 @@ impl ReaderTask {
     }
 
     async fn read(&self, reader: &mut Reader, has_group: bool) -> Result<(), Status> {
-        let mut decoders = self.new_decoders();
+        let mut decoder = self.registry.clone().map(RecordDecoder::new);
         while let Some(chunk) = Box::pin(reader.next()).await? {
             let records = chunk.records.into_iter().map(|record| to_message(chunk.partition, record));
             let mut message = ConsumedRecords { records: records.collect::<Result<_, _>>()?, ..Default::default() };
-            self.decode(&mut message, &mut decoders).await?;
+            self.decode(&mut message, decoder.as_mut()).await?;
             let (sender, commit) = oneshot::channel();
             if has_group {
                 message.commit_token = self.entropy.uuid().to_string();
@@ -450,7 +450,7 @@ impl ReaderTask {
     async fn search(&self, reader: &mut Reader, mut search: Search) -> Result<(), Status> {
         let report = |records, progress| ConsumedRecords { records, progress: Some(progress), ..Default::default() };
         let mut report_at = Instant::now() + SEARCH_PROGRESS_INTERVAL;
-        let mut decoders = self.new_decoders();
+        let mut decoder = self.registry.clone().map(RecordDecoder::new);
         'search: while !search.is_finished() {
             // The reader cannot continue after a cancelled call, so the same call is awaited again after each report.
             let mut next = Box::pin(reader.next());
@@ -473,7 +473,7 @@ impl ReaderTask {
             let records: Vec<_> = matches.collect::<Result<_, _>>()?;
             if !records.is_empty() {
                 let mut message = report(records, SearchProgress { is_limit_reached: false, ..search.progress });
-                self.decode(&mut message, &mut decoders).await?;
+                self.decode(&mut message, decoder.as_mut()).await?;
                 self.send(message).await?;
             }
             yield_now().await; // lets other readers run, and lets `run` detect a disconnection
@@ -481,19 +481,10 @@ impl ReaderTask {
         self.send(report(Vec::new(), search.progress)).await
     }
 
-    /// Returns the decoders for keys and for values, if the caller wants decoded records.
-    fn new_decoders(&self) -> Option<[RecordDecoder; 2]> {
-        self.registry.clone().map(|client| [client.clone(), client].map(RecordDecoder::new))
-    }
-
     /// Decodes the records of `message`. JSON can be far larger than a record, so the first records are sent in
     /// separate messages if necessary.
-    async fn decode(
-        &self,
-        message: &mut ConsumedRecords,
-        decoders: &mut Option<[RecordDecoder; 2]>,
-    ) -> Result<(), Status> {
-        let Some([keys, values]) = decoders else { return Ok(()) };
+    async fn decode(&self, message: &mut ConsumedRecords, decoder: Option<&mut RecordDecoder>) -> Result<(), Status> {
+        let Some(decoder) = decoder else { return Ok(()) };
         let mut json_bytes = 0;
         for mut record in std::mem::take(&mut message.records) {
             if json_bytes > MAX_READER_CHUNK_BYTES {
@@ -501,8 +492,8 @@ impl ReaderTask {
                 self.send(ConsumedRecords { records, progress: message.progress, ..Default::default() }).await?;
                 json_bytes = 0;
             }
-            record.decoded_key = keys.decode(record.key.as_ref()).await;
-            record.decoded_value = values.decode(record.value.as_ref()).await;
+            record.decoded_key = decoder.decode(Part::Key, record.key.as_ref()).await;
+            record.decoded_value = decoder.decode(Part::Value, record.value.as_ref()).await;
             json_bytes += record.decoded_key.iter().chain(&record.decoded_value).map(|it| it.json.len()).sum::<usize>();
             message.records.push(record);
         }

@@ -21,7 +21,7 @@ use crate::server::registry::SchemaRegistry;
 #[derive(Clone)]
 pub(super) struct RegistryClient {
     registry: SchemaRegistry,
-    caller: Caller,
+    pub caller: Caller,
     /// The thread that converts JSON, parses schemas and decodes records.
     pub worker: Arc<dyn Worker>,
 }

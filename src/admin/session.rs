@@ -7,6 +7,7 @@ use tonic::{Request, Status};
 
 use super::relay::Relay;
 use crate::base::clock::{WallClock, WallMillis};
+use crate::base::quote::excerpt;
 use crate::base::spelling::nearest;
 use crate::client::KafkaCluster;
 use crate::config::listener::Address;
@@ -137,7 +138,7 @@ pub(super) fn not_found(kind: &str, id: &str, existing: &[Text]) -> Status {
     let is_short = |name: &&str| name.len().max(id.len()) <= MAX_SUGGESTED_ID_BYTES;
     let hint = nearest(id, existing.iter().map(Text::as_str).filter(is_short));
     let hint = hint.map(|hint| format!("did you mean {}?", hint.escape_debug()));
-    Status::not_found(join_hints(format!("{kind} {} does not exist", id.escape_debug()), hint))
+    Status::not_found(join_hints(format!("{kind} {} does not exist", excerpt(id)), hint))
 }
 
 pub(super) fn check_name_count(count: usize, kind: &str) -> Result<(), Status> {

@@ -8,7 +8,7 @@ use crate::cli_core::console::{Exit, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::schemas_client::SchemasClient;
 use crate::grpc::admin::{DescribeSchemaRequest, SchemaDependency, SchemaVersion};
-use crate::schema::{Dependency, Schema};
+use crate::schema::{Budget, Dependency, Schema};
 
 /// The schema for either the keys or the values.
 pub(super) struct RecordEncoder {
@@ -38,7 +38,7 @@ impl RecordEncoder {
         }
         let schema_type = serde_json::from_value(schema_type.into()).map_err(|error| failed(error.to_string()))?;
         let dependencies = found.dependencies.iter().map(|SchemaDependency { name, text }| Dependency { name, text });
-        let schema = Schema::parse(schema_type, &found.text, &dependencies.collect::<Vec<_>>());
+        let schema = Schema::parse(schema_type, &found.text, &dependencies.collect::<Vec<_>>(), &mut Budget::default());
         Ok(Some(Self { id, schema: schema.map_err(|error| failed(error.0))?, message }))
     }
 

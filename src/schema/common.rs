@@ -2,9 +2,6 @@
 
 use std::fmt;
 
-/// Maximum number of steps that one request may spend comparing schemas, or one record being converted or validated.
-const MAX_SCHEMA_STEPS: usize = 2_000_000;
-
 /// The text of a referenced schema, and the name by which other schemas refer to it.
 #[derive(Clone, Copy, Debug)]
 pub struct Dependency<'a> {
@@ -40,26 +37,5 @@ pub struct Incompatibility {
 impl fmt::Display for Incompatibility {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{}: {}", self.rule, self.description)
-    }
-}
-
-/// The work that a request or a record may still cause. Recursive schemas can otherwise take exponential time.
-#[derive(Debug)]
-pub struct Budget(pub(super) usize);
-
-impl Default for Budget {
-    fn default() -> Self {
-        Self(MAX_SCHEMA_STEPS)
-    }
-}
-
-impl Budget {
-    /// Charges for `steps` small units of work, and fails once the budget is used up.
-    pub fn spend(&mut self, steps: usize) -> Result<(), SchemaError> {
-        self.0 = self.0.saturating_sub(steps);
-        if self.0 == 0 {
-            return Err(SchemaError(format!("the work exceeds the limit of {MAX_SCHEMA_STEPS} steps")));
-        }
-        Ok(())
     }
 }

@@ -4,6 +4,7 @@
 //! still take too long for a reactor, so servers call them on a worker.
 
 mod avro;
+mod budget;
 mod common;
 mod json;
 mod json_schema;
@@ -18,7 +19,12 @@ use avro::AvroSchema;
 use json_schema::JsonSchema;
 use protobuf::ProtobufSchema;
 
-pub use common::{Budget, Dependency, Incompatibility, SchemaError};
+pub use budget::Budget;
+pub(crate) use budget::{JSON_BYTES_PER_STEP, MAX_OPERATION_BYTES};
+pub use common::{Dependency, Incompatibility, SchemaError};
+
+/// The length of `.proto` text whose scanning costs one step. Its tokens and definitions are charged separately.
+const PROTOBUF_BYTES_PER_STEP: usize = 8;
 
 /// The language of a schema.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Default, Serialize, Deserialize)]
@@ -42,7 +48,10 @@ impl SchemaType {
 }
 
 /// A valid schema whose references are resolved.
-pub struct Schema(Format);
+pub struct Schema {
+    format: Format,
+    size: usize,
+}
 
 enum Format {
     Avro(AvroSchema),
@@ -52,8 +61,24 @@ enum Format {
 
 impl Schema {
     /// Parses a schema. `dependencies` lists all direct and indirect references, each after those that it needs.
-    pub fn parse(schema_type: SchemaType, text: &str, dependencies: &[Dependency<'_>]) -> Result<Self, SchemaError> {
+    ///
+    /// # Errors
+    /// Fails if the schema is invalid, or if `budget` runs out.
+    pub fn parse(
+        schema_type: SchemaType,
+        text: &str,
+        dependencies: &[Dependency<'_>],
+        budget: &mut Budget,
+    ) -> Result<Self, SchemaError> {
         let resolved_bytes = text.len() + dependencies.iter().map(|it| it.text.len()).sum::<usize>();
+        let bytes_per_step = match schema_type {
+            SchemaType::Avro | SchemaType::Json => JSON_BYTES_PER_STEP,
+            SchemaType::Protobuf => PROTOBUF_BYTES_PER_STEP,
+        };
+        // The text is charged first, so that a schema is not free even if it is rejected.
+        budget.start_operation();
+        budget.spend(1 + resolved_bytes.min(MAX_RESOLVED_SCHEMA_BYTES) / bytes_per_step)?;
+
         for (actual, limit, unit) in [
             (text.len(), MAX_SCHEMA_BYTES, "bytes"),
             (dependencies.len(), MAX_SCHEMA_REFERENCES, "references"),
@@ -63,17 +88,23 @@ impl Schema {
                 return Err(SchemaError(format!("the schema has {actual} {unit}, and the limit is {limit}")));
             }
         }
-        Ok(Self(match schema_type {
-            SchemaType::Avro => Format::Avro(AvroSchema::parse(text, dependencies)?),
-            SchemaType::Json => Format::Json(JsonSchema::parse(text, dependencies)?),
-            SchemaType::Protobuf => Format::Protobuf(ProtobufSchema::parse(text, dependencies)?),
-        }))
+        let format = match schema_type {
+            SchemaType::Avro => Format::Avro(AvroSchema::parse(text, dependencies, budget)?),
+            SchemaType::Json => Format::Json(JsonSchema::parse(text, dependencies, budget)?),
+            SchemaType::Protobuf => Format::Protobuf(ProtobufSchema::parse(text, dependencies, budget)?),
+        };
+        Ok(Self { format, size: budget.operation_bytes() })
+    }
+
+    /// Returns an estimate of the schema's memory in bytes, which can be a hundred times the length of its text.
+    pub fn size(&self) -> usize {
+        self.size
     }
 
     /// Returns the text that the registry stores, which does not depend on the original's white space. With
     /// `normalize`, it also does not depend on the order of properties, or on other differences without meaning.
     pub fn print(&self, normalize: bool) -> String {
-        match &self.0 {
+        match &self.format {
             Format::Avro(schema) => schema.print(normalize),
             Format::Json(schema) => schema.print(normalize),
             Format::Protobuf(schema) => schema.print(normalize),
@@ -82,7 +113,7 @@ impl Schema {
 
     /// Returns the file descriptor of a Protobuf schema in base64, which is the form for `format=serialized`.
     pub fn serialized(&self) -> Option<String> {
-        if let Format::Protobuf(schema) = &self.0 { Some(schema.serialized()) } else { None }
+        if let Format::Protobuf(schema) = &self.format { Some(schema.serialized()) } else { None }
     }
 
     /// Returns the reasons why this schema cannot read all data that was written with `writer`, if there are any.
@@ -90,7 +121,8 @@ impl Schema {
     /// # Errors
     /// Fails if the comparison exceeds `budget` or the nesting limit. The result is then unknown.
     pub fn check_reads(&self, writer: &Self, budget: &mut Budget) -> Result<Vec<Incompatibility>, SchemaError> {
-        match (&self.0, &writer.0) {
+        budget.start_operation();
+        match (&self.format, &writer.format) {
             (Format::Avro(reader), Format::Avro(writer)) => reader.check_reads(writer, budget),
             (Format::Json(reader), Format::Json(writer)) => reader.check_reads(writer, budget),
             (Format::Protobuf(reader), Format::Protobuf(writer)) => reader.check_reads(writer, budget),
@@ -101,9 +133,9 @@ impl Schema {
         }
     }
 
-    /// Converts the bytes that follow a record's schema id to one line of JSON.
+    /// Converts the bytes that follow a record's schema id to one line of JSON. Each record has its own budget.
     pub fn decode(&self, payload: &[u8]) -> Result<String, SchemaError> {
-        match &self.0 {
+        match &self.format {
             Format::Avro(schema) => schema.decode(payload),
             Format::Json(_) => JsonSchema::decode(payload),
             Format::Protobuf(schema) => schema.decode(payload),
@@ -114,7 +146,7 @@ impl Schema {
     /// schema, and defaults to the first.
     pub fn encode(&self, id: i32, json: &str, message: Option<&str>) -> Result<Vec<u8>, SchemaError> {
         let mut output = [&[SCHEMA_ID_MAGIC][..], &id.to_be_bytes()].concat();
-        match &self.0 {
+        match &self.format {
             Format::Avro(schema) => schema.encode(json, &mut output)?,
             Format::Json(schema) => schema.encode(json, &mut output)?,
             Format::Protobuf(schema) => schema.encode(json, message, &mut output)?,

@@ -25,6 +25,7 @@ use super::relay::Relay;
 use crate::admin::limits::MAX_EXPLAINED_CAUSES;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::quote::excerpt;
 use crate::grpc::admin::{ChangeOrigin, Explanation, Finding};
 use crate::grpc::join_hints;
 use crate::grpc::limits::{EXPLAIN_HISTORY_TIMEOUT, LOG_STATS_TIMEOUT};
@@ -121,7 +122,7 @@ impl Subject {
                 Self::Partition(name, _) => Some(format!("run `dohle topic describe {name}`")),
                 _ => None,
             };
-            let message = format!("{} does not exist{history}", inputs.subject.escape_debug());
+            let message = format!("{} does not exist{history}", excerpt(&inputs.subject));
             return Err(Status::not_found(join_hints(message, hint)));
         }
         findings.splice(0..0, resources::explain_lost_quorum(inputs));

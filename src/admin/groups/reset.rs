@@ -10,6 +10,7 @@ use crate::admin::limits::RELAY_RETRY_TIMEOUT;
 use crate::admin::session::{RelaySession, list_changes, log_outcome};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex};
+use crate::base::quote::excerpt;
 use crate::client::{Coordinator, GroupView, KafkaCluster, LogRange, ResetTarget, TopicPartition};
 use crate::grpc::admin::reset_group_request::Target;
 use crate::grpc::admin::{GroupOffset, GroupReset, OffsetChange, PartitionSelector, ResetGroupRequest};
@@ -133,7 +134,7 @@ async fn find_partitions(
 /// Returns the partitions that `selector` names. `count` is the topic's number of partitions, if the topic exists.
 pub(super) fn select(selector: &PartitionSelector, count: Option<i32>) -> Result<Vec<TopicPartition>, Status> {
     let topic = Text::from(selector.topic.as_str());
-    let name = selector.topic.escape_debug();
+    let name = excerpt(&selector.topic);
     let all = 0..count.ok_or_else(|| Status::not_found(format!("topic {name} does not exist")))?;
     if let Some(index) = selector.partitions.iter().find(|index| !all.contains(*index)) {
         return Err(Status::not_found(format!("topic {name} has no partition {index}")));

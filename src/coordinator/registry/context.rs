@@ -1,4 +1,4 @@
-//! What the handlers of one request share: permissions, the search for versions, and the budget for parsing.
+//! What the handlers of one request share: permissions, the search for versions, and the budget.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -13,8 +13,8 @@ use super::state::{Registry, Version};
 use crate::schema::limits::MAX_SCHEMA_REFERENCES;
 use crate::schema::{Budget, Dependency, Schema, SchemaError};
 
-/// Number of bytes of schema text whose parsing costs one of the `MAX_SCHEMA_STEPS` of a request.
-pub(super) const SCHEMA_BYTES_PER_STEP: usize = 16;
+/// The cost of looking up one reference or one property, in steps of the budget.
+pub(super) const LOOKUP_STEPS: usize = 8;
 
 /// An action that a request needs permission for. `subject` is `None` for the global configuration and mode.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -109,9 +109,11 @@ impl<'a> Context<'a> {
         if let Err(error) = self.resolve(&content.references, &mut resolution)? {
             return Ok(Err(error));
         }
-        let bytes = content.text.len() + resolution.dependencies.iter().map(|it| it.text.len()).sum::<usize>();
-        self.spend(bytes / SCHEMA_BYTES_PER_STEP + 1)?;
-        Ok(Schema::parse(content.schema_type, &content.text, &resolution.dependencies))
+        let mut budget = self.budget.borrow_mut();
+        let schema = Schema::parse(content.schema_type, &content.text, &resolution.dependencies, &mut budget);
+        // A search skips invalid versions. It must not skip one that it could not afford, which may be the match.
+        budget.check().map_err(too_much_work)?;
+        Ok(schema)
     }
 
     pub fn parse_version(&self, version: &Version) -> Result<Schema, Response> {
@@ -127,7 +129,7 @@ impl<'a> Context<'a> {
         references: &'b [SchemaReference],
         resolution: &mut Resolution<'b>,
     ) -> Result<Result<(), SchemaError>, Response> {
-        self.spend(references.len())?;
+        self.spend(references.len() * LOOKUP_STEPS)?;
         for SchemaReference { name, subject, version } in references {
             let invalid = |reason: &str| Ok(Err(SchemaError(format!("the reference '{name}' {reason}"))));
             if !resolution.names.insert(name) {
@@ -148,8 +150,11 @@ impl<'a> Context<'a> {
         Ok(Ok(()))
     }
 
+    /// Charges for an operation that is neither a parse nor a comparison.
     pub fn spend(&self, steps: usize) -> Result<(), Response> {
-        self.budget.borrow_mut().spend(steps).map_err(too_much_work)
+        let mut budget = self.budget.borrow_mut();
+        budget.start_operation();
+        budget.spend(steps).map_err(too_much_work)
     }
 }
 
@@ -166,5 +171,5 @@ pub(super) fn version_not_found(number: i32) -> Response {
 
 pub(super) fn too_much_work(error: SchemaError) -> Response {
     let hint = "Use a smaller schema, or delete old versions of the subject.";
-    Response::error(code::INVALID_SCHEMA, &format!("The schemas are too large to compare: {error}. {hint}"))
+    Response::error(code::INVALID_SCHEMA, &format!("The schemas are too large to compare or parse: {error}. {hint}"))
 }

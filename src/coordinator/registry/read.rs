@@ -6,12 +6,12 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-use super::context::{Action, Context, SCHEMA_BYTES_PER_STEP};
+use super::context::{Action, Context, LOOKUP_STEPS};
 use super::messages::SchemaMessage;
 use super::outcome::{Response, code, fail, to_json};
 use super::request::{Route, strip_context};
 use super::state::Version;
-use crate::schema::SchemaType;
+use crate::schema::{JSON_BYTES_PER_STEP, SchemaType};
 
 /// Maximum size of a list that the registry returns. Clients read longer lists with `offset` and `limit`.
 pub(super) const MAX_REGISTRY_LIST_BYTES: usize = 16 * 1024 * 1024;
@@ -76,7 +76,7 @@ impl<'a> Context<'a> {
         let properties: Vec<_> = self.request.parameters("key").zip(self.request.parameters("value")).collect();
         for version in self.versions(self.subject(Action::Read)?, self.request.flag("deleted"))?.rev() {
             let text = version.content.metadata.as_deref().unwrap_or("null");
-            self.spend(properties.len() + text.len() / SCHEMA_BYTES_PER_STEP)?;
+            self.spend(properties.len() * LOOKUP_STEPS + text.len() / JSON_BYTES_PER_STEP)?;
             let metadata: Value = text.parse().unwrap_or_default();
             if properties.iter().all(|&(key, value)| metadata["properties"][key] == value) {
                 return Ok(Response::json(&self.format(version)?));

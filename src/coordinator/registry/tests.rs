@@ -472,6 +472,23 @@ fn large_requests_and_responses_are_rejected() {
 }
 
 #[test]
+fn a_subject_with_hundreds_of_ordinary_versions_fits_the_budget() {
+    let mut test = TestRegistry::default();
+    let body = |version: usize| {
+        let fields: Vec<_> = (1..=50).map(|number| format!("string customer_field_{number} = {number};")).collect();
+        let fields = fields.concat();
+        let number = 100 + version;
+        let text = format!("syntax = 'proto3'; package com.example; message A {{ {fields} bool a = {number}; }}");
+        json!({ "schemaType": "PROTOBUF", "schema": text })
+    };
+    for version in 1..=500 {
+        store(&mut test, "s", version, body(version));
+    }
+    test.run(r#"PUT /config/s {"compatibility":"FULL_TRANSITIVE"} -> {"compatibility":"FULL_TRANSITIVE"}"#);
+    test.run(&format!("POST /subjects/s/versions {} -> {{\"id\":501}}", body(501)));
+}
+
+#[test]
 fn a_search_by_metadata_is_bounded() {
     let mut test = TestRegistry::default();
     for version in 1..=40 {

@@ -13,14 +13,18 @@ use super::{
     descend,
 };
 use crate::schema::json::Json;
-use crate::schema::{Dependency, SchemaError};
+use crate::schema::{Budget, Dependency, SchemaError};
 
 const TYPE_KEYS: [&str; 10] =
     ["type", "name", "namespace", "doc", "aliases", "fields", "symbols", "items", "values", "size"];
 const FIELD_KEYS: [&str; 6] = ["name", "type", "doc", "default", "order", "aliases"];
 
 impl AvroSchema {
-    pub(in crate::schema) fn parse(text: &str, dependencies: &[Dependency<'_>]) -> Result<Self, SchemaError> {
+    pub(in crate::schema) fn parse(
+        text: &str,
+        dependencies: &[Dependency<'_>],
+        budget: &mut Budget,
+    ) -> Result<Self, SchemaError> {
         let mut parser = Parser {
             schema: Self { types: Vec::new(), namespaces: vec![String::new()], root: 0, first_own_type: 0 },
             namespace_ids: BTreeMap::from([(String::new(), NO_NAMESPACE)]),
@@ -33,7 +37,9 @@ impl AvroSchema {
         parser.schema.first_own_type = parser.schema.types.len();
         parser.schema.root = parser.parse_text(text)?;
         // The printed text can be longer and deeper than the original, and the registry must be able to parse it again.
-        Json::parse(&parser.schema.try_print(false)?)?;
+        let printed = parser.schema.try_print(false)?;
+        budget.spend(printed.len() / 8)?;
+        Json::parse(&printed)?;
         Ok(parser.schema)
     }
 }

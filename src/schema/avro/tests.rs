@@ -16,7 +16,7 @@ fn json(text: &str) -> String {
 }
 
 fn try_parse(text: &str) -> Result<AvroSchema, SchemaError> {
-    AvroSchema::parse(&json(text), &[])
+    AvroSchema::parse(&json(text), &[], &mut Budget::default())
 }
 
 fn parse(text: &str) -> AvroSchema {
@@ -113,7 +113,7 @@ fn referenced_types_are_printed_by_name_and_compared_by_content() {
     let text = json("{'type':'record','name':'R','namespace':'n','fields':[{'name':'a','type':'F'}]}");
     let [short, long] = [1, 2].map(|size| {
         let fixed = json(&format!("{{'type':'fixed','name':'n.F','size':{size}}}"));
-        AvroSchema::parse(&text, &[Dependency { name: "n.F", text: &fixed }]).unwrap()
+        AvroSchema::parse(&text, &[Dependency { name: "n.F", text: &fixed }], &mut Budget::default()).unwrap()
     });
     assert_eq!(short.print(false), text);
     assert_eq!(short.check_reads(&long, &mut Budget::default()).unwrap()[0].rule, "FIXED_SIZE_MISMATCH");
@@ -242,7 +242,9 @@ fn deep_schemas_and_values_reach_the_nesting_limit() {
     assert_fails(try_parse(&format!("[{}]", list(500, |index| link(index, (index + 1) % 500)))), "nesting");
     assert_fails(try_parse(&format!("[{}]", list(60, |index| link(index, (index + 1) % 60)))), "recursion limit");
     let chain = format!("[{}]", list(500, |index| link(index, index.saturating_sub(1))));
-    let last = AvroSchema::parse("\"R499\"", &[Dependency { name: "chain", text: &json(&chain) }]).unwrap();
+    let last =
+        AvroSchema::parse("\"R499\"", &[Dependency { name: "chain", text: &json(&chain) }], &mut Budget::default())
+            .unwrap();
     assert_fails(last.check_reads(&last, &mut Budget::default()), "nesting");
     assert_fails(last.decode(&[]), "nesting");
     assert_fails(encode(&parse(&record("R", "{'name':'a','type':['R'],'default':{}}")), "{}"), "nesting");
@@ -254,8 +256,8 @@ fn wide_schemas_take_a_linear_number_of_steps() {
     let fields =
         record("R", &list(2_000, |index| format!("{{'name':'f{index}','type':'int','aliases':['g{index}']}}")));
     for schema in [parse(&union), parse(&fields)] {
-        assert_eq!(schema.check_reads(&schema, &mut Budget(20_000)), Ok(Vec::new()));
-        assert_fails(schema.check_reads(&schema, &mut Budget(2_000)), "steps");
+        assert_eq!(schema.check_reads(&schema, &mut Budget::with_steps(20_000)), Ok(Vec::new()));
+        assert_fails(schema.check_reads(&schema, &mut Budget::with_steps(2_000)), "steps");
     }
     assert_eq!(reasons(&fields, &record("R", "")).unwrap().len(), MAX_INCOMPATIBILITIES);
 }

@@ -37,9 +37,9 @@ fn has_keyword(draft: Draft, keyword: &str) -> bool {
 }
 
 /// Compiles the first of `documents`, which may refer to the others by name. All keys must be sorted.
-pub(super) fn compile(documents: &[(&str, Json)]) -> Result<Model> {
+pub(super) fn compile(documents: &[(&str, Json)], budget: &mut Budget) -> Result<Model> {
     let nodes = vec![Node::new(Kind::Plain, vec![]), Node { types: 0, ..Node::new(Kind::Plain, vec![]) }];
-    let mut compiler = Compiler { nodes, ..Compiler::default() };
+    let mut compiler = Compiler::new(nodes, budget);
     let default_draft = draft_of(&documents[0].1).unwrap_or(7);
     let mut roots = Vec::new();
     for (name, json) in documents {
@@ -78,7 +78,6 @@ struct Reference<'a> {
     is_dynamic: bool,
 }
 
-#[derive(Default)]
 struct Compiler<'a> {
     nodes: Vec<Node>,
     /// The nodes of compiled subschemas, by the address of their JSON value.
@@ -91,7 +90,7 @@ struct Compiler<'a> {
     references: Vec<Reference<'a>>,
     path: Vec<Segment<'a>>,
     depth: usize,
-    budget: Budget,
+    budget: &'a mut Budget,
 }
 
 /// The parts of the schema object that is being compiled.
@@ -106,6 +105,21 @@ struct Parts<'a> {
 }
 
 impl<'a> Compiler<'a> {
+    fn new(nodes: Vec<Node>, budget: &'a mut Budget) -> Self {
+        Self {
+            nodes,
+            compiled: BTreeMap::new(),
+            resources: Vec::new(),
+            resources_by_uri: BTreeMap::new(),
+            anchors: BTreeMap::new(),
+            dynamic_anchors: BTreeMap::new(),
+            references: Vec::new(),
+            path: Vec::new(),
+            depth: 0,
+            budget,
+        }
+    }
+
     fn compile_schema(&mut self, json: &'a Json, resource: usize) -> Result<NodeId> {
         let members = match json {
             Json::Bool(value) => return Ok(if *value { ANYTHING } else { NOTHING }),
@@ -247,8 +261,8 @@ impl<'a> Compiler<'a> {
                 parts.types &= self.parse_types(value)?;
                 return Ok(());
             }
-            ("const", _) => ("enum", parts.restrict_values(std::slice::from_ref(value), &mut self.budget)?),
-            ("enum", Json::Array(values)) => (name, parts.restrict_values(values, &mut self.budget)?),
+            ("const", _) => ("enum", parts.restrict_values(std::slice::from_ref(value), self.budget)?),
+            ("enum", Json::Array(values)) => (name, parts.restrict_values(values, self.budget)?),
             ("enum", _) => return Err(self.expected("an array")),
             ("required", _) => (name, self.parse_names(value)?),
             ("pattern", _) => (name, Argument::Pattern(self.parse_text(value)?.to_owned())),

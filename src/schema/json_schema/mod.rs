@@ -31,7 +31,7 @@ pub(super) struct JsonSchema {
 }
 
 impl JsonSchema {
-    pub(super) fn parse(text: &str, dependencies: &[Dependency<'_>]) -> Result<Self, SchemaError> {
+    pub(super) fn parse(text: &str, dependencies: &[Dependency<'_>], budget: &mut Budget) -> Result<Self, SchemaError> {
         let root = Json::parse(text)?;
         let text = root.to_string();
         let mut documents = vec![("", root)];
@@ -39,7 +39,7 @@ impl JsonSchema {
             documents.push((dependency.name, Json::parse(dependency.text)?));
         }
         documents.iter_mut().for_each(|(_, document)| document.sort_keys());
-        Ok(Self { text, sorted_text: documents[0].1.to_string(), model: compile::compile(&documents)? })
+        Ok(Self { text, sorted_text: documents[0].1.to_string(), model: compile::compile(&documents, budget)? })
     }
 
     pub(super) fn print(&self, normalize: bool) -> String {

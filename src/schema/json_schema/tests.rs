@@ -9,7 +9,7 @@ use crate::schema::{Budget, Dependency, SchemaError};
 
 fn parse(text: &str) -> Result<JsonSchema, SchemaError> {
     let text = text.replace("2020", "'$schema':'https://json-schema.org/draft/2020-12/schema'");
-    JsonSchema::parse(&text.replace('\'', "\""), &[])
+    JsonSchema::parse(&text.replace('\'', "\""), &[], &mut Budget::default())
 }
 
 fn validate(schema: &JsonSchema, document: &str) -> String {
@@ -84,7 +84,7 @@ fn compares_the_targets_of_references() {
     let text = r#"{"$id":"http://example.com/root","properties":{"a":{"$ref":"a.json#/definitions/b"}}}"#;
     let [narrow, wide] = ["integer", "number"].map(|name| {
         let dependency = json!({"definitions": {"b": {"type": name}}}).to_string();
-        JsonSchema::parse(text, &[Dependency { name: "a.json", text: &dependency }]).unwrap()
+        JsonSchema::parse(text, &[Dependency { name: "a.json", text: &dependency }], &mut Budget::default()).unwrap()
     });
     assert_eq!(rules(&wide, &narrow), "");
     assert_eq!(
@@ -183,9 +183,9 @@ fn bounds_the_work_for_hostile_schemas() {
         ))
         .unwrap()
     });
-    assert_eq!(wide.check_reads(&narrow, &mut Budget(100_000)), Ok(vec![]));
-    assert_eq!(narrow.check_reads(&wide, &mut Budget(100_000)).unwrap().len(), MAX_INCOMPATIBILITIES);
-    assert!(wide.check_reads(&narrow, &mut Budget(1000)).is_err());
+    assert_eq!(wide.check_reads(&narrow, &mut Budget::with_steps(100_000)), Ok(vec![]));
+    assert_eq!(narrow.check_reads(&wide, &mut Budget::with_steps(100_000)).unwrap().len(), MAX_INCOMPATIBILITIES);
+    assert!(wide.check_reads(&narrow, &mut Budget::with_steps(1000)).is_err());
 }
 
 #[test]
@@ -212,7 +212,10 @@ fn survives_mutated_text() {
         tokens[position] = rng.choose(&donor.split_inclusive([':', ',', '\'']).collect::<Vec<_>>());
         if let Ok(schema) = parse(&tokens.concat()) {
             parsed += 1;
-            assert_eq!(rules(&schema, &JsonSchema::parse(&schema.print(true), &[]).unwrap()), "");
+            assert_eq!(
+                rules(&schema, &JsonSchema::parse(&schema.print(true), &[], &mut Budget::default()).unwrap()),
+                ""
+            );
             rules(&schema, &parse(original).unwrap());
             validate(&schema, donor);
         }

@@ -108,6 +108,8 @@ pub(super) fn too_deep(limit: usize) -> String {
 pub(super) fn check_node(name: &str, node: &Node<'_>, budget: &mut Budget) -> Result<()> {
     // Resolving a type searches each enclosing scope.
     budget.spend(DEFINITION_COST + name.len() * name.split('.').count() / 128)?;
+    // The linked schema keeps two copies of the fully qualified name, of which the text has only the last part.
+    budget.spend(name.len() / 16)?;
     if !name.is_empty() {
         check_name(name)?;
     }

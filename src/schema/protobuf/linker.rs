@@ -15,9 +15,8 @@ use crate::schema::limits::MAX_PROTOBUF_NAME_BYTES;
 const ROOT: &str = "<schema>";
 
 /// Returns the schema as it was written, and its linked form.
-pub(super) fn link(text: &str, dependencies: &[Dependency<'_>]) -> Result<(File, FileDescriptor)> {
-    let mut linker =
-        Linker { dependencies, pool: DescriptorPool::new(), exports: BTreeMap::new(), budget: Budget::default() };
+pub(super) fn link(text: &str, dependencies: &[Dependency<'_>], budget: &mut Budget) -> Result<(File, FileDescriptor)> {
+    let mut linker = Linker { dependencies, pool: DescriptorPool::new(), exports: BTreeMap::new(), budget };
     let source = linker.read(ROOT, text)?;
     linker.add(ROOT, source.clone())?;
     Ok((source, linker.pool.get_file_by_name(ROOT).ok_or_else(|| invalid("the schema was not linked"))?))
@@ -33,7 +32,7 @@ struct Linker<'a> {
     pool: DescriptorPool,
     /// The files that an import of each file makes visible. The value is `None` while the file's imports are added.
     exports: BTreeMap<String, Option<BTreeSet<String>>>,
-    budget: Budget,
+    budget: &'a mut Budget,
 }
 
 impl Linker<'_> {
@@ -43,7 +42,7 @@ impl Linker<'_> {
             let encoded = STANDARD_NO_PAD.decode(text.trim().trim_end_matches('='));
             encoded.map_err(|_| invalid(format!("{name} is neither .proto text nor base64")))?
         } else {
-            let parsed = protox::file::File::from_source(name, &bounds::sanitize_text(text, &mut self.budget)?);
+            let parsed = protox::file::File::from_source(name, &bounds::sanitize_text(text, self.budget)?);
             // Only the debug form of the error contains the line and the column.
             let mut file = prost_reflect::prost_types::FileDescriptorProto::from(
                 parsed.map_err(|error| invalid(format!("{error:?}")))?,
@@ -75,7 +74,7 @@ impl Linker<'_> {
         ensure(file.syntax() != "editions", bounds::editions_unsupported)?;
         ensure(matches!(file.syntax(), "" | "proto2" | "proto3"), || format!("{name} has an unknown syntax"))?;
         file.walk(&mut |name, mut node| {
-            bounds::check_node(name, &node, &mut self.budget)?;
+            bounds::check_node(name, &node, self.budget)?;
             strip(&mut node);
             Ok(())
         })?;

@@ -35,29 +35,32 @@ pub(super) struct ProtobufSchema {
 }
 
 impl ProtobufSchema {
-    pub(super) fn parse(text: &str, dependencies: &[Dependency<'_>]) -> Result<Self> {
+    pub(super) fn parse(text: &str, dependencies: &[Dependency<'_>], budget: &mut Budget) -> Result<Self> {
         if !linker::is_base64(text) {
-            return Self::parse_text(text, dependencies);
+            return Self::parse_text(text, dependencies, budget);
         }
         // The registry stores text, so a descriptor is only valid if its text is.
-        let (source, file) = linker::link(text, dependencies)?;
-        Self::parse_text(&printer::print(&source, file.parent_pool(), false)?, dependencies)
+        let (source, file) = linker::link(text, dependencies, budget)?;
+        let text = printer::print(&source, file.parent_pool(), false, budget)?;
+        drop((source, file));
+        budget.start_operation();
+        Self::parse_text(&text, dependencies, budget)
     }
 
-    fn parse_text(text: &str, dependencies: &[Dependency<'_>]) -> Result<Self> {
-        let (mut source, file) = linker::link(text, dependencies)?;
+    fn parse_text(text: &str, dependencies: &[Dependency<'_>], budget: &mut Budget) -> Result<Self> {
+        let (mut source, file) = linker::link(text, dependencies, budget)?;
         let pool = file.parent_pool();
-        let text = printer::print(&source, pool, false)?;
+        let text = printer::print(&source, pool, false, budget)?;
         qualify_types(&mut source, &file)?;
 
-        let mut interpreter = Interpreter::new(pool);
+        let mut interpreter = Interpreter::new(pool, budget);
         let mut resolved_options = Vec::new();
         source.walk(&mut |name, mut node| {
             let (kind, options) = node.options();
             resolved_options.push(options.as_mut().map(|it| interpreter.resolve(kind, name, it)).transpose()?);
             Ok(())
         })?;
-        let normalized = printer::print(&source, pool, true)?;
+        let normalized = printer::print(&source, pool, true, budget)?;
 
         // Clients fail to load a descriptor that contains unresolved options.
         let mut resolved_options = resolved_options.into_iter();

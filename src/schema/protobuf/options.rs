@@ -53,13 +53,13 @@ pub(super) struct Interpreter<'a> {
     pool: &'a DescriptorPool,
     /// The length of the longest list that `prost-reflect` may search to set one field.
     search_length: usize,
-    budget: Budget,
+    budget: &'a mut Budget,
 }
 
 impl<'a> Interpreter<'a> {
-    pub(super) fn new(pool: &'a DescriptorPool) -> Self {
+    pub(super) fn new(pool: &'a DescriptorPool, budget: &'a mut Budget) -> Self {
         let oneofs = pool.all_messages().filter_map(|it| it.oneofs().map(|it| it.fields().len()).max());
-        Self { pool, search_length: oneofs.fold(pool.all_extensions().len(), usize::max), budget: Budget::default() }
+        Self { pool, search_length: oneofs.fold(pool.all_extensions().len(), usize::max), budget }
     }
 
     /// Encodes each option that has a definition and a valid value in place, and returns only those options.

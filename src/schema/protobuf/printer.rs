@@ -13,10 +13,9 @@ use super::{Budget, Result, invalid};
 const LAST_FIELD_NUMBER: i32 = (1 << 29) - 1;
 
 /// Prints a file that has been linked into `pool`. With `sort`, everything whose order has no meaning is sorted.
-pub(super) fn print(file: &File, pool: &DescriptorPool, sort: bool) -> Result<String> {
+pub(super) fn print(file: &File, pool: &DescriptorPool, sort: bool, budget: &mut Budget) -> Result<String> {
     let is_proto3 = file.syntax() == "proto3";
     let text = String::new();
-    let budget = Budget::default();
     let mut printer = Printer { pool, sort, is_proto3, text, depth: 0, starts_section: false, budget };
     printer.write_file(file)?;
     Ok(printer.text)
@@ -30,7 +29,7 @@ struct Printer<'a> {
     depth: usize,
     /// Set if a blank line precedes the next line, unless that line starts or ends a block's body.
     starts_section: bool,
-    budget: Budget,
+    budget: &'a mut Budget,
 }
 
 /// The messages of a file or message that have not been printed yet.
@@ -262,7 +261,7 @@ impl Printer<'_> {
     /// Writes options as statements, in a section of their own.
     fn write_options(&mut self, kind: &str, options: &Options) -> Result<()> {
         self.starts_section = true;
-        let options = options::render(self.pool, kind, options, &mut self.budget)?;
+        let options = options::render(self.pool, kind, options, self.budget)?;
         for (name, value) in self.sorted(options, |it| it.0.clone()) {
             self.write_line(&format!("option {name} = {value};"))?;
         }
@@ -277,7 +276,7 @@ impl Printer<'_> {
         options: &Options,
         attributes: Vec<(String, String)>,
     ) -> Result<String> {
-        let options = options::render(self.pool, kind, options, &mut self.budget)?;
+        let options = options::render(self.pool, kind, options, self.budget)?;
         let options = self.sorted(options.into_iter().chain(attributes), |it| it.0.clone());
         let options: Vec<_> = options.iter().map(|(name, value)| format!("{name} = {value}")).collect();
         let indent = "  ".repeat(self.depth);

@@ -50,7 +50,7 @@ service S {
 "#;
 
 fn parse(text: &str) -> ProtobufSchema {
-    ProtobufSchema::parse(text, &[]).unwrap_or_else(|error| panic!("{error}: {text}"))
+    ProtobufSchema::parse(text, &[], &mut Budget::default()).unwrap_or_else(|error| panic!("{error}: {text}"))
 }
 
 fn proto3(body: &str) -> ProtobufSchema {
@@ -96,7 +96,7 @@ fn invalid_and_hostile_schemas_are_rejected() {
         (format!("package {}a;", "a . ".repeat(10_000)), "longer"),
         (format!("message A {{ extensions {}1 to 2 [a = '{}']; }}", "1,".repeat(999), "a".repeat(99_999)), "steps"),
     ] {
-        let error = ProtobufSchema::parse(&text, &[]).err().unwrap().0;
+        let error = ProtobufSchema::parse(&text, &[], &mut Budget::default()).err().unwrap().0;
         assert!(error.contains(expected), "expected {expected}: {error}");
     }
 }
@@ -115,8 +115,11 @@ fn input_at_the_limits_fits_the_stack() {
     files.extend((1..256).map(|it| (it.to_string(), format!("import '{}';", it - 1))));
     files[255].1 += &format!("{}{}", "message M {".repeat(31), "}".repeat(31));
     let dependencies: Vec<_> = files.iter().map(|(name, text)| Dependency { name, text }).collect();
-    ProtobufSchema::parse("import '255';", &dependencies).unwrap();
-    assert!(ProtobufSchema::parse("import 'a';", &[Dependency { name: "a", text: "import 'a';" }]).is_err());
+    ProtobufSchema::parse("import '255';", &dependencies, &mut Budget::default()).unwrap();
+    assert!(
+        ProtobufSchema::parse("import 'a';", &[Dependency { name: "a", text: "import 'a';" }], &mut Budget::default())
+            .is_err()
+    );
 }
 
 #[test]
@@ -128,7 +131,7 @@ fn mutated_schemas_fail_or_print_stably() {
         let (target, source) = (below(&mut rng, bytes.len()), below(&mut rng, bytes.len()));
         bytes[target] = bytes[source];
         let text = if round % 2 == 0 { String::from_utf8_lossy(&bytes).into_owned() } else { STANDARD.encode(bytes) };
-        if let Ok(schema) = ProtobufSchema::parse(&text, &[]) {
+        if let Ok(schema) = ProtobufSchema::parse(&text, &[], &mut Budget::default()) {
             assert_eq!(parse(&schema.text).text, schema.text);
             valid += 1;
         }
@@ -159,7 +162,12 @@ fn each_rule_is_reported() {
     }
     assert_eq!(rules(&proto3("package a; message A {}"), &proto3("message A {}")), ["PACKAGE_CHANGED"]);
     let [reader, writer] = ["message B { optional bool a = 1; }", "message B { optional float a = 1; }"].map(|text| {
-        ProtobufSchema::parse("import 'b'; message A { optional B b = 1; }", &[Dependency { name: "b", text }]).unwrap()
+        ProtobufSchema::parse(
+            "import 'b'; message A { optional B b = 1; }",
+            &[Dependency { name: "b", text }],
+            &mut Budget::default(),
+        )
+        .unwrap()
     });
     assert_eq!(rules(&reader, &writer), ["FIELD_SCALAR_KIND_CHANGED"]);
 }

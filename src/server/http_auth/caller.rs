@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use tonic::{Request, Status};
 
 use crate::base::ids::ClusterIdentity;
+use crate::base::quote::excerpt;
 use crate::grpc::peer::{RelayAccess, RelayHeader};
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
@@ -118,7 +119,7 @@ impl Caller {
         }
         let resource = match kind {
             ResourceType::Cluster => "the cluster".to_owned(),
-            _ => format!("{} {}", format!("{kind:?}").to_lowercase(), name.escape_debug()),
+            _ => format!("{} {}", format!("{kind:?}").to_lowercase(), excerpt(name)),
         };
         Err(Status::permission_denied(format!("{principal} lacks the {operation:?} permission on {resource}")))
     }

@@ -84,7 +84,7 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
     let mut recheck = Recheck::new(Arc::clone(&gate), Claim::new(connection, request.headers()), access);
     let caller = match recheck.admit().await {
         Ok(caller) => caller,
-        Err(status) if is_grpc => return status.into_http::<Body>(),
+        Err(status) if is_grpc => return unread::shorten_rejection(status.into_http()),
         Err(status) => return to_http(&status),
     };
 
@@ -103,7 +103,7 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
         request.extensions_mut().insert(caller);
         next.run(request).await
     };
-    response.map(|body| budget.meter(recheck.guard_response(body), principal, unwritten))
+    budget.meter(response.map(|body| recheck.guard_response(body)), principal, unwritten)
 }
 
 /// Runs a gRPC handler. If the controller rejects its change because the ACLs are no longer those that allowed it,

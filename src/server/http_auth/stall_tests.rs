@@ -32,7 +32,8 @@ async fn time_until_closed(window: u32) -> Option<Duration> {
     let frame = data.clone();
     let respond = async move |Extension(connection): Extension<Arc<ConnectionInfo>>| {
         let frames = stream::iter([io::Result::Ok(frame)]).chain(stream::pending());
-        ResponseBudget::new().meter(Body::from_stream(frames), Principal::user("eve"), connection.unwritten.clone())
+        let response = http::Response::new(Body::from_stream(frames));
+        ResponseBudget::new().meter(response, Principal::user("eve"), connection.unwritten.clone())
     };
     let (client, server) = duplex(64 * 1024);
     let call = async {

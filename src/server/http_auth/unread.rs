@@ -4,6 +4,9 @@
 //! it has been written. Each frame therefore owns its part of a budget, which is released when hyper drops the frame.
 //! A response that would exceed the budget ends with RESOURCE_EXHAUSTED.
 //!
+//! The message of a gRPC status travels in the headers or the trailers, and may repeat a client's input. It is
+//! shortened, whichever handler built it, and it counts against the same budget.
+//!
 //! A connection is closed when one of its frames stays unwritten for `ADMIN_STALL_TIMEOUT`. An idle stream has no such
 //! frame, so it stays open.
 
@@ -14,7 +17,7 @@ use std::task::{Context, Poll, ready};
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
-use http::HeaderMap;
+use http::{HeaderMap, HeaderValue, Response};
 use hyper::body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
@@ -34,6 +37,11 @@ const ADMIN_FRAME_OVERHEAD_BYTES: usize = 512;
 /// The size up to which a response's first frame is exempt from that limit, so that a caller learns the result of a
 /// change. The limits on connections and streams bound the number of such frames.
 const SMALL_ADMIN_RESPONSE_BYTES: usize = 4 * 1024;
+
+/// The size of a status message after percent-encoding. Many gRPC clients reject larger headers.
+const MAX_STATUS_MESSAGE_BYTES: usize = 8 * 1024;
+
+const STATUS_MESSAGE_HEADER: &str = "grpc-message";
 
 /// The size from which a frame may be the start of a long list. tonic ends a frame of streamed items at this size.
 const LARGE_ADMIN_FRAME_BYTES: usize = 32 * 1024;
@@ -61,9 +69,12 @@ impl ResponseBudget {
         }
     }
 
-    /// Wraps a response body, so that its frames count against this budget until they have been written.
-    pub fn meter(&self, body: Body, principal: Principal, unwritten: UnwrittenFrames) -> Body {
-        Body::new(self.wrap(body, principal, unwritten))
+    /// Wraps a response, so that its status and its frames count against this budget until they have been written.
+    pub fn meter(&self, response: Response<Body>, principal: Principal, unwritten: UnwrittenFrames) -> Response<Body> {
+        let (mut head, body) = response.into_parts();
+        let mut body = self.wrap(body, principal, unwritten);
+        body.charge_status(&mut head.headers);
+        Response::from_parts(head, Body::new(body))
     }
 
     /// Like `meter`, for a body that is complete. Fails at once if the budget is used up.
@@ -148,6 +159,48 @@ impl MeteredBody {
         *unwritten.lock().entry(created_at).or_default() += 1;
         Ok(Bytes::from_owner(MeteredFrame { data, created_at, unwritten, _bytes: bytes, _large: large }))
     }
+
+    /// Charges for the status message in headers or trailers. Without room, it shortens the message until that needs
+    /// no budget, so that the caller still learns the status.
+    fn charge_status(&mut self, headers: &mut HeaderMap) {
+        shorten_status(headers, MAX_STATUS_MESSAGE_BYTES);
+        let Some(message) = headers.get_mut(STATUS_MESSAGE_HEADER) else { return };
+        if message.len() <= SMALL_ADMIN_RESPONSE_BYTES {
+            return;
+        }
+        let charged = self.charge(Bytes::copy_from_slice(message.as_bytes())).ok();
+        match charged.and_then(|bytes| HeaderValue::from_maybe_shared(bytes).ok()) {
+            Some(charged) => {
+                *message = charged;
+                // HTTP/2 would otherwise keep the value, and thus its permit, in its table of recent headers.
+                message.set_sensitive(true);
+            }
+            None => shorten_status(headers, SMALL_ADMIN_RESPONSE_BYTES),
+        }
+    }
+}
+
+/// Shortens the status message of a response to a caller who has no budget, because it has not been admitted.
+pub(super) fn shorten_rejection(mut response: Response<Body>) -> Response<Body> {
+    shorten_status(response.headers_mut(), SMALL_ADMIN_RESPONSE_BYTES);
+    response
+}
+
+/// Removes the middle of a status message whose encoded form exceeds `limit`. The end stays, because it has the hints.
+fn shorten_status(headers: &mut HeaderMap, limit: usize) {
+    if headers.get(STATUS_MESSAGE_HEADER).is_none_or(|message| message.len() <= limit) {
+        return;
+    }
+    let status = Status::from_header_map(headers);
+    headers.remove(STATUS_MESSAGE_HEADER);
+    let Some(status) = status else { return };
+
+    // Percent-encoding can triple each byte, so the two parts take at most three quarters and one fifth of the limit.
+    let message = status.message();
+    let start = &message[..message.floor_char_boundary(limit / 4)];
+    let end = &message[message.ceil_char_boundary(message.len().saturating_sub(limit / 15))..];
+    // This fails only for text that is not percent-encoded. The code is in the headers already.
+    drop(Status::new(status.code(), format!("{start} ... {end}")).add_header(headers));
 }
 
 impl HttpBody for MeteredBody {
@@ -157,7 +210,12 @@ impl HttpBody for MeteredBody {
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
         let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(cx)?) else { return Poll::Ready(None) };
         let frame = match frame.into_data().map(|data| self.charge(data)) {
-            Err(trailers) => trailers,
+            Err(mut frame) => {
+                if let Some(trailers) = frame.trailers_mut() {
+                    self.charge_status(trailers);
+                }
+                frame
+            }
             Ok(Ok(data)) => Frame::data(data),
             Ok(Err(limit)) => {
                 self.body = Body::empty();
@@ -187,8 +245,30 @@ mod tests {
 
     /// Returns the frame that hyper would receive for a response of `size` bytes.
     async fn respond(budget: &ResponseBudget, user: &str, size: usize) -> Frame<Bytes> {
-        let mut body = budget.meter(Body::from(vec![0; size]), Principal::user(user), UnwrittenFrames::default());
+        let response = Response::new(Body::from(vec![0; size]));
+        let mut body = budget.meter(response, Principal::user(user), UnwrittenFrames::default()).into_body();
         poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await.unwrap().unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_status_message_is_shortened_and_counted() {
+        let budget = ResponseBudget::new();
+        let fail = |message: &str| {
+            let response = Status::not_found(message).into_http();
+            budget.meter(response, Principal::user("eve"), UnwrittenFrames::default())
+        };
+        let huge = fail(&format!("topic {} does not exist", "ä".repeat(100_000)));
+        assert!(huge.headers()[STATUS_MESSAGE_HEADER].len() <= MAX_STATUS_MESSAGE_BYTES);
+        let status = Status::from_header_map(huge.headers()).unwrap();
+        assert_eq!(status.code(), tonic::Code::NotFound);
+        assert!(status.message().starts_with("topic ä") && status.message().ends_with("ä does not exist"));
+
+        // The unwritten header above takes the rest of the user's share.
+        let _unread = respond(&budget, "eve", MAX_UNREAD_ADMIN_BYTES_PER_USER - SMALL_ADMIN_RESPONSE_BYTES).await;
+        let long = "x".repeat(MAX_STATUS_MESSAGE_BYTES);
+        assert!(fail(&long).headers()[STATUS_MESSAGE_HEADER].len() <= SMALL_ADMIN_RESPONSE_BYTES);
+        drop(huge);
+        assert_eq!(fail(&long).headers()[STATUS_MESSAGE_HEADER], long);
     }
 
     #[tokio::test]

@@ -7,11 +7,12 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Semaphore, SemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::codes;
+use super::fair_queue::{FairQueue, Turn};
 use super::leader::{Failure, Leader, Operation};
 use super::limits::REGISTRY_REQUEST_TIMEOUT;
 use crate::base::ids::{ClusterIdentity, LeaderEpoch, NodeId, PartitionIndex};
@@ -42,11 +43,11 @@ pub(super) struct Forwarder {
     images: watch::Receiver<Arc<Image>>,
     /// The peer address of the last leader, and the connection to it.
     peer: Mutex<Option<(String, Arc<Peer>)>>,
-    /// The permits for reads in flight, which bound the memory of their replies. Lookups by id have their own, so that
+    /// The queues for reads in flight, which bound the memory of their replies. Lookups by id have their own, so that
     /// they do not wait for slower reads.
-    lists: Semaphore,
-    lookups: Semaphore,
-    other_reads: Semaphore,
+    lists: FairQueue,
+    lookups: FairQueue,
+    other_reads: FairQueue,
 }
 
 /// The broker to which a request is sent.
@@ -64,9 +65,9 @@ impl Forwarder {
             cluster,
             images,
             peer: Mutex::default(),
-            lists: Semaphore::new(MAX_FORWARDED_REGISTRY_LISTS),
-            lookups: Semaphore::new(MAX_FORWARDED_REGISTRY_READS),
-            other_reads: Semaphore::new(MAX_FORWARDED_REGISTRY_READS),
+            lists: FairQueue::new(MAX_FORWARDED_REGISTRY_LISTS),
+            lookups: FairQueue::new(MAX_FORWARDED_REGISTRY_READS),
+            other_reads: FairQueue::new(MAX_FORWARDED_REGISTRY_READS),
         }
     }
 
@@ -148,7 +149,7 @@ impl Forwarder {
         operation: &Operation,
         epoch: Option<LeaderEpoch>,
     ) -> Result<Response, Failure> {
-        let _permit = self.acquire(operation).await;
+        let _turn = self.acquire(operation).await;
         let peer = self.peer(address);
         let request = self.encode(operation, epoch);
         let call = |channel| async move {
@@ -163,16 +164,16 @@ impl Forwarder {
         }
     }
 
-    /// Waits until there is room for the reply to a read. Other requests need no permit, because they return no schema.
-    async fn acquire(&self, operation: &Operation) -> Option<SemaphorePermit<'_>> {
-        let Operation::Rest { request, .. } = operation else { return None };
-        let permits = match request.kind() {
+    /// Waits until there is room for the reply to a read. Other requests need no turn, because they return no schema.
+    async fn acquire(&self, operation: &Operation) -> Option<Turn> {
+        let Operation::Rest { request, caller, .. } = operation else { return None };
+        let queue = match request.kind() {
             RequestKind::Write => return None,
             RequestKind::ById { .. } => &self.lookups,
             _ if request.is_list() => &self.lists,
             _ => &self.other_reads,
         };
-        permits.acquire().await.ok()
+        Some(queue.wait_for_turn(&caller.principal).await)
     }
 
     fn peer(&self, address: &str) -> Arc<Peer> {

@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Deserialize;
-use tokio::sync::{Mutex, oneshot};
+use tokio::sync::oneshot;
 use tracing::{info, warn};
 
+use super::fair_queue::{FairQueue, Turn};
 use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER, REGISTRY_REQUEST_OVERHEAD_BYTES};
 use super::{access, catch_panic, codes, too_many_requests};
 use crate::base::ids::LeaderEpoch;
@@ -51,8 +52,9 @@ pub(super) struct Leader {
     /// Reads and writes have separate workers, so that a slow registration does not delay reads.
     reader: LazyReactor,
     writer: LazyReactor,
-    /// Held by a write from its snapshot until its append, so that the state cannot change in between.
-    write_turn: Mutex<()>,
+    reads: FairQueue,
+    /// A write has its turn from its snapshot until its append, so that the state cannot change in between.
+    writes: FairQueue,
     /// The bytes of the requests in progress, which bound the workers' queues.
     pending: Limiter,
 }
@@ -62,7 +64,8 @@ impl Leader {
         Self {
             reader: LazyReactor::background(broker.world(), "registry-read"),
             writer: LazyReactor::background(broker.world(), "registry-write"),
-            write_turn: Mutex::default(),
+            reads: FairQueue::new(1),
+            writes: FairQueue::new(1),
             pending: Limiter::new("bytes of requests", MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER),
             broker,
             security,
@@ -124,7 +127,11 @@ impl Leader {
         if !shard.commit(&snapshot).await {
             return Err(Failure::NotApplied);
         }
-        let outcome = self.decide(&snapshot, request, caller).await;
+        let turn = match request.kind() {
+            RequestKind::ById { needs_worker: false } => None,
+            _ => Some(Arc::new(self.reads.wait_for_turn(&caller.principal).await)),
+        };
+        let outcome = self.decide(&snapshot, request, caller, turn).await;
         confirm(shard, &snapshot, request.kind(), outcome.response).await
     }
 
@@ -135,9 +142,10 @@ impl Leader {
         request: &Request,
         caller: &Caller,
     ) -> Result<Response, Failure> {
-        let turn = self.write_turn.lock().await;
+        let turn = Arc::new(self.writes.wait_for_turn(&caller.principal).await);
         let snapshot = shard.snapshot(epoch).await.ok_or(Failure::NotApplied)?;
-        let Outcome { response, records, event } = self.decide(&snapshot, request, caller).await;
+        let Outcome { response, records, event } =
+            self.decide(&snapshot, request, caller, Some(Arc::clone(&turn))).await;
         if records.is_empty() {
             drop(turn);
             return confirm(shard, &snapshot, request.kind(), response).await;
@@ -167,7 +175,13 @@ impl Leader {
     }
 
     /// Runs the state machine on a snapshot. Only a plain lookup by id is cheap enough to need no worker.
-    async fn decide(&self, snapshot: &RegistrySnapshot, request: &Request, caller: &Caller) -> Outcome {
+    async fn decide(
+        &self,
+        snapshot: &RegistrySnapshot,
+        request: &Request,
+        caller: &Caller,
+        turn: Option<Arc<Turn>>,
+    ) -> Outcome {
         let kind = request.kind();
         let image = self.broker.image();
         let now = self.broker.world().clock.now();
@@ -175,6 +189,8 @@ impl Leader {
         let request = request.clone();
         let caller = caller.clone();
         let job = move || async move {
+            // A job that has started cannot be cancelled, so it keeps the turn even if its caller has gone.
+            let _turn = turn;
             Ok(catch_panic(async { access::handle(&registry, &request, now.0, &caller, &image) }).await)
         };
         let result = match kind {

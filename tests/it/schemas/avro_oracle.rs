@@ -153,7 +153,9 @@ mod java {
         assert_eq!(output.lines().count(), PAIRS);
         let mut counts = BTreeMap::<_, usize>::new();
         for (texts, expected) in pairs.iter().zip(output.lines()) {
-            let [reader, writer] = texts.each_ref().map(|text| Schema::parse(SchemaType::Avro, text, &[]).expect(text));
+            let [reader, writer] = texts
+                .each_ref()
+                .map(|text| Schema::parse(SchemaType::Avro, text, &[], &mut Budget::default()).expect(text));
             let reasons = reader.check_reads(&writer, &mut Budget::default()).unwrap();
             let verdict = reasons.first().map_or("COMPATIBLE", |reason| reason.rule);
             assert_eq!(format!("{}\t{verdict}", reader.print(false)), expected, "\n{}\n{}", texts[0], texts[1]);

@@ -1,5 +1,6 @@
 //! Tests of a locked admin port, and of the credentials that commands and `dohle bench` use.
 
+mod budget;
 mod dry_runs;
 mod history;
 mod limits;

@@ -10,7 +10,7 @@
 //!   producer gets this error for internal topics even without an authorizer.
 //! - CLUSTER_AUTHORIZATION_FAILED for the entire request.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::rc::Rc;
 
@@ -76,6 +76,7 @@ fn add(
     context: &Rc<RequestContext>,
     mut txn: AddPartitionsToTxnTransaction,
 ) -> impl Future<Output = AddPartitionsToTxnResult> + use<> {
+    remove_duplicates(&mut txn);
     // Access is checked by name. The topic id and the elections are extensions that only brokers may use.
     for topic in &mut txn.topics {
         topic.topic_id = Uuid::ZERO;
@@ -90,6 +91,23 @@ fn add(
     let added = coordinator.map(|shard| shard.add_partitions(version, txn));
     let added = async { added?.await };
     Either::Right(async move { added.await.unwrap_or_else(|code| build_result(&original, |_, _| code)) })
+}
+
+/// Lists each topic and partition once, as Kafka's response does. The request may wait for a long time, together with
+/// its result, which is several times as large.
+fn remove_duplicates(txn: &mut AddPartitionsToTxnTransaction) {
+    let mut positions = BTreeMap::new();
+    for topic in std::mem::take(&mut txn.topics) {
+        let position = *positions.entry(topic.name.clone()).or_insert(txn.topics.len());
+        match txn.topics.get_mut(position) {
+            Some(first) => first.partitions.extend(topic.partitions),
+            None => txn.topics.push(topic),
+        }
+    }
+    for topic in &mut txn.topics {
+        topic.partitions = dedup(std::mem::take(&mut topic.partitions), |index| *index).collect();
+        topic.partitions.shrink_to_fit();
+    }
 }
 
 /// Checks the client's permissions. If any is missing, returns an error result, and no partition may be added.

@@ -1,0 +1,108 @@
+//! Tests that the memory and the work of one request are bounded, whatever it contains.
+
+use bytes::Bytes;
+use dohle::grpc::admin::records_client::RecordsClient;
+use dohle::grpc::admin::topics_client::TopicsClient;
+use dohle::grpc::admin::{ConsumeRecordsRequest, DescribeTopicRequest, ProduceRecordsRequest, TopicRecord};
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::{SECURE, TestNode, request};
+use crate::cluster::free_address;
+use crate::process::{eventually, http, http_put};
+
+/// Starts an open node whose registry accepts any new version, and returns the registry's address.
+fn start_with_registry() -> (TestNode, String) {
+    let registry = free_address();
+    let node = TestNode::start(&[&format!("dohle.schema.registry.listen={registry}")]);
+    eventually("the registry accepts a setting", || {
+        match http_put(&registry, "/config", &json!({ "compatibility": "NONE" })) {
+            Ok(200) => Ok(()),
+            other => Err(other),
+        }
+    });
+    (node, registry)
+}
+
+fn post(registry: &str, path: &str, body: &Value) -> (u16, Value) {
+    let (status, body) = http(registry, &format!("POST {path}"), &body.to_string()).unwrap();
+    (status, body.parse().unwrap())
+}
+
+/// Registers a version of `app-value`, and returns its id. The metadata makes each version distinct.
+fn register(registry: &str, schema_type: &str, text: &str, number: usize) -> i32 {
+    let metadata = json!({ "properties": { "n": number.to_string() } });
+    let version = json!({ "schemaType": schema_type, "schema": text, "metadata": metadata });
+    let (status, body) = post(registry, "/subjects/app-value/versions", &version);
+    assert_eq!(status, 200, "{body}");
+    body["id"].as_i64().unwrap().try_into().unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_error_repeats_only_part_of_a_long_name() {
+    let node = TestNode::start(&[SECURE]);
+    let (nobody, reader) = (node.create_user("nobody"), node.create_user("reader"));
+    node.as_operator("acl grant reader --operation describe --topic *");
+    let mut client = TopicsClient::new(node.channel().await);
+    for (user, code) in [(&nobody, Code::PermissionDenied), (&reader, Code::NotFound)] {
+        let message = DescribeTopicRequest { name: "\x01".repeat(100_000), ..Default::default() };
+        let status = client.describe(request(message, user)).await.unwrap_err();
+        assert_eq!(status.code(), code);
+        assert!(status.message().len() < 4096, "the message has {} bytes", status.message().len());
+    }
+}
+
+#[test]
+fn the_versions_that_a_lookup_parses_share_one_budget() {
+    let (_node, registry) = start_with_registry();
+    // Each reference points further into the same constant, which is copied every time.
+    let constant = (0..18).fold(json!("a".repeat(100_000)), |value, _| json!({ "const": value }));
+    let references: Vec<_> = (0..18).map(|depth| json!({ "$ref": format!("#/x{}", "/const".repeat(depth)) })).collect();
+    let text = json!({ "x": constant, "anyOf": references }).to_string();
+    let look_up = |text: &str| post(&registry, "/subjects/app-value", &json!({ "schemaType": "JSON", "schema": text }));
+
+    register(&registry, "JSON", &text, 0);
+    assert_eq!(look_up("{}").1["error_code"], 40403);
+    for number in 1..10 {
+        register(&registry, "JSON", &text, number);
+    }
+    let (status, body) = look_up("{}");
+    assert_eq!((status, &body["error_code"]), (422, &json!(42201)), "{body}");
+    assert_eq!(look_up(&text).0, 200, "a lookup of a stored text needs no other version");
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread")]
+async fn a_decoding_reader_keeps_a_bounded_size_of_parsed_schemas() {
+    const SCHEMAS: usize = 8;
+    let (node, registry) = start_with_registry();
+    node.as_operator("topic create app --partitions 1");
+    // Each message repeats the package in its full name, so 90 KB of text take about 10 MB once they are parsed.
+    let messages: Vec<_> = (0..6_000).map(|index| format!("message M{index}{{}}")).collect();
+    let text = format!("syntax = 'proto3'; package {}; {}", "p".repeat(490), messages.concat());
+    let records = (0..SCHEMAS).map(|number| {
+        let id = register(&registry, "PROTOBUF", &text, number);
+        let data = Bytes::from([&[0][..], &id.to_be_bytes(), &[0]].concat());
+        TopicRecord { key: Some(data.clone()), value: Some(data), ..Default::default() }
+    });
+    let produce = ProduceRecordsRequest { topic: "app".into(), records: records.collect(), validate_only: false };
+    let mut client = RecordsClient::new(node.channel().await);
+    client.produce(produce).await.unwrap();
+
+    let peak_megabytes = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node.server.id())).unwrap();
+        let kilobytes = status.split("VmHWM:").nth(1).unwrap().split_whitespace().next().unwrap();
+        kilobytes.parse::<usize>().unwrap() / 1024
+    };
+    let before = peak_megabytes();
+    let consume = ConsumeRecordsRequest { topic: "app".into(), decode: true, ..Default::default() };
+    let mut stream = client.consume(consume).await.unwrap().into_inner();
+    let mut records = Vec::new();
+    while let Some(chunk) = stream.message().await.unwrap() {
+        records.extend(chunk.records);
+    }
+    assert_eq!(records.len(), SCHEMAS);
+    assert!(records.iter().all(|record| record.decoded_key.is_some() && record.decoded_value.is_some()));
+    let growth = peak_megabytes() - before;
+    assert!(growth < 100, "the node grew by {growth} MB");
+}
