@@ -32,7 +32,7 @@ use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::server::http_auth::Caller;
 
-/// Keys in one request of the `Configs` service. Each is looked up on the thread that also runs Raft.
+/// Keys in one request of the `Configs` service. Each is looked up on the thread that all callers share.
 const MAX_ADMIN_CONFIG_KEYS: usize = 100;
 
 // The operation codes of IncrementalAlterConfigs.

@@ -153,7 +153,7 @@ impl Explain for ExplainService {
         let id = coordinator.id;
         let address = coordinator.registration.peer_address.clone();
         let network = Arc::clone(&world.network);
-        // The handshake runs on the relay's thread, so that it cannot delay Raft.
+        // The handshake runs on the relay's thread, so that it cannot delay other callers.
         let query = move || async move {
             let call = |channel| async move { DiagnosticsClient::new(channel).diagnose_group(request).await };
             let peer = Peer::new(network, address, Lane::Control);

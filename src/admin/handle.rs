@@ -1,7 +1,7 @@
 //! The handle through which the admin services reach the node that they run on.
 //!
-//! The admin port opens before the node has joined its cluster, so the handle starts empty. The port shares its thread
-//! with Raft, so the handle also offers a worker for anything that grows with the number of partitions.
+//! The admin port opens before the node has joined its cluster, so the handle starts empty. All callers share the
+//! port's thread, so the handle also offers a worker for anything that grows with the number of partitions.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -28,7 +28,7 @@ use crate::server::kafka::PortMetrics;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 
-/// Messages of a listing that a worker builds at once. Raft's thread encodes them without yielding.
+/// Messages of a listing that a worker builds at once. The port's thread encodes them without yielding.
 const LISTING_CHUNK_MESSAGES: usize = 1_024;
 
 /// The node components that the admin services use. Available once the node has joined its cluster.
@@ -142,7 +142,7 @@ impl NodeHandle {
         Ok(self.state()?.worker.call(move || read(&image)).await)
     }
 
-    /// Streams `messages`, which the worker produces in chunks as the client reads them. Raft can run between chunks.
+    /// Streams `messages`, which the worker produces in chunks as the client reads them.
     pub fn stream_from_worker<T: Send + 'static>(
         &self,
         messages: impl Iterator<Item = T> + Send + 'static,

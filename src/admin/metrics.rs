@@ -12,7 +12,7 @@
 //! `kafka_server_brokertopicmetrics_bytesin_total`. Metrics that Kafka lacks start with `dohle_`, unless kafka_exporter
 //! has a name for them. Tests are in `tests/it/kafka_api/metrics.rs` and `tests/it/kafka_api/monitoring.rs`.
 //!
-//! Metrics are gathered on a worker, because the admin port shares its thread with Raft. Gathering is slow with many
+//! Metrics are gathered on a worker, because all callers share the admin port's thread. Gathering is slow with many
 //! partitions, and takes each partition's lock, which may be held during slow disk I/O.
 //!
 //! As in Kafka, each broker reports the partitions that it leads, so that sums across brokers are correct.
@@ -493,7 +493,7 @@ pub(crate) fn write_coordinators(
 }
 
 /// Calls `read` on every active coordinator of type `C` and concatenates the results. Waiting for a busy coordinator
-/// would block the admin port's thread, which also runs Raft, so this runs on a reactor thread instead.
+/// would block the admin port's thread, so this runs on a reactor thread instead.
 async fn read_all<C: HostedCoordinator, T: Send + 'static>(broker: &Broker, read: fn(&C) -> Vec<T>) -> Vec<T> {
     let Some(reactor) = broker.reactor() else { return Vec::new() };
     let shards = broker.coordinators().led_shards::<C>();

@@ -24,7 +24,7 @@
 //! - `history/` replays the metadata history for `Metadata`, `Events` and `Explain`.
 //! - `convert.rs` turns an image into messages, and `changes.rs` turns the difference between two images into events.
 //!
-//! The port shares its thread with Raft, so all slow work runs on a worker or on a thread of its own.
+//! All callers and the health probes share the port's thread, so slow work runs on a worker or on another thread.
 
 // The port and its endpoints.
 mod grpc_health;

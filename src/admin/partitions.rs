@@ -53,7 +53,7 @@ impl Partitions for PartitionsService {
         });
         let brokers_to_empty = brokers_to_empty.into_iter().map(NodeId).collect();
         let sizes = sizes.collect();
-        // Planning for a large cluster must not delay Raft, which shares this thread.
+        // Planning for a large cluster must not delay the other callers, who share this thread.
         let plan = move || {
             let moves = controller::plan_with_sizes(&image, &brokers_to_empty, &sizes);
             Vec::from_iter(moves.into_iter().map(|it| to_reassignment(&image, it)))

@@ -3,8 +3,13 @@
 //!
 //! The port opens first, so that probes can report what a starting node is waiting for. The admin services become
 //! available once the node has joined its cluster ([`AdminPort::attach`]).
+//!
+//! Clients choose what their requests cost, so the port has a thread of its own. The runtime that bound the listener
+//! only wakes that thread when a connection arrives. A node whose control runtime hangs therefore fails `/livez`.
 
+use std::future::poll_fn;
 use std::sync::Arc;
+use std::task::Poll;
 
 use axum::middleware::from_fn_with_state;
 
@@ -14,8 +19,9 @@ use super::metrics::change_counts::ChangeCounter;
 use super::security::SecurityService;
 use super::{metrics, probes, routes};
 use crate::base::World;
-use crate::base::executor::Task;
+use crate::base::executor::{BoxFuture, Reactor, Task};
 use crate::base::network::Listener;
+use crate::base::sync::Mutex;
 use crate::grpc::controller::diagnostics_server::{Diagnostics, DiagnosticsServer};
 use crate::grpc::controller::security_server::{Security, SecurityServer};
 use crate::server::http_auth;
@@ -31,12 +37,38 @@ pub struct AdminPort {
     security: SecurityService,
     changes: ChangeCounter,
     gate: Arc<AdminGate>,
-    _server: Task,
+    _server: ServerThread,
     _recorder: Option<Task>,
 }
 
+/// The thread that runs the port's server, and the tasks that its handlers spawn.
+struct ServerThread {
+    /// The server, which owns the listener. It is shared with the thread, so that the port is closed by the time that
+    /// `drop` returns, and a node that restarts in the same process can bind it again.
+    server: Arc<Mutex<Option<BoxFuture<'static, ()>>>>,
+    _reactor: Arc<dyn Reactor>,
+}
+
+impl ServerThread {
+    /// Starts to run `server`, which must never finish.
+    async fn start(world: &World, server: BoxFuture<'static, ()>) -> Self {
+        let reactor = world.executor.reactor("admin-port");
+        let thread = Self { server: Arc::new(Mutex::new(Some(server))), _reactor: Arc::clone(&reactor) };
+        let shared = Arc::clone(&thread.server);
+        let run = poll_fn(move |cx| shared.lock().as_mut().map_or(Poll::Ready(()), |server| server.as_mut().poll(cx)));
+        reactor.run(Box::new(move || Box::pin(run))).await;
+        thread
+    }
+}
+
+impl Drop for ServerThread {
+    fn drop(&mut self) {
+        *self.server.lock() = None;
+    }
+}
+
 impl AdminPort {
-    pub fn open(world: &World, listener: Box<dyn Listener>, health: Health, gate: AdminGate) -> Self {
+    pub async fn open(world: &World, listener: Box<dyn Listener>, health: Health, gate: AdminGate) -> Self {
         let node = NodeHandle::default();
         let security = SecurityService::new(node.clone());
         let changes = ChangeCounter::default();
@@ -47,7 +79,7 @@ impl AdminPort {
         let routes = routes.layer(from_fn_with_state(Arc::clone(&gate), http_auth::authorize));
         let routes = web_console::with_console(routes, gate.console_hosts.clone());
         let serve = http_auth::serve(listener, Arc::clone(&gate), routes, http_auth::PortKind::Admin);
-        let server = world.executor.spawn_essential("admin.serve", Box::pin(serve));
+        let server = ServerThread::start(world, Box::pin(serve)).await;
         Self { node, security, changes, gate, _server: server, _recorder: None }
     }
 

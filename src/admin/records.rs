@@ -6,8 +6,8 @@
 //!                    └────────────── Commit(token) ───────────┘        (only with a group)
 //! ```
 //!
-//! The client's tasks run on a reactor of their own, because they checksum and decompress batches, and the admin port
-//! shares its thread with Raft. The reactor starts with the first request.
+//! The client's tasks run on a reactor of their own, because they checksum and decompress batches, and all callers
+//! share the admin port's thread. The reactor starts with the first request.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

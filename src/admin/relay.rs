@@ -37,7 +37,7 @@ const CLIENT_ID: &str = "dohle-admin";
 /// Runs the requests that the services relay to the brokers. All services share its thread and its limits.
 pub(super) struct Relay {
     pub node: NodeHandle,
-    /// The thread that runs operations on the Kafka client, so that decoding large responses never delays Raft.
+    /// The thread that runs operations on the Kafka client, so that decoding large responses never delays the port.
     reactor: LazyReactor,
     /// The operations that are running or waiting to run.
     requests: Limiter,

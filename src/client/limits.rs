@@ -7,7 +7,7 @@ pub(crate) const MAX_CLIENT_RESPONSE_BYTES: usize = 64 * 1024 * 1024;
 pub(crate) const MAX_READER_BATCH_BYTES: usize = 32 * 1024 * 1024;
 
 /// The records that a console command prints and commits at once. A chunk ends with the record that reaches a limit.
-/// The limits keep the encoding of a gRPC message short, because it happens on Raft's thread.
+/// The limits keep the encoding of a gRPC message short, because it happens on the admin port's thread.
 pub(super) const MAX_READER_CHUNK_RECORDS: usize = 2_000;
 pub(crate) const MAX_READER_CHUNK_BYTES: usize = 256 * 1024;
 

@@ -23,6 +23,7 @@
 //! `config`.
 
 mod draft;
+mod priority;
 mod rejection;
 
 mod election_rule;
@@ -70,6 +71,7 @@ pub(crate) use nodes::describe_duplicate_id;
 pub use nodes::{Fence, ProducerIdBlock, Register, ReportLogDirs, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
 pub(crate) use planner::{plan, plan_replication, plan_with_sizes};
+pub(crate) use priority::Priority;
 pub use quotas::{AlterQuotas, QuotaAlteration};
 pub use reassignments::{AlterReassignments, Reassignment};
 pub use rejection::{PartitionOutcome, Rejection, RejectionCode};

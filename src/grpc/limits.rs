@@ -33,7 +33,7 @@ pub(crate) const LOG_STATS_TIMEOUT: Duration = Duration::from_millis(1_500);
 pub(crate) const CLIENT_MEASUREMENT_TIME: RangeInclusive<Duration> =
     Duration::from_millis(100)..=Duration::from_secs(10);
 
-/// The clients in one report, from a broker or an admin port. Reports are merged on the thread that also runs Raft.
+/// The clients in one report, from a broker or an admin port. Reports are merged on the admin port's thread.
 pub(crate) const MAX_REPORTED_CLIENTS: usize = 200;
 
 /// The upper bounds of the buckets in which brokers report produce latencies. All releases must use the same ones.

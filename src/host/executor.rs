@@ -91,7 +91,7 @@ impl Reactor for ReactorHandle {
     }
 }
 
-/// Builds the tokio runtime for the control plane: Raft, broker sessions, metadata updates and the admin API. It is
+/// Builds the tokio runtime for the control plane: Raft, broker sessions, heartbeats and metadata updates. It is
 /// separate from the data plane's runtimes, so that neither plane can starve the other. It has a single thread, because
 /// two threads would wake each other hundreds of times per second to take turns polling for I/O.
 pub(crate) fn control_runtime() -> io::Result<Runtime> {

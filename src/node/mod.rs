@@ -96,7 +96,7 @@ impl RunningNode {
         let kafka_tls = load_tls(world, config, &security, &mut kafka)?;
         let admin_gate = AdminGate::new(world, config, security.clone(), &kafka_tls)?;
         admin_gate.save_token(&config.data_dir);
-        let mut admin = AdminPort::open(world, admin.listener, health.clone(), admin_gate);
+        let mut admin = AdminPort::open(world, admin.listener, health.clone(), admin_gate).await;
 
         let peer_address = address::advertised_peer(world, config, known.as_ref(), peer_bound.port()).await;
         let world = &security.peers.secure_world(&address::with_loopback(world, &peer_address, peer_bound));

@@ -35,7 +35,7 @@ use super::lane::Lane;
 use super::limits::LANE_HANDSHAKE_TIMEOUT;
 use crate::base::World;
 use crate::base::executor::BoxFuture;
-use crate::base::network::{Connection, Listener, Network};
+use crate::base::network::{Connection, DetachedStream, Listener, Network};
 use crate::base::sync::Mutex;
 use crate::security::secret::{Fingerprint, MAX_PEER_SECRETS, PeerSecret};
 use crate::tls;
@@ -103,8 +103,10 @@ pub(crate) enum Greeting {
 }
 
 /// A connection that is ready for its TLS handshake.
+///
+/// It is not registered with any runtime, so that the handshake can run on another thread.
 pub(crate) struct PendingTls {
-    connection: Connection,
+    connection: Box<dyn DetachedStream>,
     key: Arc<PeerKey>,
     pub from: IpAddr,
 }
@@ -154,7 +156,7 @@ impl PeerTls {
         let first = connection.read_u8().await?;
         if first == GREETING {
             let key = self.select_key(&mut connection, from).await?;
-            return Ok(Greeting::Tls(PendingTls { connection, key, from }));
+            return Ok(Greeting::Tls(PendingTls { connection: connection.detach()?, key, from }));
         }
         let Some(lane) = Lane::read_handshake(first, &mut connection).await? else { return Ok(Greeting::Probe) };
         if let Some(closed) = self.register(None) {
@@ -194,6 +196,7 @@ impl PeerTls {
     /// that byte is a liveness probe instead, echoes it and returns `None`.
     pub(crate) async fn accept(&self, pending: PendingTls) -> io::Result<Option<(Lane, Connection)>> {
         let PendingTls { connection, key, from } = pending;
+        let connection = connection.attach()?;
         let accepted = timeout(PEER_TLS_TIMEOUT, Box::pin(tls::accept(connection, Arc::clone(&key.server)))).await;
         let Ok(Ok((mut connection, _))) = accepted else {
             return Err(self.report(Failure::Handshake, &from.to_string()));

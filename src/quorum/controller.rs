@@ -9,7 +9,9 @@ use futures_util::Stream;
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::Status;
 
-use super::active::decision_loop::{CommittedReply, ControllerConfig, DecisionError, DecisionLoop, PendingCommand};
+use super::active::decision_loop::{
+    CommittedReply, ControllerConfig, Decider, DecisionError, DecisionLoop, PendingCommand,
+};
 use super::feed::FeedSubscriber;
 use super::history::HistoryStore;
 use super::image::ImageReceiver;
@@ -25,16 +27,16 @@ use super::raft::log::RaftLog;
 use super::raft::types::{Member, RaftId};
 use super::set_once::SetOnce;
 use crate::base::World;
-use crate::base::executor::Task;
+use crate::base::executor::{Task, Worker};
 use crate::base::ids::{ClusterIdentity, MetadataIndex};
 use crate::config::ResolvedConfig;
-use crate::controller::Command;
 use crate::controller::liveness::FailureDetectorConfig;
+use crate::controller::{Command, Priority};
 use crate::grpc::controller as proto;
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 
-/// Capacity of the active controller's command queue. Senders wait while the queue is full.
+/// Capacity of each of the active controller's two command queues. Senders wait while their queue is full.
 const MAX_QUEUED_COMMANDS: usize = 1024;
 
 /// Capacity of the controller's queue of broker session events. Each session reserves a slot for its close event.
@@ -47,7 +49,10 @@ pub struct Controller {
     log: RaftLog,
     image: ImageReceiver,
     detector_config: FailureDetectorConfig,
-    commands: mpsc::Sender<PendingCommand>,
+    cluster_commands: mpsc::Sender<PendingCommand>,
+    user_commands: mpsc::Sender<PendingCommand>,
+    /// The worker that encodes snapshots for the metadata feed.
+    feed_worker: Arc<dyn Worker>,
     events: mpsc::Sender<SessionEvent>,
     suspects: SuspectsReceiver,
     reconciler: VoterReconciler,
@@ -75,7 +80,8 @@ impl Controller {
         controller_config: ControllerConfig,
         detector_config: FailureDetectorConfig,
     ) -> (Self, ControllerTasks) {
-        let (commands, command_rx) = mpsc::channel(MAX_QUEUED_COMMANDS);
+        let (cluster_commands, cluster_command_rx) = mpsc::channel(MAX_QUEUED_COMMANDS);
+        let (user_commands, user_command_rx) = mpsc::channel(MAX_QUEUED_COMMANDS);
         let (events, event_rx) = mpsc::channel(MAX_QUEUED_SESSION_EVENTS);
         let (suspects_tx, suspects) = watch::channel(Vec::new());
         let reconciler = VoterReconciler::new(quorum.clone(), image.clone(), controller_config.settings.clone());
@@ -84,7 +90,9 @@ impl Controller {
             log: log.clone(),
             image: image.clone(),
             detector_config,
-            commands: commands.clone(),
+            cluster_commands: cluster_commands.clone(),
+            user_commands,
+            feed_worker: world.executor.worker("controller"),
             events,
             suspects,
             reconciler: reconciler.clone(),
@@ -94,24 +102,30 @@ impl Controller {
             next_stream_id: Arc::default(),
         };
         let contacts = LastContacts::default();
-        let active = DecisionLoop {
+        let decider = Decider {
             world: world.clone(),
+            contacts: contacts.clone(),
+            session_timeout: detector_config.session_timeout,
+            recovery: quorum.cluster.recovery,
+            controller_config,
+        };
+        let active = DecisionLoop {
             quorum: quorum.clone(),
             log,
             image: image.clone(),
-            contacts: contacts.clone(),
             elections: controller.elections.clone(),
-            session_timeout: detector_config.session_timeout,
             reconciler,
-            controller_config,
-            commands: command_rx,
+            decider: Arc::new(decider),
+            worker: world.executor.worker("controller"),
+            cluster_commands: cluster_command_rx,
+            user_commands: user_command_rx,
         };
         let sessions = SessionMonitor {
             network: Arc::clone(&world.network),
             quorum: quorum.clone(),
             image,
             contacts,
-            commands,
+            commands: cluster_commands,
             events: event_rx,
             prober: SuspectProber::new(quorum.me().node(), Arc::clone(&world.network), suspects_tx),
             failovers: controller.failovers.clone(),
@@ -228,8 +242,9 @@ impl Controller {
     pub async fn submit(&self, command: Command, origin: RecordOrigin) -> Result<CommittedReply, DecisionError> {
         let (responder, response) = oneshot::channel();
         let shutting_down = || DecisionError::NotActive { leader: None };
-        let pending = PendingCommand { command, origin, responder: Some(responder) };
-        self.commands.send(pending).await.map_err(|_| shutting_down())?;
+        let queue = if command.priority() == Priority::User { &self.user_commands } else { &self.cluster_commands };
+        let pending = PendingCommand { command: Arc::new(command), origin, responder: Some(responder) };
+        queue.send(pending).await.map_err(|_| shutting_down())?;
         response.await.unwrap_or_else(|_| Err(DecisionError::Unknown("the controller is shutting down".to_owned())))
     }
 
@@ -248,7 +263,7 @@ impl Controller {
         if self.image().nodes().directory_of(member.node).is_none() {
             let reserve = Command::ReserveNodeId { node: member.node, directory: member.directory };
             // Dropping the command on a full queue is harmless: the node requests to join again before it can vote.
-            drop(self.commands.try_send(PendingCommand::internal(reserve, "ReserveNodeId")));
+            drop(self.cluster_commands.try_send(PendingCommand::internal(reserve, "ReserveNodeId")));
         }
         Ok(self.reconciler.on_join(member, runs_raft))
     }
@@ -303,7 +318,8 @@ impl Controller {
 
     /// Streams the metadata log, starting at index `next`.
     pub fn feed(&self, next: MetadataIndex) -> impl Stream<Item = io::Result<proto::FeedFrame>> + use<> {
-        FeedSubscriber::new(self.quorum.clone(), self.log.clone(), self.image.clone(), next).frames()
+        let worker = Arc::clone(&self.feed_worker);
+        FeedSubscriber::new(self.quorum.clone(), self.log.clone(), self.image.clone(), worker, next).frames()
     }
 
     /// Serves a node's heartbeat stream: records each message and responds to it.

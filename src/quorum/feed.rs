@@ -20,6 +20,7 @@ use super::limits::{MAX_FEED_ENTRIES, MAX_SNAPSHOT_FRAME_RECORDS};
 use super::raft::handle::Quorum;
 use super::raft::log::RaftLog;
 use super::raft::types::Member;
+use crate::base::executor::Worker;
 use crate::base::ids::MetadataIndex;
 use crate::grpc::controller as proto;
 use crate::metadata::{Image, MetadataRecord, codec, snapshot};
@@ -36,6 +37,8 @@ pub(super) struct FeedSubscriber {
     quorum: Quorum,
     log: RaftLog,
     image: ImageReceiver,
+    /// Encodes snapshots, which would take too long on Raft's thread.
+    worker: Arc<dyn Worker>,
     /// The index of the next entry to send.
     next: MetadataIndex,
     ready: VecDeque<Frame>,
@@ -46,8 +49,14 @@ pub(super) struct FeedSubscriber {
 }
 
 impl FeedSubscriber {
-    pub fn new(quorum: Quorum, log: RaftLog, image: ImageReceiver, next: MetadataIndex) -> Self {
-        Self { quorum, log, image, next, ready: VecDeque::new(), progress_sent: false, controllers: Vec::new() }
+    pub fn new(
+        quorum: Quorum,
+        log: RaftLog,
+        image: ImageReceiver,
+        worker: Arc<dyn Worker>,
+        next: MetadataIndex,
+    ) -> Self {
+        Self { quorum, log, image, worker, next, ready: VecDeque::new(), progress_sent: false, controllers: Vec::new() }
     }
 
     /// Returns the stream of messages for the subscriber. They are built on demand, until the controller stops.
@@ -85,7 +94,8 @@ impl FeedSubscriber {
         let entries = if can_replay { self.log.limited_get_log_entries(from, until).await? } else { Vec::new() };
         self.progress_sent = false;
         if entries.first().is_none_or(|first| first.index() != from) {
-            self.ready = snapshot_frames(image);
+            let image = image.clone();
+            self.ready = self.worker.call(move || snapshot_frames(&image)).await;
             self.next = MetadataIndex(applied + 1);
             return Ok(());
         }

@@ -1,4 +1,4 @@
-//! A thread for work that must not delay Raft, with which the admin port shares its own thread.
+//! A thread for work that must not delay the other connections of a port.
 
 use std::sync::{Arc, OnceLock};
 

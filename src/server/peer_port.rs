@@ -2,6 +2,9 @@
 //!
 //! The control lane runs on the port's own runtime. Replication runs on the reactors, alongside the Kafka connections.
 //! Partitions are therefore accessed only from reactors, and Raft never waits behind bulk transfers.
+//!
+//! Anyone can start a TLS handshake, so handshakes have a thread of their own. Liveness probes are answered on the
+//! port's runtime, because they must prove that Raft's thread is running.
 
 use std::io;
 use std::net::IpAddr;
@@ -13,13 +16,14 @@ use tonic::transport::server::Router;
 use tracing::{debug, warn};
 
 use super::kafka::PeerRequestHandler;
+use super::lazy_reactor::LazyReactor;
 use super::peer_services;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::peer_transport::limits::LANE_HANDSHAKE_TIMEOUT;
-use crate::peer_transport::{Greeting, Handshakes, Incoming, Lane, PeerTls};
+use crate::peer_transport::{Greeting, Handshakes, Incoming, Lane, PeerTls, PendingTls};
 use crate::quorum::SetOnce;
 use crate::replication_streams::ReplicationLeader;
 
@@ -70,7 +74,8 @@ impl PeerPort {
         let capacity = world.handshake_capacity(MAX_PEER_HANDSHAKES);
         let relays = Handshakes::new(capacity);
         let lanes = LaneRouter { control, leader, broker, reactors, next_reactor: 0, catch_up, relays };
-        let acceptor = accept(listener, lanes, tls, capacity);
+        let tls_thread = Arc::new(LazyReactor::new(world, "peer-tls"));
+        let acceptor = accept(listener, lanes, tls, tls_thread, capacity);
         Self {
             _acceptor: world.executor.spawn_essential("peer.accept", Box::pin(acceptor)),
             _control: world.executor.spawn_essential("peer.serve", Box::pin(serve(router, incoming))),
@@ -130,7 +135,13 @@ async fn serve_replication(services: Router, connection: Box<dyn DetachedStream>
 
 /// Accepts connections forever. Handshakes run concurrently, so a slow peer delays no others. Those that have named a
 /// valid secret move to a set of their own, where silent connections cannot displace them.
-async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter, tls: PeerTls, capacity: usize) {
+async fn accept(
+    mut listener: Box<dyn Listener>,
+    mut lanes: LaneRouter,
+    tls: PeerTls,
+    tls_thread: Arc<LazyReactor>,
+    capacity: usize,
+) {
     let mut greetings = Handshakes::<io::Result<Greeting>>::new(capacity);
     let mut handshakes = Handshakes::<io::Result<Option<(Lane, Connection)>>>::new(capacity);
     loop {
@@ -142,8 +153,7 @@ async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter, tls: Pee
                 Ok(Greeting::Probe) => Ok(None),
                 Ok(Greeting::Plaintext(lane, connection)) => Ok(Some((lane, connection))),
                 Ok(Greeting::Tls(pending)) => {
-                    let tls = tls.clone();
-                    handshakes.push(pending.from, async move { tls.accept(pending).await });
+                    handshakes.push(pending.from, accept_tls(Arc::clone(&tls_thread), tls.clone(), pending));
                     continue;
                 }
                 Err(error) => Err(error),
@@ -165,6 +175,21 @@ async fn accept(mut listener: Box<dyn Listener>, mut lanes: LaneRouter, tls: Pee
             Err(error) => debug!(event = "peer.handshake_failed", %error, "the handshake on the peer port failed"),
         }
     }
+}
+
+/// Runs a TLS handshake on `thread`, and moves the connection back. Dropping the future closes the connection.
+async fn accept_tls(
+    thread: Arc<LazyReactor>,
+    tls: PeerTls,
+    pending: PendingTls,
+) -> io::Result<Option<(Lane, Connection)>> {
+    let handshake = async move {
+        let Some((lane, connection)) = tls.accept(pending).await? else { return Ok(None) };
+        io::Result::Ok(Some((lane, connection.detach()?)))
+    };
+    let result = thread.call(move || async move { Ok(handshake.await) }).await;
+    let Some((lane, detached)) = result.map_err(io::Error::other)?? else { return Ok(None) };
+    Ok(Some((lane, detached.attach()?)))
 }
 
 async fn read_greeting(tls: PeerTls, connection: Connection, from: IpAddr) -> io::Result<Greeting> {

@@ -48,7 +48,7 @@ async fn open(world: &World) -> (AdminPort, String, Health) {
     let health = Health::default();
     let (config, _) = NodeConfig::load(None, [], &[]);
     let gate = AdminGate::new(world, &config, NodeSecurity::open(world, &config.settings), &[]).unwrap();
-    (AdminPort::open(world, listener, health.clone(), gate), address, health)
+    (AdminPort::open(world, listener, health.clone(), gate).await, address, health)
 }
 
 async fn channel(address: &str) -> Channel {

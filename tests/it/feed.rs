@@ -394,6 +394,26 @@ async fn a_command_that_the_controller_cannot_decode_is_rejected() {
 }
 
 #[tokio::test]
+async fn a_users_command_that_is_never_answered_is_sent_only_three_times() {
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&calls);
+    let on_command = move |_| -> BoxFuture<'static, _> {
+        // Redirects and errors are answers, so they do not count.
+        match counted.fetch_add(1, Ordering::Relaxed) {
+            0..3 => Box::pin(ready(Ok(redirect_to(String::new())))),
+            3..6 => Box::pin(ready(Err(Status::unavailable("the controller is starting")))),
+            _ => Box::pin(pending()),
+        }
+    };
+    let world = dohle::host::world();
+    let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
+    let link = ControllerLink::new(world, IDENTITY, vec![address]);
+    let result = link.submit(&create_topics(&["orders"]), &RecordOrigin::default(), TIMEOUT).await;
+    assert!(matches!(result, Err(SubmitError::Unknown(_))), "{result:?}");
+    assert_eq!(calls.load(Ordering::Relaxed), 6 + 3);
+}
+
+#[tokio::test]
 async fn an_isr_change_has_an_unknown_outcome_if_only_its_retry_is_rejected() {
     let is_first = Mutex::new(true);
     let on_command = move |_| -> BoxFuture<'static, _> {

@@ -162,7 +162,7 @@ impl Diagnoser {
         )
         .await;
         (inputs.timeline, inputs.quorum, inputs.followers) = (timeline, quorum?, followers);
-        // Visiting every partition of a large cluster must not delay Raft, which shares this thread.
+        // Visiting every partition of a large cluster must not delay the other callers, who share this thread.
         let explain = move || {
             let _permit = permit; // A cancelled request counts until the worker has finished it.
             subject.explain(&inputs)

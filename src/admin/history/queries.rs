@@ -1,4 +1,4 @@
-//! The handlers of `Metadata/Log`, `Metadata/Diff` and `Metadata/At`. They run on a thread that is not Raft's.
+//! The handlers of `Metadata/Log`, `Metadata/Diff` and `Metadata/At`. They run on a thread of their own.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -89,7 +89,7 @@ impl History {
         }
     }
 
-    /// Runs `query` off Raft's thread, within the limits on concurrent queries. Dropping the future cancels it.
+    /// Runs `query` on its own thread, within the limits on concurrent queries. Dropping the future cancels it.
     pub async fn run<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
         &self,
         principal: &Principal,

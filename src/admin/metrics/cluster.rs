@@ -234,6 +234,8 @@ fn write_raft(controller: &Controller, out: &mut Exposition) {
     out.gauge("kafka_server_raftmetrics_current_vote", "Node that this controller voted for or follows, or -1.")
         .value(controller.voted_for().map_or(-1, |member| member.node().0));
     let counts = controller.raft_counts();
+    out.counter("dohle_controller_repeated_decisions_total", "Batches of users' commands that were decided again.")
+        .value(counts.discarded_entries);
     out.counter("kafka_server_raftchannelmetrics_request_total", "Raft requests sent to other controllers.")
         .value(counts.requests);
     out.counter("kafka_server_raftchannelmetrics_outgoing_byte_total", "Bytes of Raft requests sent, without framing.")

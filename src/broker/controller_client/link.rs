@@ -6,10 +6,13 @@
 //! A call to the active controller may take as long as the caller allows, unless another controller takes over. A
 //! controller with a slow disk would otherwise commit every retry, and none of its replies would arrive in time.
 //!
-//! A command is retried only if it certainly had no effect, or if it is idempotent.
+//! A command is retried only if it certainly had no effect, or if it is idempotent. A user's command is given up after
+//! a few attempts that got no answer, because the command itself may be what stalls each controller.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::error::Error;
 use std::future::Future;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
@@ -17,6 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
+use tracing::warn;
 
 use crate::base::World;
 use crate::base::error::HintedError;
@@ -24,7 +28,7 @@ use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
 use crate::base::sync::Mutex;
 use crate::broker::limits::CONTROLLER_RETRY;
 use crate::controller::codec::{decode_reply, encode_command};
-use crate::controller::{Command, DeleteTopics, Rejection, RejectionCode, Reply, TopicNameOrId};
+use crate::controller::{Command, DeleteTopics, Priority, Rejection, RejectionCode, Reply, TopicNameOrId};
 use crate::grpc::controller as proto;
 use crate::grpc::controller::controller_client::ControllerClient;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
@@ -36,6 +40,27 @@ use crate::peer_transport::{Lane, Peer};
 
 /// Timeout for one attempt to send a command to a controller that is not known to be the active one.
 const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How often a user's command may be sent to a controller without getting an answer. One failover costs one attempt.
+const MAX_UNANSWERED_ATTEMPTS: u32 = 3;
+
+/// Selects one of the two connections on which a broker calls a controller.
+///
+/// A connection is driven by the thread that opened it. The broker's own calls must depend neither on a thread that
+/// clients keep busy, such as the admin port's, nor on a connection that is filled with their commands.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Traffic {
+    Broker,
+    Clients,
+}
+
+impl Traffic {
+    fn of(command: &Command) -> Self {
+        // An empty ISR change only asks for the latest metadata index, which the handlers of clients' requests do.
+        let is_sync = matches!(command, Command::AlterPartitions(request) if request.partitions.is_empty());
+        if is_sync || command.priority() == Priority::User { Self::Clients } else { Self::Broker }
+    }
+}
 
 /// The broker's client for the controller quorum. It tracks the known controllers and which one is active.
 pub struct ControllerLink {
@@ -55,9 +80,9 @@ struct LinkState {
     /// The controller addresses, in the order in which they are tried while the active controller is unknown.
     addresses: Vec<String>,
     active: Option<String>,
-    /// Connections for commands and metadata updates. If a controller misses heartbeats, its connection is closed so
-    /// that pending calls fail.
-    peers: BTreeMap<String, Arc<Peer>>,
+    /// Connections for commands and metadata updates. If a controller misses heartbeats, its connections are closed
+    /// so that pending calls fail.
+    peers: BTreeMap<(String, Traffic), Arc<Peer>>,
     /// Connections for heartbeat sessions. They stay open to an unresponsive controller, to detect when it recovers.
     sessions: BTreeMap<String, Arc<Peer>>,
     cursor: usize,
@@ -126,8 +151,9 @@ impl ControllerLink {
         };
         let mut retries = Retries::new(timeout);
         let mut is_retry = false;
+        let unanswered = AtomicU32::new(0);
         loop {
-            match self.try_submit(&request, retries.remaining()?).await {
+            match self.try_submit(&request, Traffic::of(command), &unanswered, retries.remaining()?).await {
                 // R10: an earlier attempt may still add its replicas to the ISR, so the leader must keep waiting for
                 // them.
                 Ok(Ok((Reply::AlteredPartitions(all), _))) if is_retry && all.iter().any(|it| it.outcome.is_err()) => {
@@ -136,6 +162,7 @@ impl ControllerLink {
                     return Err(SubmitError::Unknown(reason.to_owned()));
                 }
                 Ok(done) => return done,
+                Err(reason) if is_resent_too_often(command, &unanswered) => return Err(give_up(origin, &reason)),
                 Err(reason) => retries.back_off(reason).await,
             }
             is_retry = true;
@@ -161,7 +188,7 @@ impl ControllerLink {
     ) -> Result<proto::QuorumState, HintedError> {
         use proto::describe_reply::Result as Described;
         let call = |channel| async move { client(channel).describe(request.clone()).await };
-        let (address, reply) = self.call_controller(timeout, call).await?;
+        let (address, reply) = self.call_controller(Traffic::Clients, timeout, call).await?;
         match reply.result {
             Some(Described::State(state)) => Ok(state),
             Some(Described::NotActive(redirect)) => Err(self.follow_redirect(&address, redirect)),
@@ -169,22 +196,33 @@ impl ControllerLink {
         }
     }
 
-    /// Sends a command once. If the outer `Result` is an error, the caller should retry.
+    /// Sends a command once. If the outer `Result` is an error, the caller should retry. Increments `unanswered` if the
+    /// command was sent on a connection to a controller, and no answer came.
     async fn try_submit(
         &self,
         request: &proto::SubmitRequest,
+        traffic: Traffic,
+        unanswered: &AtomicU32,
         timeout: Duration,
     ) -> Result<Result<(Reply, MetadataIndex), SubmitError>, HintedError> {
         use proto::submit_reply::Result as Kind;
         let call = |channel| async move {
-            match client(channel).submit(request.clone()).await {
+            // The attempt is counted in advance, because a timeout drops this future.
+            unanswered.fetch_add(1, Ordering::Relaxed);
+            let response = client(channel).submit(request.clone()).await;
+            // A status has a source only if it describes a failure of the connection.
+            let is_answered = response.as_ref().err().is_none_or(|status| status.source().is_none());
+            if is_answered {
+                unanswered.fetch_sub(1, Ordering::Relaxed);
+            }
+            match response {
                 // The controller cannot decode the command, so a retry would fail in the same way.
                 Err(status) if status.code() == Code::InvalidArgument => Ok(Response::new(None)),
                 response => response.map(|response| response.map(Some)),
             }
         };
         // Retrying is safe, because every command is either guarded by an epoch or detects that it was already applied.
-        let (address, reply) = self.call_controller(timeout, call).await?;
+        let (address, reply) = self.call_controller(traffic, timeout, call).await?;
         let Some(reply) = reply else {
             let message = format!("the controller at {address} cannot decode the request");
             return Ok(Err(Rejection { code: RejectionCode::InvalidRequest, message }.into()));
@@ -205,13 +243,14 @@ impl ControllerLink {
     /// Calls the active controller, or another if the active one is unknown. Returns its address and response.
     async fn call_controller<T, F>(
         &self,
+        traffic: Traffic,
         timeout: Duration,
         call: impl FnOnce(Channel) -> F,
     ) -> Result<(String, T), HintedError>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let (address, peer) = self.pick();
+        let (address, peer) = self.pick(traffic, &[]);
         let is_active = self.state().active.as_ref() == Some(&address);
         let timeout = if is_active { timeout } else { timeout.min(COMMAND_ATTEMPT_TIMEOUT) };
         let response = tokio::select! {
@@ -248,13 +287,13 @@ impl ControllerLink {
         HintedError::new(format!("{address} is not the active controller"))
     }
 
-    /// Picks the active controller if known, or else picks round-robin. Unresponsive controllers are picked last.
-    fn pick(&self) -> (String, Arc<Peer>) {
-        self.pick_excluding(&[])
-    }
-
     /// Picks a controller to call, preferably the active one. Avoids `excluded` addresses unless there are no others.
     pub(crate) fn pick_excluding(&self, excluded: &[String]) -> (String, Arc<Peer>) {
+        self.pick(Traffic::Broker, excluded)
+    }
+
+    /// Picks the active controller if known, or else picks round-robin. Unresponsive controllers are picked last.
+    fn pick(&self, traffic: Traffic, excluded: &[String]) -> (String, Arc<Peer>) {
         let mut suspects = self.suspects.borrow().clone();
         suspects.extend(excluded.iter().cloned());
         let mut state = self.state();
@@ -262,7 +301,7 @@ impl ControllerLink {
         let address = active.unwrap_or_else(|| state.next_address(&suspects));
         // A firewall can drop an idle connection silently, while the heartbeats continue on theirs.
         let new = || Arc::new(self.new_peer(&address).with_keepalive(COMMAND_ATTEMPT_TIMEOUT));
-        let peer = Arc::clone(state.peers.entry(address.clone()).or_insert_with(new));
+        let peer = Arc::clone(state.peers.entry((address.clone(), traffic)).or_insert_with(new));
         (address, peer)
     }
 
@@ -293,8 +332,13 @@ impl ControllerLink {
     /// Marks a controller as unresponsive, because it missed heartbeats or did not answer a session request.
     pub(crate) fn suspect(&self, address: &str) {
         let is_new = self.suspects.send_if_modified(|suspects| suspects.insert(address.to_owned()));
-        if is_new && let Some(peer) = self.state().peers.get(address) {
-            peer.disconnect();
+        if !is_new {
+            return;
+        }
+        for traffic in [Traffic::Broker, Traffic::Clients] {
+            if let Some(peer) = self.state().peers.get(&(address.to_owned(), traffic)) {
+                peer.disconnect();
+            }
         }
     }
 
@@ -368,6 +412,22 @@ impl ControllerLink {
     fn state(&self) -> MutexGuard<'_, LinkState> {
         self.state.lock()
     }
+}
+
+fn is_resent_too_often(command: &Command, unanswered: &AtomicU32) -> bool {
+    command.priority() == Priority::User && unanswered.load(Ordering::Relaxed) >= MAX_UNANSWERED_ATTEMPTS
+}
+
+/// Logs that a command will not be sent again, and returns the error for its caller.
+fn give_up(origin: &RecordOrigin, reason: &HintedError) -> SubmitError {
+    warn!(
+        event = "controller.command_unanswered",
+        principal = origin.principal.as_str(),
+        api = origin.api.as_str(),
+        %reason,
+        "stopped resending a command that the controllers did not answer"
+    );
+    SubmitError::Unknown(format!("{MAX_UNANSWERED_ATTEMPTS} attempts got no answer from a controller: {reason}"))
 }
 
 /// The retry state of one request to the active controller.

@@ -9,24 +9,35 @@
 //! Only one Raft entry is in flight at a time, while commands queue up for the next one. A draft therefore always
 //! starts from the committed image, and a batch of any size costs one Raft round trip.
 //!
+//! The cluster's own commands are decided on this task. Users' commands have a separate queue, and are decided and
+//! encoded on a worker, because this task shares its thread with Raft. `backlog.rs` says which commands go first.
+//!
+//! - An entry is proposed only if the log has not grown since its draft was started.
 //! - A new leader applies all earlier entries first, and then writes a record that marks its activation.
 //! - Records are proposed only in the term in which they were created.
 //! - A response is sent once the command is committed. If the command changed nothing, the response is sent once a
 //!   quorum has confirmed that this controller is still the leader.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::future::ready;
+use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 use tracing::{info, warn};
 
+use super::backlog::Backlog;
+use super::turns::Turn;
 use super::{dynamic_config, min_isr};
 use crate::base::World;
-use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId};
+use crate::base::clock::WallMillis;
+use crate::base::executor::Worker;
+use crate::base::ids::{ControllerEpoch, MetadataIndex, NodeId, RecoveryId, TopicId};
 use crate::config::ResolvedConfig;
 use crate::controller::{
-    Command, CreateCluster, Defaults, Env, Rejection, RejectionCode, Reply, check_acl_version, decide,
+    Command, ControllerLevel, CreateCluster, Defaults, Env, Rejection, RejectionCode, Reply, check_acl_version, decide,
 };
 use crate::metadata::record::{MetadataHeader, RecordOrigin};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, StateHash, codec};
@@ -42,6 +53,10 @@ const MAX_COMMANDS_PER_ENTRY: usize = 512;
 
 /// Once a metadata log entry has this size, no more commands are added to it. A single command may be larger.
 const MAX_ENTRY_BYTES: usize = 1024 * 1024;
+
+/// Once commands have been decided for this long, no more are added to their entry. One principal's slow commands then
+/// delay another's by little more than one command, and little work is lost if the entry is discarded.
+const MAX_ENTRY_DECISION_TIME: Duration = Duration::from_millis(50);
 
 /// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
 const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
@@ -90,7 +105,7 @@ pub struct ControllerConfig {
 
 /// A command that is waiting for the active controller to process it.
 pub(crate) struct PendingCommand {
-    pub command: Command,
+    pub command: Arc<Command>,
     pub origin: RecordOrigin,
     pub responder: Option<oneshot::Sender<Result<CommittedReply, DecisionError>>>,
 }
@@ -98,7 +113,16 @@ pub(crate) struct PendingCommand {
 impl PendingCommand {
     /// Creates a command that the controller issues itself, so no caller waits for the response.
     pub fn internal(command: Command, api: &str) -> Self {
-        Self { command, origin: internal_origin(api), responder: None }
+        Self { command: Arc::new(command), origin: internal_origin(api), responder: None }
+    }
+
+    /// Returns `false` if the command had a caller, which is no longer waiting.
+    pub(super) fn is_wanted(&self) -> bool {
+        self.responder.as_ref().is_none_or(|responder| !responder.is_closed())
+    }
+
+    pub(super) fn without_responder(&self) -> Self {
+        Self { command: Arc::clone(&self.command), origin: self.origin.clone(), responder: None }
     }
 
     fn respond(self, result: Result<CommittedReply, DecisionError>) {
@@ -123,19 +147,61 @@ pub(crate) fn internal_origin(api: &str) -> RecordOrigin {
 
 /// The task that turns commands into metadata records and commits them. On a standby, it rejects all commands.
 pub(crate) struct DecisionLoop {
-    pub world: World,
     pub quorum: Quorum,
     pub log: RaftLog,
     pub image: ImageReceiver,
-    pub contacts: LastContacts,
     pub elections: ElectionTimes,
-    pub session_timeout: Duration,
     pub reconciler: VoterReconciler,
-    pub controller_config: ControllerConfig,
-    pub commands: mpsc::Receiver<PendingCommand>,
+    pub decider: Arc<Decider>,
+    /// The worker that decides users' commands.
+    pub worker: Arc<dyn Worker>,
+    pub cluster_commands: mpsc::Receiver<PendingCommand>,
+    pub user_commands: mpsc::Receiver<PendingCommand>,
 }
 
-/// The commands and records of a Raft entry that has not been committed yet.
+/// Turns commands into entries, on any thread.
+pub(crate) struct Decider {
+    pub world: World,
+    pub contacts: LastContacts,
+    pub session_timeout: Duration,
+    pub recovery: RecoveryId,
+    pub controller_config: ControllerConfig,
+}
+
+/// The committed state from which an entry is built.
+struct EntryBase {
+    image: Image,
+    /// The index that the entry is expected to get.
+    index: MetadataIndex,
+    sequence: u64,
+    controllers: Vec<ControllerLevel>,
+}
+
+/// Users' commands that were handed to the worker.
+struct UserBatch {
+    /// The places of the commands in the backlog. The entry may fill up before the last one.
+    turns: Vec<Turn>,
+    /// The end of the log when the batch was started.
+    index: MetadataIndex,
+    receiver: oneshot::Receiver<EncodedEntry>,
+    decided: Option<EncodedEntry>,
+}
+
+/// An entry that is ready to be proposed.
+struct EncodedEntry {
+    /// The encoded records, or `None` if the commands changed nothing.
+    payload: Option<Bytes>,
+    /// The metadata that results from the entry.
+    image: Image,
+    epoch: ControllerEpoch,
+    /// The topics whose `min.insync.replicas` may now exceed their replication factor.
+    min_isr_topics: BTreeSet<TopicId>,
+    is_failover: bool,
+    replies: Vec<(PendingCommand, Result<Reply, Rejection>)>,
+    started_at: Instant,
+}
+
+/// The commands and records of a Raft entry that is being built.
 struct PendingEntry {
     /// The hash of the committed metadata before this entry's records are applied.
     state_hash: StateHash,
@@ -170,10 +236,11 @@ impl DecisionLoop {
             tokio::select! {
                 biased;
                 alive = self.quorum.leader_term_changed(leader_term) => return alive,
-                pending = self.commands.recv() => match pending {
+                pending = self.cluster_commands.recv() => match pending {
                     Some(pending) => pending.respond(Err(self.not_active())),
                     None => return false,
                 },
+                Some(pending) = self.user_commands.recv() => pending.respond(Err(self.not_active())),
             }
         }
     }
@@ -189,7 +256,7 @@ impl DecisionLoop {
                     %error,
                     "failed to act as the active controller, retrying"
                 );
-                while let Ok(pending) = self.commands.try_recv() {
+                while let Ok(pending) = self.cluster_commands.try_recv().or_else(|_| self.user_commands.try_recv()) {
                     pending.respond(Err(self.not_active()));
                 }
                 sleep(ACTIVATION_RETRY).await;
@@ -204,32 +271,93 @@ impl DecisionLoop {
         if self.image.borrow().cluster().id.is_none() {
             // An initial voter that has not reported its feature level in time is assumed to support only the first.
             drop(timeout(MAX_VOTER_SILENCE, self.quorum.wait_for_all_levels()).await);
-            let create = Command::CreateCluster(self.controller_config.create_cluster.clone());
+            let create = Command::CreateCluster(self.decider.controller_config.create_cluster.clone());
             initial.push_front(PendingCommand::internal(create, "CreateCluster"));
         }
-        let first_entry = self.build_entry(&mut initial);
-        let epoch = self.commit(leader_term, 0, first_entry).await?;
+        let first_entry = self.decider.build_entry(self.entry_base(0), &mut initial, None);
+        let epoch = self.commit(leader_term, first_entry).await?;
         info!(event = "controller.activated", term = leader_term.term, %epoch, "became the active controller");
-        let mut waiting = VecDeque::new();
         self.reconciler.on_elected();
+        let mut backlog = Backlog::new();
+        let result = self.serve(leader_term, &mut backlog).await;
+        // None of these commands has been proposed, so their callers can safely try another controller.
+        backlog.into_commands().for_each(|pending| pending.respond(Err(self.not_active())));
+        result.map(|()| !self.cluster_commands.is_closed())
+    }
+
+    /// Commits commands until the term ends or the queue closes. The rules are those of `backlog.rs`.
+    async fn serve(&mut self, leader_term: LeaderTerm, backlog: &mut Backlog) -> Result<(), ProposeError> {
         let mut reviews = interval(VOTER_CHECK_INTERVAL);
         reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut batch = None;
         for sequence in 1.. {
-            if !self.collect_commands(leader_term, &mut waiting, &mut reviews).await {
-                return Ok(!self.commands.is_closed());
+            if !self.wait_for_work(leader_term, backlog, &mut batch, &mut reviews).await {
+                break;
             }
-            let entry = self.build_entry(&mut waiting);
-            if let Err(error) = self.commit(leader_term, sequence, entry).await {
-                waiting.into_iter().for_each(|pending| pending.respond(Err(self.not_active())));
-                return Err(error);
+
+            // Rules 2 and 4: a decided batch is committed, unless a failover is waiting.
+            if !backlog.has_failover()
+                && let Some(decided) = batch.take_if(|batch| batch.decided.is_some())
+                && let Some(entry) = self.accept_batch(decided, backlog)
+            {
+                self.commit(leader_term, entry).await?;
+                continue;
+            }
+
+            // The batch starts before the cluster's commands are decided, because many of those change nothing. It
+            // would never start under a steady stream of them.
+            if batch.is_none() {
+                batch = self.start_batch(sequence, backlog).await;
+            }
+            if backlog.is_cluster_due() {
+                let entry = self.decider.build_entry(self.entry_base(sequence), &mut backlog.cluster, None);
+                self.commit(leader_term, entry).await?;
             }
         }
-        Ok(true)
+        Ok(())
+    }
+
+    /// Hands the next users' commands to the worker. Returns `None` if there are none.
+    async fn start_batch(&self, sequence: u64, backlog: &mut Backlog) -> Option<UserBatch> {
+        let (turns, mut commands) = backlog.next_batch(MAX_COMMANDS_PER_ENTRY);
+        if turns.is_empty() {
+            return None;
+        }
+        let base = self.entry_base(sequence);
+        let index = base.index;
+        let decider = Arc::clone(&self.decider);
+        let (sender, receiver) = oneshot::channel();
+        let job = move || {
+            let entry = decider.build_entry(base, &mut commands, Some(MAX_ENTRY_DECISION_TIME));
+            drop(sender.send(entry)); // the term may have ended
+        };
+        self.worker.submit(Box::new(job)).await;
+        Some(UserBatch { turns, index, receiver, decided: None })
+    }
+
+    /// Returns the entry of a decided batch, and takes its commands from the backlog. If another entry was written in
+    /// the meantime, returns `None`, and the commands stay in the backlog to be decided again.
+    fn accept_batch(&self, batch: UserBatch, backlog: &mut Backlog) -> Option<EncodedEntry> {
+        let mut entry = batch.decided?;
+        if batch.index != self.log.end() {
+            backlog.discard_batch();
+            self.quorum.connections.counters.update(|counts| counts.discarded_entries += 1);
+            return None;
+        }
+        for ((pending, _), turn) in entry.replies.iter_mut().zip(batch.turns) {
+            *pending = backlog.finish(turn);
+        }
+        Some(entry)
+    }
+
+    fn entry_base(&self, sequence: u64) -> EntryBase {
+        let image = Image::clone(&self.image.borrow());
+        EntryBase { image, index: self.log.end(), sequence, controllers: self.quorum.levels() }
     }
 
     /// Returns the first command of a term. It has the times of the failover if this node replaces another controller.
     fn activation(&self) -> PendingCommand {
-        let node = self.controller_config.node;
+        let node = self.decider.controller_config.node;
         let mut pending = PendingCommand::internal(Command::Activate { node }, "Activate");
         let times = self.quorum.connections.timeouts.lock().take_failover_times(Instant::now());
         let replaces_another = self.image.borrow().cluster().controller.is_some_and(|previous| previous.node != node);
@@ -239,95 +367,57 @@ impl DecisionLoop {
         pending
     }
 
-    /// Waits for a command, then moves the queued commands to `waiting`. Returns `false` if the term has ended or the
-    /// queue is closed.
+    /// Moves queued commands to the backlog, until there is an entry to build or to commit. Returns `false` if the term
+    /// has ended or the queue is closed.
     ///
     /// Raft membership changes are made during this wait, so that they cannot take the log index that an in-flight
     /// metadata entry expects.
-    async fn collect_commands(
+    async fn wait_for_work(
         &mut self,
         leader_term: LeaderTerm,
-        waiting: &mut VecDeque<PendingCommand>,
+        backlog: &mut Backlog,
+        batch: &mut Option<UserBatch>,
         reviews: &mut Interval,
     ) -> bool {
-        while waiting.is_empty() {
+        loop {
+            let are_users_due = batch.as_ref().map_or(backlog.has_user_commands(), |batch| batch.decided.is_some());
+            let has_work = are_users_due || backlog.is_cluster_due();
             tokio::select! {
                 biased;
                 _ = self.quorum.leader_term_changed(leader_term) => return false,
                 _ = reviews.tick() => self.reconciler.reconcile().await,
-                pending = self.commands.recv() => match pending {
-                    Some(pending) => waiting.push_back(pending),
+                () = receive_decision(batch.as_mut()) => {}
+                () = ready(()), if has_work => break,
+                pending = self.cluster_commands.recv() => match pending {
+                    Some(pending) => backlog.push(pending),
                     None => return false,
                 },
+                Some(pending) = self.user_commands.recv(), if backlog.has_room_for_users() => backlog.push(pending),
             }
         }
-        while waiting.len() < MAX_COMMANDS_PER_ENTRY {
-            let Ok(pending) = self.commands.try_recv() else { break };
-            waiting.push_back(pending);
+        while let Ok(pending) = self.cluster_commands.try_recv() {
+            backlog.push(pending);
+        }
+        while backlog.has_room_for_users()
+            && let Ok(pending) = self.user_commands.try_recv()
+        {
+            backlog.push(pending);
         }
         true
     }
 
-    /// Builds a Raft entry from waiting commands until it is full. Each command sees the effects of earlier commands.
-    fn build_entry(&self, waiting: &mut VecDeque<PendingCommand>) -> PendingEntry {
-        let image = Image::clone(&self.image.borrow());
-        let records = Vec::new();
-        let origins = Vec::new();
-        let replies = Vec::new();
-        let state_hash = image.hash();
-        let started_at = Instant::now();
-        let mut entry = PendingEntry { state_hash, image, records, origins, replies, bytes: 0, started_at };
-        let controllers = self.quorum.levels();
-        while entry.bytes < MAX_ENTRY_BYTES
-            && let Some(pending) = waiting.pop_front()
-        {
-            let mut seed = [0; 16];
-            self.world.entropy.fill(&mut seed);
-            let env = Env {
-                index: self.log.end(),
-                now: self.world.clock.now(),
-                seed: u128::from_le_bytes(seed),
-                defaults: self.controller_config.defaults,
-                recovery: self.quorum.cluster.recovery,
-                controllers: &controllers,
-                is_connected: &|node| self.contacts.is_recent(node.id, node.epoch, self.session_timeout),
-                check_config: &dynamic_config::validate,
-                check_combined: &|scope, set| {
-                    dynamic_config::validate_together(&self.controller_config.settings, scope, set)
-                },
-                list_default: &dynamic_config::list_default,
-            };
-            entry.add(pending, &env);
-        }
-        entry
-    }
-
     /// Commits an entry through Raft, and responds to each of its commands.
-    async fn commit(
-        &self,
-        leader_term: LeaderTerm,
-        sequence: u64,
-        entry: PendingEntry,
-    ) -> Result<ControllerEpoch, ProposeError> {
-        let PendingEntry { state_hash, image: draft, records, origins, replies, started_at, .. } = entry;
-        let epoch = draft.cluster().controller.map(|controller| controller.epoch).unwrap_or_default();
-        let topics = min_isr::affected_topics(&draft, &records);
-        let is_failover = records
-            .iter()
-            .any(|it| matches!(it, MetadataRecord::NodeFenced { .. } | MetadataRecord::NodeShuttingDown { .. }));
-        let committed = if records.is_empty() {
-            self.catch_up(leader_term).await.map(|()| self.image.borrow().applied())
-        } else {
-            let feature_level = draft.cluster().feature_level;
-            let wall = self.world.clock.now();
-            let header = MetadataHeader { controller_epoch: epoch, sequence, wall, state_hash, feature_level, origins };
-            self.quorum.propose(leader_term, codec::encode(&MetadataBatch { header, records })).await
+    async fn commit(&self, leader_term: LeaderTerm, entry: EncodedEntry) -> Result<ControllerEpoch, ProposeError> {
+        let EncodedEntry { payload, image: draft, epoch, min_isr_topics, is_failover, replies, started_at } = entry;
+        let committed = match payload {
+            Some(payload) => self.quorum.propose(leader_term, payload).await,
+            None => self.catch_up(leader_term).await.map(|()| self.image.borrow().applied()),
         };
         if let Ok(index) = &committed {
             if is_failover {
                 self.elections.record(*index, started_at.elapsed());
             }
-            min_isr::warn_if_capped(&draft, &topics);
+            min_isr::warn_if_capped(&draft, &min_isr_topics);
         }
         for (pending, reply) in replies {
             pending.respond(match &committed {
@@ -351,7 +441,71 @@ impl DecisionLoop {
     }
 }
 
+/// Waits until the worker has decided `batch`, and stores the entry in it. Never returns if the worker has no batch.
+async fn receive_decision(batch: Option<&mut UserBatch>) {
+    let Some(batch) = batch.filter(|batch| batch.decided.is_none()) else { return std::future::pending().await };
+    let entry = (&mut batch.receiver).await.expect("a worker should run every queued job before it exits");
+    batch.decided = Some(entry);
+}
+
+impl Decider {
+    /// Builds a Raft entry from waiting commands until it is full. Each command sees the effects of earlier commands.
+    fn build_entry(
+        &self,
+        base: EntryBase,
+        waiting: &mut VecDeque<PendingCommand>,
+        time_limit: Option<Duration>,
+    ) -> EncodedEntry {
+        let EntryBase { image, index, sequence, controllers } = base;
+        let records = Vec::new();
+        let origins = Vec::new();
+        let replies = Vec::new();
+        let state_hash = image.hash();
+        let started_at = Instant::now();
+        let mut entry = PendingEntry { state_hash, image, records, origins, replies, bytes: 0, started_at };
+        while entry.bytes < MAX_ENTRY_BYTES
+            && entry.replies.len() < MAX_COMMANDS_PER_ENTRY
+            && let Some(pending) = waiting.pop_front()
+        {
+            let mut seed = [0; 16];
+            self.world.entropy.fill(&mut seed);
+            let env = Env {
+                index,
+                now: self.world.clock.now(),
+                seed: u128::from_le_bytes(seed),
+                defaults: self.controller_config.defaults,
+                recovery: self.recovery,
+                controllers: &controllers,
+                is_connected: &|node| self.contacts.is_recent(node.id, node.epoch, self.session_timeout),
+                check_config: &dynamic_config::validate,
+                check_combined: &|scope, set| {
+                    dynamic_config::validate_together(&self.controller_config.settings, scope, set)
+                },
+                list_default: &dynamic_config::list_default,
+            };
+            entry.add(pending, &env);
+            if time_limit.is_some_and(|limit| started_at.elapsed() >= limit) {
+                break;
+            }
+        }
+        entry.encode(sequence, self.world.clock.now())
+    }
+}
+
 impl PendingEntry {
+    fn encode(self, sequence: u64, wall: WallMillis) -> EncodedEntry {
+        let Self { state_hash, image, records, origins, replies, started_at, .. } = self;
+        let epoch = image.cluster().controller.map(|controller| controller.epoch).unwrap_or_default();
+        let min_isr_topics = min_isr::affected_topics(&image, &records);
+        let is_failover = records
+            .iter()
+            .any(|it| matches!(it, MetadataRecord::NodeFenced { .. } | MetadataRecord::NodeShuttingDown { .. }));
+        let feature_level = image.cluster().feature_level;
+        let header = MetadataHeader { controller_epoch: epoch, sequence, wall, state_hash, feature_level, origins };
+        let payload = (!records.is_empty()).then(|| codec::encode(&MetadataBatch { header, records }));
+        EncodedEntry { payload, image, epoch, min_isr_topics, is_failover, replies, started_at }
+    }
+
     fn add(&mut self, pending: PendingCommand, env: &Env<'_>) {
         if let Err(rejection) = check_acl_version(&self.image, pending.origin.acl_version) {
             return self.replies.push((pending, Err(rejection)));

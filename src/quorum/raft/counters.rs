@@ -12,6 +12,8 @@ pub(crate) struct RaftCounts {
     pub committed_entries: u64,
     /// The total time from proposing those entries until they were committed and applied.
     pub commit_time: Duration,
+    /// The entries of users' commands that this node had to build again, because another entry was written first.
+    pub discarded_entries: u64,
     /// The entries that this node accepted from a leader.
     pub received_entries: u64,
     /// The requests that this node sent to other controllers.

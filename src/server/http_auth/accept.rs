@@ -7,7 +7,7 @@
 //! The schema registry's port is served in the same way. While it is open to everyone, all of its connections are
 //! limited in number, because applications can open many.
 //!
-//! TLS handshakes run on their own thread, because the admin port shares its thread with Raft.
+//! TLS handshakes run on their own thread, so that a flood of them does not delay the port's requests.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;

@@ -94,7 +94,8 @@ async fn no_password_works_while_the_metadata_is_outdated_or_rolled_back() {
     };
     let _kafka_port = KafkaPort::open(broker, &[world.executor.reactor("test")], vec![bound], security.clone());
     let gate = AdminGate::new(&world, &config, security.clone(), &[]).unwrap();
-    let mut admin_port = AdminPort::open(&world, world.network.listen(&admin).await.unwrap(), Health::default(), gate);
+    let mut admin_port =
+        AdminPort::open(&world, world.network.listen(&admin).await.unwrap(), Health::default(), gate).await;
     let (_images, images) = watch::channel(broker.image());
     let cluster = node.membership().cluster;
     // The admin port is that of a node without a broker.
