@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, StreamExt};
 use tokio::sync::watch;
@@ -17,9 +18,11 @@ use crate::base::executor::{BoxFuture, Worker};
 use crate::base::ids::{ClusterIdentity, NodeId};
 use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::broker::{Broker, SubmitError};
+use crate::config::key;
 use crate::controller::{Command, Reply};
 use crate::grpc::admin as proto;
 use crate::grpc::controller::QuorumState;
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::peer_transport::{LivenessResult, Prober};
@@ -170,14 +173,36 @@ impl NodeHandle {
         self.submit(&command.dry_run_if(validate_only), origin).await
     }
 
+    /// Submits a command, and charges it to the caller's `controller_mutation_rate` as the Kafka port does.
     pub async fn submit(&self, command: &Command, origin: &RecordOrigin) -> Result<Reply, Status> {
-        let timeout = COMMAND_TIMEOUT;
-        self.broker()?.submit(command, origin, timeout).await.map_err(|error| match error {
+        let broker = self.broker()?;
+        let partitions = command.count_mutations(&broker.image(), broker.settings().number(key!("num.partitions")));
+        let user = origin.principal.strip_prefix("User:").unwrap_or(&origin.principal);
+        let port = self.state()?.services.kafka.as_ref().filter(|_| partitions > 0);
+        let charged = port.map(|port| port.client_quotas.admit_admin_mutations(user, partitions));
+        let charged = charged.transpose().map_err(quota_exceeded)?;
+
+        let result = broker.submit(command, origin, COMMAND_TIMEOUT).await;
+        // After a timeout, the command may still be applied, so its charge stays.
+        let is_rejected = match &result {
+            Ok(reply) => reply.rejects_all_topics(),
+            Err(error) => matches!(error, SubmitError::Rejected(_)),
+        };
+        if is_rejected && let Some(charged) = charged {
+            charged.refund();
+        }
+        result.map_err(|error| match error {
             SubmitError::Rejected(rejection) => to_status(&rejection),
             SubmitError::Unknown(_) => Status::unknown(error.to_string()),
             SubmitError::NotReady(_) => Status::unavailable(error.to_string()),
         })
     }
+}
+
+fn quota_exceeded(wait: Duration) -> Status {
+    let message = "THROTTLING_QUOTA_EXCEEDED: the user has used up its controller_mutation_rate quota";
+    let hint = format!("try again in {} s, or raise the quota with `dohle quota set`", wait.as_secs() + 1);
+    Status::resource_exhausted(join_hints(message, [hint]))
 }
 
 /// Lists the brokers' admin addresses, so that a controller-only node can refer callers to a broker.

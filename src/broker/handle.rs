@@ -190,12 +190,14 @@ impl Broker {
     }
 
     /// Submits a command to the active controller, then waits up to `max_wait` for this broker to apply the result.
+    /// The commands of users come through here from all ports, so this is where their size is checked.
     pub async fn submit(
         &self,
         command: &Command,
         origin: &RecordOrigin,
         max_wait: Duration,
     ) -> Result<Reply, SubmitError> {
+        command.check_size()?;
         let (reply, index) = self.0.controller.link.submit(command, origin, max_wait).await?;
         // The command is committed, so it has succeeded even if this broker does not apply it in time.
         let applied = async {

@@ -211,12 +211,14 @@ impl Partitions {
             [ConfigScope::Cluster, ConfigScope::Node(self.context.me)].iter().any(|it| delta.configs.contains(it));
         let is_affected =
             |partition: &Partition| affects_all || delta.configs.contains(&ConfigScope::Topic(partition.topic));
+        let mut resolved: BTreeMap<TopicId, TopicSettings> = BTreeMap::new();
         for partition in self.all().into_iter().filter(|partition| is_affected(partition)) {
             let topic = image.topics().get(partition.topic);
             let Some(role) = topic.and_then(|topic| target_role(image, topic, partition.index, self.context.me)) else {
                 continue; // the replica is about to be removed
             };
-            let settings = TopicSettings::resolve(partition.topic, image, self.context.me, &self.node);
+            let resolve = || TopicSettings::resolve(partition.topic, image, self.context.me, &self.node);
+            let settings = *resolved.entry(partition.topic).or_insert_with(resolve);
             if let Err(error) = partition.configure(settings, &role) {
                 log_failure(&partition.name, partition.index, &error);
             }
@@ -365,13 +367,16 @@ impl Partitions {
         }
         self.queues[disk].delay(settled.delayed);
 
-        let open = |key| Some((key, self.open(image, key, Some(disk), &OnceCell::new())?));
+        let mut settings: BTreeMap<TopicId, SettingsCache> = BTreeMap::new();
+        let open =
+            |key: PartitionKey| Some((key, self.open(image, key, Some(disk), settings.entry(key.0).or_default())?));
         Batch { opened: opens.into_iter().filter_map(open).collect(), released, has_discarded: settled.has_discarded }
     }
 
     /// Registers the logs that a batch has opened as replicas. The metadata may have changed in the meantime.
     pub fn install(&self, image: &Image, batch: Batch) {
         let me = self.context.me;
+        let mut resolved: BTreeMap<TopicId, TopicSettings> = BTreeMap::new();
         for (key, opened) in batch.opened {
             let topic = image.topics().get(key.0);
             let role = topic.and_then(|it| Some((it, it.partition(key.1)?, target_role(image, it, key.1, me)?)));
@@ -383,7 +388,9 @@ impl Partitions {
             };
             let Some(partition) = self.insert(key, &topic.name, opened) else { continue };
             self.note_membership(&partition, assigned);
-            if let Err(error) = partition.configure(TopicSettings::resolve(key.0, image, me, &self.node), &role) {
+            let resolve = || TopicSettings::resolve(key.0, image, me, &self.node);
+            let settings = *resolved.entry(key.0).or_insert_with(resolve);
+            if let Err(error) = partition.configure(settings, &role) {
                 log_failure(&topic.name, key.1, &error);
             }
         }

@@ -268,6 +268,10 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
     [
         boolean("dohle.auto.rebalance.enable", false)
             .doc("Whether partitions move to a new broker automatically, without running `dohle rebalance apply`."),
+        long("dohle.metadata.max.bytes", 128 * MIB).at_least(1).doc(
+            "Size of the cluster's metadata beyond which new topics, partitions, settings, users and grants are \
+             refused. Failovers, deletions and revocations are never refused.",
+        ),
         long("dohle.topic.delete.grace.ms", 3_600_000).at_least(0).doc(
             "How long a deleted topic's files are kept, so that `dohle topic restore` can bring it back. Low disk \
              space ends the period early. With 0, files are deleted at once. A change affects only later deletions.",

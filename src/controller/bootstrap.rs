@@ -1,7 +1,7 @@
 //! Writes the first metadata records of a new cluster, and the first record of each new active controller.
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, SetSecurityStage, features, users};
+use super::{Rejection, RejectionCode, SetSecurityStage, configs, features, users};
 use crate::base::ids::{BootstrapId, BrokerEpoch, ClusterIdentity, ControllerEpoch, DirectoryId, NodeId, ProducerId};
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::ConfigScope;
@@ -35,9 +35,10 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
     }
     for (key, value) in &request.configs {
         let scope = ConfigScope::Cluster;
-        let key = key.clone();
-        let value = value.clone();
-        (draft.env.check_config)(&scope, &key, &value)
+        let key = configs::to_name(key)?;
+        let value = configs::to_value(value)?;
+        draft
+            .check_config(&scope, &key, &value)
             .map_err(|error| RejectionCode::InvalidConfig.because(error.message))?;
         draft.record(MetadataRecord::ConfigSet { scope, key, value });
     }

@@ -9,15 +9,20 @@ use crate::base::ids::{NodeId, TopicId};
 use crate::config::listener::Protocol;
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{
-    CLUSTER_DURABILITY, ConfigScope, Configs, DURABILITY, MIN_INSYNC_REPLICAS, TOPIC_DELETE_GRACE,
-    UNCLEAN_LEADER_ELECTION,
+    CLUSTER_DURABILITY, ConfigName, ConfigScope, ConfigValue, Configs, DURABILITY, METADATA_MAX_BYTES,
+    MIN_INSYNC_REPLICAS, TOPIC_DELETE_GRACE, UNCLEAN_LEADER_ELECTION,
 };
+use crate::metadata::limits::{MAX_CONFIG_NAME_BYTES, MAX_STRING_BYTES};
 use crate::metadata::security::SecurityStage;
 use crate::metadata::topics::check_name;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The configuration keys that affect which replicas may become leader.
-const ELECTION_KEYS: [&str; 4] = [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, DURABILITY, CLUSTER_DURABILITY];
+pub(super) const ELECTION_KEYS: [&str; 4] =
+    [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, DURABILITY, CLUSTER_DURABILITY];
+
+/// The new value of each key that changes, or `None` to unset the key.
+type NewValues = BTreeMap<ConfigName, Option<ConfigValue>>;
 
 /// A request to change the configuration of some resources.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -87,7 +92,7 @@ fn alter_one(draft: &mut Draft<'_>, resource: &ConfigAlteration) -> Result<(), R
 }
 
 /// Records the values that differ from the current ones, and updates the affected partitions. `None` unsets a key.
-pub(super) fn record_values(draft: &mut Draft<'_>, scope: &ConfigScope, values: BTreeMap<String, Option<String>>) {
+pub(super) fn record_values(draft: &mut Draft<'_>, scope: &ConfigScope, values: NewValues) {
     let before = draft.image().configs().clone();
     let mut affects_elections = false;
     for (key, value) in values {
@@ -97,7 +102,7 @@ pub(super) fn record_values(draft: &mut Draft<'_>, scope: &ConfigScope, values: 
         affects_elections |= ELECTION_KEYS.contains(&key.as_str());
         draft.record(match value {
             Some(value) => MetadataRecord::ConfigSet { scope: scope.clone(), key, value },
-            None => MetadataRecord::ConfigUnset { scope: scope.clone(), key },
+            None => MetadataRecord::ConfigUnset { scope: scope.clone(), key: key.to_string() },
         });
     }
     if affects_elections {
@@ -106,21 +111,18 @@ pub(super) fn record_values(draft: &mut Draft<'_>, scope: &ConfigScope, values: 
 }
 
 /// Validates the operations and returns the new value of each affected key, or `None` to unset the key.
-fn new_values(
-    draft: &Draft<'_>,
-    scope: &ConfigScope,
-    resource: &ConfigAlteration,
-) -> Result<BTreeMap<String, Option<String>>, Rejection> {
-    let mut values = BTreeMap::new();
+fn new_values(draft: &Draft<'_>, scope: &ConfigScope, resource: &ConfigAlteration) -> Result<NewValues, Rejection> {
+    let mut values = NewValues::new();
     for (key, operation) in &resource.operations {
+        let name = to_name(key)?;
         let value = apply_operation(draft, scope, key, operation)?;
-        if values.insert(key.clone(), value).is_some() {
+        if values.insert(name, value).is_some() {
             return Err(RejectionCode::InvalidRequest.because(format!("Error due to duplicate config keys: {key}")));
         }
     }
     if resource.replace_all {
         for (key, _) in draft.image().configs().entries(scope) {
-            values.entry(key.to_owned()).or_default();
+            values.entry(to_name(key)?).or_default();
         }
     }
     for (key, value) in &values {
@@ -169,30 +171,80 @@ fn apply_operation(
     scope: &ConfigScope,
     key: &str,
     operation: &ConfigOperation,
-) -> Result<Option<String>, Rejection> {
+) -> Result<Option<ConfigValue>, Rejection> {
     let (change, is_append) = match operation {
-        ConfigOperation::Set(value) => return Ok(Some(value.clone())),
+        ConfigOperation::Set(value) => return normalize(draft, scope, key, value).map(Some),
         ConfigOperation::Delete => return Ok(None),
-        ConfigOperation::Append(items) => (split_list(items), true),
-        ConfigOperation::Subtract(items) => (split_list(items), false),
+        ConfigOperation::Append(items) => (to_value(items)?, true),
+        ConfigOperation::Subtract(items) => (to_value(items)?, false),
     };
     let Some(default) = (draft.env.list_default)(scope, key) else {
         let operation = if is_append { "APPEND" } else { "SUBTRACT" };
         let reason = format!("Can't {operation} to key {key} because its type is not LIST.");
         return Err(RejectionCode::InvalidConfig.because(reason));
     };
-    let mut list = split_list(draft.image().configs().value(scope, key).unwrap_or(&default));
+    let mut list: Vec<&str> = split_list(draft.image().configs().value(scope, key).unwrap_or(&default)).collect();
     if is_append {
-        let new: Vec<String> = change.into_iter().filter(|item| !list.contains(item)).collect();
-        list.extend(new);
+        list.extend(split_list(&change));
+        remove_duplicates(&mut list);
     } else {
-        list.retain(|item| !change.contains(item));
+        let removed: BTreeSet<String> = split_list(&change).map(str::to_ascii_lowercase).collect();
+        list.retain(|item| !removed.contains(&item.to_ascii_lowercase()));
     }
-    Ok(Some(list.join(",")))
+    to_value(&list.join(",")).map(Some)
 }
 
-fn split_list(list: &str) -> Vec<String> {
-    list.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+fn split_list(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty())
+}
+
+/// Keeps the first of the items that differ only in case. Brokers read them as the same item.
+fn remove_duplicates(list: &mut Vec<&str>) {
+    let mut seen = BTreeSet::new();
+    list.retain(|item| seen.insert(item.trim().to_ascii_lowercase()));
+}
+
+/// Returns a value as it is stored. A list loses its duplicates, which every broker would have to parse.
+fn normalize(draft: &Draft<'_>, scope: &ConfigScope, key: &str, text: &str) -> Result<ConfigValue, Rejection> {
+    let value = to_value(text)?;
+    if (draft.env.list_default)(scope, key).is_none() {
+        return Ok(value);
+    }
+    let mut list: Vec<&str> = text.split(',').collect();
+    remove_duplicates(&mut list);
+    to_value(&list.join(","))
+}
+
+/// Validates a setting of a new topic, and returns it as it is stored.
+pub(super) fn to_topic_setting(
+    draft: &Draft<'_>,
+    topic: TopicId,
+    key: &str,
+    text: &str,
+) -> Result<(ConfigName, ConfigValue), Rejection> {
+    let scope = ConfigScope::Topic(topic);
+    let name = to_name(key)?;
+    let value = normalize(draft, &scope, key, text)?;
+    draft.check_config(&scope, key, &value).map_err(|error| RejectionCode::InvalidConfig.because(error.message))?;
+    Ok((name, value))
+}
+
+pub(super) fn to_name(key: &str) -> Result<ConfigName, Rejection> {
+    ConfigName::new(key).ok_or_else(|| {
+        let length = key.len();
+        let reason = format!("The configuration name has {length} bytes, but the limit is {MAX_CONFIG_NAME_BYTES}.");
+        RejectionCode::InvalidConfig.because(reason)
+    })
+}
+
+pub(super) fn to_value(text: &str) -> Result<ConfigValue, Rejection> {
+    ConfigValue::new(text).ok_or_else(value_too_long)
+}
+
+pub(super) fn value_too_long() -> Rejection {
+    RejectionCode::InvalidConfig.because(format!(
+        "The configuration value cannot be added because it exceeds the maximum value size of {MAX_STRING_BYTES} bytes."
+    ))
 }
 
 /// Validates one key. As in Kafka, the error is INVALID_REQUEST for a broker key and INVALID_CONFIG otherwise.
@@ -202,7 +254,10 @@ fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&st
         let reason = format!("{key} cannot be set per node: set it for the cluster or for a topic");
         return Err(RejectionCode::InvalidConfig.because(reason));
     }
-    if key == TOPIC_DELETE_GRACE && value.is_some() && matches!(scope, ConfigScope::Node(_)) {
+    if [TOPIC_DELETE_GRACE, METADATA_MAX_BYTES].contains(&key)
+        && value.is_some()
+        && matches!(scope, ConfigScope::Node(_))
+    {
         return Err(
             RejectionCode::InvalidConfig.because(format!("{key} cannot be set per node: set it for the cluster"))
         );

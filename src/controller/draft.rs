@@ -161,7 +161,7 @@ pub type ControllerLevel = (NodeId, Option<FeatureLevel>);
 /// All config values that are set on one resource, such as a topic or broker, by key.
 pub type ConfigValues<'a> = BTreeMap<&'a str, &'a str>;
 
-/// The defaults for creating and deleting topics.
+/// The defaults for creating and deleting topics, and for the size of the metadata.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Defaults {
     /// The default partition count (`num.partitions`).
@@ -172,4 +172,6 @@ pub struct Defaults {
     pub is_factor_capped: bool,
     /// How long a deleted topic can be restored, unless the cluster sets `dohle.topic.delete.grace.ms`.
     pub delete_grace_ms: i64,
+    /// The size beyond which users cannot grow the metadata, unless the cluster sets `dohle.metadata.max.bytes`.
+    pub max_metadata_bytes: usize,
 }

@@ -22,7 +22,10 @@
 //! the commands that brokers send. Authorization is handled in `server`, and configuration keys are defined in
 //! `config`.
 
+mod command_size;
 mod draft;
+mod metadata_size;
+mod mutations;
 mod priority;
 mod rejection;
 
@@ -67,6 +70,7 @@ pub(crate) use elections::{awaited_brokers, find_imbalanced};
 pub(crate) use features::supported_levels;
 pub use features::{FeatureUpdate, UpdateFeatures};
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, ReplicaHealth, ReportHealth};
+pub(crate) use metadata_size::max_metadata_bytes;
 pub(crate) use nodes::describe_duplicate_id;
 pub use nodes::{Fence, ProducerIdBlock, Register, ReportLogDirs, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
@@ -233,7 +237,11 @@ pub(crate) struct Decision {
 /// Validates a command and returns its metadata records and its reply. A rejected command produces no records.
 pub(crate) fn decide(image: &Image, command: &Command, env: &Env<'_>) -> Decision {
     let mut draft = Draft::new(image, env);
-    match dispatch(&mut draft, command) {
+    let reply = dispatch(&mut draft, command).and_then(|reply| {
+        metadata_size::check_growth(command, image, draft.image(), env.defaults.max_metadata_bytes)?;
+        Ok(reply)
+    });
+    match reply {
         Ok(reply) => Decision { records: draft.into_records(), reply: Ok(reply) },
         Err(error) => Decision { records: Vec::new(), reply: Err(error) },
     }

@@ -36,7 +36,7 @@ pub(super) fn configure_topic(draft: &mut Draft<'_>) {
     let scope = ConfigScope::Topic(topic.id);
     let is_needed = |key: &str| PINNED_KEYS.contains(&key) || image.configs().value(&scope, key).is_none();
     let needed = SCHEMAS.configs.iter().filter(|(key, _)| is_needed(key));
-    let values = needed.map(|(key, value)| ((*key).to_owned(), Some((*value).to_owned()))).collect();
+    let values = needed.map(|(key, value)| ((*key).into(), Some((*value).into()))).collect();
     configs::record_values(draft, &scope, values);
 }
 

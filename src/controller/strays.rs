@@ -9,6 +9,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::configs::to_topic_setting;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
@@ -102,9 +103,8 @@ fn create_topic(draft: &mut Draft<'_>, request: &AdoptStrays, name: String) -> R
 
     draft.record(MetadataRecord::TopicCreated { topic, name });
     for (key, value) in configs {
-        let scope = ConfigScope::Topic(topic);
-        draft.check_config(&scope, key, value).map_err(|error| RejectionCode::InvalidConfig.because(error.message))?;
-        draft.record(MetadataRecord::ConfigSet { scope, key: key.to_owned(), value: value.to_owned() });
+        let (key, value) = to_topic_setting(draft, topic, key, value)?;
+        draft.record(MetadataRecord::ConfigSet { scope: ConfigScope::Topic(topic), key, value });
     }
     Ok(())
 }

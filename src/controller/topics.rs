@@ -5,10 +5,9 @@
 
 use super::draft::Draft;
 use super::placement::{self, Assignment};
-use super::{Rejection, RejectionCode, deleted_topics, schema_registry};
-use crate::base::error::HintedError;
+use super::{Rejection, RejectionCode, configs, deleted_topics, schema_registry};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
-use crate::metadata::configs::ConfigScope;
+use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue};
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::topics::check_name;
 use crate::metadata::{Image, MetadataRecord};
@@ -98,9 +97,12 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
     let size = TopicSize::resolve(topic, draft)?;
     schema_registry::check_new_topic(draft.image(), &topic.name, size.partitions, &topic.configs)?;
     let id = draft.generate_topic_id();
+    let mut requested: Vec<(ConfigName, ConfigValue)> = Vec::new();
     for (key, value) in &topic.configs {
-        let invalid = |error: HintedError| RejectionCode::InvalidConfig.because(error.message);
-        draft.check_config(&ConfigScope::Topic(id), key, value).map_err(invalid)?;
+        let (key, value) = configs::to_topic_setting(draft, id, key, value)?;
+        // The last value of a repeated key applies, so the earlier ones need no record.
+        requested.retain(|(earlier, _)| *earlier != key);
+        requested.push((key, value));
     }
     let assignment = match manual_replicas(topic)? {
         Some(replicas) => Assignment::manual(draft.image(), &replicas, None)?,
@@ -110,12 +112,12 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
         None => Assignment::automatic(draft.image(), id, 0..size.partitions, size.replication_factor)?,
     };
     draft.record(MetadataRecord::TopicCreated { topic: id, name: topic.name.clone() });
-    let requested = topic.configs.iter().map(|(key, value)| (key.as_str(), value.as_str()));
     let mut defaults = draft.image().internal_topic_configs(&topic.name).to_vec();
     defaults.retain(|(key, _)| topic.configs.iter().all(|(requested, _)| requested != key));
-    for (key, value) in requested.chain(defaults) {
+    let defaults = defaults.into_iter().map(|(key, value)| (ConfigName::from(key), ConfigValue::from(value)));
+    for (key, value) in requested.into_iter().chain(defaults) {
         let scope = ConfigScope::Topic(id);
-        draft.record(MetadataRecord::ConfigSet { scope, key: key.to_owned(), value: value.to_owned() });
+        draft.record(MetadataRecord::ConfigSet { scope, key, value });
     }
     let partitions = assignment.into_partitions(draft.image(), id);
     draft.record(MetadataRecord::PartitionsCreated { topic: id, first: PartitionIndex(0), partitions });

@@ -16,7 +16,7 @@ use super::record::{MetadataBatch, MetadataRecord, PartitionChange};
 use super::security::SecurityStage;
 use super::topics::{Topic, partition_digest, tombstone_digest};
 use super::users::{ScramCredential, ScramMechanism};
-use super::{Delta, Image};
+use super::{Delta, Image, size};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId};
 use std::sync::Arc;
@@ -120,7 +120,7 @@ impl Image {
             }
             MetadataRecord::PartitionsChanged { topic, changes } => self.change_partitions(*topic, changes),
             MetadataRecord::PartitionsReassigned { topic, partitions } => self.reassign_partitions(*topic, partitions),
-            MetadataRecord::ConfigSet { scope, key, value } => self.set_config(scope, key, Some(value)),
+            MetadataRecord::ConfigSet { scope, key, value } => self.set_config(scope, key, Some(value.as_str())),
             MetadataRecord::ConfigUnset { scope, key } => self.set_config(scope, key, None),
             MetadataRecord::ProducerIdsAllocated { next, .. } => {
                 require(*next > self.cluster.next_producer_id, "the producer ids are already allocated")?;
@@ -251,6 +251,7 @@ impl Image {
         require(self.topics.find_colliding(name).is_none(), "the topic name is already in use")?;
         let topic = Topic::new(id, name);
         self.hash.toggle(topic.digest());
+        self.size += size::topic(&topic);
         self.topics.insert(topic);
         Ok(())
     }
@@ -262,6 +263,7 @@ impl Image {
 
     fn remove_topic(&mut self, id: TopicId) -> Result<Arc<Topic>, Violation> {
         let topic = self.topics.remove(id).ok_or("no such topic")?;
+        self.size -= size::topic(&topic);
         self.hash.toggle(topic.digest());
         for (index, partition) in topic.partitions() {
             self.hash.toggle(partition_digest(id, index, partition));
@@ -280,12 +282,14 @@ impl Image {
 
     fn put_restorable(&mut self, deleted: RestorableTopic) {
         deleted.toggle(&mut self.hash);
+        self.size += size::restorable(&deleted);
         self.restorable.0.insert(deleted.topic.id, deleted);
     }
 
     fn take_restorable(&mut self, id: TopicId) -> Result<RestorableTopic, Violation> {
         let deleted = self.restorable.0.remove(&id).ok_or("no such deleted topic")?;
         deleted.toggle(&mut self.hash);
+        self.size -= size::restorable(&deleted);
         Ok(deleted)
     }
 
@@ -332,6 +336,7 @@ impl Image {
             validate_partition(partition)?;
             self.hash.toggle(partition_digest(id, PartitionIndex(first.0 + offset as i32), partition));
         }
+        self.size += size::partitions(partitions.len());
         self.topics.add_partitions(id, partitions);
         Ok(())
     }
@@ -374,6 +379,8 @@ impl Image {
         };
         require(exists, "the config change targets an unknown resource")?;
         let before = self.configs.replace(scope.clone(), key, value);
+        self.size += value.map_or(0, |value| size::config(scope, key, value));
+        self.size -= before.as_deref().map_or(0, |value| size::config(scope, key, value));
         for value in [before.as_deref(), value].into_iter().flatten() {
             self.hash.toggle(configs::digest(scope, key, value));
         }
@@ -382,12 +389,15 @@ impl Image {
 
     fn create_acl(&mut self, acl: &Acl) -> Result<(), Violation> {
         self.hash.toggle(acl.digest());
+        self.size += size::acl(acl);
         require(Arc::make_mut(&mut self.acls).insert(acl.clone()), "the ACL already exists")
     }
 
     fn delete_acl(&mut self, acl: &Acl) -> Result<(), Violation> {
         self.hash.toggle(acl.digest());
-        require(Arc::make_mut(&mut self.acls).remove(acl), "no such ACL")
+        require(Arc::make_mut(&mut self.acls).remove(acl), "no such ACL")?;
+        self.size -= size::acl(acl);
+        Ok(())
     }
 
     fn set_credential(
@@ -397,6 +407,8 @@ impl Image {
         credential: Option<&ScramCredential>,
     ) -> Result<(), Violation> {
         let before = Arc::make_mut(&mut self.users).replace(user, mechanism, credential.cloned());
+        self.size += credential.map_or(0, |credential| size::credential(user, credential));
+        self.size -= before.as_ref().map_or(0, |credential| size::credential(user, credential));
         for credential in [before.as_ref(), credential].into_iter().flatten() {
             self.hash.toggle(credential.digest(user, mechanism));
         }
@@ -406,6 +418,8 @@ impl Image {
     fn set_quota(&mut self, entity: &QuotaEntity, kind: QuotaKind, value: Option<QuotaValue>) -> Result<(), Violation> {
         require(value.is_none_or(|value| value.0.is_finite() && value.0 > 0.0), "the quota is not a positive number")?;
         let before = Arc::make_mut(&mut self.quotas).replace(entity, kind, value);
+        self.size += value.map_or(0, |_| size::quota(entity));
+        self.size -= before.map_or(0, |_| size::quota(entity));
         for value in [before, value].into_iter().flatten() {
             self.hash.toggle(entity.digest(kind, value));
         }
@@ -420,6 +434,7 @@ impl Image {
 
     fn remove_configs(&mut self, scope: &ConfigScope) {
         for (key, value) in self.configs.remove(scope).iter() {
+            self.size -= size::config(scope, key, value);
             self.hash.toggle(configs::digest(scope, key, value));
         }
     }

@@ -7,9 +7,10 @@
 
 use std::collections::BTreeMap;
 
-use super::configs::ConfigScope;
+use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::Deletion;
 use super::features::Feature;
+use super::limits::MAX_SECURITY_NAME_BYTES;
 use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
 use super::security::AclVersion;
@@ -34,6 +35,10 @@ use proto::metadata_record::MetadataRecord as Kind;
 /// The length at which the client id, the address and the reason of a change are cut. A client id may have 32 KB, and
 /// every change would carry it.
 const MAX_ORIGIN_FIELD_BYTES: usize = 256;
+
+/// The length at which the principal of a change is cut. A token or a certificate can have a very long subject. The
+/// limit is above that of an ACL, so a principal that was cut is never mistaken for one that an ACL names.
+const MAX_ORIGIN_PRINCIPAL_BYTES: usize = 2 * MAX_SECURITY_NAME_BYTES;
 
 /// An error from decoding or applying an entry of the metadata log.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -130,7 +135,7 @@ pub fn decode(at: MetadataIndex, bytes: Bytes) -> Result<MetadataBatch, Metadata
 pub(crate) fn encode_origin(origin: &RecordOrigin) -> proto::Origin {
     let truncate = |text: &str| text[..text.floor_char_boundary(MAX_ORIGIN_FIELD_BYTES)].to_owned();
     proto::Origin {
-        principal: origin.principal.clone(),
+        principal: origin.principal[..origin.principal.floor_char_boundary(MAX_ORIGIN_PRINCIPAL_BYTES)].to_owned(),
         api: origin.api.clone(),
         client_id: truncate(&origin.client_id),
         address: truncate(&origin.address),
@@ -168,6 +173,38 @@ pub fn encode_chunk(records: &[MetadataRecord]) -> Bytes {
 pub fn decode_chunk(at: MetadataIndex, bytes: Bytes) -> Result<Vec<MetadataRecord>, MetadataError> {
     let malformed = |_| MetadataError::Malformed { at, position: 0, reason: MalformedRecord::Protobuf };
     decode_records(at, proto::ImageChunk::decode(bytes).map_err(malformed)?.records)
+}
+
+/// Splits a snapshot's records into chunks of about `target_bytes`, and tells for each whether it is the last one. A
+/// chunk exceeds the target by less than one record. Without records, there is one empty chunk.
+pub(crate) fn encode_chunks(
+    records: impl Iterator<Item = MetadataRecord>,
+    target_bytes: usize,
+) -> impl Iterator<Item = (Bytes, bool)> {
+    let mut records = records.peekable();
+    let mut is_last = false;
+    std::iter::from_fn(move || {
+        if is_last {
+            return None;
+        }
+        let mut chunk = proto::ImageChunk::default();
+        let mut bytes = 0;
+        while bytes < target_bytes
+            && let Some(record) = records.next()
+        {
+            let encoded = encode_record(&record);
+            bytes += encoded.encoded_len();
+            chunk.records.push(encoded);
+        }
+        is_last = records.peek().is_none();
+        Some((Bytes::from(chunk.encode_to_vec()), is_last))
+    })
+}
+
+fn decode_config(config: proto::ConfigSet) -> Result<MetadataRecord, MalformedRecord> {
+    let key = ConfigName::new(&config.key).ok_or(MalformedRecord::OutOfRange("key"))?;
+    let value = ConfigValue::new(&config.value).ok_or(MalformedRecord::OutOfRange("value"))?;
+    Ok(MetadataRecord::ConfigSet { scope: decode_scope(config.scope)?, key, value })
 }
 
 fn decode_records(
@@ -233,7 +270,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         }
         ConfigSet { scope, key, value } => {
             let scope = Some(encode_scope(scope));
-            Kind::ConfigSet(proto::ConfigSet { scope, key: key.clone(), value: value.clone() })
+            Kind::ConfigSet(proto::ConfigSet { scope, key: key.to_string(), value: value.to_string() })
         }
         ConfigUnset { scope, key } => {
             Kind::ConfigUnset(proto::ConfigUnset { scope: Some(encode_scope(scope)), key: key.clone() })
@@ -346,7 +383,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::PartitionsReassigned(it) => {
             PartitionsReassigned { topic: topic(&it.topic_id)?, partitions: columns::decode_reassigned(it)? }
         }
-        Kind::ConfigSet(it) => ConfigSet { scope: decode_scope(it.scope)?, key: it.key, value: it.value },
+        Kind::ConfigSet(it) => decode_config(it)?,
         Kind::ConfigUnset(it) => ConfigUnset { scope: decode_scope(it.scope)?, key: it.key },
         Kind::ProducerIdsAllocated(it) => {
             let node = NodeId(it.node_id);

@@ -4,7 +4,9 @@
 //! module interprets only the keys that affect replication, so that the controller and all leaders agree on them (R7).
 //! Defaults and all other keys are handled in `config`.
 
+use super::bounded::BoundedText;
 use super::hash::{Digest, DigestKind};
+use super::limits::{MAX_CONFIG_NAME_BYTES, MAX_STRING_BYTES};
 use crate::base::ids::{NodeId, TopicId};
 use imbl::OrdMap;
 use std::collections::BTreeMap;
@@ -30,6 +32,9 @@ pub(crate) const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enab
 /// The key for how long a deleted topic can be restored.
 pub(crate) const TOPIC_DELETE_GRACE: &str = "dohle.topic.delete.grace.ms";
 
+/// The key for the size beyond which users cannot grow the metadata.
+pub(crate) const METADATA_MAX_BYTES: &str = "dohle.metadata.max.bytes";
+
 /// The key for the number of voters in the controller quorum.
 pub(crate) const QUORUM_VOTERS: &str = "dohle.quorum.voters";
 /// The key that controls whether a node votes in the controller quorum: always, never, or only when needed.
@@ -38,6 +43,12 @@ pub const QUORUM_MEMBER: &str = "dohle.quorum.member";
 /// The keys that limit how fast a node sends and receives the data of reassigned partitions.
 pub(crate) const LEADER_THROTTLED_RATE: &str = "leader.replication.throttled.rate";
 pub(crate) const FOLLOWER_THROTTLED_RATE: &str = "follower.replication.throttled.rate";
+
+/// The name of a setting in a metadata record.
+pub type ConfigName = BoundedText<MAX_CONFIG_NAME_BYTES>;
+
+/// The value of a setting in a metadata record.
+pub type ConfigValue = BoundedText<MAX_STRING_BYTES>;
 
 /// The resource that a dynamic configuration applies to.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]

@@ -1,6 +1,6 @@
 //! The metadata image: all cluster metadata as of one log index, in a value that is cheap to clone.
 //!
-//! Only `apply.rs` modifies an image, so the hash always matches the contents.
+//! Only `apply.rs` modifies an image, so the hash and the size always match the contents.
 
 use std::sync::Arc;
 
@@ -33,6 +33,7 @@ pub struct Image {
     pub(super) users: Arc<Users>,
     pub(super) quotas: Arc<Quotas>,
     pub(super) hash: StateHash,
+    pub(super) size: usize,
 }
 
 impl Image {
@@ -117,6 +118,11 @@ impl Image {
 
     pub fn hash(&self) -> StateHash {
         self.hash
+    }
+
+    /// Returns the approximate size of the metadata in bytes. `size.rs` says what counts.
+    pub fn size(&self) -> usize {
+        self.size
     }
 }
 

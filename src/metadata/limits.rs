@@ -8,6 +8,12 @@ pub(crate) const PURGE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of partitions created per request, as in Kafka. Huge metadata entries delay all other entries.
 pub(crate) const MAX_PARTITIONS_PER_REQUEST: usize = 10_000;
 
+/// Maximum length of any string in a user's command, and of a setting's value. Kafka's protocol has the same limit.
+pub(crate) const MAX_STRING_BYTES: usize = i16::MAX as usize;
+
+/// Maximum length of a setting's name. Only the name of a listener in a prefix can make one long.
+pub(crate) const MAX_CONFIG_NAME_BYTES: usize = 1024;
+
 /// Maximum length of a stored principal, resource name, host, client id or salt. It fits long certificate subjects.
 pub(crate) const MAX_SECURITY_NAME_BYTES: usize = 1024;
 

@@ -15,9 +15,10 @@
 //! Start reading at `record` and `image`, then `apply` and `delta`. `codec` and `snapshot` define the formats.
 //!
 //! To add a record type, follow `NodeDiskSize` through `record.rs` (the variant and its feature level),
-//! `proto/metadata.proto`, `codec.rs`, `apply.rs` (the image and the hash), `delta.rs`, `snapshot.rs` and `tests.rs`.
-//! The compiler does not catch an omission in `snapshot.rs`.
+//! `proto/metadata.proto`, `codec.rs`, `apply.rs` (the image, its hash and its size), `delta.rs`, `snapshot.rs` and
+//! `tests.rs`. The compiler does not catch an omission in `snapshot.rs`.
 
+pub mod bounded;
 pub(crate) mod limits;
 pub mod record;
 
@@ -36,6 +37,7 @@ pub mod users;
 mod apply;
 pub mod delta;
 mod hash;
+mod size;
 
 pub mod codec;
 mod columns;

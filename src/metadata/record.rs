@@ -5,7 +5,7 @@
 
 use super::StateHash;
 use super::acls::Acl;
-use super::configs::ConfigScope;
+use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::Deletion;
 use super::features::TEST_FEATURE;
 use super::nodes::{LogReports, Registration, Strays};
@@ -54,7 +54,7 @@ pub enum MetadataRecord {
     TopicRestored { topic: TopicId, changes: Vec<PartitionChange> },
     TopicPurged { topic: TopicId },
 
-    ConfigSet { scope: ConfigScope, key: String, value: String },
+    ConfigSet { scope: ConfigScope, key: ConfigName, value: ConfigValue },
     ConfigUnset { scope: ConfigScope, key: String },
 
     ProducerIdsAllocated { node: NodeId, epoch: BrokerEpoch, next: ProducerId },
@@ -67,6 +67,15 @@ pub enum MetadataRecord {
 }
 
 impl MetadataRecord {
+    /// Returns the name of the setting that this record sets or unsets.
+    pub(crate) fn config_key(&self) -> Option<&str> {
+        match self {
+            Self::ConfigSet { key, .. } => Some(key.as_str()),
+            Self::ConfigUnset { key, .. } => Some(key.as_str()),
+            _ => None,
+        }
+    }
+
     /// Returns the feature level that is required to write this record, or `None` if every level allows it.
     pub(crate) fn required_level(&self) -> Option<FeatureLevel> {
         // There is no wildcard arm, so that every new record type must declare its level.

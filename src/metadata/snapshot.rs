@@ -4,12 +4,13 @@
 //! than it declares is rejected.
 
 use super::codec::MetadataError;
+use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::RestorableTopic;
 use super::nodes::{Node, NodeState};
 use super::quotas::QuotaValue;
 use super::record::MetadataRecord;
 use super::security::SecurityStage;
-use super::{Image, StateHash, configs::ConfigScope, topics::Topic};
+use super::{Image, StateHash, topics::Topic};
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId};
 
 /// The maximum number of partitions in one snapshot record. A full record takes about 50 kB.
@@ -101,11 +102,7 @@ fn topic_records(it: &Topic) -> impl Iterator<Item = MetadataRecord> + '_ {
 
 fn restorable_records(it: &RestorableTopic) -> impl Iterator<Item = MetadataRecord> + '_ {
     let topic = it.topic.id;
-    let configs = it.configs.iter().map(move |(key, value)| MetadataRecord::ConfigSet {
-        scope: ConfigScope::Topic(topic),
-        key: key.clone(),
-        value: value.clone(),
-    });
+    let configs = it.configs.iter().map(move |(key, value)| config_record(ConfigScope::Topic(topic), key, value));
     topic_records(&it.topic).chain(configs).chain([MetadataRecord::TopicSoftDeleted { topic, deletion: it.deletion }])
 }
 
@@ -115,8 +112,14 @@ fn tombstone_record(image: &Image) -> Option<MetadataRecord> {
 }
 
 fn config_records(image: &Image, scope: ConfigScope) -> impl Iterator<Item = MetadataRecord> + '_ {
-    let entries = image.configs().entries(&scope).map(|(key, value)| (key.to_owned(), value.to_owned()));
-    entries.map(move |(key, value)| MetadataRecord::ConfigSet { scope: scope.clone(), key, value })
+    let entries = image.configs().entries(&scope);
+    entries.map(move |(key, value)| config_record(scope.clone(), key, value))
+}
+
+fn config_record(scope: ConfigScope, key: &str, value: &str) -> MetadataRecord {
+    let key = ConfigName::new(key).expect("a stored name should fit in a record, because it came from one");
+    let value = ConfigValue::new(value).expect("a stored value should fit in a record, because it came from one");
+    MetadataRecord::ConfigSet { scope, key, value }
 }
 
 fn security_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {

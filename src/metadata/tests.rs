@@ -2,7 +2,7 @@
 
 use super::acls::{Acl, Effect, Operation, PatternType, ResourceType};
 use super::codec::{self, MalformedRecord, MetadataError};
-use super::configs::ConfigScope;
+use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::features::TEST_FEATURE;
 use super::nodes::{BootKind, LogReport, LogReports, Registration};
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
@@ -40,7 +40,19 @@ fn one_change(partition: i32, state: PartitionState) -> MetadataRecord {
 }
 
 fn config_set(scope: ConfigScope, key: &str, value: &str) -> MetadataRecord {
-    MetadataRecord::ConfigSet { scope, key: key.into(), value: value.into() }
+    MetadataRecord::ConfigSet { scope, key: ConfigName::new(key).unwrap(), value: ConfigValue::new(value).unwrap() }
+}
+
+#[test]
+fn a_snapshot_is_split_by_bytes() {
+    let small = config_set(ConfigScope::Cluster, "small", "1");
+    let large = config_set(ConfigScope::Cluster, "large", &"1".repeat(6_000));
+    let records = [vec![small; 100], vec![large; 5]].concat();
+    let chunks: Vec<_> = codec::encode_chunks(records.iter().cloned(), 10_000).collect();
+    let last_flags: Vec<bool> = chunks.iter().map(|(_, is_last)| *is_last).collect();
+    assert_eq!(last_flags, [false, false, true]);
+    let decoded = chunks.into_iter().flat_map(|(chunk, _)| codec::decode_chunk(MetadataIndex(1), chunk).unwrap());
+    assert_eq!(decoded.collect::<Vec<_>>(), records);
 }
 
 fn partitions_created(topic: TopicId, first: i32, partitions: Vec<Partition>) -> MetadataRecord {

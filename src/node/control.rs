@@ -384,6 +384,7 @@ impl Startup<'_> {
                 replication_factor: count(key!("default.replication.factor")),
                 is_factor_capped: *settings.origin::<i64>(key!("default.replication.factor")) == Origin::Default,
                 delete_grace_ms: settings.number(key!("dohle.topic.delete.grace.ms")),
+                max_metadata_bytes: settings.number(key!("dohle.metadata.max.bytes")).try_into().unwrap_or(usize::MAX),
             },
             settings: settings.clone(),
         }

@@ -269,13 +269,13 @@ mod tests {
     #[test]
     fn max_message_bytes_is_capped_at_the_replication_limit() {
         let topic = TopicId(Uuid([7; 16]));
-        let (scope, key) = (ConfigScope::Topic(topic), "max.message.bytes".to_owned());
+        let (scope, key) = (ConfigScope::Topic(topic), "max.message.bytes");
         let (node, _) = config::load(None, [], &[]);
         for (configured, expected) in [("1000", 1000), ("67108864", MAX_BATCH_BYTES), ("nonsense", 1_048_588)] {
             let mut image = Image::default();
             image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: "films".to_owned() });
-            let (scope, key) = (scope.clone(), key.clone());
-            image.apply(MetadataIndex(1), &MetadataRecord::ConfigSet { scope, key, value: configured.to_owned() });
+            let (scope, key) = (scope.clone(), key.into());
+            image.apply(MetadataIndex(1), &MetadataRecord::ConfigSet { scope, key, value: configured.into() });
             let settings = TopicSettings::resolve(topic, &image, NodeId(1), &node);
             assert_eq!(settings.max_message_bytes, expected, "{configured}");
         }

@@ -16,14 +16,14 @@ use openraft::{EntryPayload, RaftLogReader};
 use tokio::time::timeout;
 
 use super::image::ImageReceiver;
-use super::limits::{MAX_FEED_ENTRIES, MAX_SNAPSHOT_FRAME_RECORDS};
+use super::limits::{MAX_FEED_ENTRIES, SNAPSHOT_FRAME_BYTES};
 use super::raft::handle::Quorum;
 use super::raft::log::RaftLog;
 use super::raft::types::Member;
 use crate::base::executor::Worker;
 use crate::base::ids::MetadataIndex;
 use crate::grpc::controller as proto;
-use crate::metadata::{Image, MetadataRecord, codec, snapshot};
+use crate::metadata::{Image, codec, snapshot};
 use proto::feed_frame::Frame;
 
 /// How long a controller's metadata stream to a broker may be idle before the controller sends a keepalive.
@@ -147,16 +147,10 @@ impl FeedSubscriber {
 
 /// Splits a snapshot of the metadata into messages for the subscriber.
 fn snapshot_frames(image: &Image) -> VecDeque<Frame> {
-    let mut frames = VecDeque::new();
-    let mut records = snapshot::records(image).peekable();
-    while records.peek().is_some() {
-        let chunk: Vec<MetadataRecord> = records.by_ref().take(MAX_SNAPSHOT_FRAME_RECORDS).collect();
-        frames.push_back(Frame::Snapshot(proto::Snapshot {
-            index: image.applied().0,
-            chunk: codec::encode_chunk(&chunk),
-            is_last: records.peek().is_none(),
-            state_hash: image.hash().0,
-        }));
-    }
-    frames
+    let index = image.applied().0;
+    let state_hash = image.hash().0;
+    let chunks = codec::encode_chunks(snapshot::records(image), SNAPSHOT_FRAME_BYTES);
+    // Before the cluster is created, there is nothing to send.
+    let chunks = chunks.filter(|(chunk, _)| !chunk.is_empty());
+    chunks.map(|(chunk, is_last)| Frame::Snapshot(proto::Snapshot { index, chunk, is_last, state_hash })).collect()
 }

@@ -22,8 +22,9 @@ pub const VOTER_REPLACEMENT_WAIT: Duration = Duration::from_secs(5);
 /// Maximum number of metadata log entries that a controller streams to a broker at once.
 pub(super) const MAX_FEED_ENTRIES: u64 = 64;
 
-/// Maximum number of metadata records in one snapshot frame. A record is at most about 50 kB.
-pub(super) const MAX_SNAPSHOT_FRAME_RECORDS: usize = 64;
+/// Once a snapshot frame has this size, no more records are added to it. No record is larger than `MAX_COMMAND_BYTES`,
+/// so every frame fits in a peer message.
+pub(super) const SNAPSHOT_FRAME_BYTES: usize = 64 * 1024;
 
 /// Timeout for a seed node's response during cluster bootstrap.
 pub(crate) const SEED_TIMEOUT: Duration = Duration::from_millis(500);

@@ -140,7 +140,13 @@ fn start_controller(
 ) -> (Controller, ControllerTasks) {
     let initial_voters = vec![(NODE, DIRECTORY)];
     let create_cluster = CreateCluster { cluster: IDENTITY, initial_voters, configs: Vec::new(), security: None };
-    let defaults = Defaults { partitions: 1, replication_factor: 1, is_factor_capped: false, delete_grace_ms: 0 };
+    let defaults = Defaults {
+        partitions: 1,
+        replication_factor: 1,
+        is_factor_capped: false,
+        delete_grace_ms: 0,
+        max_metadata_bytes: usize::MAX,
+    };
     let config = ControllerConfig { node: NODE, create_cluster, defaults, settings: ResolvedConfig::default() };
     let detector = FailureDetectorConfig { session_timeout, ..FailureDetectorConfig::default() };
     Controller::start(world, quorum, log, image, config, detector)
@@ -268,8 +274,11 @@ async fn a_command_that_was_authorized_with_outdated_acls_is_rejected() {
 async fn a_command_whose_records_exceed_the_size_limit_is_rejected() {
     let fixture = TestController::new().await;
     fixture.add_node(1).await;
-    let Command::CreateTopics(mut create) = create_topics(&["large"]) else { panic!() };
-    create.topics[0].configs.push(("retention.ms".to_owned(), format!("{}1", "0".repeat(MAX_COMMAND_BYTES))));
+    let value = format!("{}1", "0".repeat(32_000));
+    let names: Vec<String> = (0..=MAX_COMMAND_BYTES / value.len()).map(|number| format!("large-{number}")).collect();
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let Command::CreateTopics(mut create) = create_topics(&names) else { panic!() };
+    create.topics.iter_mut().for_each(|topic| topic.configs.push(("retention.ms".to_owned(), value.clone())));
     let rejection = fixture.controller.submit(Command::CreateTopics(create), RecordOrigin::default()).await;
     let Err(DecisionError::Rejected { rejection, .. }) = rejection else { panic!("the command was not rejected") };
     assert_eq!(rejection.code, RejectionCode::PolicyViolation);

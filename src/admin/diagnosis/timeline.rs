@@ -74,7 +74,8 @@ impl Watch {
     fn is_changed_by(&self, change: &Change) -> bool {
         match self {
             Self::Setting(wanted_scope, wanted) => change.records.iter().any(|record| {
-                matches!(record, MetadataRecord::ConfigSet { scope, key, .. } if scope == wanted_scope && key == wanted)
+                let MetadataRecord::ConfigSet { scope, key, .. } = record else { return false };
+                scope == wanted_scope && key.as_str() == wanted.as_str()
             }),
             // Creating, deleting or restoring a topic does not count as a change of its settings.
             Self::TopicSettings(id) if change.before.topics().get(*id).is_none() => false,

@@ -4,7 +4,9 @@ use super::change_counts::ChangeCounts;
 use crate::admin::NodeServices;
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::broker::Broker;
+use crate::config::key;
 use crate::controller::liveness::FenceReason;
+use crate::controller::max_metadata_bytes;
 use crate::metadata::Image;
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::Partition;
@@ -13,7 +15,11 @@ use crate::quorum::Controller;
 use crate::telemetry::Exposition;
 
 pub fn write(services: &NodeServices, image: &Image, changes: &ChangeCounts, out: &mut Exposition) {
+    out.gauge("dohle_metadata_bytes", "Approximate size of the cluster's metadata.").value(image.size());
     if let Some(broker) = &services.broker {
+        let default = broker.settings().number(key!("dohle.metadata.max.bytes")).try_into().unwrap_or(usize::MAX);
+        out.gauge("dohle_metadata_max_bytes", "Size beyond which users cannot grow the cluster's metadata.")
+            .value(max_metadata_bytes(image, default));
         write_replicas(image, broker.node(), out);
         write_state(image, broker.node(), out);
         let strays = image.nodes().get(broker.node()).into_iter().flat_map(|node| node.strays.values());

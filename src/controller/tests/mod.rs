@@ -9,4 +9,5 @@ mod random;
 mod rule;
 mod script;
 pub(super) mod security;
+mod sizes;
 mod world;

@@ -50,7 +50,13 @@ impl World {
             now: WallMillis(1_000_000),
             step_ms: 60_000,
             recovery: RecoveryId::default(),
-            defaults: Defaults { partitions: 1, replication_factor: 1, is_factor_capped: false, delete_grace_ms: 0 },
+            defaults: Defaults {
+                partitions: 1,
+                replication_factor: 1,
+                is_factor_capped: false,
+                delete_grace_ms: 0,
+                max_metadata_bytes: usize::MAX,
+            },
             commands: 0,
         }
     }

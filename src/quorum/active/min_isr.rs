@@ -17,8 +17,8 @@ pub(super) fn affected_topics(image: &Image, records: &[MetadataRecord]) -> BTre
     for record in records {
         match record {
             MetadataRecord::TopicCreated { topic, .. } => topics.extend([*topic]),
-            MetadataRecord::ConfigSet { scope, key, .. } | MetadataRecord::ConfigUnset { scope, key }
-                if key == MIN_INSYNC_REPLICAS =>
+            MetadataRecord::ConfigSet { scope, .. } | MetadataRecord::ConfigUnset { scope, .. }
+                if record.config_key() == Some(MIN_INSYNC_REPLICAS) =>
             {
                 match scope {
                     ConfigScope::Topic(topic) => topics.extend([*topic]),

@@ -15,7 +15,7 @@ use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::{Image, MetadataRecord, StateHash, codec, snapshot};
 use crate::quorum::image::{invalid_data, invalid_metadata};
-use crate::quorum::limits::MAX_SNAPSHOT_FRAME_RECORDS;
+use crate::quorum::limits::SNAPSHOT_FRAME_BYTES;
 pub(super) use proto::history_frame::Content;
 
 const PREFIX_BYTES: usize = 8;
@@ -49,14 +49,12 @@ pub(super) fn decode(buffer: &mut BytesMut) -> io::Result<Option<Content>> {
 
 /// Appends the frames of a snapshot without credentials to `out`.
 pub(super) fn encode_snapshot(image: &Image, out: &mut Vec<u8>) {
-    let mut records = snapshot::records(image).peekable();
-    let mut is_last = false;
-    while !is_last {
-        let mut chunk: Vec<MetadataRecord> = records.by_ref().take(MAX_SNAPSHOT_FRAME_RECORDS).collect();
-        chunk.iter_mut().for_each(redact);
-        is_last = records.peek().is_none();
-        let index = image.applied().0;
-        let chunk = codec::encode_chunk(&chunk);
+    let index = image.applied().0;
+    let records = snapshot::records(image).map(|mut record| {
+        redact(&mut record);
+        record
+    });
+    for (chunk, is_last) in codec::encode_chunks(records, SNAPSHOT_FRAME_BYTES) {
         encode(Content::Snapshot(proto::Snapshot { index, chunk, is_last, state_hash: 0 }), out);
     }
 }
@@ -82,7 +80,7 @@ fn redact(record: &mut MetadataRecord) {
             };
             // An unknown key comes from a newer release, in which it may be a password.
             if key.is_none_or(|key| key.kind == ValueType::Password) {
-                "[hidden]".clone_into(value);
+                *value = "[hidden]".into();
             }
         }
         _ => {}

@@ -13,6 +13,7 @@ use crate::base::ids::{ControllerEpoch, MetadataIndex};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::grpc::controller as proto;
+use crate::metadata::bounded::BoundedText;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::record::{FeatureLevel, MetadataHeader, RecordOrigin};
 use crate::metadata::users::{ScramCredential, ScramMechanism};
@@ -125,7 +126,11 @@ impl TestController {
 }
 
 fn set(key: &str, value: &str) -> MetadataRecord {
-    MetadataRecord::ConfigSet { scope: ConfigScope::Cluster, key: key.to_owned(), value: value.to_owned() }
+    MetadataRecord::ConfigSet {
+        scope: ConfigScope::Cluster,
+        key: BoundedText::new(key).unwrap(),
+        value: BoundedText::new(value).unwrap(),
+    }
 }
 
 fn range(first: u64, last: u64) -> Vec<u64> {

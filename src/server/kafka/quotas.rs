@@ -51,6 +51,9 @@ const THROTTLE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// delay is carried over to the next request.
 const MIN_THROTTLE: Duration = Duration::from_millis(1);
 
+/// The client id under which the admin port's requests are charged. A caller cannot escape a quota by changing it.
+const ADMIN_CLIENT_ID: &str = "dohle-admin";
+
 /// The client quotas of one broker. Clones share their state.
 #[derive(Clone)]
 pub struct ClientQuotas(Arc<Shared>);
@@ -126,6 +129,37 @@ impl ClientQuotas {
         let limit = Limit::new(kind, quota.value, windows);
         let bucket = lock(&self.0.buckets).get(&quota, limit, self.0.started_at.elapsed());
         Some(Account { kind, bucket, limit })
+    }
+
+    /// Charges the partitions that a request on the admin port creates or deletes to the `controller_mutation_rate`
+    /// quota. If the quota is used up, charges nothing and returns how long the user must wait.
+    pub(crate) fn admit_admin_mutations(&self, user: &str, partitions: usize) -> Result<AdminMutations, Duration> {
+        let quotas = Arc::clone(&self.0.quotas.borrow());
+        let account = self.account(&quotas, ControllerMutationRate, user, ADMIN_CLIENT_ID);
+        let cost = self.charge_mutations(account.as_ref(), partitions, true).inspect_err(|debt| {
+            self.record_throttle(ControllerMutationRate, &Principal::user(user), ADMIN_CLIENT_ID, *debt);
+        })?;
+        Ok(AdminMutations { quotas: self.clone(), account, cost })
+    }
+
+    /// Charges partitions to an account's `controller_mutation_rate`, for all ports, and returns the amount charged. If
+    /// `is_strict` is set and the account is in debt, charges nothing and fails with the time until the debt is paid.
+    fn charge_mutations(&self, account: Option<&Account>, partitions: usize, is_strict: bool) -> Result<f64, Duration> {
+        let debt = self.charge(account, 0.0);
+        if is_strict && partitions > 0 && !debt.is_zero() {
+            return Err(debt);
+        }
+        let cost = partitions.min(MAX_PARTITIONS_PER_REQUEST) as f64;
+        self.charge(account, cost);
+        Ok(cost)
+    }
+
+    /// Charges `amount` to an account, and returns how long the client must wait to be within the quota again. Returns
+    /// zero if that is less than a millisecond, or if the client has no such quota.
+    fn charge(&self, account: Option<&Account>, amount: f64) -> Duration {
+        let Some(account) = account else { return Duration::ZERO };
+        let debt = account.bucket.charge(account.limit, amount, self.0.started_at.elapsed());
+        if debt < MIN_THROTTLE { Duration::ZERO } else { debt }
     }
 
     fn record_throttle(&self, kind: QuotaKind, principal: &Principal, client_id: &str, time: Duration) {
@@ -236,15 +270,14 @@ impl Throttle {
         self.with_meter(|meter| {
             for item in items {
                 let Ok(admitted) = item else { continue };
-                let cost = partitions(admitted).min(MAX_PARTITIONS_PER_REQUEST) as f64;
-                if is_strict && cost > 0.0 && !meter.charge(ControllerMutationRate, 0.0).is_zero() {
+                let account = meter.account(ControllerMutationRate);
+                if let Ok(cost) = self.quotas.charge_mutations(account, partitions(admitted), is_strict) {
+                    mutations.charged.push(cost);
+                } else {
                     let code = ErrorCode::ThrottlingQuotaExceeded;
                     *item = Err(ApiError::new(code, code.message()));
                     // A client that only asked for metadata must be able to go on producing to its other topics.
                     mutations.must_mute = header.api != ApiKey::Metadata;
-                } else {
-                    meter.charge(ControllerMutationRate, cost);
-                    mutations.charged.push(cost);
                 }
             }
         });
@@ -289,6 +322,20 @@ impl Throttle {
 pub(crate) struct Mutations {
     charged: Vec<f64>,
     must_mute: bool,
+}
+
+/// What one request on the admin port has charged to the `controller_mutation_rate` quota.
+pub(crate) struct AdminMutations {
+    quotas: ClientQuotas,
+    account: Option<Account>,
+    cost: f64,
+}
+
+impl AdminMutations {
+    /// Takes the charge back, because the controller rejected the request.
+    pub(crate) fn refund(self) {
+        self.quotas.charge(self.account.as_ref(), -self.cost);
+    }
 }
 
 /// Returns whether a request creates or deletes partitions in a version that predates THROTTLING_QUOTA_EXCEEDED.
@@ -414,12 +461,9 @@ impl Meter {
         self.accounts.iter().find(|account| account.kind == kind)
     }
 
-    /// Charges `amount` to a quota, and returns how long the client must wait to be within the quota again. Returns
-    /// zero if that is less than a millisecond.
+    /// Charges `amount` to a quota; see [`ClientQuotas::charge`].
     fn charge(&self, kind: QuotaKind, amount: f64) -> Duration {
-        let Some(account) = self.account(kind) else { return Duration::ZERO };
-        let debt = account.bucket.charge(account.limit, amount, self.quotas.0.started_at.elapsed());
-        if debt < MIN_THROTTLE { Duration::ZERO } else { debt }
+        self.quotas.charge(self.account(kind), amount)
     }
 
     /// Stops taking requests from the connection for at least the duration `debt`. Returns `false` if `debt` is zero.

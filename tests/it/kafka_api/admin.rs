@@ -242,7 +242,7 @@ pub fn value<'a>(described: &'a DescribeConfigsResult, key: &str) -> (Option<&'a
 
 pub const SET: i8 = 0;
 pub const DELETE: i8 = 1;
-const APPEND: i8 = 2;
+pub const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
 const TOPIC_SOURCE: i8 = 1;
 const CLUSTER_SOURCE: i8 = 3;

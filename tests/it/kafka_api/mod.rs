@@ -31,6 +31,6 @@ mod stale_metadata;
 mod startup;
 pub mod wire;
 
-pub use admin::{create, topic, topic_on};
+pub use admin::{APPEND, SET, TOPIC, alter, change, create, describe, topic, topic_on, value};
 pub use share_groups::start_offset_and_lag;
 pub use wire::WireClient;

@@ -14,3 +14,4 @@ mod rotation;
 mod sasl;
 mod secrets;
 mod tls;
+mod validate;

@@ -47,10 +47,8 @@ async fn create(
     }
     let items = topics.iter().map(|topic| Ok(to_increase(topic))).collect();
     let (mut items, authorized) = context.authorize(items, |topic: &NewPartitions| Resource::Topic(&topic.name));
-    let mutations = context.admit_mutations(&mut items, |topics, new| {
-        let topic = topics.named(&new.name).filter(|_| !validate_only);
-        topic.map_or(0, |topic| usize::try_from(new.count).unwrap_or(0).saturating_sub(topic.partition_count()))
-    });
+    let mutations =
+        context.admit_mutations(&mut items, |topics, new| if validate_only { 0 } else { new.count_mutations(topics) });
     let topics = items.iter().flatten().cloned().collect();
     let command = Command::CreatePartitions(CreatePartitions { topics }).dry_run_if(validate_only);
     let decided = match context.submit(&command, authorized, client_timeout(timeout_ms)).await {

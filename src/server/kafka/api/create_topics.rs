@@ -72,13 +72,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsReq
 
 /// Returns the number of partitions that creating `topic` is expected to add.
 pub(super) fn partitions_to_create(context: &RequestContext, topics: &Topics, topic: &NewTopic) -> usize {
-    let count = match topic.partitions {
-        _ if topics.named(&topic.name).is_some() => return 0,
-        _ if !topic.assignments.is_empty() => return topic.assignments.len(),
-        -1 => context.listener_context().settings().number(key!("num.partitions")),
-        count => count.into(),
-    };
-    usize::try_from(count).unwrap_or(0)
+    topic.count_mutations(topics, context.listener_context().settings().number(key!("num.partitions")))
 }
 
 /// Rejects a name that is repeated or reserved. Kafka does this before it checks permissions.

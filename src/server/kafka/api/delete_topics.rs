@@ -39,10 +39,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, mut request: DeleteTopic
         false => parse_topic(topic),
     };
     let (mut items, authorized) = authorize(&context, request.topics.iter().map(validate).collect()).await;
-    let mutations = context.admit_mutations(&mut items, |topics, topic| match topic {
-        TopicNameOrId::Name(name) => topics.named(name).map_or(0, |topic| topic.partition_count()),
-        TopicNameOrId::Id(id) => topics.get(*id).map_or(0, |topic| topic.partition_count()),
-    });
+    let mutations = context.admit_mutations(&mut items, |topics, topic| topic.count_mutations(topics));
     let topics = items.iter().flatten().cloned().collect();
     let decided = delete(&context, topics, authorized, request.timeout_ms).await;
     context.client.throttle.settle_mutations(mutations, decided.as_ref(), |topic| topic.outcome.is_err());

@@ -1,0 +1,183 @@
+//! Limits the size of a user's command. A broker checks it before it sends the command, whichever port it came from.
+//!
+//! A command that passes fits in a message to the controller, and has no string that Kafka's protocol could not carry.
+//! The handlers of the commands have lower limits for most names, which fail only the item that exceeds them.
+
+use super::configs::value_too_long;
+use super::{
+    AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, Rejection, RejectionCode,
+    TopicNameOrId,
+};
+use crate::metadata::limits::MAX_STRING_BYTES;
+
+/// Maximum size of a user's command. A peer message may have 32 MiB, and the reply can repeat each name twice.
+const MAX_USER_COMMAND_BYTES: usize = 12 * 1024 * 1024;
+
+/// What one number, id or string adds to the size of a command, besides the text of the string.
+const FIELD_BYTES: usize = 8;
+
+impl Command {
+    /// Rejects a user's command that is too large, or that has a string which is too long.
+    pub(crate) fn check_size(&self) -> Result<(), Rejection> {
+        let mut size = CommandSize::default();
+        size.add_command(self);
+        if size.longest_value > MAX_STRING_BYTES {
+            return Err(value_too_long());
+        }
+        if size.longest_name > MAX_STRING_BYTES {
+            let message = format!("A name has {} bytes, but the limit is {MAX_STRING_BYTES}.", size.longest_name);
+            return Err(RejectionCode::InvalidRequest.because(message));
+        }
+        if size.total > MAX_USER_COMMAND_BYTES {
+            return Err(RejectionCode::PolicyViolation.because(format!(
+                "The request has about {} bytes, but the limit is {MAX_USER_COMMAND_BYTES}. Send fewer changes at a \
+                 time.",
+                size.total
+            )));
+        }
+        Ok(())
+    }
+}
+
+#[derive(Default)]
+struct CommandSize {
+    total: usize,
+    longest_name: usize,
+    /// The length of the longest value of a setting.
+    longest_value: usize,
+}
+
+impl CommandSize {
+    fn add_command(&mut self, command: &Command) {
+        // There is no wildcard arm, so that every new command must declare what a user can put in it.
+        match command {
+            Command::DryRun(command) => self.add_command(command),
+            Command::CreateTopics(request) => self.add_new_topics(request),
+            Command::CreatePartitions(request) => self.add_new_partitions(request),
+            Command::AlterConfigs(request) => self.add_alterations(request),
+            Command::AdoptStrays(request) => {
+                self.add_name(request.name.as_deref().unwrap_or_default());
+                self.add_configs(&request.configs);
+            }
+            Command::DeleteTopics(request) => {
+                for topic in &request.topics {
+                    match topic {
+                        TopicNameOrId::Name(name) => self.add_name(name),
+                        TopicNameOrId::Id(_) => self.add_fields(2),
+                    }
+                }
+            }
+            Command::PurgeTopics { topics } => self.add_fields(2 * topics.len()),
+            Command::ElectLeaders(request) => {
+                request.partitions.iter().flatten().for_each(|(topic, _)| self.add_name(topic));
+            }
+            Command::AlterReassignments(request) => {
+                for partition in &request.partitions {
+                    self.add_name(&partition.topic);
+                    self.add_fields(partition.replicas.as_ref().map_or(0, Vec::len));
+                }
+            }
+            Command::UpdateFeatures(request) => request.updates.iter().for_each(|it| self.add_name(&it.feature)),
+            Command::CreateAcls(request) => {
+                let names = request.acls.iter().flat_map(|acl| [&acl.name, &acl.principal, &acl.host]);
+                names.for_each(|name| self.add_name(name));
+            }
+            Command::DeleteAcls(request) => {
+                let names = request.filters.iter().flat_map(|filter| [&filter.name, &filter.principal, &filter.host]);
+                names.for_each(|name| self.add_name(name.as_deref().unwrap_or_default()));
+            }
+            Command::AlterUsers(request) => {
+                for user in &request.users {
+                    self.add_name(&user.name);
+                    self.add_fields(user.credentials.len());
+                    for credential in user.credentials.iter().filter_map(|(_, credential)| credential.as_ref()) {
+                        self.total += credential.salt.len() + credential.stored_key.len() + credential.server_key.len();
+                    }
+                }
+            }
+            Command::AlterQuotas(request) => {
+                for alteration in &request.entities {
+                    alteration.entity.parts().for_each(|(_, name)| self.add_name(name.name().unwrap_or_default()));
+                    self.add_fields(2 * alteration.values.len());
+                }
+            }
+            // These commands have a fixed size, or a node chooses their contents.
+            Command::Drain { .. }
+            | Command::Remove { .. }
+            | Command::PurgeStrays { .. }
+            | Command::RestoreTopic { .. }
+            | Command::PurgeExpiredTopics
+            | Command::SetSecurityStage(_)
+            | Command::CreateCluster(_)
+            | Command::Activate { .. }
+            | Command::AllocateNodeId { .. }
+            | Command::ReserveNodeId { .. }
+            | Command::Register(_)
+            | Command::Unfence(_)
+            | Command::Fence(_)
+            | Command::ShutDown { .. }
+            | Command::ReportHealth(_)
+            | Command::ReportLogDirs(_)
+            | Command::ReportDiskSize { .. }
+            | Command::ReportSchemaRegistry { .. }
+            | Command::ReportLogs { .. }
+            | Command::ReportStrays { .. }
+            | Command::AlterPartitions(_)
+            | Command::AllocateProducerIds { .. } => {}
+        }
+    }
+
+    fn add_new_topics(&mut self, request: &CreateTopics) {
+        for topic in &request.topics {
+            self.add_name(&topic.name);
+            self.add_configs(&topic.configs);
+            topic.assignments.iter().for_each(|(_, replicas)| self.add_fields(1 + replicas.len()));
+        }
+    }
+
+    fn add_new_partitions(&mut self, request: &CreatePartitions) {
+        for topic in &request.topics {
+            self.add_name(&topic.name);
+            topic.assignments.iter().flatten().for_each(|replicas| self.add_fields(1 + replicas.len()));
+        }
+    }
+
+    fn add_alterations(&mut self, request: &AlterConfigs) {
+        for resource in &request.resources {
+            match &resource.target {
+                ConfigTarget::Topic(name) | ConfigTarget::Group(name) => self.add_name(name),
+                ConfigTarget::Cluster | ConfigTarget::Node(_) => self.add_fields(1),
+            }
+            for (key, operation) in &resource.operations {
+                self.add_name(key);
+                match operation {
+                    ConfigOperation::Set(value) | ConfigOperation::Append(value) | ConfigOperation::Subtract(value) => {
+                        self.add_value(value);
+                    }
+                    ConfigOperation::Delete => {}
+                }
+            }
+        }
+    }
+
+    fn add_configs(&mut self, configs: &[(String, String)]) {
+        for (key, value) in configs {
+            self.add_name(key);
+            self.add_value(value);
+        }
+    }
+
+    fn add_name(&mut self, name: &str) {
+        self.longest_name = self.longest_name.max(name.len());
+        self.total += FIELD_BYTES + name.len();
+    }
+
+    fn add_value(&mut self, value: &str) {
+        self.longest_value = self.longest_value.max(value.len());
+        self.total += FIELD_BYTES + value.len();
+    }
+
+    fn add_fields(&mut self, count: usize) {
+        self.total += count * FIELD_BYTES;
+    }
+}

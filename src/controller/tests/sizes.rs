@@ -1,0 +1,106 @@
+//! Tests of the limits on the size of a command and on the size of all metadata.
+
+use super::security::{acl, credential};
+use super::world::{World, registration};
+use crate::base::ids::{NodeId, TopicId};
+use crate::controller::*;
+use crate::metadata::acls::AclFilter;
+use crate::metadata::limits::MAX_STRING_BYTES;
+use crate::metadata::users::{ScramCredential, ScramMechanism};
+
+fn create_topic(name: &str) -> Command {
+    let topic = NewTopic { name: name.to_owned(), partitions: 3, replication_factor: 2, ..NewTopic::default() };
+    Command::CreateTopics(CreateTopics { topics: vec![topic] })
+}
+
+fn set_config(target: ConfigTarget, key: &str, value: &str) -> Command {
+    Command::AlterConfigs(AlterConfigs::new(target, vec![(key.to_owned(), ConfigOperation::Set(value.to_owned()))]))
+}
+
+fn set_password(user: &str, password: &str) -> Command {
+    let mechanism = ScramMechanism::VALUES[0];
+    let salt = password.as_bytes().to_vec();
+    let credentials = vec![(mechanism, Some(ScramCredential { salt, ..credential(mechanism, password, 4096) }))];
+    Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: user.to_owned(), credentials }] })
+}
+
+fn create_acl(effect: &str) -> Command {
+    Command::CreateAcls(CreateAcls { acls: vec![acl(&format!("{effect},User:ada,*,READ,TOPIC,LITERAL,orders"))] })
+}
+
+fn orders() -> ConfigTarget {
+    ConfigTarget::Topic("orders".to_owned())
+}
+
+fn delete_orders(world: &mut World) -> TopicId {
+    let id = world.image.topics().named("orders").unwrap().id;
+    world.run_ok(Command::DeleteTopics(DeleteTopics { topics: vec![TopicNameOrId::Id(id)] }));
+    id
+}
+
+#[test]
+fn a_command_with_a_long_string_or_too_many_bytes_is_rejected() {
+    let code = |command: Command| command.check_size().err().map(|rejection| rejection.code);
+    let longest = "1".repeat(MAX_STRING_BYTES);
+    let too_long = "1".repeat(MAX_STRING_BYTES + 1);
+    assert_eq!(code(set_config(orders(), "retention.ms", &longest)), None);
+    assert_eq!(code(set_config(orders(), "retention.ms", &too_long)), Some(RejectionCode::InvalidConfig));
+    assert_eq!(code(create_topic(&too_long).dry_run_if(true)), Some(RejectionCode::InvalidRequest));
+    let topics = vec![TopicNameOrId::Name(longest); 400];
+    assert_eq!(code(Command::DeleteTopics(DeleteTopics { topics })), Some(RejectionCode::PolicyViolation));
+}
+
+#[test]
+fn the_size_returns_to_zero_when_everything_is_removed() {
+    let mut world = World::with_nodes(2);
+    world.defaults.delete_grace_ms = 3_600_000;
+    world.run_ok(create_topic("orders"));
+    world.run_ok(set_config(orders(), "retention.ms", "1000"));
+    world.run_ok(set_config(orders(), "retention.ms", "5"));
+    let size = world.image.size();
+    let topic = delete_orders(&mut world);
+    assert_eq!(world.image.size(), size, "a topic that can be restored still counts");
+    world.run_ok(Command::PurgeTopics { topics: vec![topic] });
+    world.run_ok(create_acl("ALLOW"));
+    world.run_ok(Command::DeleteAcls(DeleteAcls { filters: vec![AclFilter::default()] }));
+    assert_eq!(world.image.size(), 0);
+}
+
+#[test]
+fn full_metadata_refuses_growth_but_not_failovers_revocations_or_deletions() {
+    let mut world = World::with_nodes(2);
+    world.defaults.delete_grace_ms = 3_600_000;
+    world.run_ok(create_topic("orders"));
+    world.run_ok(set_password("ada", "a"));
+    world.defaults.max_metadata_bytes = 1;
+
+    let growing = [
+        create_topic("more"),
+        create_topic("more").dry_run_if(true),
+        set_config(orders(), "retention.ms", "1000"),
+        set_config(orders(), "durability", &format!("fsync{}", " ".repeat(100))),
+        set_password("bob", "b"),
+        create_acl("ALLOW"),
+    ];
+    for command in growing {
+        let (records, reply) = world.run(&command);
+        assert_eq!(reply.unwrap_err().code, RejectionCode::PolicyViolation, "{command:?}");
+        assert!(records.is_empty());
+    }
+
+    let essential = [
+        create_topic("__consumer_offsets"),
+        create_acl("DENY"),
+        set_password("ada", "a longer password"),
+        set_config(orders(), "unclean.leader.election.enable", "true"),
+        Command::Drain { node: NodeId(2), draining: true },
+    ];
+    for command in essential {
+        let (records, reply) = world.run(&command);
+        assert!(reply.is_ok() && !records.is_empty(), "{command:?}: {reply:?}");
+    }
+    world.join(registration(3), None);
+    world.fence(1);
+    let topic = delete_orders(&mut world);
+    world.run_ok(Command::RestoreTopic { topic });
+}

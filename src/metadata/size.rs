@@ -1,0 +1,53 @@
+//! Estimates how much memory each entry of the metadata takes. `apply.rs` keeps their sum in the image.
+//!
+//! An estimate depends only on the entry, so all nodes get the same sum, whether they replay the log or load a
+//! snapshot. It ignores a partition's state and replicas, so an election or a reassignment never changes the sum. Nodes
+//! and the ids of purged topics are not counted: users cannot add the former, and the latter have a fixed limit.
+
+use super::acls::Acl;
+use super::configs::ConfigScope;
+use super::deleted::RestorableTopic;
+use super::quotas::QuotaEntity;
+use super::topics::Topic;
+use super::users::ScramCredential;
+
+/// The cost of a topic without its name and partitions. It appears in several indexes.
+const TOPIC_BYTES: usize = 512;
+
+/// The cost of a partition, or of a setting, ACL, credential or quota without its text.
+const ENTRY_BYTES: usize = 128;
+
+/// Returns the size of a topic with its partitions, but without its settings.
+pub(super) fn topic(topic: &Topic) -> usize {
+    TOPIC_BYTES + topic.name.len() + partitions(topic.partition_count())
+}
+
+pub(super) fn partitions(count: usize) -> usize {
+    count * ENTRY_BYTES
+}
+
+/// A deleted topic has the size that it had before, so neither its deletion nor its restoration grows the metadata.
+pub(super) fn restorable(deleted: &RestorableTopic) -> usize {
+    let scope = ConfigScope::Topic(deleted.topic.id);
+    let configs: usize = deleted.configs.iter().map(|(key, value)| config(&scope, key, value)).sum();
+    topic(&deleted.topic) + configs
+}
+
+pub(super) fn config(scope: &ConfigScope, key: &str, value: &str) -> usize {
+    // A snapshot repeats the name of a group for each of its settings.
+    let group = if let ConfigScope::Group(name) = scope { name.len() } else { 0 };
+    ENTRY_BYTES + group + key.len() + value.len()
+}
+
+pub(super) fn acl(acl: &Acl) -> usize {
+    ENTRY_BYTES + acl.name.len() + acl.principal.len() + acl.host.len()
+}
+
+pub(super) fn credential(user: &str, credential: &ScramCredential) -> usize {
+    ENTRY_BYTES + user.len() + credential.salt.len() + credential.stored_key.len() + credential.server_key.len()
+}
+
+pub(super) fn quota(entity: &QuotaEntity) -> usize {
+    let names = entity.parts().filter_map(|(_, name)| name.name());
+    ENTRY_BYTES + names.map(str::len).sum::<usize>()
+}
