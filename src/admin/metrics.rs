@@ -355,7 +355,7 @@ fn write_handshakes(port: &PortMetrics, out: &mut Exposition) {
 }
 
 /// The name and help text of the metric for each login event. The names are Kafka's.
-const LOGIN_METRICS: [(LoginEvent, &str, &str); 5] = [
+const LOGIN_METRICS: [(LoginEvent, &str, &str); 6] = [
     (
         LoginEvent::Succeeded,
         "kafka_server_socket_server_metrics_successful_authentication_total",
@@ -376,6 +376,11 @@ const LOGIN_METRICS: [(LoginEvent, &str, &str); 5] = [
         LoginEvent::Expired,
         "kafka_server_socket_server_metrics_expired_connections_killed_count",
         "Connections closed because their SASL session had expired.",
+    ),
+    (
+        LoginEvent::Revoked,
+        "dohle_revoked_sessions_total",
+        "Connections closed because their user was changed or deleted, or because the cluster was secured.",
     ),
 ];
 

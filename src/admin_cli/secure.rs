@@ -77,6 +77,7 @@ pub(super) async fn run(
     } else if !args.status {
         console.confirm("Lock the peer and admin ports? This cannot be undone.", args.yes)?;
     }
+    let had_admin = !args.status && has_unverified_admin(&connect(target, world).await?).await?;
     let status = if args.status {
         let admin = connect(target, world).await?;
         admin.call(admin.cluster_client().describe_security(DescribeSecurityRequest {})).await?
@@ -85,7 +86,7 @@ pub(super) async fn run(
     };
     // Only `--force` can pass through the `audit` stage without stopping there.
     if args.force || (!args.status && status.stage == SecurityStage::Audit.name()) {
-        warn_about_existing_access(&connect(target, world).await?, console).await?;
+        warn_about_existing_access(&connect(target, world).await?, had_admin, console).await?;
     }
     console.print(&render(&status, target.output, format_status));
     Ok(())
@@ -189,11 +190,28 @@ fn timeout_error(status: &SecurityStatus) -> CliError {
     CliError::failed(error).with_hint("run this command again to continue")
 }
 
+/// Returns whether someone has created the user `admin` in the open cluster. The `audit` stage replaces that user with
+/// the built-in one, so this must be asked before.
+async fn has_unverified_admin(admin: &AdminClient) -> Result<bool, CliError> {
+    let users = admin.call_stream(UsersClient::new(admin.channel()).list(ListUsersRequest {})).await?;
+    if !users.iter().any(|user| user.name == ADMIN_USER) {
+        return Ok(false);
+    }
+    let status = admin.call(admin.cluster_client().describe_security(DescribeSecurityRequest {})).await?;
+    Ok(SecurityStage::from_name(&status.stage) < Some(SecurityStage::Audit))
+}
+
 /// Lists the users and ACLs. From the `audit` stage on only administrators can add any, so the lists are complete.
-async fn warn_about_existing_access(admin: &AdminClient, console: &mut Console) -> Result<(), CliError> {
+async fn warn_about_existing_access(
+    admin: &AdminClient,
+    had_admin: bool,
+    console: &mut Console,
+) -> Result<(), CliError> {
     const WARNING: &str = "warning: anyone could create users and ACLs while the cluster was open; check these";
     let users = admin.call_stream(UsersClient::new(admin.channel()).list(ListUsersRequest {})).await?;
-    let users: Vec<_> = users.iter().filter(|user| user.name != ADMIN_USER).map(|user| printable(&user.name)).collect();
+    let others = users.iter().filter(|user| user.name != ADMIN_USER).map(|user| printable(&user.name));
+    let replaced = had_admin.then(|| format!("{ADMIN_USER} (its password was replaced, and its sessions were ended)"));
+    let users: Vec<_> = others.chain(replaced).collect();
     if !users.is_empty() {
         console.eprintln(&format!("\n{WARNING} users:\n{}\n", users.join("\n")));
     }

@@ -118,6 +118,8 @@ pub enum Mutant {
     PrincipalNotForwarded,
     /// Planted bug: a connection is still served after its login has expired.
     ExpiredLoginAccepted,
+    /// Planted bug: a broker keeps serving a connection after the password of its user has changed.
+    RevokedLoginAccepted,
     /// Planted bug: a follower of `_schemas` reports that a schema id is unknown without checking with the leader.
     FollowerDeniesSchemaId,
     /// Planted bug: a share consumer acquires records that another one has locked.
@@ -153,7 +155,7 @@ pub enum Mutant {
 }
 
 impl Mutant {
-    pub const ALL: [Self; 70] = [
+    pub const ALL: [Self; 71] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -208,6 +210,7 @@ impl Mutant {
         Self::FetchSessionOwnerIgnored,
         Self::PrincipalNotForwarded,
         Self::ExpiredLoginAccepted,
+        Self::RevokedLoginAccepted,
         Self::FollowerDeniesSchemaId,
         Self::ShareLocksIgnored,
         Self::ShareLocksNeverExpire,

@@ -29,6 +29,13 @@ pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 /// The topic setting that allows share groups to write dead letters to the topic.
 pub(crate) const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
 
+/// The group setting that names the group's dead-letter topic.
+pub(crate) const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+
+/// The entry in a group's configuration that records who has set `DEAD_LETTER_TOPIC`. The broker that authorizes the
+/// change adds it. It is not a declared key, so clients can neither set nor describe it.
+pub const DEAD_LETTER_WRITER: &str = "dohle.dead.letter.writer";
+
 /// The key for how long a deleted topic can be restored.
 pub(crate) const TOPIC_DELETE_GRACE: &str = "dohle.topic.delete.grace.ms";
 

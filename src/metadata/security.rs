@@ -11,6 +11,9 @@ pub const ADMIN_USER: &str = "admin";
 /// The user name that the metadata log records for commands that were authenticated with a node's `admin.token` file.
 pub(crate) const LOCAL_OPERATOR: &str = "local-operator";
 
+/// The user name of clients that have not authenticated.
+pub(crate) const ANONYMOUS_USER: &str = "ANONYMOUS";
+
 /// A step in turning on TLS, authentication and ACL enforcement for a cluster. The stage only increases. The
 /// discriminants are part of the metadata log format.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]

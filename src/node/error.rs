@@ -144,8 +144,8 @@ pub enum SecurityError {
         "this node belongs to an open cluster, and locking it now would shut out the other nodes and their clients"
     )]
     OpenCluster,
-    #[error("this node has users or ACLs, which anyone could have created while it was open")]
-    UnverifiedAccess,
+    #[error("this node has users or ACLs, which anyone could have created while it was open{listing}")]
+    UnverifiedAccess { listing: String },
     #[error("an authorizer is configured, but anyone on the network could bypass it through {ports}")]
     ExposedPorts { ports: String },
     #[error("failed to lock the cluster: {0}")]
@@ -162,8 +162,8 @@ impl SecurityError {
             }
             Self::InvalidSecret { .. } => "check its permissions, or copy it again from another node",
             Self::OpenCluster => "start the node without --secure and --secret-file, then run `dohle cluster secure`",
-            Self::UnverifiedAccess => {
-                "start the node without --secure and --secret-file, then run `dohle cluster secure`, which lists them"
+            Self::UnverifiedAccess { .. } => {
+                "start the node without --secure and --secret-file, then delete them or run `dohle cluster secure`"
             }
             Self::ExposedPorts { .. } => {
                 "create a secret with `dohle secret create FILE` and start every node with --secret-file FILE, or \

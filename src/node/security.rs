@@ -28,6 +28,7 @@ use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
 use crate::base::executor::{Task, Worker};
+use crate::base::quote::excerpt;
 use crate::broker::{Broker, SubmitError};
 use crate::config::listener::{Address, ListenerConfig, Protocol};
 use crate::config::{NodeConfig, key};
@@ -48,6 +49,9 @@ const CERTIFICATE_RENEWAL_AGE: Duration = Duration::from_hours(30 * 24);
 
 /// How often a node without a broker checks whether its controller has caught up.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The users and ACLs that the error of `--secure` names. An intruder may have created very many.
+const MAX_LISTED_ACCESS: usize = 100;
 
 /// The only writer of a node's security state.
 pub(super) struct SecurityManager {
@@ -273,8 +277,9 @@ impl SecurityManager {
     async fn reconcile(&mut self, controller: Option<&Controller>, broker: Option<&Broker>) -> Result<(), StartError> {
         if self.state.is_secure && self.state.stage == SecurityStage::Open {
             if let Some(controller) = controller.filter(|controller| is_only_node(controller)) {
-                if has_unverified_access(&controller.image()) {
-                    return Err(SecurityError::UnverifiedAccess.into());
+                let image = controller.image();
+                if has_unverified_access(&image) {
+                    return Err(SecurityError::UnverifiedAccess { listing: list_access(&image) }.into());
                 }
                 return match self.submit_stage(SecurityStage::Locked, Some(controller), None).await {
                     Some(SubmitError::Rejected(rejection)) => Err(SecurityError::Rejected(rejection).into()),
@@ -459,6 +464,20 @@ impl SecurityManager {
 /// Returns whether `image` is of an open cluster and has users or ACLs. Anyone could have created them.
 fn has_unverified_access(image: &Image) -> bool {
     image.security_stage() == SecurityStage::Open && !(image.users().is_empty() && image.acls().is_empty())
+}
+
+/// Lists the users and ACLs for the operator to check. The user `admin` is included, because it is not built in yet.
+fn list_access(image: &Image) -> String {
+    let users = image.users().names().map(|name| format!("user {name}"));
+    let acls = image.acls().iter().map(|acl| format!("ACL {acl}"));
+    let mut entries = users.chain(acls);
+    let listed = entries.by_ref().take(MAX_LISTED_ACCESS);
+    let mut lines: Vec<String> = listed.map(|entry| excerpt(&entry).to_string()).collect();
+    let omitted = entries.count();
+    if omitted > 0 {
+        lines.push(format!("and {omitted} more"));
+    }
+    format!(":\n  {}", lines.join("\n  "))
 }
 
 /// Waits until the node has all metadata that was committed before it started, and returns the source of that metadata.

@@ -5,6 +5,8 @@
 
 pub mod authorizer;
 pub mod certificate;
+pub(crate) mod delegation;
+pub mod login;
 pub mod oauth;
 pub mod plain;
 mod principal;

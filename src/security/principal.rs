@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use crate::metadata::security::ANONYMOUS_USER;
+
 const USER_PREFIX: &str = "User:";
 
 /// A client's identity in Kafka's `User:NAME` form, as it appears in ACLs.
@@ -16,7 +18,7 @@ impl Principal {
 
     /// Returns the principal of clients that have not authenticated.
     pub fn anonymous() -> Self {
-        Self::user("ANONYMOUS")
+        Self::user(ANONYMOUS_USER)
     }
 
     /// Returns the user name, without the `User:` prefix.

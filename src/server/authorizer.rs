@@ -24,14 +24,24 @@ use crate::base::sync::Mutex;
 use crate::config::{ResolvedConfig, key};
 use crate::metadata::Image;
 use crate::metadata::acls::{Acl, Acls, CLUSTER_NAME, Effect, Operation, ResourceType};
-use crate::metadata::security::{ADMIN_USER, SecurityStage};
+use crate::metadata::security::{ADMIN_USER, LOCAL_OPERATOR, SecurityStage};
 use crate::security::Principal;
 use crate::security::authorizer::{Decision, Policy};
+use crate::security::delegation::Authority;
 use crate::telemetry::Exposition;
 
 /// A node's authorizer. Clones share the same state.
 #[derive(Clone)]
-pub struct NodeAuthorizer(Arc<AuthorizerState>, Enforcement);
+pub struct NodeAuthorizer(Arc<AuthorizerState>, Enforcement, AdminName);
+
+/// What the name `admin` means to one handle to the authorizer.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum AdminName {
+    /// It is the built-in administrator, who is a super user from security stage `Audit` on.
+    BuiltIn,
+    /// The handle's client has that name, but not the built-in credential.
+    Ordinary,
+}
 
 /// How one handle to the authorizer departs from the node's mode. Relayed connections follow the admin port's rules.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -75,12 +85,39 @@ impl NodeAuthorizer {
         let mut secured = configured.clone();
         secured.super_users.insert(Principal::user(ADMIN_USER).as_str().to_owned());
         let state = AuthorizerState { is_configured, configured, secured, stage, denials: Mutex::default() };
-        Self(Arc::new(state), Enforcement::Normal)
+        Self(Arc::new(state), Enforcement::Normal, AdminName::BuiltIn)
     }
 
     /// Returns a handle that shares this authorizer's state, but has the given `enforcement`.
     pub(crate) fn with_enforcement(&self, enforcement: Enforcement) -> Self {
-        Self(Arc::clone(&self.0), enforcement)
+        Self(Arc::clone(&self.0), enforcement, self.2)
+    }
+
+    /// Returns the handle with which to authorize a client. A client that is only called `admin` never becomes a super
+    /// user through it, not even between a change of the security stage and the end of its session.
+    pub(crate) fn for_client(&self, principal: &Principal, is_built_in_admin: bool) -> Self {
+        let is_namesake = principal.name() == ADMIN_USER && !is_built_in_admin;
+        Self(Arc::clone(&self.0), self.1, if is_namesake { AdminName::Ordinary } else { AdminName::BuiltIn })
+    }
+
+    /// Returns whether the client of a handle from [`Self::for_client`] is the built-in administrator.
+    pub(crate) fn is_built_in_admin(&self, principal: &Principal) -> bool {
+        self.2 == AdminName::BuiltIn && principal.name() == ADMIN_USER
+    }
+
+    /// Returns the source of the permissions that the client of this handle has.
+    pub(crate) fn authority(&self, principal: &Principal) -> Authority {
+        match self.1 {
+            Enforcement::Unrestricted if principal.name() == LOCAL_OPERATOR => Authority::Operator,
+            Enforcement::Unrestricted => Authority::OpenPort,
+            _ if self.is_built_in_admin(principal) => Authority::Operator,
+            _ => Authority::Acls,
+        }
+    }
+
+    /// Returns the policy that the node's settings define, without the built-in administrator.
+    pub(crate) fn configured_policy(&self) -> &Policy {
+        &self.0.configured
     }
 
     /// Returns whether ACLs are evaluated, either to enforce them or only to report violations.
@@ -218,7 +255,8 @@ impl NodeAuthorizer {
     }
 
     pub(crate) fn policy(&self, stage: SecurityStage) -> &Policy {
-        if stage >= SecurityStage::Audit { &self.0.secured } else { &self.0.configured }
+        let has_admin = stage >= SecurityStage::Audit && self.2 == AdminName::BuiltIn;
+        if has_admin { &self.0.secured } else { &self.0.configured }
     }
 
     /// Counts a denial, adds it to the list that `dohle acl missing` shows, and logs it if the rate limit allows.

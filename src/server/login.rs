@@ -21,6 +21,7 @@ use crate::config::ResolvedConfig;
 use crate::config::sasl::{KeySource, SaslConfig, listener_names};
 use crate::metadata::Image;
 use crate::metadata::users::ScramMechanism;
+use crate::security::login::Login;
 use crate::security::oauth::{TokenError, VerifiedToken};
 use crate::security::{Principal, scram};
 
@@ -85,7 +86,13 @@ impl Logins {
     }
 
     /// Checks a password against the user's SCRAM credentials. Either mechanism's credential may match.
-    pub async fn verify_password(&self, image: &Image, from: IpAddr, user: &str, password: &str) -> Option<Principal> {
+    pub(crate) async fn verify_password(
+        &self,
+        image: &Image,
+        from: IpAddr,
+        user: &str,
+        password: &str,
+    ) -> Option<Login> {
         let credentials = [ScramMechanism::Sha256, ScramMechanism::Sha512].map(|mechanism| {
             let credential = image.users().credential(user, mechanism).cloned();
             // The client never sees this salt, so the decoy needs no secret.
@@ -98,11 +105,14 @@ impl Logins {
         let password = password.to_owned();
         let check = move || {
             let _turn = turn;
-            credentials.iter().any(|(mechanism, credential)| scram::verify_password(credential, *mechanism, &password))
+            credentials.iter().find_map(|(mechanism, credential)| {
+                scram::verify_password(credential, *mechanism, &password).then_some(*mechanism)
+            })
         };
 
         let worker = self.0.worker.get_or_init(|| self.0.world.executor.worker("password"));
-        worker.call(check).await.then(|| Principal::user(user))
+        let mechanism = worker.call(check).await?;
+        Login::with_password(image, user, mechanism)
     }
 
     /// Checks an OAuth token for the admin port. Settings that apply to only one Kafka listener are not used.

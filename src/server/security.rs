@@ -16,6 +16,7 @@ use crate::metadata::Image;
 use crate::metadata::security::SecurityStage;
 use crate::peer_transport::{PeerFailure, PeerTls};
 use crate::security::Principal;
+use crate::security::login::{Login, ReservedName};
 use crate::security::secret::ClusterSecret;
 use crate::telemetry::Exposition;
 
@@ -86,6 +87,13 @@ impl NodeSecurity {
     pub(crate) fn is_rolled_back(&self, image: &Image) -> bool {
         let stage = self.applied_stage();
         stage >= SecurityStage::Audit && image.security_stage() < stage
+    }
+
+    /// Turns the name in a token, a certificate or a JAAS configuration into a login. Every port must use this function
+    /// for such names. `known` is the security stage in the node's metadata, which the applied stage can lag behind.
+    pub(crate) fn accept_external(&self, principal: Principal, known: SecurityStage) -> Result<Login, ReservedName> {
+        let stage = self.applied_stage().max(known);
+        Login::external(principal, stage, self.authorizer.configured_policy())
     }
 
     /// Returns whether `principal`, who may alter the cluster, may also change the credentials of `user`. A locked

@@ -588,7 +588,8 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::DenyIgnored
         | Mutant::FetchSessionOwnerIgnored
         | Mutant::PrincipalNotForwarded
-        | Mutant::ExpiredLoginAccepted => Suite::Security,
+        | Mutant::ExpiredLoginAccepted
+        | Mutant::RevokedLoginAccepted => Suite::Security,
         Mutant::RemountUnnoticed
         | Mutant::OldestCopyChosen
         | Mutant::StalledDiskIgnored

@@ -4,9 +4,10 @@ use crate::base::ids::NodeId;
 use crate::config::{GroupKeyName, KeyName, OffsetReset, ResolvedConfig, key};
 use crate::coordinator::share_window::DeliveryLimits;
 use crate::metadata::Image;
-use crate::metadata::configs::ConfigScope;
+use crate::metadata::configs::{ConfigScope, DEAD_LETTER_TOPIC, DEAD_LETTER_WRITER};
 use crate::metadata::features::SHARE_VERSION;
 use crate::partition::Isolation;
+use crate::security::delegation::Delegation;
 
 /// A group's own settings, or else those of the broker.
 #[derive(Clone, Copy)]
@@ -53,6 +54,8 @@ impl ShareConfig {
 /// The settings of a group that has a dead-letter topic.
 pub(super) struct DeadLetterConfig {
     pub topic: String,
+    /// The client that chose the topic.
+    pub writer: Delegation,
     pub copies_records: bool,
     /// The prefix that the topic's name must have.
     pub prefix: String,
@@ -73,6 +76,7 @@ impl DeadLetterConfig {
         let creates: KeyName<bool> = key!("errors.deadletterqueue.auto.create.topics.enable");
         Some(Self {
             topic: dead_letter_topic(group, image)?.to_owned(),
+            writer: Delegation::decode(value(ConfigScope::Group(group.into()), DEAD_LETTER_WRITER)),
             copies_records: value(ConfigScope::Group(group.into()), copies.name()).is_some_and(is_true),
             prefix: dynamic(prefix.name()).unwrap_or_else(|| settings.text(prefix)).to_owned(),
             creates_topic: dynamic(creates.name()).map_or_else(|| settings.boolean(creates), is_true),
@@ -81,7 +85,6 @@ impl DeadLetterConfig {
 }
 
 fn dead_letter_topic<'a>(group: &str, image: &'a Image) -> Option<&'a str> {
-    let key: GroupKeyName<String> = key!("errors.deadletterqueue.topic.name");
-    let name = image.configs().value(&ConfigScope::Group(group.into()), key.name())?.trim();
+    let name = image.configs().value(&ConfigScope::Group(group.into()), DEAD_LETTER_TOPIC)?.trim();
     (!name.is_empty() && image.cluster().level_of(&SHARE_VERSION) >= 2).then_some(name)
 }

@@ -7,6 +7,9 @@
 //! A new leader repeats the steps for every record that is still in the state Archiving, so a dead letter can be
 //! duplicated but not lost. Temporary failures are retried for ever. As in Kafka, a record is archived without a dead
 //! letter if the topic's settings do not allow one. `reminders.rs` starts these steps if the group has no members.
+//!
+//! The broker writes for the client that chose the topic, never with permissions of its own. While that client lacks
+//! a permission or has exceeded its quota, the dead letters wait.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -21,12 +24,14 @@ use super::session::MAX_SHARE_READ_BYTES;
 use super::{ShareGroups, task};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::quote::excerpt;
 use crate::broker::controller_client::link::broker_origin;
 use crate::broker::limits::{
     COORDINATOR_COMMIT_TIMEOUT, INTERNAL_TOPIC_TIMEOUT, SHARE_LOAD_BACKOFF, SHARE_WRITE_TIMEOUT,
 };
 use crate::broker::peers::requests::PeerRequest;
 use crate::broker::{Broker, Confirmation};
+use crate::config::key;
 use crate::controller::{Command, CreateTopics, NewTopic, RejectionCode, Reply};
 use crate::coordinator::share::PartitionKey;
 use crate::coordinator::share_window::{DeadLetter, DeliveryEvent};
@@ -36,11 +41,15 @@ use crate::kafka_wire::messages::produce::{
     TopicProduceResponse,
 };
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::Image;
+use crate::metadata::acls::Operation;
 use crate::metadata::configs::{ConfigScope, DEAD_LETTERS_ENABLED};
+use crate::metadata::quotas::QuotaKind;
 use crate::partition::{Partition, PartitionError, TopicSettings};
 use crate::record::check::{self, BatchRules, MAX_STORED_EXPANDED_BYTES, Validation};
 use crate::record::{Batch, BatchBuilder, Record};
 use crate::replication_rules::leader::Acks;
+use crate::security::delegation::Delegation;
 
 /// The most dead letters in one batch. A group's partitions take turns, so a backlog in one cannot delay the others for
 /// long.
@@ -63,6 +72,22 @@ const EXHAUSTED: &str = "Offset delivery count exceeded the threshold.";
 /// An upper bound for the size of a dead letter without its key, its value and the names of its topic and group.
 const OVERHEAD_BYTES: usize = 340;
 
+/// How often dead letters that wait for a permission or a quota look for a change of either.
+const DEAD_LETTER_PERMISSION_RETRY: Duration = Duration::from_secs(1);
+
+/// The ACLs and quotas of a node, which belong to its Kafka port.
+pub(crate) trait DeadLetterPolicy: Send + Sync {
+    /// Returns whether the node applies the security stage of `image`. If not, its decisions could be too generous.
+    fn is_current(&self, image: &Image) -> bool;
+
+    /// Returns whether `writer` may perform `operation` on the topic, and reports a denial to the operator.
+    fn authorize(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool;
+
+    /// Charges bytes or partitions to a quota of `writer`, and returns how long it must then wait. The group takes the
+    /// place of the client id.
+    fn charge(&self, writer: &Delegation, group: &str, kind: QuotaKind, amount: usize) -> Duration;
+}
+
 enum Failure {
     Temporary(String),
     /// The topic will not accept the dead letters until an operator changes its settings.
@@ -79,6 +104,11 @@ struct Destination {
 }
 
 impl ShareGroups<'_> {
+    /// Supplies the rules for dead letters. If the broker has several Kafka ports, the first one's rules apply.
+    pub(crate) fn set_dead_letter_policy(self, policy: Box<dyn DeadLetterPolicy>) {
+        self.set.dead_letter_policy.get_or_init(|| policy);
+    }
+
     /// Returns a group's dead-letter topic, if it has one, and the reason why that topic cannot be used, if any.
     pub(crate) fn check_dead_letter_topic(self, group: &str) -> Option<(String, Option<String>)> {
         let image = self.broker.image();
@@ -102,12 +132,14 @@ pub(super) async fn forward_all(broker: &Broker, group: &ShareGroup) {
         }
         let mut must_retry = false;
         for key in keys {
+            // Waiting here keeps the partition's turn, and avoids storing its state again for each attempt.
+            while let Some((failure, delay)) = find_obstacle(broker, group) {
+                log_failure(group, &failure, &mut next_log_at);
+                sleep(delay.min(DEAD_LETTER_PERMISSION_RETRY)).await;
+            }
             let Err(failure) = Box::pin(forward(broker, group, key)).await else { continue };
             must_retry |= matches!(failure, Failure::Temporary(_));
-            if next_log_at <= Instant::now() {
-                next_log_at = Instant::now() + SHARE_WARNING_INTERVAL;
-                log_failure(group, &failure);
-            }
+            log_failure(group, &failure, &mut next_log_at);
         }
         if must_retry {
             sleep(SHARE_LOAD_BACKOFF).await;
@@ -115,7 +147,44 @@ pub(super) async fn forward_all(broker: &Broker, group: &ShareGroup) {
     }
 }
 
-fn log_failure(group: &ShareGroup, failure: &Failure) {
+/// Returns why the ACLs or a quota hold back a group's dead letters, if they do, and for how long.
+fn find_obstacle(broker: &Broker, group: &ShareGroup) -> Option<(Failure, Duration)> {
+    let config = DeadLetterConfig::resolve(&group.id, &broker.image(), broker.node(), broker.settings())?;
+    let delay = match authorize(broker, &config, Operation::Write) {
+        Ok(policy) => policy.charge(&config.writer, &group.id, QuotaKind::ProducerByteRate, 0),
+        Err(failure) => return Some((failure, DEAD_LETTER_PERMISSION_RETRY)),
+    };
+    if delay.is_zero() {
+        return None;
+    }
+    let reason = format!("{} has exceeded its producer_byte_rate quota", config.writer.principal);
+    Some((Failure::Temporary(reason), delay))
+}
+
+/// Checks that the client that chose the dead-letter topic may perform `operation` on it. A denial is temporary,
+/// because the dead letters must not be lost while an operator corrects the ACLs.
+fn authorize<'a>(
+    broker: &'a Broker,
+    config: &DeadLetterConfig,
+    operation: Operation,
+) -> Result<&'a dyn DeadLetterPolicy, Failure> {
+    let image = broker.image();
+    let policy = broker.share_groups().set.dead_letter_policy.get().filter(|policy| policy.is_current(&image));
+    let policy =
+        policy.ok_or_else(|| Failure::Temporary("the broker does not apply the current ACLs yet".to_owned()))?;
+    if policy.authorize(&image, &config.writer, operation, &config.topic) {
+        return Ok(&**policy);
+    }
+    let principal = &config.writer.principal;
+    let topic = excerpt(&config.topic);
+    Err(Failure::Temporary(format!("{principal} chose topic {topic}, but lacks the {operation:?} permission on it")))
+}
+
+fn log_failure(group: &ShareGroup, failure: &Failure, next_log_at: &mut Instant) {
+    if Instant::now() < *next_log_at {
+        return;
+    }
+    *next_log_at = Instant::now() + SHARE_WARNING_INTERVAL;
     let group = group.id.escape_debug();
     match failure {
         Failure::Temporary(reason) => {
@@ -166,7 +235,7 @@ async fn send(
     letters: &mut Vec<DeadLetter>,
 ) -> Result<(), Failure> {
     let destination = match find_destination(broker, config, source.index) {
-        Err(Failure::Permanent(_)) => repair_destination(broker, config, source.index).await?,
+        Err(Failure::Permanent(_)) => repair_destination(broker, group, config, source.index).await?,
         found => found?,
     };
     let Destination { topic, index, leader, max_bytes, is_compacted } = destination;
@@ -178,7 +247,13 @@ async fn send(
     let batch = task::read_unless_stalled(broker, &replica, reader.call(move || writer.build(&all, copies))).await;
     let batch = batch.map_err(|error| Failure::Temporary(format!("failed to read the records: {error}")))?;
     letters.truncate(batch.header().count.unsigned_abs() as usize);
-    let records = Some(bytes::Bytes::from(batch.parts().map(|part| &part[..]).concat()).into());
+    let bytes = bytes::Bytes::from(batch.parts().map(|part| &part[..]).concat());
+
+    // Storing the state and reading the records took time, in which the ACLs or the topic may have changed.
+    let policy = authorize(broker, config, Operation::Write)?;
+    policy.charge(&config.writer, group, QuotaKind::ProducerByteRate, bytes.len());
+
+    let records = Some(bytes.into());
     let partition_data = vec![PartitionProduceData { index: index.0, records, ..Default::default() }];
     let topic_data = vec![TopicProduceData { topic_id: topic.0, partition_data, ..Default::default() }];
     let response = broker.peers().send(leader, ProduceRequest { topic_data, ..Default::default() }).await;
@@ -218,6 +293,7 @@ fn find_destination(
 /// Looks for the destination again with current metadata, and creates its topic if that is allowed.
 async fn repair_destination(
     broker: &Broker,
+    group: &str,
     config: &DeadLetterConfig,
     source: PartitionIndex,
 ) -> Result<Destination, Failure> {
@@ -226,10 +302,17 @@ async fn repair_destination(
     }
     let name = &config.topic;
     if config.would_create_topic(&broker.image()) {
+        let policy = authorize(broker, config, Operation::Create)?;
+        let charge = |partitions| policy.charge(&config.writer, group, QuotaKind::ControllerMutationRate, partitions);
+        if !charge(0).is_zero() {
+            let principal = &config.writer.principal;
+            return Err(Failure::Temporary(format!("{principal} has exceeded its controller_mutation_rate quota")));
+        }
         let configs = [(DEAD_LETTERS_ENABLED, "true"), ("message.timestamp.type", "CreateTime")];
         let configs = configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
         let new = NewTopic { name: name.clone(), partitions: -1, replication_factor: -1, configs, assignments: vec![] };
         let command = Command::CreateTopics(CreateTopics { topics: vec![new] });
+        let partitions = command.count_mutations(&broker.image(), broker.settings().number(key!("num.partitions")));
         let describe =
             |error: &dyn std::fmt::Display| format!("failed to create topic {}: {error}", name.escape_debug());
         let reply = broker.submit(&command, &broker_origin("CreateDeadLetterTopic"), INTERNAL_TOPIC_TIMEOUT).await;
@@ -241,6 +324,8 @@ async fn repair_destination(
             Err(it) if it.code == RejectionCode::InvalidTopic => return Err(Failure::Permanent(describe(it))),
             Err(rejection) => return Err(Failure::Temporary(describe(rejection))),
         }
+        charge(partitions);
+
         // The new topic may not be in this broker's metadata yet, so it must not count as missing.
         let to_temporary = |(Failure::Permanent(reason) | Failure::Temporary(reason))| Failure::Temporary(reason);
         return find_destination(broker, config, source).map_err(to_temporary);

@@ -7,6 +7,7 @@ use std::sync::{Arc, MutexGuard, OnceLock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::config::ShareConfig;
+use super::dead_letters::DeadLetterPolicy;
 use crate::base::executor::{Task, Worker};
 use crate::base::ids::{LeaderEpoch, MetadataIndex};
 use crate::base::sync::Mutex;
@@ -32,6 +33,8 @@ pub(in crate::broker) struct ShareGroupSet {
     pub(super) events: Arc<EventCounts>,
     /// The worker that searches logs and builds dead letters. It starts on first use.
     pub(super) worker: OnceLock<Arc<dyn Worker>>,
+    /// The ACLs and quotas for dead letters. None is written until the Kafka port has supplied them.
+    pub(super) dead_letter_policy: OnceLock<Box<dyn DeadLetterPolicy>>,
 }
 
 pub(super) type GroupTable = BTreeMap<Text, (Arc<ShareGroup>, Task)>;
@@ -132,6 +135,7 @@ impl ShareGroupSet {
             next_session: AtomicU64::new(0),
             events: Arc::default(),
             worker: OnceLock::new(),
+            dead_letter_policy: OnceLock::new(),
         }
     }
 

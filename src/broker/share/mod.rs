@@ -29,6 +29,7 @@ use super::Broker;
 use crate::base::executor::Worker;
 use groups::ShareStats;
 
+pub(crate) use dead_letters::DeadLetterPolicy;
 pub(super) use groups::ShareGroupSet;
 pub(super) use reminders::{ReminderQueue, send_reminders};
 pub(crate) use session::{Acquisition, Confirmation, SessionGuard, ShareSession};

@@ -50,6 +50,7 @@ impl Caller {
             user: self.principal.name().to_owned(),
             address: self.address.to_string(),
             access: self.relay_access().into(),
+            is_built_in_admin: self.authorizer.as_ref().is_some_and(|it| it.is_built_in_admin(&self.principal)),
         }
     }
 
@@ -65,12 +66,14 @@ impl Caller {
         if has_logged_in && security.is_rolled_back(image) {
             return Err("the broker's metadata was rolled back, so it may lack ACLs");
         }
+        let principal = Principal::user(&header.user);
+        let authorizer = has_logged_in.then(|| security.authorizer.for_client(&principal, header.is_built_in_admin));
         Ok(Self {
-            principal: Principal::user(&header.user),
+            principal,
             address: header.address.parse().map_err(|_| "the caller's address is invalid")?,
             is_local_operator: access == RelayAccess::Token,
             acl_version: None,
-            authorizer: has_logged_in.then(|| security.authorizer.clone()),
+            authorizer,
         })
     }
 

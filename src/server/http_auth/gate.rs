@@ -33,6 +33,7 @@ use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::security::LOCAL_OPERATOR;
 use crate::security::Principal;
+use crate::security::login::Login;
 use crate::server::security::NodeSecurity;
 use crate::telemetry::Exposition;
 use crate::tls::token::{self, TOKEN_FILE};
@@ -229,7 +230,9 @@ impl AdminGate {
             return Ok(caller(Principal::anonymous(), None));
         }
 
-        let mut caller = caller(self.authenticate(claim).await?, Some(self.security.authorizer.clone()));
+        let login = self.authenticate(claim).await?;
+        let authorizer = self.security.authorizer.for_client(login.principal(), login.is_built_in_admin());
+        let mut caller = caller(login.principal().clone(), Some(authorizer));
         // A connection above the limit counts as unauthenticated, so it is soon closed.
         if !connection.has_authenticated() {
             let permit = match connection.port {
@@ -261,7 +264,7 @@ impl AdminGate {
         Ok(caller)
     }
 
-    async fn authenticate(&self, Claim { connection, credentials }: &Claim) -> Result<Principal, Status> {
+    async fn authenticate(&self, Claim { connection, credentials }: &Claim) -> Result<Login, Status> {
         // HTTP/2 lets one connection send many guesses in parallel. They take turns, and a turn includes the delay
         // after a failure. A connection that has never logged in may queue only a few.
         let busy = |_| Status::unavailable("too many requests on this connection are waiting for a login");
@@ -277,18 +280,19 @@ impl AdminGate {
             }
             Credentials::Missing => return Err(Status::unauthenticated("this admin port requires credentials")),
             Credentials::Unusable(reason) => Err(*reason),
-            Credentials::Certificate(principal) => Ok(principal.clone()),
+            Credentials::Certificate(principal) => self.accept_external(principal.clone()),
             Credentials::Password { user, password } => {
                 let verified = self.verify_password(connection.address, user, password).await?;
                 verified.ok_or("the user name or password is wrong")
             }
             Credentials::Token(token) => {
                 let _running = self.running_token_checks.acquire().await;
-                self.security.logins.verify_token(token).await.ok_or("the token is invalid or has expired")
+                let subject = self.security.logins.verify_token(token).await;
+                subject.ok_or("the token is invalid or has expired").and_then(|name| self.accept_external(name))
             }
         };
 
-        if let Err(reason) = outcome {
+        if let Err(reason) = &outcome {
             self.record_failed_login(connection.address, reason);
             // The delay includes the check, whose duration depends on the iteration count of the user's credentials.
             sleep(self.failure_delay.saturating_sub(started_at.elapsed())).await;
@@ -296,7 +300,13 @@ impl AdminGate {
         outcome.map_err(Status::unauthenticated)
     }
 
-    async fn verify_password(&self, from: SocketAddr, user: &str, password: &str) -> Result<Option<Principal>, Status> {
+    fn accept_external(&self, principal: Principal) -> Result<Login, &'static str> {
+        let stage = self.images().map(|images| images.borrow().security_stage()).unwrap_or_default();
+        let login = self.security.accept_external(principal, stage);
+        login.map_err(|_| "the user name is reserved, and super.users does not list it")
+    }
+
+    async fn verify_password(&self, from: SocketAddr, user: &str, password: &str) -> Result<Option<Login>, Status> {
         if !self.passwords.contains(self.image()?.users(), user, password) {
             let image = self.image()?;
             let mut check = PasswordCheck { gate: self, from, is_finished: false };
@@ -312,7 +322,14 @@ impl AdminGate {
         }
 
         // The user may have been changed during the check.
-        Ok(self.passwords.contains(self.image()?.users(), user, password).then(|| Principal::user(user)))
+        let image = self.image()?;
+        if !self.passwords.contains(image.users(), user, password) {
+            return Ok(None);
+        }
+
+        // The cache compares all of the user's credentials on every request, so any of them can stand for the login.
+        let mechanism = image.users().credentials(user).next().map(|(mechanism, _)| mechanism);
+        Ok(mechanism.and_then(|mechanism| Login::with_password(&image, user, mechanism)))
     }
 
     fn record_failed_login(&self, address: SocketAddr, reason: &str) {

@@ -187,6 +187,7 @@ impl Dispatcher {
 impl RequestHandler for Dispatcher {
     /// Collects a produce request for batching. Any other request runs after the collected produce requests.
     fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        self.client.check_login()?;
         if let Some(session) = &self.client.sasl {
             session.check(&self.client.listener_context, responses)?;
         }
@@ -215,6 +216,13 @@ impl RequestHandler for Dispatcher {
     }
 
     fn flush(&mut self, responses: &mut ResponseQueue, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        // A client that changes its own password must still learn the result. It cannot start another change, because
+        // `handle` and `RequestContext::submit` check the login too.
+        if let Err(reason) = self.client.check_login()
+            && !responses.apis().eq([ApiKey::AlterUserScramCredentials.number()])
+        {
+            return Err(reason);
+        }
         if let Some(session) = &self.client.sasl {
             session.poll_check(&self.client.listener_context, responses, cx)?;
         }

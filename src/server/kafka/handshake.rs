@@ -16,6 +16,7 @@ use crate::base::network::Connection;
 use crate::config::listener::Protocol;
 use crate::metadata::security::SecurityStage;
 use crate::security::Principal;
+use crate::security::login::Login;
 use crate::server::limits::MAX_STARTUP_HOLD;
 use crate::tls::{self, ServerTls};
 
@@ -23,8 +24,8 @@ use crate::tls::{self, ServerTls};
 pub(super) enum Identity {
     /// A client without TLS or SASL, on a `PLAINTEXT` listener.
     Plaintext,
-    /// A client of an `SSL` listener. It is anonymous if it presented no certificate.
-    Tls(Principal),
+    /// A client of an `SSL` listener. It has no login if it presented no certificate.
+    Tls(Option<Login>),
     Sasl(SaslSession),
     /// A caller of an admin port, which has relayed the connection through the peer port.
     Relayed(Principal),
@@ -77,7 +78,10 @@ pub(super) async fn negotiate(
         // connection fails instead of becoming anonymous.
         if protocol == Protocol::Ssl {
             let principal = certificate.map(|certificate| server_tls.principal(&certificate)).transpose();
-            return Ok((stream, Identity::Tls(principal.map_err(tls_failure)?.unwrap_or_else(Principal::anonymous))));
+            let principal = principal.map_err(tls_failure)?;
+            let login = principal.map(|name| context.security.accept_external(name, current_stage(context)));
+            let login = login.transpose().map_err(|reserved| tls_failure(io::Error::other(reserved)))?;
+            return Ok((stream, Identity::Tls(login)));
         }
     }
 

@@ -24,15 +24,17 @@ use tracing::{debug, error, warn};
 use self::relayed::RelayAcceptor;
 use super::client_traffic::ClientTable;
 use super::configs::lookup::ConfigLookup;
+use super::dead_letters::DeadLetterRules;
 use super::dispatch::Dispatcher;
 use super::handshake::{Identity, current_stage, negotiate, wait_for_metadata};
 use super::handshake_counts::HandshakeCounts;
 use super::listener_context::{ListenerContext, MAX_REQUEST_MEMORY_BYTES};
-use super::metrics::{PortMetrics, ReactorTimes, RequestErrors, RequestTimes};
+use super::metrics::{LoginEvent, PortMetrics, ReactorTimes, RequestErrors, RequestTimes};
 use super::peer_requests::PeerRequestHandler;
 use super::plaintext::PlaintextClients;
 use super::quotas::ClientQuotas;
 use super::request::context::Client;
+use super::revocation::{WatchedLogin, announce_changes, wake_on_changes};
 use super::transport::connection::{ConnectionConfig, serve};
 use super::transport::connection_quotas::{
     ConnectionLimits, ConnectionQuotas, ConnectionSlot, ListenerQuota, MAX_PER_IP,
@@ -46,7 +48,7 @@ use crate::broker::Broker;
 use crate::config::listener::Protocol;
 use crate::config::{ResolvedConfig, key};
 use crate::metadata::Image;
-use crate::metadata::security::SecurityStage;
+use crate::metadata::security::{ADMIN_USER, SecurityStage};
 use crate::security::Principal;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
@@ -68,7 +70,7 @@ pub struct KafkaPort {
     schema_registry: SchemaRegistry,
     acceptors: Vec<Task>,
     relay: Arc<RelayAcceptor>,
-    _watchers: [Task; 2],
+    _watchers: [Task; 3],
     open: watch::Sender<()>,
 }
 
@@ -110,6 +112,8 @@ impl KafkaPort {
             schema_rejections: Arc::default(),
             follower_fetches: Arc::default(),
         };
+        let rules = DeadLetterRules { security: security.clone(), quotas: metrics.client_quotas.clone() };
+        broker.share_groups().set_dead_letter_policy(Box::new(rules));
         let shared = ListenerContext::new(broker.clone(), metrics.clone(), security);
         let config = connection_config(settings);
         let handshake_reactor = Arc::new(OnceLock::new());
@@ -131,8 +135,17 @@ impl KafkaPort {
         let peer_handler = create_peer_handler(broker, &relay, &metrics).with_schema_registry(schema_registry.clone());
         let limits_task = watch_limits(broker.clone(), metrics.clone(), names);
         let limits_task = world.executor.spawn_essential("kafka.limits", Box::pin(limits_task));
+        let logins_task = world.executor.spawn_essential("kafka.logins", Box::pin(announce_changes(shared.clone())));
         let stage_task = world.executor.spawn("kafka.stage", Box::pin(close_plaintext_when_required(shared)));
-        Self { metrics, peer_handler, schema_registry, acceptors, relay, _watchers: [limits_task, stage_task], open }
+        Self {
+            metrics,
+            peer_handler,
+            schema_registry,
+            acceptors,
+            relay,
+            _watchers: [limits_task, logins_task, stage_task],
+            open,
+        }
     }
 
     /// Stops accepting connections, and waits briefly so that each open connection can close right after a response.
@@ -305,6 +318,29 @@ async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
     }
 }
 
+fn create_client(mut context: Arc<ListenerContext>, from: SocketAddr, local: SocketAddr, identity: Identity) -> Client {
+    let (login, session) = match identity {
+        Identity::Plaintext | Identity::Tls(None) => return Client::new(context, from, local, Principal::anonymous()),
+        // The admin port checks its caller's login again, and drops the relayed connection with the request.
+        Identity::Relayed(principal) => return Client::new(context, from, local, principal),
+        Identity::Tls(Some(login)) => (login, None),
+        Identity::Sasl(session) => (session.login(), Some(session)),
+    };
+
+    // All other clients can share the listener's authorizer, and so need no copy of its context.
+    let principal = login.principal().clone();
+    if principal.name() == ADMIN_USER {
+        let authorizer = context.security.authorizer.for_client(&principal, login.is_built_in_admin());
+        Arc::make_mut(&mut context).security.authorizer = authorizer;
+    }
+
+    let images = context.raw_broker().images();
+    let mut client = Client::new(context, from, local, principal);
+    client.login = Some(WatchedLogin::new(login, images));
+    client.sasl = session;
+    client
+}
+
 /// Serves one connection, on its reactor, until it ends or the port is closed.
 async fn serve_client(
     (from, stream): Accepted,
@@ -321,13 +357,8 @@ async fn serve_client(
     };
     let memory = context.memory.reservation();
     let is_plaintext = matches!(identity, Identity::Plaintext);
-    let (principal, session) = match identity {
-        Identity::Plaintext => (Principal::anonymous(), None),
-        Identity::Tls(principal) | Identity::Relayed(principal) => (principal, None),
-        Identity::Sasl(session) => (session.principal(), Some(session)),
-    };
-    let mut client = Client::new(Arc::clone(&context), from, local_addr, principal);
-    client.sasl = session;
+    let client = create_client(Arc::clone(&context), from, local_addr, identity);
+    let login_changes = client.login.is_some().then(|| context.login_changes.subscribe());
     let mut dispatcher = Dispatcher::new(Rc::new(client), times, closing.clone());
     if is_plaintext {
         slot.mark_plaintext(); // before the stage is checked, so that no change of the stage is missed
@@ -343,7 +374,13 @@ async fn serve_client(
     };
     tokio::select! {
         biased;
-        reason = connection => reason.log(from),
+        () = wake_on_changes(login_changes) => {}
+        reason = connection => {
+            if matches!(reason, DisconnectReason::LoginRevoked { .. }) {
+                context.metrics.logins.record(LoginEvent::Revoked, &context.listener);
+            }
+            reason.log(from);
+        }
         () = slot.evicted() => {
             let reason = if lacks_tls() { DisconnectReason::TlsRequired } else { DisconnectReason::Evicted };
             reason.log(from);

@@ -4,6 +4,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tokio::sync::watch;
+
 use super::fetch::SessionCache;
 use super::metrics::PortMetrics;
 use super::produce::schema_validation::SchemaIdCache;
@@ -49,6 +51,8 @@ pub struct ListenerContext {
     pub memory: MemoryBudget,
     pub metrics: PortMetrics,
     pub security: NodeSecurity,
+    /// Signals a change of the metadata that may have ended some logins.
+    pub(super) login_changes: watch::Sender<()>,
     pub schema_registry: SchemaRegistry,
     pub(crate) schema_id_cache: SchemaIdCache,
     /// The maximum size of the records in a Fetch response (`fetch.max.bytes`).
@@ -81,6 +85,7 @@ impl ListenerContext {
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),
             security,
+            login_changes: watch::Sender::new(()),
             schema_id_cache: SchemaIdCache::default(),
             max_fetch_bytes: size(key!("fetch.max.bytes")),
             auto_create_topics: settings.boolean(key!("auto.create.topics.enable")),

@@ -88,6 +88,8 @@ pub(crate) enum LoginEvent {
     RenewalFailed,
     /// A connection was closed because its session had expired.
     Expired,
+    /// A connection was closed because its credential had changed, or the cluster had been secured.
+    Revoked,
 }
 
 /// The SASL outcomes of each listener, shared between clones.

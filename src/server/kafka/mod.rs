@@ -18,6 +18,7 @@ mod auth;
 mod client_traffic;
 mod configs;
 mod coordinator;
+mod dead_letters;
 mod handshake;
 mod handshake_counts;
 mod limits;
@@ -27,6 +28,7 @@ mod plaintext;
 mod produce;
 mod quotas;
 mod request;
+mod revocation;
 mod sasl;
 mod transport;
 

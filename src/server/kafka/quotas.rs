@@ -123,6 +123,24 @@ impl ClientQuotas {
         lock(&self.0.throttling).clone()
     }
 
+    /// Charges work that the broker does on a client's behalf, and returns how long the next such work must wait.
+    pub(super) fn charge_delegated(
+        &self,
+        kind: QuotaKind,
+        principal: &Principal,
+        client_id: &str,
+        amount: usize,
+    ) -> Duration {
+        let quotas = Arc::clone(&self.0.quotas.borrow());
+        let account = self.account(&quotas, kind, principal.name(), client_id);
+        let debt = self.charge(account.as_ref(), amount as f64);
+        // A charge of nothing only asks for the debt, which has been counted already.
+        if amount > 0 && !debt.is_zero() {
+            self.record_throttle(kind, principal, client_id, debt);
+        }
+        debt
+    }
+
     fn account(&self, quotas: &Quotas, kind: QuotaKind, user: &str, client_id: &str) -> Option<Account> {
         let quota = quota::select(quotas, kind, user, client_id)?;
         let windows = if kind == ControllerMutationRate { self.0.mutation_windows } else { self.0.windows };

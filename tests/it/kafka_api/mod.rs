@@ -11,7 +11,7 @@
 //! - `disk_failures.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
 
 mod access;
-mod admin;
+pub mod admin;
 mod amplification;
 mod configs;
 mod connection_limits;
@@ -26,7 +26,7 @@ mod metrics;
 mod monitoring;
 mod pipelining;
 mod sessions;
-mod share_groups;
+pub mod share_groups;
 mod stale_metadata;
 mod startup;
 pub mod wire;

@@ -37,10 +37,10 @@ const GROUP_RESOURCE: i8 = 32;
 
 const ACCEPT: i8 = 1;
 const RELEASE: i8 = 2;
-const REJECT: i8 = 3;
+pub const REJECT: i8 = 3;
 
 /// A member's session on one broker.
-struct Worker {
+pub struct Worker {
     wire: WireClient,
     member: String,
     topic_id: Uuid,
@@ -49,7 +49,7 @@ struct Worker {
 
 impl Worker {
     /// Joins the group, and connects to the topic's leader as node `via` knows it.
-    fn join(cluster: &Cluster, via: usize, member: &str) -> Self {
+    pub fn join(cluster: &Cluster, via: usize, member: &str) -> Self {
         let send = || heartbeat(cluster, via, member, 0);
         poll_until("the member joins", send, |response| !response.error_code.is_error());
         Self::connect(cluster, leader(cluster, via), member)
@@ -94,7 +94,7 @@ impl Worker {
         Some(records)
     }
 
-    fn fetch(&mut self, max_records: i32) -> Vec<(i64, i16)> {
+    pub fn fetch(&mut self, max_records: i32) -> Vec<(i64, i16)> {
         poll_until(
             "records are acquired",
             || self.try_fetch(max_records).unwrap_or_default(),
@@ -103,7 +103,7 @@ impl Worker {
     }
 
     /// Acknowledges consecutive records, with one type for each.
-    fn acknowledge(&mut self, first_offset: i64, types: &[i8]) -> ErrorCode {
+    pub fn acknowledge(&mut self, first_offset: i64, types: &[i8]) -> ErrorCode {
         let (last_offset, acknowledge_types) = (first_offset + types.len() as i64 - 1, types.to_vec());
         let batch = AcknowledgementBatch { first_offset, last_offset, acknowledge_types, ..Default::default() };
         let partitions = vec![AcknowledgePartition { acknowledgement_batches: vec![batch], ..Default::default() }];
@@ -154,7 +154,7 @@ pub fn start_offset_and_lag(address: &str, group: &str, topic: &str) -> (i64, i6
 }
 
 /// Starts a cluster with ten records in batches of their own. The group starts at the first one.
-fn start(size: usize, settings: &[&str]) -> Cluster {
+pub fn start(size: usize, settings: &[&str]) -> Cluster {
     let cluster = Cluster::start(size, &[settings, &["share.coordinator.state.topic.num.partitions=3"]].concat());
     let mut wire = WireClient::connect(cluster.kafka(1));
     let earliest = change(GROUP_RESOURCE, GROUP, &[("share.auto.offset.reset", SET, Some("earliest"))]);

@@ -7,6 +7,7 @@ pub mod certificates;
 pub mod commands;
 mod conversion;
 mod peers;
+mod principal;
 mod quotas;
 mod relay;
 mod rollback;

@@ -107,7 +107,7 @@ fn server(data: &Path, arguments: &[&str], mut command: Command) -> Command {
 }
 
 /// Runs a node that should refuse to run, and returns its error.
-fn refusal(data: &Path, arguments: &[&str]) -> String {
+pub(super) fn refusal(data: &Path, arguments: &[&str]) -> String {
     let output = server(data, arguments, with_timeout(DOHLE)).output().unwrap();
     let log = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{log}");

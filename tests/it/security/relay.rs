@@ -18,7 +18,9 @@ fn connect(cluster: &Cluster, cluster_id: &[u8], address: &str) -> Result<TcpStr
     stream.write_all(&[0xd7]).unwrap();
     stream.read_exact(&mut [0]).unwrap();
     let (cluster_id, access) = (cluster_id.to_vec().into(), RelayAccess::Open.into());
-    let header = RelayHeader { cluster_id, user: "ANONYMOUS".into(), address: address.into(), access }.encode_to_vec();
+    let header =
+        RelayHeader { cluster_id, user: "ANONYMOUS".into(), address: address.into(), access, ..Default::default() };
+    let header = header.encode_to_vec();
     stream.write_all(&[&(header.len() as u16).to_be_bytes()[..], &header[..]].concat()).unwrap();
     let mut length = [0; 2];
     stream.read_exact(&mut length).unwrap();

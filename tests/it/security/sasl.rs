@@ -35,12 +35,12 @@ use crate::kafka_api::wire::{WireClient, batch, framed, now, produce_request};
 use crate::process::{DOHLE, Server, TIMEOUT, eventually, http_get, http_text, poll_until};
 
 const PASSWORD: &str = "correct horse";
-const ALL_PASSWORD_MECHANISMS: &str = "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512";
+pub(super) const ALL_PASSWORD_MECHANISMS: &str = "sasl.enabled.mechanisms=PLAIN,SCRAM-SHA-256,SCRAM-SHA-512";
 const SCRAM: [(&str, ScramMechanism); 2] =
     [("SCRAM-SHA-256", ScramMechanism::Sha256), ("SCRAM-SHA-512", ScramMechanism::Sha512)];
 
 /// A node with an open listener and a SASL listener, and with the users `alice` and `bob`.
-struct Node {
+pub(super) struct Node {
     server: Server,
     open: String,
     sasl: String,
@@ -49,7 +49,7 @@ struct Node {
 }
 
 impl Node {
-    fn start(settings: &[&str]) -> Self {
+    pub fn start(settings: &[&str]) -> Self {
         let node = Self::start_in(TempDir::new().unwrap(), settings);
         let upsertions = ["alice", "bob"].into_iter().flat_map(|name| {
             SCRAM.map(|(_, mechanism)| ScramCredentialUpsertion {
@@ -78,7 +78,7 @@ impl Node {
         Self { server, open, sasl, admin, data }
     }
 
-    fn alter_users(&self, request: &AlterUserScramCredentialsRequest) {
+    pub fn alter_users(&self, request: &AlterUserScramCredentialsRequest) {
         assert_eq!(WireClient::connect(&self.open).call_latest(request).results[0].error_code, ErrorCode::None);
     }
 
@@ -89,7 +89,7 @@ impl Node {
         wire
     }
 
-    fn log_in(&self, user: &str) -> WireClient {
+    pub fn log_in(&self, user: &str) -> WireClient {
         let mut wire = self.connect("PLAIN");
         assert_eq!(authenticate(&mut wire, plain(user, PASSWORD)).error_code, ErrorCode::None);
         wire
@@ -99,7 +99,7 @@ impl Node {
         authenticate(&mut self.connect("OAUTHBEARER"), bearer(token))
     }
 
-    fn create_topic(&self) -> Uuid {
+    pub fn create_topic(&self) -> Uuid {
         let topic = CreatableTopic { name: "t".into(), num_partitions: 1, replication_factor: 1, ..Default::default() };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
         WireClient::connect(&self.open).call_latest(&request).topics[0].topic_id
@@ -150,13 +150,13 @@ pub(super) fn start_scram(
     (client, proof)
 }
 
-fn is_served(wire: &mut WireClient) -> bool {
+pub(super) fn is_served(wire: &mut WireClient) -> bool {
     wire.try_call(12, &MetadataRequest::default()).is_some()
 }
 
 /// Asserts that the server closes the connection without sending anything more.
 #[track_caller]
-fn assert_closed(wire: WireClient) {
+pub(super) fn assert_closed(wire: WireClient) {
     match wire.into_stream().read(&mut [0]) {
         Ok(read) => assert_eq!(read, 0, "the server should not respond"),
         Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset),
@@ -164,7 +164,7 @@ fn assert_closed(wire: WireClient) {
 }
 
 /// Builds a Fetch request for the first record of a topic.
-fn fetch(topic_id: Uuid, max_wait: Duration) -> FetchRequest {
+pub(super) fn fetch(topic_id: Uuid, max_wait: Duration) -> FetchRequest {
     let partitions = vec![FetchPartition { partition_max_bytes: 1024, ..Default::default() }];
     let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
     FetchRequest { max_wait_ms: max_wait.as_millis() as i32, min_bytes: 1, topics, ..Default::default() }
@@ -438,8 +438,12 @@ pub(super) fn key_set(id: u8) -> String {
 
 /// Builds a token that expires after `lifetime_ms`, and that is too large for the other mechanisms.
 pub(super) fn token(key_id: u8, lifetime_ms: i64) -> String {
+    token_for("alice", key_id, lifetime_ms)
+}
+
+pub(super) fn token_for(subject: &str, key_id: u8, lifetime_ms: i64) -> String {
     let header = json!({"alg": "EdDSA", "kid": key_id.to_string()});
-    let claims = json!({"sub": "alice", "exp": (now().0 + lifetime_ms) / 1000, "groups": "g".repeat(10_000)});
+    let claims = json!({"sub": subject, "exp": (now().0 + lifetime_ms) / 1000, "groups": "g".repeat(10_000)});
     let signed = [header, claims].map(|part| BASE64_URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
     format!("{signed}.{}", BASE64_URL_SAFE_NO_PAD.encode(signing_key(key_id).sign(signed.as_bytes())))
 }

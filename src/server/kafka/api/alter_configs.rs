@@ -11,6 +11,7 @@
 //! Errors (per resource, which is then left unchanged):
 //! - INVALID_REQUEST for a duplicate resource, a missing value, or an invalid name, operation or broker setting.
 //! - INVALID_CONFIG for an invalid topic or group setting, or an append to a key that is not a list.
+//! - TOPIC_AUTHORIZATION_FAILED if the client may not write to the dead-letter topic that it gives a group.
 //! - UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED.
 //! - REQUEST_TIMED_OUT if no controller is active.
 
@@ -25,6 +26,7 @@ use crate::kafka_wire::messages::incremental_alter_configs::{
     self as incremental, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::configs::{DEAD_LETTER_TOPIC, DEAD_LETTER_WRITER};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::configs::loggers;
 use crate::server::kafka::configs::lookup::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
@@ -141,6 +143,7 @@ async fn submit(
     validate_only: bool,
 ) -> Vec<Result<(), ApiError>> {
     let (parsed, authorized) = context.authorize(parsed, resource);
+    let parsed: Vec<_> = parsed.into_iter().map(|alteration| record_dead_letter_writer(context, alteration?)).collect();
     let resources: Vec<ConfigAlteration> = parsed.iter().flatten().cloned().collect();
     let results = if resources.is_empty() {
         Ok(Vec::new())
@@ -154,6 +157,37 @@ async fn submit(
     };
     let altered = api_error::merge_results(parsed, results);
     altered.map(|altered| altered.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection)))).collect()
+}
+
+/// If a change sets a group's dead-letter topic, checks that the client may write to that topic, and records the client
+/// in the same change. The brokers then write the dead letters with its permissions and its quota.
+fn record_dead_letter_writer(
+    context: &RequestContext,
+    mut alteration: ConfigAlteration,
+) -> Result<ConfigAlteration, ApiError> {
+    if !matches!(alteration.target, ConfigTarget::Group(_)) {
+        return Ok(alteration);
+    }
+    if alteration.operations.iter().any(|(key, _)| key == DEAD_LETTER_WRITER) {
+        return Err(ApiError::new(ErrorCode::InvalidConfig, format!("{DEAD_LETTER_WRITER} cannot be changed")));
+    }
+
+    // The controller rejects a change that repeats the key, or that treats it as a list.
+    let Some((_, operation)) = alteration.operations.iter().find(|(key, _)| key == DEAD_LETTER_TOPIC) else {
+        return Ok(alteration);
+    };
+    let writer = match operation {
+        ConfigOperation::Set(topic) if !topic.trim().is_empty() => {
+            let allowed =
+                context.authorize_one_with(Permission::topic(Operation::Write), Resource::Topic(topic.trim()));
+            let reason = "Setting a dead-letter topic needs the WRITE permission on that topic.";
+            allowed.map_err(|error| ApiError::new(error.code, reason))?;
+            ConfigOperation::Set(context.client.delegation().encode())
+        }
+        _ => ConfigOperation::Delete,
+    };
+    alteration.operations.push((DEAD_LETTER_WRITER.to_owned(), writer));
+    Ok(alteration)
 }
 
 /// Returns the resource that the client must be authorized to configure for this change.

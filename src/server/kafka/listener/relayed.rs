@@ -53,6 +53,7 @@ pub(super) struct RelayAcceptor {
 /// An admin caller whose connection the broker has accepted.
 struct RelayedCaller {
     principal: Principal,
+    is_built_in_admin: bool,
     address: SocketAddr,
     access: RelayAccess,
     slot: ConnectionSlot,
@@ -75,11 +76,13 @@ impl RelayAcceptor {
     /// Runs the handshake of a relayed connection, and starts serving it on a reactor.
     pub async fn accept(&self, mut connection: Connection) -> io::Result<()> {
         let handshake = relay::accept(&mut connection, |header| self.admit(header));
-        let RelayedCaller { principal, address, access, slot } = timeout(LANE_HANDSHAKE_TIMEOUT, handshake).await??;
+        let RelayedCaller { principal, is_built_in_admin, address, access, slot } =
+            timeout(LANE_HANDSHAKE_TIMEOUT, handshake).await??;
         let mut context = self.context.clone();
         let is_unrestricted = matches!(access, RelayAccess::Token | RelayAccess::Open);
         let enforcement = if is_unrestricted { Enforcement::Unrestricted } else { Enforcement::Strict };
-        context.security.authorizer = context.security.authorizer.with_enforcement(enforcement);
+        let authorizer = context.security.authorizer.for_client(&principal, is_built_in_admin);
+        context.security.authorizer = authorizer.with_enforcement(enforcement);
         let mut lock = context.security.watch_admin_lock();
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.reactors.len();
         let times = context.metrics.times.for_reactor(next);
@@ -111,6 +114,7 @@ impl RelayAcceptor {
         let address: SocketAddr = header.address.parse().map_err(|_| "the caller's address is invalid")?;
         let slot = self.quota.try_acquire(address.ip().to_canonical()).and_then(Result::ok);
         let slot = slot.ok_or("the broker has too many connections for admin requests")?;
-        Ok(RelayedCaller { principal: Principal::user(&header.user), address, access, slot })
+        let principal = Principal::user(&header.user);
+        Ok(RelayedCaller { principal, is_built_in_admin: header.is_built_in_admin, address, access, slot })
     }
 }

@@ -19,8 +19,10 @@ use super::context::{AclCheck, RequestContext};
 use crate::base::mutants::Mutant;
 use crate::broker::SubmitError;
 use crate::controller::{Command, RejectionCode, Reply};
+use crate::kafka_wire::ErrorCode;
 use crate::metadata::record::RecordOrigin;
 use crate::server::kafka::auth::Authorized;
+use crate::server::kafka::transport::disconnect::DisconnectReason;
 
 /// How long a node keeps authorizing a request again because the ACLs change before the controller receives it.
 const REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -62,6 +64,11 @@ impl RequestContext {
 
     /// Submits a command to the active controller. If none is active, waits up to `timeout` for one.
     pub(crate) async fn submit(&self, command: &Command, _: Authorized, timeout: Duration) -> Result<Reply, ApiError> {
+        // The request may have waited for the very metadata that ended its login.
+        let revoked =
+            |reason: DisconnectReason| ApiError::new(ErrorCode::ClusterAuthorizationFailed, reason.to_string());
+        self.client.check_login().map_err(revoked)?;
+
         let broker = self.listener_context().raw_broker();
         let acl_version = match self.acl_check.get() {
             AclCheck::Started(version) => version,

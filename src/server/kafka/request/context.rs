@@ -15,11 +15,13 @@ use crate::metadata::security::AclVersion;
 use crate::metadata::topics::Topics;
 use crate::partition::PartitionError;
 use crate::security::Principal;
+use crate::security::delegation::Delegation;
 use crate::server::kafka::auth::{Authorized, ClientAccess, MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::configs::lookup::ConfigLookup;
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
 use crate::server::kafka::quotas::{Mutations, Throttle};
+use crate::server::kafka::revocation::WatchedLogin;
 use crate::server::kafka::sasl::session::SaslSession;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
 
@@ -34,6 +36,8 @@ pub struct Client {
     pub(crate) throttle: Throttle,
     /// The client's SASL session, if it has logged in with SASL.
     pub(crate) sasl: Option<SaslSession>,
+    /// The client's login, if it has logged in with SASL or a certificate.
+    pub(crate) login: Option<WatchedLogin>,
     /// The local address that the client has connected to.
     local_addr: SocketAddr,
     access: Rc<ClientAccess>,
@@ -95,6 +99,7 @@ impl Client {
             coordinator_lookups,
             throttle,
             sasl: None,
+            login: None,
             local_addr,
             access,
             confirmed_producer,
@@ -105,6 +110,20 @@ impl Client {
 
     pub fn principal(&self) -> &Principal {
         self.access.principal()
+    }
+
+    /// Fails if the client has logged in, and that login is no longer valid.
+    pub(crate) fn check_login(&self) -> Result<(), DisconnectReason> {
+        self.login.as_ref().map_or(Ok(()), WatchedLogin::check)
+    }
+
+    /// Returns the record with which the broker can act for this client later.
+    pub(crate) fn delegation(&self) -> Delegation {
+        Delegation {
+            authority: self.listener_context.security.authorizer.authority(self.principal()),
+            address: self.address.ip().to_canonical(),
+            principal: self.principal().clone(),
+        }
     }
 }
 

@@ -18,6 +18,7 @@ use crate::kafka_wire::messages::sasl_authenticate::SaslAuthenticateResponse;
 use crate::kafka_wire::messages::sasl_handshake::SaslHandshakeResponse;
 use crate::metadata::Image;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
+use crate::security::login::{Login, ReservedName};
 use crate::security::oauth::{self, TokenError};
 use crate::security::scram::{self, ScramError, ScramServer};
 use crate::security::{Principal, plain};
@@ -50,6 +51,8 @@ pub(super) enum LoginError {
     #[error("the client changed its principal or mechanism while re-authenticating")]
     IdentityChanged,
     #[error(transparent)]
+    Reserved(#[from] ReservedName),
+    #[error(transparent)]
     Scram(#[from] ScramError),
     #[error(transparent)]
     Token(#[from] TokenError),
@@ -57,8 +60,8 @@ pub(super) enum LoginError {
 
 /// A successful login.
 #[derive(Clone, Debug)]
-pub(super) struct Login {
-    pub principal: Principal,
+pub(super) struct SaslLogin {
+    pub identity: Login,
     pub mechanism: SaslMechanism,
     /// The end of the session, if it has one.
     pub expires_at: Option<Instant>,
@@ -70,7 +73,7 @@ pub(super) struct Exchange {
     logins: Arc<ListenerLogins>,
     from: SocketAddr,
     /// The login that this exchange renews, if the client is re-authenticating.
-    previous: Option<Login>,
+    previous: Option<SaslLogin>,
     /// The mechanism that the handshake has selected, and the longest session that it allows.
     selected: Option<(SaslMechanism, Option<Duration>)>,
     scram: Option<ScramServer>,
@@ -79,16 +82,16 @@ pub(super) struct Exchange {
 /// The outcome of handling one SASL message from the client.
 pub(super) enum Step {
     Continue,
-    Done(Login),
+    Done(SaslLogin),
     Failed,
 }
 
 /// The result of checking one SASL message. It holds the reply to the client. After a successful login, it also holds
 /// the user and, if their credential expires, its remaining lifetime.
-type Evaluation = (Vec<u8>, Option<(Principal, Option<Duration>)>);
+type Evaluation = (Vec<u8>, Option<(Login, Option<Duration>)>);
 
 impl Exchange {
-    pub fn new(context: Arc<ListenerContext>, from: SocketAddr, previous: Option<Login>) -> Self {
+    pub fn new(context: Arc<ListenerContext>, from: SocketAddr, previous: Option<SaslLogin>) -> Self {
         let logins = context.security.logins.for_listener(&context.listener);
         Self { context, logins, from, previous, selected: None, scram: None }
     }
@@ -163,11 +166,13 @@ impl Exchange {
             SaslMechanism::OauthBearer => self.evaluate_token(message).await?,
         };
         let mut response = SaslAuthenticateResponse { auth_bytes: Bytes::from(reply), ..Default::default() };
-        let Some((principal, credential_lifetime)) = identity else { return Ok((response, Step::Continue)) };
+        let Some((identity, credential_lifetime)) = identity else { return Ok((response, Step::Continue)) };
+        let principal = identity.principal();
 
         // The connection keeps the permissions of its first principal. Another user's credentials must therefore not
         // extend the session (KIP-368).
-        if self.previous.as_ref().is_some_and(|before| before.principal != principal || before.mechanism != mechanism) {
+        let differs = |before: &SaslLogin| before.identity.principal() != principal || before.mechanism != mechanism;
+        if self.previous.as_ref().is_some_and(differs) {
             return Err(LoginError::IdentityChanged);
         }
 
@@ -184,7 +189,7 @@ impl Exchange {
         self.context.metrics.logins.record(event, listener);
         debug!(event = "sasl.logged_in", %from, listener, mechanism = self.name(), %principal, "client logged in");
         let expires_at = lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));
-        Ok((response, Step::Done(Login { principal, mechanism, expires_at })))
+        Ok((response, Step::Done(SaslLogin { identity, mechanism, expires_at })))
     }
 
     async fn evaluate_plain(&self, message: &[u8]) -> Result<Evaluation, LoginError> {
@@ -192,39 +197,45 @@ impl Exchange {
 
         // Check the password even if the user does not exist, so that the time taken does not reveal who does.
         let listed = &self.logins.config.plain_users;
-        let (exists, is_correct) = if listed.is_empty() {
+        let (exists, login) = if listed.is_empty() {
             let image = self.context.raw_broker().image();
             let verified = self.context.security.logins.verify_password(&image, self.from.ip(), user, password).await;
-            (image.users().contains(user) && !self.context.security.is_rolled_back(&image), verified.is_some())
+            (image.users().contains(user) && !self.context.security.is_rolled_back(&image), verified)
         } else {
             let expected = listed.get(user);
-            (expected.is_some(), plain::is_same_password(expected.map_or("", String::as_str), password))
+            let is_correct = plain::is_same_password(expected.map_or("", String::as_str), password);
+            let login = is_correct.then(|| self.accept_external(Principal::user(user))).transpose()?;
+            (expected.is_some(), login)
         };
 
         // A correct password is not enough. An unlisted user was compared with the empty password, and anyone may have
         // created the users in metadata that was rolled back.
-        match (exists, is_correct) {
-            (true, true) => Ok((Vec::new(), Some((Principal::user(user), None)))),
-            (true, false) => Err(LoginError::WrongPassword(Principal::user(user))),
+        match (exists, login) {
+            (true, Some(login)) => Ok((Vec::new(), Some((login, None)))),
+            (true, None) => Err(LoginError::WrongPassword(Principal::user(user))),
             (false, _) => Err(LoginError::UnknownUser),
         }
     }
 
     fn evaluate_scram(&mut self, mechanism: ScramMechanism, message: &[u8]) -> Result<Evaluation, LoginError> {
+        let image = self.context.raw_broker().image();
         let Some(server) = self.scram.take() else {
             let mut random = [0; 16];
             self.context.world().entropy.fill(&mut random);
             let (server, reply) =
-                ScramServer::start(mechanism, message, &random, |user| self.lookup(mechanism, user).0)?;
+                ScramServer::start(mechanism, message, &random, |user| self.lookup(&image, mechanism, user).0)?;
             self.scram = Some(server);
             return Ok((reply, None));
         };
 
         // The credential is read again, so that a client cannot keep an exchange open to outlast its own deletion.
-        let (credential, exists) = self.lookup(mechanism, server.user());
+        let (credential, exists) = self.lookup(&image, mechanism, server.user());
         let principal = Principal::user(server.user());
         match server.finish(message, &credential) {
-            Ok(reply) if exists => Ok((reply, Some((principal, None)))),
+            Ok(reply) if exists => {
+                let login = Login::with_password(&image, principal.name(), mechanism).ok_or(LoginError::UnknownUser)?;
+                Ok((reply, Some((login, None))))
+            }
             Err(ScramError::WrongProof) if exists => Err(LoginError::WrongPassword(principal)),
             Ok(_) | Err(ScramError::WrongProof) => Err(LoginError::UnknownUser),
             Err(error) => Err(error.into()),
@@ -233,10 +244,9 @@ impl Exchange {
 
     /// Returns a user's SCRAM credential and `true`. For an unknown user, returns a fake credential and `false`. The
     /// fake is built in both cases, so that timing does not reveal whether the user exists.
-    fn lookup(&self, mechanism: ScramMechanism, user: &str) -> (ScramCredential, bool) {
-        let image = self.context.raw_broker().image();
-        let decoy = scram::decoy_credential(image.users(), mechanism, &self.decoy_secret(&image), user);
-        let is_trusted = !self.context.security.is_rolled_back(&image);
+    fn lookup(&self, image: &Image, mechanism: ScramMechanism, user: &str) -> (ScramCredential, bool) {
+        let decoy = scram::decoy_credential(image.users(), mechanism, &self.decoy_secret(image), user);
+        let is_trusted = !self.context.security.is_rolled_back(image);
         let credential = image.users().credential(user, mechanism).filter(|_| is_trusted);
         credential.map_or((decoy, false), |credential| (credential.clone(), true))
     }
@@ -264,6 +274,11 @@ impl Exchange {
 
         // A token that is valid only thanks to the tolerated clock skew gets a session that has already expired.
         let remaining_ms = token.expires_at.0.saturating_sub(self.context.world().clock.now().0).max(0);
-        Ok((Vec::new(), Some((token.principal, Some(Duration::from_millis(remaining_ms.unsigned_abs()))))))
+        let lifetime = Duration::from_millis(remaining_ms.unsigned_abs());
+        Ok((Vec::new(), Some((self.accept_external(token.principal)?, Some(lifetime)))))
+    }
+
+    fn accept_external(&self, principal: Principal) -> Result<Login, ReservedName> {
+        self.context.security.accept_external(principal, self.context.raw_broker().image().security_stage())
     }
 }

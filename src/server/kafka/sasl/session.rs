@@ -14,12 +14,12 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::exchange::{Exchange, Login, Step};
+use super::exchange::{Exchange, SaslLogin, Step};
 use crate::base::mutants::Mutant;
 use crate::kafka_wire::ApiKey;
 use crate::kafka_wire::messages::sasl_authenticate::SaslAuthenticateResponse;
 use crate::kafka_wire::messages::sasl_handshake::SaslHandshakeResponse;
-use crate::security::Principal;
+use crate::security::login::Login;
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::metrics::LoginEvent;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
@@ -32,7 +32,7 @@ const MIN_REAUTHENTICATION_INTERVAL: Duration = Duration::from_secs(1);
 ///
 /// The connection polls its waiting responses one at a time and in order, so the async methods never overlap.
 pub(crate) struct SaslSession {
-    login: RefCell<Login>,
+    login: RefCell<SaslLogin>,
     /// The re-authentication that is in progress.
     exchange: Cell<Option<Box<Exchange>>>,
     last_renewal_start: Cell<Option<Instant>>,
@@ -43,14 +43,14 @@ pub(crate) struct SaslSession {
 }
 
 impl SaslSession {
-    pub(super) fn new(login: Login) -> Self {
+    pub(super) fn new(login: SaslLogin) -> Self {
         let (exchange, last_renewal_start, has_failed, timer) = Default::default();
         Self { login: RefCell::new(login), exchange, last_renewal_start, has_failed, timer }
     }
 
-    /// Returns the client's principal, which never changes.
-    pub fn principal(&self) -> Principal {
-        self.login.borrow().principal.clone()
+    /// Returns the client's latest login. Its principal never changes.
+    pub fn login(&self) -> Login {
+        self.login.borrow().identity.clone()
     }
 
     pub fn has_failed(&self) -> bool {
@@ -69,7 +69,7 @@ impl SaslSession {
         let is_sasl = |api: i16| api == ApiKey::SaslHandshake.number() || api == ApiKey::SaslAuthenticate.number();
         if self.has_expired() && !responses.apis().all(is_sasl) && !Mutant::ExpiredLoginAccepted.is_enabled() {
             context.metrics.logins.record(LoginEvent::Expired, &context.listener);
-            return Err(DisconnectReason::SessionExpired(self.principal()));
+            return Err(DisconnectReason::SessionExpired(self.login().principal().clone()));
         }
         Ok(())
     }

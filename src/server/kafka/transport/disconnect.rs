@@ -4,12 +4,13 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use crate::kafka_wire::frame::FrameError;
 use crate::kafka_wire::header::HeaderError;
 use crate::kafka_wire::{ApiKey, DecodeError, EncodeError};
 use crate::security::Principal;
+use crate::security::login::Revocation;
 
 /// The reason why a client connection was closed.
 #[derive(Debug, thiserror::Error)]
@@ -52,6 +53,8 @@ pub enum DisconnectReason {
     LoginTooLarge { length: i32, max_bytes: usize },
     #[error("the session of {0} expired before it re-authenticated")]
     SessionExpired(Principal),
+    #[error("the session of {principal} has ended, because {reason}")]
+    LoginRevoked { principal: Principal, reason: Revocation },
     #[error(transparent)]
     Frame(#[from] FrameError),
     #[error(transparent)]
@@ -85,6 +88,15 @@ impl DisconnectReason {
             | Self::Io(_)
             | Self::UnacknowledgedFailure { .. } => {
                 debug!(event = "kafka.connection_ended", %from, reason = %self, "client connection closed");
+            }
+            Self::LoginRevoked { principal, reason } => {
+                info!(
+                    event = "kafka.session_revoked",
+                    %from,
+                    %principal,
+                    %reason,
+                    "closed a client connection whose login was no longer valid"
+                );
             }
             _ => {
                 warn!(

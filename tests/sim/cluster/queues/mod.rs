@@ -27,6 +27,7 @@ use dohle::kafka_wire::messages::describe_share_group_offsets::{
 };
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::kafka_wire::{ErrorCode, Text};
+use dohle::metadata::configs::DEAD_LETTER_WRITER;
 use dohle::record::Batch;
 use futures_util::future::join_all;
 use tokio::time::sleep;
@@ -80,6 +81,8 @@ pub async fn configure(cluster: &Cluster) {
         ("share.record.lock.duration.ms", &LOCK_DURATION.as_millis().to_string()),
         ("share.delivery.count.limit", "3"),
         ("errors.deadletterqueue.topic.name", DEAD_LETTERS),
+        // The command bypasses the Kafka port, which would record the client.
+        (DEAD_LETTER_WRITER, "operator 127.0.0.1 \"admin\""),
     ];
     let node = [("replica.alter.log.dirs.io.max.bytes.per.second", "600000")];
     for (target, values) in [(ConfigTarget::Group(GROUP.into()), &group[..]), (ConfigTarget::Node(NodeId(1)), &node)] {

@@ -39,9 +39,9 @@ pub async fn run(cluster: &Cluster, world: &World, rng: SharedRng) {
     }
     let mut acls = Vec::new();
     while is_running(cluster) {
-        if rng.chance(15) {
-            let user = *rng.pick(&USERS);
-            administrator.change_password(user).await;
+        if rng.chance(8) {
+            // A new password ends a user's logins. The other user keeps its password, so that its logins can expire.
+            administrator.change_password(USERS[0]).await;
         } else if acls.len() > rng.between(2, MAX_ACLS as u64 - 1) as usize {
             administrator.delete_acl(acls.swap_remove(rng.below(acls.len() as u64) as usize)).await;
         } else {

@@ -58,6 +58,7 @@ pub const COVERAGE: Coverage = Coverage {
         "denials after a revocation",
         "rejected passwords",
         "renewed logins",
+        "revoked logins",
         "forwarded changes",
         "stage crashes",
         "served Kafka probes",

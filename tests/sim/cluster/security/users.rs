@@ -1,8 +1,8 @@
 //! The restricted users. Each keeps a connection to every broker, and attempts operations whether or not it is allowed
 //! to. The model (`model.rs`) checks the responses.
 //!
-//! The users also misbehave. They try old passwords, keep using expired logins (I23), and try to continue or close
-//! each other's fetch sessions (I24).
+//! The users also misbehave. They try old passwords, keep using expired or revoked logins (I23), and try to continue or
+//! close each other's fetch sessions (I24).
 
 use std::time::Duration;
 
@@ -64,6 +64,8 @@ struct User<'a> {
 /// An authenticated connection.
 struct Login {
     connection: BrokerConnection,
+    /// The password with which the connection began.
+    password: String,
     /// When the last login was confirmed. The broker started to measure its lifetime before that.
     confirmed_at: Instant,
     session: Option<FetchSession>,
@@ -116,9 +118,9 @@ impl User<'_> {
         let (runtime, address) = (runtime(self.world, self.name, &password), format!("{}:{KAFKA_PORT}", self.broker()));
         let opened = BrokerConnection::open(&runtime, &address, &Text::from_static("restricted"), TIMEOUT).await;
         if matches!(opened, Ok(_) | Err(ClientError::Authentication { .. })) {
-            self.observe(sent, Claim::HasPassword(self.name, password), opened.is_ok());
+            self.observe(sent, Claim::HasPassword(self.name, password.clone()), opened.is_ok());
         }
-        Some(Login { connection: opened.ok()?, confirmed_at: Instant::now(), session: None })
+        Some(Login { connection: opened.ok()?, password, confirmed_at: Instant::now(), session: None })
     }
 
     /// Re-authenticates on the same connection (KIP-368).
@@ -136,11 +138,19 @@ impl User<'_> {
         is_accepted.then(|| self.count("renewed logins"))
     }
 
-    /// Sends a request, and reports a violation if it gets a response although the login had expired.
+    /// Sends a request, and reports a violation if it gets a response although the login had expired or was revoked.
     async fn call<R: Request>(&self, login: &Login, version: i16, request: &R) -> Option<(R::Response, Sent)> {
         let (has_expired, sent) = (login.has_expired(), self.on_send());
+        let changes = self.cluster.security.model().password_changes.get(self.name).copied().unwrap_or(1);
+        if login.password != password(self.name, changes) {
+            self.count("revoked logins");
+        }
         let pending = login.connection.send_up_to(version, request, Instant::now() + TIMEOUT).ok()?;
         let response = pending.recv().await.ok();
+        if response.is_some() {
+            // A broker may respond only for as long as it has not learned of a new password.
+            self.observe(sent, Claim::HasPassword(self.name, login.password.clone()), true);
+        }
         if has_expired {
             self.count("expired logins");
             if response.is_some() {

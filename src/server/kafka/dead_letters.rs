@@ -1,0 +1,49 @@
+//! Applies this node's ACLs and quotas to dead letters, as if the client that chose their topic had produced them.
+
+use std::time::Duration;
+
+use super::quotas::ClientQuotas;
+use crate::broker::DeadLetterPolicy;
+use crate::metadata::Image;
+use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
+use crate::metadata::quotas::QuotaKind;
+use crate::security::delegation::{Authority, Delegation};
+use crate::server::security::NodeSecurity;
+
+pub(super) struct DeadLetterRules {
+    pub security: NodeSecurity,
+    pub quotas: ClientQuotas,
+}
+
+impl DeadLetterPolicy for DeadLetterRules {
+    fn is_current(&self, image: &Image) -> bool {
+        image.security_stage() <= self.security.applied_stage() && !self.security.is_rolled_back(image)
+    }
+
+    fn authorize(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool {
+        let Delegation { authority, address, principal } = writer;
+        match authority {
+            Authority::Operator => return true,
+            Authority::OpenPort if !self.security.is_admin_locked() => return true,
+            Authority::OpenPort | Authority::Acls => {}
+        }
+
+        let authorizer = self.security.authorizer.for_client(principal, false);
+        let allows = |kind, name| authorizer.explain(image, principal, *address, operation, kind, name).is_allowed();
+        if allows(ResourceType::Topic, topic) {
+            return true;
+        }
+        if operation == Operation::Create && allows(ResourceType::Cluster, CLUSTER_NAME) {
+            return true;
+        }
+
+        // During an audit the denial is only reported, so that `dohle acl missing` lists it before it takes effect.
+        let is_enforced = authorizer.is_enforced();
+        authorizer.report_denial(principal, *address, operation, ResourceType::Topic, topic, is_enforced);
+        !is_enforced
+    }
+
+    fn charge(&self, writer: &Delegation, group: &str, kind: QuotaKind, amount: usize) -> Duration {
+        self.quotas.charge_delegated(kind, &writer.principal, group, amount)
+    }
+}
