@@ -1,11 +1,12 @@
 //! Tests of a single controller: commands, streaming metadata to brokers, fencing, and detecting diverged metadata.
 
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::World;
+use dohle::base::entropy::Entropy;
 use dohle::base::ids::{
     BootstrapId, BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, MetadataIndex, NodeId,
     RecoveryId, Uuid,
@@ -14,7 +15,8 @@ use dohle::base::store::Store;
 use dohle::config::{ResolvedConfig, Roles};
 use dohle::controller::liveness::FailureDetectorConfig;
 use dohle::controller::{
-    Command, CreateAcls, CreateCluster, CreateTopics, Defaults, NewTopic, Register, RejectionCode, Reply, Unfence,
+    Command, CreateAcls, CreateCluster, CreateTopics, Defaults, Fence, NewTopic, Register, RejectionCode, Reply,
+    Unfence,
 };
 use dohle::grpc::controller as proto;
 use dohle::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
@@ -31,7 +33,7 @@ use proto::feed_frame::Frame;
 use proto::session_request::Message;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::time::{interval, timeout};
 use tonic::Status;
 
@@ -68,7 +70,10 @@ async fn open_store(world: &World, dir: &Path) -> Arc<dyn Store> {
 
 impl TestController {
     async fn start(dir: &Arc<TempDir>, tuning: RaftTuning, session_timeout: Duration) -> Self {
-        let world = dohle::host::world();
+        Self::start_in(dohle::host::world(), dir, tuning, session_timeout).await
+    }
+
+    async fn start_in(world: World, dir: &Arc<TempDir>, tuning: RaftTuning, session_timeout: Duration) -> Self {
         let metadata = dir.path().join("metadata");
         let store = open_store(&world, &metadata).await;
         let worker = world.executor.worker("raft-log");
@@ -226,7 +231,56 @@ async fn concurrent_commands_see_each_others_changes() {
     assert_eq!(outcome(&first.0), Ok(()));
     assert_eq!(outcome(&second.0), Err(RejectionCode::TopicAlreadyExists));
     assert!(matches!(ids.0, Reply::ProducerIds(_)));
-    assert_eq!(fixture.controller.image().applied(), ids.1);
+    assert_eq!(fixture.controller.image().applied(), second.1);
+    assert!(ids.1 < first.1, "the cluster's own command should go first");
+}
+
+/// A source of randomness that can hold up one decision, because each decision begins by drawing a seed.
+struct PausingEntropy {
+    inner: Arc<dyn Entropy>,
+    /// Reports that the next decision has begun, and lets it continue.
+    pause: Mutex<Option<(oneshot::Sender<()>, mpsc::Receiver<()>)>>,
+}
+
+impl Entropy for PausingEntropy {
+    fn fill(&self, bytes: &mut [u8]) {
+        let is_seed = bytes.len() == 16;
+        let pause = self.pause.lock().unwrap().take_if(|_| is_seed);
+        if let Some((begun, resumed)) = pause {
+            begun.send(()).unwrap();
+            resumed.recv_timeout(TIMEOUT).unwrap();
+        }
+        self.inner.fill(bytes);
+    }
+}
+
+#[tokio::test]
+async fn fencing_overtakes_a_users_command_which_is_then_decided_again() {
+    let world = dohle::host::world();
+    let entropy = Arc::new(PausingEntropy { inner: Arc::clone(&world.entropy), pause: Mutex::default() });
+    let world = World { entropy: Arc::<PausingEntropy>::clone(&entropy), ..world };
+    let dir = Arc::new(TempDir::new().unwrap());
+    let fixture = TestController::start_in(world, &dir, RaftTuning::default(), LONG_TIMEOUT).await;
+    fixture.add_node(1).await;
+    let epoch = fixture.add_node(2).await;
+
+    let (begun, has_begun) = oneshot::channel();
+    let (resume, resumed) = mpsc::channel();
+    *entropy.pause.lock().unwrap() = Some((begun, resumed));
+    let fence = async {
+        has_begun.await.unwrap();
+        let (_, index) = fixture.submit(Command::Fence(Fence { node: NodeId(2), epoch })).await;
+        resume.send(()).unwrap();
+        index
+    };
+    let topic = NewTopic { name: "orders".to_owned(), partitions: 4, replication_factor: 1, ..NewTopic::default() };
+    let create = fixture.submit(Command::CreateTopics(CreateTopics { topics: vec![topic] }));
+    let ((_, created_at), fenced_at) = tokio::join!(create, fence);
+
+    assert!(fenced_at < created_at);
+    let image = fixture.controller.image();
+    let leaders: Vec<_> = image.topics().named("orders").unwrap().partitions().map(|(_, it)| it.state.leader).collect();
+    assert_eq!(leaders, [Some(NODE); 4], "the fenced node should lead nothing");
 }
 
 #[tokio::test]

@@ -40,7 +40,7 @@ const SECURE: &str = "dohle.secure=true";
 pub(super) struct TestNode {
     pub server: Server,
     pub kafka: String,
-    admin: String,
+    pub admin: String,
     dir: TempDir,
 }
 

@@ -9,6 +9,7 @@ mod conversion;
 mod peers;
 mod principal;
 mod quotas;
+mod raft;
 mod relay;
 mod rollback;
 mod rotation;
