@@ -80,17 +80,25 @@ pub async fn configure(cluster: &Cluster) {
         ("share.isolation.level", "read_committed"),
         ("share.record.lock.duration.ms", &LOCK_DURATION.as_millis().to_string()),
         ("share.delivery.count.limit", "3"),
-        ("errors.deadletterqueue.topic.name", DEAD_LETTERS),
-        // The command bypasses the Kafka port, which would record the client.
-        (DEAD_LETTER_WRITER, "operator 127.0.0.1 \"admin\""),
     ];
     let node = [("replica.alter.log.dirs.io.max.bytes.per.second", "600000")];
-    for (target, values) in [(ConfigTarget::Group(GROUP.into()), &group[..]), (ConfigTarget::Node(NodeId(1)), &node)] {
-        let set = |(key, value): &(&str, &str)| ((*key).to_owned(), ConfigOperation::Set((*value).to_owned()));
-        let command = Command::AlterConfigs(AlterConfigs::new(target, values.iter().map(set).collect()));
-        while !matches!(cluster.hosts[0].submit_command(command.clone()).await, Ok(Ok(_))) {
-            sleep(BACKOFF).await;
-        }
+    set_all(cluster, ConfigTarget::Group(GROUP.into()), &group).await;
+    set_all(cluster, ConfigTarget::Node(NodeId(1)), &node).await;
+    choose_dead_letter_topic(cluster).await;
+}
+
+/// Sets the group's dead-letter topic as `admin`. The command bypasses the Kafka port, which would record the client.
+pub async fn choose_dead_letter_topic(cluster: &Cluster) {
+    let writer = "operator 127.0.0.1 \"admin\"";
+    let values = [("errors.deadletterqueue.topic.name", DEAD_LETTERS), (DEAD_LETTER_WRITER, writer)];
+    set_all(cluster, ConfigTarget::Group(GROUP.into()), &values).await;
+}
+
+async fn set_all(cluster: &Cluster, target: ConfigTarget, values: &[(&str, &str)]) {
+    let set = |(key, value): &(&str, &str)| ((*key).to_owned(), ConfigOperation::Set((*value).to_owned()));
+    let command = Command::AlterConfigs(AlterConfigs::new(target, values.iter().map(set).collect()));
+    while !matches!(cluster.hosts[0].submit_command(command.clone()).await, Ok(Ok(_))) {
+        sleep(BACKOFF).await;
     }
 }
 
