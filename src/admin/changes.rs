@@ -8,7 +8,7 @@ use super::convert::{self, node_state};
 use crate::base::ids::{NodeId, TopicId};
 use crate::config::{ValueType, table};
 use crate::grpc::admin as proto;
-use crate::metadata::configs::{ConfigScope, DEAD_LETTER_WRITER};
+use crate::metadata::configs::{ConfigScope, is_delegation_key};
 use crate::metadata::delta::TopicDelta;
 use crate::metadata::features::FEATURES;
 use crate::metadata::nodes::NodeState;
@@ -249,7 +249,7 @@ fn config_event(old: &Image, new: &Image, scope: &ConfigScope, key: &str) -> Opt
         }
     };
     // A key that this release does not know could be a password.
-    let is_sensitive = key != DEAD_LETTER_WRITER && declared.is_none_or(|key| key.kind == ValueType::Password);
+    let is_sensitive = !is_delegation_key(key) && declared.is_none_or(|key| key.kind == ValueType::Password);
     let show = |value: &str| if is_sensitive { "[hidden]".to_owned() } else { value.to_owned() };
     let [before, after] = [old, new].map(|image| image.configs().value(scope, key).map(show));
     Some(Kind::ConfigChanged(proto::ConfigChanged { before, after, is_sensitive, ..event }))

@@ -155,9 +155,9 @@ impl Configs for ConfigsService {
         let group = group.clone();
         let altered = self.relay.run_session(request, move |session, request| alter(session, request, own)).await?;
         let checked = self.node.state()?.services.broker.as_ref().zip(group).filter(|_| !altered.validate_only);
-        let dead_letter_problem =
-            checked.and_then(|(broker, group)| broker.share_groups().check_dead_letter_topic(&group)?.1);
-        Ok(Response::new(AlteredConfig { capped_min_isr, dead_letter_problem, ..altered }))
+        let status = checked.and_then(|(broker, group)| broker.share_groups().check_dead_letter_topic(&group));
+        let (dead_letter_problem, dead_letter_denial) = status.map(|it| (it.problem, it.denial)).unwrap_or_default();
+        Ok(Response::new(AlteredConfig { capped_min_isr, dead_letter_problem, dead_letter_denial, ..altered }))
     }
 }
 
@@ -177,7 +177,7 @@ impl ConfigsService {
     }
 
     /// Requires WRITE on the dead-letter topic that the request gives a group. Kafka's handler checks that too, but its
-    /// error does not name the caller or the topic.
+    /// error does not name the caller.
     fn authorize_dead_letter_topic(&self, request: &Request<AlterConfigRequest>) -> Result<(), Status> {
         let AlterConfigRequest { group, set, .. } = request.get_ref();
         let topic = set.get(DEAD_LETTER_TOPIC).map(|topic| topic.trim());
@@ -241,7 +241,14 @@ async fn alter(session: RelaySession, request: AlterConfigRequest, own: NodeId) 
     resource.check_result(result.error_code, result.error_message, &set.keys().chain(unset).collect::<Vec<_>>())?;
     let set = set.keys().cloned().collect();
     let unset = unset.clone();
-    Ok(AlteredConfig { set, unset, validate_only, capped_min_isr: None, dead_letter_problem: None })
+    Ok(AlteredConfig {
+        set,
+        unset,
+        validate_only,
+        capped_min_isr: None,
+        dead_letter_problem: None,
+        dead_letter_denial: None,
+    })
 }
 
 /// Connects to broker `only` or, without it, to any broker. This node, `own`, comes first, so that a caller who

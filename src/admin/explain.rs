@@ -142,9 +142,12 @@ impl Explain for ExplainService {
         let sees_settings = caller.may(&image, Operation::DescribeConfigs, ResourceType::Group, &group);
         let respond = |explanation| match sees_settings {
             true => Response::new(explanation),
-            false => {
-                Response::new(GroupExplanation { dead_letter_topic: None, dead_letter_problem: None, ..explanation })
-            }
+            false => Response::new(GroupExplanation {
+                dead_letter_topic: None,
+                dead_letter_problem: None,
+                dead_letter_denial: None,
+                ..explanation
+            }),
         };
         if coordinator.id == services.node {
             return self.diagnostics.explain_local_group(group).await.map(respond);
@@ -201,9 +204,14 @@ impl DiagnosticsService {
         reactor.run(Box::new(query)).await;
         let report = receiver.await.map_err(|_| unavailable("its broker is not running"))?;
         let report = report.map_err(|code| unavailable(code.message()))?.ok_or_else(|| group_not_found(&group))?;
-        let (dead_letter_topic, problem) = dead_letters.unzip();
         let explanation = to_explanation(group, node, report);
-        Ok(GroupExplanation { dead_letter_topic, dead_letter_problem: problem.flatten(), ..explanation })
+        let Some(status) = dead_letters else { return Ok(explanation) };
+        Ok(GroupExplanation {
+            dead_letter_topic: Some(status.topic),
+            dead_letter_problem: status.problem,
+            dead_letter_denial: status.denial,
+            ..explanation
+        })
     }
 }
 

@@ -359,6 +359,9 @@ pub(super) async fn alter(
     if let Some(capped) = altered.capped_min_isr.as_ref().filter(|_| output == Output::Table) {
         warn_about_min_isr(capped, console);
     }
+    if let Some(denial) = altered.dead_letter_denial.as_ref().filter(|_| output == Output::Table) {
+        console.eprintln(&format!("warning: the group's dead letters will wait, because {}", printable(denial)));
+    }
     if let Some(problem) = altered.dead_letter_problem.as_ref().filter(|_| output == Output::Table) {
         console.eprintln(&format!("warning: the group will drop its dead letters, because {problem}"));
     }

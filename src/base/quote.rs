@@ -3,6 +3,7 @@
 //! A client chooses the length and the characters of a name. Escaping makes control characters several times longer,
 //! so a message that repeated the whole name would cost far more than the request did.
 
+use std::borrow::Cow;
 use std::fmt;
 
 /// The number of characters that a message quotes. Every valid topic name fits.
@@ -23,9 +24,27 @@ pub(crate) fn excerpt(input: &str) -> impl fmt::Display {
     })
 }
 
+/// Removes the middle of a message that is longer than `max_bytes`. The end stays, because it often has the reason.
+pub(crate) fn shorten(message: &str, max_bytes: usize) -> Cow<'_, str> {
+    const GAP: &str = " ... ";
+    if message.len() <= max_bytes {
+        return Cow::Borrowed(message);
+    }
+    let half = max_bytes.saturating_sub(GAP.len()) / 2;
+    let start = &message[..message.floor_char_boundary(half)];
+    let end = &message[message.ceil_char_boundary(message.len() - half)..];
+    Cow::Owned([start, GAP, end].concat())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_long_message_loses_its_middle() {
+        assert_eq!(shorten("aäääääääz", 16), "aäääääääz");
+        assert_eq!(shorten("aäääääääz", 13), "aä ... äz");
+    }
 
     #[test]
     fn input_is_escaped_and_shortened() {

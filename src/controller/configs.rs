@@ -9,8 +9,8 @@ use crate::base::ids::{NodeId, TopicId};
 use crate::config::listener::Protocol;
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{
-    CLUSTER_DURABILITY, ConfigName, ConfigScope, ConfigValue, Configs, DEAD_LETTER_WRITER, DURABILITY,
-    METADATA_MAX_BYTES, MIN_INSYNC_REPLICAS, TOPIC_DELETE_GRACE, UNCLEAN_LEADER_ELECTION,
+    CLUSTER_DURABILITY, ConfigName, ConfigScope, ConfigValue, Configs, DURABILITY, METADATA_MAX_BYTES,
+    MIN_INSYNC_REPLICAS, TOPIC_DELETE_GRACE, UNCLEAN_LEADER_ELECTION, is_delegation_key,
 };
 use crate::metadata::limits::{MAX_CONFIG_NAME_BYTES, MAX_STRING_BYTES};
 use crate::metadata::security::SecurityStage;
@@ -249,7 +249,7 @@ pub(super) fn value_too_long() -> Rejection {
 
 /// Validates one key. As in Kafka, the error is INVALID_REQUEST for a broker key and INVALID_CONFIG otherwise.
 fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&str>) -> Result<(), Rejection> {
-    if key == DEAD_LETTER_WRITER && matches!(scope, ConfigScope::Group(_)) {
+    if is_delegation_key(key) && matches!(scope, ConfigScope::Group(_)) {
         return Ok(());
     }
     let means_fsync = key == "log.flush.interval.messages" && value.map(str::trim) == Some("1");

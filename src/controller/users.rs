@@ -7,7 +7,6 @@ use super::draft::Draft;
 use super::security::{check_capacity, check_length, check_request};
 use super::{Rejection, RejectionCode};
 use crate::metadata::MetadataRecord;
-use crate::metadata::configs::DEAD_LETTER_WRITER;
 use crate::metadata::limits::SCRAM_ITERATIONS_RANGE;
 use crate::metadata::security::{ADMIN_USER, ANONYMOUS_USER, LOCAL_OPERATOR, SecurityStage};
 use crate::metadata::users::{ScramCredential, ScramMechanism};
@@ -107,20 +106,9 @@ pub(super) fn set_stage(draft: &mut Draft<'_>, request: &SetSecurityStage) -> Re
     }
     if current < SecurityStage::Audit && stage >= SecurityStage::Audit {
         reset_admin(draft, &request.admin_credentials)?;
-        forget_dead_letter_writers(draft);
     }
     draft.record(MetadataRecord::SecurityStageSet { stage });
     Ok(())
-}
-
-/// Forgets who chose each group's dead-letter topic, because anyone could claim to be an operator while the cluster was
-/// open. The dead letters are then written as `User:ANONYMOUS`, until someone sets the topic again.
-fn forget_dead_letter_writers(draft: &mut Draft<'_>) {
-    let configs = draft.image().configs();
-    let scopes: Vec<_> = configs.scopes().filter(|scope| configs.value(scope, DEAD_LETTER_WRITER).is_some()).collect();
-    for scope in scopes {
-        draft.record(MetadataRecord::ConfigUnset { scope, key: DEAD_LETTER_WRITER.to_owned() });
-    }
 }
 
 /// Replaces all credentials of `admin`, which is about to become a super user. While the cluster was open, anyone could

@@ -32,9 +32,21 @@ pub(crate) const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enab
 /// The group setting that names the group's dead-letter topic.
 pub(crate) const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 
-/// The entry in a group's configuration that records who has set `DEAD_LETTER_TOPIC`. The broker that authorizes the
-/// change adds it. It is not a declared key, so clients can neither set nor describe it.
+/// The group setting that makes dead letters carry the keys and values of their records.
+pub(crate) const DEAD_LETTER_COPIES: &str = "errors.deadletterqueue.copy.record.enable";
+
+/// The entry in a group's configuration that records who last changed the settings of its dead letters.
 pub const DEAD_LETTER_WRITER: &str = "dohle.dead.letter.writer";
+
+/// The entry in a group's configuration that records who has set `DEAD_LETTER_COPIES`. That can happen before the group
+/// has a dead-letter topic, and so before there is a permission to check.
+pub(crate) const DEAD_LETTER_COPIER: &str = "dohle.dead.letter.copier";
+
+/// Returns whether an entry in a group's configuration records a client. The broker that authorizes a change adds such
+/// entries. They are not declared keys, so clients can neither set nor describe them.
+pub(crate) fn is_delegation_key(key: &str) -> bool {
+    key == DEAD_LETTER_WRITER || key == DEAD_LETTER_COPIER
+}
 
 /// The key for how long a deleted topic can be restored.
 pub(crate) const TOPIC_DELETE_GRACE: &str = "dohle.topic.delete.grace.ms";

@@ -58,11 +58,17 @@ impl Budget {
 
     /// Fails if the budget has run out. The last operation's error then says nothing about the validity of its input.
     pub(crate) fn check(&self) -> Result<(), SchemaError> {
-        if self.request_steps == 0 {
-            return Err(SchemaError(format!("the request exceeds the limit of {MAX_REQUEST_STEPS} steps")));
-        }
+        self.check_request()?;
         if self.operation_steps == 0 {
             return Err(SchemaError(format!("the work exceeds the limit of {MAX_OPERATION_STEPS} steps")));
+        }
+        Ok(())
+    }
+
+    /// Fails if the request has no work left. Unlike the limit of an operation, that depends on what came before.
+    pub(crate) fn check_request(&self) -> Result<(), SchemaError> {
+        if self.request_steps == 0 {
+            return Err(SchemaError(format!("the request exceeds the limit of {MAX_REQUEST_STEPS} steps")));
         }
         Ok(())
     }

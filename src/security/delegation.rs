@@ -5,10 +5,13 @@
 use std::net::{IpAddr, Ipv4Addr};
 
 use super::Principal;
+use crate::metadata::security::SecurityStage;
 
 /// The client on whose behalf a broker acts.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Delegation {
+    /// The security stage that the node had applied when it served the client.
+    pub stage: SecurityStage,
     pub authority: Authority,
     /// The address of the client's request, because an ACL can apply to a single host.
     pub address: IpAddr,
@@ -22,7 +25,8 @@ pub(crate) enum Authority {
     Acls,
     /// The client was the built-in administrator or had `admin.token`, so it may do everything.
     Operator,
-    /// The client used an admin port that needed no credentials. It may do everything until that port is locked.
+    /// The client used an admin port that needed no credentials. It may do everything until that port is locked,
+    /// which a node's own settings can do at any security stage.
     OpenPort,
 }
 
@@ -41,12 +45,17 @@ impl Authority {
 impl Delegation {
     /// Returns the form that the metadata stores. The name is quoted, so that trimming the text cannot change it.
     pub fn encode(&self) -> String {
-        format!("{} {} \"{}\"", self.authority.name(), self.address, self.principal.name())
+        format!("{} {} {} \"{}\"", self.stage, self.authority.name(), self.address, self.principal.name())
     }
 
-    /// Parses the result of [`Self::encode`]. A missing or malformed record grants no more than anyone may do.
-    pub fn decode(text: Option<&str>) -> Self {
-        text.and_then(Self::parse).unwrap_or_else(|| Self {
+    /// Parses the result of [`Self::encode`] in a cluster that has reached the stage `current`.
+    ///
+    /// A missing or malformed record grants no more than anyone may do. Neither does a record from before the stage
+    /// `Audit` once the cluster has reached it, because until then anyone could claim to be any user.
+    pub fn decode(text: Option<&str>, current: SecurityStage) -> Self {
+        let is_trusted = |it: &Self| it.stage >= SecurityStage::Audit || current < SecurityStage::Audit;
+        text.and_then(Self::parse).filter(is_trusted).unwrap_or_else(|| Self {
+            stage: current,
             authority: Authority::Acls,
             address: Ipv4Addr::UNSPECIFIED.into(),
             principal: Principal::anonymous(),
@@ -54,9 +63,11 @@ impl Delegation {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let (authority, rest) = text.split_once(' ')?;
+        let (stage, rest) = text.split_once(' ')?;
+        let (authority, rest) = rest.split_once(' ')?;
         let (address, quoted) = rest.split_once(' ')?;
         Some(Self {
+            stage: SecurityStage::from_name(stage)?,
             authority: Authority::VALUES.into_iter().find(|known| known.name() == authority)?,
             address: address.parse().ok()?,
             principal: Principal::user(quoted.strip_prefix('"')?.strip_suffix('"')?),
@@ -71,16 +82,32 @@ mod tests {
     #[test]
     fn every_name_survives_encoding() {
         for (authority, name) in Authority::VALUES.into_iter().zip(["alice", "CN=A \"B\", O=C", "admin "]) {
+            let stage = SecurityStage::Locked;
             let delegation =
-                Delegation { authority, address: "::1".parse().unwrap(), principal: Principal::user(name) };
-            assert_eq!(Delegation::decode(Some(delegation.encode().trim())), delegation);
+                Delegation { stage, authority, address: "::1".parse().unwrap(), principal: Principal::user(name) };
+            assert_eq!(Delegation::decode(Some(delegation.encode().trim()), stage), delegation);
+        }
+    }
+
+    #[test]
+    fn a_record_from_before_the_audit_is_anonymous_afterwards() {
+        use SecurityStage::{Audit, Locked, Open, PeerTlsRequired};
+        for (recorded, current, is_trusted) in [
+            (Open, PeerTlsRequired, true),
+            (PeerTlsRequired, Audit, false),
+            (Open, Locked, false),
+            (Audit, Locked, true),
+        ] {
+            let decoded = Delegation::decode(Some(&format!("{recorded} operator ::1 \"admin\"")), current);
+            assert_eq!(decoded.authority == Authority::Operator, is_trusted, "{recorded} at {current}");
+            assert_eq!(decoded.principal == Principal::anonymous(), !is_trusted, "{recorded} at {current}");
         }
     }
 
     #[test]
     fn missing_or_malformed_record_is_anonymous() {
-        for text in [None, Some(""), Some("root ::1 \"admin\""), Some("operator ::1 admin")] {
-            let Delegation { authority, principal, .. } = Delegation::decode(text);
+        for text in [None, Some(""), Some("open root ::1 \"admin\""), Some("open operator ::1 admin")] {
+            let Delegation { authority, principal, .. } = Delegation::decode(text, SecurityStage::Open);
             assert_eq!((authority, principal), (Authority::Acls, Principal::anonymous()));
         }
     }

@@ -11,6 +11,9 @@ pub(super) fn format_explanation(group: &GroupExplanation) -> String {
         (_, Some(problem)) => Some(format!("It drops its dead letters, because {problem}.")),
         (topic, None) => topic.as_ref().map(|topic| format!("Its dead letters go to topic {}.", printable(topic))),
     });
+    lines.extend(
+        group.dead_letter_denial.as_ref().map(|it| format!("Its dead letters wait, because {}.", printable(it))),
+    );
     let GroupExplanation { coordinator_id, protocol, state, generation, member_count, .. } = group;
     let counter = if protocol == "classic" { "generation" } else { "epoch" };
     lines.push(format!(

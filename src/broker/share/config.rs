@@ -4,7 +4,7 @@ use crate::base::ids::NodeId;
 use crate::config::{GroupKeyName, KeyName, OffsetReset, ResolvedConfig, key};
 use crate::coordinator::share_window::DeliveryLimits;
 use crate::metadata::Image;
-use crate::metadata::configs::{ConfigScope, DEAD_LETTER_TOPIC, DEAD_LETTER_WRITER};
+use crate::metadata::configs::{ConfigScope, DEAD_LETTER_COPIER, DEAD_LETTER_TOPIC, DEAD_LETTER_WRITER};
 use crate::metadata::features::SHARE_VERSION;
 use crate::partition::Isolation;
 use crate::security::delegation::Delegation;
@@ -54,9 +54,10 @@ impl ShareConfig {
 /// The settings of a group that has a dead-letter topic.
 pub(super) struct DeadLetterConfig {
     pub topic: String,
-    /// The client that chose the topic.
+    /// The client that last changed these settings.
     pub writer: Delegation,
-    pub copies_records: bool,
+    /// If dead letters carry the keys and values of their records, the client that asked for that.
+    pub copier: Option<Delegation>,
     /// The prefix that the topic's name must have.
     pub prefix: String,
     pub creates_topic: bool,
@@ -74,10 +75,12 @@ impl DeadLetterConfig {
         let copies: GroupKeyName<bool> = key!("errors.deadletterqueue.copy.record.enable");
         let prefix: KeyName<String> = key!("errors.deadletterqueue.topic.name.prefix");
         let creates: KeyName<bool> = key!("errors.deadletterqueue.auto.create.topics.enable");
+        let of_group = |name| value(ConfigScope::Group(group.into()), name);
+        let client = |name| Delegation::decode(of_group(name), image.security_stage());
         Some(Self {
             topic: dead_letter_topic(group, image)?.to_owned(),
-            writer: Delegation::decode(value(ConfigScope::Group(group.into()), DEAD_LETTER_WRITER)),
-            copies_records: value(ConfigScope::Group(group.into()), copies.name()).is_some_and(is_true),
+            writer: client(DEAD_LETTER_WRITER),
+            copier: of_group(copies.name()).is_some_and(is_true).then(|| client(DEAD_LETTER_COPIER)),
             prefix: dynamic(prefix.name()).unwrap_or_else(|| settings.text(prefix)).to_owned(),
             creates_topic: dynamic(creates.name()).map_or_else(|| settings.boolean(creates), is_true),
         })

@@ -9,7 +9,8 @@
 //! letter if the topic's settings do not allow one. `reminders.rs` starts these steps if the group has no members.
 //!
 //! The broker writes for the client that chose the topic, never with permissions of its own. While that client lacks
-//! a permission or has exceeded its quota, the dead letters wait.
+//! a permission or has exceeded its quota, the dead letters wait. They also wait while the client that turned on the
+//! copying of records may not write to the topic.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -43,7 +44,7 @@ use crate::kafka_wire::messages::produce::{
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 use crate::metadata::acls::Operation;
-use crate::metadata::configs::{ConfigScope, DEAD_LETTERS_ENABLED};
+use crate::metadata::configs::{ConfigScope, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DEAD_LETTERS_ENABLED};
 use crate::metadata::quotas::QuotaKind;
 use crate::partition::{Partition, PartitionError, TopicSettings};
 use crate::record::check::{self, BatchRules, MAX_STORED_EXPANDED_BYTES, Validation};
@@ -80,12 +81,24 @@ pub(crate) trait DeadLetterPolicy: Send + Sync {
     /// Returns whether the node applies the security stage of `image`. If not, its decisions could be too generous.
     fn is_current(&self, image: &Image) -> bool;
 
+    /// Returns whether `writer` may perform `operation` on the topic, without reporting or counting a denial.
+    fn allows(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool;
+
     /// Returns whether `writer` may perform `operation` on the topic, and reports a denial to the operator.
     fn authorize(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool;
 
     /// Charges bytes or partitions to a quota of `writer`, and returns how long it must then wait. The group takes the
     /// place of the client id.
     fn charge(&self, writer: &Delegation, group: &str, kind: QuotaKind, amount: usize) -> Duration;
+}
+
+/// A group's dead-letter topic, and what keeps dead letters from reaching it.
+pub(crate) struct DeadLetterStatus {
+    pub topic: String,
+    /// Why the dead letters are dropped.
+    pub problem: Option<String>,
+    /// Which permission the dead letters wait for, and the remedy.
+    pub denial: Option<String>,
 }
 
 enum Failure {
@@ -109,15 +122,22 @@ impl ShareGroups<'_> {
         self.set.dead_letter_policy.get_or_init(|| policy);
     }
 
-    /// Returns a group's dead-letter topic, if it has one, and the reason why that topic cannot be used, if any.
-    pub(crate) fn check_dead_letter_topic(self, group: &str) -> Option<(String, Option<String>)> {
+    /// Returns a group's dead-letter topic, if it has one, and the reasons why that topic cannot be used.
+    pub(crate) fn check_dead_letter_topic(self, group: &str) -> Option<DeadLetterStatus> {
         let image = self.broker.image();
         let config = DeadLetterConfig::resolve(group, &image, self.broker.node(), self.broker.settings())?;
         let problem = match find_destination(self.broker, &config, PartitionIndex(0)) {
             Err(Failure::Permanent(reason)) if !config.would_create_topic(&image) => Some(reason),
             _ => None,
         };
-        Some((config.topic, problem))
+        let denial = self.set.dead_letter_policy.get().and_then(|policy| {
+            let denial_of = |operation| {
+                find_denial(&config, operation, |client| policy.allows(&image, client, operation, &config.topic))
+            };
+            denial_of(Operation::Write)
+                .or_else(|| denial_of(Operation::Create).filter(|_| config.would_create_topic(&image)))
+        });
+        Some(DeadLetterStatus { topic: config.topic, problem, denial })
     }
 }
 
@@ -161,8 +181,8 @@ fn find_obstacle(broker: &Broker, group: &ShareGroup) -> Option<(Failure, Durati
     Some((Failure::Temporary(reason), delay))
 }
 
-/// Checks that the client that chose the dead-letter topic may perform `operation` on it. A denial is temporary,
-/// because the dead letters must not be lost while an operator corrects the ACLs.
+/// Checks that the clients that configured the dead letters may perform `operation` on their topic. A denial is
+/// temporary, because the dead letters must not be lost while an operator corrects the ACLs.
 fn authorize<'a>(
     broker: &'a Broker,
     config: &DeadLetterConfig,
@@ -172,12 +192,27 @@ fn authorize<'a>(
     let policy = broker.share_groups().set.dead_letter_policy.get().filter(|policy| policy.is_current(&image));
     let policy =
         policy.ok_or_else(|| Failure::Temporary("the broker does not apply the current ACLs yet".to_owned()))?;
-    if policy.authorize(&image, &config.writer, operation, &config.topic) {
-        return Ok(&**policy);
+    match find_denial(config, operation, |client| policy.authorize(&image, client, operation, &config.topic)) {
+        Some(reason) => Err(Failure::Temporary(reason)),
+        None => Ok(&**policy),
     }
-    let principal = &config.writer.principal;
+}
+
+/// Returns the reason and the remedy, if a client that needs the permission for `operation` does not have it.
+fn find_denial(
+    config: &DeadLetterConfig,
+    operation: Operation,
+    is_allowed: impl Fn(&Delegation) -> bool,
+) -> Option<String> {
+    let copier = config.copier.as_ref().filter(|_| operation == Operation::Write);
+    let mut clients =
+        std::iter::once((&config.writer, DEAD_LETTER_TOPIC)).chain(copier.map(|it| (it, DEAD_LETTER_COPIES)));
+    let (Delegation { principal, .. }, key) = clients.find(|(client, _)| !is_allowed(client))?;
     let topic = excerpt(&config.topic);
-    Err(Failure::Temporary(format!("{principal} chose topic {topic}, but lacks the {operation:?} permission on it")))
+    Some(format!(
+        "{principal} lacks the {operation:?} permission on topic {topic}; grant it, or set the group's {key} again \
+         as a user who has it"
+    ))
 }
 
 fn log_failure(group: &ShareGroup, failure: &Failure, next_log_at: &mut Instant) {
@@ -242,7 +277,7 @@ async fn send(
     let reader = source.reader();
     let replica = Arc::clone(&source);
     let writer = BatchWriter { source, group: group.clone(), now: broker.world().clock.now(), max_bytes, is_compacted };
-    let copies = config.copies_records;
+    let copies = config.copier.is_some();
     let all = letters.clone();
     let batch = task::read_unless_stalled(broker, &replica, reader.call(move || writer.build(&all, copies))).await;
     let batch = batch.map_err(|error| Failure::Temporary(format!("failed to read the records: {error}")))?;
@@ -251,13 +286,18 @@ async fn send(
 
     // Storing the state and reading the records took time, in which the ACLs or the topic may have changed.
     let policy = authorize(broker, config, Operation::Write)?;
-    policy.charge(&config.writer, group, QuotaKind::ProducerByteRate, bytes.len());
+    let size = bytes.len();
 
     let records = Some(bytes.into());
     let partition_data = vec![PartitionProduceData { index: index.0, records, ..Default::default() }];
     let topic_data = vec![TopicProduceData { topic_id: topic.0, partition_data, ..Default::default() }];
     let response = broker.peers().send(leader, ProduceRequest { topic_data, ..Default::default() }).await;
     let code = response.and_then(|it| Some(it.responses.first()?.partition_responses.first()?.error_code));
+
+    // A failed attempt is repeated several times a second, so it is free unless the leader has appended the batch.
+    if matches!(code, Some(ErrorCode::None | ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicasAfterAppend)) {
+        policy.charge(&config.writer, group, QuotaKind::ProducerByteRate, size);
+    }
     let describe = |code: ErrorCode| format!("partition {index} of topic {} returned {code}", config.topic);
     match code.unwrap_or(ErrorCode::RequestTimedOut) {
         ErrorCode::None => Ok(()),

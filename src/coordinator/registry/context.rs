@@ -112,8 +112,11 @@ impl<'a> Context<'a> {
         let mut budget = self.budget.borrow_mut();
         let schema = Schema::parse(content.schema_type, &content.text, &resolution.dependencies, &mut budget);
         // A search skips invalid versions. It must not skip one that it could not afford, which may be the match.
-        budget.check().map_err(too_much_work)?;
-        Ok(schema)
+        budget.check_request().map_err(too_much_work)?;
+
+        // No request can parse a schema that exceeds the limit of one operation, so it is invalid like one whose text
+        // is too long. A search still finds it by its exact text. Missing another spelling can only add a version.
+        Ok(budget.check().map_err(|error| SchemaError(format!("it is too large to parse: {error}"))).and(schema))
     }
 
     pub fn parse_version(&self, version: &Version) -> Result<Schema, Response> {

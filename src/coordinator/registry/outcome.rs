@@ -4,7 +4,12 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use super::messages::ErrorMessage;
+use crate::base::quote::shorten;
 use crate::coordinator::LogRecord;
+
+/// Maximum length of an error's message, which may repeat a client's input. It has room for the longest list of
+/// incompatibilities, with over a kilobyte for each.
+const MAX_REGISTRY_ERROR_BYTES: usize = 64 * 1024;
 
 /// Confluent's error codes.
 pub(super) mod code {
@@ -77,7 +82,8 @@ impl Response {
     /// Builds `{"error_code":…,"message":…}`. The HTTP status is the first three digits of `code`.
     pub fn error(code: u32, message: &str) -> Self {
         let status = if code < 1000 { code } else { code / 100 };
-        let body = to_json(&ErrorMessage { error_code: code, message: message.to_owned() });
+        let message = shorten(message, MAX_REGISTRY_ERROR_BYTES).into_owned();
+        let body = to_json(&ErrorMessage { error_code: code, message });
         Self { status: status.try_into().unwrap_or(500), body }
     }
 

@@ -12,7 +12,7 @@ use crate::base::ids::MetadataIndex;
 use crate::config::{ValueType, table};
 use crate::grpc::controller as proto;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
-use crate::metadata::configs::{ConfigScope, DEAD_LETTER_WRITER};
+use crate::metadata::configs::{ConfigScope, is_delegation_key};
 use crate::metadata::{Image, MetadataRecord, StateHash, codec, snapshot};
 use crate::quorum::image::{invalid_data, invalid_metadata};
 use crate::quorum::limits::SNAPSHOT_FRAME_BYTES;
@@ -72,7 +72,7 @@ fn redact(record: &mut MetadataRecord) {
         MetadataRecord::CredentialChanged { credential: Some(it), .. } => {
             (it.salt, it.stored_key, it.server_key) = (Vec::new(), Vec::new(), Vec::new());
         }
-        MetadataRecord::ConfigSet { scope, key, value } if key.as_str() != DEAD_LETTER_WRITER => {
+        MetadataRecord::ConfigSet { scope, key, value } if !is_delegation_key(key.as_str()) => {
             let key = match scope {
                 ConfigScope::Topic(_) => table::topic_key(key),
                 ConfigScope::Group(_) => table::group_key(key),

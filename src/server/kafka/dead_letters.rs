@@ -15,13 +15,10 @@ pub(super) struct DeadLetterRules {
     pub quotas: ClientQuotas,
 }
 
-impl DeadLetterPolicy for DeadLetterRules {
-    fn is_current(&self, image: &Image) -> bool {
-        image.security_stage() <= self.security.applied_stage() && !self.security.is_rolled_back(image)
-    }
-
-    fn authorize(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool {
-        let Delegation { authority, address, principal } = writer;
+impl DeadLetterRules {
+    /// Returns whether `writer` has the permission, whether ACLs are enforced or only audited.
+    fn is_granted(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool {
+        let Delegation { authority, address, principal, .. } = writer;
         match authority {
             Authority::Operator => return true,
             Authority::OpenPort if !self.security.is_admin_locked() => return true,
@@ -30,16 +27,29 @@ impl DeadLetterPolicy for DeadLetterRules {
 
         let authorizer = self.security.authorizer.for_client(principal, false);
         let allows = |kind, name| authorizer.explain(image, principal, *address, operation, kind, name).is_allowed();
-        if allows(ResourceType::Topic, topic) {
-            return true;
-        }
-        if operation == Operation::Create && allows(ResourceType::Cluster, CLUSTER_NAME) {
+        allows(ResourceType::Topic, topic)
+            || (operation == Operation::Create && allows(ResourceType::Cluster, CLUSTER_NAME))
+    }
+}
+
+impl DeadLetterPolicy for DeadLetterRules {
+    fn is_current(&self, image: &Image) -> bool {
+        image.security_stage() <= self.security.applied_stage() && !self.security.is_rolled_back(image)
+    }
+
+    fn allows(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool {
+        !self.security.authorizer.is_enforced() || self.is_granted(image, writer, operation, topic)
+    }
+
+    fn authorize(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool {
+        if self.is_granted(image, writer, operation, topic) {
             return true;
         }
 
         // During an audit the denial is only reported, so that `dohle acl missing` lists it before it takes effect.
+        let authorizer = &self.security.authorizer;
         let is_enforced = authorizer.is_enforced();
-        authorizer.report_denial(principal, *address, operation, ResourceType::Topic, topic, is_enforced);
+        authorizer.report_denial(&writer.principal, writer.address, operation, ResourceType::Topic, topic, is_enforced);
         !is_enforced
     }
 

@@ -119,7 +119,7 @@ impl Worker {
     }
 }
 
-fn leader(cluster: &Cluster, via: usize) -> usize {
+pub fn leader(cluster: &Cluster, via: usize) -> usize {
     let leader = || WireClient::connect(cluster.kafka(via)).partition(TOPIC).leader_id;
     poll_until("the topic has a leader", leader, |leader| *leader > 0) as usize
 }

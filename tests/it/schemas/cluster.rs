@@ -248,6 +248,27 @@ fn the_topic_passes_between_an_external_registry_and_the_built_in_one() {
 }
 
 #[test]
+fn an_adopted_version_that_is_too_large_to_parse_fails_only_the_checks_that_need_it() {
+    let (mut cluster, port) = (Cluster::start(1, &[]), free_address());
+    json(&cluster, 1, "topic create _schemas --partitions 1");
+    // Each reference points further into the same constant, which is copied every time.
+    let constant = (0..30).fold(json!("a".repeat(100_000)), |value, _| json!({ "const": value }));
+    let references: Vec<_> = (0..30).map(|depth| json!({ "$ref": format!("#/x{}", "/const".repeat(depth)) })).collect();
+    let text = json!({ "x": constant, "anyOf": references }).to_string();
+    let large = json!({ "subject": "a", "version": 1, "id": 7, "schemaType": "JSON", "schema": text });
+    write_as_client(&cluster, &[(schema_record("a", 7).0, large.to_string()), schema_record("b", 8)]);
+    restart_with(&mut cluster, Some(&port));
+    assert_resolves(&port, 8, "b");
+
+    let small = json!({ "schemaType": "JSON", "schema": "{}" }).to_string();
+    assert_eq!(call(&port, "POST /subjects/a", &small).1["error_code"], 40403);
+    let (status, body) = call(&port, "POST /subjects/a/versions", &small);
+    assert!(status == 422 && body.to_string().contains("id 7 is invalid: it is too large"), "{body}");
+    assert_eq!(call(&port, "PUT /config/a", r#"{"compatibility":"NONE"}"#).0, 200);
+    assert_eq!(call(&port, "POST /subjects/a/versions", &small), (200, json!({ "id": 9 })));
+}
+
+#[test]
 fn a_topic_with_several_partitions_is_not_used() {
     let (mut cluster, port) = (Cluster::start(1, &[]), free_address());
     json(&cluster, 1, "topic create _schemas --partitions 2");

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use bytes::Bytes;
 use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::alter_configs::{AlterConfigsRequest, AlterConfigsResource, AlterableConfig};
 use dohle::kafka_wire::messages::alter_user_scram_credentials::{
     AlterUserScramCredentialsRequest, ScramCredentialDeletion, ScramCredentialUpsertion,
 };
@@ -22,13 +23,14 @@ use super::peers::refusal;
 use super::sasl::{ALL_PASSWORD_MECHANISMS, Node, assert_closed, bearer, fetch, is_served, key_set, token_for};
 use super::tls::{TlsClient, trusting};
 use crate::cluster::{Cluster, free_address};
-use crate::kafka_api::admin::{SET, alter, change};
+use crate::kafka_api::admin::{SET, alter, change, create, topic_on};
 use crate::kafka_api::share_groups::{self, REJECT, Worker, start_offset_and_lag};
 use crate::kafka_api::wire::WireClient;
 use crate::process::{DOHLE, Server, TIMEOUT, poll_until, with_timeout};
 
 const GROUP_RESOURCE: i8 = 32;
 const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+const COPY_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
 const WRITE_DEAD_LETTERS: &str = "ANONYMOUS --operation write --topic dlq.jobs";
 
 #[test]
@@ -172,8 +174,9 @@ fn dead_letters_need_the_write_permission_of_the_user_who_chose_their_topic() {
     assert_eq!(set_as_anonymous(&cluster, DEAD_LETTER_TOPIC, " dlq.jobs"), ErrorCode::TopicAuthorizationFailed);
     shell(&cluster, 1, &format!("dohle acl grant {WRITE_DEAD_LETTERS}")).ok();
     assert_eq!(set_as_anonymous(&cluster, DEAD_LETTER_TOPIC, "dlq.jobs"), ErrorCode::None);
-    let forged = set_as_anonymous(&cluster, "dohle.dead.letter.writer", "operator ::1 \"admin\"");
-    assert_eq!(forged, ErrorCode::InvalidConfig);
+    for key in ["dohle.dead.letter.writer", "dohle.dead.letter.copier"] {
+        assert_eq!(set_as_anonymous(&cluster, key, "locked operator ::1 \"admin\""), ErrorCode::InvalidConfig);
+    }
 
     shell(&cluster, 1, &format!("dohle acl deny {WRITE_DEAD_LETTERS}")).ok();
     let mut worker = Worker::join(&cluster, 1, "worker");
@@ -246,4 +249,115 @@ fn dead_letters_wait_for_the_produce_quota_of_the_user_who_chose_their_topic() {
     assert!(reason.contains("producer_byte_rate"), "{reason}");
     shell(&cluster, 1, "dohle quota unset --user ANONYMOUS producer_byte_rate").ok();
     wait_for_dead_letters(&cluster, 4);
+}
+
+#[test]
+fn dead_letter_topics_of_groups_with_long_names_cannot_prevent_locking() {
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    // Together, the names exceed the size of one batch of metadata records.
+    for first in (0..520).step_by(10) {
+        let set =
+            |number| change(GROUP_RESOURCE, &format!("{number:032767}"), &[(DEAD_LETTER_TOPIC, SET, Some("dlq.a"))]);
+        assert_eq!(alter(&mut wire, (first..first + 10).map(set).collect()), [ErrorCode::None; 10]);
+    }
+    shell(&cluster, 1, "dohle cluster secure --enforce-acls --force").ok();
+}
+
+/// Starts a queue with the topic `dlq.jobs`, to which only the user `alice` and the operator may write.
+fn start_queue_with_protected_topic() -> Cluster {
+    let cluster = start_queue(&["super.users=User:local-operator"]);
+    shell(&cluster, 1, "dohle topic create dlq.jobs -c errors.deadletterqueue.group.enable=true").ok();
+    shell(&cluster, 1, "dohle acl grant alice --operation write --topic dlq.jobs").ok();
+    cluster
+}
+
+#[test]
+fn copying_records_needs_the_write_permission_and_makes_its_user_the_writer() {
+    let mut cluster = start_queue_with_protected_topic();
+    shell(&cluster, 1, &format!("dohle config set --group workers {DEAD_LETTER_TOPIC}=dlq.jobs")).ok();
+    assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "true"), ErrorCode::TopicAuthorizationFailed);
+    assert_eq!(set_as_anonymous(&cluster, "share.delivery.count.limit", "3"), ErrorCode::None);
+
+    let configs = [(DEAD_LETTER_TOPIC, "dlq.jobs"), (COPY_RECORDS, "true")].map(|(name, value)| AlterableConfig {
+        name: name.into(),
+        value: Some(value.into()),
+        ..Default::default()
+    });
+    let resource = AlterConfigsResource {
+        resource_type: GROUP_RESOURCE,
+        resource_name: "workers".into(),
+        configs: configs.into(),
+        ..Default::default()
+    };
+    let legacy = AlterConfigsRequest { resources: vec![resource], ..Default::default() };
+    let response = WireClient::connect(cluster.kafka(1)).call_latest(&legacy);
+    assert_eq!(response.responses[0].error_code, ErrorCode::TopicAuthorizationFailed);
+
+    shell(&cluster, 1, &format!("dohle acl grant {WRITE_DEAD_LETTERS}")).ok();
+    assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "false"), ErrorCode::None);
+    shell(&cluster, 1, &format!("dohle acl deny {WRITE_DEAD_LETTERS}")).ok();
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    assert_eq!(worker.fetch(2).len(), 2);
+    let reason = reject_and_wait_for_delay(&mut cluster, &mut worker, 0);
+    assert!(reason.contains("User:ANONYMOUS"), "{reason}");
+}
+
+#[test]
+fn copying_that_was_enabled_before_the_topic_was_set_needs_the_write_permission_too() {
+    let mut cluster = start_queue_with_protected_topic();
+    assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "true"), ErrorCode::None);
+    let set = shell(&cluster, 1, &format!("dohle config set --group workers {DEAD_LETTER_TOPIC}=dlq.jobs"));
+    assert!(set.err.contains("dead letters will wait"), "{set:?}");
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    assert_eq!(worker.fetch(2).len(), 2);
+    let reason = reject_and_wait_for_delay(&mut cluster, &mut worker, 0);
+    assert!(reason.contains("User:ANONYMOUS") && reason.contains(COPY_RECORDS), "{reason}");
+    shell(&cluster, 1, &format!("dohle config set --group workers {COPY_RECORDS}=true")).ok();
+    wait_for_dead_letters(&cluster, 2);
+}
+
+#[test]
+fn explaining_a_group_names_the_permission_that_its_dead_letters_lack_after_locking() {
+    let cluster = share_groups::start(1, &[]);
+    let sh = |script: &str| shell(&cluster, 1, script).ok();
+    let set = format!("dohle config set --group workers {DEAD_LETTER_TOPIC}=dlq.jobs");
+    sh("dohle topic create dlq.jobs -c errors.deadletterqueue.group.enable=true");
+    sh(&set);
+    drop(Worker::join(&cluster, 1, "worker"));
+    sh("dohle cluster secure --enforce-acls --force");
+
+    let explanation = sh("dohle explain group workers");
+    let reason = "wait, because User:ANONYMOUS lacks the Write permission on topic dlq.jobs";
+    assert!(explanation.contains(reason) && explanation.contains(DEAD_LETTER_TOPIC), "{explanation}");
+    let status = sh("dohle cluster secure --status -o json");
+    assert!(!status.contains("dlq.jobs"), "an explanation should not count as a denial: {status}");
+    sh(&set);
+    assert!(!sh("dohle explain group workers").contains("dead letters wait"));
+}
+
+#[test]
+fn failed_attempts_to_write_dead_letters_use_no_quota() {
+    let mut cluster = share_groups::start(3, &[]);
+    let source = share_groups::leader(&cluster, 1);
+    let follower = if source == 2 { 3 } else { 2 };
+    create(&mut WireClient::connect(cluster.kafka(1)), vec![topic_on("dlq.jobs", &[1, follower as i32])], false);
+    shell(
+        &cluster,
+        1,
+        "dohle config set --topic dlq.jobs errors.deadletterqueue.group.enable=true min.insync.replicas=2",
+    )
+    .ok();
+    shell(&cluster, source, "dohle quota set --user ANONYMOUS producer_byte_rate=1").ok();
+    shell(&cluster, source, &format!("dohle config set --group workers {DEAD_LETTER_TOPIC}=dlq.jobs")).ok();
+    let mut worker = Worker::join(&cluster, source, "worker");
+    assert_eq!(worker.fetch(2).len(), 2);
+    cluster.stop(follower);
+    assert_eq!(worker.acknowledge(0, &[REJECT, REJECT]), ErrorCode::None);
+    let reason = cluster.wait_for_event(source, "share.dead_letters_delayed")["reason"].to_string();
+    assert!(reason.contains("of topic dlq.jobs returned"), "{reason}");
+
+    // One batch would use up the quota for several minutes.
+    shell(&cluster, 1, "dohle config set --topic dlq.jobs min.insync.replicas=1").ok();
+    wait_for_dead_letters(&cluster, 2);
 }

@@ -11,13 +11,14 @@
 //! Errors (per resource, which is then left unchanged):
 //! - INVALID_REQUEST for a duplicate resource, a missing value, or an invalid name, operation or broker setting.
 //! - INVALID_CONFIG for an invalid topic or group setting, or an append to a key that is not a list.
-//! - TOPIC_AUTHORIZATION_FAILED if the client may not write to the dead-letter topic that it gives a group.
+//! - TOPIC_AUTHORIZATION_FAILED if the client changes a group's dead letters, but may not write to their topic.
 //! - UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED.
 //! - REQUEST_TIMED_OUT if no controller is active.
 
 use std::rc::Rc;
 
 use crate::base::ids::NodeId;
+use crate::base::quote::excerpt;
 use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
 use crate::kafka_wire::messages::alter_configs::{
     AlterConfigsRequest, AlterConfigsResourceResponse, AlterConfigsResponse,
@@ -26,8 +27,10 @@ use crate::kafka_wire::messages::incremental_alter_configs::{
     self as incremental, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
 };
 use crate::kafka_wire::{ErrorCode, Text};
-use crate::metadata::configs::{DEAD_LETTER_TOPIC, DEAD_LETTER_WRITER};
-use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::metadata::configs::{
+    ConfigScope, DEAD_LETTER_COPIER, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DEAD_LETTER_WRITER, is_delegation_key,
+};
+use crate::server::kafka::auth::{Authorized, Operation, Permission, Resource};
 use crate::server::kafka::configs::loggers;
 use crate::server::kafka::configs::lookup::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, type_name};
 use crate::server::kafka::limits::ALTER_CONFIGS_TIMEOUT;
@@ -41,6 +44,9 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
+
+/// The start of the group settings that decide what is written to the dead-letter topic.
+const DEAD_LETTER_KEY_PREFIX: &str = "errors.deadletterqueue.";
 
 /// The permission needed to alter a topic's settings. Group settings need the same permission on the group, and broker
 /// settings need it on the cluster.
@@ -81,7 +87,8 @@ pub(crate) async fn handle_incremental(
 }
 
 fn parse_operation(name: &Text, code: i8, value: Option<&str>) -> Result<(String, ConfigOperation), ApiError> {
-    let required = || value.map(str::to_owned).ok_or_else(|| invalid(format!("Null value not supported for : {name}")));
+    let required =
+        || value.map(str::to_owned).ok_or_else(|| invalid(format!("Null value not supported for : {}", excerpt(name))));
     let operation = match code {
         SET => ConfigOperation::Set(required()?),
         DELETE => ConfigOperation::Delete,
@@ -159,35 +166,59 @@ async fn submit(
     altered.map(|altered| altered.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection)))).collect()
 }
 
-/// If a change sets a group's dead-letter topic, checks that the client may write to that topic, and records the client
-/// in the same change. The brokers then write the dead letters with its permissions and its quota.
+/// If a change affects a group's dead letters, checks that the client may write to the topic that the group will have,
+/// and records the client in the same change. The brokers then write the dead letters with its permissions and quota.
+///
+/// Another request may change the topic before this change is applied. That is safe, because the brokers check the
+/// recorded clients against the actual topic before each write.
 fn record_dead_letter_writer(
     context: &RequestContext,
     mut alteration: ConfigAlteration,
 ) -> Result<ConfigAlteration, ApiError> {
-    if !matches!(alteration.target, ConfigTarget::Group(_)) {
+    let ConfigAlteration { target: ConfigTarget::Group(group), operations, replace_all } = &alteration else {
         return Ok(alteration);
+    };
+    if let Some((key, _)) = operations.iter().find(|(key, _)| is_delegation_key(key)) {
+        return Err(ApiError::new(ErrorCode::InvalidConfig, format!("{key} cannot be changed")));
     }
-    if alteration.operations.iter().any(|(key, _)| key == DEAD_LETTER_WRITER) {
-        return Err(ApiError::new(ErrorCode::InvalidConfig, format!("{DEAD_LETTER_WRITER} cannot be changed")));
+    if !operations.iter().any(|(key, _)| key.starts_with(DEAD_LETTER_KEY_PREFIX)) {
+        return Ok(alteration);
     }
 
-    // The controller rejects a change that repeats the key, or that treats it as a list.
-    let Some((_, operation)) = alteration.operations.iter().find(|(key, _)| key == DEAD_LETTER_TOPIC) else {
-        return Ok(alteration);
+    // The controller rejects a change that repeats one of these keys, or that treats it as a list.
+    let find = |name: &str| operations.iter().find(|(key, _)| key == name).map(|(_, operation)| operation);
+    let view = context.view();
+    let scope = ConfigScope::Group(group.as_str().into());
+    let topic = match find(DEAD_LETTER_TOPIC) {
+        Some(ConfigOperation::Set(topic)) => Some(topic.as_str()),
+        None if !replace_all => view.configs().value(&scope, DEAD_LETTER_TOPIC),
+        _ => None,
     };
-    let writer = match operation {
-        ConfigOperation::Set(topic) if !topic.trim().is_empty() => {
-            let allowed =
-                context.authorize_one_with(Permission::topic(Operation::Write), Resource::Topic(topic.trim()));
-            let reason = "Setting a dead-letter topic needs the WRITE permission on that topic.";
-            allowed.map_err(|error| ApiError::new(error.code, reason))?;
-            ConfigOperation::Set(context.client.delegation().encode())
+    let record_client = || ConfigOperation::Set(context.client.delegation().encode());
+    let writer = match topic.map(str::trim).filter(|topic| !topic.is_empty()) {
+        Some(topic) => {
+            authorize_dead_letter_topic(context, topic)?;
+            Some(record_client())
         }
-        _ => ConfigOperation::Delete,
+        None => find(DEAD_LETTER_TOPIC).map(|_| ConfigOperation::Delete),
     };
-    alteration.operations.push((DEAD_LETTER_WRITER.to_owned(), writer));
+    let copier = find(DEAD_LETTER_COPIES).map(|operation| match operation {
+        ConfigOperation::Set(_) => record_client(),
+        _ => ConfigOperation::Delete,
+    });
+    alteration.operations.extend(writer.map(|operation| (DEAD_LETTER_WRITER.to_owned(), operation)));
+    alteration.operations.extend(copier.map(|operation| (DEAD_LETTER_COPIER.to_owned(), operation)));
     Ok(alteration)
+}
+
+fn authorize_dead_letter_topic(context: &RequestContext, topic: &str) -> Result<Authorized, ApiError> {
+    context.authorize_one_with(Permission::topic(Operation::Write), Resource::Topic(topic)).map_err(|error| {
+        let topic = excerpt(topic);
+        ApiError::new(
+            error.code,
+            format!("Changing a group's dead letters needs the WRITE permission on topic {topic}."),
+        )
+    })
 }
 
 /// Returns the resource that the client must be authorized to configure for this change.

@@ -1,12 +1,17 @@
 //! The error that handlers return to clients when a request is rejected or times out.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 
+use crate::base::quote::shorten;
 use crate::broker::SubmitError;
 use crate::controller::{PartitionOutcome, Rejection};
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::topics::MAX_NAME_LEN;
+
+/// Maximum length of an error's message, which may repeat a client's input.
+const MAX_API_ERROR_BYTES: usize = 8 * 1024;
 
 /// A Kafka error code with a message, for an entire request or for one of its items.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -17,7 +22,11 @@ pub(crate) struct ApiError {
 
 impl ApiError {
     pub fn new(code: ErrorCode, message: impl Into<Text>) -> Self {
-        Self { code, message: message.into() }
+        let message: Text = message.into();
+        if let Cow::Owned(shortened) = shorten(&message, MAX_API_ERROR_BYTES) {
+            return Self { code, message: shortened.into() };
+        }
+        Self { code, message }
     }
 
     /// Creates an error with Kafka's message for `code`, followed by `reason`. The first letter of `reason` is

@@ -120,6 +120,7 @@ impl Client {
     /// Returns the record with which the broker can act for this client later.
     pub(crate) fn delegation(&self) -> Delegation {
         Delegation {
+            stage: self.listener_context.security.applied_stage(),
             authority: self.listener_context.security.authorizer.authority(self.principal()),
             address: self.address.ip().to_canonical(),
             principal: self.principal().clone(),

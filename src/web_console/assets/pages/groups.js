@@ -83,6 +83,7 @@ function GroupPage({ group }) {
   const [details, explanation] = [useMethod('Groups/Describe'), useMethod('Explain/Group')];
   const summary = details.data?.summary;
   const problem = explanation.data?.deadLetterProblem;
+  const denial = explanation.data?.deadLetterDenial;
   const actions =
     summary &&
     html`
@@ -96,6 +97,7 @@ function GroupPage({ group }) {
       <${GroupStateBadge} state=${summary.state} />`
     }>
       ${explanation.data && html`<${Rebalance} ...${explanation.data} />`}
+      ${denial && html`<${Notice} tone="warning" title="The dead letters wait, because ${denial}" />`}
       ${problem && html`<${Notice} tone="warning" title="The group drops its dead letters, because ${problem}" />`}
       <${Result} query=${details}>${(data) => html`<${GroupDetails} ...${data} />`}<//>
       ${

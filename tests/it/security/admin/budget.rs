@@ -4,11 +4,14 @@ use bytes::Bytes;
 use dohle::grpc::admin::records_client::RecordsClient;
 use dohle::grpc::admin::topics_client::TopicsClient;
 use dohle::grpc::admin::{ConsumeRecordsRequest, DescribeTopicRequest, ProduceRecordsRequest, TopicRecord};
+use dohle::kafka_wire::messages::incremental_alter_configs::IncrementalAlterConfigsRequest;
 use serde_json::{Value, json};
 use tonic::Code;
 
 use super::{SECURE, TestNode, request};
 use crate::cluster::free_address;
+use crate::kafka_api::admin::{SET, change};
+use crate::kafka_api::wire::WireClient;
 use crate::process::{eventually, http, http_put};
 
 /// Starts an open node whose registry accepts any new version, and returns the registry's address.
@@ -49,6 +52,66 @@ async fn an_error_repeats_only_part_of_a_long_name() {
         let status = client.describe(request(message, user)).await.unwrap_err();
         assert_eq!(status.code(), code);
         assert!(status.message().len() < 4096, "the message has {} bytes", status.message().len());
+    }
+}
+
+#[test]
+fn a_kafka_error_repeats_only_part_of_a_long_input() {
+    const BROKER: i8 = 4;
+    let node = TestNode::start(&[]);
+    let long = "x".repeat(30_000);
+    let resources = vec![change(BROKER, "", &[(&long, SET, None)]), change(BROKER, &long, &[])];
+    let request = IncrementalAlterConfigsRequest { resources, ..Default::default() };
+    let responses = WireClient::connect(&node.kafka).call_latest(&request).responses;
+    let lengths: Vec<_> = responses.iter().map(|it| it.error_message.as_ref().unwrap().len()).collect();
+    assert!(lengths[0] < 1024 && lengths[1] <= 8 * 1024, "{lengths:?}");
+}
+
+#[test]
+fn a_registry_error_repeats_only_part_of_a_long_input_but_lists_every_incompatibility() {
+    let (_node, registry) = start_with_registry();
+    let (status, body) = post(&registry, "/subjects/app-value/versions", &json!({ "id": "x".repeat(1_000_000) }));
+    let length = body["message"].as_str().unwrap().len();
+    assert!(status == 422 && length <= 64 * 1024, "status {status} with {length} bytes");
+
+    let record = |count: usize| {
+        let fields: Vec<_> =
+            (0..count).map(|index| json!({ "name": format!("f{index:099}"), "type": "int" })).collect();
+        json!({ "type": "record", "name": "R", "fields": fields }).to_string()
+    };
+    register(&registry, "AVRO", &record(0), 0);
+    assert_eq!(http_put(&registry, "/config", &json!({ "compatibility": "BACKWARD" })).unwrap(), 200);
+    let (status, body) = post(&registry, "/subjects/app-value/versions", &json!({ "schema": record(60) }));
+    assert_eq!((status, body["message"].as_str().unwrap().matches("(BACKWARD: ").count()), (409, 50), "{body}");
+}
+
+/// Returns a schema of at most `bytes` bytes, and nearly that many, whose fields are strings.
+fn ordinary_schema(schema_type: &str, bytes: usize) -> String {
+    let field = |number: usize| match schema_type {
+        "AVRO" => format!(r#"{{"name":"customer_field_{number}","type":["null","string"],"default":null}},"#),
+        "JSON" => format!(r#""customer_field_{number}":{{"type":"string"}},"#),
+        _ => format!("  string customer_field_{number} = {number};\n"),
+    };
+    let mut fields = String::new();
+    for number in 1.. {
+        if fields.len() + 1024 > bytes {
+            break;
+        }
+        fields.push_str(&field(number));
+    }
+    let fields = fields.trim_end_matches(',');
+    match schema_type {
+        "AVRO" => format!(r#"{{"type":"record","name":"R","fields":[{fields}]}}"#),
+        "JSON" => format!(r#"{{"type":"object","properties":{{{fields}}}}}"#),
+        _ => format!("syntax = \"proto3\";\npackage com.example;\n\nmessage R {{\n{fields}}}\n"),
+    }
+}
+
+#[test]
+fn ordinary_schemas_of_the_largest_size_are_accepted() {
+    let (_node, registry) = start_with_registry();
+    for (number, schema_type) in ["AVRO", "JSON", "PROTOBUF"].into_iter().enumerate() {
+        register(&registry, schema_type, &ordinary_schema(schema_type, 512 * 1024), number);
     }
 }
 

@@ -88,8 +88,9 @@ pub async fn configure(cluster: &Cluster) {
 }
 
 /// Sets the group's dead-letter topic as `admin`. The command bypasses the Kafka port, which would record the client.
-pub async fn choose_dead_letter_topic(cluster: &Cluster) {
-    let writer = "operator 127.0.0.1 \"admin\"";
+async fn choose_dead_letter_topic(cluster: &Cluster) {
+    // The last stage keeps the choice valid in a cluster that is locked later.
+    let writer = "locked operator 127.0.0.1 \"admin\"";
     let values = [("errors.deadletterqueue.topic.name", DEAD_LETTERS), (DEAD_LETTER_WRITER, writer)];
     set_all(cluster, ConfigTarget::Group(GROUP.into()), &values).await;
 }

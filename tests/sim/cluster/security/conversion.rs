@@ -15,7 +15,7 @@ use super::credentials::{ADMIN_PASSWORD, trust, write_secret};
 use super::probes::grpc_channel;
 use super::{POLL_INTERVAL, Progress, TIMEOUT, is_running};
 use crate::cluster::node::{ADMIN_PORT, NAMES};
-use crate::cluster::{Cluster, Phase, queues};
+use crate::cluster::{Cluster, Phase};
 use crate::world::rng::SharedRng;
 
 /// Copies the secret file to a running node of a cluster that starts open. The nodes get it one after the other.
@@ -47,10 +47,6 @@ pub async fn run(cluster: &Cluster, world: &World, rng: SharedRng) {
             security.progress.send_replace(Progress::Locked);
         } else if !security.offers_logins() && stage == goal.name() && waiting_for.is_empty() {
             security.progress.send_replace(Progress::LoginsOffered);
-            // The `audit` stage has forgotten who chose the dead-letter topic.
-            if cluster.workload.has_queues() {
-                queues::choose_dead_letter_topic(cluster).await;
-            }
         }
     }
 }
