@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle::base::World;
 use dohle::base::entropy::Entropy;
+use dohle::base::executor::{BoxFuture, Executor, FailureSignal, Reactor, Task, Worker};
 use dohle::base::ids::{
     BootstrapId, BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, MetadataIndex, NodeId,
     RecoveryId, Uuid,
@@ -373,6 +374,60 @@ async fn the_feed_sends_no_entries_from_a_log_that_a_snapshot_is_replacing() {
     let (_sender, image) = watch::channel(Arc::new(installed));
     let (controller, _) = start_controller(&dohle::host::world(), &fixture.quorum, fixture.log, image, LONG_TIMEOUT);
     assert_eq!(follow(controller.feed(MetadataIndex(0)), &mut Image::default()).await, ["snapshot"]);
+}
+
+/// An executor whose workers are all the same one, so that a test can keep it busy.
+struct SharedWorkerExecutor {
+    inner: Arc<dyn Executor>,
+    worker: Arc<dyn Worker>,
+}
+
+impl Executor for SharedWorkerExecutor {
+    fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
+        self.inner.spawn(name, future)
+    }
+
+    fn worker(&self, _: &'static str) -> Arc<dyn Worker> {
+        Arc::clone(&self.worker)
+    }
+
+    fn cores(&self) -> usize {
+        self.inner.cores()
+    }
+
+    fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
+        self.inner.reactor(name)
+    }
+
+    fn failure(&self) -> &FailureSignal {
+        self.inner.failure()
+    }
+}
+
+#[tokio::test]
+async fn the_feed_stays_alive_while_its_snapshot_waits_for_the_worker() {
+    let fixture = TestController::new().await;
+    fixture.add_node(1).await;
+    // An image that is ahead of the log can only be sent as a snapshot.
+    let current = fixture.controller.image();
+    let index = MetadataIndex(current.applied().0 + 10);
+    let installed = Arc::new(snapshot::rebuild(index, current.hash(), snapshot::records(&current)).unwrap());
+    let (_sender, image) = watch::channel(Arc::clone(&installed));
+    let world = dohle::host::world();
+    let worker = world.executor.worker("shared");
+    let executor = SharedWorkerExecutor { inner: Arc::clone(&world.executor), worker: Arc::clone(&worker) };
+    let world = World { executor: Arc::new(executor), ..world };
+    let (controller, _) = start_controller(&world, &fixture.quorum, fixture.log, image, LONG_TIMEOUT);
+
+    let (resume, resumed) = mpsc::channel::<()>();
+    worker.submit(Box::new(move || resumed.recv().unwrap_or_default())).await;
+    let mut feed = std::pin::pin!(controller.feed(MetadataIndex(0)));
+    let keepalive = timeout(TIMEOUT, feed.next()).await.expect("the feed should not be silent").unwrap();
+    drop(resume);
+
+    let mut loaded = Image::default();
+    assert_eq!(follow(stream::iter([keepalive]).chain(feed), &mut loaded).await, ["snapshot"]);
+    assert_eq!(loaded, *installed);
 }
 
 #[tokio::test]

@@ -36,7 +36,7 @@ use proto::feed_frame::Frame;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Server;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use crate::controller::{CLUSTER, IDENTITY, TestController, create_topics, registration};
 use crate::process::TIMEOUT;
@@ -390,6 +390,25 @@ async fn a_command_that_the_controller_cannot_decode_is_rejected() {
     match link.submit(&create_topics(&["orders"]), &RecordOrigin::default(), TIMEOUT).await {
         Err(SubmitError::Rejected(rejection)) => assert_eq!(rejection.code, RejectionCode::InvalidRequest),
         other => panic!("{other:?}"),
+    }
+}
+
+#[tokio::test]
+async fn a_users_command_is_not_resent_after_an_error_that_would_recur() {
+    // Tonic reports a reply that is too large as OUT_OF_RANGE, and a message that it cannot parse as INTERNAL.
+    for code in [Code::OutOfRange, Code::Internal, Code::ResourceExhausted, Code::Unimplemented] {
+        let calls = Arc::new(AtomicUsize::new(0));
+        let counted = Arc::clone(&calls);
+        let on_command = move |_| -> BoxFuture<'static, _> {
+            counted.fetch_add(1, Ordering::Relaxed);
+            Box::pin(ready(Err(Status::new(code, "failed"))))
+        };
+        let world = dohle::host::world();
+        let (_port, address) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
+        let link = ControllerLink::new(world, IDENTITY, vec![address]);
+        let result = link.submit(&create_topics(&["orders"]), &RecordOrigin::default(), TIMEOUT).await;
+        assert!(matches!(result, Err(SubmitError::Unknown(_))), "{code:?}: {result:?}");
+        assert_eq!(calls.load(Ordering::Relaxed), 1, "{code:?}");
     }
 }
 

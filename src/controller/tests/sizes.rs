@@ -1,11 +1,14 @@
 //! Tests of the limits on the size of a command and on the size of all metadata.
 
+use std::sync::Arc;
+
 use super::security::{acl, credential};
 use super::world::{World, registration};
-use crate::base::ids::{NodeId, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::controller::*;
 use crate::metadata::acls::AclFilter;
 use crate::metadata::limits::MAX_STRING_BYTES;
+use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 
 fn create_topic(name: &str) -> Command {
@@ -48,6 +51,60 @@ fn a_command_with_a_long_string_or_too_many_bytes_is_rejected() {
     assert_eq!(code(create_topic(&too_long).dry_run_if(true)), Some(RejectionCode::InvalidRequest));
     let topics = vec![TopicNameOrId::Name(longest); 400];
     assert_eq!(code(Command::DeleteTopics(DeleteTopics { topics })), Some(RejectionCode::PolicyViolation));
+}
+
+fn create_topics(name: &str, count: usize) -> Command {
+    let topic = NewTopic { name: name.to_owned(), ..NewTopic::default() };
+    Command::CreateTopics(CreateTopics { topics: vec![topic; count] })
+}
+
+fn elect_leaders(topic: &str, count: i32) -> Command {
+    let partitions = (0..count).map(|index| (topic.to_owned(), PartitionIndex(index))).collect();
+    Command::ElectLeaders(ElectLeaders { kind: ElectionKind::Preferred, partitions: Some(partitions) })
+}
+
+#[test]
+fn a_command_whose_reply_might_not_fit_in_a_message_is_rejected() {
+    let code = |command: Command| command.check_size().err().map(|rejection| rejection.code);
+    assert_eq!(code(create_topics(&"?".repeat(40), 200_000)), Some(RejectionCode::PolicyViolation));
+    assert_eq!(code(elect_leaders("t", 1_000_000)), Some(RejectionCode::PolicyViolation));
+    // The error for a principal without a colon quotes it with escapes.
+    let mut escaped = acl("ALLOW,User:ada,*,READ,TOPIC,LITERAL,orders");
+    escaped.principal = "\u{1}".repeat(1_000).into();
+    let acls = vec![escaped; 10_000];
+    assert_eq!(code(Command::CreateAcls(CreateAcls { acls })), Some(RejectionCode::PolicyViolation));
+}
+
+#[test]
+fn large_requests_of_administrators_pass() {
+    let name = "t".repeat(64);
+    let acls = vec![acl(&format!("ALLOW,User:{name},*,READ,TOPIC,LITERAL,{name}")); 10_000];
+    let replicas = Some(vec![NodeId(1), NodeId(2), NodeId(3)]);
+    let partitions = vec![Reassignment { topic: name.clone(), partition: PartitionIndex(0), replicas }; 100_000];
+    let commands = [
+        create_topics(&"t".repeat(249), 10_000),
+        Command::CreateAcls(CreateAcls { acls }),
+        elect_leaders(&name, 100_000),
+        Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true }),
+    ];
+    for command in commands {
+        assert_eq!(command.check_size(), Ok(()));
+    }
+}
+
+#[test]
+fn full_metadata_does_not_refuse_to_adopt_strays() {
+    let mut world = World::with_nodes(1);
+    world.defaults.max_metadata_bytes = 1;
+    let node = NodeId(1);
+    let topic = TopicId(Uuid([7; 16]));
+    let end = LogEnd { epoch: LeaderEpoch(1), offset: Offset(5) };
+    let stray = StrayTopic { name: "orders".to_owned(), bytes: 1, partitions: [(PartitionIndex(0), end)].into() };
+    let strays = Arc::new(Strays::from([(topic, stray)]));
+    let epoch = world.epoch(node);
+    world.run_ok(Command::ReportStrays { node, epoch, strays });
+    world.run_ok(Command::AdoptStrays(AdoptStrays { topic, name: None, configs: Vec::new() }));
+    assert!(world.image.topics().get(topic).is_some());
 }
 
 #[test]

@@ -101,3 +101,13 @@ fn full_metadata_can_be_emptied_or_given_more_room() {
     json(&cluster, 1, "config set dohle.metadata.max.bytes=100000");
     json(&cluster, 1, "topic create third --partitions 6");
 }
+
+#[test]
+fn a_large_command_gets_the_outcome_of_each_item() {
+    let cluster = Cluster::start(1, &[]);
+    let mut topics: Vec<_> = (0..3_000).map(|number| topic(&format!("{number:?>40}"), 1, 1)).collect();
+    topics.push(topic("legal", 1, 1));
+    let outcomes = create(&mut WireClient::connect(cluster.kafka(1)), topics, false);
+    assert_eq!(outcomes.len(), 3_001);
+    assert_eq!(outcomes.iter().filter(|(_, code)| code.is_error()).count(), 3_000);
+}

@@ -24,6 +24,7 @@ use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopi
 use dohle::metadata::Image;
 use dohle::metadata::configs::QUORUM_MEMBER;
 use dohle::quorum::{Backup, StoredMetadata};
+use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
 use crate::hosts::{Host, NAMES, node_at};
@@ -31,7 +32,7 @@ use crate::runner::{Coverage, Report};
 use crate::world::logs;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
-use test_cluster::{Outcome, TestCluster, VOTERS, partitions};
+use test_cluster::{Outcome, TIMEOUT, TestCluster, VOTERS, partitions};
 
 const TOPIC: &str = "orders";
 const PARTITIONS: i32 = 3;
@@ -40,7 +41,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 21] = [
+const SCENARIOS: [(&str, Scenario); 22] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -62,6 +63,7 @@ const SCENARIOS: [(&str, Scenario); 21] = [
     ("a coordinator is cut off during a request", coordinators::coordinator_is_cut_off_during_a_request),
     ("a key is deleted while a replica is away", compaction::key_is_deleted_while_a_replica_is_away),
     ("a learner is cut off from the only voter", learner_is_cut_off_from_the_only_voter),
+    ("a user competes with routine commands on slow disks", user_competes_with_routine_commands_on_slow_disks),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.
@@ -544,4 +546,47 @@ fn set_quorum_member(cluster: &mut TestCluster<'_>, index: usize, mode: &str) ->
     let operations = vec![(QUORUM_MEMBER.to_owned(), ConfigOperation::Set(mode.to_owned()))];
     let change = ConfigAlteration { target: ConfigTarget::Node(node_at(index)), operations, replace_all: false };
     cluster.submit(Command::AlterConfigs(AlterConfigs { resources: vec![change] }))
+}
+
+/// A commit takes seconds, and routine commands are always waiting. A cheap user's command must share the next entry
+/// with them, because the admin port would give up before several more commits.
+fn user_competes_with_routine_commands_on_slow_disks(cluster: &mut TestCluster<'_>) -> Outcome {
+    cluster.snapshot_entries = 10_000;
+    start_and_fill(cluster, 3)?;
+    wait_for_voters(cluster)?;
+    // Each write to the Raft log syncs twice.
+    cluster.hosts.all[..VOTERS].iter().for_each(|host| host.machine.set_sync_latency(1_000));
+    let image = cluster.image();
+    let node = image.cluster().controller.ok_or("no controller is active")?.node;
+    let epoch = image.nodes().get(node).ok_or("the active controller is not registered")?.epoch;
+    // A standby redirects the caller, which then waits for the active controller instead of resending.
+    let standby = [NAMES[node.0 as usize % VOTERS]];
+
+    // Like an ISR change, each block of producer ids changes the metadata.
+    let mut allocations = Vec::new();
+    for number in 0..60 {
+        let allocation = cluster.prepare_submission(&standby, Command::AllocateProducerIds { node, epoch }, TIMEOUT)?;
+        allocations.push(async move {
+            sleep(Duration::from_millis(500 * number)).await;
+            allocation.await
+        });
+    }
+    let allocated = cluster.hosts.spawn(try_join_all(allocations));
+    cluster.hosts.advance(Duration::from_secs(5))?;
+
+    let before = cluster.image().applied();
+    let topic = NewTopic { name: "urgent".to_owned(), partitions: 1, replication_factor: 3, ..NewTopic::default() };
+    let command = Command::CreateTopics(CreateTopics { topics: vec![topic] });
+    let creation = cluster.prepare_submission(&standby, command, TIMEOUT)?;
+    cluster.hosts.run("create a topic", creation)??;
+    // One entry was in flight, and another may have started while the command was on its way.
+    let entries = cluster.image().applied().0 - before.0;
+    if entries > 3 {
+        return Err(format!("the user's command took {entries} entries"));
+    }
+
+    cluster.hosts.wait_until("the routine commands are answered", |_| allocated.borrow().is_some())?;
+    allocated.take().transpose()?;
+    cluster.hosts.all[..VOTERS].iter().for_each(|host| host.machine.set_sync_latency(0));
+    cluster.wait_until_healthy()
 }
