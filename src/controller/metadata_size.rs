@@ -1,7 +1,7 @@
 //! Bounds the total size of the metadata, which every node keeps in memory and loads when it starts.
 //!
 //! The bound refuses only commands that make the metadata larger. It never refuses what an operator needs in order to
-//! keep the cluster available, to stop a user, or to make room.
+//! keep the cluster available, to recover data, to stop a user, or to make room.
 
 use super::configs::ELECTION_KEYS;
 use super::{Command, ConfigOperation, Rejection, RejectionCode};
@@ -44,7 +44,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         Command::DryRun(command) => is_essential(command, image),
         // Groups, transactions and the schema registry do not work without their topics.
         Command::CreateTopics(request) => request.topics.iter().all(|topic| image.is_internal_topic(&topic.name)),
-        Command::CreatePartitions(_) | Command::AdoptStrays(_) => false,
+        Command::CreatePartitions(_) => false,
         Command::AlterConfigs(request) => {
             let mut operations = request.resources.iter().flat_map(|resource| &resource.operations);
             operations.all(|(key, operation)| is_essential_setting(key, operation))
@@ -60,6 +60,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::RestoreTopic { .. }
         | Command::PurgeTopics { .. }
         | Command::PurgeExpiredTopics
+        | Command::AdoptStrays(_)
         | Command::PurgeStrays { .. }
         | Command::ElectLeaders(_)
         | Command::AlterPartitions(_)
