@@ -171,4 +171,49 @@ impl dyn Worker {
         .await;
         result.await.expect("a worker should run every queued job before it exits")
     }
+
+    /// Like `call`, but skips the job if the caller is cancelled before its turn. Use it for a job without effects, so
+    /// that callers which give up and try again do not keep the worker busy.
+    pub(crate) async fn compute<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
+        let (done, result) = oneshot::channel();
+        self.submit(Box::new(move || {
+            if !done.is_closed() {
+                // The caller may also be cancelled while the job runs.
+                let _ = done.send(job());
+            }
+        }))
+        .await;
+        result.await.expect("a worker should run every queued job before it exits")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicBool, Ordering};
+
+    use super::*;
+    use crate::base::sync::Mutex;
+
+    /// A worker whose jobs wait until the test runs them.
+    #[derive(Default)]
+    struct QueuedJobs(Mutex<Vec<Job>>);
+
+    impl Worker for QueuedJobs {
+        fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
+            self.0.lock().push(job);
+            Box::pin(async {})
+        }
+    }
+
+    #[test]
+    fn a_computation_whose_caller_has_gone_is_skipped() {
+        let queue = QueuedJobs::default();
+        let worker: &dyn Worker = &queue;
+        let has_run = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&has_run);
+        assert!(worker.compute(move || flag.store(true, Ordering::Relaxed)).now_or_never().is_none());
+        let job = queue.0.lock().pop().unwrap();
+        job();
+        assert!(!has_run.load(Ordering::Relaxed));
+    }
 }

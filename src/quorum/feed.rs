@@ -10,6 +10,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::{Stream, stream};
 use openraft::entry::RaftEntry;
 use openraft::{EntryPayload, RaftLogReader};
@@ -20,7 +21,7 @@ use super::limits::{MAX_FEED_ENTRIES, SNAPSHOT_FRAME_BYTES};
 use super::raft::handle::Quorum;
 use super::raft::log::RaftLog;
 use super::raft::types::Member;
-use crate::base::executor::Worker;
+use crate::base::executor::{BoxFuture, Worker};
 use crate::base::ids::MetadataIndex;
 use crate::grpc::controller as proto;
 use crate::metadata::{Image, codec, snapshot};
@@ -42,10 +43,28 @@ pub(super) struct FeedSubscriber {
     /// The index of the next entry to send.
     next: MetadataIndex,
     ready: VecDeque<Frame>,
+    snapshot: Option<PendingSnapshot>,
     /// Whether the subscriber has been sent the current leader and committed index.
     progress_sent: bool,
     /// The list of controllers that was last sent to the subscriber.
     controllers: Vec<Member>,
+}
+
+/// A snapshot that the worker has yet to encode. All subscribers share the worker, so this can take long.
+struct PendingSnapshot {
+    frames: BoxFuture<'static, VecDeque<Frame>>,
+    /// A part of the snapshot without records. Without it, the subscriber would reconnect and lose its place.
+    keepalive: proto::Snapshot,
+}
+
+impl PendingSnapshot {
+    fn new(worker: Arc<dyn Worker>, image: Image) -> Self {
+        let index = image.applied().0;
+        let state_hash = image.hash().0;
+        let keepalive = proto::Snapshot { index, chunk: Bytes::new(), is_last: false, state_hash };
+        let frames = Box::pin(async move { worker.compute(move || snapshot_frames(&image)).await });
+        Self { frames, keepalive }
+    }
 }
 
 impl FeedSubscriber {
@@ -56,7 +75,17 @@ impl FeedSubscriber {
         worker: Arc<dyn Worker>,
         next: MetadataIndex,
     ) -> Self {
-        Self { quorum, log, image, worker, next, ready: VecDeque::new(), progress_sent: false, controllers: Vec::new() }
+        Self {
+            quorum,
+            log,
+            image,
+            worker,
+            next,
+            ready: VecDeque::new(),
+            snapshot: None,
+            progress_sent: false,
+            controllers: Vec::new(),
+        }
     }
 
     /// Returns the stream of messages for the subscriber. They are built on demand, until the controller stops.
@@ -71,6 +100,14 @@ impl FeedSubscriber {
         loop {
             if let Some(frame) = self.ready.pop_front() {
                 return Ok(Some(frame));
+            }
+            if let Some(snapshot) = &mut self.snapshot {
+                let Ok(frames) = timeout(FEED_KEEPALIVE, &mut snapshot.frames).await else {
+                    return Ok(Some(Frame::Snapshot(snapshot.keepalive.clone())));
+                };
+                self.ready = frames;
+                self.snapshot = None;
+                continue;
             }
             let image = Arc::clone(&self.image.borrow_and_update());
             if self.next <= image.applied() {
@@ -94,8 +131,7 @@ impl FeedSubscriber {
         let entries = if can_replay { self.log.limited_get_log_entries(from, until).await? } else { Vec::new() };
         self.progress_sent = false;
         if entries.first().is_none_or(|first| first.index() != from) {
-            let image = image.clone();
-            self.ready = self.worker.call(move || snapshot_frames(&image)).await;
+            self.snapshot = Some(PendingSnapshot::new(Arc::clone(&self.worker), image.clone()));
             self.next = MetadataIndex(applied + 1);
             return Ok(());
         }
