@@ -1,6 +1,8 @@
 //! Limits the size of a user's command. A broker checks it before it sends the command, whichever port it came from.
 //!
 //! A command that passes fits in a message to the controller, and has no string that Kafka's protocol could not carry.
+//! Its reply fits as well, even if every item fails with an error that quotes it.
+//!
 //! The handlers of the commands have lower limits for most names, which fail only the item that exceeds them.
 
 use super::configs::value_too_long;
@@ -8,16 +10,26 @@ use super::{
     AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, Rejection, RejectionCode,
     TopicNameOrId,
 };
+use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::limits::MAX_STRING_BYTES;
 
-/// Maximum size of a user's command. A peer message may have 32 MiB, and the reply can repeat each name twice.
+/// Maximum size of a user's command. It leaves ample room for the encoding in a peer message.
 const MAX_USER_COMMAND_BYTES: usize = 12 * 1024 * 1024;
 
 /// What one number, id or string adds to the size of a command, besides the text of the string.
 const FIELD_BYTES: usize = 8;
 
+/// What the outcome for one partition adds to a reply, besides the topic's name. It fits the longest error message.
+const PARTITION_OUTCOME_BYTES: usize = 200;
+
+/// The same for any other item, such as a topic. Its error may name another topic, or explain a setting.
+const OUTCOME_BYTES: usize = 512;
+
+/// The most that escaping makes of one byte, as in `\u{1f}`.
+const MAX_ESCAPED_BYTES: usize = 6;
+
 impl Command {
-    /// Rejects a user's command that is too large, or that has a string which is too long.
+    /// Rejects a user's command if it is too large, if its reply may be, or if one of its strings is too long.
     pub(crate) fn check_size(&self) -> Result<(), Rejection> {
         let mut size = CommandSize::default();
         size.add_command(self);
@@ -35,6 +47,13 @@ impl Command {
                 size.total
             )));
         }
+        if size.reply > MAX_PEER_MESSAGE_BYTES {
+            return Err(RejectionCode::PolicyViolation.because(format!(
+                "The reply to the request could have {} bytes, but the limit is {MAX_PEER_MESSAGE_BYTES}. Send fewer \
+                 changes at a time.",
+                size.reply
+            )));
+        }
         Ok(())
     }
 }
@@ -42,6 +61,8 @@ impl Command {
 #[derive(Default)]
 struct CommandSize {
     total: usize,
+    /// The size of the reply if every item fails.
+    reply: usize,
     longest_name: usize,
     /// The length of the longest value of a setting.
     longest_value: usize,
@@ -60,6 +81,7 @@ impl CommandSize {
                 self.add_configs(&request.configs);
             }
             Command::DeleteTopics(request) => {
+                self.add_outcomes(request.topics.len());
                 for topic in &request.topics {
                     match topic {
                         TopicNameOrId::Name(name) => self.add_name(name),
@@ -69,9 +91,11 @@ impl CommandSize {
             }
             Command::PurgeTopics { topics } => self.add_fields(2 * topics.len()),
             Command::ElectLeaders(request) => {
+                self.add_partition_outcomes(request.partitions.as_ref().map_or(0, Vec::len));
                 request.partitions.iter().flatten().for_each(|(topic, _)| self.add_name(topic));
             }
             Command::AlterReassignments(request) => {
+                self.add_partition_outcomes(request.partitions.len());
                 for partition in &request.partitions {
                     self.add_name(&partition.topic);
                     self.add_fields(partition.replicas.as_ref().map_or(0, Vec::len));
@@ -79,14 +103,17 @@ impl CommandSize {
             }
             Command::UpdateFeatures(request) => request.updates.iter().for_each(|it| self.add_name(&it.feature)),
             Command::CreateAcls(request) => {
+                self.add_outcomes(request.acls.len());
                 let names = request.acls.iter().flat_map(|acl| [&acl.name, &acl.principal, &acl.host]);
                 names.for_each(|name| self.add_name(name));
             }
             Command::DeleteAcls(request) => {
+                self.add_outcomes(request.filters.len());
                 let names = request.filters.iter().flat_map(|filter| [&filter.name, &filter.principal, &filter.host]);
                 names.for_each(|name| self.add_name(name.as_deref().unwrap_or_default()));
             }
             Command::AlterUsers(request) => {
+                self.add_outcomes(request.users.len());
                 for user in &request.users {
                     self.add_name(&user.name);
                     self.add_fields(user.credentials.len());
@@ -96,6 +123,7 @@ impl CommandSize {
                 }
             }
             Command::AlterQuotas(request) => {
+                self.add_outcomes(request.entities.len());
                 for alteration in &request.entities {
                     alteration.entity.parts().for_each(|(_, name)| self.add_name(name.name().unwrap_or_default()));
                     self.add_fields(2 * alteration.values.len());
@@ -128,6 +156,7 @@ impl CommandSize {
     }
 
     fn add_new_topics(&mut self, request: &CreateTopics) {
+        self.add_outcomes(request.topics.len());
         for topic in &request.topics {
             self.add_name(&topic.name);
             self.add_configs(&topic.configs);
@@ -136,6 +165,7 @@ impl CommandSize {
     }
 
     fn add_new_partitions(&mut self, request: &CreatePartitions) {
+        self.add_outcomes(request.topics.len());
         for topic in &request.topics {
             self.add_name(&topic.name);
             topic.assignments.iter().flatten().for_each(|replicas| self.add_fields(1 + replicas.len()));
@@ -143,6 +173,7 @@ impl CommandSize {
     }
 
     fn add_alterations(&mut self, request: &AlterConfigs) {
+        self.add_outcomes(request.resources.len());
         for resource in &request.resources {
             match &resource.target {
                 ConfigTarget::Topic(name) | ConfigTarget::Group(name) => self.add_name(name),
@@ -170,14 +201,35 @@ impl CommandSize {
     fn add_name(&mut self, name: &str) {
         self.longest_name = self.longest_name.max(name.len());
         self.total += FIELD_BYTES + name.len();
+        // An outcome repeats the name, and its error quotes it.
+        self.reply += name.len() + escaped_len(name);
     }
 
     fn add_value(&mut self, value: &str) {
         self.longest_value = self.longest_value.max(value.len());
         self.total += FIELD_BYTES + value.len();
+        self.reply += escaped_len(value);
+    }
+
+    fn add_outcomes(&mut self, count: usize) {
+        self.reply += count * OUTCOME_BYTES;
+    }
+
+    fn add_partition_outcomes(&mut self, count: usize) {
+        self.reply += count * PARTITION_OUTCOME_BYTES;
     }
 
     fn add_fields(&mut self, count: usize) {
         self.total += count * FIELD_BYTES;
     }
+}
+
+/// Returns an upper bound on the length of `text` when an error quotes it.
+fn escaped_len(text: &str) -> usize {
+    let cost = |byte: u8| match byte {
+        b'"' | b'\'' | b'\\' => 2,
+        b' '..=b'~' => 1,
+        _ => MAX_ESCAPED_BYTES,
+    };
+    text.bytes().map(cost).sum()
 }

@@ -53,6 +53,7 @@ pub struct Controller {
     user_commands: mpsc::Sender<PendingCommand>,
     /// The worker that encodes snapshots for the metadata feed.
     feed_worker: Arc<dyn Worker>,
+    codec_worker: Arc<dyn Worker>,
     events: mpsc::Sender<SessionEvent>,
     suspects: SuspectsReceiver,
     reconciler: VoterReconciler,
@@ -93,6 +94,7 @@ impl Controller {
             cluster_commands: cluster_commands.clone(),
             user_commands,
             feed_worker: world.executor.worker("controller"),
+            codec_worker: world.executor.worker("controller"),
             events,
             suspects,
             reconciler: reconciler.clone(),
@@ -151,6 +153,11 @@ impl Controller {
 
     pub(crate) fn history(&self) -> Result<&HistoryStore, Status> {
         self.history.get()
+    }
+
+    /// Returns the worker that converts users' large commands and replies from and to their protobuf messages.
+    pub(crate) fn codec_worker(&self) -> &Arc<dyn Worker> {
+        &self.codec_worker
     }
 
     pub(crate) fn cluster(&self) -> ClusterIdentity {

@@ -7,7 +7,8 @@
 //! controller with a slow disk would otherwise commit every retry, and none of its replies would arrive in time.
 //!
 //! A command is retried only if it certainly had no effect, or if it is idempotent. A user's command is given up after
-//! a few attempts that got no answer, because the command itself may be what stalls each controller.
+//! a few attempts that got no answer, because the command itself may be what stalls each controller. It is
+//! also given up after an error that would recur, because each attempt costs the controller as much as the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -153,7 +154,7 @@ impl ControllerLink {
         let mut is_retry = false;
         let unanswered = AtomicU32::new(0);
         loop {
-            match self.try_submit(&request, Traffic::of(command), &unanswered, retries.remaining()?).await {
+            match self.try_submit(command, &request, &unanswered, retries.remaining()?).await {
                 // R10: an earlier attempt may still add its replicas to the ISR, so the leader must keep waiting for
                 // them.
                 Ok(Ok((Reply::AlteredPartitions(all), _))) if is_retry && all.iter().any(|it| it.outcome.is_err()) => {
@@ -200,8 +201,8 @@ impl ControllerLink {
     /// command was sent on a connection to a controller, and no answer came.
     async fn try_submit(
         &self,
+        command: &Command,
         request: &proto::SubmitRequest,
-        traffic: Traffic,
         unanswered: &AtomicU32,
         timeout: Duration,
     ) -> Result<Result<(Reply, MetadataIndex), SubmitError>, HintedError> {
@@ -216,16 +217,15 @@ impl ControllerLink {
                 unanswered.fetch_sub(1, Ordering::Relaxed);
             }
             match response {
-                // The controller cannot decode the command, so a retry would fail in the same way.
-                Err(status) if status.code() == Code::InvalidArgument => Ok(Response::new(None)),
-                response => response.map(|response| response.map(Some)),
+                Err(status) if is_answered && is_final(command, &status) => Ok(Response::new(Err(status))),
+                response => response.map(|response| response.map(Ok)),
             }
         };
         // Retrying is safe, because every command is either guarded by an epoch or detects that it was already applied.
-        let (address, reply) = self.call_controller(traffic, timeout, call).await?;
-        let Some(reply) = reply else {
-            let message = format!("the controller at {address} cannot decode the request");
-            return Ok(Err(Rejection { code: RejectionCode::InvalidRequest, message }.into()));
+        let (address, reply) = self.call_controller(Traffic::of(command), timeout, call).await?;
+        let reply = match reply {
+            Ok(reply) => reply,
+            Err(status) => return Ok(Err(final_error(&address, &status))),
         };
         let index = MetadataIndex(reply.index);
         match reply.result {
@@ -412,6 +412,29 @@ impl ControllerLink {
     fn state(&self) -> MutexGuard<'_, LinkState> {
         self.state.lock()
     }
+}
+
+/// Returns whether `command` must not be sent again after a controller has answered it with `status`.
+fn is_final(command: &Command, status: &Status) -> bool {
+    match status.code() {
+        // The controller cannot decode the command, so a retry would fail in the same way.
+        Code::InvalidArgument => true,
+        // The node is not a controller of this cluster yet, or the call was interrupted.
+        Code::Unavailable | Code::FailedPrecondition | Code::Unknown | Code::Cancelled | Code::DeadlineExceeded => {
+            false
+        }
+        // The cluster's own commands are retried until their deadline, because it depends on them.
+        _ => command.priority() == Priority::User,
+    }
+}
+
+fn final_error(address: &str, status: &Status) -> SubmitError {
+    if status.code() == Code::InvalidArgument {
+        let message = format!("the controller at {address} cannot decode the request");
+        return Rejection { code: RejectionCode::InvalidRequest, message }.into();
+    }
+    // The command may have been committed, for example if only its reply was too large.
+    SubmitError::Unknown(format!("the controller at {address} could not reply: {}", status.message()))
 }
 
 fn is_resent_too_often(command: &Command, unanswered: &AtomicU32) -> bool {

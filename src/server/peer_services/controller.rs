@@ -1,17 +1,26 @@
 //! The gRPC service that nodes call on controllers. Passes each request to the controller or to cluster bootstrap.
+//!
+//! The service runs on Raft's thread, so it converts a user's large command or reply on a worker.
 
 use bytes::Bytes;
 use futures_util::StreamExt;
 use tonic::{Request, Response, Status};
 
 use crate::base::ids::MetadataIndex;
-use crate::controller::codec;
+use crate::controller::{Priority, Reply, codec};
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::{ResponseStream, Streaming, controller as proto};
 use crate::metadata::codec::decode_origin;
 use crate::quorum::{Bootstrap, CommittedReply, Controller, DecisionError, Member, SetOnce};
 use proto::controller_server::ControllerServer;
 use proto::submit_reply::Result as Outcome;
+use proto::submit_request::Command as EncodedCommand;
+
+/// A user's command is large if it exceeds this size. Smaller ones need not queue behind it at the worker.
+const MAX_INLINE_COMMAND_BYTES: usize = 64 * 1024;
+
+/// A reply is large if it has more items than this, or if its command was large.
+const MAX_INLINE_REPLY_ITEMS: usize = 1024;
 
 struct ControllerService {
     bootstrap: Bootstrap,
@@ -33,9 +42,21 @@ impl proto::controller_server::Controller for ControllerService {
     async fn submit(&self, request: Request<proto::SubmitRequest>) -> Result<Response<proto::SubmitReply>, Status> {
         let proto::SubmitRequest { cluster_id, origin, command } = request.into_inner();
         let controller = self.controller_for(&cluster_id)?;
-        let command = codec::decode_command(command).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        let worker = controller.codec_worker();
+        let is_large = command.as_ref().is_some_and(is_large_user_command);
+        let decode = move || codec::decode_command(command);
+        let command = if is_large { worker.compute(decode).await } else { decode() };
+        let command = command.map_err(|error| Status::invalid_argument(error.to_string()))?;
+
+        let is_from_user = command.priority() == Priority::User;
         let origin = decode_origin(origin.unwrap_or_default());
-        Ok(Response::new(to_submit_reply(controller.submit(command, origin).await)))
+        let outcome = controller.submit(command, origin).await;
+
+        let items = outcome.as_ref().map_or(0, |committed| count_items(&committed.reply));
+        let is_reply_large = is_large || (is_from_user && items > MAX_INLINE_REPLY_ITEMS);
+        let encode = move || to_submit_reply(outcome);
+        let reply = if is_reply_large { worker.compute(encode).await } else { encode() };
+        Ok(Response::new(reply))
     }
 
     async fn describe(
@@ -102,6 +123,36 @@ impl ControllerService {
         let controller = self.controller.get()?;
         controller.cluster().check_peer(cluster)?;
         Ok(controller)
+    }
+}
+
+fn is_large_user_command(command: &EncodedCommand) -> bool {
+    match command {
+        // These commands of nodes grow with the number of partitions, but must not wait behind a user's.
+        EncodedCommand::AlterPartitions(_)
+        | EncodedCommand::ReportHealth(_)
+        | EncodedCommand::ReportLogs(_)
+        | EncodedCommand::ReportStrays(_) => false,
+        _ => command.encoded_len() > MAX_INLINE_COMMAND_BYTES,
+    }
+}
+
+fn count_items(reply: &Reply) -> usize {
+    match reply {
+        Reply::CreatedTopics(topics) => topics.len(),
+        Reply::DeletedTopics(topics) => topics.len(),
+        Reply::ExpandedTopics(topics) => topics.len(),
+        Reply::AlteredPartitions(partitions) => partitions.len(),
+        Reply::PartitionOutcomes(partitions) => partitions.len(),
+        Reply::AlteredConfigs(resources) => resources.len(),
+        Reply::Outcomes(outcomes) => outcomes.len(),
+        Reply::DeletedAcls(filters) => filters.len() + filters.iter().flatten().map(Vec::len).sum::<usize>(),
+        Reply::Done
+        | Reply::NodeId(_)
+        | Reply::Registered { .. }
+        | Reply::Unfenced(_)
+        | Reply::ShuttingDown { .. }
+        | Reply::ProducerIds(_) => 0,
     }
 }
 
