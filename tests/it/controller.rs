@@ -233,7 +233,7 @@ async fn concurrent_commands_see_each_others_changes() {
     assert_eq!(outcome(&second.0), Err(RejectionCode::TopicAlreadyExists));
     assert!(matches!(ids.0, Reply::ProducerIds(_)));
     assert_eq!(fixture.controller.image().applied(), second.1);
-    assert!(ids.1 < first.1, "the cluster's own command should go first");
+    assert!(ids.1 <= first.1, "the cluster's own command should share the users' entry, or go first");
 }
 
 /// A source of randomness that can hold up one decision, because each decision begins by drawing a seed.

@@ -1,21 +1,28 @@
 //! The commands that wait for the active controller, and the rules for which of them go first.
 //!
-//! 1. The cluster's own commands are decided at once, in the order of their arrival. They do not wait for a batch of
-//!    users' commands that is being decided. If they change the metadata, that batch is discarded and decided again.
-//! 2. A batch that is already decided is committed ahead of routine commands, which delays them by one entry.
-//! 3. After [`MAX_DISCARDS`] discards in a row, routine commands wait for one batch. A steady stream of ISR changes
-//!    would otherwise starve all users.
-//! 4. A command that can move partition leaders overrides rules 2 and 3.
+//! 1. Routine commands wait briefly for the batch of users' commands that is being decided, and then share its entry.
+//!    With slow disks, each further entry would cost one of them seconds.
+//! 2. If the batch takes longer, they go first. If they change the metadata, the batch is discarded and decided again.
+//!    Each discard doubles their wait for the next batch, so that a slow user's command finishes in the end.
+//! 3. Routine commands that do not fit in the batch's entry get the next one.
+//! 4. A command that can move partition leaders never waits for a batch, even for one that is already decided.
 //! 5. Principals take turns, and a user's command is skipped if its caller has gone.
 
 use std::collections::VecDeque;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::decision_loop::PendingCommand;
 use super::turns::{Turn, TurnQueue};
 use crate::controller::Priority;
 
-/// How often in a row users' commands are decided in vain before routine commands wait for them.
-const MAX_DISCARDS: u32 = 2;
+/// How long after the start of a batch routine commands wait for it, unless batches have been discarded. It exceeds
+/// `MAX_ENTRY_DECISION_TIME`, so that any batch of cheap commands is in time.
+const BATCH_WAIT: Duration = Duration::from_millis(80);
+
+/// The wait stops doubling here, to prevent an overflow. No caller waits this long for its command.
+const MAX_BATCH_WAIT: Duration = Duration::from_secs(3_600);
 
 /// The users' commands that take turns. Further callers wait in the order of their arrival.
 const MAX_WAITING_USER_COMMANDS: usize = 16 * 1024;
@@ -24,13 +31,13 @@ pub(super) struct Backlog {
     /// The cluster's own commands.
     pub cluster: VecDeque<PendingCommand>,
     users: TurnQueue<PendingCommand>,
-    /// The batches that were discarded since the last one that was committed.
-    discards: u32,
+    /// How long routine commands wait for the next batch.
+    batch_wait: Duration,
 }
 
 impl Backlog {
     pub fn new() -> Self {
-        Self { cluster: VecDeque::new(), users: TurnQueue::new(), discards: 0 }
+        Self { cluster: VecDeque::new(), users: TurnQueue::new(), batch_wait: BATCH_WAIT }
     }
 
     pub fn push(&mut self, pending: PendingCommand) {
@@ -52,10 +59,15 @@ impl Backlog {
         self.cluster.iter().any(|pending| pending.command.priority() == Priority::Failover)
     }
 
-    /// Returns whether there are commands of the cluster that must be decided now.
-    pub fn is_cluster_due(&self) -> bool {
-        let is_starving_users = self.discards >= MAX_DISCARDS;
-        if is_starving_users { self.has_failover() } else { !self.cluster.is_empty() }
+    pub fn batch_wait(&self) -> Duration {
+        self.batch_wait
+    }
+
+    /// Returns whether there are commands of the cluster that must be decided now. `batch_deadline` is the time until
+    /// which routine commands wait for a batch, if there is one that can still be committed.
+    pub fn is_cluster_due(&self, batch_deadline: Option<Instant>) -> bool {
+        let is_waiting = batch_deadline.is_some_and(|deadline| Instant::now() < deadline);
+        if is_waiting { self.has_failover() } else { !self.cluster.is_empty() }
     }
 
     /// Returns copies of the next users' commands, without their responders. The commands themselves stay here, so that
@@ -63,7 +75,7 @@ impl Backlog {
     pub fn next_batch(&mut self, max_commands: usize) -> (Vec<Turn>, VecDeque<PendingCommand>) {
         self.users.retain(PendingCommand::is_wanted);
         if self.users.is_empty() {
-            self.discards = 0;
+            self.batch_wait = BATCH_WAIT;
         }
         let next = self.users.iter().take(max_commands);
         next.map(|(turn, pending)| (turn, pending.without_responder())).unzip()
@@ -71,12 +83,12 @@ impl Backlog {
 
     /// Records that a batch was decided on metadata that has changed since.
     pub fn discard_batch(&mut self) {
-        self.discards = self.discards.saturating_add(1);
+        self.batch_wait = MAX_BATCH_WAIT.min(self.batch_wait * 2);
     }
 
     /// Removes a user's command whose batch is about to be committed.
     pub fn finish(&mut self, turn: Turn) -> PendingCommand {
-        self.discards = 0;
+        self.batch_wait = BATCH_WAIT;
         self.users.finish(turn).expect("a command should stay in the backlog while it is being decided")
     }
 
@@ -100,41 +112,48 @@ mod tests {
         PendingCommand::internal(command, "Test")
     }
 
-    /// Returns a backlog with a user's command and a routine one, in which the former has been discarded too often.
-    fn starving_backlog(user_command: PendingCommand) -> Backlog {
+    /// Returns a backlog with a user's command and a routine one.
+    fn mixed_backlog(user_command: PendingCommand) -> Backlog {
         let mut backlog = Backlog::new();
         backlog.push(user_command);
         backlog.push(pending(Command::AllocateProducerIds { node: NODE, epoch: EPOCH }));
-        for _ in 0..MAX_DISCARDS {
-            assert!(backlog.is_cluster_due());
-            backlog.discard_batch();
-        }
         backlog
     }
 
     #[test]
-    fn routine_commands_wait_for_one_batch_of_a_starving_user() {
-        let mut backlog = starving_backlog(pending(Command::Remove { node: NODE }));
+    fn routine_commands_wait_for_a_batch_only_until_its_deadline() {
+        let backlog = mixed_backlog(pending(Command::Remove { node: NODE }));
+        assert!(!backlog.is_cluster_due(Some(Instant::now() + MAX_BATCH_WAIT)));
+        assert!(backlog.is_cluster_due(Some(Instant::now())));
+        assert!(backlog.is_cluster_due(None));
+    }
+
+    #[test]
+    fn the_wait_doubles_until_a_slow_command_finishes() {
+        let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE }));
+        backlog.discard_batch();
+        backlog.discard_batch();
         let (turns, _) = backlog.next_batch(1);
-        assert!(!backlog.is_cluster_due());
+        assert_eq!(backlog.batch_wait(), 4 * BATCH_WAIT);
         backlog.finish(turns[0]);
-        assert!(backlog.is_cluster_due());
+        assert_eq!(backlog.batch_wait(), BATCH_WAIT);
     }
 
     #[test]
     fn fencing_never_waits_for_a_user() {
-        let mut backlog = starving_backlog(pending(Command::Remove { node: NODE }));
+        let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE }));
         backlog.push(pending(Command::Fence(Fence { node: NODE, epoch: EPOCH })));
-        assert!(backlog.is_cluster_due());
+        assert!(backlog.is_cluster_due(Some(Instant::now() + MAX_BATCH_WAIT)));
     }
 
     #[test]
     fn a_command_whose_caller_has_gone_is_skipped_and_holds_nothing_back() {
         let (responder, response) = oneshot::channel();
         let command = PendingCommand { responder: Some(responder), ..pending(Command::Remove { node: NODE }) };
-        let mut backlog = starving_backlog(command);
+        let mut backlog = mixed_backlog(command);
+        backlog.discard_batch();
         drop(response);
         assert!(backlog.next_batch(1).0.is_empty());
-        assert!(backlog.is_cluster_due());
+        assert_eq!(backlog.batch_wait(), BATCH_WAIT);
     }
 }

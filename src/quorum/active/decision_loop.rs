@@ -9,8 +9,8 @@
 //! Only one Raft entry is in flight at a time, while commands queue up for the next one. A draft therefore always
 //! starts from the committed image, and a batch of any size costs one Raft round trip.
 //!
-//! The cluster's own commands are decided on this task. Users' commands have a separate queue, and are decided and
-//! encoded on a worker, because this task shares its thread with Raft. `backlog.rs` says which commands go first.
+//! The cluster's own commands are decided on this task. Users' commands have a separate queue, and are decided
+//! on a worker, because this task shares its thread with Raft. `backlog.rs` says which commands go first.
 //!
 //! - An entry is proposed only if the log has not grown since its draft was started.
 //! - A new leader applies all earlier entries first, and then writes a record that marks its activation.
@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::backlog::Backlog;
@@ -57,6 +57,10 @@ const MAX_ENTRY_BYTES: usize = 1024 * 1024;
 /// Once commands have been decided for this long, no more are added to their entry. One principal's slow commands then
 /// delay another's by little more than one command, and little work is lost if the entry is discarded.
 const MAX_ENTRY_DECISION_TIME: Duration = Duration::from_millis(50);
+
+/// Routine commands share the entry of a batch whose records have at most this size. Such an entry is encoded on Raft's
+/// thread.
+const MAX_SHARED_BATCH_BYTES: usize = 64 * 1024;
 
 /// Backoff after a Raft leader fails to become the active controller, or fails to write an entry.
 const ACTIVATION_RETRY: Duration = Duration::from_millis(20);
@@ -183,8 +187,18 @@ struct UserBatch {
     turns: Vec<Turn>,
     /// The end of the log when the batch was started.
     index: MetadataIndex,
-    receiver: oneshot::Receiver<EncodedEntry>,
-    decided: Option<EncodedEntry>,
+    /// The time until which routine commands wait for the batch.
+    deadline: Instant,
+    receiver: oneshot::Receiver<DecidedBatch>,
+    decided: Option<DecidedBatch>,
+}
+
+/// The worker's result for a batch.
+enum DecidedBatch {
+    /// A small entry, to which routine commands can be added.
+    Open(PendingEntry),
+    /// A large entry, which the worker has also encoded.
+    Closed(EncodedEntry),
 }
 
 /// An entry that is ready to be proposed.
@@ -274,7 +288,7 @@ impl DecisionLoop {
             let create = Command::CreateCluster(self.decider.controller_config.create_cluster.clone());
             initial.push_front(PendingCommand::internal(create, "CreateCluster"));
         }
-        let first_entry = self.decider.build_entry(self.entry_base(0), &mut initial, None);
+        let first_entry = self.decider.build_entry(self.entry_base(0), &mut initial);
         let epoch = self.commit(leader_term, first_entry).await?;
         info!(event = "controller.activated", term = leader_term.term, %epoch, "became the active controller");
         self.reconciler.on_elected();
@@ -290,31 +304,40 @@ impl DecisionLoop {
         let mut reviews = interval(VOTER_CHECK_INTERVAL);
         reviews.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut batch = None;
+        let mut is_clusters_turn = false;
         for sequence in 1.. {
             if !self.wait_for_work(leader_term, backlog, &mut batch, &mut reviews).await {
                 break;
             }
 
-            // Rules 2 and 4: a decided batch is committed, unless a failover is waiting.
+            // Rules 1 and 4: a decided batch is committed, unless a failover is waiting.
             if !backlog.has_failover()
                 && let Some(decided) = batch.take_if(|batch| batch.decided.is_some())
-                && let Some(entry) = self.accept_batch(decided, backlog)
+                && let Some(entry) = self.accept_batch(decided, sequence, backlog)
             {
+                // Rule 3: a stream of large batches must not starve the routine commands.
+                is_clusters_turn = !backlog.cluster.is_empty();
                 self.commit(leader_term, entry).await?;
                 continue;
             }
 
-            // The batch starts before the cluster's commands are decided, because many of those change nothing. It
-            // would never start under a steady stream of them.
-            if batch.is_none() {
+            // The batch starts before the cluster's commands are decided, because it would never start under a steady
+            // stream of them.
+            if batch.is_none() && !is_clusters_turn {
                 batch = self.start_batch(sequence, backlog).await;
             }
-            if backlog.is_cluster_due() {
-                let entry = self.decider.build_entry(self.entry_base(sequence), &mut backlog.cluster, None);
+            is_clusters_turn = false;
+            if backlog.is_cluster_due(self.batch_deadline(batch.as_ref())) {
+                let entry = self.decider.build_entry(self.entry_base(sequence), &mut backlog.cluster);
                 self.commit(leader_term, entry).await?;
             }
         }
         Ok(())
+    }
+
+    /// Returns the time until which routine commands wait for `batch`. They do not wait for one that will be discarded.
+    fn batch_deadline(&self, batch: Option<&UserBatch>) -> Option<Instant> {
+        batch.filter(|batch| batch.index == self.log.end()).map(|batch| batch.deadline)
     }
 
     /// Hands the next users' commands to the worker. Returns `None` if there are none.
@@ -328,26 +351,38 @@ impl DecisionLoop {
         let decider = Arc::clone(&self.decider);
         let (sender, receiver) = oneshot::channel();
         let job = move || {
-            let entry = decider.build_entry(base, &mut commands, Some(MAX_ENTRY_DECISION_TIME));
-            drop(sender.send(entry)); // the term may have ended
+            let decided = decider.decide_batch(base, &mut commands);
+            drop(sender.send(decided)); // the term may have ended
         };
         self.worker.submit(Box::new(job)).await;
-        Some(UserBatch { turns, index, receiver, decided: None })
+        let deadline = Instant::now() + backlog.batch_wait();
+        Some(UserBatch { turns, index, deadline, receiver, decided: None })
     }
 
-    /// Returns the entry of a decided batch, and takes its commands from the backlog. If another entry was written in
-    /// the meantime, returns `None`, and the commands stay in the backlog to be decided again.
-    fn accept_batch(&self, batch: UserBatch, backlog: &mut Backlog) -> Option<EncodedEntry> {
-        let mut entry = batch.decided?;
+    /// Returns the entry of a decided batch, and takes its commands from the backlog, along with the routine commands
+    /// that fit. If another entry was written in the meantime, returns `None`, and the commands stay in the backlog to
+    /// be decided again.
+    fn accept_batch(&self, batch: UserBatch, sequence: u64, backlog: &mut Backlog) -> Option<EncodedEntry> {
+        let mut decided = batch.decided?;
         if batch.index != self.log.end() {
             backlog.discard_batch();
             self.quorum.connections.counters.update(|counts| counts.discarded_entries += 1);
             return None;
         }
-        for ((pending, _), turn) in entry.replies.iter_mut().zip(batch.turns) {
+        let replies = match &mut decided {
+            DecidedBatch::Open(entry) => &mut entry.replies,
+            DecidedBatch::Closed(entry) => &mut entry.replies,
+        };
+        for ((pending, _), turn) in replies.iter_mut().zip(batch.turns) {
             *pending = backlog.finish(turn);
         }
-        Some(entry)
+        match decided {
+            DecidedBatch::Open(mut entry) => {
+                self.decider.fill(&mut entry, batch.index, &self.quorum.levels(), &mut backlog.cluster, None);
+                Some(entry.encode(sequence, self.decider.world.clock.now()))
+            }
+            DecidedBatch::Closed(entry) => Some(entry),
+        }
     }
 
     fn entry_base(&self, sequence: u64) -> EntryBase {
@@ -381,13 +416,16 @@ impl DecisionLoop {
     ) -> bool {
         loop {
             let are_users_due = batch.as_ref().map_or(backlog.has_user_commands(), |batch| batch.decided.is_some());
-            let has_work = are_users_due || backlog.is_cluster_due();
+            let deadline = self.batch_deadline(batch.as_ref());
+            let has_work = are_users_due || backlog.is_cluster_due(deadline);
+            let wake_at = deadline.filter(|_| !backlog.cluster.is_empty());
             tokio::select! {
                 biased;
                 _ = self.quorum.leader_term_changed(leader_term) => return false,
                 _ = reviews.tick() => self.reconciler.reconcile().await,
                 () = receive_decision(batch.as_mut()) => {}
                 () = ready(()), if has_work => break,
+                () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {}
                 pending = self.cluster_commands.recv() => match pending {
                     Some(pending) => backlog.push(pending),
                     None => return false,
@@ -449,20 +487,32 @@ async fn receive_decision(batch: Option<&mut UserBatch>) {
 }
 
 impl Decider {
-    /// Builds a Raft entry from waiting commands until it is full. Each command sees the effects of earlier commands.
-    fn build_entry(
+    /// Builds a Raft entry from the cluster's waiting commands.
+    fn build_entry(&self, base: EntryBase, waiting: &mut VecDeque<PendingCommand>) -> EncodedEntry {
+        let mut entry = PendingEntry::new(base.image);
+        self.fill(&mut entry, base.index, &base.controllers, waiting, None);
+        entry.encode(base.sequence, self.world.clock.now())
+    }
+
+    /// Decides users' commands. This runs on the worker.
+    fn decide_batch(&self, base: EntryBase, waiting: &mut VecDeque<PendingCommand>) -> DecidedBatch {
+        let mut entry = PendingEntry::new(base.image);
+        self.fill(&mut entry, base.index, &base.controllers, waiting, Some(MAX_ENTRY_DECISION_TIME));
+        if entry.bytes <= MAX_SHARED_BATCH_BYTES {
+            return DecidedBatch::Open(entry);
+        }
+        DecidedBatch::Closed(entry.encode(base.sequence, self.world.clock.now()))
+    }
+
+    /// Adds waiting commands to an entry until it is full. Each command sees the effects of earlier commands.
+    fn fill(
         &self,
-        base: EntryBase,
+        entry: &mut PendingEntry,
+        index: MetadataIndex,
+        controllers: &[ControllerLevel],
         waiting: &mut VecDeque<PendingCommand>,
         time_limit: Option<Duration>,
-    ) -> EncodedEntry {
-        let EntryBase { image, index, sequence, controllers } = base;
-        let records = Vec::new();
-        let origins = Vec::new();
-        let replies = Vec::new();
-        let state_hash = image.hash();
-        let started_at = Instant::now();
-        let mut entry = PendingEntry { state_hash, image, records, origins, replies, bytes: 0, started_at };
+    ) {
         while entry.bytes < MAX_ENTRY_BYTES
             && entry.replies.len() < MAX_COMMANDS_PER_ENTRY
             && let Some(pending) = waiting.pop_front()
@@ -475,7 +525,7 @@ impl Decider {
                 seed: u128::from_le_bytes(seed),
                 defaults: self.controller_config.defaults,
                 recovery: self.recovery,
-                controllers: &controllers,
+                controllers,
                 is_connected: &|node| self.contacts.is_recent(node.id, node.epoch, self.session_timeout),
                 check_config: &dynamic_config::validate,
                 check_combined: &|scope, set| {
@@ -484,15 +534,20 @@ impl Decider {
                 list_default: &dynamic_config::list_default,
             };
             entry.add(pending, &env);
-            if time_limit.is_some_and(|limit| started_at.elapsed() >= limit) {
+            if time_limit.is_some_and(|limit| entry.started_at.elapsed() >= limit) {
                 break;
             }
         }
-        entry.encode(sequence, self.world.clock.now())
     }
 }
 
 impl PendingEntry {
+    fn new(image: Image) -> Self {
+        let state_hash = image.hash();
+        let started_at = Instant::now();
+        Self { state_hash, image, records: Vec::new(), origins: Vec::new(), replies: Vec::new(), bytes: 0, started_at }
+    }
+
     fn encode(self, sequence: u64, wall: WallMillis) -> EncodedEntry {
         let Self { state_hash, image, records, origins, replies, started_at, .. } = self;
         let epoch = image.cluster().controller.map(|controller| controller.epoch).unwrap_or_default();
