@@ -12,6 +12,7 @@ use super::election_wait::{self, ElectionWait, Located, reported_state};
 use super::handle::NodeHandle;
 use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
+use crate::base::quote::excerpt;
 use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
@@ -116,7 +117,7 @@ impl DeletedTopicsService {
             let problem = match image.topics().named(name).filter(|it| may_describe && id.is_none_or(|id| id == it.id))
             {
                 Some(_) => format!("topic {name} exists and is not deleted"),
-                None => format!("no matching deleted topic {} is still kept", name.escape_debug()),
+                None => format!("no matching deleted topic {} is still kept", excerpt(name)),
             };
             return Err(Status::not_found(join_hints(problem, ["run `dohle topic list --deleted`"])));
         }

@@ -9,6 +9,7 @@ use tracing::info;
 use super::limits::RELAY_RETRY_TIMEOUT;
 use super::session::{RelaySession, log_outcome};
 use crate::base::ids::NodeId;
+use crate::base::quote::excerpt;
 use crate::client::{BrokerConnection, ClientError};
 use crate::grpc::admin::{DescribeNodeRequest, Disk, DiskReplica, MoveReplicaRequest, NodeDisks, ReplicaMove};
 use crate::grpc::join_hints;
@@ -60,10 +61,10 @@ fn plan(disks: &[Disk], request: &MoveReplicaRequest) -> Result<ReplicaMove, Sta
     let hint = format!("run `dohle node disks {node_id} --replicas`");
     let missing = |what: String| Status::not_found(join_hints(format!("node {node_id} has no usable {what}"), [&hint]));
     let target = disks.iter().find(|disk| Path::new(&disk.path) == Path::new(to) && !disk.is_failed);
-    let target = target.ok_or_else(|| missing(format!("log directory {}", to.escape_debug())))?;
+    let target = target.ok_or_else(|| missing(format!("log directory {}", excerpt(to))))?;
     let is_requested = |it: &&DiskReplica| (&it.topic, it.partition, it.is_incoming) == (topic, *partition, false);
     let source = disks.iter().find_map(|disk| Some((disk, disk.replicas.iter().find(is_requested)?)));
-    let (source, replica) = source.ok_or_else(|| missing(format!("replica {}-{partition}", topic.escape_debug())))?;
+    let (source, replica) = source.ok_or_else(|| missing(format!("replica {}-{partition}", excerpt(topic))))?;
     if source.path != target.path && target.free_bytes < replica.size_bytes {
         let size = replica.size_bytes;
         let free = target.free_bytes;

@@ -7,6 +7,7 @@ use tonic::{Request, Response, Status};
 use super::handle::NodeHandle;
 use super::{convert, min_isr};
 use crate::base::ids::TopicId;
+use crate::base::quote::excerpt;
 use crate::config::key;
 use crate::controller::{
     Command, CreatePartitions, CreateTopics, DeleteTopics, NewPartitions, NewTopic, Rejection, RejectionCode, Reply,
@@ -156,7 +157,7 @@ pub(super) fn find_topic<'a>(image: &'a Image, caller: &Caller, name: &str) -> R
             let hint = format!("it was deleted; to bring it back, run `dohle topic restore {name}`");
             Status::not_found(join_hints(message, [hint]))
         }
-        false => Status::not_found(format!("topic {name} does not exist")),
+        false => Status::not_found(format!("topic {} does not exist", excerpt(name))),
     })
 }
 

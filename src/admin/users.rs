@@ -6,6 +6,7 @@ use tonic::{Request, Response, Status};
 
 use super::handle::NodeHandle;
 use super::topics::{check_outcomes, origin};
+use crate::base::quote::excerpt;
 use crate::controller::{AlterUsers, Command, UserAlteration};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::users_server::Users;
@@ -33,7 +34,7 @@ impl Users for UsersService {
         self.authorize_user_change(&request, name)?;
         if self.node.image()?.users().contains(name) {
             let hint = "change the password with `dohle user set-password`";
-            let message = format!("user {} already exists", name.escape_debug());
+            let message = format!("user {} already exists", excerpt(name));
             return Err(Status::already_exists(join_hints(message, [hint])));
         }
         let origin = origin(&request, "Users/Create");
@@ -92,7 +93,7 @@ fn to_credential(ScramKeys { salt, iterations, stored_key, server_key }: ScramKe
 }
 
 fn find_user(image: &Image, name: &str) -> Result<User, Status> {
-    let not_found = || Status::not_found(format!("user {} does not exist", name.escape_debug()));
+    let not_found = || Status::not_found(format!("user {} does not exist", excerpt(name)));
     image.users().contains(name).then(|| describe(image, name)).ok_or_else(not_found)
 }
 

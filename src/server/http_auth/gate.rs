@@ -24,6 +24,7 @@ use super::limiter::Limiter;
 use super::permissions::Access;
 use super::registry::restricts_kafka_clients;
 use super::unread::ResponseBudget;
+use super::{MAX_RUNNING_BYTES, MAX_RUNNING_BYTES_PER_USER};
 use crate::base::World;
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
@@ -72,6 +73,8 @@ pub struct AdminGate {
     /// For each principal who is sending a request, the permits to send one.
     body_slots: Mutex<BTreeMap<Principal, Weak<Semaphore>>>,
     connections: Limiter,
+    /// The bodies of the requests whose handlers are running.
+    pub(super) requests: Limiter,
     pub(super) responses: ResponseBudget,
     /// A separate budget for `/metrics` and for the holder of `admin.token`, which must work when the other is used up.
     pub(super) reserved_responses: ResponseBudget,
@@ -117,6 +120,7 @@ impl AdminGate {
             running_token_checks: Semaphore::new(MAX_CONCURRENT_ADMIN_TOKEN_CHECKS),
             body_slots: Mutex::default(),
             connections: Limiter::new("admin connections", MAX_ADMIN_CONNECTIONS, MAX_ADMIN_CONNECTIONS_PER_USER),
+            requests: Limiter::new("bytes of running requests", MAX_RUNNING_BYTES, MAX_RUNNING_BYTES_PER_USER),
             responses: ResponseBudget::new(),
             reserved_responses: ResponseBudget::new(),
             is_registry_restricted: restricts_kafka_clients(config),

@@ -60,6 +60,14 @@ const ADMIN_REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size of an admin request that is kept in memory for such a retry. tonic has the same limit for each message.
 const MAX_ADMIN_REQUEST_BYTES: usize = 4 << 20;
 
+/// The bytes of the requests whose handlers are running, in total and for one user. A handler can wait for seconds.
+const MAX_RUNNING_BYTES: usize = 128 << 20;
+const MAX_RUNNING_BYTES_PER_USER: usize = 32 << 20;
+
+/// The size up to which a request is exempt from that limit, so that an operator can still revoke a permission. The
+/// limits on connections and streams bound the number of such requests.
+const SMALL_ADMIN_REQUEST_BYTES: usize = 4 * 1024;
+
 /// Authenticates and authorizes a request before its handler runs. Every request to the admin port passes through this
 /// middleware.
 pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: Request, next: Next) -> Response {
@@ -119,6 +127,8 @@ async fn run_with_current_acls(
     // cannot make that check outdated.
     let (head, body) = request.into_parts();
     let body = read_body(gate, &caller, body).await?;
+    let is_large = body.len() > SMALL_ADMIN_REQUEST_BYTES;
+    let _permit = is_large.then(|| gate.requests.try_acquire_many(&caller.principal, body.len())).transpose()?;
 
     // A node that was frozen or cut off may still know a revoked password, which could then be made valid again.
     if recheck.changes_cluster() {
