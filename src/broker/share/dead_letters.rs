@@ -21,6 +21,7 @@ use tracing::{error, info, warn};
 
 use super::config::DeadLetterConfig;
 use super::groups::{ShareGroup, SharePartition};
+use super::policy::DeadLetterPolicy;
 use super::session::MAX_SHARE_READ_BYTES;
 use super::{ShareGroups, task};
 use crate::base::clock::WallMillis;
@@ -42,7 +43,6 @@ use crate::kafka_wire::messages::produce::{
     TopicProduceResponse,
 };
 use crate::kafka_wire::{ErrorCode, Text};
-use crate::metadata::Image;
 use crate::metadata::acls::Operation;
 use crate::metadata::configs::{ConfigScope, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DEAD_LETTERS_ENABLED};
 use crate::metadata::quotas::QuotaKind;
@@ -75,22 +75,6 @@ const OVERHEAD_BYTES: usize = 340;
 
 /// How often dead letters that wait for a permission or a quota look for a change of either.
 const DEAD_LETTER_PERMISSION_RETRY: Duration = Duration::from_secs(1);
-
-/// The ACLs and quotas of a node, which belong to its Kafka port.
-pub(crate) trait DeadLetterPolicy: Send + Sync {
-    /// Returns whether the node applies the security stage of `image`. If not, its decisions could be too generous.
-    fn is_current(&self, image: &Image) -> bool;
-
-    /// Returns whether `writer` may perform `operation` on the topic, without reporting or counting a denial.
-    fn allows(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool;
-
-    /// Returns whether `writer` may perform `operation` on the topic, and reports a denial to the operator.
-    fn authorize(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool;
-
-    /// Charges bytes or partitions to a quota of `writer`, and returns how long it must then wait. The group takes the
-    /// place of the client id.
-    fn charge(&self, writer: &Delegation, group: &str, kind: QuotaKind, amount: usize) -> Duration;
-}
 
 /// A group's dead-letter topic, and what keeps dead letters from reaching it.
 pub(crate) struct DeadLetterStatus {

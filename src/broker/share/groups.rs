@@ -7,7 +7,7 @@ use std::sync::{Arc, MutexGuard, OnceLock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::config::ShareConfig;
-use super::dead_letters::DeadLetterPolicy;
+use super::policy::DeadLetterPolicy;
 use crate::base::executor::{Task, Worker};
 use crate::base::ids::{LeaderEpoch, MetadataIndex};
 use crate::base::sync::Mutex;

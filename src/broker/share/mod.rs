@@ -18,6 +18,7 @@
 mod config;
 mod dead_letters;
 mod groups;
+mod policy;
 mod reminders;
 mod session;
 mod state;
@@ -29,8 +30,8 @@ use super::Broker;
 use crate::base::executor::Worker;
 use groups::ShareStats;
 
-pub(crate) use dead_letters::DeadLetterPolicy;
 pub(super) use groups::ShareGroupSet;
+pub(crate) use policy::DeadLetterPolicy;
 pub(super) use reminders::{ReminderQueue, send_reminders};
 pub(crate) use session::{Acquisition, Confirmation, SessionGuard, ShareSession};
 

@@ -1,0 +1,24 @@
+//! The interface through which dead letters are authorized and charged. The broker itself applies no ACLs or quotas.
+
+use std::time::Duration;
+
+use crate::metadata::Image;
+use crate::metadata::acls::Operation;
+use crate::metadata::quotas::QuotaKind;
+use crate::security::delegation::Delegation;
+
+/// The ACLs and quotas of a node, which belong to its Kafka port.
+pub(crate) trait DeadLetterPolicy: Send + Sync {
+    /// Returns whether the node applies the security stage of `image`. If not, its decisions could be too generous.
+    fn is_current(&self, image: &Image) -> bool;
+
+    /// Returns whether `writer` may perform `operation` on the topic, without reporting or counting a denial.
+    fn allows(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool;
+
+    /// Returns whether `writer` may perform `operation` on the topic, and reports a denial to the operator.
+    fn authorize(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool;
+
+    /// Charges bytes or partitions to a quota of `writer`, and returns how long it must then wait. The group takes the
+    /// place of the client id.
+    fn charge(&self, writer: &Delegation, group: &str, kind: QuotaKind, amount: usize) -> Duration;
+}
