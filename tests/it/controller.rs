@@ -419,7 +419,7 @@ async fn the_feed_stays_alive_while_its_snapshot_waits_for_the_worker() {
     let world = World { executor: Arc::new(executor), ..world };
     let (controller, _) = start_controller(&world, &fixture.quorum, fixture.log, image, LONG_TIMEOUT);
 
-    let (resume, resumed) = mpsc::channel::<()>();
+    let (resume, resumed) = mpsc::sync_channel::<()>(0);
     worker.submit(Box::new(move || resumed.recv().unwrap_or_default())).await;
     let mut feed = std::pin::pin!(controller.feed(MetadataIndex(0)));
     let keepalive = timeout(TIMEOUT, feed.next()).await.expect("the feed should not be silent").unwrap();
