@@ -180,7 +180,7 @@ impl NodeHandle {
         let user = origin.principal.strip_prefix("User:").unwrap_or(&origin.principal);
         let port = self.state()?.services.kafka.as_ref().filter(|_| partitions > 0);
         let charged = port.map(|port| port.client_quotas.admit_admin_mutations(user, partitions));
-        let charged = charged.transpose().map_err(quota_exceeded)?;
+        let charged = charged.transpose().map_err(|wait| quota_exceeded(user, wait))?;
 
         let result = broker.submit(command, origin, COMMAND_TIMEOUT).await;
         // After a timeout, the command may still be applied, so its charge stays.
@@ -199,10 +199,10 @@ impl NodeHandle {
     }
 }
 
-fn quota_exceeded(wait: Duration) -> Status {
-    let message = "THROTTLING_QUOTA_EXCEEDED: the user has used up its controller_mutation_rate quota";
+fn quota_exceeded(user: &str, wait: Duration) -> Status {
+    let message = format!("THROTTLING_QUOTA_EXCEEDED: User:{user} has used up its controller_mutation_rate quota");
     let hint = format!("try again in {} s, or raise the quota with `dohle quota set`", wait.as_secs() + 1);
-    Status::resource_exhausted(join_hints(message, [hint]))
+    Status::resource_exhausted(join_hints(message.as_str(), [hint]))
 }
 
 /// Lists the brokers' admin addresses, so that a controller-only node can refer callers to a broker.

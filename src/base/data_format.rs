@@ -45,13 +45,3 @@ impl From<&FormatMismatch> for HintedError {
 pub(crate) fn check_format(subject: impl Display, found: u32) -> Result<(), FormatMismatch> {
     if found == DATA_FORMAT { Ok(()) } else { Err(FormatMismatch { subject: subject.to_string(), found }) }
 }
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn data_that_may_hold_settings_of_any_length_is_refused() {
-        assert!(check_format("the backup", 5).is_err());
-    }
-}

@@ -250,7 +250,7 @@ pub(super) fn value_too_long() -> Rejection {
 /// Validates one key. As in Kafka, the error is INVALID_REQUEST for a broker key and INVALID_CONFIG otherwise.
 fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&str>) -> Result<(), Rejection> {
     if is_delegation_key(key) && matches!(scope, ConfigScope::Group(_)) {
-        return Ok(());
+        return value.map_or(Ok(()), |record| check_delegation_stage(draft, key, record));
     }
     let means_fsync = key == "log.flush.interval.messages" && value.map(str::trim) == Some("1");
     if (ELECTION_KEYS.contains(&key) || means_fsync) && value.is_some() && matches!(scope, ConfigScope::Node(_)) {
@@ -277,6 +277,22 @@ fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&st
         ConfigScope::Cluster | ConfigScope::Node(_) => RejectionCode::InvalidRequest,
     };
     draft.check_config(scope, key, value).map_err(|error| code.because(error.message))
+}
+
+/// Checks the security stage with which the record of a client begins. Anyone can send commands to an open peer port,
+/// and a record that claimed a later stage would still be trusted after the cluster has been locked.
+///
+/// A broker takes its stage from the metadata, so it is ahead only until rolled-back metadata has regained the stage.
+fn check_delegation_stage(draft: &Draft<'_>, key: &str, record: &str) -> Result<(), Rejection> {
+    let current = draft.image().security_stage();
+    let claimed = record.split_whitespace().next().and_then(SecurityStage::from_name);
+    if claimed.is_some_and(|stage| stage <= current) {
+        return Ok(());
+    }
+    Err(RejectionCode::InvalidConfig.because(format!(
+        "{key} must name a security stage that the cluster has reached, but the metadata is at stage {current}. If \
+         the metadata was just restored, try again."
+    )))
 }
 
 /// Updates the partitions that a configuration change affects, in the same batch of records as the change.

@@ -32,8 +32,9 @@ pub(super) fn check_growth(command: &Command, before: &Image, after: &Image, def
         return Ok(());
     }
     Err(RejectionCode::PolicyViolation.because(format!(
-        "The cluster's metadata would grow to {size} bytes, but the limit is {limit}. Delete and purge unused topics, \
-         remove unused settings, or raise {METADATA_MAX_BYTES}."
+        "The cluster's metadata would grow to {size} bytes, but the limit is {limit}. Delete unused topics and erase \
+         them with `dohle topic purge`, remove unused settings, or raise the limit with `dohle config set \
+         {METADATA_MAX_BYTES}=BYTES`."
     )))
 }
 

@@ -35,7 +35,7 @@ pub(crate) const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
 /// The group setting that makes dead letters carry the keys and values of their records.
 pub(crate) const DEAD_LETTER_COPIES: &str = "errors.deadletterqueue.copy.record.enable";
 
-/// The entry in a group's configuration that records who last changed the settings of its dead letters.
+/// The entry in a group's configuration that records who has set `DEAD_LETTER_TOPIC`.
 pub const DEAD_LETTER_WRITER: &str = "dohle.dead.letter.writer";
 
 /// The entry in a group's configuration that records who has set `DEAD_LETTER_COPIES`. That can happen before the group

@@ -44,6 +44,7 @@ impl Authority {
 
 impl Delegation {
     /// Returns the form that the metadata stores. The name is quoted, so that trimming the text cannot change it.
+    /// The stage must come first, because the controller checks it.
     pub fn encode(&self) -> String {
         format!("{} {} {} \"{}\"", self.stage, self.authority.name(), self.address, self.principal.name())
     }

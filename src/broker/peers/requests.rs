@@ -34,22 +34,43 @@ pub(in crate::broker) trait PeerRequest: Request {
     fn handle(self, version: i16, broker: &Broker) -> impl Future<Output = Self::Response> + Send;
 }
 
+/// Why a request to a broker has no response.
+pub(in crate::broker) enum NoResponse {
+    /// The request never left this broker, for example because it could not connect.
+    NotSent,
+    /// The receiver may have handled the request.
+    OutcomeUnknown,
+}
+
 impl Peers<'_> {
     /// Sends a request to `node`, which may be this broker. Returns `None` on a timeout or if `node` gets fenced.
     pub(in crate::broker) async fn send<R: PeerRequest>(self, node: NodeId, request: R) -> Option<R::Response> {
-        if node == self.broker.node() {
-            let max_wait = PEER_REQUEST_TIMEOUT;
-            return timeout(max_wait, request.handle(R::VERSION, self.broker)).await.ok();
-        }
-        let response = self.send_frame(node, encode_request(&request)?).await?;
-        let (_, body) = ResponseHeader::decode(R::API, R::VERSION, response).ok()?;
-        R::Response::decode(R::VERSION, body).ok()
+        self.try_send(node, request).await.ok()
     }
 
-    async fn send_frame(self, node: NodeId, frame: Bytes) -> Option<Bytes> {
-        let request = KafkaRequest { cluster_id: self.cluster_id_bytes(), frame };
-        let response = self.call(node, |mut client| async move { client.ask(request).await }).await?;
-        Some(response.frame)
+    /// Like [`Self::send`], but tells whether a request without a response may have had an effect.
+    pub(in crate::broker) async fn try_send<R: PeerRequest>(
+        self,
+        node: NodeId,
+        request: R,
+    ) -> Result<R::Response, NoResponse> {
+        if node == self.broker.node() {
+            let response = timeout(PEER_REQUEST_TIMEOUT, request.handle(R::VERSION, self.broker)).await;
+            return response.ok().ok_or(NoResponse::OutcomeUnknown);
+        }
+        let frame = encode_request(&request).ok_or(NoResponse::NotSent)?;
+        let message = KafkaRequest { cluster_id: self.cluster_id_bytes(), frame };
+
+        // The closure runs only once there is a connection.
+        let mut failure = NoResponse::NotSent;
+        let call = self.call(node, |mut client| {
+            failure = NoResponse::OutcomeUnknown;
+            async move { client.ask(message).await }
+        });
+        let response = call.await;
+        let frame = response.ok_or(failure)?.frame;
+        let (_, body) = ResponseHeader::decode(R::API, R::VERSION, frame).ok().ok_or(NoResponse::OutcomeUnknown)?;
+        R::Response::decode(R::VERSION, body).ok().ok_or(NoResponse::OutcomeUnknown)
     }
 
     /// Handles a Kafka request from another broker.

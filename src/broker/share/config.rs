@@ -54,7 +54,7 @@ impl ShareConfig {
 /// The settings of a group that has a dead-letter topic.
 pub(super) struct DeadLetterConfig {
     pub topic: String,
-    /// The client that last changed these settings.
+    /// The client that chose the topic.
     pub writer: Delegation,
     /// If dead letters carry the keys and values of their records, the client that asked for that.
     pub copier: Option<Delegation>,

@@ -31,7 +31,7 @@ use crate::broker::controller_client::link::broker_origin;
 use crate::broker::limits::{
     COORDINATOR_COMMIT_TIMEOUT, INTERNAL_TOPIC_TIMEOUT, SHARE_LOAD_BACKOFF, SHARE_WRITE_TIMEOUT,
 };
-use crate::broker::peers::requests::PeerRequest;
+use crate::broker::peers::requests::{NoResponse, PeerRequest};
 use crate::broker::{Broker, Confirmation};
 use crate::config::key;
 use crate::controller::{Command, CreateTopics, NewTopic, RejectionCode, Reply};
@@ -275,15 +275,19 @@ async fn send(
     let records = Some(bytes.into());
     let partition_data = vec![PartitionProduceData { index: index.0, records, ..Default::default() }];
     let topic_data = vec![TopicProduceData { topic_id: topic.0, partition_data, ..Default::default() }];
-    let response = broker.peers().send(leader, ProduceRequest { topic_data, ..Default::default() }).await;
-    let code = response.and_then(|it| Some(it.responses.first()?.partition_responses.first()?.error_code));
+    let response = broker.peers().try_send(leader, ProduceRequest { topic_data, ..Default::default() }).await;
+    let was_sent = !matches!(response, Err(NoResponse::NotSent));
+    let code = response.ok().and_then(|it| Some(it.responses.first()?.partition_responses.first()?.error_code));
+    let code = code.unwrap_or(ErrorCode::RequestTimedOut);
 
-    // A failed attempt is repeated several times a second, so it is free unless the leader has appended the batch.
-    if matches!(code, Some(ErrorCode::None | ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicasAfterAppend)) {
+    // A failed attempt is repeated several times a second, so it is free unless the leader may have appended the batch.
+    if was_sent
+        && matches!(code, ErrorCode::None | ErrorCode::RequestTimedOut | ErrorCode::NotEnoughReplicasAfterAppend)
+    {
         policy.charge(&config.writer, group, QuotaKind::ProducerByteRate, size);
     }
     let describe = |code: ErrorCode| format!("partition {index} of topic {} returned {code}", config.topic);
-    match code.unwrap_or(ErrorCode::RequestTimedOut) {
+    match code {
         ErrorCode::None => Ok(()),
         code if code.is_retriable() => Err(Failure::Temporary(describe(code))),
         code => Err(Failure::Permanent(describe(code))),

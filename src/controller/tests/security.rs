@@ -14,6 +14,7 @@ use crate::base::ids::NodeId;
 use crate::controller::acls::{MAX_ACL_COMPARISONS, MAX_ACLS};
 use crate::controller::*;
 use crate::metadata::acls::{Acl, AclFilter, Effect, Operation, PatternFilter, PatternType, ResourceType};
+use crate::metadata::configs::{DEAD_LETTER_COPIER, DEAD_LETTER_WRITER};
 use crate::metadata::limits::{MAX_SECURITY_CHANGES, MAX_SECURITY_NAME_BYTES};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::security::SecurityStage;
@@ -169,4 +170,26 @@ fn credential_with_keys_of_the_wrong_length_is_rejected() {
     let command = Command::AlterUsers(AlterUsers { users: vec![UserAlteration { name: "ada".into(), credentials }] });
     let (records, reply) = world_with_acls(0).run(&command);
     assert!(records.is_empty() && format!("{reply:?}").contains("must have 64 bytes"), "{reply:?}");
+}
+
+#[test]
+fn record_of_a_client_cannot_claim_a_stage_that_the_cluster_has_not_reached() {
+    let is_stored = |world: &mut World, key: &str, stage: &str| {
+        let operations = vec![(key.to_owned(), ConfigOperation::Set(format!("{stage} operator ::1 \"admin\"")))];
+        let command = Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Group("workers".to_owned()), operations));
+        !world.run(&command).0.is_empty()
+    };
+    for key in [DEAD_LETTER_WRITER, DEAD_LETTER_COPIER] {
+        let mut world = world_with_acls(0);
+        for stage in ["peer-tls-required", "audit", "locked", " locked", "unknown"] {
+            assert!(!is_stored(&mut world, key, stage), "{key} at {stage:?}");
+        }
+        assert!(is_stored(&mut world, key, "open"));
+
+        let request = SetSecurityStage { stage: SecurityStage::PeerTlsRequired, admin_credentials: Vec::new() };
+        world.run_ok(Command::SetSecurityStage(request));
+        assert!(!is_stored(&mut world, key, "audit"));
+        assert!(is_stored(&mut world, key, "peer-tls-required"));
+        assert!(is_stored(&mut world, key, "open"), "a broker may lag behind the metadata");
+    }
 }

@@ -3,7 +3,8 @@
 //! 1. Routine commands wait briefly for the batch of users' commands that is being decided, and then share its entry.
 //!    With slow disks, each further entry would cost one of them seconds.
 //! 2. If the batch takes longer, they go first. If they change the metadata, the batch is discarded and decided again.
-//!    Each discard doubles their wait for the next batch, so that a slow user's command finishes in the end.
+//!    Their wait for the next batch then doubles, and is at least twice the time that the discarded one took, so that
+//!    a slow user's command is rarely decided more than twice.
 //! 3. Routine commands that do not fit in the batch's entry get the next one.
 //! 4. A command that can move partition leaders never waits for a batch, even for one that is already decided.
 //! 5. Principals take turns, and a user's command is skipped if its caller has gone.
@@ -81,9 +82,9 @@ impl Backlog {
         next.map(|(turn, pending)| (turn, pending.without_responder())).unzip()
     }
 
-    /// Records that a batch was decided on metadata that has changed since.
-    pub fn discard_batch(&mut self) {
-        self.batch_wait = MAX_BATCH_WAIT.min(self.batch_wait * 2);
+    /// Records that a batch, which took `decision_time`, was decided on metadata that has changed since.
+    pub fn discard_batch(&mut self, decision_time: Duration) {
+        self.batch_wait = MAX_BATCH_WAIT.min(self.batch_wait.max(decision_time) * 2);
     }
 
     /// Removes a user's command whose batch is about to be committed.
@@ -131,12 +132,19 @@ mod tests {
     #[test]
     fn the_wait_doubles_until_a_slow_command_finishes() {
         let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE }));
-        backlog.discard_batch();
-        backlog.discard_batch();
+        backlog.discard_batch(Duration::ZERO);
+        backlog.discard_batch(Duration::ZERO);
         let (turns, _) = backlog.next_batch(1);
         assert_eq!(backlog.batch_wait(), 4 * BATCH_WAIT);
         backlog.finish(turns[0]);
         assert_eq!(backlog.batch_wait(), BATCH_WAIT);
+    }
+
+    #[test]
+    fn one_discard_makes_the_wait_long_enough_for_a_slow_command() {
+        let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE }));
+        backlog.discard_batch(10 * BATCH_WAIT);
+        assert_eq!(backlog.batch_wait(), 20 * BATCH_WAIT);
     }
 
     #[test]
@@ -151,7 +159,7 @@ mod tests {
         let (responder, response) = oneshot::channel();
         let command = PendingCommand { responder: Some(responder), ..pending(Command::Remove { node: NODE }) };
         let mut backlog = mixed_backlog(command);
-        backlog.discard_batch();
+        backlog.discard_batch(Duration::ZERO);
         drop(response);
         assert!(backlog.next_batch(1).0.is_empty());
         assert_eq!(backlog.batch_wait(), BATCH_WAIT);

@@ -189,8 +189,9 @@ struct UserBatch {
     index: MetadataIndex,
     /// The time until which routine commands wait for the batch.
     deadline: Instant,
-    receiver: oneshot::Receiver<DecidedBatch>,
-    decided: Option<DecidedBatch>,
+    receiver: oneshot::Receiver<(DecidedBatch, Duration)>,
+    /// The worker's result, and the time that it took.
+    decided: Option<(DecidedBatch, Duration)>,
 }
 
 /// The worker's result for a batch.
@@ -351,8 +352,9 @@ impl DecisionLoop {
         let decider = Arc::clone(&self.decider);
         let (sender, receiver) = oneshot::channel();
         let job = move || {
+            let started_at = Instant::now();
             let decided = decider.decide_batch(base, &mut commands);
-            drop(sender.send(decided)); // the term may have ended
+            drop(sender.send((decided, started_at.elapsed()))); // the term may have ended
         };
         self.worker.submit(Box::new(job)).await;
         let deadline = Instant::now() + backlog.batch_wait();
@@ -363,9 +365,9 @@ impl DecisionLoop {
     /// that fit. If another entry was written in the meantime, returns `None`, and the commands stay in the backlog to
     /// be decided again.
     fn accept_batch(&self, batch: UserBatch, sequence: u64, backlog: &mut Backlog) -> Option<EncodedEntry> {
-        let mut decided = batch.decided?;
+        let (mut decided, decision_time) = batch.decided?;
         if batch.index != self.log.end() {
-            backlog.discard_batch();
+            backlog.discard_batch(decision_time);
             self.quorum.connections.counters.update(|counts| counts.discarded_entries += 1);
             return None;
         }

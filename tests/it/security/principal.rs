@@ -273,10 +273,12 @@ fn start_queue_with_protected_topic() -> Cluster {
 }
 
 #[test]
-fn copying_records_needs_the_write_permission_and_makes_its_user_the_writer() {
+fn copying_records_needs_the_write_permission_of_the_user_who_turned_it_on() {
     let mut cluster = start_queue_with_protected_topic();
     shell(&cluster, 1, &format!("dohle config set --group workers {DEAD_LETTER_TOPIC}=dlq.jobs")).ok();
     assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "true"), ErrorCode::TopicAuthorizationFailed);
+    assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, " TRUE"), ErrorCode::TopicAuthorizationFailed);
+    assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "false"), ErrorCode::None);
     assert_eq!(set_as_anonymous(&cluster, "share.delivery.count.limit", "3"), ErrorCode::None);
 
     let configs = [(DEAD_LETTER_TOPIC, "dlq.jobs"), (COPY_RECORDS, "true")].map(|(name, value)| AlterableConfig {
@@ -295,12 +297,29 @@ fn copying_records_needs_the_write_permission_and_makes_its_user_the_writer() {
     assert_eq!(response.responses[0].error_code, ErrorCode::TopicAuthorizationFailed);
 
     shell(&cluster, 1, &format!("dohle acl grant {WRITE_DEAD_LETTERS}")).ok();
-    assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "false"), ErrorCode::None);
+    assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "true"), ErrorCode::None);
     shell(&cluster, 1, &format!("dohle acl deny {WRITE_DEAD_LETTERS}")).ok();
     let mut worker = Worker::join(&cluster, 1, "worker");
     assert_eq!(worker.fetch(2).len(), 2);
     let reason = reject_and_wait_for_delay(&mut cluster, &mut worker, 0);
-    assert!(reason.contains("User:ANONYMOUS"), "{reason}");
+    assert!(reason.contains("User:ANONYMOUS") && reason.contains(COPY_RECORDS), "{reason}");
+}
+
+#[test]
+fn an_operator_who_turns_off_copying_does_not_become_the_writer() {
+    let mut cluster = start_queue_with_protected_topic();
+    shell(&cluster, 1, &format!("dohle acl grant {WRITE_DEAD_LETTERS}")).ok();
+    assert_eq!(set_as_anonymous(&cluster, DEAD_LETTER_TOPIC, "dlq.jobs"), ErrorCode::None);
+    assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "true"), ErrorCode::None);
+    shell(&cluster, 1, &format!("dohle acl deny {WRITE_DEAD_LETTERS}")).ok();
+    shell(&cluster, 1, &format!("dohle config set --group workers {COPY_RECORDS}=false")).ok();
+
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    assert_eq!(worker.fetch(2).len(), 2);
+    let reason = reject_and_wait_for_delay(&mut cluster, &mut worker, 0);
+    assert!(reason.contains("User:ANONYMOUS") && reason.contains(DEAD_LETTER_TOPIC), "{reason}");
+    shell(&cluster, 1, &format!("dohle config set --group workers {DEAD_LETTER_TOPIC}=dlq.jobs")).ok();
+    wait_for_dead_letters(&cluster, 2);
 }
 
 #[test]

@@ -79,7 +79,11 @@ fn both_ports_share_the_mutation_quota() {
     assert_fails(&cluster, "topic create first --partitions 5 --config retention.ms=never", "retention.ms");
     json(&cluster, 1, "topic create first --partitions 5");
 
-    assert_fails(&cluster, "topic create second --partitions 1", "controller_mutation_rate");
+    assert_fails(
+        &cluster,
+        "topic create second --partitions 1",
+        "User:ANONYMOUS has used up its controller_mutation_rate",
+    );
     assert_fails(&cluster, "topic add-partitions first --count 1", "controller_mutation_rate");
     assert_fails(&cluster, "topic delete first --yes", "controller_mutation_rate");
     let created = create(&mut WireClient::connect(cluster.kafka(1)), vec![topic("second", 1, 1)], false);

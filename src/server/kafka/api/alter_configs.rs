@@ -11,7 +11,8 @@
 //! Errors (per resource, which is then left unchanged):
 //! - INVALID_REQUEST for a duplicate resource, a missing value, or an invalid name, operation or broker setting.
 //! - INVALID_CONFIG for an invalid topic or group setting, or an append to a key that is not a list.
-//! - TOPIC_AUTHORIZATION_FAILED if the client changes a group's dead letters, but may not write to their topic.
+//! - TOPIC_AUTHORIZATION_FAILED if the client sets a group's dead-letter topic or turns on the copying of records, but
+//!   may not write to that topic.
 //! - UNKNOWN_TOPIC_OR_PARTITION, BROKER_ID_NOT_REGISTERED.
 //! - REQUEST_TIMED_OUT if no controller is active.
 
@@ -44,9 +45,6 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
-
-/// The start of the group settings that decide what is written to the dead-letter topic.
-const DEAD_LETTER_KEY_PREFIX: &str = "errors.deadletterqueue.";
 
 /// The permission needed to alter a topic's settings. Group settings need the same permission on the group, and broker
 /// settings need it on the cluster.
@@ -166,8 +164,11 @@ async fn submit(
     altered.map(|altered| altered.and_then(|it| it.outcome.map_err(|rejection| ApiError::from(&rejection)))).collect()
 }
 
-/// If a change affects a group's dead letters, checks that the client may write to the topic that the group will have,
-/// and records the client in the same change. The brokers then write the dead letters with its permissions and quota.
+/// If a change sets a group's dead-letter topic or turns on the copying of records, checks that the client may write to
+/// the topic that the group will have, and records the client in the same change.
+///
+/// Only setting the topic makes the client the writer, whose permissions and quota the brokers use. Otherwise, an
+/// operator who turns off copying would lend its permissions to a topic that someone else chose.
 ///
 /// Another request may change the topic before this change is applied. That is safe, because the brokers check the
 /// recorded clients against the actual topic before each write.
@@ -181,9 +182,6 @@ fn record_dead_letter_writer(
     if let Some((key, _)) = operations.iter().find(|(key, _)| is_delegation_key(key)) {
         return Err(ApiError::new(ErrorCode::InvalidConfig, format!("{key} cannot be changed")));
     }
-    if !operations.iter().any(|(key, _)| key.starts_with(DEAD_LETTER_KEY_PREFIX)) {
-        return Ok(alteration);
-    }
 
     // The controller rejects a change that repeats one of these keys, or that treats it as a list.
     let find = |name: &str| operations.iter().find(|(key, _)| key == name).map(|(_, operation)| operation);
@@ -194,18 +192,22 @@ fn record_dead_letter_writer(
         None if !replace_all => view.configs().value(&scope, DEAD_LETTER_TOPIC),
         _ => None,
     };
-    let record_client = || ConfigOperation::Set(context.client.delegation().encode());
-    let writer = match topic.map(str::trim).filter(|topic| !topic.is_empty()) {
-        Some(topic) => {
-            authorize_dead_letter_topic(context, topic)?;
-            Some(record_client())
-        }
-        None => find(DEAD_LETTER_TOPIC).map(|_| ConfigOperation::Delete),
+    let topic = topic.map(str::trim).filter(|topic| !topic.is_empty());
+    let enables_copies = matches!(
+        find(DEAD_LETTER_COPIES),
+        Some(ConfigOperation::Set(value)) if value.trim().eq_ignore_ascii_case("true")
+    );
+    if let Some(topic) = topic
+        && (enables_copies || find(DEAD_LETTER_TOPIC).is_some())
+    {
+        authorize_dead_letter_topic(context, topic)?;
+    }
+
+    let record_client_if = |is_set: bool| {
+        if is_set { ConfigOperation::Set(context.client.delegation().encode()) } else { ConfigOperation::Delete }
     };
-    let copier = find(DEAD_LETTER_COPIES).map(|operation| match operation {
-        ConfigOperation::Set(_) => record_client(),
-        _ => ConfigOperation::Delete,
-    });
+    let writer = find(DEAD_LETTER_TOPIC).map(|_| record_client_if(topic.is_some()));
+    let copier = find(DEAD_LETTER_COPIES).map(|_| record_client_if(enables_copies));
     alteration.operations.extend(writer.map(|operation| (DEAD_LETTER_WRITER.to_owned(), operation)));
     alteration.operations.extend(copier.map(|operation| (DEAD_LETTER_COPIER.to_owned(), operation)));
     Ok(alteration)

@@ -28,6 +28,7 @@ use dohle::kafka_wire::messages::describe_share_group_offsets::{
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::kafka_wire::{ErrorCode, Text};
 use dohle::metadata::configs::DEAD_LETTER_WRITER;
+use dohle::metadata::security::SecurityStage;
 use dohle::record::Batch;
 use futures_util::future::join_all;
 use tokio::time::sleep;
@@ -84,14 +85,16 @@ pub async fn configure(cluster: &Cluster) {
     let node = [("replica.alter.log.dirs.io.max.bytes.per.second", "600000")];
     set_all(cluster, ConfigTarget::Group(GROUP.into()), &group).await;
     set_all(cluster, ConfigTarget::Node(NodeId(1)), &node).await;
-    choose_dead_letter_topic(cluster).await;
+    let starts_locked = cluster.workload.is_secured() && !cluster.workload.is_converted();
+    let stage = if starts_locked { SecurityStage::Locked } else { SecurityStage::Open };
+    choose_dead_letter_topic(cluster, stage).await;
 }
 
 /// Sets the group's dead-letter topic as `admin`. The command bypasses the Kafka port, which would record the client.
-async fn choose_dead_letter_topic(cluster: &Cluster) {
-    // The last stage keeps the choice valid in a cluster that is locked later.
-    let writer = "locked operator 127.0.0.1 \"admin\"";
-    let values = [("errors.deadletterqueue.topic.name", DEAD_LETTERS), (DEAD_LETTER_WRITER, writer)];
+/// The cluster must have reached `stage`.
+pub async fn choose_dead_letter_topic(cluster: &Cluster, stage: SecurityStage) {
+    let writer = format!("{stage} operator 127.0.0.1 \"admin\"");
+    let values = [("errors.deadletterqueue.topic.name", DEAD_LETTERS), (DEAD_LETTER_WRITER, writer.as_str())];
     set_all(cluster, ConfigTarget::Group(GROUP.into()), &values).await;
 }
 

@@ -15,7 +15,7 @@ use super::credentials::{ADMIN_PASSWORD, trust, write_secret};
 use super::probes::grpc_channel;
 use super::{POLL_INTERVAL, Progress, TIMEOUT, is_running};
 use crate::cluster::node::{ADMIN_PORT, NAMES};
-use crate::cluster::{Cluster, Phase};
+use crate::cluster::{Cluster, Phase, queues};
 use crate::world::rng::SharedRng;
 
 /// Copies the secret file to a running node of a cluster that starts open. The nodes get it one after the other.
@@ -48,6 +48,19 @@ pub async fn run(cluster: &Cluster, world: &World, rng: SharedRng) {
         } else if !security.offers_logins() && stage == goal.name() && waiting_for.is_empty() {
             security.progress.send_replace(Progress::LoginsOffered);
         }
+    }
+}
+
+/// Chooses the dead-letter topic again at the stage `audit`, which stops trusting the earlier choice.
+pub async fn renew_dead_letter_topic(cluster: &Cluster) {
+    if !cluster.workload.is_converted() || !cluster.workload.has_queues() {
+        return;
+    }
+    while !cluster.security.offers_logins() && is_running(cluster) {
+        sleep(POLL_INTERVAL).await;
+    }
+    if cluster.security.offers_logins() {
+        queues::choose_dead_letter_topic(cluster, SecurityStage::Audit).await;
     }
 }
 

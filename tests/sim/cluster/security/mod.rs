@@ -115,8 +115,9 @@ pub async fn run(cluster: &Cluster, machine: &Machine, rng: SharedRng) {
         let users = join_all(pairs.map(|(user, host)| users::run(cluster, world, user, host, rng.fork())));
         tokio::join!(Box::pin(administrator::run(cluster, world, rng.fork())), users);
     };
+    let renewal = Box::pin(conversion::renew_dead_letter_topic(cluster));
     let conversion = Box::pin(conversion::run(cluster, world, rng.fork()));
-    tokio::join!(clients, conversion, probes::run(cluster, world, rng.fork()));
+    tokio::join!(clients, conversion, renewal, probes::run(cluster, world, rng.fork()));
 }
 
 /// Runs next to a node for as long as its process lives. Passes the node's metadata log to the model, and copies the
