@@ -11,7 +11,7 @@ use super::request::MAX_SUBJECT_BYTES;
 use super::*;
 use crate::base::rng::Rng;
 use crate::coordinator::LogRecord;
-use crate::schema::limits::MAX_SCHEMA_REFERENCES;
+use crate::schema::limits::{MAX_SCHEMA_BYTES, MAX_SCHEMA_REFERENCES};
 
 /// Schemas that scripts name with `$`. `V2` adds a field with a default to `V1`, and `V3` removes the default.
 const SCHEMAS: [(&str, &str); 9] = [
@@ -486,6 +486,38 @@ fn a_subject_with_hundreds_of_ordinary_versions_fits_the_budget() {
     }
     test.run(r#"PUT /config/s {"compatibility":"FULL_TRANSITIVE"} -> {"compatibility":"FULL_TRANSITIVE"}"#);
     test.run(&format!("POST /subjects/s/versions {} -> {{\"id\":501}}", body(501)));
+}
+
+/// Returns a schema of at most `bytes` bytes, and nearly that many, whose fields are strings.
+fn ordinary_schema(schema_type: &str, bytes: usize) -> String {
+    let field = |number: usize| match schema_type {
+        "AVRO" => format!(r#"{{"name":"customer_field_{number}","type":["null","string"],"default":null}},"#),
+        "JSON" => format!(r#""customer_field_{number}":{{"type":"string"}},"#),
+        _ => format!("  string customer_field_{number} = {number};\n"),
+    };
+    let mut fields = String::new();
+    for number in 1.. {
+        if fields.len() + 1024 > bytes {
+            break;
+        }
+        fields.push_str(&field(number));
+    }
+    let fields = fields.trim_end_matches(',');
+    match schema_type {
+        "AVRO" => format!(r#"{{"type":"record","name":"R","fields":[{fields}]}}"#),
+        "JSON" => format!(r#"{{"type":"object","properties":{{{fields}}}}}"#),
+        _ => format!("syntax = \"proto3\";\npackage com.example;\n\nmessage R {{\n{fields}}}\n"),
+    }
+}
+
+#[test]
+fn ordinary_schemas_of_the_largest_size_are_accepted() {
+    let mut test = TestRegistry::default();
+    for schema_type in ["AVRO", "JSON", "PROTOBUF"] {
+        let body = json!({ "schemaType": schema_type, "schema": ordinary_schema(schema_type, MAX_SCHEMA_BYTES) });
+        let (status, response) = test.call("POST", &format!("/subjects/{schema_type}/versions"), &body.to_string());
+        assert_eq!(status, 200, "{schema_type}: {response}");
+    }
 }
 
 #[test]

@@ -266,7 +266,7 @@ fn dead_letter_topics_of_groups_with_long_names_cannot_prevent_locking() {
 
 /// Starts a queue with the topic `dlq.jobs`, to which only the user `alice` and the operator may write.
 fn start_queue_with_protected_topic() -> Cluster {
-    let cluster = start_queue(&["super.users=User:local-operator"]);
+    let cluster = start_queue(&[]);
     shell(&cluster, 1, "dohle topic create dlq.jobs -c errors.deadletterqueue.group.enable=true").ok();
     shell(&cluster, 1, "dohle acl grant alice --operation write --topic dlq.jobs").ok();
     cluster
@@ -367,16 +367,16 @@ fn failed_attempts_to_write_dead_letters_use_no_quota() {
         "dohle config set --topic dlq.jobs errors.deadletterqueue.group.enable=true min.insync.replicas=2",
     )
     .ok();
+    assert_eq!(set_as_anonymous(&cluster, DEAD_LETTER_TOPIC, "dlq.jobs"), ErrorCode::None);
     shell(&cluster, source, "dohle quota set --user ANONYMOUS producer_byte_rate=1").ok();
-    shell(&cluster, source, &format!("dohle config set --group workers {DEAD_LETTER_TOPIC}=dlq.jobs")).ok();
     let mut worker = Worker::join(&cluster, source, "worker");
     assert_eq!(worker.fetch(2).len(), 2);
     cluster.stop(follower);
     assert_eq!(worker.acknowledge(0, &[REJECT, REJECT]), ErrorCode::None);
-    let reason = cluster.wait_for_event(source, "share.dead_letters_delayed")["reason"].to_string();
-    assert!(reason.contains("of topic dlq.jobs returned"), "{reason}");
+    let events = cluster.events_until(source, "share.dead_letters_delayed");
+    // One batch would exceed the quota, which the broker would log before the failure.
+    assert!(events.iter().all(|event| event["event"] != "kafka.client_throttled"), "{events:?}");
 
-    // One batch would use up the quota for several minutes.
     shell(&cluster, 1, "dohle config set --topic dlq.jobs min.insync.replicas=1").ok();
     wait_for_dead_letters(&cluster, 2);
 }

@@ -85,36 +85,6 @@ fn a_registry_error_repeats_only_part_of_a_long_input_but_lists_every_incompatib
     assert_eq!((status, body["message"].as_str().unwrap().matches("(BACKWARD: ").count()), (409, 50), "{body}");
 }
 
-/// Returns a schema of at most `bytes` bytes, and nearly that many, whose fields are strings.
-fn ordinary_schema(schema_type: &str, bytes: usize) -> String {
-    let field = |number: usize| match schema_type {
-        "AVRO" => format!(r#"{{"name":"customer_field_{number}","type":["null","string"],"default":null}},"#),
-        "JSON" => format!(r#""customer_field_{number}":{{"type":"string"}},"#),
-        _ => format!("  string customer_field_{number} = {number};\n"),
-    };
-    let mut fields = String::new();
-    for number in 1.. {
-        if fields.len() + 1024 > bytes {
-            break;
-        }
-        fields.push_str(&field(number));
-    }
-    let fields = fields.trim_end_matches(',');
-    match schema_type {
-        "AVRO" => format!(r#"{{"type":"record","name":"R","fields":[{fields}]}}"#),
-        "JSON" => format!(r#"{{"type":"object","properties":{{{fields}}}}}"#),
-        _ => format!("syntax = \"proto3\";\npackage com.example;\n\nmessage R {{\n{fields}}}\n"),
-    }
-}
-
-#[test]
-fn ordinary_schemas_of_the_largest_size_are_accepted() {
-    let (_node, registry) = start_with_registry();
-    for (number, schema_type) in ["AVRO", "JSON", "PROTOBUF"].into_iter().enumerate() {
-        register(&registry, schema_type, &ordinary_schema(schema_type, 512 * 1024), number);
-    }
-}
-
 #[test]
 fn the_versions_that_a_lookup_parses_share_one_budget() {
     let (_node, registry) = start_with_registry();
