@@ -39,7 +39,7 @@ pub async fn run(cluster: &Cluster, world: &World, rng: SharedRng) {
     }
     let mut acls = Vec::new();
     while is_running(cluster) {
-        if rng.chance(8) {
+        if rng.chance(5) {
             // A new password ends a user's logins. The other user keeps its password, so that its logins can expire.
             administrator.change_password(USERS[0]).await;
         } else if acls.len() > rng.between(2, MAX_ACLS as u64 - 1) as usize {

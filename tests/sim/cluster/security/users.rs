@@ -89,13 +89,15 @@ pub async fn run(cluster: &Cluster, world: &World, name: &'static str, host: usi
 impl User<'_> {
     async fn run_connection(&self) -> Option<()> {
         let mut login = self.log_in().await?;
+        // Some connections never renew their login, so that enough logins expire before a new password ends them.
+        let renews = self.rng.chance(35);
         while is_running(self.cluster) {
             match self.rng.below(100) {
                 0..30 => self.produce(&login).await?,
                 30..75 => self.fetch(&mut login).await?,
                 75..83 => self.attack_session(&login).await?,
                 83..94 => self.change_metadata(&login).await?,
-                _ if login.confirmed_at.elapsed() > LOGIN_LIFETIME / 2 => self.renew(&mut login).await?,
+                _ if renews && login.confirmed_at.elapsed() > LOGIN_LIFETIME / 2 => self.renew(&mut login).await?,
                 _ => {}
             }
             self.pause().await;
