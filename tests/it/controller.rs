@@ -266,7 +266,7 @@ async fn fencing_overtakes_a_users_command_which_is_then_decided_again() {
     let epoch = fixture.add_node(2).await;
 
     let (begun, has_begun) = oneshot::channel();
-    let (resume, resumed) = mpsc::channel();
+    let (resume, resumed) = mpsc::sync_channel(1);
     *entropy.pause.lock().unwrap() = Some((begun, resumed));
     let fence = async {
         has_begun.await.unwrap();
