@@ -27,7 +27,7 @@ use crate::process::{DOHLE, Server, TIMEOUT, eventually, http_text, poll_until, 
 
 pub(super) const SECRET_FILE: &str = "dohle.secret.file={data}/shared.secret";
 /// With a secret file, this locks the peer and admin ports but lets the tests use plaintext Kafka clients.
-const OPEN_CLIENTS: &str = "dohle.secure=false";
+pub(super) const OPEN_CLIENTS: &str = "dohle.secure=false";
 
 const CONTROL_LANE: u8 = 0xd0;
 const PROBE: u8 = 0xd3;

@@ -17,7 +17,7 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
 use super::admin::TestNode;
-use super::peers::{SECRET_FILE, Secret};
+use super::peers::{OPEN_CLIENTS, SECRET_FILE, Secret};
 use crate::cluster::Cluster;
 use crate::kafka_api::{WireClient, create, topic};
 
@@ -147,7 +147,8 @@ const HANDSHAKE_RECORD: u8 = 0x16;
 #[test]
 fn tls_handshakes_of_the_peer_port_do_not_run_on_rafts_thread() {
     let secret = Secret::create();
-    let cluster = Cluster::start_with(1, &[SECRET_FILE], |_, data: &Path| secret.copy_to(data, "shared.secret"));
+    let prepare = |_, data: &Path| secret.copy_to(data, "shared.secret");
+    let cluster = Cluster::start_with(1, &[SECRET_FILE, OPEN_CLIENTS], prepare);
     // A fingerprint is not secret, because every node sends it in plaintext.
     let fingerprint = u64::from_str_radix(&secret.run("show"), 16).unwrap();
     let request = [vec![0xd4, 1], fingerprint.to_be_bytes().to_vec(), client_hello()].concat();
