@@ -24,7 +24,6 @@ use super::limiter::Limiter;
 use super::permissions::Access;
 use super::registry::restricts_kafka_clients;
 use super::unread::ResponseBudget;
-use super::{MAX_RUNNING_BYTES, MAX_RUNNING_BYTES_PER_USER};
 use crate::base::World;
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
@@ -40,6 +39,10 @@ use crate::telemetry::Exposition;
 use crate::tls::token::{self, TOKEN_FILE};
 use crate::tls::{ServerTls, TlsError};
 use crate::web_console::AllowedHosts;
+
+/// The bytes of the requests whose handlers are running, in total and for one user. A handler can wait for seconds.
+const MAX_RUNNING_BYTES: usize = 128 << 20;
+const MAX_RUNNING_BYTES_PER_USER: usize = 32 << 20;
 
 /// Authenticated connections to a locked admin port, in total and for one user. Those with `admin.token` do not count.
 const MAX_ADMIN_CONNECTIONS: usize = 1_024;

@@ -60,12 +60,8 @@ const ADMIN_REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(3);
 /// The size of an admin request that is kept in memory for such a retry. tonic has the same limit for each message.
 const MAX_ADMIN_REQUEST_BYTES: usize = 4 << 20;
 
-/// The bytes of the requests whose handlers are running, in total and for one user. A handler can wait for seconds.
-const MAX_RUNNING_BYTES: usize = 128 << 20;
-const MAX_RUNNING_BYTES_PER_USER: usize = 32 << 20;
-
-/// The size up to which a request is exempt from that limit, so that an operator can still revoke a permission. The
-/// limits on connections and streams bound the number of such requests.
+/// The size up to which a request is exempt from the limit on running requests, so that an operator can still revoke
+/// a permission. The limits on connections and streams bound the number of such requests.
 const SMALL_ADMIN_REQUEST_BYTES: usize = 4 * 1024;
 
 /// Authenticates and authorizes a request before its handler runs. Every request to the admin port passes through this
