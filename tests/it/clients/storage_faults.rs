@@ -564,7 +564,7 @@ fn replica_with_a_damaged_offset_or_epoch_does_not_win_an_election() {
         let mut cluster = start(3, &[]);
         create_on(&cluster, TOPIC, &[1, 2, 3]);
         append(&cluster, TOPIC, 0..10);
-        (1..=3).rev().for_each(|id| cluster.kill(id));
+        cluster.kill_all();
         damage_header(&segments(&cluster.partition_dir(1, "orders-0"))[0], offset, position, 1);
 
         start_nodes(&mut cluster, 3);
