@@ -191,7 +191,7 @@ fn timeout_error(status: &SecurityStatus) -> CliError {
 }
 
 /// Returns whether someone has created the user `admin` in the open cluster. The `audit` stage replaces that user with
-/// the built-in one, so this must be asked before.
+/// the built-in one, so this must be called before.
 async fn has_unverified_admin(admin: &AdminClient) -> Result<bool, CliError> {
     let users = admin.call_stream(UsersClient::new(admin.channel()).list(ListUsersRequest {})).await?;
     if !users.iter().any(|user| user.name == ADMIN_USER) {

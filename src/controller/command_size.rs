@@ -16,10 +16,10 @@ use crate::metadata::limits::MAX_STRING_BYTES;
 /// Maximum size of a user's command. It leaves ample room for the encoding in a peer message.
 const MAX_USER_COMMAND_BYTES: usize = 12 * 1024 * 1024;
 
-/// What one number, id or string adds to the size of a command, besides the text of the string.
+/// The bytes that one number, id or string adds to the size of a command, besides the text of the string.
 const FIELD_BYTES: usize = 8;
 
-/// What the outcome for one partition adds to a reply, besides the topic's name. It fits the longest error message.
+/// The size of one partition's outcome in a reply, without the topic's name. It fits the longest error message.
 const PARTITION_OUTCOME_BYTES: usize = 200;
 
 /// The same for any other item, such as a topic. Its error may name another topic, or explain a setting.

@@ -1,4 +1,4 @@
-//! Text with a maximum length. A metadata record that holds such text has a known maximum size, whoever builds it.
+//! Text with a maximum length. A metadata record that holds such text has a known maximum size.
 
 use std::borrow::Borrow;
 use std::fmt;

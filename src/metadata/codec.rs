@@ -175,7 +175,7 @@ pub fn decode_chunk(at: MetadataIndex, bytes: Bytes) -> Result<Vec<MetadataRecor
     decode_records(at, proto::ImageChunk::decode(bytes).map_err(malformed)?.records)
 }
 
-/// Splits a snapshot's records into chunks of about `target_bytes`, and tells for each whether it is the last one. A
+/// Splits a snapshot's records into chunks of about `target_bytes`, each with a flag that marks the last one. A
 /// chunk exceeds the target by less than one record. Without records, there is one empty chunk.
 pub(crate) fn encode_chunks(
     records: impl Iterator<Item = MetadataRecord>,

@@ -120,7 +120,7 @@ impl Image {
         self.hash
     }
 
-    /// Returns the approximate size of the metadata in bytes. `size.rs` says what counts.
+    /// Returns the approximate size of the metadata in bytes. `size.rs` defines what counts.
     pub fn size(&self) -> usize {
         self.size
     }

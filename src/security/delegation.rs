@@ -18,7 +18,7 @@ pub(crate) struct Delegation {
     pub principal: Principal,
 }
 
-/// The source of a client's permissions. Its name does not tell, because anyone can be `admin` in an open cluster.
+/// The source of a client's permissions. Its name is not enough, because anyone can be `admin` in an open cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Authority {
     /// The ACLs and `super.users` decide.

@@ -34,7 +34,7 @@ use crate::telemetry::Exposition;
 #[derive(Clone)]
 pub struct NodeAuthorizer(Arc<AuthorizerState>, Enforcement, AdminName);
 
-/// What the name `admin` means to one handle to the authorizer.
+/// The meaning of the name `admin` to one handle to the authorizer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum AdminName {
     /// It is the built-in administrator, who is a super user from security stage `Audit` on.

@@ -3,7 +3,7 @@
 //! The control lane runs on the port's own runtime. Replication runs on the reactors, alongside the Kafka connections.
 //! Partitions are therefore accessed only from reactors, and Raft never waits behind bulk transfers.
 //!
-//! Anyone can start a TLS handshake, so handshakes have a thread of their own. Liveness probes are answered on the
+//! Anyone can start a TLS handshake, so handshakes have a thread of their own. Liveness probes are handled on the
 //! port's runtime, because they must prove that Raft's thread is running.
 
 use std::io;

@@ -417,7 +417,7 @@ async fn a_users_command_that_is_never_answered_is_sent_only_three_times() {
     let calls = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&calls);
     let on_command = move |_| -> BoxFuture<'static, _> {
-        // Redirects and errors are answers, so they do not count.
+        // Redirects and errors are responses, so they do not count.
         match counted.fetch_add(1, Ordering::Relaxed) {
             0..3 => Box::pin(ready(Ok(redirect_to(String::new())))),
             3..6 => Box::pin(ready(Err(Status::unavailable("the controller is starting")))),

@@ -7,8 +7,8 @@
 //! controller with a slow disk would otherwise commit every retry, and none of its replies would arrive in time.
 //!
 //! A command is retried only if it certainly had no effect, or if it is idempotent. A user's command is given up after
-//! a few attempts that got no answer, because the command itself may be what stalls each controller. It is
-//! also given up after an error that would recur, because each attempt costs the controller as much as the first.
+//! a few attempts that got no response, because the command itself may be what stalls each controller. It is also
+//! given up after an error that would recur, because each attempt costs the controller as much as the first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
@@ -42,7 +42,7 @@ use crate::peer_transport::{Lane, Peer};
 /// Timeout for one attempt to send a command to a controller that is not known to be the active one.
 const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How often a user's command may be sent to a controller without getting an answer. One failover costs one attempt.
+/// How often a user's command may be sent to a controller without getting a response. One failover costs one attempt.
 const MAX_UNANSWERED_ATTEMPTS: u32 = 3;
 
 /// Selects one of the two connections on which a broker calls a controller.
@@ -57,7 +57,7 @@ enum Traffic {
 
 impl Traffic {
     fn of(command: &Command) -> Self {
-        // An empty ISR change only asks for the latest metadata index, which the handlers of clients' requests do.
+        // An empty ISR change only requests the latest metadata index, which the handlers of clients' requests do.
         let is_sync = matches!(command, Command::AlterPartitions(request) if request.partitions.is_empty());
         if is_sync || command.priority() == Priority::User { Self::Clients } else { Self::Broker }
     }
@@ -198,7 +198,7 @@ impl ControllerLink {
     }
 
     /// Sends a command once. If the outer `Result` is an error, the caller should retry. Increments `unanswered` if the
-    /// command was sent on a connection to a controller, and no answer came.
+    /// command was sent on a connection to a controller, and no response came.
     async fn try_submit(
         &self,
         command: &Command,
@@ -414,7 +414,7 @@ impl ControllerLink {
     }
 }
 
-/// Returns whether `command` must not be sent again after a controller has answered it with `status`.
+/// Returns whether `command` must not be sent again after a controller has failed it with `status`.
 fn is_final(command: &Command, status: &Status) -> bool {
     match status.code() {
         // The controller cannot decode the command, so a retry would fail in the same way.
@@ -448,9 +448,9 @@ fn give_up(origin: &RecordOrigin, reason: &HintedError) -> SubmitError {
         principal = origin.principal.as_str(),
         api = origin.api.as_str(),
         %reason,
-        "stopped resending a command that the controllers did not answer"
+        "stopped resending a command to which the controllers did not respond"
     );
-    SubmitError::Unknown(format!("{MAX_UNANSWERED_ATTEMPTS} attempts got no answer from a controller: {reason}"))
+    SubmitError::Unknown(format!("{MAX_UNANSWERED_ATTEMPTS} attempts got no response from a controller: {reason}"))
 }
 
 /// The retry state of one request to the active controller.

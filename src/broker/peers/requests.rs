@@ -48,7 +48,7 @@ impl Peers<'_> {
         self.try_send(node, request).await.ok()
     }
 
-    /// Like [`Self::send`], but tells whether a request without a response may have had an effect.
+    /// Like [`Self::send`], but reports whether a request without a response may have had an effect.
     pub(in crate::broker) async fn try_send<R: PeerRequest>(
         self,
         node: NodeId,

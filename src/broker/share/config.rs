@@ -56,7 +56,7 @@ pub(super) struct DeadLetterConfig {
     pub topic: String,
     /// The client that chose the topic.
     pub writer: Delegation,
-    /// If dead letters carry the keys and values of their records, the client that asked for that.
+    /// If dead letters carry the keys and values of their records, the client that enabled this.
     pub copier: Option<Delegation>,
     /// The prefix that the topic's name must have.
     pub prefix: String,

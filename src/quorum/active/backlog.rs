@@ -72,7 +72,7 @@ impl Backlog {
     }
 
     /// Returns copies of the next users' commands, without their responders. The commands themselves stay here, so that
-    /// they can be answered at once if the term ends.
+    /// they can be rejected at once if the term ends.
     pub fn next_batch(&mut self, max_commands: usize) -> (Vec<Turn>, VecDeque<PendingCommand>) {
         self.users.retain(PendingCommand::is_wanted);
         if self.users.is_empty() {

@@ -10,7 +10,7 @@
 //! starts from the committed image, and a batch of any size costs one Raft round trip.
 //!
 //! The cluster's own commands are decided on this task. Users' commands have a separate queue, and are decided
-//! on a worker, because this task shares its thread with Raft. `backlog.rs` says which commands go first.
+//! on a worker, because this task shares its thread with Raft. `backlog.rs` decides which commands go first.
 //!
 //! - An entry is proposed only if the log has not grown since its draft was started.
 //! - A new leader applies all earlier entries first, and then writes a record that marks its activation.

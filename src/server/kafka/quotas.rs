@@ -134,7 +134,7 @@ impl ClientQuotas {
         let quotas = Arc::clone(&self.0.quotas.borrow());
         let account = self.account(&quotas, kind, principal.name(), client_id);
         let debt = self.charge(account.as_ref(), amount as f64);
-        // A charge of nothing only asks for the debt, which has been counted already.
+        // A charge of nothing only reads the debt, which has been counted already.
         if amount > 0 && !debt.is_zero() {
             self.record_throttle(kind, principal, client_id, debt);
         }
@@ -342,7 +342,7 @@ pub(crate) struct Mutations {
     must_mute: bool,
 }
 
-/// What one request on the admin port has charged to the `controller_mutation_rate` quota.
+/// The amount that one request on the admin port has charged to the `controller_mutation_rate` quota.
 pub(crate) struct AdminMutations {
     quotas: ClientQuotas,
     account: Option<Account>,
