@@ -1,7 +1,7 @@
 //! Records where a client's name came from, and decides whether its login is still valid.
 //!
 //! A name alone proves little. An identity provider may have an account called `admin`, and anyone can create that user
-//! while a cluster is open. A [`Login`] therefore keeps its issuer, and three rules follow:
+//! while a cluster is open. A `Login` therefore keeps its issuer, and three rules follow:
 //!
 //! 1. Only the credential that a secured cluster stores for `admin` makes a client the built-in administrator.
 //! 2. A name from outside the cluster must not be a reserved one, unless `super.users` lists it.
