@@ -9,7 +9,6 @@ use dohle::grpc::admin::{
     MetadataLogReply, MetadataLogRequest, ProduceRecordsRequest, RecordHeader, RecordSearch, SearchProgress,
     TopicRecord,
 };
-use rustix::process::{Pid, Signal, kill_process};
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
@@ -93,7 +92,7 @@ async fn traffic_is_collected_from_the_brokers_that_respond() {
     // Two nodes are too few to confirm a silence, so the frozen broker stays unfenced until its session expires.
     let frozen = 3 - cluster.active_controller();
     let mut client = ClusterClient::new(connect(&cluster, 3 - frozen).await);
-    kill_process(Pid::from_raw(cluster.pid(frozen) as i32).unwrap(), Signal::STOP).unwrap();
+    cluster.freeze(frozen);
     let traffic = client.describe_traffic(DescribeTrafficRequest {}).await;
     cluster.kill(frozen);
     let traffic = traffic.unwrap().into_inner();

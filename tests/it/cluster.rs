@@ -21,7 +21,7 @@ use tempfile::TempDir;
 
 use crate::harness;
 use crate::health::json_at;
-use crate::process::{DOHLE, Server, http_get, poll_until, send_signal};
+use crate::process::{DOHLE, Server, freeze, http_get, poll_until, send_signal};
 
 pub struct Cluster {
     /// The server program to run, if it is not the `dohle` binary under test.
@@ -159,7 +159,7 @@ impl Cluster {
     /// Suspends a node with SIGSTOP. Its ports still accept connections, but it does not respond.
     pub fn freeze(&self, id: usize) {
         harness::record_fault();
-        send_signal(self.pid(id), Signal::STOP);
+        freeze(self.pid(id));
     }
 
     /// Lets a frozen node continue.

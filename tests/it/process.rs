@@ -100,6 +100,20 @@ pub fn send_signal(process_id: u32, signal: Signal) {
     kill_process(process, signal).unwrap();
 }
 
+/// Stops a process that the test started, and waits until none of its threads runs.
+///
+/// Sending SIGSTOP is not enough. One thread receives the signal, and the others run until that thread is scheduled.
+pub fn freeze(process_id: u32) {
+    send_signal(process_id, Signal::STOP);
+    let is_running = |thread: &std::fs::DirEntry| {
+        // The state follows the thread's name, which is in parentheses. A thread that has exited has no file.
+        let status = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+        status.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['T', 't', 'Z', 'X']))
+    };
+    let threads = || std::fs::read_dir(format!("/proc/{process_id}/task")).into_iter().flatten().flatten();
+    poll_until("all threads have stopped", || threads().filter(is_running).count(), |running| *running == 0);
+}
+
 /// A server process, which may have exited, and its log.
 pub struct Server {
     name: String,
