@@ -9,6 +9,7 @@
 pub mod data_format;
 pub mod error;
 pub mod ids;
+pub mod ledger;
 pub mod limits;
 pub mod quote;
 pub mod rng;

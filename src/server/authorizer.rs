@@ -20,6 +20,7 @@ use tracing::warn;
 
 use self::denials::Denials;
 pub use self::denials::{Access, MissingAccess};
+use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::config::{ResolvedConfig, key};
 use crate::metadata::Image;
@@ -113,6 +114,14 @@ impl NodeAuthorizer {
             _ if self.is_built_in_admin(principal) => Authority::Operator,
             _ => Authority::Acls,
         }
+    }
+
+    /// Returns the owner to which the client of this handle is charged for its use of shared totals.
+    ///
+    /// On an open cluster, the anonymous principal stands for all clients, so there is nobody to leave room for.
+    pub fn owner(&self, principal: &Principal) -> Owner {
+        let is_open = *principal == Principal::anonymous() && !self.is_enforced();
+        if is_open || self.1 == Enforcement::Unrestricted { Owner::CLUSTER } else { Owner::new(principal.as_str()) }
     }
 
     /// Returns the policy that the node's settings define, without the built-in administrator.
