@@ -305,6 +305,7 @@ pub(super) fn topic_without_partitions(image: &Image, topic: &Topic) -> proto::T
         summary: Some(summary(image, topic)),
         partitions: Vec::new(),
         configs: overrides.map(|(key, value)| (key.to_owned(), value.to_owned())).collect(),
+        owner: None,
     }
 }
 

@@ -59,7 +59,13 @@ impl Topics for TopicsService {
         let DescribeTopicRequest { name, omit_partitions } = request.into_inner();
         let to_message = if omit_partitions { convert::topic_without_partitions } else { convert::topic };
         let describe = move |image: &Image| -> Result<Topic, Status> {
-            let mut topic = to_message(image, find_topic(image, &caller, &name)?);
+            let found = find_topic(image, &caller, &name)?;
+            let mut topic = to_message(image, found);
+
+            // As in the history, the names of other principals need `Describe` on the cluster.
+            let owner = image.owners().of(&ConfigScope::Topic(found.id));
+            let is_visible = owner == caller.owner() || caller.may_on_cluster(image, Operation::Describe);
+            topic.owner = (is_visible && !owner.is_cluster()).then(|| owner.to_string());
             if !caller.may(image, Operation::DescribeConfigs, ResourceType::Topic, &name) {
                 topic.configs.clear();
             }
@@ -167,6 +173,7 @@ pub(super) fn origin<T>(request: &Request<T>, api: &str) -> RecordOrigin {
     let caller = request.extensions().get::<Caller>();
     RecordOrigin {
         principal: caller.map_or_else(Principal::anonymous, |caller| caller.principal.clone()).as_str().to_owned(),
+        owner: caller.map(Caller::owner).unwrap_or_default(),
         acl_version: caller.and_then(|caller| caller.acl_version),
         api: format!("admin.{api}"),
         client_id: agent.unwrap_or_default().to_owned(),

@@ -81,6 +81,7 @@ fn orders() -> proto::Topic {
             partitions: Some(proto::PartitionCounts { total: 2, under_replicated: 1, under_min_isr: 1, offline: 1 }),
         }),
         partitions: vec![partition(0, Some(1), &[1, 2, 3], &[]), partition(1, None, &[], &[2])],
+        owner: None,
         configs: [("retention.ms".to_owned(), "1000".to_owned())].into(),
     }
 }

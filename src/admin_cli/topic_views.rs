@@ -80,6 +80,8 @@ struct TopicView<'a> {
     /// An empty array, which the listing of the partitions fills.
     partitions: [(); 0],
     configs: &'a BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    owner: Option<&'a str>,
 }
 
 pub(super) fn parse_topic_name(text: &str) -> Result<String, &'static str> {
@@ -180,8 +182,8 @@ pub(super) fn print_topic<'a>(
     let summary = topic.summary.unwrap_or_default();
     let has_rates = measurement.has_rates();
     let measured = Measured { message: &summary, usage: measurement.topic(&summary.topic_id) };
-    let report =
-        render(&TopicView { summary: measured, partitions: [], configs: &topic.configs }, output, format_topic);
+    let view = TopicView { summary: measured, partitions: [], configs: &topic.configs, owner: topic.owner.as_deref() };
+    let report = render(&view, output, format_topic);
     let to_table = move |rows: &[PartitionView]| format_partitions(rows, has_rates);
     let mut listing = Listing::new(to_table, output, console).within(&report);
     for partition in topic.partitions {
@@ -238,6 +240,9 @@ fn format_topic(topic: &TopicView<'_>) -> String {
     info.push(["partitions".into(), summary.partitions.unwrap_or_default().total.to_string()]);
     info.push(["replication factor".into(), summary.replication_factor.to_string()]);
     info.push(["size".into(), usage.size_cell()]);
+    if let Some(owner) = topic.owner {
+        info.push(["owner".into(), printable(owner)]);
+    }
     for (key, value) in topic.configs {
         info.push(["config".into(), printable(&format!("{key}={value}"))]);
     }

@@ -9,17 +9,13 @@ use crate::base::ids::{NodeId, TopicId};
 use crate::config::listener::Protocol;
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{
-    CLUSTER_DURABILITY, ConfigName, ConfigScope, ConfigValue, Configs, DURABILITY, METADATA_MAX_BYTES,
-    MIN_INSYNC_REPLICAS, TOPIC_DELETE_GRACE, UNCLEAN_LEADER_ELECTION, is_delegation_key,
+    ConfigName, ConfigScope, ConfigValue, Configs, ELECTION_KEYS, METADATA_MAX_BYTES, MIN_INSYNC_REPLICAS,
+    TOPIC_DELETE_GRACE, is_delegation_key,
 };
 use crate::metadata::limits::{MAX_CONFIG_NAME_BYTES, MAX_STRING_BYTES};
 use crate::metadata::security::SecurityStage;
 use crate::metadata::topics::check_name;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// The configuration keys that affect which replicas may become leader.
-pub(super) const ELECTION_KEYS: [&str; 4] =
-    [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, DURABILITY, CLUSTER_DURABILITY];
 
 /// The new value of each key that changes, or `None` to unset the key.
 type NewValues = BTreeMap<ConfigName, Option<ConfigValue>>;

@@ -11,14 +11,18 @@ use super::draft::Draft;
 use super::{Rejection, RejectionCode, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::TopicId;
+use crate::base::ledger::{Ledger, Usage};
 use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
 use crate::metadata::deleted::Deletion;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::PartitionChange;
 use crate::metadata::{Image, MetadataRecord};
 
-/// How many deleted topics can be restored, and how many partitions they may have in total. They stay in the metadata,
-/// and a broker needs several syncs to set each replica aside. Beyond these limits, the oldest are purged.
+/// How many of the topics that one principal has deleted can be restored, and how many partitions they may have in
+/// total. A broker needs several syncs to set each replica aside. Beyond these limits, the oldest are purged.
+///
+/// The limits are not shares of a total, because one principal's deletions would then shorten the grace period of
+/// another's. The total is bounded by the size of the metadata, in which a deleted topic still counts.
 const MAX_RESTORABLE_TOPICS: usize = 1_000;
 const MAX_RESTORABLE_PARTITIONS: usize = 10_000;
 
@@ -27,7 +31,8 @@ pub(super) fn delete(draft: &mut Draft<'_>, topic: TopicId, partition_count: usi
     let default_ms = draft.env.defaults.delete_grace_ms;
     let now = draft.env.now;
     if let Some(expires_at) = grace_period_end(draft.image(), default_ms, partition_count, now) {
-        let deletion = Deletion { sequence: draft.env.index.0, deleted_at: now, expires_at };
+        let deleter = draft.env.caller.clone();
+        let deletion = Deletion { sequence: draft.env.index.0, deleted_at: now, expires_at, deleter };
         draft.record(MetadataRecord::TopicSoftDeleted { topic, deletion });
     } else {
         draft.record(MetadataRecord::TopicDeleted { topic });
@@ -47,17 +52,30 @@ pub(crate) fn grace_period_end(
     is_kept.then(|| WallMillis(now.0.saturating_add(grace_ms)))
 }
 
-/// Purges the oldest deleted topics until the rest are within the limits on topics and partitions.
+/// Purges the oldest topics that the caller has deleted, until the rest are within the limits on topics and partitions.
 pub(super) fn enforce_limits(draft: &mut Draft<'_>) {
+    let mut own = draft.image().restorable().oldest_first();
+    own.retain(|it| it.deletion.deleter == draft.env.caller);
     let mut partitions = 0;
     let mut excess = Vec::new();
-    for (newer, deleted) in draft.image().restorable().oldest_first().into_iter().rev().enumerate() {
+    for (newer, deleted) in own.into_iter().rev().enumerate() {
         partitions += deleted.topic.partition_count();
         if newer >= MAX_RESTORABLE_TOPICS || partitions > MAX_RESTORABLE_PARTITIONS {
             excess.push(deleted.topic.id);
         }
     }
     excess.into_iter().for_each(|topic| draft.record(MetadataRecord::TopicPurged { topic }));
+}
+
+/// Lists how much of its limits on restorable topics each principal uses.
+pub(super) fn usage(image: &Image) -> Vec<Usage> {
+    let mut topics = Ledger::new("restorable_topics");
+    let mut partitions = Ledger::new("restorable_partitions");
+    for deleted in image.restorable().iter() {
+        topics.add(&deleted.deletion.deleter, 1);
+        partitions.add(&deleted.deletion.deleter, deleted.topic.partition_count() as u64);
+    }
+    [topics.usage(MAX_RESTORABLE_TOPICS as u64), partitions.usage(MAX_RESTORABLE_PARTITIONS as u64)].concat()
 }
 
 pub(super) fn purge_expired(draft: &mut Draft<'_>) {

@@ -5,6 +5,7 @@ use super::{Rejection, RejectionCode};
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, RecoveryId, TopicId, Uuid};
+use crate::base::ledger::Owner;
 use crate::base::rng::Rng;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::Node;
@@ -47,9 +48,8 @@ impl<'a> Draft<'a> {
         }
     }
 
-    /// Drops the collected records. A dry run ends with this.
-    pub(crate) fn discard(&mut self) {
-        self.records.clear();
+    pub(crate) fn records(&self) -> &[MetadataRecord] {
+        &self.records
     }
 
     pub(crate) fn into_records(self) -> Vec<MetadataRecord> {
@@ -140,6 +140,8 @@ pub struct Env<'a> {
     pub now: WallMillis,
     /// A random seed for generating topic ids, unique to this decision.
     pub seed: u128,
+    /// The owner to which the command's use of the metadata is charged.
+    pub caller: Owner,
     pub defaults: Defaults,
     /// Identifies the last time that an operator restored lost cluster metadata with `dohle quorum recover`.
     pub recovery: RecoveryId,

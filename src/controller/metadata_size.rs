@@ -2,18 +2,20 @@
 //!
 //! The bound refuses only commands that make the metadata larger. It never refuses what an operator needs in order to
 //! keep the cluster available, to recover data, to stop a user, or to make room.
+//!
+//! Principals share the bound by the rule of `base/ledger.rs`. `owners.rs` decides who pays for what.
 
-use super::configs::ELECTION_KEYS;
-use super::{Command, ConfigOperation, Rejection, RejectionCode};
+use super::{Command, ConfigOperation, Env, Rejection, RejectionCode, deleted_topics};
+use crate::base::ledger::{Owner, Refusal, Usage};
 use crate::metadata::Image;
 use crate::metadata::acls::Effect;
-use crate::metadata::configs::{ConfigScope, METADATA_MAX_BYTES, QUORUM_MEMBER, QUORUM_VOTERS, TOPIC_DELETE_GRACE};
+use crate::metadata::configs::{
+    ConfigScope, ELECTION_KEYS, METADATA_MAX_BYTES, QUORUM_MEMBER, QUORUM_VOTERS, TOPIC_DELETE_GRACE,
+};
+use crate::metadata::limits::MAX_ESSENTIAL_VALUE_BYTES;
 
 /// The settings that can be changed while the metadata is full, in addition to those that affect elections.
 const ESSENTIAL_KEYS: [&str; 4] = [METADATA_MAX_BYTES, QUORUM_MEMBER, QUORUM_VOTERS, TOPIC_DELETE_GRACE];
-
-/// Every value of an essential setting fits in this length, unless it is padded.
-const MAX_ESSENTIAL_VALUE_BYTES: usize = 32;
 
 /// Returns the bound that is in effect: the cluster's `dohle.metadata.max.bytes`, or else the node's `default`.
 pub(crate) fn max_metadata_bytes(image: &Image, default: usize) -> usize {
@@ -21,14 +23,32 @@ pub(crate) fn max_metadata_bytes(image: &Image, default: usize) -> usize {
     configured.and_then(|it| it.trim().parse().ok()).unwrap_or(default)
 }
 
-/// Rejects a command that changes the metadata from `before` to `after`, if it grows the metadata beyond the bound.
-pub(super) fn check_growth(command: &Command, before: &Image, after: &Image, default: usize) -> Result<(), Rejection> {
-    let size = after.size();
-    if size <= before.size() {
+/// Lists how much of the metadata each owner uses, and how many restorable topics each has deleted. `default` is the
+/// node's `dohle.metadata.max.bytes`.
+pub fn metadata_usage(image: &Image, default: usize) -> Vec<Usage> {
+    let limit = max_metadata_bytes(image, default);
+    let mut usage = image.owners().ledger().usage(limit as u64);
+    usage.extend(deleted_topics::usage(image));
+    usage
+}
+
+/// Rejects a command that changes the metadata from `before` to `after`, if it grows the metadata beyond the bound or
+/// the caller's use beyond its share.
+pub(super) fn check_growth(command: &Command, before: &Image, after: &Image, env: &Env<'_>) -> Result<(), Rejection> {
+    if is_essential(command, before) {
         return Ok(());
     }
-    let limit = max_metadata_bytes(after, default);
-    if size <= limit || is_essential(command, before) {
+    let limit = max_metadata_bytes(after, env.defaults.max_metadata_bytes);
+    check_share(&env.caller, before, after, limit).map_err(|refusal| {
+        RejectionCode::PolicyViolation.because(format!(
+            "The change does not fit in the cluster's metadata: {refusal}. Delete unused topics and erase them with \
+             `dohle topic purge`, remove unused settings, or have {METADATA_MAX_BYTES} raised."
+        ))
+    })?;
+
+    // What belongs to the cluster, such as an ACL, is bounded only by the total.
+    let size = after.size();
+    if size <= before.size() || size <= limit {
         return Ok(());
     }
     Err(RejectionCode::PolicyViolation.because(format!(
@@ -36,6 +56,19 @@ pub(super) fn check_growth(command: &Command, before: &Image, after: &Image, def
          them with `dohle topic purge`, remove unused settings, or raise the limit with `dohle config set \
          {METADATA_MAX_BYTES}=BYTES`."
     )))
+}
+
+fn check_share(caller: &Owner, before: &Image, after: &Image, limit: usize) -> Result<(), Refusal> {
+    let used_before = before.owners().ledger().used_by(caller);
+    let growth = after.owners().ledger().used_by(caller).saturating_sub(used_before);
+    if growth == 0 || caller.is_cluster() {
+        return Ok(());
+    }
+
+    // The others' use is taken from `after`, so that a topic which the caller takes over does not count twice.
+    let mut ledger = after.owners().ledger().clone();
+    ledger.subtract(caller, growth);
+    ledger.check(caller, growth, limit as u64)
 }
 
 /// Returns whether a command may grow the metadata beyond the bound. Only an administrator can repeat such a command

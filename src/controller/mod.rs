@@ -26,6 +26,7 @@ mod command_size;
 mod draft;
 mod metadata_size;
 mod mutations;
+mod owners;
 mod priority;
 mod rejection;
 
@@ -71,6 +72,7 @@ pub(crate) use features::supported_levels;
 pub use features::{FeatureUpdate, UpdateFeatures};
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, ReplicaHealth, ReportHealth};
 pub(crate) use metadata_size::max_metadata_bytes;
+pub use metadata_size::metadata_usage;
 pub(crate) use nodes::describe_duplicate_id;
 pub use nodes::{Fence, ProducerIdBlock, Register, ReportLogDirs, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
@@ -238,10 +240,12 @@ pub(crate) struct Decision {
 pub(crate) fn decide(image: &Image, command: &Command, env: &Env<'_>) -> Decision {
     let mut draft = Draft::new(image, env);
     let reply = dispatch(&mut draft, command).and_then(|reply| {
-        metadata_size::check_growth(command, image, draft.image(), env.defaults.max_metadata_bytes)?;
+        owners::assign(&mut draft, image);
+        metadata_size::check_growth(command, image, draft.image(), env)?;
         Ok(reply)
     });
     match reply {
+        Ok(reply) if matches!(command, Command::DryRun(_)) => Decision { records: Vec::new(), reply: Ok(reply) },
         Ok(reply) => Decision { records: draft.into_records(), reply: Ok(reply) },
         Err(error) => Decision { records: Vec::new(), reply: Err(error) },
     }
@@ -256,7 +260,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
     }
     match command {
         Command::CreateCluster(_) => unreachable!("CreateCluster is handled above"),
-        Command::DryRun(command) => dispatch(draft, command).inspect(|_| draft.discard()),
+        Command::DryRun(command) => dispatch(draft, command),
         Command::Activate { node } => {
             bootstrap::activate(draft, *node);
             Ok(Reply::Done)

@@ -16,9 +16,10 @@ use super::record::{MetadataBatch, MetadataRecord, PartitionChange};
 use super::security::SecurityStage;
 use super::topics::{Topic, partition_digest, tombstone_digest};
 use super::users::{ScramCredential, ScramMechanism};
-use super::{Delta, Image, size};
+use super::{Delta, Image, owners, size};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{BrokerEpoch, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId};
+use crate::base::ledger::Owner;
 use std::sync::Arc;
 
 /// The reason why a record cannot be applied to the image.
@@ -112,7 +113,7 @@ impl Image {
             MetadataRecord::NodeRemoved { node } => self.remove_node(*node),
             MetadataRecord::TopicCreated { topic, name } => self.create_topic(*topic, name),
             MetadataRecord::TopicDeleted { topic } => self.delete_topic(*topic),
-            MetadataRecord::TopicSoftDeleted { topic, deletion } => self.soft_delete_topic(*topic, *deletion),
+            MetadataRecord::TopicSoftDeleted { topic, deletion } => self.soft_delete_topic(*topic, deletion.clone()),
             MetadataRecord::TopicRestored { topic, changes } => self.restore_topic(*topic, changes),
             MetadataRecord::TopicPurged { topic } => self.purge_topic(*topic),
             MetadataRecord::PartitionsCreated { topic, first, partitions } => {
@@ -122,6 +123,7 @@ impl Image {
             MetadataRecord::PartitionsReassigned { topic, partitions } => self.reassign_partitions(*topic, partitions),
             MetadataRecord::ConfigSet { scope, key, value } => self.set_config(scope, key, Some(value.as_str())),
             MetadataRecord::ConfigUnset { scope, key } => self.set_config(scope, key, None),
+            MetadataRecord::OwnerSet { scope, owner } => self.set_owner(scope, owner),
             MetadataRecord::ProducerIdsAllocated { next, .. } => {
                 require(*next > self.cluster.next_producer_id, "the producer ids are already allocated")?;
                 self.change_cluster(|it| it.next_producer_id = *next);
@@ -251,19 +253,20 @@ impl Image {
         require(self.topics.find_colliding(name).is_none(), "the topic name is already in use")?;
         let topic = Topic::new(id, name);
         self.hash.toggle(topic.digest());
-        self.size += size::topic(&topic);
+        self.owners.add(&ConfigScope::Topic(id), size::topic(&topic));
         self.topics.insert(topic);
         Ok(())
     }
 
     fn delete_topic(&mut self, id: TopicId) -> Result<(), Violation> {
         self.remove_topic(id)?;
+        self.remove_owner(&ConfigScope::Topic(id));
         self.add_tombstone(id)
     }
 
     fn remove_topic(&mut self, id: TopicId) -> Result<Arc<Topic>, Violation> {
         let topic = self.topics.remove(id).ok_or("no such topic")?;
-        self.size -= size::topic(&topic);
+        self.owners.subtract(&ConfigScope::Topic(id), size::topic(&topic));
         self.hash.toggle(topic.digest());
         for (index, partition) in topic.partitions() {
             self.hash.toggle(partition_digest(id, index, partition));
@@ -282,14 +285,14 @@ impl Image {
 
     fn put_restorable(&mut self, deleted: RestorableTopic) {
         deleted.toggle(&mut self.hash);
-        self.size += size::restorable(&deleted);
+        self.owners.add(&ConfigScope::Topic(deleted.topic.id), size::restorable(&deleted));
         self.restorable.0.insert(deleted.topic.id, deleted);
     }
 
     fn take_restorable(&mut self, id: TopicId) -> Result<RestorableTopic, Violation> {
         let deleted = self.restorable.0.remove(&id).ok_or("no such deleted topic")?;
         deleted.toggle(&mut self.hash);
-        self.size -= size::restorable(&deleted);
+        self.owners.subtract(&ConfigScope::Topic(id), size::restorable(&deleted));
         Ok(deleted)
     }
 
@@ -311,6 +314,7 @@ impl Image {
 
     fn purge_topic(&mut self, id: TopicId) -> Result<(), Violation> {
         self.take_restorable(id)?;
+        self.remove_owner(&ConfigScope::Topic(id));
         self.add_tombstone(id)
     }
 
@@ -336,7 +340,7 @@ impl Image {
             validate_partition(partition)?;
             self.hash.toggle(partition_digest(id, PartitionIndex(first.0 + offset as i32), partition));
         }
-        self.size += size::partitions(partitions.len());
+        self.owners.add(&ConfigScope::Topic(id), size::partitions(partitions.len()));
         self.topics.add_partitions(id, partitions);
         Ok(())
     }
@@ -379,24 +383,47 @@ impl Image {
         };
         require(exists, "the config change targets an unknown resource")?;
         let before = self.configs.replace(scope.clone(), key, value);
-        self.size += value.map_or(0, |value| size::config(scope, key, value));
-        self.size -= before.as_deref().map_or(0, |value| size::config(scope, key, value));
+        self.owners.add(scope, value.map_or(0, |value| size::config(scope, key, value)));
+        self.owners.subtract(scope, before.as_deref().map_or(0, |value| size::config(scope, key, value)));
         for value in [before.as_deref(), value].into_iter().flatten() {
             self.hash.toggle(configs::digest(scope, key, value));
+        }
+
+        // A group exists in the metadata only while it has settings.
+        if matches!(scope, ConfigScope::Group(_)) && self.configs.entries(scope).next().is_none() {
+            self.remove_owner(scope);
         }
         Ok(())
     }
 
+    fn set_owner(&mut self, scope: &ConfigScope, owner: &Owner) -> Result<(), Violation> {
+        let bytes = self.size_of(scope).ok_or("the change of owner targets an unknown resource")?;
+        self.replace_owner(scope, bytes, owner);
+        Ok(())
+    }
+
+    /// Forgets the owner of a topic or a group that is gone.
+    fn remove_owner(&mut self, scope: &ConfigScope) {
+        self.replace_owner(scope, 0, &Owner::CLUSTER);
+    }
+
+    fn replace_owner(&mut self, scope: &ConfigScope, bytes: usize, owner: &Owner) {
+        let before = self.owners.replace(scope, bytes, owner);
+        for owner in [&before, owner].into_iter().filter(|owner| !owner.is_cluster()) {
+            self.hash.toggle(owners::digest(scope, owner));
+        }
+    }
+
     fn create_acl(&mut self, acl: &Acl) -> Result<(), Violation> {
         self.hash.toggle(acl.digest());
-        self.size += size::acl(acl);
+        self.owners.add(&ConfigScope::Cluster, size::acl(acl));
         require(Arc::make_mut(&mut self.acls).insert(acl.clone()), "the ACL already exists")
     }
 
     fn delete_acl(&mut self, acl: &Acl) -> Result<(), Violation> {
         self.hash.toggle(acl.digest());
         require(Arc::make_mut(&mut self.acls).remove(acl), "no such ACL")?;
-        self.size -= size::acl(acl);
+        self.owners.subtract(&ConfigScope::Cluster, size::acl(acl));
         Ok(())
     }
 
@@ -407,8 +434,11 @@ impl Image {
         credential: Option<&ScramCredential>,
     ) -> Result<(), Violation> {
         let before = Arc::make_mut(&mut self.users).replace(user, mechanism, credential.cloned());
-        self.size += credential.map_or(0, |credential| size::credential(user, credential));
-        self.size -= before.as_ref().map_or(0, |credential| size::credential(user, credential));
+        self.owners.add(&ConfigScope::Cluster, credential.map_or(0, |credential| size::credential(user, credential)));
+        self.owners.subtract(
+            &ConfigScope::Cluster,
+            before.as_ref().map_or(0, |credential| size::credential(user, credential)),
+        );
         for credential in [before.as_ref(), credential].into_iter().flatten() {
             self.hash.toggle(credential.digest(user, mechanism));
         }
@@ -418,8 +448,8 @@ impl Image {
     fn set_quota(&mut self, entity: &QuotaEntity, kind: QuotaKind, value: Option<QuotaValue>) -> Result<(), Violation> {
         require(value.is_none_or(|value| value.0.is_finite() && value.0 > 0.0), "the quota is not a positive number")?;
         let before = Arc::make_mut(&mut self.quotas).replace(entity, kind, value);
-        self.size += value.map_or(0, |_| size::quota(entity));
-        self.size -= before.map_or(0, |_| size::quota(entity));
+        self.owners.add(&ConfigScope::Cluster, value.map_or(0, |_| size::quota(entity)));
+        self.owners.subtract(&ConfigScope::Cluster, before.map_or(0, |_| size::quota(entity)));
         for value in [before, value].into_iter().flatten() {
             self.hash.toggle(entity.digest(kind, value));
         }
@@ -434,7 +464,7 @@ impl Image {
 
     fn remove_configs(&mut self, scope: &ConfigScope) {
         for (key, value) in self.configs.remove(scope).iter() {
-            self.size -= size::config(scope, key, value);
+            self.owners.subtract(scope, size::config(scope, key, value));
             self.hash.toggle(configs::digest(scope, key, value));
         }
     }

@@ -25,6 +25,7 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex,
     NodeId, Offset, PartitionIndex, ProducerId, TopicId, Uuid,
 };
+use crate::base::ledger::Owner;
 use crate::config::Roles;
 use crate::config::listener::Protocol;
 use crate::grpc::metadata as proto;
@@ -134,8 +135,10 @@ pub fn decode(at: MetadataIndex, bytes: Bytes) -> Result<MetadataBatch, Metadata
 
 pub(crate) fn encode_origin(origin: &RecordOrigin) -> proto::Origin {
     let truncate = |text: &str| text[..text.floor_char_boundary(MAX_ORIGIN_FIELD_BYTES)].to_owned();
+    let truncate_principal = |text: &str| text[..text.floor_char_boundary(MAX_ORIGIN_PRINCIPAL_BYTES)].to_owned();
     proto::Origin {
-        principal: origin.principal[..origin.principal.floor_char_boundary(MAX_ORIGIN_PRINCIPAL_BYTES)].to_owned(),
+        principal: truncate_principal(&origin.principal),
+        owner: truncate_principal(origin.owner.as_str()),
         api: origin.api.clone(),
         client_id: truncate(&origin.client_id),
         address: truncate(&origin.address),
@@ -148,11 +151,22 @@ pub(crate) fn encode_origin(origin: &RecordOrigin) -> proto::Origin {
 }
 
 pub(crate) fn decode_origin(origin: proto::Origin) -> RecordOrigin {
-    let proto::Origin { principal, api, client_id, address, reason, records, acl_version, detection_ms, election_ms } =
-        origin;
+    let proto::Origin {
+        principal,
+        owner,
+        api,
+        client_id,
+        address,
+        reason,
+        records,
+        acl_version,
+        detection_ms,
+        election_ms,
+    } = origin;
     let acl_version = acl_version.map(AclVersion);
     RecordOrigin {
         principal,
+        owner: Owner::new(&owner),
         api,
         client_id,
         address,
@@ -258,7 +272,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
             Kind::TopicCreated(proto::TopicCreated { topic_id: id(topic.0), name: name.clone() })
         }
         TopicDeleted { topic } => Kind::TopicDeleted(proto::TopicDeleted { topic_id: id(topic.0) }),
-        TopicSoftDeleted { topic, deletion } => Kind::TopicSoftDeleted(encode_deletion(*topic, *deletion)),
+        TopicSoftDeleted { topic, deletion } => Kind::TopicSoftDeleted(encode_deletion(*topic, deletion)),
         TopicRestored { topic, changes } => Kind::TopicRestored(changed(*topic, changes)),
         TopicPurged { topic } => Kind::TopicPurged(proto::TopicDeleted { topic_id: id(topic.0) }),
         PartitionsCreated { topic, first, partitions } => {
@@ -275,6 +289,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         ConfigUnset { scope, key } => {
             Kind::ConfigUnset(proto::ConfigUnset { scope: Some(encode_scope(scope)), key: key.clone() })
         }
+        OwnerSet { scope, owner } => encode_owner(scope, owner),
         ProducerIdsAllocated { node, epoch, next } => {
             let node_id = node.0;
             let broker_epoch = epoch.0;
@@ -303,13 +318,27 @@ fn encode_log_dirs(node: NodeId, epoch: BrokerEpoch, full: &[String], failed: &[
     Kind::NodeLogDirs(proto::NodeLogDirs { node_id: node.0, broker_epoch: epoch.0, full, failed })
 }
 
-fn encode_deletion(topic: TopicId, deletion: Deletion) -> proto::TopicSoftDeleted {
-    let Deletion { sequence, deleted_at, expires_at } = deletion;
-    proto::TopicSoftDeleted { topic_id: id(topic.0), sequence, deleted_ms: deleted_at.0, expires_ms: expires_at.0 }
+fn encode_owner(scope: &ConfigScope, owner: &Owner) -> Kind {
+    Kind::OwnerSet(proto::OwnerSet { scope: Some(encode_scope(scope)), owner: owner.as_str().to_owned() })
+}
+
+fn encode_deletion(topic: TopicId, deletion: &Deletion) -> proto::TopicSoftDeleted {
+    proto::TopicSoftDeleted {
+        topic_id: id(topic.0),
+        sequence: deletion.sequence,
+        deleted_ms: deletion.deleted_at.0,
+        expires_ms: deletion.expires_at.0,
+        deleter: deletion.deleter.as_str().to_owned(),
+    }
 }
 
 fn decode_deletion(it: &proto::TopicSoftDeleted) -> Deletion {
-    Deletion { sequence: it.sequence, deleted_at: WallMillis(it.deleted_ms), expires_at: WallMillis(it.expires_ms) }
+    Deletion {
+        sequence: it.sequence,
+        deleted_at: WallMillis(it.deleted_ms),
+        expires_at: WallMillis(it.expires_ms),
+        deleter: Owner::new(&it.deleter),
+    }
 }
 
 fn node_logs(node: NodeId, topics: Vec<proto::TopicLogs>) -> proto::NodeLogs {
@@ -385,6 +414,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         }
         Kind::ConfigSet(it) => decode_config(it)?,
         Kind::ConfigUnset(it) => ConfigUnset { scope: decode_scope(it.scope)?, key: it.key },
+        Kind::OwnerSet(it) => OwnerSet { scope: decode_scope(it.scope)?, owner: Owner::new(&it.owner) },
         Kind::ProducerIdsAllocated(it) => {
             let node = NodeId(it.node_id);
             let epoch = BrokerEpoch(it.broker_epoch);

@@ -23,6 +23,10 @@ pub(crate) const CLUSTER_DURABILITY: &str = "dohle.durability";
 /// The durability value that requires records to be flushed before they are committed.
 pub(crate) const FSYNC: &str = "fsync";
 
+/// The configuration keys that affect which replicas may become leader.
+pub(crate) const ELECTION_KEYS: [&str; 4] =
+    [MIN_INSYNC_REPLICAS, UNCLEAN_LEADER_ELECTION, DURABILITY, CLUSTER_DURABILITY];
+
 /// The topic setting that selects retention, compaction or both.
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 
@@ -155,12 +159,15 @@ impl Configs {
 
 /// Hashes one configuration entry, for inclusion in the checksum of the metadata image.
 pub(super) fn digest(scope: &ConfigScope, key: &str, value: &str) -> Digest {
-    let digest = Digest::new(DigestKind::Config);
-    let digest = match scope {
+    scope_digest(DigestKind::Config, scope).bytes(key.as_bytes()).bytes(value.as_bytes())
+}
+
+pub(super) fn scope_digest(kind: DigestKind, scope: &ConfigScope) -> Digest {
+    let digest = Digest::new(kind);
+    match scope {
         ConfigScope::Cluster => digest.word(0),
         ConfigScope::Node(node) => digest.word(1).word(node.0 as u64),
         ConfigScope::Topic(topic) => digest.word(2).bytes(&topic.0.0),
         ConfigScope::Group(group) => digest.word(3).bytes(group.as_bytes()),
-    };
-    digest.bytes(key.as_bytes()).bytes(value.as_bytes())
+    }
 }

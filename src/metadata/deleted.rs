@@ -20,14 +20,17 @@ use super::hash::{Digest, DigestKind, StateHash};
 use super::topics::{Topic, partition_digest};
 use crate::base::clock::WallMillis;
 use crate::base::ids::TopicId;
+use crate::base::ledger::Owner;
 
 /// The time and order of a topic's deletion, and the end of its grace period.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Deletion {
     /// Orders the deleted topics without relying on a clock. A later deletion has a higher number.
     pub sequence: u64,
     pub deleted_at: WallMillis,
     pub expires_at: WallMillis,
+    /// The principal that deleted the topic, against whose limits on restorable topics it counts.
+    pub deleter: Owner,
 }
 
 /// A deleted topic whose files the brokers still keep.
@@ -42,8 +45,9 @@ impl RestorableTopic {
     /// Adds this topic to `hash`, or removes it if it was added before.
     pub(super) fn toggle(&self, hash: &mut StateHash) {
         let id = self.topic.id;
-        let Deletion { sequence, deleted_at, expires_at } = self.deletion;
+        let Deletion { sequence, deleted_at, expires_at, ref deleter } = self.deletion;
         let digest = Digest::new(DigestKind::Deletion).bytes(&id.0.0).word(sequence);
+        let digest = digest.bytes(deleter.as_str().as_bytes());
         hash.toggle(digest.word(deleted_at.0 as u64).word(expires_at.0 as u64));
         hash.toggle(self.topic.digest());
         for (index, partition) in self.topic.partitions() {

@@ -110,6 +110,8 @@ impl Delta {
             MetadataRecord::ConfigSet { scope, .. } | MetadataRecord::ConfigUnset { scope, .. } => {
                 self.configs.insert(scope.clone());
             }
+            // Nothing on a broker depends on an owner.
+            MetadataRecord::OwnerSet { .. } => {}
             MetadataRecord::AclCreated { .. } | MetadataRecord::AclDeleted { .. } => self.acls = true,
             MetadataRecord::CredentialChanged { .. } => self.users = true,
             MetadataRecord::QuotaChanged { .. } => self.quotas = true,

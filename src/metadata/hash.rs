@@ -47,6 +47,7 @@ pub(super) enum DigestKind {
     Quota = 10,
     SecurityStage = 11,
     Deletion = 12,
+    Owner = 13,
 }
 
 /// The hash of one metadata entry, built up field by field.

@@ -4,18 +4,19 @@
 
 use std::sync::Arc;
 
-use super::StateHash;
 use super::acls::Acls;
-use super::configs::Configs;
+use super::configs::{ConfigScope, Configs};
 use super::deleted::RestorableTopics;
 use super::features::{Feature, Features, SHARE_VERSION};
 use super::hash::{Digest, DigestKind};
 use super::nodes::Nodes;
+use super::owners::Owners;
 use super::quotas::Quotas;
 use super::record::{Activation, FeatureLevel};
 use super::security::{AclVersion, SecurityStage};
 use super::topics::{INTERNAL_TOPICS, Topics};
 use super::users::Users;
+use super::{StateHash, size};
 use crate::base::ids::{ClusterId, ControllerEpoch, MetadataIndex, NodeId, ProducerId, TopicId};
 use crate::config::internal_topics::{InternalTopic, SCHEMAS};
 
@@ -33,7 +34,7 @@ pub struct Image {
     pub(super) users: Arc<Users>,
     pub(super) quotas: Arc<Quotas>,
     pub(super) hash: StateHash,
-    pub(super) size: usize,
+    pub(super) owners: Owners,
 }
 
 impl Image {
@@ -122,7 +123,16 @@ impl Image {
 
     /// Returns the approximate size of the metadata in bytes. `size.rs` defines what counts.
     pub fn size(&self) -> usize {
-        self.size
+        self.owners.ledger().used() as usize
+    }
+
+    /// Returns the size of a topic with its partitions and settings, or of a group's settings, if they exist.
+    pub(crate) fn size_of(&self, scope: &ConfigScope) -> Option<usize> {
+        size::owned(self, scope)
+    }
+
+    pub fn owners(&self) -> &Owners {
+        &self.owners
     }
 }
 

@@ -22,3 +22,6 @@ pub(crate) const MAX_SECURITY_CHANGES: usize = 10_000;
 
 /// The permitted iteration counts of a SCRAM credential, as in Kafka. The maximum bounds the cost of a password check.
 pub(crate) const SCRAM_ITERATIONS_RANGE: std::ops::RangeInclusive<u32> = 4096..=16_384;
+
+/// Maximum length of a value that can be set while the metadata is full. Only a padded value is longer.
+pub(crate) const MAX_ESSENTIAL_VALUE_BYTES: usize = 32;

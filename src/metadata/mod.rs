@@ -28,6 +28,7 @@ pub mod deleted;
 pub mod features;
 pub mod image;
 pub mod nodes;
+pub mod owners;
 pub mod partitions;
 pub mod quotas;
 pub mod security;

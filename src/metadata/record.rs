@@ -17,6 +17,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, NodeId, PartitionIndex, ProducerId, TopicId,
 };
+use crate::base::ledger::Owner;
 use crate::config::{ResolvedConfig, key};
 use std::fmt;
 use std::sync::Arc;
@@ -56,6 +57,7 @@ pub enum MetadataRecord {
 
     ConfigSet { scope: ConfigScope, key: ConfigName, value: ConfigValue },
     ConfigUnset { scope: ConfigScope, key: String },
+    OwnerSet { scope: ConfigScope, owner: Owner },
 
     ProducerIdsAllocated { node: NodeId, epoch: BrokerEpoch, next: ProducerId },
 
@@ -108,6 +110,7 @@ impl MetadataRecord {
             | Self::TopicPurged { .. }
             | Self::ConfigSet { .. }
             | Self::ConfigUnset { .. }
+            | Self::OwnerSet { .. }
             | Self::ProducerIdsAllocated { .. }
             | Self::AclCreated { .. }
             | Self::AclDeleted { .. }
@@ -150,6 +153,8 @@ pub struct MetadataHeader {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct RecordOrigin {
     pub principal: String,
+    /// The owner to which the command's use of the metadata is charged.
+    pub owner: Owner,
     pub api: String,
     pub client_id: String,
     /// The client's IP address. Empty if a node issued the command by itself.

@@ -1,12 +1,14 @@
-//! Estimates how much memory each entry of the metadata takes. `apply.rs` keeps their sum in the image.
+//! Estimates how much memory each entry of the metadata takes. `apply.rs` keeps each owner's sum in the image.
 //!
 //! An estimate depends only on the entry, so all nodes get the same sum, whether they replay the log or load a
 //! snapshot. It ignores a partition's state and replicas, so an election or a reassignment never changes the sum. Nodes
 //! and the ids of purged topics are not counted: users cannot add the former, and the latter have a fixed limit.
 
+use super::Image;
 use super::acls::Acl;
-use super::configs::ConfigScope;
+use super::configs::{ConfigScope, ELECTION_KEYS};
 use super::deleted::RestorableTopic;
+use super::limits::MAX_ESSENTIAL_VALUE_BYTES;
 use super::quotas::QuotaEntity;
 use super::topics::Topic;
 use super::users::ScramCredential;
@@ -16,6 +18,20 @@ const TOPIC_BYTES: usize = 512;
 
 /// The cost of a partition, or of a setting, ACL, credential or quota without its text.
 const ENTRY_BYTES: usize = 128;
+
+/// Returns the size of a topic with its partitions and settings, or of a group's settings. Returns `None` if the image
+/// has no such topic or settings, and for the scopes that always belong to the cluster.
+pub(super) fn owned(image: &Image, scope: &ConfigScope) -> Option<usize> {
+    let configs: usize = image.configs().entries(scope).map(|(key, value)| config(scope, key, value)).sum();
+    match scope {
+        ConfigScope::Topic(id) => match image.topics().get(*id) {
+            Some(existing) => Some(topic(existing) + configs),
+            None => image.restorable().get(*id).map(restorable),
+        },
+        ConfigScope::Group(_) => (configs > 0).then_some(configs),
+        ConfigScope::Cluster | ConfigScope::Node(_) => None,
+    }
+}
 
 /// Returns the size of a topic with its partitions, but without its settings.
 pub(super) fn topic(topic: &Topic) -> usize {
@@ -34,6 +50,13 @@ pub(super) fn restorable(deleted: &RestorableTopic) -> usize {
 }
 
 pub(super) fn config(scope: &ConfigScope, key: &str, value: &str) -> usize {
+    // The cost of a topic includes the settings that affect its elections. They are never refused, so a user could
+    // otherwise exceed its share by adding them to each of its topics.
+    let affects_elections = matches!(scope, ConfigScope::Topic(_)) && ELECTION_KEYS.contains(&key);
+    if affects_elections && value.len() <= MAX_ESSENTIAL_VALUE_BYTES {
+        return 0;
+    }
+
     // A snapshot repeats the name of a group for each of its settings.
     let group = if let ConfigScope::Group(name) = scope { name.len() } else { 0 };
     ENTRY_BYTES + group + key.len() + value.len()

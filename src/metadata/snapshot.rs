@@ -28,6 +28,7 @@ pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
         .chain(image.topics().iter().flat_map(topic_records))
         .chain(tombstone_record(image))
         .chain(image.configs().scopes().flat_map(|scope| config_records(image, scope)))
+        .chain(owner_records(image))
         .chain(security_records(image))
 }
 
@@ -103,7 +104,8 @@ fn topic_records(it: &Topic) -> impl Iterator<Item = MetadataRecord> + '_ {
 fn restorable_records(it: &RestorableTopic) -> impl Iterator<Item = MetadataRecord> + '_ {
     let topic = it.topic.id;
     let configs = it.configs.iter().map(move |(key, value)| config_record(ConfigScope::Topic(topic), key, value));
-    topic_records(&it.topic).chain(configs).chain([MetadataRecord::TopicSoftDeleted { topic, deletion: it.deletion }])
+    let deleted = MetadataRecord::TopicSoftDeleted { topic, deletion: it.deletion.clone() };
+    topic_records(&it.topic).chain(configs).chain([deleted])
 }
 
 fn tombstone_record(image: &Image) -> Option<MetadataRecord> {
@@ -120,6 +122,12 @@ fn config_record(scope: ConfigScope, key: &str, value: &str) -> MetadataRecord {
     let key = ConfigName::new(key).expect("a stored name should fit in a record, because it came from one");
     let value = ConfigValue::new(value).expect("a stored value should fit in a record, because it came from one");
     MetadataRecord::ConfigSet { scope, key, value }
+}
+
+fn owner_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
+    // A recovery leaves out the deleted topics, so their owners must be left out too.
+    let existing = image.owners().iter().filter(|(scope, _)| image.size_of(scope).is_some());
+    existing.map(|(scope, owner)| MetadataRecord::OwnerSet { scope: scope.clone(), owner: owner.clone() })
 }
 
 fn security_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {

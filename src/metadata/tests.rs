@@ -16,6 +16,7 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, Offset,
     PartitionEpoch, PartitionIndex, ProducerId, TopicId, Uuid,
 };
+use crate::base::ledger::Owner;
 use crate::grpc::metadata as proto;
 use prost::Message;
 use std::sync::Arc;
@@ -203,6 +204,7 @@ fn topic_history() -> Vec<MetadataRecord> {
 fn batch(image: &Image, records: Vec<MetadataRecord>) -> MetadataBatch {
     let origin = RecordOrigin {
         principal: "User:ada".into(),
+        owner: Owner::new("User:ada"),
         api: "CreateTopics".into(),
         client_id: "cli".into(),
         address: "10.0.0.7".into(),

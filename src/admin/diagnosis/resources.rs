@@ -178,7 +178,7 @@ pub(super) fn explain_topic(inputs: &Inputs, name: &str) -> Vec<Finding> {
     let when = event.map(|event| format!(" at {}{}", event.time.to_rfc3339(), by(event)));
     let Some(topic) = inputs.image.topics().named(name) else {
         let kept = inputs.image.restorable().named(name);
-        let deletion = kept.map(|it| it.deletion).max_by_key(|it| it.sequence);
+        let deletion = kept.map(|it| &it.deletion).max_by_key(|it| it.sequence);
         let when = when.or_else(|| deletion.map(|it| format!(" at {}", it.deleted_at.to_rfc3339())));
         let Some(when) = when else { return Vec::new() };
         let deleted = inputs.finding(WARNING, "deleted", format!("{name} was deleted{when}.")).with_event(event);

@@ -14,7 +14,9 @@ use super::shard::{Shard, ShardPhase, ShardState};
 use super::{Coordinators, InternalTopic, ShardStateMachine, StepContext};
 use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
+use crate::base::ledger::Usage;
 use crate::base::time::Millis;
+use crate::broker::Broker;
 use crate::config::internal_topics::SCHEMAS;
 use crate::coordinator::registry::{Counts, Registry, noop_record};
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
@@ -110,6 +112,15 @@ impl Coordinators<'_> {
     /// Returns the registry's shard, if the registry is enabled and this broker has a replica of `_schemas`.
     pub(crate) fn registry_shard(self) -> Option<Arc<Shard<Registry>>> {
         self.set.schemas.get(PartitionIndex(0))
+    }
+}
+
+impl Broker {
+    /// Lists how much of the schema registry each owner uses. It is empty unless this broker leads the registry, and it
+    /// never waits for a replay.
+    pub fn schema_usage(&self) -> Vec<Usage> {
+        let shard = self.coordinators().registry_shard().filter(|shard| shard.is_leader());
+        shard.and_then(|shard| shard.read_committed(Registry::usage)).unwrap_or_default()
     }
 }
 

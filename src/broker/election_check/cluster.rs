@@ -10,6 +10,7 @@ use crate::base::ids::{
     ClusterId, ClusterIdentity, IncarnationId, LeaderEpoch, LogState, MetadataIndex, NodeId, Offset, PartitionIndex,
     RecoveryId, TopicId, Uuid,
 };
+use crate::base::ledger::Owner;
 use crate::base::time::{Millis, to_millis};
 use crate::controller::{
     AlterPartition, AlterPartitions, Command, CreateCluster, CreateTopics, Defaults, ElectLeaders, ElectionKind, Env,
@@ -378,6 +379,7 @@ impl Cluster {
             index: self.index,
             now: WallMillis(self.index.0 as i64 * to_millis(COMMAND_INTERVAL) as i64),
             seed: 1,
+            caller: Owner::CLUSTER,
             defaults: Defaults {
                 partitions: 1,
                 replication_factor: 1,

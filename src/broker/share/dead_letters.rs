@@ -46,6 +46,7 @@ use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::Operation;
 use crate::metadata::configs::{ConfigScope, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DEAD_LETTERS_ENABLED};
 use crate::metadata::quotas::QuotaKind;
+use crate::metadata::record::RecordOrigin;
 use crate::partition::{Partition, PartitionError, TopicSettings};
 use crate::record::check::{self, BatchRules, MAX_STORED_EXPANDED_BYTES, Validation};
 use crate::record::{Batch, BatchBuilder, Record};
@@ -343,7 +344,8 @@ async fn repair_destination(
         let partitions = command.count_mutations(&broker.image(), broker.settings().number(key!("num.partitions")));
         let describe =
             |error: &dyn std::fmt::Display| format!("failed to create topic {}: {error}", name.escape_debug());
-        let reply = broker.submit(&command, &broker_origin("CreateDeadLetterTopic"), INTERNAL_TOPIC_TIMEOUT).await;
+        let origin = RecordOrigin { owner: policy.owner(&config.writer), ..broker_origin("CreateDeadLetterTopic") };
+        let reply = broker.submit(&command, &origin, INTERNAL_TOPIC_TIMEOUT).await;
         let Reply::CreatedTopics(created) = reply.map_err(|error| Failure::Temporary(describe(&error)))? else {
             unreachable!("CreateTopics should return the created topics")
         };

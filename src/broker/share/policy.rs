@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::base::ledger::Owner;
 use crate::metadata::Image;
 use crate::metadata::acls::Operation;
 use crate::metadata::quotas::QuotaKind;
@@ -17,6 +18,9 @@ pub(crate) trait DeadLetterPolicy: Send + Sync {
 
     /// Returns whether `writer` may perform `operation` on the topic, and reports a denial to the operator.
     fn authorize(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool;
+
+    /// Returns the owner of a topic that the broker creates for `writer`.
+    fn owner(&self, writer: &Delegation) -> Owner;
 
     /// Charges bytes or partitions to a quota of `writer`, and returns how long it must then wait. The group takes the
     /// place of the client id.

@@ -3,6 +3,7 @@
 //! The broker never deletes those files by its own decision. It requests a purge from the controller, which deletes
 //! the topics' replicas on all brokers. Without an active controller, the files therefore stay.
 
+use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -12,6 +13,7 @@ use tracing::{info, warn};
 use super::log_dirs::{DiskIndex, KeptSizes};
 use crate::base::disk::DiskSpace;
 use crate::base::ids::TopicId;
+use crate::base::ledger::Owner;
 use crate::broker::Broker;
 use crate::broker::controller_client::link::broker_origin;
 use crate::broker::limits::COMMAND_TIMEOUT;
@@ -68,16 +70,38 @@ fn shortfall(space: &DiskSpace, previous: Option<&DiskSpace>) -> u64 {
     margin.max(growth.saturating_mul(PURGE_LEAD_CHECKS)).saturating_sub(space.free)
 }
 
-/// Selects the oldest deleted topics that together free `needed` bytes in `dir`. Skips those that would free nothing.
+/// The restorable topics that one principal has deleted, and that have files on one disk.
+#[derive(Default)]
+struct KeptTopics {
+    /// Each topic and its bytes on the disk.
+    oldest_first: VecDeque<(TopicId, u64)>,
+    bytes: u64,
+}
+
+/// Selects deleted topics that together free `needed` bytes in `dir`. Skips those that would free nothing.
+///
+/// Each is the oldest of the principal whose deleted topics take the most space. A user who fills a disk with deleted
+/// topics therefore loses its own first.
 fn select(image: &Image, sizes: &KeptSizes, dir: &Path, needed: u64) -> Vec<TopicId> {
     let is_purged = |(path, topic): &(PathBuf, TopicId)| path == dir && image.topics().was_deleted(*topic);
     let mut freed: u64 = sizes.iter().filter(|(key, _)| is_purged(key)).map(|(_, bytes)| bytes).sum();
-    let mut selected = Vec::new();
-    for topic in image.restorable().oldest_first().into_iter().map(|it| it.topic.id) {
-        if let Some(bytes) = sizes.get(&(dir.to_owned(), topic)).filter(|bytes| **bytes > 0 && freed < needed) {
-            freed += bytes;
-            selected.push(topic);
+    let mut by_deleter: BTreeMap<&Owner, KeptTopics> = BTreeMap::new();
+    for deleted in image.restorable().oldest_first() {
+        if let Some(&bytes) = sizes.get(&(dir.to_owned(), deleted.topic.id)).filter(|bytes| **bytes > 0) {
+            let kept = by_deleter.entry(&deleted.deletion.deleter).or_default();
+            kept.oldest_first.push_back((deleted.topic.id, bytes));
+            kept.bytes += bytes;
         }
+    }
+
+    let mut selected = Vec::new();
+    while freed < needed
+        && let Some(largest) = by_deleter.values_mut().max_by_key(|kept| kept.bytes)
+        && let Some((topic, bytes)) = largest.oldest_first.pop_front()
+    {
+        largest.bytes -= bytes;
+        freed += bytes;
+        selected.push(topic);
     }
     selected
 }
@@ -123,7 +147,8 @@ mod tests {
         let (mut image, at, dir) = (Image::default(), MetadataIndex(1), Path::new("/a"));
         let topics = [9, 8, 7, 6].map(|byte| TopicId(Uuid([byte; 16])));
         for (sequence, topic) in (0..).zip(topics) {
-            let deletion = Deletion { sequence, deleted_at: WallMillis(0), expires_at: WallMillis(1) };
+            let deletion =
+                Deletion { sequence, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
             image.apply(at, &MetadataRecord::TopicCreated { topic, name: "orders".into() });
             image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
         }
@@ -133,5 +158,20 @@ mod tests {
         assert_eq!(select(&image, &sizes, dir, 150), [topics[0], topics[2]]);
         image.apply(at, &MetadataRecord::TopicPurged { topic: topics[0] });
         assert_eq!(select(&image, &sizes, dir, 100), [], "files that are about to be deleted should count as free");
+    }
+
+    #[test]
+    fn the_principal_that_keeps_the_most_loses_its_topics_first() {
+        let (mut image, at, dir) = (Image::default(), MetadataIndex(1), Path::new("/a"));
+        let topics = [9, 8, 7].map(|byte| TopicId(Uuid([byte; 16])));
+        let deleters = ["User:ada", "User:bob", "User:bob"].map(Owner::new);
+        for ((sequence, topic), deleter) in (0..).zip(topics).zip(deleters) {
+            let deletion = Deletion { sequence, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter };
+            image.apply(at, &MetadataRecord::TopicCreated { topic, name: "orders".into() });
+            image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
+        }
+        let sizes: KeptSizes = topics.map(|topic| (dir.to_owned(), topic)).into_iter().zip([10, 100, 100]).collect();
+        assert_eq!(select(&image, &sizes, dir, 150), [topics[1], topics[2]]);
+        assert_eq!(select(&image, &sizes, dir, u64::MAX), [topics[1], topics[2], topics[0]]);
     }
 }

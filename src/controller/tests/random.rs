@@ -6,8 +6,11 @@ use super::world::{CLUSTER, World, registration, text_id};
 use crate::base::ids::{
     BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogState, NodeId, PartitionEpoch, PartitionIndex, TopicId,
 };
+use crate::base::ledger::{Ledger, Owner};
 use crate::base::rng::Rng;
 use crate::controller::*;
+use crate::metadata::Image;
+use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{BootKind, LogReport};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
@@ -30,11 +33,14 @@ fn invariants_hold_for_random_commands() {
         let has_grace_period = seed % 2 == 1;
         world.defaults.delete_grace_ms = if has_grace_period { 30 * world.step_ms } else { 0 };
         let mut restarts = 0;
-        for _ in 0..STEPS {
+        for step in 0..STEPS {
+            world.caller = Owner::new(["", "User:ada", "User:bob"][step % 3]);
+
             // A node that is fenced while others have lost their sessions may take them into the ELR with it.
             world.disconnected = (1..=NODES).map(NodeId).filter(|_| rng.one_in(12)).collect();
             let command = command(&mut rng, &world, &mut restarts);
             let (_, reply) = world.run(&command);
+            assert_eq!(*world.image.owners().ledger(), recount(&world.image), "after {command:?}");
             send_due_reports(&mut rng, &mut world);
             rejected += usize::from(reply.is_err());
             isr_changes += usize::from(matches!(command, Command::AlterPartitions(_)) && reply.is_ok());
@@ -52,6 +58,20 @@ fn invariants_hold_for_random_commands() {
     assert!(has_coverage, "too few elections, ISR changes or reassignments were tested");
     assert!(from_elr > 50, "only {from_elr} intact ELR members were elected");
     assert!(restored > 30 && purged > 50, "too few restores or purges were tested");
+}
+
+/// Computes the ledger of the metadata's size from the image's contents. The image must have no ACLs, users or quotas.
+fn recount(image: &Image) -> Ledger {
+    let mut ledger = Ledger::new("metadata_bytes");
+    let deleted = image.restorable().iter().map(|it| it.topic.id);
+    for scope in image.topics().iter().map(|topic| topic.id).chain(deleted).map(ConfigScope::Topic) {
+        let owner = image.owners().of(&scope);
+        ledger.add(&owner, (image.size_of(&scope).unwrap() + owner.as_str().len()) as u64);
+    }
+    for (key, value) in image.configs().entries(&ConfigScope::Cluster) {
+        ledger.add(&Owner::CLUSTER, (128 + key.len() + value.len()) as u64);
+    }
+    ledger
 }
 
 /// The test world checks after each command that a snapshot reproduces the image and its hash.

@@ -5,6 +5,8 @@
 //!
 //! `log-ends NODE orders-0=REPORT` reports a node's logs. `REPORT` is `EPOCH/OFFSET` for an intact log, a state and an
 //! end such as `truncated:3/900`, or only a state such as `missing` if no log is open.
+//!
+//! `as PRINCIPAL` sets the sender of the following commands. Without a principal, the sender is the cluster.
 
 use super::security;
 use super::world::{CLUSTER, World, registration, text_id};
@@ -12,6 +14,7 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, MetadataIndex,
     NodeId, Offset, PartitionEpoch, PartitionIndex, TopicId,
 };
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::controller::liveness::{FailureDetectorConfig, Liveness};
 use crate::controller::*;
@@ -151,6 +154,18 @@ impl ScriptRunner {
             "clock-step" => {
                 self.world.step_ms = args.plain[0].parse().expect("the step should be in milliseconds");
                 Some(Vec::new())
+            }
+            "as" => {
+                self.world.caller = Owner::new(args.plain.first().unwrap_or(&""));
+                Some(Vec::new())
+            }
+            "max-bytes" => {
+                self.world.defaults.max_metadata_bytes = args.plain[0].parse().expect("the limit should be a number");
+                Some(Vec::new())
+            }
+            "usage" => {
+                let usage = metadata_usage(&self.world.image, self.world.defaults.max_metadata_bytes);
+                Some(usage.iter().map(|it| format!("{} {} {}/{}", it.resource, it.owner, it.used, it.total)).collect())
             }
             "plan" => Some(self.plan(args)),
             "show" => Some(self.show(args.plain[0])),
@@ -546,6 +561,7 @@ impl Printer<'_> {
             }
             MetadataRecord::ConfigSet { scope, key, value } => format!("ConfigSet {} {key}={value}", self.scope(scope)),
             MetadataRecord::ConfigUnset { scope, key } => format!("ConfigUnset {} {key}", self.scope(scope)),
+            MetadataRecord::OwnerSet { scope, owner } => format!("OwnerSet {} {owner}", self.scope(scope)),
             MetadataRecord::ProducerIdsAllocated { node, next, .. } => {
                 format!("ProducerIdsAllocated {node} next={next}")
             }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::security::{acl, credential};
 use super::world::{World, registration};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ledger::Owner;
 use crate::controller::*;
 use crate::metadata::acls::AclFilter;
 use crate::metadata::limits::MAX_STRING_BYTES;
@@ -160,4 +161,28 @@ fn full_metadata_refuses_growth_but_not_failovers_revocations_or_deletions() {
     world.fence(1);
     let topic = delete_orders(&mut world);
     world.run_ok(Command::RestoreTopic { topic });
+}
+
+#[test]
+fn deletions_purge_only_what_the_same_principal_has_deleted() {
+    let mut world = World::with_nodes(2);
+    world.defaults.delete_grace_ms = 3_600_000;
+    world.caller = Owner::new("User:ada");
+    world.run_ok(create_topic("orders"));
+    let orders = delete_orders(&mut world);
+
+    world.caller = Owner::new("User:mallory");
+    for count in [1, 1_000] {
+        let names = (0..count).map(|number| format!("t{number}"));
+        let topics =
+            names.clone().map(|name| NewTopic { name, partitions: 1, replication_factor: 1, ..NewTopic::default() });
+        world.run_ok(Command::CreateTopics(CreateTopics { topics: topics.collect() }));
+        world.run_ok(Command::DeleteTopics(DeleteTopics { topics: names.map(TopicNameOrId::Name).collect() }));
+    }
+    assert_eq!(world.image.restorable().iter().count(), 1_001);
+    assert!(world.image.restorable().get(orders).is_some());
+
+    // A recovery drops the deleted topics, and their charges with them.
+    world.recover(&[]);
+    assert_eq!(metadata_usage(&world.image, usize::MAX), []);
 }

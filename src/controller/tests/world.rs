@@ -7,6 +7,7 @@ use crate::base::ids::{
     BrokerEpoch, ClusterId, ClusterIdentity, ControllerEpoch, DirectoryId, IncarnationId, MetadataIndex, NodeId,
     RecoveryId, Uuid,
 };
+use crate::base::ledger::Owner;
 use crate::config::Roles;
 use crate::controller::Decision;
 use crate::controller::{
@@ -35,6 +36,8 @@ pub(crate) struct World {
     pub step_ms: i64,
     pub recovery: RecoveryId,
     pub defaults: Defaults,
+    /// The sender of the next commands.
+    pub caller: Owner,
     commands: u128,
 }
 
@@ -57,6 +60,7 @@ impl World {
                 delete_grace_ms: 0,
                 max_metadata_bytes: usize::MAX,
             },
+            caller: Owner::CLUSTER,
             commands: 0,
         }
     }
@@ -113,6 +117,7 @@ impl World {
             index: at,
             now: self.now,
             seed: self.commands.wrapping_mul(0x9e37_79b9_7f4a_7c15_f39c_c060_5ced_c835),
+            caller: self.caller.clone(),
             defaults: self.defaults,
             recovery: self.recovery,
             controllers: &self.controllers,

@@ -10,6 +10,7 @@ use super::outcome::{Response, code, fail};
 use super::records::Content;
 use super::request::{LATEST, Request};
 use super::state::{Registry, Version};
+use crate::base::ledger::Owner;
 use crate::schema::limits::MAX_SCHEMA_REFERENCES;
 use crate::schema::{Budget, Dependency, Schema, SchemaError};
 
@@ -40,6 +41,8 @@ pub(super) struct Context<'a> {
     pub registry: &'a Registry,
     pub request: &'a Request,
     pub now_ms: i64,
+    /// The owner of what the request adds.
+    pub caller: &'a Owner,
     pub budget: RefCell<Budget>,
     is_allowed: &'a dyn Fn(Permission<'_>) -> bool,
 }
@@ -49,9 +52,10 @@ impl<'a> Context<'a> {
         registry: &'a Registry,
         request: &'a Request,
         now_ms: i64,
+        caller: &'a Owner,
         is_allowed: &'a dyn Fn(Permission<'_>) -> bool,
     ) -> Self {
-        Self { registry, request, now_ms, budget: RefCell::default(), is_allowed }
+        Self { registry, request, now_ms, caller, budget: RefCell::default(), is_allowed }
     }
 
     pub fn may_read(&self, subject: &str) -> bool {

@@ -41,7 +41,7 @@ impl Context<'_> {
             let message = format!("{name} was soft deleted.Set permanent=true to delete permanently");
             return fail(code::VERSION_SOFT_DELETED, message);
         }
-        let soft_deletion = schema_record(version.message(), true, self.now_ms);
+        let soft_deletion = schema_record(version.message(), &version.owner, true, self.now_ms);
         self.delete(subject, &[version], soft_deletion, Response::json(&version.number))
     }
 
@@ -64,7 +64,8 @@ impl Context<'_> {
         let mut records = Vec::new();
         if is_permanent {
             for version in versions {
-                records.push(Reservation { id: version.id, fingerprint: Some(version.fingerprint) }.record());
+                let reservation = Reservation { id: version.id, fingerprint: Some(version.fingerprint) };
+                records.push(reservation.record(&version.owner));
                 records.extend(self.registry.tombstones(&Key::schema(subject, version.number)));
             }
         } else {

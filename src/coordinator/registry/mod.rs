@@ -8,6 +8,7 @@
 
 mod context;
 mod delete;
+mod ledgers;
 mod messages;
 mod outcome;
 mod read;
@@ -28,14 +29,22 @@ pub use request::{Request, RequestKind};
 pub use state::{Counts, Registry};
 pub use summaries::SummaryMessage;
 
+use crate::base::ledger::Owner;
 use context::Context;
 use records::KeyType;
 use request::Route;
 
 impl Registry {
     /// Handles a request without changing the state. `now_ms` is the wall clock, for the `ts` field of records.
-    pub fn handle(&self, request: &Request, now_ms: i64, is_allowed: &dyn Fn(Permission<'_>) -> bool) -> Outcome {
-        let context = Context::new(self, request, now_ms, is_allowed);
+    /// `caller` pays for what the request adds.
+    pub fn handle(
+        &self,
+        request: &Request,
+        now_ms: i64,
+        caller: &Owner,
+        is_allowed: &dyn Fn(Permission<'_>) -> bool,
+    ) -> Outcome {
+        let context = Context::new(self, request, now_ms, caller, is_allowed);
         let mut outcome = dispatch(&context).unwrap_or_else(Outcome::from);
         if request.is_dry_run {
             return outcome.response.into();

@@ -6,11 +6,28 @@ use serde_json::Value;
 
 use super::messages::{SchemaMessage, SchemaReference};
 use super::outcome::to_json;
+use crate::base::ledger::Owner;
 use crate::coordinator::LogRecord;
 use crate::schema::SchemaType;
 
 /// The start of the subject of a [`Reservation`]'s key. The id follows.
 pub(super) const RESERVATION_PREFIX: &str = "__dohle_reserved_id_";
+
+/// The field of a record's value that names who pays for it. Other registries ignore fields that they do not know.
+pub(super) const OWNER_FIELD: &str = "dohleOwner";
+
+/// The [`OWNER_FIELD`] of a value. It is absent if the owner is the cluster.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct OwnerField {
+    #[serde(rename = "dohleOwner", skip_serializing_if = "String::is_empty")]
+    owner: String,
+}
+
+/// Returns the owner that a record's value names. What another registry has written belongs to the cluster.
+pub(super) fn decode_owner(value: &[u8]) -> Result<Owner, serde_json::Error> {
+    serde_json::from_slice(value).map(|field: OwnerField| Owner::new(&field.owner))
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
@@ -60,6 +77,18 @@ impl Key {
     pub fn record(&self, value: &impl Serialize) -> LogRecord {
         LogRecord { key: self.encode(), value: Some(to_json(value)) }
     }
+
+    /// Returns a record that adds something to the state, for which `owner` pays.
+    pub fn owned_record(&self, value: &impl Serialize, owner: &Owner) -> LogRecord {
+        #[derive(Serialize)]
+        struct WithOwner<T> {
+            #[serde(flatten)]
+            value: T,
+            #[serde(flatten)]
+            owner: OwnerField,
+        }
+        self.record(&WithOwner { value, owner: OwnerField { owner: owner.as_str().to_owned() } })
+    }
 }
 
 /// Returns a `NOOP` record. Once it is committed, the broker that appended it was still the leader.
@@ -68,7 +97,7 @@ pub fn noop_record() -> LogRecord {
 }
 
 /// Returns the record of the version that `message` describes.
-pub(super) fn schema_record(message: SchemaMessage, is_deleted: bool, now_ms: i64) -> LogRecord {
+pub(super) fn schema_record(message: SchemaMessage, owner: &Owner, is_deleted: bool, now_ms: i64) -> LogRecord {
     #[derive(Serialize)]
     struct WithTimestamp {
         #[serde(flatten)]
@@ -76,7 +105,8 @@ pub(super) fn schema_record(message: SchemaMessage, is_deleted: bool, now_ms: i6
         ts: i64,
     }
     let key = Key { keytype: KeyType::Schema, subject: message.subject.clone(), version: message.version };
-    key.record(&WithTimestamp { message: SchemaMessage { deleted: Some(is_deleted), ..message }, ts: now_ms })
+    let message = SchemaMessage { deleted: Some(is_deleted), ..message };
+    key.owned_record(&WithTimestamp { message, ts: now_ms }, owner)
 }
 
 /// Finds the id in the value of a schema record that cannot be decoded.
@@ -106,8 +136,8 @@ pub(super) struct Reservation {
 }
 
 impl Reservation {
-    pub fn record(&self) -> LogRecord {
-        Key::new(KeyType::Noop, Some(&format!("{RESERVATION_PREFIX}{}", self.id))).record(self)
+    pub fn record(&self, owner: &Owner) -> LogRecord {
+        Key::new(KeyType::Noop, Some(&format!("{RESERVATION_PREFIX}{}", self.id))).owned_record(self, owner)
     }
 }
 

@@ -95,7 +95,7 @@ impl<'a> Context<'a> {
         };
         let id = message.id.unwrap_or_default();
         let message = SchemaMessage { subject: Some(subject.to_owned()), version: Some(number), ..message };
-        let record = schema_record(message, false, self.now_ms);
+        let record = schema_record(message, self.caller, false, self.now_ms);
         self.check_size(&record, true)?;
         let event = RegistryEvent::Registered { subject: subject.to_owned(), version: number, id };
         Ok(Outcome { response: Response::json(&json!({ "id": id })), records: vec![record], event: Some(event) })

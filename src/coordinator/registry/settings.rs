@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::context::{Action, Context};
 use super::outcome::{Outcome, RegistryEvent, Response, code, fail};
 use super::records::{Key, KeyType};
-use super::state::{MAX_REGISTRY_BYTES, MAX_REGISTRY_ENTRIES, Setting};
+use super::state::Setting;
 use crate::coordinator::LogRecord;
 
 /// Maximum size of a record in `_schemas`. A batch with one such record fits the default `max.message.bytes`.
@@ -83,16 +83,15 @@ impl Context<'_> {
         fail(code::NOT_PERMITTED, format!("{scope} is in read-only mode"))
     }
 
-    /// Checks that a record is small enough, and that the registry has room for it if it adds an entry.
+    /// Checks that a record is small enough, and that the caller has room for it if it adds an entry.
     pub(super) fn check_size(&self, record: &LogRecord, is_new: bool) -> Result<(), Response> {
         let bytes = record.key.len() + record.value.as_ref().map_or(0, |value| value.len());
         if bytes > MAX_REGISTRY_RECORD_BYTES {
             let message = format!("The record has {bytes} bytes, and the limit is {MAX_REGISTRY_RECORD_BYTES}.");
             return fail(code::SCHEMA_TOO_LARGE, message);
         }
-        if is_new && !self.registry.has_room(bytes) {
-            let limits = format!("{MAX_REGISTRY_ENTRIES} versions and settings, or {MAX_REGISTRY_BYTES} bytes");
-            let message = format!("The registry has reached its limit of {limits}. Delete subjects permanently.");
+        if is_new && let Err(refusal) = self.registry.ledgers.check(self.caller, bytes) {
+            let message = format!("The registry has no room: {refusal}. Delete subjects permanently.");
             return fail(code::NOT_PERMITTED, message);
         }
         Ok(())
@@ -187,8 +186,12 @@ impl Context<'_> {
         let subject = self.request.subject.as_deref();
         let event = self.setting_event(keytype, Some(Value::Object(setting.clone()).to_string()));
         setting.extend(subject.map(|name| ("subject".to_owned(), name.into())));
-        let record = Key::new(keytype, subject).record(&setting);
-        self.check_size(&record, subject.is_some() && self.registry.setting(keytype, subject).is_none())?;
+
+        // A setting costs the same whatever its value, so a change leaves it with its owner.
+        let key = Key::new(keytype, subject);
+        let existing_owner = self.registry.setting_owner(&key);
+        let record = key.owned_record(&setting, existing_owner.unwrap_or(self.caller));
+        self.check_size(&record, subject.is_some() && existing_owner.is_none())?;
         Ok(Outcome { response, records: vec![record], event: Some(event) })
     }
 

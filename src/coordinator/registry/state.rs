@@ -7,16 +7,14 @@ use imbl::{OrdMap, OrdSet};
 use serde::de::Error as _;
 use serde_json::{Map, Value};
 
+use super::ledgers::Ledgers;
 use super::messages::SchemaMessage;
-use super::records::{Content, Key, KeyType, RESERVATION_PREFIX, Reservation, SubjectDeletion, find_id};
+use super::records::{
+    Content, Key, KeyType, OWNER_FIELD, RESERVATION_PREFIX, Reservation, SubjectDeletion, decode_owner, find_id,
+};
+use crate::base::ledger::{Owner, Usage};
 use crate::coordinator::LogRecord;
 use crate::schema::SchemaType;
-
-/// Maximum total size of the registry's schemas, names and reserved ids. Every replica holds them in memory.
-pub(super) const MAX_REGISTRY_BYTES: usize = 256 * 1024 * 1024;
-
-/// Maximum number of versions, configurations and modes in the registry, including soft-deleted versions.
-pub(super) const MAX_REGISTRY_ENTRIES: usize = 200_000;
 
 /// Maximum number of keys for which one request adds the tombstones that another registry left out.
 const MAX_REPAIRED_SCHEMA_KEYS: usize = 1000;
@@ -42,14 +40,20 @@ pub struct Registry {
     /// Each schema and its number of versions, by id and fingerprint. An id has several entries only if another
     /// registry gave it to several schemas.
     contents: OrdMap<(i32, u64), (Arc<Content>, usize)>,
+    /// The number of versions that each owner has of a schema, by id and fingerprint. Each of these owners pays for the
+    /// schema once, so that none is charged for it when another deletes its versions.
+    content_owners: OrdMap<(i32, u64, Owner), usize>,
     ids_by_fingerprint: OrdSet<(u64, i32)>,
     versions_by_id: OrdSet<(i32, VersionKey)>,
     versions_by_guid: OrdSet<(Arc<str>, VersionKey)>,
     /// Pairs of a version and a version that references it.
     references: OrdSet<(VersionKey, VersionKey)>,
-    settings: OrdMap<Key, Arc<Setting>>,
+    settings: OrdMap<Key, (Arc<Setting>, Owner)>,
     /// The ids of permanently deleted or unreadable versions, with their fingerprints if those are known.
     reserved_ids: OrdMap<i32, Option<u64>>,
+    /// The owner that pays for each reserved id. A reservation is never removed, so it must count against the owner of
+    /// the deleted version, which could otherwise fill the registry by registering and deleting.
+    reservation_owners: OrdMap<i32, Owner>,
     highest_id: i32,
     /// The highest id that has a [`Reservation`] in the log.
     highest_recorded_id: i32,
@@ -58,7 +62,7 @@ pub struct Registry {
     spellings: OrdMap<Key, Vec<Bytes>>,
     /// Deleted keys for which a spelling has no tombstone, so that compaction could restore their values.
     incomplete_deletions: OrdSet<Key>,
-    stored_bytes: usize,
+    pub(super) ledgers: Arc<Ledgers>,
     pub(super) revision: u64,
 }
 
@@ -73,6 +77,8 @@ pub(super) struct Version {
     pub content: Arc<Content>,
     pub fingerprint: u64,
     pub is_deleted: bool,
+    /// The principal that registered the version.
+    pub owner: Owner,
 }
 
 impl Version {
@@ -95,11 +101,20 @@ impl Version {
         self.content.references.iter().map(|reference| (reference.subject.as_str().into(), reference.version))
     }
 
-    /// Returns the memory that the version needs in addition to its shared content.
+    /// Returns the memory that the version needs in addition to its shared content. That includes the reservation that
+    /// will replace it, so that a deletion never adds to a charge.
     fn bytes(&self) -> usize {
         let references = self.content.references.iter().map(|it| ENTRY_BYTES + it.name.len() + it.subject.len());
-        self.subject.len() + references.sum::<usize>()
+        reservation_bytes(&self.owner) + self.subject.len() + references.sum::<usize>()
     }
+
+    fn content_owner_key(&self) -> (i32, u64, Owner) {
+        (self.id, self.fingerprint, self.owner.clone())
+    }
+}
+
+fn reservation_bytes(owner: &Owner) -> usize {
+    ENTRY_BYTES + owner.as_str().len()
 }
 
 /// The size of the registry, for metrics. It includes what is soft-deleted.
@@ -119,6 +134,11 @@ impl Registry {
     /// Returns the numbers for metrics, in constant time.
     pub fn counts(&self) -> Counts {
         Counts { subjects: self.subjects.len(), versions: self.versions.len(), schemas: self.contents.len() }
+    }
+
+    /// Lists how much of the registry each owner uses.
+    pub fn usage(&self) -> Vec<Usage> {
+        self.ledgers.usage()
     }
 
     /// Returns the type of the schema with this id, if any subject (also a soft-deleted one) has it. It is cheap.
@@ -201,13 +221,11 @@ impl Registry {
     }
 
     pub(super) fn setting(&self, keytype: KeyType, subject: Option<&str>) -> Option<&Setting> {
-        self.settings.get(&Key::new(keytype, subject)).map(|setting| &**setting)
+        self.settings.get(&Key::new(keytype, subject)).map(|(setting, _)| &**setting)
     }
 
-    /// Returns whether one more entry of this size stays within the limits.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
-        self.versions.len() + self.settings.len() < MAX_REGISTRY_ENTRIES
-            && self.stored_bytes + self.reserved_ids.len() * ENTRY_BYTES + bytes <= MAX_REGISTRY_BYTES
+    pub(super) fn setting_owner(&self, key: &Key) -> Option<&Owner> {
+        self.settings.get(key).map(|(_, owner)| owner)
     }
 
     /// Returns the tombstones that delete a key, one for each of its spellings.
@@ -220,7 +238,8 @@ impl Registry {
     pub(super) fn repair_records(&self) -> Vec<LogRecord> {
         let reservation = self.reservation(self.highest_id).filter(|it| it.id > self.highest_recorded_id);
         let keys = self.incomplete_deletions.iter().take(MAX_REPAIRED_SCHEMA_KEYS);
-        reservation.iter().map(Reservation::record).chain(keys.flat_map(|key| self.tombstones(key))).collect()
+        let record = reservation.map(|it| it.record(&Owner::CLUSTER));
+        record.into_iter().chain(keys.flat_map(|key| self.tombstones(key))).collect()
     }
 
     /// Applies one record of `_schemas`. The leader also calls it for each record that it has appended.
@@ -244,9 +263,14 @@ impl Registry {
             }
             (KeyType::Config | KeyType::Mode, Some(value)) => {
                 let mut setting: Setting = serde_json::from_slice(value)?;
-                setting.retain(|name, value| !value.is_null() && !matches!(&**name, "subject" | "offset" | "ts"));
+                let owner = decode_owner(value)?;
+                setting.retain(|name, value| {
+                    !value.is_null() && !matches!(&**name, "subject" | "offset" | "ts" | OWNER_FIELD)
+                });
                 self.add_spelling(&key, spelling);
-                self.settings.insert(key, Arc::new(setting));
+                self.remove_setting(&key);
+                Arc::make_mut(&mut self.ledgers).entries.add(&owner, 1);
+                self.settings.insert(key, (Arc::new(setting), owner));
             }
             (KeyType::Schema | KeyType::Config | KeyType::Mode, None) => self.delete(&key, Some(spelling)),
             (KeyType::DeleteSubject, Some(value)) => {
@@ -264,7 +288,9 @@ impl Registry {
             }
             (KeyType::Noop, Some(value)) if subject.is_some_and(|name| name.starts_with(RESERVATION_PREFIX)) => {
                 let Reservation { id, fingerprint } = serde_json::from_slice(value)?;
+                let owner = decode_owner(value)?;
                 self.reserve(id, fingerprint);
+                self.charge_reservation(id, owner);
                 self.highest_recorded_id = self.highest_recorded_id.max(id);
                 return Ok(());
             }
@@ -278,6 +304,48 @@ impl Registry {
         let known = self.reserved_ids.entry(id).or_default();
         *known = fingerprint.or(*known);
         self.highest_id = self.highest_id.max(id);
+
+        // Only the reservation's own record names an owner, because compaction removes the deleted version.
+        if !self.reservation_owners.contains_key(&id) {
+            self.charge_reservation(id, Owner::CLUSTER);
+        }
+    }
+
+    /// Makes `owner` pay for a reserved id, in place of any earlier owner.
+    fn charge_reservation(&mut self, id: i32, owner: Owner) {
+        let ledger = &mut Arc::make_mut(&mut self.ledgers).bytes;
+        ledger.add(&owner, reservation_bytes(&owner) as u64);
+        if let Some(earlier) = self.reservation_owners.insert(id, owner) {
+            ledger.subtract(&earlier, reservation_bytes(&earlier) as u64);
+        }
+    }
+
+    fn charge_version(&mut self, version: &Version) {
+        let count = self.content_owners.entry(version.content_owner_key()).or_default();
+        let content_bytes = if *count == 0 { version.content.bytes() } else { 0 };
+        *count += 1;
+        let ledgers = Arc::make_mut(&mut self.ledgers);
+        ledgers.bytes.add(&version.owner, (version.bytes() + content_bytes) as u64);
+        ledgers.entries.add(&version.owner, 1);
+    }
+
+    fn release_version(&mut self, version: &Version) {
+        let key = version.content_owner_key();
+        let content_bytes = if let Some(count @ 2..) = self.content_owners.remove(&key) {
+            self.content_owners.insert(key, count - 1);
+            0
+        } else {
+            version.content.bytes()
+        };
+        let ledgers = Arc::make_mut(&mut self.ledgers);
+        ledgers.bytes.subtract(&version.owner, (version.bytes() + content_bytes) as u64);
+        ledgers.entries.subtract(&version.owner, 1);
+    }
+
+    fn remove_setting(&mut self, key: &Key) {
+        if let Some((_, owner)) = self.settings.remove(key) {
+            Arc::make_mut(&mut self.ledgers).entries.subtract(&owner, 1);
+        }
     }
 
     fn spellings_of(&self, key: &Key) -> Vec<Bytes> {
@@ -318,7 +386,7 @@ impl Registry {
         if is_older {
             return;
         }
-        self.settings.remove(key);
+        self.remove_setting(key);
         if let Some(old) = self.version_of(key).map(Version::key).and_then(|key| self.remove_version(&key)) {
             self.reserve(old.id, Some(old.fingerprint));
         }
@@ -334,12 +402,11 @@ impl Registry {
         *self.subjects.entry(version.subject.clone()).or_default() += 1;
         let (content, count) = self.contents.entry((version.id, version.fingerprint)).or_insert_with(|| {
             self.ids_by_fingerprint.insert((version.fingerprint, version.id));
-            self.stored_bytes += version.content.bytes();
             (version.content.clone(), 0)
         });
         *count += 1;
         version.content = content.clone();
-        self.stored_bytes += version.bytes();
+        self.charge_version(&version);
         self.highest_id = self.highest_id.max(version.id);
         self.versions_by_id.insert((version.id, version.key()));
         self.versions_by_guid.extend(version.guid.clone().map(|guid| (guid, version.key())));
@@ -356,9 +423,8 @@ impl Registry {
             self.contents.insert((version.id, version.fingerprint), (content, count - 1));
         } else {
             self.ids_by_fingerprint.remove(&(version.fingerprint, version.id));
-            self.stored_bytes -= version.content.bytes();
         }
-        self.stored_bytes -= version.bytes();
+        self.release_version(&version);
         self.versions_by_id.remove(&(version.id, key.clone()));
         if let Some(guid) = &version.guid {
             self.versions_by_guid.remove(&(guid.clone(), key.clone()));
@@ -382,5 +448,7 @@ fn decode_version(key: &Key, value: &[u8]) -> Result<Version, serde_json::Error>
     let guid = message.guid.as_deref().map(Arc::from);
     let is_deleted = message.deleted == Some(true);
     let content = Arc::new(Content::new(message));
-    Ok(Version { subject: subject.into(), number, id, guid, fingerprint: content.fingerprint(), content, is_deleted })
+    let fingerprint = content.fingerprint();
+    let owner = decode_owner(value)?;
+    Ok(Version { subject: subject.into(), number, id, guid, fingerprint, content, is_deleted, owner })
 }

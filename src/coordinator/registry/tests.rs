@@ -1,10 +1,12 @@
 //! Scripts of requests and responses, logs of other registries, and a random test of compaction.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use super::ledgers::{MAX_REGISTRY_BYTES, MAX_REGISTRY_ENTRIES};
 use super::read::MAX_REGISTRY_LIST_BYTES;
 use super::register::MAX_SCHEMA_METADATA_BYTES;
 use super::request::MAX_SUBJECT_BYTES;
@@ -36,12 +38,13 @@ struct TestRegistry {
     registry: Registry,
     log: Vec<LogRecord>,
     denied: Vec<Permission<'static>>,
+    caller: Owner,
 }
 
 impl TestRegistry {
     fn call(&mut self, method: &str, target: &str, body: &str) -> (u16, Value) {
         let response = Request::parse(method, target, Bytes::from(body.to_owned())).map(|request| {
-            let outcome = self.registry.handle(&request, 7, &|permission| !self.denied.contains(&permission));
+            let outcome = self.registry.handle(&request, 7, &self.caller, &|it| !self.denied.contains(&it));
             assert!(outcome.records.is_empty() || request.kind() == RequestKind::Write, "{target} appended");
             assert_eq!(outcome.records.is_empty(), outcome.event.is_none(), "{target}");
             outcome.records.into_iter().for_each(|record| self.append(record).unwrap());
@@ -563,8 +566,9 @@ fn compaction_and_failures_never_change_the_state_or_an_id() {
     for seed in 0..10 {
         let (mut rng, mut test, mut schemas) = (Rng::new(seed), TestRegistry::default(), BTreeMap::new());
         test.run(r#"PUT /config {"compatibility":"NONE"} -> {"compatibility":"NONE"}"#);
-        for _ in 0..200 {
+        for step in 0..200 {
             let (start, (method, target, body)) = (test.log.len(), random_request(&mut rng));
+            test.caller = Owner::new(["", "User:ada", "User:bob"][step % 3]);
             test.call(method, &target, &body);
             test.registry.revision = 0;
             let mut pick = |count| rng.below(count);
@@ -587,4 +591,56 @@ fn compaction_and_failures_never_change_the_state_or_an_id() {
         }
         assert!(schemas.len() > 5, "seed {seed} registered only {} schemas", schemas.len());
     }
+}
+
+#[test]
+fn a_principal_that_has_used_its_share_leaves_room_for_others() {
+    let mallory = Owner::new("User:mallory");
+    for (bytes, entries) in [(MAX_REGISTRY_BYTES / 10 * 9, 0), (0, MAX_REGISTRY_ENTRIES / 10 * 9)] {
+        let mut test = TestRegistry { caller: mallory.clone(), ..TestRegistry::default() };
+        let ledgers = Arc::make_mut(&mut test.registry.ledgers);
+        ledgers.bytes.add(&mallory, bytes);
+        ledgers.entries.add(&mallory, entries);
+        test.run(
+            r#"
+            POST /subjects/a/versions {$INT} -> !42205 User:mallory uses
+            PUT /config/a {"compatibility":"NONE"} -> !42205 User:mallory uses
+            "#,
+        );
+        test.caller = Owner::new("User:ada");
+        test.run(r#"POST /subjects/b/versions {$INT} -> {"id":1}"#);
+    }
+}
+
+#[test]
+fn a_deletion_frees_the_charge_of_the_principal_that_paid() {
+    let [ada, bob] = ["User:ada", "User:bob"].map(Owner::new);
+    let used = |test: &TestRegistry, owner| {
+        (test.registry.ledgers.bytes.used_by(owner), test.registry.ledgers.entries.used_by(owner))
+    };
+    let mut test = TestRegistry { caller: ada.clone(), ..TestRegistry::default() };
+    test.run(
+        r#"
+        POST /subjects/a/versions {$V1,"dohleOwner":"User:bob"} -> {"id":1}
+        PUT /config/a {"compatibility":"NONE"} -> {"compatibility":"NONE"}
+        COMPACT
+        GET /config/a -> {"compatibilityLevel":"NONE"}
+        GET /subjects/a/versions/1 -> {"subject":"a","version":1,"id":1,$V1}
+        "#,
+    );
+    let (bytes, entries) = used(&test, &ada);
+    assert_eq!((entries, used(&test, &bob)), (2, (0, 0)));
+
+    test.caller = bob.clone();
+    test.run(
+        r#"
+        POST /subjects/b/versions {$V1} -> {"id":1}
+        DELETE /subjects/a/versions/1 -> 1
+        COMPACT
+        "#,
+    );
+    assert_eq!([used(&test, &ada), used(&test, &bob)], [(bytes, 1); 2], "a soft-deleted version still counts");
+
+    test.run("DELETE /subjects/a/versions/1?permanent=true -> 1\nCOMPACT");
+    assert_eq!([used(&test, &ada), used(&test, &bob)], [(72, 0), (bytes, 1)], "only the reserved id remains");
 }

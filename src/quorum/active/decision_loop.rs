@@ -525,6 +525,7 @@ impl Decider {
                 index,
                 now: self.world.clock.now(),
                 seed: u128::from_le_bytes(seed),
+                caller: pending.origin.owner.clone(),
                 defaults: self.controller_config.defaults,
                 recovery: self.recovery,
                 controllers,

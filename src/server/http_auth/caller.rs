@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use tonic::{Request, Status};
 
 use crate::base::ids::ClusterIdentity;
+use crate::base::ledger::Owner;
 use crate::base::quote::excerpt;
 use crate::grpc::peer::{RelayAccess, RelayHeader};
 use crate::metadata::Image;
@@ -85,6 +86,11 @@ impl Caller {
             None if self.is_local_operator => RelayAccess::Token,
             None => RelayAccess::Open,
         }
+    }
+
+    /// Returns the owner to which the caller is charged for its use of shared totals.
+    pub(crate) fn owner(&self) -> Owner {
+        self.authorizer.as_ref().map_or(Owner::CLUSTER, |authorizer| authorizer.owner(&self.principal))
     }
 
     pub(super) fn is_super_user(&self) -> bool {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::quotas::ClientQuotas;
+use crate::base::ledger::Owner;
 use crate::broker::DeadLetterPolicy;
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
@@ -51,6 +52,13 @@ impl DeadLetterPolicy for DeadLetterRules {
         let is_enforced = authorizer.is_enforced();
         authorizer.report_denial(&writer.principal, writer.address, operation, ResourceType::Topic, topic, is_enforced);
         !is_enforced
+    }
+
+    fn owner(&self, writer: &Delegation) -> Owner {
+        if writer.authority == Authority::Operator {
+            return Owner::CLUSTER;
+        }
+        self.security.authorizer.owner(&writer.principal)
     }
 
     fn charge(&self, writer: &Delegation, group: &str, kind: QuotaKind, amount: usize) -> Duration {

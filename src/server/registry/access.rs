@@ -30,7 +30,7 @@ pub(super) fn handle(registry: &Registry, request: &Request, now_ms: i64, caller
         }
         is_allowed
     };
-    let outcome = registry.handle(request, now_ms, &is_allowed);
+    let outcome = registry.handle(request, now_ms, &caller.owner(), &is_allowed);
     if let Some((operation, kind, name)) = last_denied.take().filter(|_| outcome.response.status == 403) {
         drop(caller.require(image, operation, kind, &name));
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use dohle::base::clock::WallMillis;
 use dohle::base::disk::{Disk, OpenMode};
 use dohle::base::ids::{BootstrapId, LeaderEpoch, LogState, Offset, TopicId, Uuid};
+use dohle::base::ledger::Owner;
 use dohle::controller::ReplicaHealth;
 use dohle::log::{CleanerConfig, Compaction, CompactionStep, EpochStart, LogOptions};
 use dohle::metadata::configs::ConfigScope;
@@ -289,7 +290,8 @@ fn a_replica_of_an_unknown_topic_is_set_aside_until_its_id_has_a_tombstone() {
 fn a_purge_during_a_batch_of_the_directory_queue_erases_the_log() {
     let (machine, mut node) = start_empty();
     create(&mut node, OLD, NAME);
-    let deletion = Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1) };
+    let deletion =
+        Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
     node.apply_without_queues(&[MetadataRecord::TopicSoftDeleted { topic: OLD, deletion }]);
 
     // The batch that sets the log aside starts before the purge, and finishes after the broker has applied the purge.

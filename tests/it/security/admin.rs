@@ -45,7 +45,7 @@ pub(super) struct TestNode {
 }
 
 impl TestNode {
-    fn start(settings: &[&str]) -> Self {
+    pub fn start(settings: &[&str]) -> Self {
         Self::start_in(TempDir::new().unwrap(), settings)
     }
 
@@ -77,7 +77,7 @@ impl TestNode {
         std::fs::read_to_string(self.dir.path().join(file)).unwrap()
     }
 
-    fn write(&self, file: &str, text: &str) {
+    pub fn write(&self, file: &str, text: &str) {
         std::fs::write(self.dir.path().join(file), text).unwrap();
     }
 
@@ -97,7 +97,7 @@ impl TestNode {
     }
 
     /// Runs a command with `<user>.properties`. The node's own credentials are within reach, and must not be used.
-    fn as_user(&self, user: &str, args: &str) -> Result<String, String> {
+    pub fn as_user(&self, user: &str, args: &str) -> Result<String, String> {
         self.run(&[("DOHLE_DATA_DIR", "data")], &format!("{args} --command-config {user}.properties"))
     }
 

@@ -6,6 +6,7 @@ mod authorization;
 pub mod certificates;
 pub mod commands;
 mod conversion;
+mod owners;
 mod peers;
 mod principal;
 mod quotas;

@@ -6,6 +6,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BootstrapId, MetadataIndex, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid,
 };
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
@@ -169,7 +170,12 @@ impl TestShard {
     }
 
     pub fn delete(&mut self, topic: TopicId) {
-        let deletion = Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(i64::MAX) };
+        let deletion = Deletion {
+            sequence: 1,
+            deleted_at: WallMillis(0),
+            expires_at: WallMillis(i64::MAX),
+            deleter: Owner::CLUSTER,
+        };
         self.change_topics(&MetadataRecord::TopicSoftDeleted { topic, deletion });
     }
 

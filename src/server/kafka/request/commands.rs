@@ -77,6 +77,7 @@ impl RequestContext {
         let principal = if Mutant::PrincipalNotForwarded.is_enabled() { "" } else { self.client.principal().as_str() };
         let origin = RecordOrigin {
             principal: principal.to_owned(),
+            owner: self.listener_context().security.authorizer.owner(self.client.principal()),
             api: self.header.api.name().to_owned(),
             client_id: self.client_id().to_owned(),
             address: self.client.address.ip().to_canonical().to_string(),
