@@ -6,6 +6,9 @@
 
 use prost_build::{Comments, Method, Service, ServiceGenerator};
 
+/// The package of the services that users call. The decoded size of their requests is bounded.
+const ADMIN_PACKAGE: &str = "dohle.admin.v1";
+
 pub struct Generator;
 
 impl ServiceGenerator for Generator {
@@ -187,9 +190,12 @@ fn write_route(service: &Service, method: &Method) -> String {
     let name = &method.name;
     let path = method_path(service, method);
     let (serve, decode) = if method.client_streaming {
-        ("serve_stream", "decode_stream(request)")
+        ("serve_stream", "decode_stream(request)".to_owned())
+    } else if service.package == ADMIN_PACKAGE {
+        let message_type = method.input_proto_type.trim_start_matches('.');
+        ("serve", format!("decode_admin_message(request, {message_type:?})?"))
     } else {
-        ("serve", "decode_message(request)?")
+        ("serve", "decode_message(request)?".to_owned())
     };
     let messages = if method.server_streaming { "many_messages" } else { "one_message" };
     format!(

@@ -10,6 +10,7 @@
 
 mod client;
 mod codec;
+mod decoded_size;
 mod hints;
 pub(crate) mod limits;
 pub(crate) mod sentences;

@@ -11,6 +11,7 @@ use tonic::server::{Grpc, ServerStreamingService, StreamingService};
 use tonic::{Request, Response, Status};
 
 use super::codec::{Codec, Outgoing, Streaming, decode, erase};
+use super::decoded_size;
 use crate::base::executor::BoxFuture;
 
 /// The result of a call, as a `tower` service returns it. Errors are part of the response.
@@ -69,6 +70,15 @@ pub(super) fn reject_unknown_method() -> HttpReply {
 pub(super) fn decode_message<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M>, Status> {
     let (metadata, extensions, bytes) = request.into_parts();
     Ok(Request::from_parts(metadata, extensions, decode(bytes)?))
+}
+
+/// Like [`decode_message`], for a request that any user can send. `message_type` is the full protobuf name of `M`.
+pub(super) fn decode_admin_message<M: Message + Default>(
+    request: Request<Bytes>,
+    message_type: &str,
+) -> Result<Request<M>, Status> {
+    decoded_size::check(message_type, request.get_ref())?;
+    decode_message(request)
 }
 
 pub(super) fn decode_stream<M: Message + Default>(request: Request<tonic::Streaming<Bytes>>) -> Request<Streaming<M>> {
