@@ -8,7 +8,7 @@ use dohle::client::{
     ClientError, ClientRuntime, Consumer, KafkaCluster as Client, Producer, ProducerOptions, TopicPartition, TopicSpec,
 };
 use dohle::config::internal_topics::SCHEMAS;
-use dohle::controller::{Command, ElectLeaders, ElectionKind};
+use dohle::controller::{Command, ConfigTarget, ElectLeaders, ElectionKind};
 use dohle::kafka_wire::Text;
 use dohle::metadata::Image;
 use futures_util::StreamExt;
@@ -109,11 +109,22 @@ async fn change_topics(cluster: &Cluster, machine: &Machine, rng: &SharedRng) {
     );
 }
 
+/// Configures groups with long names, so that a snapshot for a broker needs more than one frame of 64 KiB.
+async fn enlarge_metadata(cluster: &Cluster) {
+    for letter in ["a", "b", "c"] {
+        let group = ConfigTarget::Group(letter.repeat(32_767));
+        queues::set_all(cluster, group, &[("share.isolation.level", "read_committed")]).await;
+    }
+}
+
 async fn create_topics(cluster: &Cluster, client: &Client) -> Result<(), ClientError> {
     let (workload, plan) = (cluster.workload, &cluster.plan);
     client.wait_for_brokers(NAMES.len(), TIMEOUT).await?;
     if workload.has_queues() {
         queues::configure(cluster).await;
+    }
+    if plan.has_large_metadata() {
+        enlarge_metadata(cluster).await;
     }
     let topics = [
         (true, TOPIC, PARTITIONS, plan.topic_configs()),

@@ -164,6 +164,11 @@ impl Plan {
         self.topic_configs().into_iter().chain(own.map(|(key, value)| (key, value.to_owned()))).collect()
     }
 
+    /// Returns whether snapshots take several frames. This is so in one of the cases that purge the Raft log early.
+    pub fn has_large_metadata(&self) -> bool {
+        self.snapshot_entries == 3
+    }
+
     pub fn topic_configs(&self) -> BTreeMap<&'static str, String> {
         BTreeMap::from([
             ("min.insync.replicas", MIN_INSYNC.to_string()),

@@ -18,7 +18,7 @@ use dohle::client::{
     Acknowledgement, ClientError, Consumer, KafkaCluster as Client, ShareDelivery, ShareMember, TopicPartition,
 };
 use dohle::config::internal_topics::SHARE_GROUP_STATE;
-use dohle::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget};
+use dohle::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, Reply};
 use dohle::kafka_wire::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
@@ -98,10 +98,16 @@ pub async fn choose_dead_letter_topic(cluster: &Cluster, stage: SecurityStage) {
     set_all(cluster, ConfigTarget::Group(GROUP.into()), &values).await;
 }
 
-async fn set_all(cluster: &Cluster, target: ConfigTarget, values: &[(&str, &str)]) {
+/// Changes settings, and retries until the controller accepts them. Its metadata may still lack the node or the stage.
+pub async fn set_all(cluster: &Cluster, target: ConfigTarget, values: &[(&str, &str)]) {
     let set = |(key, value): &(&str, &str)| ((*key).to_owned(), ConfigOperation::Set((*value).to_owned()));
     let command = Command::AlterConfigs(AlterConfigs::new(target, values.iter().map(set).collect()));
-    while !matches!(cluster.hosts[0].submit_command(command.clone()).await, Ok(Ok(_))) {
+    loop {
+        if let Ok(Ok(Reply::AlteredConfigs(altered))) = cluster.hosts[0].submit_command(command.clone()).await
+            && altered.iter().all(|resource| resource.outcome.is_ok())
+        {
+            return;
+        }
         sleep(BACKOFF).await;
     }
 }
