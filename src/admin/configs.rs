@@ -29,7 +29,7 @@ use crate::kafka_wire::messages::incremental_alter_configs::{
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
-use crate::metadata::configs::{DEAD_LETTER_TOPIC, MIN_INSYNC_REPLICAS};
+use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::server::http_auth::Caller;
 
 /// Keys in one request of the `Configs` service. Each is looked up on the thread that all callers share.
@@ -148,7 +148,6 @@ impl Configs for ConfigsService {
         if set.is_empty() && unset.is_empty() {
             return Err(Status::invalid_argument("the request has no key to set or unset"));
         }
-        self.authorize_dead_letter_topic(&request)?;
         resource.check_keys(&set.keys().chain(unset).collect::<Vec<_>>())?;
         let own = self.node.state()?.services.node;
         let capped_min_isr = self.find_capped_topics(&request).await?;
@@ -174,15 +173,6 @@ impl ConfigsService {
         }
         let find = move |image: &Image| min_isr::find_capped(image, &caller, topic.as_deref(), value.as_deref());
         self.node.read_on_worker(&self.node.image()?, find).await
-    }
-
-    /// Requires WRITE on the dead-letter topic that the request gives a group. Kafka's handler checks that too, but its
-    /// error does not name the caller.
-    fn authorize_dead_letter_topic(&self, request: &Request<AlterConfigRequest>) -> Result<(), Status> {
-        let AlterConfigRequest { group, set, .. } = request.get_ref();
-        let topic = set.get(DEAD_LETTER_TOPIC).map(|topic| topic.trim());
-        let Some(topic) = topic.filter(|topic| group.is_some() && !topic.is_empty()) else { return Ok(()) };
-        Caller::of(request)?.require(&*self.node.image()?, Operation::Write, ResourceType::Topic, topic)
     }
 
     /// Makes the same check as Kafka's handler, with an error that names the missing permission.

@@ -18,7 +18,7 @@ use crate::kafka_wire::ErrorCode;
 use crate::security::Principal;
 use crate::server::http_auth::{Caller, Limiter};
 use crate::server::lazy_reactor::LazyReactor;
-use crate::server::relay::RelayNetwork;
+use crate::server::relay::{ADMIN_CLIENT_ID, RelayNetwork};
 
 /// Requests about groups, transactions or settings that an admin port runs at once, because each holds the brokers'
 /// responses in memory. Further ones wait.
@@ -30,9 +30,6 @@ const MAX_RELAYED_REQUESTS_PER_USER: usize = 8;
 
 /// How long such a request may wait and run. It is below `ADMIN_REQUEST_TIMEOUT`, so that the caller gets the error.
 const RELAYED_OPERATION_TIMEOUT: Duration = Duration::from_secs(14);
-
-/// The client id of relayed requests, by which operators can tell them from those of applications.
-const CLIENT_ID: &str = "dohle-admin";
 
 /// Runs the requests that the services relay to the brokers. All services share its thread and its limits.
 pub(super) struct Relay {
@@ -66,7 +63,7 @@ impl Relay {
         // The client tries the brokers in this order.
         brokers.sort_by_key(|node| (node.is_fenced(), node.id != state.services.node));
         let bootstrap = brokers.iter().map(|node| node.registration.peer_address.clone()).collect();
-        Ok(KafkaCluster::new(ClientRuntime { network, ..(&state.world).into() }, bootstrap, CLIENT_ID))
+        Ok(KafkaCluster::new(ClientRuntime { network, ..(&state.world).into() }, bootstrap, ADMIN_CLIENT_ID))
     }
 
     /// Runs the future that `operation` returns on a thread of its own, with a time limit. The future need not be

@@ -6,6 +6,7 @@ use super::draft::{Changes, Draft};
 use super::elections::update_topic;
 use super::{Rejection, RejectionCode, schema_registry};
 use crate::base::ids::{NodeId, TopicId};
+use crate::base::quote::excerpt;
 use crate::config::listener::Protocol;
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{
@@ -281,14 +282,36 @@ fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&st
 /// A broker takes its stage from the metadata, so it is ahead only until rolled-back metadata has regained the stage.
 fn check_delegation_stage(draft: &Draft<'_>, key: &str, record: &str) -> Result<(), Rejection> {
     let current = draft.image().security_stage();
-    let claimed = record.split_whitespace().next().and_then(SecurityStage::from_name);
-    if claimed.is_some_and(|stage| stage <= current) {
+    if claimed_stage(record).is_some_and(|stage| stage <= current) {
         return Ok(());
     }
     Err(RejectionCode::InvalidConfig.because(format!(
         "{key} must name a security stage that the cluster has reached, but the metadata is at stage {current}. If \
          the metadata was just restored, try again."
     )))
+}
+
+/// Fails if the metadata has the record of a client that claims a later stage than the cluster has reached. Only
+/// someone who wrote to the Raft log through an open peer port can have stored it.
+pub(super) fn check_stored_delegations(draft: &Draft<'_>) -> Result<(), Rejection> {
+    let current = draft.image().security_stage();
+    let configs = draft.image().configs();
+    for scope in configs.scopes() {
+        let ConfigScope::Group(group) = &scope else { continue };
+        let mut records = configs.entries(&scope).filter(|(key, _)| is_delegation_key(key));
+        if records.any(|(_, record)| claimed_stage(record).is_some_and(|stage| stage > current)) {
+            return Err(RejectionCode::InvalidRequest.because(format!(
+                "someone has forged the user who writes the dead letters of group {}, and may have changed other \
+                 metadata too. Check the cluster, and unset the group's errors.deadletterqueue keys.",
+                excerpt(group)
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn claimed_stage(record: &str) -> Option<SecurityStage> {
+    record.split_whitespace().next().and_then(SecurityStage::from_name)
 }
 
 /// Updates the partitions that a configuration change affects, in the same batch of records as the change.

@@ -3,6 +3,7 @@
 //! Both commands are safe to resend, because they state the new values. If the first attempt deleted a credential, the
 //! second one changes nothing and reports RESOURCE_NOT_FOUND.
 
+use super::configs::check_stored_delegations;
 use super::draft::Draft;
 use super::security::{check_capacity, check_length, check_request};
 use super::{Rejection, RejectionCode};
@@ -105,6 +106,7 @@ pub(super) fn set_stage(draft: &mut Draft<'_>, request: &SetSecurityStage) -> Re
         return Ok(());
     }
     if current < SecurityStage::Audit && stage >= SecurityStage::Audit {
+        check_stored_delegations(draft)?;
         reset_admin(draft, &request.admin_credentials)?;
     }
     draft.record(MetadataRecord::SecurityStageSet { stage });

@@ -5,7 +5,7 @@
 //!
 //! 1. Only the credential that a secured cluster stores for `admin` makes a client the built-in administrator.
 //! 2. A name from outside the cluster must not be a reserved one, unless `super.users` lists it.
-//! 3. A login ends when its credential changes or is deleted, and when the cluster stops being open.
+//! 3. A login ends when its credential changes or is deleted, when the cluster stops being open, and when it is locked.
 
 use super::Principal;
 use super::authorizer::Policy;
@@ -82,8 +82,10 @@ impl Login {
 
     /// Fails if the login is not valid in a cluster that has these users and this security stage.
     pub fn check(&self, users: &Users, stage: SecurityStage) -> Result<(), Revocation> {
-        // From `Audit` on, only administrators can create users. The later stages do not change who may log in.
-        if self.stage < SecurityStage::Audit && stage >= SecurityStage::Audit {
+        // Until `Audit`, anyone can create users. Until `Locked`, a client can start requests that the ACLs do not
+        // allow, and keep them waiting.
+        let has_crossed = |boundary| self.stage < boundary && stage >= boundary;
+        if has_crossed(SecurityStage::Audit) || has_crossed(SecurityStage::Locked) {
             return Err(Revocation::ClusterSecured);
         }
         let Issuer::Cluster(mechanism, used) = &self.issuer else { return Ok(()) };
@@ -132,11 +134,18 @@ mod tests {
     fn login_ends_with_the_credential_that_it_used() {
         let check = |mechanism, password| {
             let users = Users::from_iter([(ADMIN_USER, mechanism, credential(password))]);
-            admin_with_password(Audit).check(&users, Locked)
+            admin_with_password(Locked).check(&users, Locked)
         };
         assert_eq!(check(Sha256, 1), Ok(()));
         assert_eq!(check(Sha256, 2), Err(Revocation::PasswordChanged));
         assert_eq!(check(Sha512, 1), Err(Revocation::CredentialDeleted));
+    }
+
+    #[test]
+    fn login_from_the_audit_ends_at_the_lock() {
+        let login = Login::external(Principal::user("alice"), Audit, &Policy::default()).unwrap();
+        assert_eq!(login.check(&Users::default(), SecurityStage::ClientTlsRequired), Ok(()));
+        assert_eq!(login.check(&Users::default(), Locked), Err(Revocation::ClusterSecured));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! A thread for work that must not delay the other connections of a port.
 
+use std::io;
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::oneshot;
@@ -7,6 +8,7 @@ use tonic::Status;
 
 use crate::base::World;
 use crate::base::executor::{Executor, Reactor};
+use crate::base::network::Connection;
 
 /// A reactor that starts with its first task, so that a node has no threads for features that nobody uses.
 pub(crate) struct LazyReactor {
@@ -51,5 +53,20 @@ impl LazyReactor {
         };
         self.spawn(task).await;
         receiver.await.map_err(|_| Status::unavailable("this node is stopping"))?
+    }
+
+    /// Runs a handshake, and moves the connection that it returns to the calling thread. The handshake returns `None`
+    /// if it has closed the connection. Dropping the returned future closes the connection too.
+    pub async fn run_handshake<T: Send + 'static>(
+        &self,
+        handshake: impl Future<Output = io::Result<Option<(T, Connection)>>> + Send + 'static,
+    ) -> io::Result<Option<(T, Connection)>> {
+        let detach = async move {
+            let Some((outcome, connection)) = handshake.await? else { return Ok(None) };
+            io::Result::Ok(Some((outcome, connection.detach()?)))
+        };
+        let result = self.call(move || async move { Ok(detach.await) }).await;
+        let Some((outcome, detached)) = result.map_err(io::Error::other)?? else { return Ok(None) };
+        Ok(Some((outcome, detached.attach()?)))
     }
 }

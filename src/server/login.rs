@@ -4,7 +4,6 @@
 //! exists. The keys that verify tokens are kept up to date by `login/key_cache.rs`.
 
 mod key_cache;
-mod password_queue;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,10 +12,11 @@ use std::sync::{Arc, OnceLock};
 use tokio::time::timeout;
 
 use self::key_cache::KeyCache;
-use self::password_queue::PasswordQueue;
+use super::fair_queue::FairQueue;
 use super::login::key_cache::KEY_SET_TIMEOUT;
 use crate::base::World;
 use crate::base::executor::Worker;
+use crate::base::network::client_network;
 use crate::config::ResolvedConfig;
 use crate::config::sasl::{KeySource, SaslConfig, listener_names};
 use crate::metadata::Image;
@@ -28,6 +28,13 @@ use crate::security::{Principal, scram};
 /// The listener name under which the admin port looks up its OAuth settings.
 const ADMIN_LISTENER: &str = "ADMIN";
 
+/// The most password checks that may be queued or running on the worker at the same time. The limit is low because a
+/// queued check runs even if its client has disconnected.
+const MAX_QUEUED_PASSWORD_CHECKS: usize = 4;
+
+/// Password checks of one client address that may be ahead of another address's check. Two keep the worker busy.
+const MAX_PASSWORD_CHECKS_PER_ADDRESS: usize = 2;
+
 /// A node's password and token checks. Clones share them.
 #[derive(Clone)]
 pub struct Logins(Arc<Shared>);
@@ -38,7 +45,7 @@ struct Shared {
     worker: OnceLock<Arc<dyn Worker>>,
     /// Limits how many password checks are queued on the hashing thread. Further checks wait for a permit, and can
     /// still be cancelled while they do.
-    queue: PasswordQueue,
+    queue: FairQueue<IpAddr>,
     listeners: BTreeMap<String, Arc<ListenerLogins>>,
 }
 
@@ -76,7 +83,7 @@ impl Logins {
         Self(Arc::new(Shared {
             world: world.clone(),
             worker: OnceLock::new(),
-            queue: PasswordQueue::new(),
+            queue: FairQueue::with_share(MAX_QUEUED_PASSWORD_CHECKS, MAX_PASSWORD_CHECKS_PER_ADDRESS),
             listeners: listeners.collect(),
         }))
     }
@@ -101,7 +108,7 @@ impl Logins {
 
         // The job owns the permits, because it runs even if this future is dropped. Otherwise a client could fill the
         // worker's queue by disconnecting after each attempt.
-        let turn = self.0.queue.wait_for_turn(from).await?;
+        let turn = self.0.queue.wait_for_turn(&client_network(from)).await;
         let password = password.to_owned();
         let check = move || {
             let _turn = turn;

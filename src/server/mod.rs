@@ -6,6 +6,7 @@
 //! The admin port shares the code that checks a caller (`authorizer.rs`, `login.rs` and `http_auth/`).
 
 pub mod authorizer;
+mod fair_queue;
 pub(crate) mod http_auth;
 pub mod kafka;
 pub(crate) mod lazy_reactor;

@@ -23,7 +23,7 @@ use crate::base::executor::{Reactor, Task};
 use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::peer_transport::limits::LANE_HANDSHAKE_TIMEOUT;
-use crate::peer_transport::{Greeting, Handshakes, Incoming, Lane, PeerTls, PendingTls};
+use crate::peer_transport::{Greeting, Handshakes, Incoming, Lane, PeerTls};
 use crate::quorum::SetOnce;
 use crate::replication_streams::ReplicationLeader;
 
@@ -153,7 +153,11 @@ async fn accept(
                 Ok(Greeting::Probe) => Ok(None),
                 Ok(Greeting::Plaintext(lane, connection)) => Ok(Some((lane, connection))),
                 Ok(Greeting::Tls(pending)) => {
-                    handshakes.push(pending.from, accept_tls(Arc::clone(&tls_thread), tls.clone(), pending));
+                    let from = pending.from;
+                    let thread = Arc::clone(&tls_thread);
+                    let tls = tls.clone();
+                    let handshake = async move { tls.accept(pending).await };
+                    handshakes.push(from, async move { thread.run_handshake(handshake).await });
                     continue;
                 }
                 Err(error) => Err(error),
@@ -175,21 +179,6 @@ async fn accept(
             Err(error) => debug!(event = "peer.handshake_failed", %error, "the handshake on the peer port failed"),
         }
     }
-}
-
-/// Runs a TLS handshake on `thread`, and moves the connection back. Dropping the future closes the connection.
-async fn accept_tls(
-    thread: Arc<LazyReactor>,
-    tls: PeerTls,
-    pending: PendingTls,
-) -> io::Result<Option<(Lane, Connection)>> {
-    let handshake = async move {
-        let Some((lane, connection)) = tls.accept(pending).await? else { return Ok(None) };
-        io::Result::Ok(Some((lane, connection.detach()?)))
-    };
-    let result = thread.call(move || async move { Ok(handshake.await) }).await;
-    let Some((lane, detached)) = result.map_err(io::Error::other)?? else { return Ok(None) };
-    Ok(Some((lane, detached.attach()?)))
 }
 
 async fn read_greeting(tls: PeerTls, connection: Connection, from: IpAddr) -> io::Result<Greeting> {

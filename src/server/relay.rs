@@ -27,6 +27,10 @@ use crate::peer_transport::Lane;
 /// The size of the header that opens a relayed connection, and of the reply. It fits the longest principal.
 const MAX_RELAY_HEADER_BYTES: usize = 4 * MAX_SECURITY_NAME_BYTES;
 
+/// The client id under which the admin port's requests are relayed and charged. It distinguishes them from those of
+/// applications, and a caller cannot escape a quota by changing it.
+pub(crate) const ADMIN_CLIENT_ID: &str = "dohle-admin";
+
 const READY: u8 = 0;
 
 /// A network on which each address is a broker's peer port, and each connection is relayed for one caller.

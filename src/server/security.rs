@@ -108,6 +108,11 @@ impl NodeSecurity {
         self.secret.borrow().clone()
     }
 
+    /// Returns the secret that signs and verifies delegations, or `None` while anyone could get this node to sign one.
+    pub(crate) fn delegation_secret(&self) -> Option<Arc<ClusterSecret>> {
+        self.cluster_secret().filter(|_| self.peers.is_required() && self.is_admin_locked())
+    }
+
     /// Writes the metrics for this node's security stage and its connections to other nodes.
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
         let help = "The security stage that this node applies, from 0 (open) to 5 (locked).";

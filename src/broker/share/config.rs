@@ -1,5 +1,6 @@
 //! Resolves the settings that govern the delivery of a share group's records.
 
+use super::policy::DeadLetterPolicy;
 use crate::base::ids::NodeId;
 use crate::config::{GroupKeyName, KeyName, OffsetReset, ResolvedConfig, key};
 use crate::coordinator::share_window::DeliveryLimits;
@@ -68,7 +69,14 @@ impl DeadLetterConfig {
         self.creates_topic && self.topic.starts_with(&self.prefix) && image.topics().named(&self.topic).is_none()
     }
 
-    pub fn resolve(group: &str, image: &Image, me: NodeId, settings: &ResolvedConfig) -> Option<Self> {
+    /// Without a `policy`, which can verify the recorded clients, they are anonymous.
+    pub fn resolve(
+        group: &str,
+        image: &Image,
+        me: NodeId,
+        settings: &ResolvedConfig,
+        policy: Option<&dyn DeadLetterPolicy>,
+    ) -> Option<Self> {
         let value = |scope: ConfigScope, name| image.configs().value(&scope, name).map(str::trim);
         let dynamic = |name| value(ConfigScope::Node(me), name).or_else(|| value(ConfigScope::Cluster, name));
         let is_true = |text: &str| text.eq_ignore_ascii_case("true");
@@ -76,7 +84,10 @@ impl DeadLetterConfig {
         let prefix: KeyName<String> = key!("errors.deadletterqueue.topic.name.prefix");
         let creates: KeyName<bool> = key!("errors.deadletterqueue.auto.create.topics.enable");
         let of_group = |name| value(ConfigScope::Group(group.into()), name);
-        let client = |name| Delegation::decode(of_group(name), image.security_stage());
+        let client = |name| match policy {
+            Some(policy) => policy.decode(image, group, of_group(name)),
+            None => Delegation::anonymous(image.security_stage()),
+        };
         Some(Self {
             topic: dead_letter_topic(group, image)?.to_owned(),
             writer: client(DEAD_LETTER_WRITER),

@@ -10,7 +10,8 @@
 //!
 //! The broker writes for the client that chose the topic, never with permissions of its own. While that client lacks
 //! a permission or has exceeded its quota, the dead letters wait. They also wait while the client that turned on the
-//! copying of records may not write to the topic.
+//! copying of records may not write to the topic. The Kafka port keeps members that an ACL denies the topic from
+//! acquiring records, so they cannot cause dead letters.
 
 use std::iter::Peekable;
 use std::sync::Arc;
@@ -43,6 +44,7 @@ use crate::kafka_wire::messages::produce::{
     TopicProduceResponse,
 };
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::Image;
 use crate::metadata::acls::Operation;
 use crate::metadata::configs::{ConfigScope, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DEAD_LETTERS_ENABLED};
 use crate::metadata::quotas::QuotaKind;
@@ -110,7 +112,7 @@ impl ShareGroups<'_> {
     /// Returns a group's dead-letter topic, if it has one, and the reasons why that topic cannot be used.
     pub(crate) fn check_dead_letter_topic(self, group: &str) -> Option<DeadLetterStatus> {
         let image = self.broker.image();
-        let config = DeadLetterConfig::resolve(group, &image, self.broker.node(), self.broker.settings())?;
+        let config = resolve_config(self.broker, group, &image)?;
         let problem = match find_destination(self.broker, &config, PartitionIndex(0)) {
             Err(Failure::Permanent(reason)) if !config.would_create_topic(&image) => Some(reason),
             _ => None,
@@ -152,9 +154,14 @@ pub(super) async fn forward_all(broker: &Broker, group: &ShareGroup) {
     }
 }
 
+fn resolve_config(broker: &Broker, group: &str, image: &Image) -> Option<DeadLetterConfig> {
+    let policy = broker.share_groups().set.dead_letter_policy.get().map(|policy| &**policy as &dyn DeadLetterPolicy);
+    DeadLetterConfig::resolve(group, image, broker.node(), broker.settings(), policy)
+}
+
 /// Returns why the ACLs or a quota hold back a group's dead letters, if they do, and for how long.
 fn find_obstacle(broker: &Broker, group: &ShareGroup) -> Option<(Failure, Duration)> {
-    let config = DeadLetterConfig::resolve(&group.id, &broker.image(), broker.node(), broker.settings())?;
+    let config = resolve_config(broker, &group.id, &broker.image())?;
     let delay = match authorize(broker, &config, Operation::Write) {
         Ok(policy) => policy.charge(&config.writer, &group.id, QuotaKind::ProducerByteRate, 0),
         Err(failure) => return Some((failure, DEAD_LETTER_PERMISSION_RETRY)),
@@ -229,7 +236,7 @@ async fn forward(broker: &Broker, group: &ShareGroup, key: PartitionKey) -> Resu
     };
     let temporary = |error: PartitionError| Failure::Temporary(format!("the state was not stored: {}", error.code()));
     confirmation.wait(Instant::now() + SHARE_WRITE_TIMEOUT).await.map_err(temporary)?;
-    let result = match DeadLetterConfig::resolve(&group.id, &broker.image(), broker.node(), broker.settings()) {
+    let result = match resolve_config(broker, &group.id, &broker.image()) {
         Some(config) if !letters.is_empty() => send(broker, &group.id, &config, source, &mut letters).await,
         _ => Err(Failure::Permanent("the group no longer has a dead-letter topic".to_owned())),
     };

@@ -13,6 +13,9 @@ pub(crate) trait DeadLetterPolicy: Send + Sync {
     /// Returns whether the node applies the security stage of `image`. If not, its decisions could be too generous.
     fn is_current(&self, image: &Image) -> bool;
 
+    /// Returns the client that a group's stored record names, or the anonymous one if the record is not trustworthy.
+    fn decode(&self, image: &Image, group: &str, record: Option<&str>) -> Delegation;
+
     /// Returns whether `writer` may perform `operation` on the topic, without reporting or counting a denial.
     fn allows(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool;
 

@@ -14,7 +14,7 @@ use crate::base::ids::NodeId;
 use crate::controller::acls::{MAX_ACL_COMPARISONS, MAX_ACLS};
 use crate::controller::*;
 use crate::metadata::acls::{Acl, AclFilter, Effect, Operation, PatternFilter, PatternType, ResourceType};
-use crate::metadata::configs::{DEAD_LETTER_COPIER, DEAD_LETTER_WRITER};
+use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue, DEAD_LETTER_COPIER, DEAD_LETTER_WRITER};
 use crate::metadata::limits::{MAX_SECURITY_CHANGES, MAX_SECURITY_NAME_BYTES};
 use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use crate::metadata::security::SecurityStage;
@@ -192,4 +192,21 @@ fn record_of_a_client_cannot_claim_a_stage_that_the_cluster_has_not_reached() {
         assert!(is_stored(&mut world, key, "peer-tls-required"));
         assert!(is_stored(&mut world, key, "open"), "a broker may lag behind the metadata");
     }
+}
+
+#[test]
+fn a_cluster_with_a_forged_record_of_a_client_cannot_be_secured() {
+    let mut world = world_with_acls(0);
+    let forged = MetadataRecord::ConfigSet {
+        scope: ConfigScope::Group("workers".into()),
+        key: ConfigName::new(DEAD_LETTER_WRITER).unwrap(),
+        value: ConfigValue::new("locked operator ::1 \"admin\"").unwrap(),
+    };
+    world.index.0 += 1;
+    world.image.apply(world.index, &forged);
+
+    let admin_credentials = vec![(ScramMechanism::Sha256, credential(ScramMechanism::Sha256, "secret", 4096))];
+    let request = SetSecurityStage { stage: SecurityStage::Locked, admin_credentials };
+    let (records, reply) = world.run(&Command::SetSecurityStage(request));
+    assert!(records.is_empty() && format!("{reply:?}").contains("group workers"), "{reply:?}");
 }

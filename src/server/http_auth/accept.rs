@@ -226,10 +226,10 @@ impl Server {
         let detached = connection.detach()?;
         let handshake = async move {
             let (connection, certificate) = tls::accept(detached.attach()?, config).await?;
-            io::Result::Ok((connection.detach()?, certificate))
+            io::Result::Ok(Some((certificate, connection)))
         };
-        let result = self.handshakes.call(move || async move { Ok(handshake.await) }).await;
-        let (detached, certificate) = result.map_err(io::Error::other)??;
-        Ok((detached.attach()?, certificate))
+        let accepted = self.handshakes.run_handshake(handshake).await?;
+        let (certificate, connection) = accepted.ok_or(io::ErrorKind::ConnectionAborted)?;
+        Ok((connection, certificate))
     }
 }

@@ -1,12 +1,11 @@
 //! Authenticates the sender of an admin request, and checks that they have the permission that its path needs.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
@@ -34,6 +33,7 @@ use crate::metadata::Image;
 use crate::metadata::security::LOCAL_OPERATOR;
 use crate::security::Principal;
 use crate::security::login::Login;
+use crate::server::fair_queue::FairQueue;
 use crate::server::security::NodeSecurity;
 use crate::telemetry::Exposition;
 use crate::tls::token::{self, TOKEN_FILE};
@@ -73,8 +73,8 @@ pub struct AdminGate {
     metadata: OnceLock<(watch::Receiver<Arc<Image>>, Option<Broker>)>,
     passwords: PasswordCache,
     running_token_checks: Semaphore,
-    /// For each principal who is sending a request, the permits to send one.
-    body_slots: Mutex<BTreeMap<Principal, Weak<Semaphore>>>,
+    /// The requests whose bodies are being read. There is no total, so a slow sender delays no other user.
+    pub(super) bodies: FairQueue<Principal>,
     connections: Limiter,
     /// The bodies of the requests whose handlers are running.
     pub(super) requests: Limiter,
@@ -121,7 +121,7 @@ impl AdminGate {
             metadata: OnceLock::new(),
             passwords: PasswordCache::new(&*world.entropy),
             running_token_checks: Semaphore::new(MAX_CONCURRENT_ADMIN_TOKEN_CHECKS),
-            body_slots: Mutex::default(),
+            bodies: FairQueue::with_share(Semaphore::MAX_PERMITS, MAX_ADMIN_BODIES_PER_USER),
             connections: Limiter::new("admin connections", MAX_ADMIN_CONNECTIONS, MAX_ADMIN_CONNECTIONS_PER_USER),
             requests: Limiter::new("bytes of running requests", MAX_RUNNING_BYTES, MAX_RUNNING_BYTES_PER_USER),
             responses: ResponseBudget::new(),
@@ -197,16 +197,6 @@ impl AdminGate {
             }
             _ => Ok(()),
         }
-    }
-
-    /// Returns the semaphore that limits how many request bodies `principal` may send concurrently.
-    pub(super) fn body_slots(&self, principal: &Principal) -> Arc<Semaphore> {
-        let mut all = self.body_slots.lock();
-        all.retain(|_, slots| slots.strong_count() > 0);
-        let slots = all.get(principal).and_then(Weak::upgrade);
-        let slots = slots.unwrap_or_else(|| Arc::new(Semaphore::new(MAX_ADMIN_BODIES_PER_USER)));
-        all.insert(principal.clone(), Arc::downgrade(&slots));
-        slots
     }
 
     /// Returns whether requests on `port` need credentials.

@@ -105,7 +105,11 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
         run_with_current_acls(&gate, &mut recheck, caller, request, next).await.unwrap_or_else(Status::into_http)
     } else {
         request.extensions_mut().insert(caller);
-        next.run(request).await
+        match recheck.supervise(next.run(request)).await {
+            Ok(response) => response,
+            Err(status) if is_grpc => status.into_http(),
+            Err(status) => to_http(&status),
+        }
     };
     budget.meter(response.map(|body| recheck.guard_response(body)), principal, unwritten)
 }
@@ -136,7 +140,7 @@ async fn run_with_current_acls(
     loop {
         let mut request = Request::from_parts(head.clone(), Body::from(body.clone()));
         request.extensions_mut().insert(caller);
-        let response = next.clone().run(request).await;
+        let response = recheck.supervise(next.clone().run(request)).await?;
         let is_stale = Status::from_header_map(response.headers()).is_some_and(|it| it.code() == Code::Aborted);
         if !is_stale || Instant::now() >= deadline {
             return Ok(response);
@@ -150,9 +154,8 @@ async fn run_with_current_acls(
 /// Reads the body of a request. A user who never finishes sending requests holds a bounded amount of memory, and delays
 /// no other user.
 async fn read_body(gate: &AdminGate, caller: &Caller, body: Body) -> Result<Bytes, Status> {
-    let slots = gate.body_slots(&caller.principal);
     let read = async {
-        let _slot = slots.acquire().await;
+        let _turn = gate.bodies.wait_for_turn(&caller.principal).await;
         to_bytes(body, MAX_ADMIN_REQUEST_BYTES).await.map_err(|error| Status::from_error(error.into_inner()))
     };
     let too_slow = |_| Status::deadline_exceeded("the node timed out waiting for the body of the request");

@@ -1,7 +1,7 @@
 //! Aborts a running admin request as soon as its sender loses the credentials or permission that it needs.
 //!
 //! The request body is guarded too. Otherwise a sender could start a request, wait until the port is locked or the
-//! permission is revoked, and only then send the body.
+//! permission is revoked, and only then send the body. So is the handler, which can wait in a queue for seconds.
 
 use std::future::pending;
 use std::pin::Pin;
@@ -68,6 +68,52 @@ impl Recheck {
         matches!(self.access, Access::Cluster(Operation::Alter | Operation::AlterConfigs))
     }
 
+    pub fn claim(&self) -> &Claim {
+        &self.claim
+    }
+
+    /// Runs the handler of an admitted request. Cancels it, or withholds its result, if the caller loses access.
+    ///
+    /// A change of the cluster is exempt, because it may revoke its own caller's access and must still report success.
+    /// Such a request is checked against the active controller's metadata just before it runs.
+    pub async fn supervise<T>(&mut self, handler: impl Future<Output = T>) -> Result<T, Status> {
+        if self.changes_cluster() {
+            return Ok(handler.await);
+        }
+        let cancelled = |status: Status| {
+            let message = format!("the request was cancelled, but may have taken effect: {}", status.message());
+            Status::new(status.code(), message)
+        };
+
+        // The handler keeps running during a check, because it may hold a lock or a turn that others wait for.
+        let output = tokio::select! {
+            biased;
+            status = self.clone().wait_for_revocation() => return Err(cancelled(status)),
+            output = handler => output,
+        };
+
+        // The handler may have finished before the check that a change has triggered.
+        if self.has_missed_changes() {
+            self.admit().await.map_err(cancelled)?;
+        }
+        Ok(output)
+    }
+
+    async fn wait_for_revocation(mut self) -> Status {
+        loop {
+            let checked = async move { self.wait_for_change().await?.check().await };
+            match checked.await {
+                Ok(recheck) => self = recheck,
+                Err(status) => return status,
+            }
+        }
+    }
+
+    fn has_missed_changes(&self) -> bool {
+        let images = self.images.as_ref().filter(|_| self.is_restricted == Some(true));
+        self.lock.has_changed().unwrap_or(true) || images.is_some_and(|images| images.has_changed().unwrap_or(true))
+    }
+
     fn ignore_past_changes(&mut self) {
         self.lock.mark_unchanged();
         self.images.iter_mut().for_each(watch::Receiver::mark_unchanged);
@@ -77,10 +123,12 @@ impl Recheck {
         Body::new(GuardedBody { body, is_response: false, is_checking: false, step: Some(self.wait_for_change()) })
     }
 
-    /// Wraps a response body so that it ends with an error if the caller loses access while it is being sent. Earlier
-    /// changes trigger no check, so a request that revokes its own caller's access still reports success.
+    /// Wraps a response body so that it ends with an error if the caller loses access while it is being sent.
     pub fn guard_response(mut self, body: Body) -> Body {
-        self.ignore_past_changes();
+        // A request that revokes its own caller's access must still report success.
+        if self.changes_cluster() {
+            self.ignore_past_changes();
+        }
         Body::new(GuardedBody { body, is_response: true, is_checking: false, step: Some(self.wait_for_change()) })
     }
 

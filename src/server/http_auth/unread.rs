@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
 use super::limiter::{Limiter, Permit};
+use crate::base::quote::shorten;
 use crate::base::sync::Mutex;
 use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
 use crate::security::Principal;
@@ -195,12 +196,10 @@ fn shorten_status(headers: &mut HeaderMap, limit: usize) {
     headers.remove(STATUS_MESSAGE_HEADER);
     let Some(status) = status else { return };
 
-    // Percent-encoding can triple each byte, so the two parts take at most three quarters and one fifth of the limit.
-    let message = status.message();
-    let start = &message[..message.floor_char_boundary(limit / 4)];
-    let end = &message[message.ceil_char_boundary(message.len().saturating_sub(limit / 15))..];
+    // Percent-encoding can triple each byte.
+    let message = shorten(status.message(), limit / 3);
     // This fails only for text that is not percent-encoded. The code is in the headers already.
-    drop(Status::new(status.code(), format!("{start} ... {end}")).add_header(headers));
+    drop(Status::new(status.code(), message).add_header(headers));
 }
 
 impl HttpBody for MeteredBody {

@@ -38,6 +38,10 @@ impl DeadLetterPolicy for DeadLetterRules {
         image.security_stage() <= self.security.applied_stage() && !self.security.is_rolled_back(image)
     }
 
+    fn decode(&self, image: &Image, group: &str, record: Option<&str>) -> Delegation {
+        Delegation::decode(record, group, image.security_stage(), self.security.delegation_secret().as_deref())
+    }
+
     fn allows(&self, image: &Image, writer: &Delegation, operation: Operation, topic: &str) -> bool {
         !self.security.authorizer.is_enforced() || self.is_granted(image, writer, operation, topic)
     }

@@ -40,6 +40,7 @@ use crate::metadata::quotas::QuotaKind::{
 use crate::metadata::quotas::{QuotaKind, Quotas};
 use crate::security::Principal;
 use crate::security::quota::{self, Buckets, Limit, TokenBucket, Windows};
+use crate::server::relay::ADMIN_CLIENT_ID;
 
 /// How long a connection's first request may be held in memory because of a quota. Most clients give up after 30 s.
 const MAX_QUOTA_HOLD: Duration = Duration::from_secs(30);
@@ -50,9 +51,6 @@ const THROTTLE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 /// The shortest time for which a client is throttled. `throttle_time_ms` cannot express a shorter delay, so such a
 /// delay is carried over to the next request.
 const MIN_THROTTLE: Duration = Duration::from_millis(1);
-
-/// The client id under which the admin port's requests are charged. A caller cannot escape a quota by changing it.
-const ADMIN_CLIENT_ID: &str = "dohle-admin";
 
 /// The client quotas of one broker. Clones share their state.
 #[derive(Clone)]

@@ -12,6 +12,7 @@ use crate::coordinator::share::{PartitionKey, StateVersion};
 use crate::coordinator::share_window::are_well_formed;
 use crate::kafka_wire::messages::share_fetch::AcknowledgementBatch;
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::configs::{ConfigScope, DEAD_LETTER_TOPIC};
 use crate::partition::PartitionError;
 
 /// The session epochs with which a request opens or closes its session.
@@ -40,6 +41,25 @@ impl RequestContext {
         self.authorize_one(Resource::Group(group)).map_err(|error| error.code)
     }
 
+    /// Checks that the client may acquire and acknowledge the group's records.
+    ///
+    /// A member causes a dead letter when it rejects a record or lets it run out of deliveries. It needs no grant on
+    /// the dead-letter topic, because the broker writes as the user who chose it, but an explicit DENY must still win.
+    pub(crate) fn authorize_share_member(&self, group: &str) -> Result<Authorized, ErrorCode> {
+        let authorized = self.authorize_share_group(group)?;
+        if !self.access().is_enabled() {
+            return Ok(authorized);
+        }
+        let view = self.view();
+        let topic = view.configs().value(&ConfigScope::Group(group.into()), DEAD_LETTER_TOPIC);
+        match topic.map(str::trim).filter(|topic| !topic.is_empty()) {
+            Some(topic) if !self.access().check_not_denied(Operation::Write, Resource::Topic(topic)) => {
+                Err(ErrorCode::GroupAuthorizationFailed)
+            }
+            _ => Ok(authorized),
+        }
+    }
+
     /// Fails unless this broker coordinates the group, and it is a share group without members.
     ///
     /// Returns the version that the group's state had before this check. A change that names this version fails if a
@@ -66,7 +86,7 @@ impl RequestContext {
         rejection: Option<ErrorCode>,
     ) -> Result<ShareSession, ErrorCode> {
         let group = group.ok_or(ErrorCode::InvalidRequest)?;
-        let broker = self.broker(&self.authorize_share_group(group)?);
+        let broker = self.broker(&self.authorize_share_member(group)?);
         let member = check_member_id(member)?;
         let owner = self.client.principal();
         rejection.map_or(Ok(()), Err)?;

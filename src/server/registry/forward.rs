@@ -12,7 +12,6 @@ use tokio::time::{sleep, timeout};
 use tonic::Status;
 
 use super::codes;
-use super::fair_queue::{FairQueue, Turn};
 use super::leader::{Failure, Leader, Operation};
 use super::limits::REGISTRY_REQUEST_TIMEOUT;
 use crate::base::ids::{ClusterIdentity, LeaderEpoch, NodeId, PartitionIndex};
@@ -27,6 +26,8 @@ use crate::grpc::peer::registry_request::Operation as OperationMessage;
 use crate::grpc::peer::{RegistryReply, RegistryRequest, SubjectId};
 use crate::metadata::Image;
 use crate::peer_transport::{Lane, Peer, PeerError};
+use crate::security::Principal;
+use crate::server::fair_queue::{FairQueue, Turn};
 use crate::server::http_auth::Caller;
 
 /// The lists, and the other reads of one kind, that a node forwards to the leader at once. Further ones wait. The
@@ -45,9 +46,9 @@ pub(super) struct Forwarder {
     peer: Mutex<Option<(String, Arc<Peer>)>>,
     /// The queues for reads in flight, which bound the memory of their replies. Lookups by id have their own, so that
     /// they do not wait for slower reads.
-    lists: FairQueue,
-    lookups: FairQueue,
-    other_reads: FairQueue,
+    lists: FairQueue<Principal>,
+    lookups: FairQueue<Principal>,
+    other_reads: FairQueue<Principal>,
 }
 
 /// The broker to which a request is sent.

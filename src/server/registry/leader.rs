@@ -11,7 +11,6 @@ use serde::Deserialize;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use super::fair_queue::{FairQueue, Turn};
 use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER, REGISTRY_REQUEST_OVERHEAD_BYTES};
 use super::{access, catch_panic, codes, too_many_requests};
 use crate::base::ids::LeaderEpoch;
@@ -22,6 +21,7 @@ use crate::coordinator::AppendError;
 use crate::coordinator::registry::{Outcome, Registry, RegistryEvent, Request, RequestKind, Response};
 use crate::grpc::peer::RestRequest;
 use crate::security::Principal;
+use crate::server::fair_queue::{FairQueue, Turn};
 use crate::server::http_auth::{Caller, Limiter};
 use crate::server::lazy_reactor::LazyReactor;
 use crate::server::security::NodeSecurity;
@@ -52,9 +52,9 @@ pub(super) struct Leader {
     /// Reads and writes have separate workers, so that a slow registration does not delay reads.
     reader: LazyReactor,
     writer: LazyReactor,
-    reads: FairQueue,
+    reads: FairQueue<Principal>,
     /// A write has its turn from its snapshot until its append, so that the state cannot change in between.
-    writes: FairQueue,
+    writes: FairQueue<Principal>,
     /// The bytes of the requests in progress, which bound the workers' queues.
     pending: Limiter,
 }

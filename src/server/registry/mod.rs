@@ -9,10 +9,10 @@
 //! meaning of the requests is in `coordinator/registry`.
 //!
 //! Requests run on a thread of their own, so they delay neither Kafka clients nor Raft. Schemas are parsed and compared
-//! on low-priority workers, at which principals take turns (`fair_queue.rs`). All of these threads start on first use.
+//! on low-priority workers, at which principals take turns (`server/fair_queue.rs`). All of these threads start on
+//! first use.
 
 mod access;
-mod fair_queue;
 mod forward;
 mod leader;
 mod limits;

@@ -87,7 +87,7 @@ impl Handler {
     /// Returns the registry's response, or an error if the port rejects the request before it reaches the registry.
     async fn handle(&self, mut request: Request, is_acceptable: bool) -> Result<Response, Response> {
         self.wait_for_metadata().await?;
-        let login = RegistryLogin::new(&self.gate, &mut request).map_err(from_status)?;
+        let mut login = RegistryLogin::new(&self.gate, &mut request).map_err(from_status)?;
         let mut caller = login.admit().await.map_err(from_status)?;
         let origin_check = login.check_origin(&request);
         let (head, body) = request.into_parts();
@@ -110,7 +110,8 @@ impl Handler {
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
         let rest = RestRequest { method: head.method.to_string(), target, body };
         let principal = caller.principal.clone();
-        let Response { status, body } = self.registry.handle(rest, caller).await;
+        let handler = Box::pin(self.registry.handle(rest, caller));
+        let Response { status, body } = login.supervise(handler).await.map_err(from_status)?;
         Ok(login.meter(body, principal).map_or_else(from_status, |body| Response { status, body }))
     }
 

@@ -78,6 +78,12 @@ impl Worker {
         }
     }
 
+    /// Sends one fetch, and returns the error code of the whole request.
+    pub fn fetch_error(&mut self) -> ErrorCode {
+        let request = self.fetch_request(1);
+        self.wire.call(2, &request).error_code
+    }
+
     /// Sends one fetch, and returns the offset and delivery count of each acquired record, or `None` after an error.
     fn try_fetch(&mut self, max_records: i32) -> Option<Vec<(i64, i16)>> {
         let request = self.fetch_request(max_records);

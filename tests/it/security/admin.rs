@@ -115,15 +115,10 @@ impl TestNode {
 
     /// Sends a plaintext GET request, and returns the status code and the rest of the response.
     pub fn get(&self, path: &str, authorization: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect(&self.admin).unwrap();
-        let request = format!("GET {path} HTTP/1.1\r\nConnection: close\r\nAuthorization: {authorization}\r\n\r\n");
-        stream.write_all(request.as_bytes()).unwrap();
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-        (response[9..12].parse().unwrap(), response)
+        get(&self.admin, path, authorization)
     }
 
-    async fn channel(&self) -> Channel {
+    pub async fn channel(&self) -> Channel {
         Endpoint::from_shared(format!("http://{}", self.admin)).unwrap().connect().await.unwrap()
     }
 
@@ -155,11 +150,21 @@ impl TestNode {
     }
 }
 
+/// Sends a plaintext GET request, and returns the status code and the whole response.
+pub(super) fn get(address: &str, path: &str, authorization: &str) -> (u16, String) {
+    let mut stream = TcpStream::connect(address).unwrap();
+    let request = format!("GET {path} HTTP/1.1\r\nConnection: close\r\nAuthorization: {authorization}\r\n\r\n");
+    stream.write_all(request.as_bytes()).unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
+    (response[9..12].parse().unwrap(), response)
+}
+
 pub(super) fn basic(user: &str, password: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
 }
 
-fn request<T>(message: T, authorization: &str) -> Request<T> {
+pub(super) fn request<T>(message: T, authorization: &str) -> Request<T> {
     let mut request = Request::new(message);
     if !authorization.is_empty() {
         request.metadata_mut().insert("authorization", authorization.parse().unwrap());
@@ -525,7 +530,9 @@ fn a_client_certificate_identifies_the_caller() {
     let (dir, ca) = (TempDir::new().unwrap(), TestCa::new("test CA"));
     ca.write(&dir.path().join("ca.pem"));
     ca.issue("node").write(&dir.path().join("node.pem"));
-    ca.issue("carol").write(&dir.path().join("carol.pem"));
+    for user in ["carol", "admin", "local-operator"] {
+        ca.issue(user).write(&dir.path().join(format!("{user}.pem")));
+    }
     TestCa::new("test CA").issue("carol").write(&dir.path().join("forged.pem"));
     let settings = [
         SECURE,
@@ -540,7 +547,7 @@ fn a_client_certificate_identifies_the_caller() {
     // The test certificate does not list this process's loopback address.
     let trust = format!("{trust}ssl.endpoint.identification.algorithm=\n");
     node.write("none.properties", &trust);
-    for user in ["carol", "forged"] {
+    for user in ["carol", "forged", "admin", "local-operator"] {
         let key_store = format!("ssl.keystore.type=PEM\nssl.keystore.location={user}.pem\n");
         node.write(&format!("{user}.properties"), &format!("{trust}{key_store}"));
     }
@@ -550,6 +557,9 @@ fn a_client_certificate_identifies_the_caller() {
     assert_fails(node.as_user("none", "cluster status"), "requires credentials");
     assert_fails(node.as_user("strict", "cluster status"), "certificate not valid for name");
     node.as_user("forged", "cluster status").unwrap_err();
+    for user in ["admin", "local-operator"] {
+        assert_fails(node.as_user(user, "cluster status"), "the user name is reserved");
+    }
     node.as_user("carol", "group list").unwrap(); // the Kafka listener does not accept this certificate
 }
 

@@ -6,6 +6,7 @@ mod authorization;
 pub mod certificates;
 pub mod commands;
 mod conversion;
+mod harden;
 mod owners;
 mod peers;
 mod principal;

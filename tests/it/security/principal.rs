@@ -16,7 +16,7 @@ use dohle::security::scram::salt_password;
 use dohle::tls::client_config;
 use tempfile::TempDir;
 
-use super::admin::TestNode;
+use super::admin::{TestNode, get};
 use super::certificates::TestCa;
 use super::commands::{run, shell};
 use super::peers::refusal;
@@ -28,10 +28,10 @@ use crate::kafka_api::share_groups::{self, REJECT, Worker, start_offset_and_lag}
 use crate::kafka_api::wire::WireClient;
 use crate::process::{DOHLE, Server, TIMEOUT, poll_until, with_timeout};
 
-const GROUP_RESOURCE: i8 = 32;
-const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
-const COPY_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
-const WRITE_DEAD_LETTERS: &str = "ANONYMOUS --operation write --topic dlq.jobs";
+pub(super) const GROUP_RESOURCE: i8 = 32;
+pub(super) const DEAD_LETTER_TOPIC: &str = "errors.deadletterqueue.topic.name";
+pub(super) const COPY_RECORDS: &str = "errors.deadletterqueue.copy.record.enable";
+pub(super) const WRITE_DEAD_LETTERS: &str = "ANONYMOUS --operation write --topic dlq.jobs";
 
 #[test]
 fn a_token_with_a_reserved_name_is_accepted_only_if_super_users_lists_it() {
@@ -39,7 +39,9 @@ fn a_token_with_a_reserved_name_is_accepted_only_if_super_users_lists_it() {
         let dir = TempDir::new().unwrap();
         fs::write(dir.path().join("keys.json"), key_set(1)).unwrap();
         let keys = "sasl.oauthbearer.jwks.endpoint.url=file://{dir}/keys.json";
-        let settings = ["dohle.secure=true", "sasl.enabled.mechanisms=OAUTHBEARER", keys, listed];
+        let registry = free_address();
+        let listen = format!("dohle.schema.registry.listen={registry}");
+        let settings = ["dohle.secure=true", "sasl.enabled.mechanisms=OAUTHBEARER", keys, listed, &listen];
         let node = TestNode::start_with_log_level(dir, &settings, "info");
         let config = trusting(&node.read("data/ca.pem"));
 
@@ -52,6 +54,8 @@ fn a_token_with_a_reserved_name_is_accepted_only_if_super_users_lists_it() {
             assert_eq!(!code.is_error(), is_accepted, "{name} on the Kafka port, with {listed}");
             let (status, _) = node.get("/metrics", &format!("Bearer {token}"));
             assert_eq!(status != 401, is_accepted, "{name} on the admin port, with {listed}");
+            let (status, _) = get(&registry, "/schemas/types", &format!("Bearer {token}"));
+            assert_eq!(status != 401, is_accepted, "{name} on the registry port, with {listed}");
         }
     }
 }
@@ -160,7 +164,7 @@ fn reject_and_wait_for_delay(cluster: &mut Cluster, worker: &mut Worker, first: 
     reason
 }
 
-fn wait_for_dead_letters(cluster: &Cluster, count: usize) {
+pub(super) fn wait_for_dead_letters(cluster: &Cluster, count: usize) {
     let finished = || start_offset_and_lag(cluster.kafka(1), "workers", "jobs").0;
     poll_until("the records are finished", finished, |start| *start == count as i64);
     assert_eq!(shell(cluster, 1, "dohle topic consume dlq.jobs").ok().lines().count(), count);
@@ -178,11 +182,14 @@ fn dead_letters_need_the_write_permission_of_the_user_who_chose_their_topic() {
         assert_eq!(set_as_anonymous(&cluster, key, "locked operator ::1 \"admin\""), ErrorCode::InvalidConfig);
     }
 
-    shell(&cluster, 1, &format!("dohle acl deny {WRITE_DEAD_LETTERS}")).ok();
+    shell(&cluster, 1, &format!("dohle acl revoke {WRITE_DEAD_LETTERS}")).ok();
     let mut worker = Worker::join(&cluster, 1, "worker");
     assert_eq!(worker.fetch(2).len(), 2);
     let reason = reject_and_wait_for_delay(&mut cluster, &mut worker, 0);
     assert!(reason.contains("User:ANONYMOUS") && reason.contains("Write"), "{reason}");
+    shell(&cluster, 1, &format!("dohle acl deny {WRITE_DEAD_LETTERS}; dohle acl grant {WRITE_DEAD_LETTERS}")).ok();
+    let explanation = shell(&cluster, 1, "dohle explain group workers").out;
+    assert!(explanation.contains("lacks the Write permission"), "a DENY should override the grant: {explanation}");
     assert_eq!(shell(&cluster, 1, "dohle topic consume dlq.jobs").ok(), "");
     shell(&cluster, 1, &format!("dohle acl revoke {WRITE_DEAD_LETTERS} --deny")).ok();
     wait_for_dead_letters(&cluster, 2);
@@ -265,7 +272,7 @@ fn dead_letter_topics_of_groups_with_long_names_cannot_prevent_locking() {
 }
 
 /// Starts a queue with the topic `dlq.jobs`, to which only the user `alice` and the operator may write.
-fn start_queue_with_protected_topic() -> Cluster {
+pub(super) fn start_queue_with_protected_topic() -> Cluster {
     let cluster = start_queue(&[]);
     shell(&cluster, 1, "dohle topic create dlq.jobs -c errors.deadletterqueue.group.enable=true").ok();
     shell(&cluster, 1, "dohle acl grant alice --operation write --topic dlq.jobs").ok();
@@ -298,7 +305,7 @@ fn copying_records_needs_the_write_permission_of_the_user_who_turned_it_on() {
 
     shell(&cluster, 1, &format!("dohle acl grant {WRITE_DEAD_LETTERS}")).ok();
     assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "true"), ErrorCode::None);
-    shell(&cluster, 1, &format!("dohle acl deny {WRITE_DEAD_LETTERS}")).ok();
+    shell(&cluster, 1, &format!("dohle acl revoke {WRITE_DEAD_LETTERS}")).ok();
     let mut worker = Worker::join(&cluster, 1, "worker");
     assert_eq!(worker.fetch(2).len(), 2);
     let reason = reject_and_wait_for_delay(&mut cluster, &mut worker, 0);
@@ -311,7 +318,7 @@ fn an_operator_who_turns_off_copying_does_not_become_the_writer() {
     shell(&cluster, 1, &format!("dohle acl grant {WRITE_DEAD_LETTERS}")).ok();
     assert_eq!(set_as_anonymous(&cluster, DEAD_LETTER_TOPIC, "dlq.jobs"), ErrorCode::None);
     assert_eq!(set_as_anonymous(&cluster, COPY_RECORDS, "true"), ErrorCode::None);
-    shell(&cluster, 1, &format!("dohle acl deny {WRITE_DEAD_LETTERS}")).ok();
+    shell(&cluster, 1, &format!("dohle acl revoke {WRITE_DEAD_LETTERS}")).ok();
     shell(&cluster, 1, &format!("dohle config set --group workers {COPY_RECORDS}=false")).ok();
 
     let mut worker = Worker::join(&cluster, 1, "worker");

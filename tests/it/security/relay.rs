@@ -13,13 +13,30 @@ use crate::process::{TIMEOUT, eventually};
 
 /// Opens a relayed connection for a caller of an open admin port, or returns the broker's reason for a rejection.
 fn connect(cluster: &Cluster, cluster_id: &[u8], address: &str) -> Result<TcpStream, String> {
+    connect_as(cluster, cluster_id, address, "ANONYMOUS", RelayAccess::Open)
+}
+
+/// Returns the encoded identity of an open cluster, which anyone can learn from its peer port.
+pub(super) fn learn_identity(cluster: &Cluster) -> Vec<u8> {
+    // The rejection names the cluster id and the bootstrap id. The recovery id, which follows them, is zero.
+    let rejection = connect(cluster, &[], "10.0.0.1:1").unwrap_err();
+    let ids = rejection.split([' ', ',', ')']).filter_map(|word| word.parse::<Uuid>().ok());
+    ids.flat_map(|id| id.0).chain([0; 8]).collect()
+}
+
+pub(super) fn connect_as(
+    cluster: &Cluster,
+    cluster_id: &[u8],
+    address: &str,
+    user: &str,
+    access: RelayAccess,
+) -> Result<TcpStream, String> {
     let mut stream = TcpStream::connect(cluster.peer(1)).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     stream.write_all(&[0xd7]).unwrap();
     stream.read_exact(&mut [0]).unwrap();
-    let (cluster_id, access) = (cluster_id.to_vec().into(), RelayAccess::Open.into());
-    let header =
-        RelayHeader { cluster_id, user: "ANONYMOUS".into(), address: address.into(), access, ..Default::default() };
+    let (cluster_id, access) = (cluster_id.to_vec().into(), access.into());
+    let header = RelayHeader { cluster_id, user: user.into(), address: address.into(), access, ..Default::default() };
     let header = header.encode_to_vec();
     stream.write_all(&[&(header.len() as u16).to_be_bytes()[..], &header[..]].concat()).unwrap();
     let mut length = [0; 2];
@@ -32,10 +49,7 @@ fn connect(cluster: &Cluster, cluster_id: &[u8], address: &str) -> Result<TcpStr
 #[test]
 fn relayed_connections_are_limited_for_each_address_and_end_when_the_cluster_is_locked() {
     let cluster = Cluster::start(1, &[]);
-    // The rejection names the cluster id and the bootstrap id. The recovery id, which follows them, is zero.
-    let rejection = connect(&cluster, &[], "10.0.0.1:1").unwrap_err();
-    let ids = rejection.split([' ', ',', ')']).filter_map(|word| word.parse::<Uuid>().ok());
-    let id: Vec<u8> = ids.flat_map(|id| id.0).chain([0; 8]).collect();
+    let id = learn_identity(&cluster);
 
     let mut open: Vec<_> = (0..256).map(|_| connect(&cluster, &id, "10.0.0.1:1").unwrap()).collect();
     assert!(connect(&cluster, &id, "10.0.0.1:2").unwrap_err().contains("too many connections"));

@@ -372,6 +372,17 @@ fn users_in_the_jaas_configuration_replace_the_scram_users_for_plain() {
 }
 
 #[test]
+fn a_reserved_name_in_the_jaas_configuration_is_accepted_only_if_super_users_lists_it() {
+    let jaas = "listener.name.sasl_plaintext.plain.sasl.jaas.config=\
+                org.apache.kafka.common.security.plain.PlainLoginModule required \
+                user_carol=\"a\" user_ANONYMOUS=\"a\" user_local-operator=\"a\";";
+    let mechanisms = "listener.name.sasl_plaintext.sasl.enabled.mechanisms=PLAIN";
+    let node = Node::start(&[mechanisms, jaas, "super.users=User:ANONYMOUS"]);
+    let is_accepted = |user| !authenticate(&mut node.connect("PLAIN"), plain(user, "a")).error_code.is_error();
+    assert_eq!(["carol", "ANONYMOUS", "local-operator"].map(is_accepted), [true, true, false]);
+}
+
+#[test]
 fn an_expired_session_ends_waiting_and_new_requests_but_can_be_renewed() {
     let node = Node::start(&[ALL_PASSWORD_MECHANISMS, "connections.max.reauth.ms=2000"]);
     let topic = node.create_topic();

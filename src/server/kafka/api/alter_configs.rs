@@ -204,7 +204,7 @@ fn record_dead_letter_writer(
     }
 
     let record_client_if = |is_set: bool| {
-        if is_set { ConfigOperation::Set(context.client.delegation().encode()) } else { ConfigOperation::Delete }
+        if is_set { ConfigOperation::Set(context.client.encode_delegation(group)) } else { ConfigOperation::Delete }
     };
     let writer = find(DEAD_LETTER_TOPIC).map(|_| record_client_if(topic.is_some()));
     let copier = find(DEAD_LETTER_COPIES).map(|_| record_client_if(enables_copies));
@@ -215,10 +215,11 @@ fn record_dead_letter_writer(
 
 fn authorize_dead_letter_topic(context: &RequestContext, topic: &str) -> Result<Authorized, ApiError> {
     context.authorize_one_with(Permission::topic(Operation::Write), Resource::Topic(topic)).map_err(|error| {
+        let principal = context.client.principal();
         let topic = excerpt(topic);
         ApiError::new(
             error.code,
-            format!("Changing a group's dead letters needs the WRITE permission on topic {topic}."),
+            format!("{principal} lacks the Write permission on topic {topic}, which receives the dead letters."),
         )
     })
 }

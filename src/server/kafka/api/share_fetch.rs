@@ -6,7 +6,8 @@
 //! Errors:
 //! - SHARE_SESSION_NOT_FOUND, also for the session of another principal. INVALID_SHARE_SESSION_EPOCH.
 //! - SHARE_SESSION_LIMIT_REACHED, after `max_wait_ms`, because clients retry without a backoff.
-//! - INVALID_REQUEST, GROUP_AUTHORIZATION_FAILED, and UNSUPPORTED_VERSION if share groups are disabled.
+//! - GROUP_AUTHORIZATION_FAILED, also if an ACL denies the client WRITE on the group's dead-letter topic.
+//! - INVALID_REQUEST, and UNSUPPORTED_VERSION if share groups are disabled.
 //! - For a partition: NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_ID, TOPIC_AUTHORIZATION_FAILED and storage errors.
 //!   KAFKA_STORAGE_ERROR also means that the group's state is unavailable. Clients retry it, unlike coordinator errors.
 //!   `share_acknowledge.rs` lists the errors of acknowledgements.
@@ -157,6 +158,10 @@ async fn wait_for_records(
             biased;
             () = session.changed() => consume_budget().await,
             () = sleep_until(deadline) => return outcomes,
+        }
+        // The client chooses how long it waits, and may have lost its access since. Its next request gets the error.
+        if request.group_id.as_ref().is_none_or(|group| context.authorize_share_member(group).is_err()) {
+            return outcomes;
         }
     }
 }

@@ -15,6 +15,7 @@ use crate::metadata::Image;
 use crate::metadata::acls::{Acls, CLUSTER_NAME, Operation, ResourceType};
 use crate::metadata::security::SecurityStage;
 use crate::security::Principal;
+use crate::security::authorizer::Decision;
 use crate::server::authorizer::{AuthorizerMode, NodeAuthorizer};
 
 /// Maximum size of one connection's cache of authorization decisions, which holds about 200 topics. A decision that is
@@ -147,6 +148,19 @@ impl ClientAccess {
     pub(super) fn check_strictly(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.refresh();
         !self.is_enabled() || self.check_and_report(operation, resource, true)
+    }
+
+    /// Like [`Self::check`], but the client needs no grant. Only an explicit DENY makes the check fail.
+    pub(crate) fn check_not_denied(&self, operation: Operation, resource: Resource<'_>) -> bool {
+        if self.is_granted(operation, resource) {
+            return true;
+        }
+        let (resource_type, name) = resource.type_and_name();
+        let cache = self.current();
+        let policy = self.authorizer.policy(cache.stage);
+        let decision = policy.decide(&cache.acls, &self.principal, self.address, operation, resource_type, name);
+        drop(cache);
+        decision == Decision::NotGranted || self.check(operation, resource)
     }
 
     /// Like [`Self::check`], but does not report a denial to the operator. Use it to filter listings of resources that

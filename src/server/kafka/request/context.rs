@@ -117,14 +117,16 @@ impl Client {
         self.login.as_ref().map_or(Ok(()), WatchedLogin::check)
     }
 
-    /// Returns the record with which the broker can act for this client later.
-    pub(crate) fn delegation(&self) -> Delegation {
-        Delegation {
-            stage: self.listener_context.security.applied_stage(),
-            authority: self.listener_context.security.authorizer.authority(self.principal()),
+    /// Returns the record with which the broker can act for this client later, on behalf of `group`.
+    pub(crate) fn encode_delegation(&self, group: &str) -> String {
+        let security = &self.listener_context.security;
+        let delegation = Delegation {
+            stage: security.applied_stage(),
+            authority: security.authorizer.authority(self.principal()),
             address: self.address.ip().to_canonical(),
             principal: self.principal().clone(),
-        }
+        };
+        delegation.encode(group, security.delegation_secret().as_deref())
     }
 }
 

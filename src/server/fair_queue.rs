@@ -1,0 +1,104 @@
+//! A queue in which senders take turns. A key identifies the sender, such as a principal or an address.
+//!
+//! A request first waits in a queue of its sender, and only then in the shared one. However many requests a sender
+//! has, only its share of them get past its own queue. Another sender's request therefore waits for one share of each
+//! busy sender, and not for their backlogs.
+//!
+//! A request whose caller has gone is dropped, which removes it from both queues.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::base::sync::Mutex;
+
+pub(super) struct FairQueue<K> {
+    /// The number of one sender's requests that can run or wait in the shared queue.
+    share: usize,
+    shared: Arc<Semaphore>,
+    /// The queue of each sender, which lives as long as one of its requests waits or runs.
+    by_sender: Mutex<BTreeMap<K, Weak<Semaphore>>>,
+}
+
+/// The right to run a request. Dropping it lets the next one run.
+pub(super) struct Turn {
+    _shared: OwnedSemaphorePermit,
+    _own: OwnedSemaphorePermit,
+}
+
+impl<K: Ord + Clone> FairQueue<K> {
+    /// Creates a queue that runs `capacity` requests at once, all of which may have the same sender.
+    pub fn new(capacity: usize) -> Self {
+        Self::with_share(capacity, capacity)
+    }
+
+    /// Creates a queue that runs `capacity` requests at once, and at most `share` for one sender.
+    pub fn with_share(capacity: usize, share: usize) -> Self {
+        Self { share, shared: Arc::new(Semaphore::new(capacity)), by_sender: Mutex::default() }
+    }
+
+    pub async fn wait_for_turn(&self, sender: &K) -> Turn {
+        let message = "the semaphores are never closed";
+        let own = self.queue_of(sender).acquire_owned().await.expect(message);
+        let shared = Arc::clone(&self.shared).acquire_owned().await.expect(message);
+        Turn { _shared: shared, _own: own }
+    }
+
+    fn queue_of(&self, sender: &K) -> Arc<Semaphore> {
+        let mut queues = self.by_sender.lock();
+        if let Some(queue) = queues.get(sender).and_then(Weak::upgrade) {
+            return queue;
+        }
+        queues.retain(|_, queue| queue.strong_count() > 0);
+        let queue = Arc::new(Semaphore::new(self.share));
+        queues.insert(sender.clone(), Arc::downgrade(&queue));
+        queue
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::security::Principal;
+
+    #[test]
+    fn a_request_overtakes_the_backlog_of_another_principal() {
+        let queue = FairQueue::new(1);
+        let [eve, bob] = ["eve", "bob"].map(Principal::user);
+        let running = queue.wait_for_turn(&eve).now_or_never().unwrap();
+        let mut waiting = [&eve, &eve, &bob].map(|principal| Box::pin(queue.wait_for_turn(principal)));
+        assert!(waiting.iter_mut().all(|request| request.now_or_never().is_none()));
+        let [abandoned, mut backlog, other] = waiting;
+
+        drop(running);
+        let running = other.now_or_never().expect("the other principal should be next");
+        drop(abandoned);
+        assert!(backlog.as_mut().now_or_never().is_none());
+        drop(running);
+        assert!(backlog.now_or_never().is_some(), "an abandoned request should take no turn");
+    }
+
+    #[test]
+    fn a_flood_delays_another_sender_by_only_a_few_turns() {
+        const CAPACITY: usize = 4;
+        const USER: u8 = 9;
+        let queue = FairQueue::with_share(CAPACITY, 2);
+        // The flood has five senders with 100 requests each. The real user arrives last.
+        let senders: Vec<u8> = (0..5).cycle().take(500).chain([USER]).collect();
+        let mut waiting: Vec<_> = senders.iter().map(|from| (*from, Box::pin(queue.wait_for_turn(from)))).collect();
+        let mut served = Vec::new();
+        while !waiting.is_empty() {
+            let mut running = Vec::new();
+            waiting.retain_mut(|(from, turn)| turn.now_or_never().map(|it| running.push((*from, it))).is_none());
+            assert!((1..=CAPACITY).contains(&running.len()), "{} requests run", running.len());
+            served.extend(running.into_iter().map(|(from, _)| from));
+        }
+        let position = served.iter().position(|from| *from == USER).unwrap();
+        assert!(position < 20, "the user waited for {position} turns");
+        queue.queue_of(&USER);
+        assert_eq!(queue.by_sender.lock().len(), 1, "idle senders should be forgotten");
+    }
+}
