@@ -468,6 +468,7 @@ pub(crate) struct CoordinatorSnapshot {
     states: Vec<&'static str>,
     /// The number of deferred markers of each transaction coordinator.
     deferred_markers: Vec<usize>,
+    unknown_outcomes: u64,
 }
 
 impl CoordinatorSnapshot {
@@ -478,12 +479,13 @@ impl CoordinatorSnapshot {
             offsets: read_all(broker, GroupCoordinatorShard::committed_offsets).await,
             states: read_all(broker, TxnCoordinatorShard::states).await,
             deferred_markers: read_all(broker, |it: &TxnCoordinatorShard| vec![it.deferred_marker_count()]).await,
+            unknown_outcomes: broker.transactions().unknown_outcome_count(),
         }
     }
 }
 
 pub(crate) fn write_coordinators(
-    CoordinatorSnapshot { groups, states, deferred_markers, .. }: CoordinatorSnapshot,
+    CoordinatorSnapshot { groups, states, deferred_markers, unknown_outcomes, .. }: CoordinatorSnapshot,
     out: &mut Exposition,
 ) {
     let mut metric =
@@ -495,6 +497,8 @@ pub(crate) fn write_coordinators(
     count_by_key(states).into_iter().for_each(|(state, count)| metric.sample(&[("state", &state)], count));
     out.gauge("dohle_transaction_deferred_markers", "Transaction markers that wait for a deleted or stray topic.")
         .value(deferred_markers.iter().sum::<usize>());
+    let help = "Reports of transactions that may have been committed, but hang or were aborted.";
+    out.counter("dohle_transaction_unknown_outcomes_total", help).value(unknown_outcomes);
 }
 
 /// Calls `read` on every active coordinator of type `C` and concatenates the results. Waiting for a busy coordinator

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -99,6 +100,11 @@ impl Broker {
 
     pub fn world(&self) -> &World {
         &self.0.context.world
+    }
+
+    /// Returns the number of reports of transactions that may have been committed, but are open or were aborted.
+    pub(crate) fn unknown_outcomes(&self) -> &AtomicU64 {
+        &self.0.context.unknown_outcomes
     }
 
     /// Returns the monotonic time.

@@ -84,7 +84,6 @@ impl RunningBroker {
         let completions = Arc::new(CompletionQueue::default());
         let transactions = TransactionContext {
             settings: transaction_settings(node),
-            bootstrap: cluster.bootstrap,
             producer_ids: Arc::clone(&producer_ids),
             completions: Arc::clone(&completions),
         };

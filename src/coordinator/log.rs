@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
+use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::base::limits::MAX_BATCH_BYTES;
 use crate::kafka_wire::{EncodeError, ErrorCode};
 use crate::record::TransactionMarker;
@@ -34,6 +34,11 @@ pub trait CoordinatorLog {
     /// This is for records that end a transaction or a group generation. If one were rejected, every retry would be
     /// too, and the transaction or generation could never end. The caller must bound the size by other means.
     fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
+
+    /// Returns the last leader epoch at whose start this log may have lost committed records.
+    fn unclean_epoch(&self) -> Option<LeaderEpoch> {
+        None
+    }
 
     /// Appends records that take effect when the producer's transaction commits. Fails on a non-transactional log.
     fn append_in_transaction(

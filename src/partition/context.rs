@@ -35,6 +35,8 @@ pub struct BrokerContext {
     pub full_log_dirs: FullLogDirs,
     pub tail_memory: TailMemory,
     pub copy_throttle: ReassignmentThrottle,
+    /// How often this broker has reported a transaction that may have been committed, but is open or aborted here.
+    pub unknown_outcomes: AtomicU64,
     pub(super) read_workers: ReadWorkers,
     /// The event loops that run replication. Their tasks own this context, so strong references would form a cycle.
     reactors: Vec<Weak<dyn Reactor>>,
@@ -55,6 +57,7 @@ impl BrokerContext {
             full_log_dirs: FullLogDirs::default(),
             tail_memory: TailMemory::default(),
             copy_throttle: ReassignmentThrottle::default(),
+            unknown_outcomes: AtomicU64::default(),
             read_workers: ReadWorkers::default(),
             reactors: Vec::new(),
             cursor: AtomicUsize::default(),

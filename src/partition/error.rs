@@ -102,6 +102,8 @@ pub enum NotLeaderReason {
     OutOfOrder,
     #[error("the batch's transaction has not been verified in the current leader epoch")]
     OutdatedVerification,
+    #[error("a newer leader has stored the producer's previous transaction marker")]
+    Superseded,
 }
 
 impl From<LogError> for PartitionError {

@@ -78,6 +78,7 @@ pub mod leader;
 
 pub mod follower;
 
+pub(crate) mod markers;
 pub mod producers;
 pub mod verifications;
 pub mod waiters;

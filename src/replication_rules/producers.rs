@@ -22,12 +22,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::markers::LastMarker;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::time::Millis;
 use crate::record::{AbortedTransaction, EndTxnMarker, TransactionMarker, TxnOutcome};
 
 /// Lets a partition exceed its producer limit by `limit / EVICTION_SLACK_DIVISOR`, so that it can evict in bulk.
 const EVICTION_SLACK_DIVISOR: usize = 16;
+
+/// The `offset_delta` of a snapshot row that describes a producer's last marker, and not a batch.
+const MARKER_ROW: i32 = -1;
 
 /// The producer id, epoch and first sequence number of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -139,6 +143,7 @@ struct ProducerState {
     first_offset: Offset,
     /// The offset of the producer's last batch without sequence numbers, such as a marker.
     last_unsequenced: Option<Offset>,
+    last_marker: LastMarker,
     coordinator_epoch: i32,
     current_txn_first_offset: Option<Offset>,
     /// When this producer last appended. Producer expiry uses this time, because record timestamps can be arbitrary.
@@ -226,7 +231,9 @@ impl Producers {
         }
 
         // A marker advances the epoch too. That is how a partition learns that the coordinator has fenced a producer.
-        let new_state = || ProducerState::new(stamp.epoch, batch.base_offset, at);
+        let is_continuation = batch.is_transactional && stamp.first_sequence.is_some_and(|first| first != Sequence(0));
+        let last_marker = if is_continuation { LastMarker::Unknown } else { LastMarker::None };
+        let new_state = || ProducerState { last_marker, ..ProducerState::new(stamp.epoch, batch.base_offset, at) };
         let producer = self.by_id.entry(stamp.id).or_insert_with(new_state);
         producer.appended_at = at;
         producer.advance_epoch(stamp.epoch);
@@ -256,6 +263,10 @@ impl Producers {
 
     pub(crate) fn open_transaction(&self, id: ProducerId) -> Option<UnendedTransaction> {
         self.by_id.get(&id)?.open_transaction(id)
+    }
+
+    pub(crate) fn last_marker(&self, id: ProducerId) -> LastMarker {
+        self.by_id.get(&id).map_or(LastMarker::Unknown, |producer| producer.last_marker)
     }
 
     pub(crate) fn has_open_transaction(&self) -> bool {
@@ -313,7 +324,14 @@ impl Producers {
             .retain(|_, producer| producer.is_pinned(high_watermark) || now.ms_since(producer.appended_at) < idle_ms);
     }
 
-    /// Returns the rows of a snapshot, sorted by producer id.
+    /// Returns the rows of a snapshot, sorted by producer id. A producer's marker row comes before its batches, so that
+    /// a reader that keeps one row per producer drops it.
+    pub(crate) fn snapshot_rows(&self) -> Vec<ProducerRow> {
+        let rows = self.by_id.iter().flat_map(|(id, state)| state.marker_row(*id).into_iter().chain(state.rows(*id)));
+        rows.collect()
+    }
+
+    /// Returns the rows of the producers' recent batches, sorted by producer id.
     pub(crate) fn export(&self) -> Vec<ProducerRow> {
         self.by_id.iter().flat_map(|(id, producer)| producer.rows(*id)).collect()
     }
@@ -335,7 +353,10 @@ impl Producers {
         if let Some(first) = producer.current_txn_first_offset {
             self.transactions.begin(first);
         }
-        if row.last_offset.0 >= 0 && row.last_sequence >= 0 {
+        if row.offset_delta == MARKER_ROW && row.last_sequence < 0 {
+            let is_known = row.last_offset.0 >= 0;
+            producer.last_marker = if is_known { LastMarker::At(row.last_offset) } else { LastMarker::Unknown };
+        } else if row.last_offset.0 >= 0 && row.last_sequence >= 0 {
             producer.window.push(BatchEntry {
                 last_sequence: Sequence(row.last_sequence),
                 last_offset: row.last_offset,
@@ -424,6 +445,7 @@ impl ProducerState {
             window: BatchWindow::default(),
             first_offset,
             last_unsequenced: None,
+            last_marker: LastMarker::None,
             coordinator_epoch: -1,
             current_txn_first_offset: None,
             appended_at: now,
@@ -452,6 +474,7 @@ impl ProducerState {
         transactions: &mut OngoingTransactions,
     ) -> Option<AbortedTransaction> {
         self.last_unsequenced = Some(batch.base_offset);
+        self.last_marker = LastMarker::At(batch.base_offset);
         if let Some(marker) = batch.marker {
             self.coordinator_epoch = self.coordinator_epoch.max(marker.coordinator_epoch);
         }
@@ -485,6 +508,17 @@ impl ProducerState {
     fn is_pinned(&self, high_watermark: Offset) -> bool {
         let in_flight = !self.window.is_empty() && self.last_offset() >= high_watermark;
         in_flight || self.current_txn_first_offset.is_some()
+    }
+
+    /// Returns the snapshot row that stores `last_marker`, unless that has its initial value.
+    fn marker_row(&self, id: ProducerId) -> Option<ProducerRow> {
+        let last_offset = match self.last_marker {
+            LastMarker::None => return None,
+            LastMarker::At(offset) => offset,
+            LastMarker::Unknown => Offset(-1),
+        };
+        let oldest = self.rows(id).next()?;
+        Some(ProducerRow { last_sequence: -1, last_offset, offset_delta: MARKER_ROW, ..oldest })
     }
 
     fn rows(&self, id: ProducerId) -> impl Iterator<Item = ProducerRow> {

@@ -16,7 +16,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
-use dohle::base::ids::{BootstrapId, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId, Uuid};
+use dohle::base::ids::{MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId, Uuid};
 use dohle::base::time::Millis;
 use dohle::coordinator::group::{
     self, ClientInfo, ConsumerSettings, GroupCoordinatorShard, GroupSettings, MigrationPolicy,
@@ -255,7 +255,6 @@ fn step_transactions(
         TransactionSettings { max_timeout_ms: 900_000, id_expiration_ms: 1_000, id_expiration_check_ms: CLEANUP_MS };
     let mut env = transaction::Env {
         now: Millis(now),
-        bootstrap: BootstrapId::default(),
         wall: WallMillis(START.0 + now as i64),
         image: &IMAGE,
         settings: &settings,

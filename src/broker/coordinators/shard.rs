@@ -467,6 +467,10 @@ impl PartitionLog<'_> {
 }
 
 impl CoordinatorLog for PartitionLog<'_> {
+    fn unclean_epoch(&self) -> Option<LeaderEpoch> {
+        self.partition.unclean_epoch()
+    }
+
     fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.write(BatchBuilder::new(), &records)
     }

@@ -27,7 +27,6 @@ use crate::coordinator::transaction::{MarkerRequest, PartitionId, TxnCoordinator
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::write_txn_markers::{WritableTxnMarkerPartitionResult, WriteTxnMarkersResponse};
 use crate::metadata::Image;
-use crate::record::TransactionMarker;
 
 /// Maximum number of transactions whose markers are written concurrently. Further transactions are queued.
 const MAX_COMPLETING_TRANSACTIONS: usize = 256;
@@ -52,6 +51,8 @@ struct Attempt {
     /// The partitions that are not in this broker's metadata.
     absent: Vec<PartitionId>,
     remaining: Vec<PartitionId>,
+    /// The open transactions that the leaders of remaining partitions will end only after a confirmation.
+    unconfirmed: Vec<(PartitionId, LogEnd)>,
 }
 
 /// Concurrency limits for writing transaction markers. Retries have their own limit, as they may block for seconds.
@@ -92,30 +93,42 @@ pub(in crate::broker) async fn refill_producer_ids(broker: Broker) {
     }
 }
 
-async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition, epoch, markers }: TxnCompletion) {
+async fn complete(broker: &Broker, permits: &Permits, completion: TxnCompletion) {
+    let TxnCompletion { partition, epoch, mut markers } = completion;
     let Some(shard) = broker.coordinators().shard_at::<TxnCoordinatorShard>(partition) else { return };
-    let MarkerRequest { transactional_id, marker, partitions: mut remaining, previous, after } = markers;
+    let mut remaining = std::mem::take(&mut markers.partitions);
+    let MarkerRequest { transactional_id, marker, after, .. } = &markers;
     let after = after.filter(|_| !Mutant::MarkersBeforeDecision.is_enabled());
     if !shard.wait_for_commit(epoch, after).await {
         return; // the next coordinator finds out whether the decision was committed
     }
+    let mut confirmed = BTreeMap::new();
     let mut pause = MIN_MARKER_BACKOFF;
     let mut semaphore = &permits.first;
     // Stop when the leader epoch changes, because another leader may have overwritten the commit or abort decision.
     while shard.is_leader_in(epoch) {
         let attempt = {
             let _permit = semaphore.acquire().await;
-            send_markers(broker, partition, &marker, remaining, &previous).await
+            send_markers(broker, partition, &markers, remaining, &confirmed).await
         };
         if !attempt.written.is_empty() || !attempt.absent.is_empty() {
             shard.run_if_active(epoch, |transactions, env| {
-                transactions.on_markers_stored(env, &transactional_id, &marker, &attempt.ends);
-                transactions.on_markers_sent(env, &transactional_id, &marker, &attempt.written, &attempt.absent);
+                transactions.on_markers_stored(transactional_id, marker, &attempt.ends);
+                transactions.on_markers_sent(env, transactional_id, marker, &attempt.written, &attempt.absent);
             });
         }
         remaining = attempt.remaining;
         if remaining.is_empty() || Mutant::MarkersTriedOnce.is_enabled() {
             return;
+        }
+
+        // A partition joins the producer's next transaction only after it has this marker. What its leader has open
+        // therefore belongs to this transaction, unless another coordinator has taken over and completed it.
+        if !attempt.unconfirmed.is_empty() {
+            let id = transactional_id.clone();
+            if shard.submit(move |transactions, env| transactions.confirm_leadership(env, &id)).await == Ok(true) {
+                confirmed.extend(attempt.unconfirmed);
+            }
         }
         sleep(pause).await;
         (pause, semaphore) = ((2 * pause).min(MAX_MARKER_BACKOFF), &permits.retry);
@@ -126,14 +139,14 @@ async fn complete(broker: &Broker, permits: &Permits, TxnCompletion { partition,
 async fn send_markers(
     broker: &Broker,
     coordinator: PartitionIndex,
-    marker: &TransactionMarker,
+    request: &MarkerRequest,
     partitions: Vec<PartitionId>,
-    previous: &BTreeMap<PartitionId, LogEnd>,
+    confirmed: &BTreeMap<PartitionId, LogEnd>,
 ) -> Attempt {
     // A broker publishes its metadata after it has changed roles. Metadata from before this coordinator's election may
     // name a leader that an unclean election has replaced, and that would still commit the marker.
     let image = broker.image();
-    if coordinator_epoch(&image, coordinator) < Some(marker.coordinator_epoch) {
+    if coordinator_epoch(&image, coordinator) < Some(request.marker.coordinator_epoch) {
         return Attempt { remaining: partitions, ..Attempt::default() };
     }
 
@@ -141,7 +154,7 @@ async fn send_markers(
     let mut requests = Vec::new();
     for (leader, partitions) in &by_leader {
         for part in partitions.chunks(MAX_MARKERS_PER_REQUEST) {
-            let response = broker.peers().send(*leader, build_request(&image, coordinator, marker, part, previous));
+            let response = broker.peers().send(*leader, build_request(&image, coordinator, request, part, confirmed));
             requests.push(async move { (part, response.await) });
         }
     }
@@ -151,14 +164,17 @@ async fn send_markers(
         // The results are in the order of the request. Without a response, no partition counts as written.
         let mut results = response.iter().flat_map(partition_results);
         for partition in part {
-            let Some(result) = results.next().filter(|result| is_completed(result.error_code)) else {
+            let result = results.next();
+            let code = result.map(|result| result.error_code);
+            let end = result.and_then(|result| LogEnd::from_fields(result.marker_epoch, result.marker_end));
+            let position = end.map(|end| (*partition, end));
+            if code.is_some_and(|code| is_completed(code, request.follows_loss)) {
+                attempt.written.push(*partition);
+                attempt.ends.extend(position);
+            } else {
                 attempt.remaining.push(*partition);
-                continue;
-            };
-            attempt.written.push(*partition);
-            attempt
-                .ends
-                .extend(LogEnd::from_fields(result.marker_epoch, result.marker_end).map(|end| (*partition, end)));
+                attempt.unconfirmed.extend(position);
+            }
         }
     }
     attempt
@@ -187,6 +203,10 @@ fn partition_results(response: &WriteTxnMarkersResponse) -> impl Iterator<Item =
 
 /// Returns whether a marker write with this error code needs no retry. INVALID_PRODUCER_EPOCH counts as success,
 /// because a partition that has seen a newer producer epoch has no open transaction from the old epoch.
-fn is_completed(code: ErrorCode) -> bool {
-    matches!(code, ErrorCode::None | ErrorCode::InvalidProducerEpoch)
+///
+/// A partition may also have a marker from a coordinator epoch that was lost with the metadata. No retry could succeed
+/// then, and its leader reports the transaction if it is still open.
+fn is_completed(code: ErrorCode, follows_loss: bool) -> bool {
+    let has_lost_epoch = follows_loss && code == ErrorCode::TransactionCoordinatorFenced;
+    has_lost_epoch || matches!(code, ErrorCode::None | ErrorCode::InvalidProducerEpoch)
 }

@@ -13,6 +13,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
 use tonic::Status;
@@ -82,7 +83,7 @@ impl Transactions<'_> {
                     Some(None) | None => {}
                 }
             }
-            unknown.into_iter().take(MAX_LOGGED_UNKNOWN).for_each(log_unknown);
+            unknown.into_iter().take(MAX_LOGGED_UNKNOWN).for_each(|it| self.report_unknown(it));
             join_all(ended).await;
         }
     }
@@ -132,7 +133,11 @@ impl Transactions<'_> {
             Some(_) => return Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions }),
             None => return Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable }),
         }
-        if validate_only { Ok(()) } else { self.append_marker_if_unchanged(partition, open, marker).await }
+        if validate_only {
+            Ok(())
+        } else {
+            self.append_marker_if_unchanged(partition, Some(open), marker).await.map(drop)
+        }
     }
 
     /// Returns the outcomes of the transactions that some coordinator knows, by their positions. Also returns whether
@@ -190,10 +195,11 @@ impl Transactions<'_> {
             is_commit: outcome.is_commit,
             version: i16::try_from(outcome.transaction_version).unwrap_or(i16::MAX),
         };
-        if self.append_marker_if_unchanged(partition, *open, marker).await.is_err() {
+        if self.append_marker_if_unchanged(partition, Some(*open), marker).await.is_err() {
             return;
         }
         if certainty == Certainty::Presumed {
+            self.count_unknown_outcome();
             error!(
                 event = "transaction.presumed_aborted",
                 topic = %partition.name,
@@ -241,21 +247,45 @@ impl Transactions<'_> {
         }
         Ok(reply)
     }
-}
 
-fn log_unknown((partition, open): &LocalTransaction) {
-    // The transaction may have ended in the ordinary way while the request was in flight.
-    if partition.open_transaction(open.producer) != Some(*open) {
-        return;
+    /// Returns how often this broker has reported a transaction that may have been committed, but hangs or was aborted.
+    pub(crate) fn unknown_outcome_count(self) -> u64 {
+        self.broker.unknown_outcomes().load(Ordering::Relaxed)
     }
-    warn!(
-        event = "transaction.outcome_unknown",
-        topic = %partition.name,
-        partition = %partition.index,
-        producer_id = open.producer.0,
-        first_offset = %open.first_offset,
-        "found a hanging transaction whose outcome is unknown; end it with `dohle transaction abort --producer-id`"
-    );
+
+    fn count_unknown_outcome(self) {
+        self.broker.unknown_outcomes().fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Reports a transaction that was aborted by a coordinator whose log may have lost its commit.
+    pub(super) fn report_abort_after_loss(self, partition: &Partition, open: &UnendedTransaction) {
+        self.count_unknown_outcome();
+        warn!(
+            event = "transaction.aborted_after_loss",
+            topic = %partition.name,
+            partition = %partition.index,
+            producer_id = open.producer.0,
+            first_offset = %open.first_offset,
+            "aborted a transaction whose coordinator may have lost the record of its commit"
+        );
+    }
+
+    /// Reports a transaction that stays open until an operator ends it.
+    pub(super) fn report_unknown(self, (partition, open): &LocalTransaction) {
+        // The transaction may have ended in the ordinary way while the request was in flight.
+        if partition.open_transaction(open.producer) != Some(*open) {
+            return;
+        }
+        self.count_unknown_outcome();
+        warn!(
+            event = "transaction.outcome_unknown",
+            topic = %partition.name,
+            partition = %partition.index,
+            producer_id = open.producer.0,
+            first_offset = %open.first_offset,
+            "found a hanging transaction whose outcome is unknown; end it with `dohle transaction abort --producer-id`"
+        );
+    }
 }
 
 fn to_proto((partition, open): &LocalTransaction) -> proto::OpenTransaction {

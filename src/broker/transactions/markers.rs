@@ -5,6 +5,8 @@
 //! can lose that marker. A leader that knows of the unclean election also knows of the successor, which was elected
 //! earlier, so it checks its metadata too.
 //!
+//! A marker without an epoch bump must also fit the open transaction (`replication_rules/markers.rs`).
+//!
 //! Markers for `__consumer_offsets` go through the group coordinator, which then applies the transaction's offsets.
 
 use std::collections::BTreeMap;
@@ -22,19 +24,30 @@ use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::broker::peers::requests::PeerRequest;
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
-use crate::coordinator::transaction::PartitionId;
+use crate::coordinator::transaction::{MarkerRequest, PartitionId, TXN_VERSION_2};
 use crate::kafka_wire::messages::write_txn_markers::{
-    PreviousMarker, WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
+    ConfirmedTransaction, PreviousMarker, WritableTxnMarker, WritableTxnMarkerPartitionResult, WritableTxnMarkerResult,
     WritableTxnMarkerTopic, WritableTxnMarkerTopicResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use crate::kafka_wire::{ApiKey, ErrorCode, Text};
 use crate::metadata::Image;
 use crate::partition::{NotLeaderReason, Partition, PartitionError};
 use crate::record::TransactionMarker;
+use crate::replication_rules::markers::MarkerEvidence;
 use crate::replication_rules::producers::UnendedTransaction;
 
 /// The API that the log line of a rejected marker names.
 const API: ApiKey = ApiKey::WriteTxnMarkers;
+
+/// What a leader has done with a marker.
+enum MarkerOutcome {
+    /// The marker is committed, and ends at this position.
+    Written(LogEnd),
+    /// There is no marker to record, and none should be sent again.
+    Settled,
+    /// The coordinator must first confirm that the marker belongs to the open transaction that ends at this position.
+    Unconfirmed(LogEnd),
+}
 
 impl PeerRequest for WriteTxnMarkersRequest {
     const VERSION: i16 = 2;
@@ -44,14 +57,14 @@ impl PeerRequest for WriteTxnMarkersRequest {
     }
 }
 
-/// Builds the request that writes `marker` to these partitions, and lists them in the same order. `coordinator` is the
+/// Builds the request that writes a marker to these partitions, and lists them in the same order. `coordinator` is the
 /// sender's partition of `__transaction_state`.
 pub(super) fn build_request(
     image: &Image,
     coordinator: PartitionIndex,
-    marker: &TransactionMarker,
+    MarkerRequest { marker, previous, follows_loss, .. }: &MarkerRequest,
     partitions: &[PartitionId],
-    previous: &BTreeMap<PartitionId, LogEnd>,
+    confirmed: &BTreeMap<PartitionId, LogEnd>,
 ) -> WriteTxnMarkersRequest {
     let mut topics = Vec::new();
     for partitions in partitions.chunk_by(|one, next| one.0 == next.0) {
@@ -60,10 +73,15 @@ pub(super) fn build_request(
             let (leader_epoch, end_offset) = LogEnd::to_fields(Some(*previous.get(partition)?));
             Some(PreviousMarker { partition_index: index.0, leader_epoch, end_offset, ..Default::default() })
         };
+        let to_confirmed = |partition @ (_, index): &PartitionId| {
+            let (leader_epoch, end_offset) = LogEnd::to_fields(Some(*confirmed.get(partition)?));
+            Some(ConfirmedTransaction { partition_index: index.0, leader_epoch, end_offset, ..Default::default() })
+        };
         topics.push(WritableTxnMarkerTopic {
             name: image.topics().get(id).map(|topic| Text::from(&*topic.name)).unwrap_or_default(),
             partition_indexes: partitions.iter().map(|(_, index)| index.0).collect(),
             previous_markers: partitions.iter().filter_map(to_previous).collect(),
+            confirmed: partitions.iter().filter_map(to_confirmed).collect(),
             topic_id: id.0,
             ..Default::default()
         });
@@ -75,10 +93,23 @@ pub(super) fn build_request(
         topics,
         coordinator_epoch: marker.coordinator_epoch,
         coordinator_index: coordinator.0,
+        follows_loss: *follows_loss,
         transaction_version: i8::try_from(marker.version).unwrap_or(i8::MAX),
         ..Default::default()
     };
     WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() }
+}
+
+/// Returns the evidence that a request has for each partition of a topic.
+fn collect_evidence(topic: &WritableTxnMarkerTopic) -> BTreeMap<i32, MarkerEvidence> {
+    let mut evidence: BTreeMap<i32, MarkerEvidence> = BTreeMap::new();
+    for it in &topic.previous_markers {
+        evidence.entry(it.partition_index).or_default().previous = LogEnd::from_fields(it.leader_epoch, it.end_offset);
+    }
+    for it in &topic.confirmed {
+        evidence.entry(it.partition_index).or_default().confirmed = LogEnd::from_fields(it.leader_epoch, it.end_offset);
+    }
+    evidence
 }
 
 /// Returns the epoch of a transaction coordinator, which is the leader epoch of its partition of `__transaction_state`.
@@ -103,55 +134,60 @@ impl Transactions<'_> {
             is_commit: request.transaction_result,
             version: request.transaction_version.into(),
         };
-        let WritableTxnMarker { if_hanging, validate_only, .. } = request;
+        let WritableTxnMarker { if_hanging, validate_only, follows_loss, .. } = request;
         let coordinator = PartitionIndex(request.coordinator_index);
-        let topics = join_all(request.topics.into_iter().map(
-            async |WritableTxnMarkerTopic { name, partition_indexes, previous_markers, topic_id, .. }| {
-                let to_entry =
-                    |it: PreviousMarker| (it.partition_index, LogEnd::from_fields(it.leader_epoch, it.end_offset));
-                let previous: BTreeMap<i32, Option<LogEnd>> = previous_markers.into_iter().map(to_entry).collect();
-                let partitions = join_all(partition_indexes.into_iter().map(async |partition_index| {
-                    let id = (TopicId(topic_id), PartitionIndex(partition_index));
-                    let previous = previous.get(&partition_index).copied().flatten();
-                    let written = match self.find_partition(&name, id) {
-                        Ok(partition) if if_hanging => {
-                            Box::pin(self.end_if_hanging(&partition, marker, validate_only)).await.map(|()| None)
-                        }
-                        Ok(partition) => self.append_marker(&partition, coordinator, marker, previous).await.map(Some),
-                        Err(error) => Err(error),
-                    };
-
-                    let (marker_epoch, marker_end) = LogEnd::to_fields(written.as_ref().ok().copied().flatten());
-                    let to_code = |error: PartitionError| error.logged_code(API, client, &name, partition_index);
-                    let error_code = written.map_or_else(to_code, |_| ErrorCode::None);
-                    WritableTxnMarkerPartitionResult {
-                        partition_index,
-                        error_code,
-                        marker_epoch,
-                        marker_end,
-                        ..Default::default()
+        let topics = join_all(request.topics.into_iter().map(async |topic: WritableTxnMarkerTopic| {
+            let evidence = collect_evidence(&topic);
+            let WritableTxnMarkerTopic { name, partition_indexes, topic_id, .. } = topic;
+            let partitions = join_all(partition_indexes.into_iter().map(async |partition_index| {
+                let id = (TopicId(topic_id), PartitionIndex(partition_index));
+                let evidence = evidence.get(&partition_index).copied().unwrap_or_default();
+                let evidence = MarkerEvidence { follows_loss, ..evidence };
+                let outcome = match self.find_partition(&name, id) {
+                    Ok(partition) if if_hanging => {
+                        let ended = Box::pin(self.end_if_hanging(&partition, marker, validate_only)).await;
+                        ended.map(|()| MarkerOutcome::Settled)
                     }
-                }));
-                WritableTxnMarkerTopicResult { partitions: partitions.await, name, ..Default::default() }
-            },
-        ));
+                    Ok(partition) => self.append_marker(&partition, coordinator, marker, evidence).await,
+                    Err(error) => Err(error),
+                };
+
+                let (error_code, end) = match outcome {
+                    Ok(MarkerOutcome::Written(end)) => (ErrorCode::None, Some(end)),
+                    Ok(MarkerOutcome::Settled) => (ErrorCode::None, None),
+                    Ok(MarkerOutcome::Unconfirmed(end)) => (ErrorCode::ConcurrentTransactions, Some(end)),
+                    Err(error) => (error.logged_code(API, client, &name, partition_index), None),
+                };
+                let (marker_epoch, marker_end) = LogEnd::to_fields(end);
+                WritableTxnMarkerPartitionResult {
+                    partition_index,
+                    error_code,
+                    marker_epoch,
+                    marker_end,
+                    ..Default::default()
+                }
+            }));
+            WritableTxnMarkerTopicResult { partitions: partitions.await, name, ..Default::default() }
+        }));
         WritableTxnMarkerResult { producer_id: request.producer_id, topics: topics.await, ..Default::default() }
     }
 
-    /// Appends a marker to one partition, waits for it to commit, and returns where it ends. `previous` is the end of
-    /// the producer's previous marker.
+    /// Appends a marker to one partition and waits for it to commit, unless it may belong to another transaction.
     async fn append_marker(
         self,
         partition: &Arc<Partition>,
         coordinator: PartitionIndex,
         marker: TransactionMarker,
-        previous: Option<LogEnd>,
-    ) -> Result<LogEnd, PartitionError> {
-        // Only a leader can tell whether it has lost the previous marker.
+        evidence: MarkerEvidence,
+    ) -> Result<MarkerOutcome, PartitionError> {
+        // Only the current leader can tell whether it has lost the previous marker.
         let leader_epoch = partition.require_leader()?;
+        if evidence.shows_newer_leader(leader_epoch) {
+            return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Superseded });
+        }
         self.check_coordinator(coordinator, marker.coordinator_epoch)?;
         if let Some(open) = partition.open_transaction(marker.producer)
-            && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, previous))
+            && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, evidence.previous))
         {
             Box::pin(self.end_earlier(partition, open, &marker)).await?;
 
@@ -161,6 +197,38 @@ impl Transactions<'_> {
             }
         }
 
+        // With an epoch bump, the epoch identifies the transaction. An administrator's marker has no evidence.
+        let open = partition.open_transaction(marker.producer);
+        let needs_evidence = marker.version < TXN_VERSION_2 && coordinator.0 >= 0;
+        if !needs_evidence {
+            let end = self.append_in_epoch(partition, leader_epoch, marker).await?;
+            if let Some(open) = open.filter(|_| evidence.follows_loss && !marker.is_commit) {
+                self.report_abort_after_loss(partition, &open);
+            }
+            return Ok(MarkerOutcome::Written(end));
+        }
+
+        if let Some(open) = open {
+            let end = LogEnd { epoch: leader_epoch, offset: open.last_offset.plus(1) };
+            match partition.accepts_evidence(marker.producer, end, &evidence) {
+                true => {}
+                false if evidence.follows_loss => {
+                    self.report_unknown(&(Arc::clone(partition), open));
+                    return Ok(MarkerOutcome::Settled);
+                }
+                false => return Ok(MarkerOutcome::Unconfirmed(end)),
+            }
+        }
+        self.append_marker_if_unchanged(partition, open, marker).await.map(MarkerOutcome::Written)
+    }
+
+    /// Appends a marker to the log that this broker leads in `leader_epoch`, and returns its end once it is committed.
+    async fn append_in_epoch(
+        self,
+        partition: &Arc<Partition>,
+        leader_epoch: LeaderEpoch,
+        marker: TransactionMarker,
+    ) -> Result<LogEnd, PartitionError> {
         if *partition.name == *CONSUMER_OFFSETS.name {
             // The marker waits while the group coordinator loads, and the log may be replaced in that time.
             let checked = Arc::clone(partition);
@@ -190,20 +258,24 @@ impl Transactions<'_> {
         self.broker.partition(id.ok_or(PartitionError::UnknownTopicOrPartition)?, index)
     }
 
-    /// Appends a marker if `open` still describes its producer's transaction, and waits for the marker to commit.
+    /// Appends a marker if `open` still describes its producer's transaction, and returns its end once it is committed.
     pub(super) async fn append_marker_if_unchanged(
         self,
         partition: &Arc<Partition>,
-        open: UnendedTransaction,
+        open: Option<UnendedTransaction>,
         marker: TransactionMarker,
-    ) -> Result<(), PartitionError> {
+    ) -> Result<LogEnd, PartitionError> {
         if *partition.name == *CONSUMER_OFFSETS.name {
+            let epoch = partition.require_leader()?;
             let checked = Arc::clone(partition);
-            let is_unchanged = move || checked.open_transaction(open.producer) == Some(open);
-            return self.append_offsets_marker(partition.index, marker, is_unchanged).await.map(drop);
+            let is_unchanged =
+                move || checked.require_leader() == Ok(epoch) && checked.open_transaction(marker.producer) == open;
+            let at = self.append_offsets_marker(partition.index, marker, is_unchanged).await?;
+            return Ok(LogEnd { epoch, offset: at.plus(1) });
         }
         let (epoch, at) = partition.append_marker_if_unchanged(open, &marker)?;
-        wait_for_commit(partition, epoch, at).await
+        wait_for_commit(partition, epoch, at).await?;
+        Ok(LogEnd { epoch, offset: at.plus(1) })
     }
 
     /// Appends a marker through the group coordinator. `is_wanted` runs under the coordinator's lock, so nothing else

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::base::ids::{BootstrapId, LeaderEpoch, Offset, PartitionIndex};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::broker::controller_client::producer_ids::ProducerIds;
@@ -17,7 +17,6 @@ use crate::kafka_wire::DecodeError;
 /// The resources that all transaction coordinators of a broker share.
 pub struct TransactionContext {
     pub settings: TransactionSettings,
-    pub bootstrap: BootstrapId,
     pub producer_ids: Arc<ProducerIds>,
     pub completions: Arc<CompletionQueue>,
 }
@@ -38,7 +37,6 @@ impl ShardStateMachine for TxnCoordinatorShard {
             now: step.moment.now,
             wall: step.moment.wall,
             image: step.image,
-            bootstrap: step.context.bootstrap,
             settings: &step.context.settings,
             log: step.log,
             coordinator_epoch: step.epoch.0,

@@ -30,6 +30,7 @@ use crate::kafka_wire::messages::add_partitions_to_txn::{
 use crate::kafka_wire::messages::txn_offset_commit::TxnOffsetCommitRequest;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::Partition;
+use crate::replication_rules::markers::MarkerEvidence;
 
 /// Maximum number of attempts to verify that a batch belongs to an open transaction. If the marker of the previous
 /// transaction arrives during an attempt, verification starts over. That can happen only once. Another attempt may be
@@ -82,7 +83,7 @@ impl Transactions<'_> {
                 break;
             }
             // An open transaction of an earlier leader may have ended since. A batch must never join it unchecked.
-            // After a loss of records, the coordinator may also have to update the position of the last marker.
+            // After an adoption or a recovery, the producer may also be outdated, which only its coordinator knows.
             let is_at_risk = |partition: &Partition| {
                 partition.open_transaction(claim.producer).is_some() || partition.unclean_epoch().is_some()
             };
@@ -98,6 +99,11 @@ impl Transactions<'_> {
                     continue;
                 }
                 let last_marker = found.and_then(|it| LogEnd::from_fields(it.last_marker_epoch, it.last_marker_end));
+                let evidence = MarkerEvidence { previous: last_marker, ..MarkerEvidence::default() };
+                if partition.epoch_if_leader().is_some_and(|epoch| evidence.shows_newer_leader(epoch)) {
+                    *code = ErrorCode::NotLeaderOrFollower;
+                    continue;
+                }
                 let open = partition.open_transaction(claim.producer);
                 let ended = open.filter(|open| partition.has_lost_marker(open, last_marker));
                 let ended = ended.or_else(|| partition.mark_verified(guard));

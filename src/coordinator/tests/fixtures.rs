@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
 use bytes::Bytes;
 
-use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
+use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
 use crate::record::TransactionMarker;
 
@@ -18,12 +18,20 @@ pub struct TestLog {
     /// The number of attempted appends, including failed ones.
     pub attempts: usize,
     pub max_batch_bytes: usize,
+    pub unclean_epoch: Option<LeaderEpoch>,
 }
 
 impl Default for TestLog {
     /// Creates an empty log with Kafka's default `max.message.bytes`.
     fn default() -> Self {
-        Self { records: Vec::new(), error: None, fail_after: 0, attempts: 0, max_batch_bytes: 1_048_588 }
+        Self {
+            records: Vec::new(),
+            error: None,
+            fail_after: 0,
+            attempts: 0,
+            max_batch_bytes: 1_048_588,
+            unclean_epoch: None,
+        }
     }
 }
 
@@ -67,6 +75,10 @@ impl TestLog {
 }
 
 impl CoordinatorLog for TestLog {
+    fn unclean_epoch(&self) -> Option<LeaderEpoch> {
+        self.unclean_epoch
+    }
+
     fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.push(Origin::Plain, records)
     }

@@ -77,7 +77,7 @@ impl TxnCoordinatorShard {
     ) -> Result<AddPartitionsToTxnResult, ErrorCode> {
         // A transaction that is ending still lists its partitions, but they may already have their markers. A batch
         // that passed verification now would open a transaction that never ends.
-        let txn = self.get(id)?;
+        let txn = self.get_current(id)?;
         txn.check_not_ending()?;
         txn.check_producer(producer)?;
 
@@ -119,7 +119,7 @@ impl TxnCoordinatorShard {
     ) -> Result<(), ErrorCode> {
         // Check the state before the producer. A producer whose epochs ran out already uses its next ID, which becomes
         // the current one only when the transaction completes. Its request must wait, and not fail.
-        let txn = self.get(id)?;
+        let txn = self.get_current(id)?;
         txn.check_not_ending()?;
         txn.check_producer(producer)?;
 
@@ -128,11 +128,8 @@ impl TxnCoordinatorShard {
             return Err(ErrorCode::ConcurrentTransactions);
         }
 
-        self.translate_last_markers(env, id, &partitions, client_version).map_err(AppendError::code)?;
-
         // Partitions that were already added need no new record. The response still waits until the record that added
         // them is committed.
-        let txn = self.get(id)?;
         if txn.state == TxnState::Ongoing && partitions.is_subset(&txn.partitions) {
             return Ok(());
         }

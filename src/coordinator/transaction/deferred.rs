@@ -15,6 +15,7 @@ use super::env::{Env, MarkerRequest};
 use super::last_markers::LastMarkers;
 use super::metadata::{Decision, DeferredMarkers, PartitionId, TxnMetadata};
 use super::shard::{RETRY_BACKOFF_MS, TxnCoordinatorShard, TxnEntry};
+use crate::base::ids::LeaderEpoch;
 use crate::base::time::Millis;
 use crate::coordinator::AppendError;
 use crate::kafka_wire::Text;
@@ -64,7 +65,7 @@ impl TxnCoordinatorShard {
         let dropped = self.drop_finished(env, id);
         let Some(entry) = self.by_id.get_mut(id) else { return };
         entry.progress.retry_at = dropped.is_err().then(|| env.now.plus(RETRY_BACKOFF_MS));
-        send_deferred(env, id, entry, &self.last_markers);
+        send_deferred(env, id, entry, &self.last_markers, self.unclean_epoch);
 
         // A request that waits for a deferred marker may go on only once the marker's removal is in the log. Otherwise
         // the next coordinator would send the marker again, and could end the producer's next transaction with it.
@@ -96,7 +97,13 @@ impl TxnCoordinatorShard {
 }
 
 /// Requests the deferred markers whose partitions are present, unless they are already being sent.
-fn send_deferred(env: &mut Env<'_>, id: &Text, entry: &mut TxnEntry, last_markers: &LastMarkers) {
+fn send_deferred(
+    env: &mut Env<'_>,
+    id: &Text,
+    entry: &mut TxnEntry,
+    last_markers: &LastMarkers,
+    unclean_epoch: Option<LeaderEpoch>,
+) {
     let mut by_decision: BTreeMap<Decision, Vec<PartitionId>> = BTreeMap::new();
     for marker @ (partition, decision) in &entry.transaction.deferred {
         let is_needed = is_present(env.image, *partition) && !entry.progress.written.contains(marker);
@@ -108,7 +115,15 @@ fn send_deferred(env: &mut Env<'_>, id: &Text, entry: &mut TxnEntry, last_marker
         let marker = decision.marker(env.coordinator_epoch);
         let after = Some(entry.written_at);
         let previous = last_markers.find_all(marker.producer, &partitions);
-        env.markers.push(MarkerRequest { transactional_id: id.clone(), marker, partitions, previous, after });
+        let follows_loss = entry.transaction.may_lack_records_of(marker.producer, unclean_epoch);
+        env.markers.push(MarkerRequest {
+            transactional_id: id.clone(),
+            marker,
+            partitions,
+            previous,
+            follows_loss,
+            after,
+        });
     }
 }
 

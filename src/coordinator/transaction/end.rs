@@ -27,11 +27,18 @@ impl TxnCoordinatorShard {
             ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
         let outcome = if request.committed { TxnOutcome::Commit } else { TxnOutcome::Abort };
 
+        // An outdated producer may only repeat a request whose outcome is recorded. Without an epoch bump, a request
+        // that looks like a retry could belong to a later transaction, which the log has lost.
         let txn = self.get(id)?;
         let bumps_epoch = version >= MIN_EPOCH_BUMP_VERSION;
         let attempt =
-            if bumps_epoch { txn.validate_end(producer, outcome)? } else { txn.validate_end_v1(producer, outcome)? };
-        match attempt {
+            if bumps_epoch { txn.validate_end(producer, outcome) } else { txn.validate_end_v1(producer, outcome) };
+        let is_certain_retry = bumps_epoch && attempt == Ok(EndAttempt::Retry);
+        if txn.is_outdated(self.unclean_epoch) && !is_certain_retry {
+            return Err(ErrorCode::ProducerFenced);
+        }
+
+        match attempt? {
             EndAttempt::Retry => {}
             EndAttempt::First if bumps_epoch => self.end_with_epoch_bump(env, id, outcome)?,
             EndAttempt::First => {

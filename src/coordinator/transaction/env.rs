@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::metadata::PartitionId;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{BootstrapId, LogEnd, Offset, ProducerId};
+use crate::base::ids::{LogEnd, Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::{self, CoordinatorLog};
 use crate::kafka_wire::Text;
@@ -22,7 +22,6 @@ pub struct Env<'a> {
     /// The wall-clock time, used for timestamps in log records.
     pub wall: WallMillis,
     pub image: &'a Image,
-    pub bootstrap: BootstrapId,
     pub settings: &'a TransactionSettings,
     pub log: &'a mut dyn CoordinatorLog,
     /// The leader epoch of the coordinator's partition, which is included in transaction markers.
@@ -56,6 +55,9 @@ pub struct MarkerRequest {
     pub partitions: Vec<PartitionId>,
     /// Where those partitions have stored the producer's previous marker, if that is known.
     pub previous: BTreeMap<PartitionId, LogEnd>,
+    /// Whether the coordinator's log may have lost records of this producer. The marker may then have been written long
+    /// ago, and the producer may have begun other transactions since.
+    pub follows_loss: bool,
     /// The coordinator log offset that must be committed before the marker is written.
     pub after: Option<Offset>,
 }

@@ -27,7 +27,7 @@ pub struct OpenTransaction {
 /// A coordinator's knowledge of an [`OpenTransaction`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// This coordinator has no record of the producer, or its record is older than the transaction.
+    /// This coordinator has no record of the producer, or its record may be older than the transaction.
     Unknown,
     /// The transaction is ongoing, or the coordinator has yet to write its marker.
     Pending,
@@ -48,7 +48,8 @@ impl TxnCoordinatorShard {
         for txn in open {
             let owner = self.by_producer.get(&txn.producer.id).and_then(|id| self.by_id.get_key_value(id));
             // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
-            let owner = owner.filter(|(_, entry)| entry.transaction.producer.epoch >= txn.producer.epoch);
+            let is_behind = |known: ProducerIdAndEpoch| known.id == txn.producer.id && known.epoch < txn.producer.epoch;
+            let owner = owner.filter(|(_, entry)| !is_behind(entry.transaction.producer));
             let last_marker = self.last_markers.get(txn.producer.id, txn.partition);
             let has_lost_marker = txn.end.zip(last_marker).is_some_and(|(end, marker)| end < marker);
             verdicts.push(match owner {
@@ -57,8 +58,15 @@ impl TxnCoordinatorShard {
                     Verdict::Pending
                 }
                 Some((id, entry)) => {
-                    ended = Some((id, &entry.transaction));
-                    Verdict::Ended(decide(entry, txn).marker(env.coordinator_epoch))
+                    // If our own log may have lost the commit, the lack of one proves nothing.
+                    let decision = decide(entry, txn);
+                    let follows_loss = entry.transaction.may_lack_records_of(txn.producer.id, self.unclean_epoch);
+                    if follows_loss && !decision.is_commit {
+                        Verdict::Unknown
+                    } else {
+                        ended = Some((id, &entry.transaction));
+                        Verdict::Ended(decision.marker(env.coordinator_epoch))
+                    }
                 }
             });
         }

@@ -3,7 +3,7 @@
 use super::env::Env;
 use super::metadata::{ProducerIdAndEpoch, TxnMetadata, TxnState};
 use super::shard::TxnCoordinatorShard;
-use crate::base::ids::{ProducerEpoch, ProducerId};
+use crate::base::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;
 use crate::kafka_wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::kafka_wire::{ErrorCode, Text};
@@ -26,7 +26,7 @@ impl TxnCoordinatorShard {
         // would abort its successor's transaction.
         if let Ok(txn) = self.get(id) {
             txn.check_not_ending()?;
-            expected.map_or(Ok(()), |producer| check_epoch_bump(txn, producer))?;
+            expected.map_or(Ok(()), |producer| check_epoch_bump(self.get_current(id)?, producer))?;
             if txn.state == TxnState::Ongoing {
                 self.abort(env, id)?;
             }
@@ -34,13 +34,21 @@ impl TxnCoordinatorShard {
 
         // The abort may have left the transaction in PrepareAbort, so check again. The request then waits for the
         // markers and runs a second time. Replacing the state now would forget which partitions need a marker.
-        let next = match self.get(id) {
+        let mut next = match self.get(id) {
+            // The lost records may have handed out later epochs, and partitions may have open transactions in any of
+            // them. No marker of a new producer ID can end those.
+            Ok(txn) if txn.is_outdated(self.unclean_epoch) => {
+                txn.check_not_ending()?;
+                let producer = ProducerIdAndEpoch::first(allocate_id(env)?);
+                txn.reinitialize(producer, None, request.transaction_timeout_ms, env.wall)
+            }
             Ok(txn) => {
                 txn.check_not_ending()?;
                 next_metadata(env, txn, expected, request.transaction_timeout_ms)?
             }
             Err(_) => TxnMetadata::new(allocate_id(env)?, request.transaction_timeout_ms, env.wall),
         };
+        next.initialized_in = LeaderEpoch(env.coordinator_epoch);
 
         let ProducerIdAndEpoch { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) } = next.producer;
         self.write(env, id, next).map_err(AppendError::code)?;

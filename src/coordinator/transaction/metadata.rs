@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::record::{TransactionMarker, TxnOutcome};
@@ -76,6 +76,8 @@ pub(crate) struct TxnMetadata {
     pub updated: WallMillis,
     /// The transaction version (KIP-890) used for the last transition.
     pub version: i16,
+    /// The leader epoch of the coordinator that handled the last InitProducerId request.
+    pub initialized_in: LeaderEpoch,
 }
 
 /// Whether a valid EndTxn request is a first attempt or a retry.
@@ -101,7 +103,23 @@ impl TxnMetadata {
             started: None,
             updated: now,
             version: 0,
+            initialized_in: LeaderEpoch(0),
         }
+    }
+
+    /// Returns whether the log may have lost later records of the current producer, given its last unclean election.
+    pub fn is_outdated(&self, unclean_epoch: Option<LeaderEpoch>) -> bool {
+        Some(self.initialized_in) < unclean_epoch
+    }
+
+    /// Like [`Self::is_outdated`], but for any of [`Self::producer_ids`]. A loss may be why an ID was replaced.
+    pub fn may_lack_records_of(&self, producer: ProducerId, unclean_epoch: Option<LeaderEpoch>) -> bool {
+        producer != self.producer.id || self.is_outdated(unclean_epoch)
+    }
+
+    /// Returns the current producer ID, and those of the deferred markers. An ID can occur several times.
+    pub fn producer_ids(&self) -> impl Iterator<Item = ProducerId> {
+        self.deferred.iter().map(|(_, decision)| decision.producer.id).chain([self.producer.id])
     }
 
     /// Returns the timeout in milliseconds, or `None` if no transaction is ongoing or it never times out.

@@ -14,6 +14,9 @@
 //!   current leader writes markers until every partition of the transaction has one. The marker for a partition that
 //!   is absent from the metadata is kept until the partition returns or its topic is purged (`deferred.rs`).
 //! - A transactional ID has one producer ID and epoch. A request with any other is fenced.
+//! - A producer that was initialized before the log's last unclean election is *outdated*, because its later records
+//!   may be lost. It is fenced, its ongoing transaction is aborted, and its successor gets a new producer ID. Its
+//!   recorded outcomes are still sent, but leaders require proof of which transaction such a marker belongs to.
 //! - Only requests that find the transaction in a Prepare state, or that name a partition with a deferred marker, have
 //!   to wait. They wait here for up to one second, whereas Kafka makes the client retry.
 //!
@@ -40,5 +43,6 @@ pub(crate) use dispatch::build_result;
 pub use env::{DelayedTxnReply, Env, MarkerRequest, TransactionSettings, TxnResponse};
 pub use hanging::{OpenTransaction, Verdict};
 pub use listing::TransactionFilter;
+pub(crate) use metadata::TXN_VERSION_2;
 pub use metadata::{PartitionId, ProducerIdAndEpoch};
 pub use shard::TxnCoordinatorShard;

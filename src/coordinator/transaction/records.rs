@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::last_markers::{MarkerKey, MarkerPosition};
+use super::last_markers::MarkerKey;
 use super::metadata::{Decision, DeferredMarkers, ProducerIdAndEpoch, TxnMetadata, TxnPartition, TxnState};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{BootstrapId, LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::kafka_wire::Text;
 use crate::kafka_wire::internal_topics::transaction_state::last_marker::{LastMarkerKey, LastMarkerValue};
 use crate::kafka_wire::internal_topics::transaction_state::transaction_log::{
@@ -23,11 +23,10 @@ pub(crate) fn to_record(id: &Text, transaction: Option<&TxnMetadata>) -> Transac
 }
 
 /// Builds the record for the position of a producer's last marker in a partition, or a tombstone if none is given.
-pub(super) fn to_last_marker_record(key: MarkerKey, position: Option<MarkerPosition>) -> TransactionRecord {
+pub(super) fn to_last_marker_record(key: MarkerKey, position: Option<LogEnd>) -> TransactionRecord {
     let MarkerKey { producer, partition: (topic, index) } = key;
     let key = LastMarkerKey { producer_id: producer.0, topic_id: topic.0, partition: index.0 };
-    let value = position.map(|MarkerPosition { bootstrap, end }| LastMarkerValue {
-        bootstrap_id: bootstrap.0,
+    let value = position.map(|end| LastMarkerValue {
         leader_epoch: end.epoch.0,
         end_offset: end.offset.0,
         ..Default::default()
@@ -36,15 +35,9 @@ pub(super) fn to_last_marker_record(key: MarkerKey, position: Option<MarkerPosit
 }
 
 /// The inverse of [`to_last_marker_record`].
-pub(super) fn from_last_marker(
-    key: &LastMarkerKey,
-    value: Option<LastMarkerValue>,
-) -> (MarkerKey, Option<MarkerPosition>) {
+pub(super) fn from_last_marker(key: &LastMarkerKey, value: Option<LastMarkerValue>) -> (MarkerKey, Option<LogEnd>) {
     let partition = (TopicId(key.topic_id), PartitionIndex(key.partition));
-    let position = value.and_then(|value| {
-        let end = LogEnd::from_fields(value.leader_epoch, value.end_offset)?;
-        Some(MarkerPosition { bootstrap: BootstrapId(value.bootstrap_id), end })
-    });
+    let position = value.and_then(|value| LogEnd::from_fields(value.leader_epoch, value.end_offset));
     (MarkerKey { producer: ProducerId(key.producer_id), partition }, position)
 }
 
@@ -61,6 +54,7 @@ fn to_value(txn: &TxnMetadata) -> TransactionLogValue {
         transaction_last_update_timestamp_ms: txn.updated.0,
         transaction_start_timestamp_ms: txn.started.map_or(NONE.into(), |at| at.0),
         client_transaction_version: txn.version,
+        initialized_in: txn.initialized_in.0,
         deferred_markers: group_deferred(&txn.deferred),
         ..Default::default()
     }
@@ -137,5 +131,6 @@ pub(crate) fn from_value(value: TransactionLogValue) -> Option<TxnMetadata> {
         started: Some(WallMillis(value.transaction_start_timestamp_ms)).filter(|at| at.0 >= 0),
         updated: WallMillis(value.transaction_last_update_timestamp_ms),
         version: value.client_transaction_version,
+        initialized_in: LeaderEpoch(value.initialized_in),
     })
 }

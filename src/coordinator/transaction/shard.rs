@@ -7,14 +7,14 @@ use bytes::Bytes;
 use super::deferred::{DeferredProgress, is_present};
 use super::dispatch::PendingRequest;
 use super::env::{Env, MarkerRequest};
-use super::last_markers::{LastMarkers, MarkerKey, MarkerPosition};
+use super::last_markers::{LastMarkers, MarkerKey};
 use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata, TxnPartition, TxnState};
 use super::records::{self, TransactionRecord};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LogEnd, Offset, ProducerId};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::log::{collect_batch, write_in_chunks};
-use crate::coordinator::{AppendError, LogRecord};
+use crate::coordinator::{AppendError, LogRecord, Reply};
 use crate::kafka_wire::{DecodeError, ErrorCode, Text, Writer};
 use crate::metadata::Image;
 use crate::record::{TransactionMarker, TxnOutcome};
@@ -32,6 +32,8 @@ pub struct TxnCoordinatorShard {
     /// The transactional ID that owns each producer ID. A partition's leader knows only the latter.
     pub(super) by_producer: BTreeMap<ProducerId, Text>,
     pub(super) last_markers: LastMarkers,
+    /// The last leader epoch at whose start the log may have lost committed records. Set when the shard is activated.
+    pub(super) unclean_epoch: Option<LeaderEpoch>,
     /// The next deadline of each transactional ID, earliest first.
     timers: BTreeSet<(Millis, Text)>,
     /// The time of the next check for expired IDs, or `None` if this broker does not lead the partition.
@@ -95,6 +97,7 @@ impl TxnCoordinatorShard {
 
     /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
     pub fn activate(&mut self, env: &mut Env<'_>) {
+        self.unclean_epoch = env.log.unclean_epoch();
         self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
 
         // The log does not show which markers the previous coordinator has written, so a transaction in a Prepare state
@@ -150,6 +153,12 @@ impl TxnCoordinatorShard {
     /// Returns the state of a transactional ID, or INVALID_PRODUCER_ID_MAPPING if the ID is unknown.
     pub(super) fn get(&self, id: &str) -> Result<&TxnMetadata, ErrorCode> {
         self.by_id.get(id).map(|entry| &entry.transaction).ok_or(ErrorCode::InvalidProducerIdMapping)
+    }
+
+    /// Like [`Self::get`], but fails with PRODUCER_FENCED if the log may have lost later records of the producer.
+    pub(super) fn get_current(&self, id: &str) -> Result<&TxnMetadata, ErrorCode> {
+        let txn = self.get(id)?;
+        if txn.is_outdated(self.unclean_epoch) { Err(ErrorCode::ProducerFenced) } else { Ok(txn) }
     }
 
     /// Returns the log offset that must be committed before a response about this ID is sent.
@@ -214,13 +223,17 @@ impl TxnCoordinatorShard {
                 entry.last_commit = Some((decision, previous.partitions.iter().map(TxnPartition::id).collect()));
             }
 
-            if previous.producer.id != producer {
-                self.by_producer.remove(&previous.producer.id);
-                self.by_producer.insert(producer, id.clone());
+            // A replaced producer ID stays known while it has deferred markers, because their leaders may query it.
+            if previous.producer.id != producer || previous.deferred != entry.transaction.deferred {
+                for old in previous.producer_ids() {
+                    self.by_producer.remove(&old);
+                }
+                self.by_producer.extend(entry.transaction.producer_ids().map(|new| (new, id.clone())));
             }
             return;
         }
 
+        self.by_producer.extend(transaction.producer_ids().map(|new| (new, id.clone())));
         let entry = TxnEntry {
             transaction,
             written_at: offset,
@@ -234,13 +247,14 @@ impl TxnCoordinatorShard {
             scheduled_at: None,
         };
         self.by_id.insert(id.clone(), entry);
-        self.by_producer.insert(producer, id.clone());
     }
 
     fn remove(&mut self, offset: Offset, id: &Text) {
         self.deleted_at = Some(offset);
         let Some(entry) = self.by_id.remove(id) else { return };
-        self.by_producer.remove(&entry.transaction.producer.id);
+        for producer in entry.transaction.producer_ids() {
+            self.by_producer.remove(&producer);
+        }
         if let Some(at) = entry.scheduled_at {
             self.timers.remove(&(at, id.clone()));
         }
@@ -255,6 +269,12 @@ impl TxnCoordinatorShard {
             let elapsed_ms = env.wall.0.saturating_sub(entry.transaction.started.unwrap_or(env.wall).0);
             env.now.plus(timeout_ms.saturating_sub(u64::try_from(elapsed_ms).unwrap_or(0)))
         });
+
+        // An outdated transaction can never commit, so consumers need not wait for its timeout.
+        let follows_loss = entry.transaction.is_outdated(self.unclean_epoch);
+        if follows_loss && entry.transaction.state == TxnState::Ongoing {
+            entry.due = Some(env.now);
+        }
 
         // The markers must wait until the Prepare record is committed. Otherwise the next coordinator could lack that
         // record and abort a transaction that some partitions have already committed.
@@ -271,6 +291,7 @@ impl TxnCoordinatorShard {
                     marker: decision.marker(env.coordinator_epoch),
                     partitions,
                     previous,
+                    follows_loss,
                     after: Some(entry.written_at),
                 });
             }
@@ -279,48 +300,22 @@ impl TxnCoordinatorShard {
     }
 
     /// Records where partitions have committed a marker. Call this before [`Self::on_markers_sent`].
-    pub fn on_markers_stored(
-        &mut self,
-        env: &Env<'_>,
-        id: &Text,
-        marker: &TransactionMarker,
-        ends: &[(PartitionId, LogEnd)],
-    ) {
+    pub fn on_markers_stored(&mut self, id: &Text, marker: &TransactionMarker, ends: &[(PartitionId, LogEnd)]) {
         // An abort is recorded even if it has bumped the epoch, because the coordinator also aborts for older clients.
         // Their next commit leaves that epoch unchanged, and so looks like the end of the aborted transaction.
         let needs_position = !marker.is_commit || marker.version < TXN_VERSION_2;
         let Some(entry) = self.by_id.get_mut(id).filter(|_| needs_position) else { return };
         for (partition, end) in ends {
             let key = MarkerKey { producer: marker.producer, partition: *partition };
-            entry.unsaved_markers.0.insert(key, MarkerPosition { bootstrap: env.bootstrap, end: *end });
+            entry.unsaved_markers.0.insert(key, *end);
         }
     }
 
-    /// Stores the replacements for those of a producer's marker positions that date from another bootstrap.
-    pub(super) fn translate_last_markers(
-        &mut self,
-        env: &mut Env<'_>,
-        id: &Text,
-        partitions: &BTreeSet<TxnPartition>,
-        client_version: i16,
-    ) -> Result<(), AppendError> {
-        let Some(entry) = self.by_id.get_mut(id) else { return Ok(()) };
-        let txn = &entry.transaction;
-
-        // With version 2, all batches of an epoch belong to one transaction, even if an adopted log has forgotten it.
-        let epoch_identifies_transaction = client_version >= TXN_VERSION_2;
-        let translate = |partition: &TxnPartition| {
-            let key = MarkerKey { producer: txn.producer.id, partition: partition.id() };
-            let is_known_open = txn.state == TxnState::Ongoing && txn.partitions.contains(partition);
-            Some((key, self.last_markers.translate(env, key, is_known_open || epoch_identifies_transaction)?))
-        };
-        let translated: Vec<_> = partitions.iter().filter_map(translate).collect();
-        if translated.is_empty() {
-            return Ok(());
-        }
-        entry.unsaved_markers.0.extend(translated);
-        let unchanged = entry.transaction.clone();
-        self.rewrite(env, id, unchanged).map(drop)
+    /// Writes a transactional ID's record again. Its commit proves that this coordinator has not been replaced.
+    pub fn confirm_leadership(&mut self, env: &mut Env<'_>, id: &Text) -> Reply<bool> {
+        let unchanged = self.get(id).ok().cloned();
+        let after = unchanged.and_then(|txn| self.rewrite(env, id, txn).ok());
+        Reply { response: after.is_some(), after }
     }
 
     /// Records that a marker of a [`MarkerRequest`] was committed in the partitions `written`, and that the partitions

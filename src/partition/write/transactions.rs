@@ -24,6 +24,7 @@ use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{Moment, NotLeaderReason, PartitionError};
 use crate::record::{AbortedTransaction, Batch, BatchHeader, EndTxnMarker, NO_SEQUENCE, TransactionMarker};
 use crate::replication_rules::leader::Acks;
+use crate::replication_rules::markers::MarkerEvidence;
 use crate::replication_rules::producers::{
     BatchInfo, ProducerRow, ProducerStamp, Producers, Rollback, Sequence, UnendedTransaction,
 };
@@ -50,18 +51,18 @@ impl Partition {
         self.with_state(|state, effects| state.append_marker_as_leader(self, marker, moment, effects))
     }
 
-    /// Like `append_marker`, but fails with `UnknownTransaction` if the transaction has ended or has grown since `open`
-    /// was read.
+    /// Like `append_marker`, but fails with `UnknownTransaction` if the producer's transaction has begun, grown or
+    /// ended since `open` was read.
     pub fn append_marker_if_unchanged(
         self: &Arc<Self>,
-        open: UnendedTransaction,
+        open: Option<UnendedTransaction>,
         marker: &TransactionMarker,
     ) -> Result<(LeaderEpoch, Offset), PartitionError> {
         let moment = self.context.moment();
         self.with_state(|state, effects| {
             // The outcome was decided without the partition's lock. A batch that has arrived since may belong to a
             // transaction that is still ongoing, which this marker must not end.
-            if state.producers.open_transaction(open.producer) != Some(open) {
+            if state.producers.open_transaction(marker.producer) != open {
                 return Err(PartitionError::UnknownTransaction);
             }
             state.append_marker_as_leader(self, marker, moment, effects)
@@ -134,6 +135,12 @@ impl Partition {
     /// Returns whether this leader has lost the marker of `open`, given where its producer's last marker was committed.
     pub(crate) fn has_lost_marker(&self, open: &UnendedTransaction, last_marker: Option<LogEnd>) -> bool {
         last_marker.is_some_and(|marker| self.end_if_in_doubt(open).is_some_and(|end| end < marker))
+    }
+
+    /// Returns whether a marker with this evidence may end its producer's open transaction, which ends at `open`.
+    pub(crate) fn accepts_evidence(&self, producer: ProducerId, open: LogEnd, evidence: &MarkerEvidence) -> bool {
+        let has_lease = !self.context.lease.is_expired(self.context.now());
+        evidence.allows(open, self.lock().producers.last_marker(producer), has_lease)
     }
 
     /// Returns the open transactions that have not written to this partition for a while, if this replica leads it.
@@ -283,7 +290,7 @@ impl PartitionInner {
 
     /// Writes a producer snapshot at `offset`. The producer state must reflect exactly the batches before `offset`.
     pub(crate) fn write_snapshot_at(&mut self, offset: Offset) {
-        let entries: Vec<ProducerEntry> = self.producers.export().into_iter().map(row_to_entry).collect();
+        let entries: Vec<ProducerEntry> = self.producers.snapshot_rows().into_iter().map(row_to_entry).collect();
         if let Err(error) = self.log.write_snapshot_at(offset, &entries)
             && !error.is_retriable()
         {

@@ -1,6 +1,7 @@
 //! Tests of transactions that have ended at their coordinator, but are still open in a partition.
 
 use std::fs;
+use std::path::PathBuf;
 
 use dohle::base::ids::{ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
@@ -17,14 +18,17 @@ use rdkafka::{Offset, TopicPartitionList};
 use serde_json::Value;
 
 use super::create_topic;
-use super::transactions::{TxnProducer, begin_with, produce_numbers, read_committed_through, send, txn_producer};
+use super::transactions::{
+    TxnProducer, begin_with, payload_counts, produce_numbers, read_committed_through, send, txn_producer,
+};
 use crate::accidents::{CLUSTER_ID, delete_metadata};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::wire::{WireClient, now, produce_request};
-use crate::process::{TIMEOUT, poll_until};
+use crate::process::{TIMEOUT, http_text, poll_until};
 
 const TOPIC: &str = "payments";
+const TRANSACTION_STATE: &str = "__transaction_state";
 
 fn wait_for_state(cluster: &Cluster, id: &str, state: &str) {
     let describe = || json_at(cluster.admin(1), &format!("transaction describe {id}"));
@@ -133,12 +137,129 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_after_a_new_
     adopt(&cluster, "__transaction_state");
     adopt(&cluster, TOPIC);
 
+    // The old transaction keeps its producer id, so the new producer's marker leaves it open.
+    assert_fenced(&producer);
+    begin_with(&cluster.client(), "billing", TOPIC, "committed").commit_transaction(TIMEOUT).unwrap();
+    abort_when_reported(&mut cluster);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
+}
+
+/// Checks that a producer cannot commit another transaction.
+fn assert_fenced(producer: &TxnProducer) {
     // The producer may have cached metadata that lacks its topic.
     producer.client().fetch_metadata(Some(TOPIC), TIMEOUT).unwrap();
     producer.begin_transaction().unwrap();
-    send(&producer, TOPIC, "committed").unwrap();
+    send(producer, TOPIC, "fenced").unwrap();
+    assert!(producer.commit_transaction(TIMEOUT).is_err(), "an outdated producer committed a transaction");
+}
+
+/// Waits until the node reports a transaction with an unknown outcome, and aborts it as an operator would.
+fn abort_when_reported(cluster: &mut Cluster) {
+    let producer_id = cluster.wait_for_event(1, "transaction.outcome_unknown")["producer_id"].take();
+    let abort = format!("transaction abort --producer-id {producer_id} --topic {TOPIC} --yes");
+    poll_until("the transaction is aborted", || dohle(cluster, 1, &abort), |(code, _)| *code == Some(0));
+}
+
+/// Returns a function that resets a topic's only written segment to what it held before its current last batch.
+fn before_last_batch(cluster: &Cluster, topic: &str) -> impl FnOnce() + use<> {
+    /// The size of a batch's base offset and length.
+    const PREFIX_BYTES: usize = 12;
+
+    let segment_of = |index| cluster.partition_dir(1, &format!("{topic}-{index}")).join("00000000000000000000.log");
+    let is_written = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > 0);
+    let segment = (0..50).map(segment_of).find(is_written).unwrap();
+    let mut bytes = fs::read(&segment).unwrap();
+    let mut last = 0;
+    let mut next = 0;
+    while let Some(length) = bytes.get(next + 8..next + PREFIX_BYTES) {
+        last = next;
+        next += PREFIX_BYTES + u32::from_be_bytes(length.try_into().unwrap()) as usize;
+    }
+    bytes.truncate(last);
+    move || fs::write(segment, bytes).unwrap()
+}
+
+fn start_for_adoption() -> Cluster {
+    let cluster = Cluster::start(1, &[CLUSTER_ID, "auto.create.topics.enable=false"]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    cluster
+}
+
+fn adopt_all(cluster: &mut Cluster) {
+    bootstrap_again(cluster);
+    adopt(cluster, TRANSACTION_STATE);
+    adopt(cluster, TOPIC);
+}
+
+fn commit_next(cluster: &Cluster, producer: &TxnProducer, payload: &str) {
+    producer.begin_transaction().unwrap();
+    send(producer, TOPIC, payload).unwrap();
     producer.commit_transaction(TIMEOUT).unwrap();
+    wait_for_state(cluster, "billing", "CompleteCommit");
+}
+
+#[test]
+fn a_transaction_whose_abort_the_coordinator_has_lost_is_not_continued() {
+    let mut cluster = start_for_adoption();
+    let producer = begin_with(&cluster.client(), "billing", TOPIC, "aborted");
+    let directories = (0..50).map(|index| cluster.partition_dir(1, &format!("{TRANSACTION_STATE}-{index}")));
+    let directories = directories.chain([cluster.partition_dir(1, &format!("{TOPIC}-0"))]);
+    let segments = directories.map(|directory| directory.join("00000000000000000000.log"));
+    let while_open: Vec<_> = segments.filter_map(|path| Some((fs::read(&path).ok()?, path))).collect();
+    producer.abort_transaction(TIMEOUT).unwrap();
+    cluster.kill(1);
+    for (bytes, path) in while_open {
+        fs::write(path, bytes).unwrap();
+    }
+    adopt_all(&mut cluster);
+
+    assert_fenced(&producer);
+    cluster.wait_for_event(1, "transaction.aborted_after_loss");
+    begin_with(&cluster.client(), "billing", TOPIC, "committed").commit_transaction(TIMEOUT).unwrap();
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
+    let metrics = http_text(cluster.admin(1), "/metrics").unwrap().1;
+    assert!(metrics.contains("dohle_transaction_unknown_outcomes_total 1\n"));
+}
+
+#[test]
+fn a_commit_that_the_coordinator_repeats_after_a_loss_does_not_end_a_later_transaction() {
+    let mut cluster = start_for_adoption();
+    let producer = txn_producer(&cluster.client(), "billing").unwrap();
+    commit_next(&cluster, &producer, "committed");
+    let lose_completion = before_last_batch(&cluster, TRANSACTION_STATE);
+    producer.begin_transaction().unwrap();
+    send(&producer, TOPIC, "open").unwrap();
+    producer.flush(TIMEOUT).unwrap();
+    cluster.kill(1);
+    lose_completion();
+    adopt_all(&mut cluster);
+
+    // The marker of the new producer's transaction follows the repeated one.
+    begin_with(&cluster.client(), "billing", TOPIC, "next").commit_transaction(TIMEOUT).unwrap();
+    let visible = payload_counts(&cluster.client(), TOPIC, "read_committed");
+    assert!(!visible.contains_key("open"), "a transaction that was never committed is visible");
+    abort_when_reported(&mut cluster);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "next"), ["committed", "next"]);
+}
+
+#[test]
+fn a_commit_that_was_interrupted_is_completed_after_an_adoption() {
+    for payloads in [&["first"][..], &["first", "second"]] {
+        let mut cluster = start_for_adoption();
+        let producer = txn_producer(&cluster.client(), "billing").unwrap();
+        for payload in payloads {
+            commit_next(&cluster, &producer, payload);
+        }
+
+        // The logs are those of a node that stopped just after it had recorded the last commit.
+        let undo = [TRANSACTION_STATE, TOPIC].map(|topic| before_last_batch(&cluster, topic));
+        cluster.kill(1);
+        for remove_batch in undo {
+            remove_batch();
+        }
+        adopt_all(&mut cluster);
+        assert_eq!(read_committed_through(&cluster.client(), TOPIC, payloads[payloads.len() - 1]), payloads);
+    }
 }
 
 #[test]
@@ -192,7 +313,7 @@ fn a_batch_does_not_join_an_ended_transaction_even_without_verification() {
     assert!(matches!(code, ErrorCode::InvalidTxnState | ErrorCode::TransactionAbortable), "{code:?}");
 }
 
-/// Otherwise the coordinator could not update the position of the producer's last marker before the batch is appended.
+/// Otherwise a producer that the adoption has fenced could still open a transaction.
 #[test]
 fn after_an_unclean_election_batches_are_verified_even_without_verification() {
     let mut cluster = Cluster::start(1, &[CLUSTER_ID, "transaction.partition.verification.enable=false"]);

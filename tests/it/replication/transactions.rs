@@ -189,16 +189,16 @@ fn a_hanging_transaction_ends_before_the_next_epoch_and_only_if_it_has_not_grown
     let outdated = leader.open_transaction(ONE).unwrap();
     append(&leader, ONE, 2).unwrap();
     let abort = marker(ONE, false);
-    assert_eq!(leader.append_marker_if_unchanged(outdated, &abort), Err(PartitionError::UnknownTransaction));
+    assert_eq!(leader.append_marker_if_unchanged(Some(outdated), &abort), Err(PartitionError::UnknownTransaction));
 
     let next = ProducerEpoch(EPOCH.0 + 1);
     let verify = || leader.mark_verified(leader.begin_verification(ONE, next, None).expect("not verified yet"));
     let produce = || leader.produce(vec![txn_batch(ONE, next, 0)], Acks::Leader).map(|produced| produced.base);
     let hanging = verify().expect("the older transaction should be reported");
     assert_eq!(produce(), Err(PartitionError::UnknownTransaction));
-    leader.append_marker_if_unchanged(hanging, &abort).unwrap();
+    leader.append_marker_if_unchanged(Some(hanging), &abort).unwrap();
     assert_eq!((verify(), produce()), (None, Ok(Offset(5))));
-    assert_eq!(leader.append_marker_if_unchanged(hanging, &abort), Err(PartitionError::UnknownTransaction));
+    assert_eq!(leader.append_marker_if_unchanged(Some(hanging), &abort), Err(PartitionError::UnknownTransaction));
 }
 
 #[test]

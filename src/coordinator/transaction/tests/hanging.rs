@@ -1,7 +1,7 @@
 //! Tests of the verdicts on transactions that a leader reports as open.
 
 use super::harness::*;
-use crate::base::ids::{BootstrapId, LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, Uuid};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex};
 use crate::coordinator::Reply;
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, Verdict};
 use crate::kafka_wire::ErrorCode;
@@ -10,7 +10,7 @@ use crate::metadata::MetadataRecord;
 use crate::metadata::partitions::ReplicaSet;
 
 /// Checks a transaction in a partition of `orders`, and describes the verdict.
-fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index: i32) -> String {
+pub(super) fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index: i32) -> String {
     check(shard, OpenTransaction { partition: (ORDERS, PartitionIndex(index)), producer, end: None })
 }
 
@@ -30,9 +30,7 @@ fn check(shard: &mut TestShard, open: OpenTransaction) -> String {
 fn store_marker(shard: &mut TestShard, end: LogEnd) {
     let request = shard.markers[0].clone();
     let ends = [((ORDERS, PartitionIndex(0)), end)];
-    shard.with(|transactions, env| {
-        transactions.on_markers_stored(env, &request.transactional_id, &request.marker, &ends)
-    });
+    shard.transactions.on_markers_stored(&request.transactional_id, &request.marker, &ends);
 }
 
 fn at(epoch: i32, offset: i64) -> LogEnd {
@@ -151,57 +149,6 @@ fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions(
     shard.advance(8 * DAY);
     shard.fail_over();
     assert!(shard.transactions.last_markers.0.is_empty(), "the positions should expire with their producer");
-}
-
-#[test]
-fn a_marker_from_another_bootstrap_precedes_new_batches_even_if_its_epoch_is_reused() {
-    let mut shard = TestShard::new();
-    let producer = abort_as_older_client(&mut shard, at(7, 10));
-    let partition = (ORDERS, PartitionIndex(0));
-
-    // A log that ends in epoch 3 is adopted. The position must not follow the later unclean election.
-    shard.bootstrap = BootstrapId(Uuid([7; 16]));
-    for unclean_epoch in [4, 5] {
-        elect_uncleanly(&mut shard, unclean_epoch);
-        shard.send_add(3, ID, producer, &[0], false);
-        shard.fail_over();
-
-        let open = |end| OpenTransaction { partition, producer, end: Some(end) };
-        assert_eq!(check(&mut shard, open(at(3, 5))), "abort in epoch 0");
-        assert_eq!(check(&mut shard, open(at(4, 7))), "Pending");
-    }
-}
-
-#[test]
-fn a_batch_from_another_bootstrap_continues_only_a_transaction_that_is_still_open() {
-    for (is_still_open, expected) in [(false, "abort in epoch 0"), (true, "Pending")] {
-        let mut shard = TestShard::new();
-        let producer = abort_as_older_client(&mut shard, at(1, 10));
-        if is_still_open {
-            shard.send_add(3, ID, producer, &[0], false);
-        }
-
-        // The adopted log has a batch after the last marker that this coordinator knows of.
-        shard.bootstrap = BootstrapId(Uuid([7; 16]));
-        elect_uncleanly(&mut shard, 4);
-        shard.send_add(3, ID, producer, &[0], false);
-        let open = OpenTransaction { partition: (ORDERS, PartitionIndex(0)), producer, end: Some(at(3, 20)) };
-        assert_eq!(check(&mut shard, open), expected);
-    }
-}
-
-#[test]
-fn a_newer_client_continues_a_transaction_that_the_adopted_log_of_its_coordinator_has_lost() {
-    let mut shard = TestShard::new();
-    let producer = abort_as_older_client(&mut shard, at(1, 10));
-
-    // Only the partition knows of the open transaction. If it were aborted, the next commit would be partial.
-    shard.bootstrap = BootstrapId(Uuid([7; 16]));
-    elect_uncleanly(&mut shard, 4);
-    shard.send_add(5, ID, producer, &[0], false);
-    let open = |end| OpenTransaction { partition: (ORDERS, PartitionIndex(0)), producer, end: Some(end) };
-    assert_eq!(check(&mut shard, open(at(3, 20))), "Pending");
-    assert_eq!(check(&mut shard, open(at(1, 9))), "abort in epoch 0");
 }
 
 #[test]

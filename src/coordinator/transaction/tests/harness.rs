@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BootstrapId, MetadataIndex, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid,
+    LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid,
 };
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
@@ -38,7 +38,6 @@ pub(crate) struct TestShard {
     pub committed: Option<Offset>,
     pub now: u64,
     pub coordinator_epoch: i32,
-    pub bootstrap: BootstrapId,
     /// The number of producer IDs that can still be allocated.
     pub ids_left: i64,
     /// The markers that the coordinator has requested and the test has not yet written.
@@ -70,7 +69,6 @@ impl TestShard {
             committed: None,
             now: 0,
             coordinator_epoch: 0,
-            bootstrap: BootstrapId::default(),
             ids_left: i64::MAX,
             markers: Vec::new(),
             last_id: 999,
@@ -92,6 +90,13 @@ impl TestShard {
         self.with(|transactions, env| transactions.activate(env));
     }
 
+    /// Fails over to a coordinator that was elected uncleanly, and that has only the first `kept` records.
+    pub fn lose_records_after(&mut self, kept: usize) {
+        self.log.records.truncate(kept);
+        self.log.unclean_epoch = Some(LeaderEpoch(self.coordinator_epoch + 1));
+        self.fail_over();
+    }
+
     pub fn with<T>(&mut self, step: impl FnOnce(&mut TxnCoordinatorShard, &mut Env<'_>) -> T) -> T {
         let (ids_left, last_id, mut replies) = (&mut self.ids_left, &mut self.last_id, Vec::new());
         let mut new_producer_id = || {
@@ -105,7 +110,6 @@ impl TestShard {
                 now: Millis(self.now),
                 wall: WallMillis(START_TIME_MS + self.now as i64),
                 image: &self.image,
-                bootstrap: self.bootstrap,
                 settings: &self.settings,
                 log: &mut self.log,
                 coordinator_epoch: self.coordinator_epoch,

@@ -6,5 +6,6 @@ mod hanging;
 mod harness;
 mod listing;
 mod log;
+mod loss;
 mod random;
 mod scenarios;

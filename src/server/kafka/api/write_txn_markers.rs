@@ -26,13 +26,15 @@ pub(crate) async fn handle(
     context: Rc<RequestContext>,
     mut request: WriteTxnMarkersRequest,
 ) -> WriteTxnMarkersResponse {
-    // A client selects topics by name. The topic id and the previous markers are extensions that only brokers may use.
+    // A client selects topics by name. The topic id and the evidence are extensions that only brokers may use.
     for topic in request.markers.iter_mut().flat_map(|marker| &mut marker.topics) {
         topic.topic_id = Uuid::ZERO;
         topic.previous_markers.clear();
+        topic.confirmed.clear();
     }
     for marker in &mut request.markers {
         marker.coordinator_index = -1; // a client is not a coordinator
+        marker.follows_loss = false;
         dedup_partitions(marker);
     }
     let is_operator = context.access().is_granted(Operation::Alter, Resource::Cluster);
