@@ -1,4 +1,5 @@
-//! The `Clients` service, which queries all brokers at once for their busiest clients and adds up their rates.
+//! The `Clients` service, which queries all brokers at once for their busiest clients and adds up their rates. It also
+//! collects the largest uses of the totals that principals share.
 //!
 //! Each broker measures for the requested time (`peer_services/client_traffic.rs`). From counters alone, a broker
 //! could not determine which clients are busy now, and would have to return all of them.
@@ -19,12 +20,11 @@ use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, LOG_STATS_TIMEOUT, MAX_REPORT
 use crate::metadata::nodes::Node;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::{Caller, Limiter};
-use crate::server::peer_services::client_traffic::keep_busiest;
+use crate::server::peer_services::client_traffic::{keep_busiest, keep_largest};
 
-/// Measurements that an admin port runs at once, in total and for one user. Each holds a connection to every broker,
-/// and about 50 bytes there for each client.
+/// Measurements that an admin port runs at once. Each holds a connection to every broker, and about 50 bytes there for
+/// each client.
 const MAX_CLIENT_MEASUREMENTS: usize = 16;
-const MAX_CLIENT_MEASUREMENTS_PER_USER: usize = 4;
 
 pub(super) struct ClientsService {
     node: NodeHandle,
@@ -33,8 +33,7 @@ pub(super) struct ClientsService {
 
 impl ClientsService {
     pub fn new(node: NodeHandle) -> Self {
-        let measurements =
-            Limiter::new("client measurements", MAX_CLIENT_MEASUREMENTS, MAX_CLIENT_MEASUREMENTS_PER_USER);
+        let measurements = Limiter::new("client_measurements", MAX_CLIENT_MEASUREMENTS);
         Self { node, measurements }
     }
 }
@@ -56,9 +55,14 @@ impl Clients for ClientsService {
         let replies = join_all(brokers.iter().map(|node| ask_broker(state, node, duration_ms))).await;
         let missing = brokers.iter().zip(&replies).filter(|(_, reply)| reply.is_none());
         let missing_brokers = missing.map(|(node, _)| node.id.0).collect();
+        let limit = MAX_REPORTED_CLIENTS.min(limit as usize);
+
+        let mut usage = Vec::from_iter(replies.iter().flatten().flat_map(|reply| reply.usage.iter().cloned()));
+        keep_largest(&mut usage, limit);
+
         let mut clients = add_up(replies.into_iter().flatten().flat_map(|reply| reply.clients));
-        keep_busiest(&mut clients, MAX_REPORTED_CLIENTS.min(limit as usize));
-        Ok(Response::new(BusiestClients { clients, missing_brokers }))
+        keep_busiest(&mut clients, limit);
+        Ok(Response::new(BusiestClients { clients, missing_brokers, usage }))
     }
 }
 

@@ -27,10 +27,8 @@ use crate::metadata::nodes::Node;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::{Caller, Limiter};
 
-/// Requests for traffic counters that an admin port serves concurrently, in total and for one user. Each holds a
-/// connection to every broker.
+/// Requests for traffic counters that an admin port serves concurrently. Each holds a connection to every broker.
 const MAX_TRAFFIC_READERS: usize = 16;
-const MAX_TRAFFIC_READERS_PER_USER: usize = 8;
 
 /// How long a node waits for a broker's traffic counters. It is shorter than the interval at which charts poll them.
 const BROKER_TRAFFIC_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,7 +41,7 @@ pub(super) struct ClusterService {
 
 impl ClusterService {
     pub fn new(node: NodeHandle, security: SecurityService) -> Self {
-        let traffic_readers = Limiter::new("requests for traffic", MAX_TRAFFIC_READERS, MAX_TRAFFIC_READERS_PER_USER);
+        let traffic_readers = Limiter::new("requests_for_traffic", MAX_TRAFFIC_READERS);
         Self { node, security, traffic_readers }
     }
 

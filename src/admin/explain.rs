@@ -36,9 +36,8 @@ use crate::metadata::configs::ConfigScope;
 use crate::peer_transport::{Lane, Peer, PeerError};
 use crate::server::http_auth::{Caller, Limiter};
 
-/// Explanations that an admin port computes at once, in total and for one user. Each may visit every partition.
+/// Explanations that an admin port computes at once. Each may visit every partition.
 const MAX_EXPLANATIONS: usize = 8;
-const MAX_EXPLANATIONS_PER_USER: usize = 4;
 
 pub(super) struct ExplainService {
     node: NodeHandle,
@@ -51,7 +50,7 @@ pub(super) struct ExplainService {
 
 impl ExplainService {
     pub fn new(node: NodeHandle, relay: Arc<Relay>, history: History) -> Self {
-        let explanations = Limiter::new("explanations", MAX_EXPLANATIONS, MAX_EXPLANATIONS_PER_USER);
+        let explanations = Limiter::new("explanations", MAX_EXPLANATIONS);
         let diagnoser =
             Diagnoser { node: node.clone(), relay: Arc::clone(&relay), history, explanations: explanations.clone() };
         let diagnostics = DiagnosticsService { node: node.clone() };

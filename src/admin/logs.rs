@@ -37,10 +37,8 @@ use crate::metadata::topics::Topic;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::{Caller, Limiter};
 
-/// Requests for log sizes that an admin port serves concurrently, in total and for one user. Each holds about 200 bytes
-/// for each partition.
+/// Requests for log sizes that an admin port serves concurrently. Each holds about 200 bytes for each partition.
 const MAX_LOG_STATS_READERS: usize = 16;
-const MAX_LOG_STATS_READERS_PER_USER: usize = 4;
 
 /// The time for each of the two steps of trimming a topic, planning and deleting. Both fit in one relayed operation.
 const TRIM_STEP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -59,7 +57,7 @@ pub(super) struct LogsService {
 
 impl LogsService {
     pub fn new(node: NodeHandle, relay: Arc<Relay>) -> Self {
-        let log_readers = Limiter::new("requests for log sizes", MAX_LOG_STATS_READERS, MAX_LOG_STATS_READERS_PER_USER);
+        let log_readers = Limiter::new("requests_for_log_sizes", MAX_LOG_STATS_READERS);
         Self { node, relay, log_readers }
     }
 }

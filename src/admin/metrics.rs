@@ -22,6 +22,7 @@ mod cluster;
 mod groups;
 mod rates;
 mod topics;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -43,6 +44,7 @@ use super::handle::{JoinedNode, NodeHandle, NodeServices};
 use crate::base::World;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::executor::{LocalFuture, Reactor, Worker};
+use crate::base::ledger::Usage;
 use crate::broker::{Broker, HostedCoordinator};
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
@@ -55,6 +57,7 @@ use crate::partition::{Partition, TrafficCounts, TrafficKind};
 use crate::server::http_auth::AdminGate;
 use crate::server::kafka::PortMetrics;
 use crate::server::kafka::metrics::{ApiTimes, LoginEvent, Phase};
+use crate::server::peer_services::client_traffic::cluster_usage;
 use crate::telemetry::Exposition;
 use change_counts::ChangeCounter;
 use groups::{CommittedOffset, EndOffsetCache, LeaderQuery};
@@ -167,6 +170,7 @@ fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, re
         state.rates.write(Reading { at: Instant::now(), reactor_busy, raft }, &mut out);
         cluster::write(services, &image, &changes, &mut out);
         topics::write(services, &image, &mut out);
+        usage::write(collect_usage(&sources.gate, services), &mut out);
         if image.has_schema_registry() {
             write_schema_registry(services, &mut out);
         }
@@ -191,6 +195,15 @@ fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, re
         }
     }
     out.into_text()
+}
+
+fn collect_usage(gate: &AdminGate, services: &NodeServices) -> Vec<Usage> {
+    let mut usage = gate.usage();
+    if let (Some(port), Some(broker)) = (&services.kafka, &services.broker) {
+        usage.extend(port.usage(broker));
+        usage.extend(cluster_usage(broker));
+    }
+    usage
 }
 
 fn write_schema_registry(services: &NodeServices, out: &mut Exposition) {
@@ -322,6 +335,10 @@ pub(crate) fn write_requests(port: &PortMetrics, out: &mut Exposition) {
     let mut open = out.gauge("kafka_server_socket_server_metrics_connection_count", "Open client connections.");
     for (listener, connections) in port.connection_quotas.open_connections() {
         open.sample(&[("listener", &listener)], connections);
+    }
+    let mut refused = out.counter("dohle_refused_connections_total", "Kafka connections that a limit or quota closed.");
+    for (reason, count) in port.connection_quotas.refusals() {
+        refused.sample(&[("reason", &reason)], count);
     }
 }
 

@@ -31,10 +31,12 @@ impl Quotas for QuotasService {
     async fn alter(&self, request: Request<AlterQuotaRequest>) -> Result<Response<Quota>, Status> {
         let origin = origin(&request, "Quotas/Alter");
         let AlterQuotaRequest { entity, set, unset, validate_only } = request.into_inner();
-        let proto::QuotaEntity { user, is_default_user, client_id, is_default_client_id } = entity.unwrap_or_default();
+        let proto::QuotaEntity { user, is_default_user, client_id, is_default_client_id, ip, is_default_ip } =
+            entity.unwrap_or_default();
         let entity = QuotaEntity {
             user: parse_name(user, is_default_user)?,
             client_id: parse_name(client_id, is_default_client_id)?,
+            ip: parse_name(ip, is_default_ip)?,
         };
         let changes = set.iter().map(|(key, value)| (key, Some(QuotaValue(*value))));
         let changes = changes.chain(unset.iter().map(|key| (key, None)));
@@ -76,6 +78,8 @@ fn describe(image: &Image, entity: &QuotaEntity) -> Quota {
             is_default_user: entity.user == Some(QuotaName::Default),
             client_id: name(&entity.client_id),
             is_default_client_id: entity.client_id == Some(QuotaName::Default),
+            ip: name(&entity.ip),
+            is_default_ip: entity.ip == Some(QuotaName::Default),
         }),
         limits: QuotaKind::VALUES.iter().filter_map(limit).collect(),
     }

@@ -33,6 +33,7 @@ use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::entropy::Entropy;
 use crate::base::ids::{Offset, PartitionIndex};
+use crate::base::ledger::Charge;
 use crate::base::sync::Mutex;
 use crate::client::limits::{MAX_READER_BATCH_BYTES, MAX_READER_CHUNK_BYTES};
 use crate::client::{
@@ -53,18 +54,15 @@ use crate::grpc::limits::{
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::security::Principal;
-use crate::server::http_auth::{Caller, Limiter, Permit};
+use crate::server::http_auth::{Caller, Limiter};
 use crate::server::lazy_reactor::LazyReactor;
 
-/// `Consume` calls on one node, in total and for one user. Each holds a decompressed batch, and a fetch response from
-/// each broker.
+/// `Consume` calls on one node. Each holds a decompressed batch, and a fetch response from each broker.
 const MAX_RECORD_READERS: usize = 16;
-const MAX_RECORD_READERS_PER_USER: usize = 4;
 
-/// `Produce` calls in progress on one node, in total and for one user. Each holds its records in memory. The total also
-/// limits the producers that the node keeps for further calls.
+/// `Produce` calls in progress on one node. Each holds its records in memory. The total also limits the producers that
+/// the node keeps for further calls.
 const MAX_ADMIN_PRODUCE_CALLS: usize = 16;
-const MAX_ADMIN_PRODUCE_CALLS_PER_USER: usize = 8;
 
 /// How often a search reports its progress, so that the caller sees activity even if nothing matches.
 const SEARCH_PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
@@ -146,7 +144,7 @@ impl Records for RecordsService {
         if records.iter().map(|record| record.headers.len()).sum::<usize>() > MAX_ADMIN_PRODUCE_HEADERS {
             return Err(Status::invalid_argument(format!("a call can write {MAX_ADMIN_PRODUCE_HEADERS} headers")));
         }
-        let permit = request.extensions().get::<Arc<Permit>>().cloned(); // from `offload_produce`
+        let permit = request.extensions().get::<Arc<Charge>>().cloned(); // from `offload_produce`
         let cluster = self.relay.kafka(&request)?;
         let writers = Arc::clone(&self.writers);
         let key = (caller.principal, caller.address.ip(), caller.is_local_operator);
@@ -226,12 +224,8 @@ impl RecordsService {
             relay,
             registry,
             reactor: Arc::new(LazyReactor::new(world, "admin-records")),
-            readers: Limiter::new("record readers", MAX_RECORD_READERS, MAX_RECORD_READERS_PER_USER),
-            produce_calls: Limiter::new(
-                "concurrent Produce calls",
-                MAX_ADMIN_PRODUCE_CALLS,
-                MAX_ADMIN_PRODUCE_CALLS_PER_USER,
-            ),
+            readers: Limiter::new("record_readers", MAX_RECORD_READERS),
+            produce_calls: Limiter::new("concurrent_produce_calls", MAX_ADMIN_PRODUCE_CALLS),
             writers: Arc::default(),
             commits: Arc::default(),
         }
@@ -386,7 +380,7 @@ struct ReaderTask {
     principal: Principal,
     commits: Arc<Mutex<PendingCommits>>,
     entropy: Arc<dyn Entropy>,
-    _permit: Arc<Permit>,
+    _permit: Arc<Charge>,
 }
 
 impl ReaderTask {

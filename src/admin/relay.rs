@@ -6,8 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::{Request, Status};
 
 use super::handle::NodeHandle;
@@ -24,12 +23,14 @@ use crate::server::relay::{ADMIN_CLIENT_ID, RelayNetwork};
 /// responses in memory. Further ones wait.
 const MAX_RELAYED_OPERATIONS: usize = 16;
 
-/// Such requests that run or wait, in total and for one user. Each holds its decoded message. Further ones fail.
+/// Such requests that run or wait. Each holds its decoded message. Further ones fail.
 const MAX_RELAYED_REQUESTS: usize = 64;
-const MAX_RELAYED_REQUESTS_PER_USER: usize = 8;
 
 /// How long such a request may wait and run. It is below `ADMIN_REQUEST_TIMEOUT`, so that the caller gets the error.
 const RELAYED_OPERATION_TIMEOUT: Duration = Duration::from_secs(14);
+
+/// How often a waiting request checks for room. In a common queue, it would wait behind another user's backlog.
+const RELAYED_OPERATION_RETRY: Duration = Duration::from_millis(10);
 
 /// Runs the requests that the services relay to the brokers. All services share its thread and its limits.
 pub(super) struct Relay {
@@ -38,7 +39,7 @@ pub(super) struct Relay {
     reactor: LazyReactor,
     /// The operations that are running or waiting to run.
     requests: Limiter,
-    running: Semaphore,
+    running: Limiter,
 }
 
 impl Relay {
@@ -46,8 +47,8 @@ impl Relay {
         Self {
             node,
             reactor: LazyReactor::new(world, "admin-relay"),
-            requests: Limiter::new("requests to the brokers", MAX_RELAYED_REQUESTS, MAX_RELAYED_REQUESTS_PER_USER),
-            running: Semaphore::new(MAX_RELAYED_OPERATIONS),
+            requests: Limiter::new("requests_to_the_brokers", MAX_RELAYED_REQUESTS),
+            running: Limiter::new("running_requests_to_the_brokers", MAX_RELAYED_OPERATIONS),
         }
     }
 
@@ -75,7 +76,12 @@ impl Relay {
     ) -> Result<T, Status> {
         let _permit = self.requests.try_acquire(principal)?;
         let run = async {
-            let _slot = self.running.acquire().await;
+            let _slot = loop {
+                if let Ok(slot) = self.running.try_acquire(principal) {
+                    break slot;
+                }
+                sleep(RELAYED_OPERATION_RETRY).await;
+            };
             self.reactor.call(operation).await
         };
         let timed_out = |_| Status::deadline_exceeded("timed out waiting for the brokers");

@@ -18,13 +18,15 @@ use crate::grpc::admin::{AlterQuotaRequest, ListQuotasRequest, Quota, QuotaEntit
 
 #[derive(Subcommand)]
 pub(crate) enum QuotaCommand {
-    /// Limit what a user or client id may use on each broker
+    /// Limit what a user, client id or IP address may use on each broker
     #[command(after_help = "\
 The quotas are producer_byte_rate, consumer_byte_rate, request_percentage and controller_mutation_rate.
+An IP address has only connection_creation_rate.
 
 Examples:
   dohle quota set --user alice producer_byte_rate=1048576 consumer_byte_rate=2097152
-  dohle quota set --default-user request_percentage=50  # Limit each user who has no quota of their own")]
+  dohle quota set --default-user request_percentage=50  # Limit each user who has no quota of their own
+  dohle quota set --ip 10.0.0.7 connection_creation_rate=20")]
     Set {
         #[command(flatten)]
         entity: EntityArgs,
@@ -66,6 +68,12 @@ pub(crate) struct EntityArgs {
     /// Select each client id that has no quota of its own
     #[arg(long, group = "entity", conflicts_with = "client_id")]
     default_client_id: bool,
+    /// Select an IP address
+    #[arg(long, group = "entity", value_name = "ADDRESS")]
+    ip: Option<String>,
+    /// Select each IP address that has no quota of its own
+    #[arg(long, group = "entity", conflicts_with = "ip")]
+    default_ip: bool,
 }
 
 fn parse_limit(text: &str) -> Result<(String, f64), HintedError> {
@@ -88,8 +96,14 @@ pub(super) async fn run(
         QuotaCommand::Set { entity, limits, dry_run } => (entity, configs::to_unique_map(limits)?, Vec::new(), dry_run),
         QuotaCommand::Unset { entity, quotas, dry_run } => (entity, BTreeMap::new(), quotas, dry_run),
     };
-    let EntityArgs { user, default_user: is_default_user, client_id, default_client_id: is_default_client_id } = entity;
-    let entity = Some(QuotaEntity { user, is_default_user, client_id, is_default_client_id });
+    let entity = Some(QuotaEntity {
+        user: entity.user,
+        is_default_user: entity.default_user,
+        client_id: entity.client_id,
+        is_default_client_id: entity.default_client_id,
+        ip: entity.ip,
+        is_default_ip: entity.default_ip,
+    });
     let validate_only = dry_run.is_set();
     let quota = admin.call(client.alter(AlterQuotaRequest { entity, set, unset, validate_only })).await?;
     let table = format_quotas(slice::from_ref(&quota)).render();
@@ -106,13 +120,14 @@ fn format_quotas(quotas: &[Quota]) -> TextTable {
         None if is_default => "<default>".to_owned(),
         _ => printable(name.as_deref().unwrap_or_default()),
     };
-    let mut table = TextTable::new(["USER", "CLIENT-ID", "QUOTA", "LIMIT"]);
+    let mut table = TextTable::new(["USER", "CLIENT-ID", "IP", "QUOTA", "LIMIT"]);
     for Quota { entity, limits } in quotas {
-        let QuotaEntity { user, is_default_user, client_id, is_default_client_id } = entity.clone().unwrap_or_default();
-        let user = cell(&user, is_default_user);
-        let client_id = cell(&client_id, is_default_client_id);
+        let entity = entity.clone().unwrap_or_default();
+        let user = cell(&entity.user, entity.is_default_user);
+        let client_id = cell(&entity.client_id, entity.is_default_client_id);
+        let ip = cell(&entity.ip, entity.is_default_ip);
         for (key, limit) in limits {
-            table.push([user.clone(), client_id.clone(), key.clone(), limit.to_string()]);
+            table.push([user.clone(), client_id.clone(), ip.clone(), key.clone(), limit.to_string()]);
         }
     }
     table

@@ -1,4 +1,4 @@
-//! `dohle top`, a live view of the busiest topics, partitions and clients.
+//! `dohle top`, a live view of the busiest topics, partitions and clients, and of the use of shared totals.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::cli_core::calendar::{format_utc, parse_duration};
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::clients_client::ClientsClient;
-use crate::grpc::admin::{BusiestClients, DescribeLogsRequest, MeasureClientsRequest};
+use crate::grpc::admin::{BusiestClients, DescribeLogsRequest, MeasureClientsRequest, ResourceUsage};
 use crate::grpc::limits::CLIENT_MEASUREMENT_TIME;
 use crate::host;
 
@@ -27,7 +27,8 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 The rates count what clients produce and fetch at partition leaders. A ? means that a leader is missing, has changed or
 did not respond. Without a terminal, each page follows the previous one. With -o json, each page is one line.
 
-The list of clients needs the Describe permission on the cluster. It counts whole requests and responses of all kinds.
+The list of clients counts whole requests and responses of all kinds. The last table shows which principals use the most
+of the totals that all users share, such as connections. Both need the Describe permission on the cluster.
 
 Examples:
   dohle top                 # Press Ctrl-C to quit
@@ -171,16 +172,35 @@ fn format_page(page: &Page<'_>) -> String {
     text
 }
 
-fn format_clients(BusiestClients { clients, missing_brokers }: &BusiestClients) -> String {
+fn format_clients(BusiestClients { clients, missing_brokers, usage }: &BusiestClients) -> String {
     let mut table = TextTable::new(["PRINCIPAL", "CLIENT-ID", "ADDRESS", "REQUESTS/S", "BYTES-IN/S", "BYTES-OUT/S"]);
     for client in clients {
         let [principal, id, address] = [&client.principal, &client.client_id, &client.address].map(|it| printable(it));
         let [bytes_in, bytes_out] = [client.bytes_in, client.bytes_out].map(format_bytes);
         table.push([principal, id, address, format!("{:.1}", client.requests), bytes_in, bytes_out]);
     }
-    let mut text = format!("\n{}", table.render());
+    let mut text = format!("\n{}\n{}", table.render(), format_usage(usage));
     if !missing_brokers.is_empty() {
         text += &format!("these brokers did not report their clients: {}\n", join_ids(missing_brokers));
     }
     text
+}
+
+fn format_usage(usage: &[ResourceUsage]) -> String {
+    let mut table = TextTable::new(["RESOURCE", "NODE", "PRINCIPAL", "USED", "TOTAL", "SHARE"]);
+    for ResourceUsage { resource, node_id, principal, used, total } in usage {
+        let node = node_id.map_or_else(|| "all".to_owned(), |id| id.to_string());
+        let share = format!("{:.1}%", 100.0 * *used as f64 / (*total).max(1) as f64);
+        let is_size = resource.ends_with("_bytes");
+        let format_amount = |amount: u64| if is_size { format_bytes(amount as f64) } else { amount.to_string() };
+        table.push([
+            printable(resource),
+            node,
+            printable(principal),
+            format_amount(*used),
+            format_amount(*total),
+            share,
+        ]);
+    }
+    table.render()
 }

@@ -1,10 +1,13 @@
 //! Handles AlterQuotas. The command is safe to resend, because it states the new values.
 
+use std::net::IpAddr;
+
 use super::draft::Draft;
 use super::security::{check_capacity, check_length, check_request};
 use super::{Rejection, RejectionCode};
+use crate::base::quote::excerpt;
 use crate::metadata::MetadataRecord;
-use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaValue};
+use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 
 /// Maximum number of quota values in a cluster. Every node keeps all of them in memory, at about 200 bytes each.
 const MAX_QUOTAS: usize = 100_000;
@@ -35,6 +38,10 @@ fn alter_one(draft: &mut Draft<'_>, alteration: &QuotaAlteration) -> Result<(), 
         if values[..index].iter().any(|(earlier, _)| earlier == kind) {
             return Err(invalid(format!("Duplicate quota key {kind}")));
         }
+        // As in Kafka, it is not an error to remove a key that the entity cannot have.
+        if value.is_some() && entity.ip.is_some() != (*kind == QuotaKind::ConnectionCreationRate) {
+            return Err(invalid(format!("Invalid configuration key {kind}")));
+        }
         value.map_or(Ok(()), |value| validate_value(*kind, value.0))?;
     }
     let quotas = draft.image().quotas();
@@ -52,6 +59,16 @@ fn validate_entity(entity: &QuotaEntity) -> Result<(), Rejection> {
     if entity.parts().next().is_none() {
         return Err(invalid("Invalid empty client quota entity".to_owned()));
     }
+    if entity.ip.is_some() && entity.parts().count() > 1 {
+        let message = "Invalid quota entity combination, IP entity should not be combined with User or ClientId";
+        return Err(invalid(message.to_owned()));
+    }
+    // Kafka also resolves host names. A quota must not depend on what a name server returns to each broker.
+    if let Some(name) = entity.ip.as_ref().and_then(QuotaName::name)
+        && name.parse::<IpAddr>().is_err()
+    {
+        return Err(invalid(format!("{} is not a valid IP address.", excerpt(name))));
+    }
     entity.parts().try_for_each(|(entity_type, name)| match name.name() {
         Some("") => Err(invalid(format!("Empty {entity_type} not supported"))),
         name => check_length(RejectionCode::InvalidRequest, entity_type, name.unwrap_or_default()),
@@ -60,7 +77,8 @@ fn validate_entity(entity: &QuotaEntity) -> Result<(), Rejection> {
 
 fn validate_value(kind: QuotaKind, value: f64) -> Result<(), Rejection> {
     let is_byte_rate = matches!(kind, QuotaKind::ProducerByteRate | QuotaKind::ConsumerByteRate);
-    // Kafka stores byte rates as 64-bit integers, and tolerates a rounding error.
+    let is_connection_rate = kind == QuotaKind::ConnectionCreationRate;
+    // Kafka stores these rates as integers, and tolerates a rounding error.
     let is_fractional = (value - value.round()).abs() > 1e-6;
     if !value.is_finite() {
         Err(invalid(format!("Quota {kind} must be a finite number")))
@@ -68,7 +86,9 @@ fn validate_value(kind: QuotaKind, value: f64) -> Result<(), Rejection> {
         Err(invalid(format!("Quota {kind} must be greater than 0")))
     } else if is_byte_rate && value > i64::MAX as f64 {
         Err(invalid(format!("Proposed value for {kind} is too large for a LONG.")))
-    } else if is_byte_rate && (is_fractional || value < 0.5) {
+    } else if is_connection_rate && value > f64::from(i32::MAX) {
+        Err(invalid(format!("Proposed value for {kind} is too large for an INT.")))
+    } else if (is_byte_rate || is_connection_rate) && (is_fractional || value < 0.5) {
         Err(invalid(format!("{kind} cannot be a fractional value.")))
     } else {
         Ok(())

@@ -120,7 +120,7 @@ const DELETE_OPERATION: i8 = 1;
 
 fn parse_entity_type(text: &str) -> Result<EntityType, &'static str> {
     let found = [TOPIC, BROKER, BROKER_LOGGER, GROUP].into_iter().find(|it| text.strip_suffix('s') == Some(it.name));
-    found.ok_or("expected topics, brokers, broker-loggers, groups, users or clients")
+    found.ok_or("expected topics, brokers, broker-loggers, groups, users, clients or ips")
 }
 
 /// A topic, broker or group. A broker with an empty name stands for the defaults of all brokers.

@@ -1,4 +1,4 @@
-//! `kafka-configs` for users and clients: describes and changes quotas and SCRAM credentials.
+//! `kafka-configs` for users, clients and IP addresses: describes and changes quotas and SCRAM credentials.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ const MATCH_EXACT: i8 = 0;
 const MATCH_DEFAULT: i8 = 1;
 const MATCH_ANY: i8 = 2;
 
-/// Describe and change the quotas of users and clients, and the SCRAM credentials of users
+/// Describe and change the quotas of users, clients and IP addresses, and the SCRAM credentials of users
 #[derive(Parser)]
 #[command(
     name = "kafka-configs",
@@ -52,10 +52,10 @@ struct Flags {
     /// Change quotas or SCRAM credentials
     #[arg(long, group = "action", requires = "changes")]
     alter: bool,
-    /// Kind of entity; give both kinds to select the clients of a user
-    #[arg(long, value_name = "TYPE", value_parser = ["users", "clients"])]
+    /// Kind of entity; give users and clients to select the clients of a user
+    #[arg(long, value_name = "TYPE", value_parser = ["users", "clients", "ips"])]
     entity_type: Vec<String>,
-    /// Name of the user or client, in the order of --entity-type
+    /// Name of the user or client, or the address, in the order of --entity-type
     #[arg(long, value_name = "NAME", value_parser = parse_name)]
     entity_name: Vec<String>,
     /// Select the defaults instead of a name
@@ -73,6 +73,12 @@ struct Flags {
     /// Short for --entity-type clients --entity-default
     #[arg(long, conflicts_with = "entity_type")]
     client_defaults: bool,
+    /// Short for --entity-type ips --entity-name ADDRESS
+    #[arg(long, value_name = "ADDRESS", value_parser = parse_name, conflicts_with = "entity_type")]
+    ip: Option<String>,
+    /// Short for --entity-type ips --entity-default
+    #[arg(long, conflicts_with = "entity_type")]
+    ip_defaults: bool,
     /// Quotas or SCRAM credentials to set
     #[arg(long, group = "changes", value_name = "KEY=VALUE,…")]
     add_config: Option<String>,
@@ -88,11 +94,12 @@ fn parse_name(text: &str) -> Result<String, &'static str> {
 /// An entity type and its name. An empty name selects the defaults, and `None` selects all names.
 type Selector<'a> = (&'static str, Option<&'a str>);
 
-/// Returns whether the arguments of `kafka-configs` select users or clients.
+/// Returns whether the arguments of `kafka-configs` select users, clients or IP addresses.
 pub(super) fn is_selected(arguments: &[String]) -> bool {
     let words: Vec<&str> = arguments.iter().flat_map(|argument| argument.splitn(2, '=')).collect();
-    words.iter().any(|word| ["--user", "--client", "--user-defaults", "--client-defaults"].contains(word))
-        || words.windows(2).any(|pair| matches!(pair, ["--entity-type", "users" | "clients"]))
+    let shorthands = ["--user", "--client", "--ip", "--user-defaults", "--client-defaults", "--ip-defaults"];
+    words.iter().any(|word| shorthands.contains(word))
+        || words.windows(2).any(|pair| matches!(pair, ["--entity-type", "users" | "clients" | "ips"]))
 }
 
 pub(super) fn run(arguments: &[String], world: &World, console: &mut Console) -> Exit {
@@ -117,7 +124,7 @@ pub(super) fn run(arguments: &[String], world: &World, console: &mut Console) ->
             true => Box::pin(alter_credentials(&cluster, &selectors, &added, &deleted, world)).await?,
             false => Box::pin(alter_quotas(&cluster, &selectors, &added, &deleted)).await?,
         }
-        let kind = if selectors[0].0 == QuotaEntity::USER { "user" } else { "client" };
+        let kind = if selectors[0].0 == QuotaEntity::CLIENT_ID { "client" } else { selectors[0].0 };
         console.print(&match selectors[0].1.unwrap_or_default() {
             "" => format!("Completed updating default config for {kind}s in the cluster.\n"),
             name => format!("Completed updating config for {kind} {}.\n", printable(name)),
@@ -136,13 +143,19 @@ impl Flags {
             Some("--entity-default") => Some(""),
             _ => None,
         });
-        let to_type = |text: &str| if text == "users" { QuotaEntity::USER } else { QuotaEntity::CLIENT_ID };
+        let to_type = |text: &str| match text {
+            "users" => QuotaEntity::USER,
+            "ips" => QuotaEntity::IP,
+            _ => QuotaEntity::CLIENT_ID,
+        };
         let mut selectors: Vec<_> = self.entity_type.iter().map(|text| (to_type(text), names.next())).collect();
         let shorthands = [
             (QuotaEntity::CLIENT_ID, self.client.as_deref()),
             (QuotaEntity::USER, self.user.as_deref()),
             (QuotaEntity::CLIENT_ID, self.client_defaults.then_some("")),
             (QuotaEntity::USER, self.user_defaults.then_some("")),
+            (QuotaEntity::IP, self.ip.as_deref()),
+            (QuotaEntity::IP, self.ip_defaults.then_some("")),
         ];
         selectors.extend(shorthands.into_iter().filter(|(_, name)| name.is_some()));
         if self.entity_name.len() + usize::from(self.entity_default) > self.entity_type.len() {
@@ -153,8 +166,10 @@ impl Flags {
         }
         match selectors[..] {
             [_] => Ok(selectors),
-            [(first, _), (second, _)] if first != second => Ok(selectors),
-            _ => Err(CliError::usage("select one user, one client, or one of each")),
+            [(first, _), (second, _)] if first != second && ![first, second].contains(&QuotaEntity::IP) => {
+                Ok(selectors)
+            }
+            _ => Err(CliError::usage("select one user, one client, one of each, or one IP address")),
         }
     }
 }
@@ -188,7 +203,8 @@ async fn fetch_quotas(cluster: &KafkaCluster, selectors: &[Selector<'_>]) -> Res
 fn format_quotas(mut entry: EntryData) -> String {
     entry.entity.sort_by_key(|part| part.entity_type.as_str() != QuotaEntity::USER);
     let format_part = |part: &EntityData| {
-        let kind = if part.entity_type.as_str() == QuotaEntity::USER { "user-principal" } else { "client-id" };
+        let kind =
+            if part.entity_type.as_str() == QuotaEntity::USER { "user-principal" } else { part.entity_type.as_str() };
         let name = part.entity_name.as_deref();
         name.map_or_else(|| format!("the default {kind}"), |name| format!("{kind} '{}'", printable(name)))
     };

@@ -1,4 +1,4 @@
-//! Client quotas: limits that are configured for a user, a client id or a combination of both.
+//! Client quotas: limits that are configured for a user, a client id, a combination of both, or an IP address.
 //!
 //! This module only stores quotas. `security::quota` selects the one that applies to a client and enforces it.
 
@@ -19,19 +19,24 @@ kafka_enum! {
         ConsumerByteRate = 2 "consumer_byte_rate",
         RequestPercentage = 3 "request_percentage",
         ControllerMutationRate = 4 "controller_mutation_rate",
+        ConnectionCreationRate = 5 "connection_creation_rate",
     }
 }
 
 impl QuotaKind {
+    /// The kinds that apply to users and client ids. The remaining one applies only to IP addresses.
+    pub const FOR_CLIENTS: [Self; 4] =
+        [Self::ProducerByteRate, Self::ConsumerByteRate, Self::RequestPercentage, Self::ControllerMutationRate];
+
     pub fn from_name(name: &str) -> Option<Self> {
         Self::VALUES.iter().copied().find(|kind| kind.name() == name)
     }
 }
 
-/// The user or the client id of a [`QuotaEntity`].
+/// The user, the client id or the IP address of a [`QuotaEntity`].
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum QuotaName {
-    /// Every user or client id that has no quota of its own.
+    /// Every user, client id or address that has no quota of its own.
     Default,
     Named(Arc<str>),
 }
@@ -51,11 +56,12 @@ impl QuotaName {
     }
 }
 
-/// The clients that a quota applies to. A stored entity has a user, a client id or both.
+/// The clients that a quota applies to. A stored entity has a user, a client id, both, or only an address.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct QuotaEntity {
     pub user: Option<QuotaName>,
     pub client_id: Option<QuotaName>,
+    pub ip: Option<QuotaName>,
 }
 
 impl QuotaEntity {
@@ -63,12 +69,12 @@ impl QuotaEntity {
     pub const USER: &str = "user";
     /// Kafka's name for the entity type of `client_id`.
     pub const CLIENT_ID: &str = "client-id";
-    /// Kafka's entity type for connection rate quotas, which Dohle does not support.
+    /// Kafka's name for the entity type of `ip`.
     pub const IP: &str = "ip";
 
-    /// Returns the entity's user and client id, if present, each paired with Kafka's name for its entity type.
+    /// Returns the parts that the entity has, each paired with Kafka's name for its entity type.
     pub fn parts(&self) -> impl Iterator<Item = (&'static str, &QuotaName)> {
-        let parts = [(Self::USER, &self.user), (Self::CLIENT_ID, &self.client_id)];
+        let parts = [(Self::USER, &self.user), (Self::CLIENT_ID, &self.client_id), (Self::IP, &self.ip)];
         parts.into_iter().filter_map(|(entity_type, name)| Some((entity_type, name.as_ref()?)))
     }
 
@@ -78,7 +84,8 @@ impl QuotaEntity {
             Some(QuotaName::Default) => digest.word(1),
             Some(QuotaName::Named(name)) => digest.word(2).bytes(name.as_bytes()),
         };
-        add(add(Digest::new(DigestKind::Quota), &self.user), &self.client_id).word(kind as u64).word(value.0.to_bits())
+        let names = [&self.user, &self.client_id, &self.ip];
+        names.into_iter().fold(Digest::new(DigestKind::Quota), add).word(kind as u64).word(value.0.to_bits())
     }
 }
 
@@ -129,6 +136,17 @@ impl Quotas {
     /// Returns all values, ordered by entity and kind.
     pub fn iter(&self) -> impl Iterator<Item = (&QuotaEntity, QuotaKind, f64)> {
         self.values.iter().map(|((entity, kind), value)| (entity, *kind, value.0))
+    }
+
+    /// Returns the `connection_creation_rate` of each address that has one.
+    pub(crate) fn connection_rates(&self) -> impl Iterator<Item = (&QuotaName, f64)> {
+        // These entities sort first, because they have neither a user nor a client id.
+        self.iter().map_while(|(entity, _, rate)| Some((entity.ip.as_ref()?, rate)))
+    }
+
+    /// Returns whether any user or client id has a quota.
+    pub(crate) fn limits_clients(&self) -> bool {
+        self.values.get_max().is_some_and(|((entity, _), _)| entity.ip.is_none())
     }
 
     /// Returns the quotas that were set, changed or removed since `old`.

@@ -81,13 +81,21 @@ impl fmt::Debug for proto::ScramCredential {
 
 pub(crate) fn encode_entity(entity: &QuotaEntity) -> proto::QuotaEntity {
     let encode = |name: &QuotaName| proto::QuotaName { name: name.name().map(str::to_owned) };
-    proto::QuotaEntity { user: entity.user.as_ref().map(encode), client_id: entity.client_id.as_ref().map(encode) }
+    proto::QuotaEntity {
+        user: entity.user.as_ref().map(encode),
+        client_id: entity.client_id.as_ref().map(encode),
+        ip: entity.ip.as_ref().map(encode),
+    }
 }
 
 pub(crate) fn decode_entity(entity: Option<proto::QuotaEntity>) -> Result<QuotaEntity, MalformedRecord> {
     let entity = entity.ok_or(MalformedRecord::Missing("entity"))?;
     let decode = |name: proto::QuotaName| QuotaName::new(name.name.as_deref());
-    Ok(QuotaEntity { user: entity.user.map(decode), client_id: entity.client_id.map(decode) })
+    Ok(QuotaEntity {
+        user: entity.user.map(decode),
+        client_id: entity.client_id.map(decode),
+        ip: entity.ip.map(decode),
+    })
 }
 
 pub(crate) fn encode_quota(kind: QuotaKind, value: Option<QuotaValue>) -> proto::QuotaChange {

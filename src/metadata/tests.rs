@@ -139,7 +139,7 @@ fn credential_changed(mechanism: ScramMechanism, salt: Option<u8>) -> MetadataRe
 }
 
 fn quota_changed(client_id: Option<QuotaName>, value: Option<f64>) -> MetadataRecord {
-    let entity = QuotaEntity { user: Some(QuotaName::Named("ada".into())), client_id };
+    let entity = QuotaEntity { user: Some(QuotaName::Named("ada".into())), client_id, ip: None };
     MetadataRecord::QuotaChanged { entity, kind: QuotaKind::RequestPercentage, value: value.map(QuotaValue) }
 }
 

@@ -52,7 +52,7 @@ pub(crate) fn select(quotas: &Quotas, kind: QuotaKind, user: &str, client_id: &s
     let users = choices(user);
     let client_ids = choices(client_id);
     let mut entities = users.iter().flat_map(|user| {
-        client_ids.iter().map(|client_id| QuotaEntity { user: user.clone(), client_id: client_id.clone() })
+        client_ids.iter().map(|client_id| QuotaEntity { user: user.clone(), client_id: client_id.clone(), ip: None })
     });
     let (value, entity) = entities.find_map(|entity| Some((quotas.get(&entity, kind)?, entity)))?;
     let client_id = match &entity.client_id {

@@ -201,7 +201,7 @@ fn unsupported_and_misplaced_flags_are_errors() {
         ("kafka-topics", "--list --partitions 3", "--partitions"),
         ("kafka-topics", "--alter --topic t --partitions 3 --config a=b", "--config"),
         ("kafka-topics", "--delete --topic t --unavailable-partitions", "--unavailable-partitions"),
-        ("kafka-configs", "--describe --entity-type ips", "users or clients"),
+        ("kafka-configs", "--describe --entity-type client-metrics", "users, clients or ips"),
         ("kafka-configs", "--alter --entity-type users --add-config producer_byte_rate=1", "--entity-name"),
         ("kafka-configs", "--describe --topic t --add-config a=b", "--add-config"),
         ("kafka-configs", "--alter --topic t", "--add-config"),

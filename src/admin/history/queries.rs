@@ -25,14 +25,12 @@ use crate::metadata::acls::{Operation, ResourceType};
 use crate::server::http_auth::{Caller, Limiter, has_loaded_metadata};
 use crate::server::lazy_reactor::LazyReactor;
 
-/// Listings of the history that a node serves concurrently, in total and for one user. Each holds an image.
+/// Listings of the history that a node serves concurrently. Each holds an image.
 const MAX_EVENT_READERS: usize = 64;
-const MAX_EVENT_READERS_PER_USER: usize = 16;
 
-/// Followers on one node that read the history, in total and for one user. Each holds an image of its own. Further
-/// followers get changes without their origins.
+/// Followers on one node that read the history. Each holds an image of its own. Further followers get changes without
+/// their origins.
 const MAX_HISTORY_FOLLOWERS: usize = 16;
-const MAX_HISTORY_FOLLOWERS_PER_USER: usize = 4;
 
 /// The topics or partitions in one message of a past state. Each takes at most a few hundred bytes.
 const MAX_STATE_ITEMS: usize = 1_000;
@@ -62,8 +60,8 @@ impl HistoryQueries {
             history,
             listing_thread: LazyReactor::background(world, "admin-events"),
             live_thread: LazyReactor::new(world, "admin-live"),
-            listings: Limiter::new("event readers", MAX_EVENT_READERS, MAX_EVENT_READERS_PER_USER),
-            followers: Limiter::new("history followers", MAX_HISTORY_FOLLOWERS, MAX_HISTORY_FOLLOWERS_PER_USER),
+            listings: Limiter::new("event_readers", MAX_EVENT_READERS),
+            followers: Limiter::new("history_followers", MAX_HISTORY_FOLLOWERS),
         }
     }
 

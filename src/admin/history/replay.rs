@@ -17,6 +17,7 @@ use crate::admin::handle::NodeHandle;
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId};
+use crate::base::ledger::Charge;
 use crate::grpc::controller as proto;
 use crate::grpc::controller::history_store_client::HistoryStoreClient;
 use crate::grpc::join_hints;
@@ -24,12 +25,11 @@ use crate::peer_transport::{Lane, Peer};
 use crate::quorum::SegmentDecoder;
 pub(crate) use crate::quorum::{Change, Step};
 use crate::security::Principal;
-use crate::server::http_auth::{Caller, Limiter, Permit};
+use crate::server::http_auth::{Caller, Limiter};
 use crate::server::lazy_reactor::LazyReactor;
 
-/// History queries on one node, in total and for one user. Each holds an image of its own.
+/// History queries on one node. Each holds an image of its own.
 const MAX_HISTORY_REPLAYS: usize = 16;
-const MAX_HISTORY_REPLAYS_PER_USER: usize = 4;
 
 /// How long a node waits for the other controllers' lists of segments, if it has one that is up to date. A frozen
 /// controller delays a query by this much.
@@ -85,7 +85,7 @@ impl History {
         Self {
             node,
             thread: Arc::new(LazyReactor::background(world, "admin-history")),
-            replays: Limiter::new("history queries", MAX_HISTORY_REPLAYS, MAX_HISTORY_REPLAYS_PER_USER),
+            replays: Limiter::new("history_queries", MAX_HISTORY_REPLAYS),
         }
     }
 
@@ -108,7 +108,7 @@ impl History {
     }
 
     /// Takes one unit of the limit on concurrent queries.
-    pub(super) fn acquire(&self, principal: &Principal) -> Result<Permit, Status> {
+    pub(super) fn acquire(&self, principal: &Principal) -> Result<Charge, Status> {
         self.replays.try_acquire(principal)
     }
 
@@ -122,7 +122,7 @@ impl History {
     /// Like `stream`, for a caller that brings its own permit and commit index.
     pub(super) fn stream_with<T: Send + 'static, F: Future<Output = Result<(), Status>> + 'static>(
         &self,
-        permit: Permit,
+        permit: Charge,
         committed: BoxFuture<'static, Option<u64>>,
         query: impl FnOnce(Reader, mpsc::Sender<T>) -> F + Send + 'static,
     ) -> BoxStream<'static, Result<T, Status>> {
@@ -147,7 +147,7 @@ impl History {
 
 async fn execute<T: Send + 'static, F: Future<Output = Result<T, Status>> + 'static>(
     history: History,
-    permit: Permit,
+    permit: Charge,
     committed: BoxFuture<'static, Option<u64>>,
     query: impl FnOnce(Reader) -> F + Send + 'static,
 ) -> Result<T, Status> {

@@ -4,12 +4,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard, OnceLock};
 
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{Notify, oneshot};
 
 use super::config::ShareConfig;
 use super::policy::DeadLetterPolicy;
 use crate::base::executor::{Task, Worker};
 use crate::base::ids::{LeaderEpoch, MetadataIndex};
+use crate::base::ledger::{Charge, SharedLedger, Usage};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::config::{ResolvedConfig, key};
@@ -20,15 +21,21 @@ use crate::partition::{Partition, Watch, WatchQueue, Watches};
 use crate::security::Principal;
 
 /// Maximum number of partitions in all share sessions of a broker, plus the number whose state it has loaded.
-const MAX_SHARE_PARTITIONS: usize = 200_000;
+pub(super) const MAX_SHARE_PARTITIONS: u64 = 200_000;
+
+/// The number of groups that may be writing their last changes or their dead letters, in addition to those that have
+/// sessions.
+pub(super) const CLOSING_GROUPS: usize = 100;
 
 /// The share groups that have a session or dead letters on this broker, or that had a session a moment ago.
 pub(in crate::broker) struct ShareGroupSet {
     /// Each group with its task. This lock must be acquired before that of a group.
     groups: Mutex<GroupTable>,
-    pub(super) max_sessions: usize,
-    pub(super) session_slots: Arc<Semaphore>,
-    pub(super) partition_slots: Arc<Semaphore>,
+    pub(super) max_sessions: u64,
+    pub(super) session_slots: SharedLedger,
+    /// The entries of `groups`. Each is charged to the owner of the session that caused it to be loaded.
+    pub(super) group_slots: SharedLedger,
+    pub(super) partition_slots: SharedLedger,
     pub(super) next_session: AtomicU64,
     pub(super) events: Arc<EventCounts>,
     /// The worker that searches logs and builds dead letters. It starts on first use.
@@ -83,14 +90,14 @@ pub(super) struct SessionState {
     pub epoch: i32,
     pub partitions: BTreeMap<PartitionKey, SessionPartition>,
     pub changes: Arc<WatchQueue>,
-    pub _slot: OwnedSemaphorePermit,
+    pub slot: Charge,
 }
 
 /// A session's subscriptions to new records in a partition's log, and to records that become available in its window.
 pub(super) struct SessionPartition {
     pub log_watch: Arc<Watch>,
     pub window_watch: Arc<Watch>,
-    pub _slot: OwnedSemaphorePermit,
+    pub _slot: Charge,
 }
 
 /// A group's state of one partition, for one leader epoch. Dropping it fails its waiters and wakes its watches.
@@ -110,7 +117,7 @@ pub(super) struct SharePartition {
     pub last_used: Millis,
     /// The average size of the records in the last read, or `None` before the first.
     pub record_bytes: Option<usize>,
-    pub _slot: OwnedSemaphorePermit,
+    pub _slot: Charge,
 }
 
 impl SharePartition {
@@ -126,12 +133,13 @@ impl SharePartition {
 
 impl ShareGroupSet {
     pub fn new(settings: &ResolvedConfig) -> Self {
-        let max_sessions = usize::try_from(settings.number(key!("group.share.max.share.sessions"))).unwrap_or(1);
+        let max_sessions = u64::try_from(settings.number(key!("group.share.max.share.sessions"))).unwrap_or(1);
         Self {
             groups: Mutex::default(),
             max_sessions,
-            session_slots: Arc::new(Semaphore::new(max_sessions)),
-            partition_slots: Arc::new(Semaphore::new(MAX_SHARE_PARTITIONS)),
+            session_slots: SharedLedger::new("share_sessions"),
+            group_slots: SharedLedger::new("loaded_share_groups"),
+            partition_slots: SharedLedger::new("share_session_partitions"),
             next_session: AtomicU64::new(0),
             events: Arc::default(),
             worker: OnceLock::new(),
@@ -144,7 +152,18 @@ impl ShareGroupSet {
     }
 
     pub(super) fn session_count(&self) -> usize {
-        self.max_sessions - self.session_slots.available_permits()
+        self.session_slots.used() as usize
+    }
+
+    pub(super) fn max_groups(&self) -> u64 {
+        self.max_sessions + CLOSING_GROUPS as u64
+    }
+
+    pub fn usage(&self) -> Vec<Usage> {
+        let mut usage = self.session_slots.usage(self.max_sessions);
+        usage.extend(self.group_slots.usage(self.max_groups()));
+        usage.extend(self.partition_slots.usage(MAX_SHARE_PARTITIONS));
+        usage
     }
 
     pub fn stats(&self) -> ShareStats {

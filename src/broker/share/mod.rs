@@ -28,6 +28,7 @@ use std::sync::Arc;
 
 use super::Broker;
 use crate::base::executor::Worker;
+use crate::base::ledger::Usage;
 use groups::ShareStats;
 
 pub(super) use groups::ShareGroupSet;
@@ -49,6 +50,11 @@ impl<'a> ShareGroups<'a> {
 
     pub(crate) fn stats(self) -> ShareStats {
         self.set.stats()
+    }
+
+    /// Returns what each owner uses of this broker's share sessions, and of the groups and partitions that they load.
+    pub(crate) fn usage(self) -> Vec<Usage> {
+        self.set.usage()
     }
 
     fn worker(self) -> &'a Arc<dyn Worker> {

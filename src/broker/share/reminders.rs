@@ -12,8 +12,9 @@ use tokio::sync::Notify;
 use tonic::Status;
 
 use super::ShareGroups;
-use super::session::CLOSING_GROUPS;
+use super::groups::CLOSING_GROUPS;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::broker::peers::connections::parse_topic_id;
@@ -113,9 +114,9 @@ impl ShareGroups<'_> {
         if !groups.contains_key(group_id) && groups.len() >= self.set.session_count() + CLOSING_GROUPS / 2 {
             return;
         }
-        let group = self.find_or_start_group(&mut groups, group_id);
+        let group = self.find_or_start_group(&mut groups, group_id, &Owner::CLUSTER);
         let mut state = group.lock();
-        if let Some(partition) = self.track_partition(&group, &mut state, replica, leader_epoch) {
+        if let Some(partition) = self.track_partition(&group, &mut state, replica, leader_epoch, &Owner::CLUSTER) {
             partition.expects_dead_letters = true;
         }
     }

@@ -12,9 +12,12 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::config::ShareConfig;
-use super::groups::{GroupState, GroupTable, SessionPartition, SessionState, ShareGroup, SharePartition};
+use super::groups::{
+    GroupState, GroupTable, MAX_SHARE_PARTITIONS, SessionPartition, SessionState, ShareGroup, SharePartition,
+};
 use super::{ShareGroups, task};
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::limits::SHARE_WRITE_TIMEOUT;
@@ -32,10 +35,6 @@ const MIN_SHARE_READ_BYTES: usize = 64 * 1024;
 
 /// The most that one log read asks for, because batches that are read but not acquired are wasted work.
 pub(super) const MAX_SHARE_READ_BYTES: usize = 4 * 1024 * 1024;
-
-/// The number of groups that may be writing their last changes or their dead letters, in addition to those that have
-/// sessions.
-pub(super) const CLOSING_GROUPS: usize = 100;
 
 /// A handle to a session. Its methods do nothing once the session has ended.
 #[derive(Clone)]
@@ -67,6 +66,7 @@ impl ShareGroups<'_> {
         group_id: &Text,
         member: &Text,
         owner: &Principal,
+        charged_to: &Owner,
     ) -> Result<ShareSession, ErrorCode> {
         let mut groups = self.set.lock();
         if let Some((group, _)) = groups.get(group_id) {
@@ -76,15 +76,15 @@ impl ShareGroups<'_> {
                 Some((_, false)) => return Err(ErrorCode::ShareSessionNotFound),
                 None => {}
             }
-        } else if groups.len() >= self.set.max_sessions + CLOSING_GROUPS {
+        } else if self.set.group_slots.check(charged_to, 1, self.set.max_groups()).is_err() {
             return Err(ErrorCode::ShareSessionLimitReached);
         }
-        let _slot =
-            Arc::clone(&self.set.session_slots).try_acquire_owned().or(Err(ErrorCode::ShareSessionLimitReached))?;
-        let group = &self.find_or_start_group(&mut groups, group_id);
+        let slot = self.set.session_slots.try_charge(charged_to, 1, self.set.max_sessions);
+        let slot = slot.or(Err(ErrorCode::ShareSessionLimitReached))?;
+        let group = &self.find_or_start_group(&mut groups, group_id, charged_to);
         let id = self.set.next_session.fetch_add(1, Ordering::Relaxed);
         let (partitions, changes) = Default::default();
-        let session = SessionState { id, owner: owner.clone(), epoch: 1, partitions, changes, _slot };
+        let session = SessionState { id, owner: owner.clone(), epoch: 1, partitions, changes, slot };
         let mut state = group.lock();
         state.sessions.insert(member.detached(), session);
         task::refresh_config(self.broker, group, &mut state);
@@ -93,13 +93,18 @@ impl ShareGroups<'_> {
 
     /// Returns a group, after starting its task if necessary. The caller must give the group a session or a partition
     /// before it unlocks `groups`, or the task may end.
-    pub(super) fn find_or_start_group(self, groups: &mut GroupTable, id: &Text) -> Arc<ShareGroup> {
+    pub(super) fn find_or_start_group(self, groups: &mut GroupTable, id: &Text, owner: &Owner) -> Arc<ShareGroup> {
         let (group, _) = groups.entry(id.detached()).or_insert_with_key(|id| {
             let image = self.broker.image();
             let events = Arc::clone(&self.set.events);
             let config = ShareConfig::resolve(id, &image, self.broker.settings());
             let group = Arc::new(ShareGroup::new(id.clone(), config, image.applied(), events));
             let run = task::run(self.broker.clone(), Arc::clone(&group));
+            let slot = self.set.group_slots.charge(owner, 1);
+            let run = async move {
+                run.await;
+                drop(slot);
+            };
             let task = self.broker.world().executor.spawn("share.group", Box::pin(run));
             (group, task)
         });
@@ -107,19 +112,20 @@ impl ShareGroups<'_> {
     }
 
     /// Returns a group's state of a partition that this broker leads, and has the group's task load it if necessary.
-    /// Returns `None` if the broker already holds too many.
+    /// Returns `None` if the broker already holds too many, in total or for `owner`.
     pub(super) fn track_partition<'a>(
         self,
         group: &ShareGroup,
         state: &'a mut GroupState,
         replica: &Arc<Partition>,
         leader_epoch: LeaderEpoch,
+        owner: &Owner,
     ) -> Option<&'a mut SharePartition> {
         let key = (replica.topic.0, replica.index.0);
         let is_current = |it: &SharePartition| it.leader_epoch >= leader_epoch && Arc::ptr_eq(&it.replica, replica);
         if !state.partitions.get(&key).is_some_and(is_current) {
             state.partitions.remove(&key);
-            let _slot = Arc::clone(&self.set.partition_slots).try_acquire_owned().ok()?;
+            let _slot = self.set.partition_slots.try_charge(owner, 1, MAX_SHARE_PARTITIONS).ok()?;
             let (watches, waiters) = Default::default();
             let partition = SharePartition {
                 replica: Arc::clone(replica),
@@ -211,7 +217,8 @@ impl ShareSession {
         for key in added {
             let session = self.state(&mut state).ok_or(ErrorCode::ShareSessionNotFound)?;
             if !session.partitions.contains_key(&key) {
-                let slot = Arc::clone(&self.broker.share_groups().set.partition_slots).try_acquire_owned();
+                let slots = &self.broker.share_groups().set.partition_slots;
+                let slot = slots.try_charge(session.slot.owner(), 1, MAX_SHARE_PARTITIONS);
                 let _slot = slot.or(Err(ErrorCode::ShareSessionLimitReached))?;
                 let log_watch = Watch::new(0, &session.changes);
                 let window_watch = Watch::new(0, &session.changes);
@@ -326,13 +333,14 @@ impl ShareSession {
         let leader_epoch = replica.require_leader()?;
         let now = self.broker.now();
         let mut state = self.group.lock();
-        let Some(entry) = self.state(&mut state).and_then(|session| session.partitions.get(&key)) else {
-            return Ok(None);
-        };
+        let Some(session) = self.state(&mut state) else { return Ok(None) };
+        let Some(entry) = session.partitions.get(&key) else { return Ok(None) };
+        let owner = session.slot.owner().clone();
         let log_watch = Arc::clone(&entry.log_watch);
         let window_watch = Arc::clone(&entry.window_watch);
         let ShareConfig { limits, isolation, .. } = state.config;
-        let partition = self.broker.share_groups().track_partition(&self.group, &mut state, replica, leader_epoch);
+        let partition =
+            self.broker.share_groups().track_partition(&self.group, &mut state, replica, leader_epoch, &owner);
         let partition = partition.ok_or(PartitionError::Coordinator { code: ErrorCode::UnknownServerError })?;
         partition.last_used = now;
         partition.watches.arm(&window_watch);

@@ -136,7 +136,11 @@ const ACL: &str = "DENY,User:ada,10.0.0.7,WRITE,GROUP,PREFIXED,orders";
 fn security_commands() -> Vec<Command> {
     let matching = AclFilter { pattern: PatternFilter::Match, name: Some(String::new()), ..AclFilter::default() };
     let credentials = vec![(Sha256, None), (Sha512, Some(credential(Sha512, "salt", 4096)))];
-    let entity = QuotaEntity { user: Some(QuotaName::Default), client_id: Some(QuotaName::Named("app".into())) };
+    let entity = QuotaEntity {
+        user: Some(QuotaName::Default),
+        client_id: Some(QuotaName::Named("app".into())),
+        ip: Some(QuotaName::Default),
+    };
     let values = vec![(QuotaKind::RequestPercentage, Some(QuotaValue(0.5))), (QuotaKind::ProducerByteRate, None)];
     let admin_credentials = vec![(Sha256, credential(Sha256, "salt", 8192))];
     vec![

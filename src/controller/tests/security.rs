@@ -31,7 +31,11 @@ pub(super) fn command(verb: &str, args: &Args<'_>) -> Option<Command> {
         }
         "quota" => {
             let part = |key| args.named.get(key).map(|it| QuotaName::new((*it != "<default>").then_some(&name(it))));
-            let entity = QuotaEntity { user: part(QuotaEntity::USER), client_id: part(QuotaEntity::CLIENT_ID) };
+            let entity = QuotaEntity {
+                user: part(QuotaEntity::USER),
+                client_id: part(QuotaEntity::CLIENT_ID),
+                ip: part(QuotaEntity::IP),
+            };
             let value = |key: &str, text: &str| Some((QuotaKind::from_name(key)?, text.parse().ok().map(QuotaValue)));
             let values = args.named.iter().filter_map(|(key, text)| value(key, text)).collect();
             let entities = vec![QuotaAlteration { entity, values }];

@@ -9,7 +9,7 @@ const START: Duration = Duration::ZERO;
 /// Builds a quota entity from a user and a client id. For either argument, `-` means absent and `*` means `<default>`.
 pub(crate) fn entity(user: &str, client_id: &str) -> QuotaEntity {
     let part = |name: &str| (name != "-").then(|| QuotaName::new((name != "*").then_some(name)));
-    QuotaEntity { user: part(user), client_id: part(client_id) }
+    QuotaEntity { user: part(user), client_id: part(client_id), ip: None }
 }
 
 fn seconds(count: u64) -> Duration {

@@ -14,9 +14,9 @@ use http::header::{AUTHORIZATION, ORIGIN};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-use super::limiter::Permit;
 use super::unread::UnwrittenFrames;
 use crate::base::entropy::Entropy;
+use crate::base::ledger::Charge;
 use crate::base::sync::Mutex;
 use crate::metadata::users::{ScramCredential, Users};
 use crate::security::Principal;
@@ -45,7 +45,7 @@ pub(super) struct ConnectionInfo {
     pub transport: OnceLock<Transport>,
     has_authenticated: AtomicBool,
     /// The connection's place in the limit on connections. It belongs to the first user who authenticated.
-    pub permit: OnceLock<Permit>,
+    pub permit: OnceLock<Charge>,
     pub unwritten: UnwrittenFrames,
     /// Notified to close this connection when the admin port has too many unauthenticated ones.
     pub evicted: Notify,

@@ -24,6 +24,7 @@ use super::permissions::Access;
 use super::registry::restricts_kafka_clients;
 use super::unread::ResponseBudget;
 use crate::base::World;
+use crate::base::ledger::Usage;
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::config::listener::Protocol;
@@ -40,13 +41,12 @@ use crate::tls::token::{self, TOKEN_FILE};
 use crate::tls::{ServerTls, TlsError};
 use crate::web_console::AllowedHosts;
 
-/// The bytes of the requests whose handlers are running, in total and for one user. A handler can wait for seconds.
+/// The bytes of the requests whose handlers are running. A handler can wait for seconds.
 const MAX_RUNNING_BYTES: usize = 128 << 20;
-const MAX_RUNNING_BYTES_PER_USER: usize = 32 << 20;
 
-/// Authenticated connections to a locked admin port, in total and for one user. Those with `admin.token` do not count.
+/// Authenticated connections to a locked admin port. Those with `admin.token` do not count. There are fewer if the
+/// open-file limit is low.
 const MAX_ADMIN_CONNECTIONS: usize = 1_024;
-const MAX_ADMIN_CONNECTIONS_PER_USER: usize = 64;
 
 /// The most token checks that the admin port runs concurrently, so that Kafka clients can still log in.
 const MAX_CONCURRENT_ADMIN_TOKEN_CHECKS: usize = 2;
@@ -57,9 +57,8 @@ const MAX_ADMIN_BODIES_PER_USER: usize = 4;
 /// The minimum time between two log lines about failed admin logins, so that an attacker cannot flood the log.
 const ADMIN_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Connections to a registry port, in total and for one user. The instances of an application often share a user.
+/// Connections to a registry port. There are fewer if the open-file limit is low.
 pub(super) const MAX_REGISTRY_CONNECTIONS: usize = 2_048;
-const MAX_REGISTRY_CONNECTIONS_PER_USER: usize = 1_024;
 
 /// The credentials and certificates with which the admin port and the schema registry's port check their callers.
 pub struct AdminGate {
@@ -122,15 +121,14 @@ impl AdminGate {
             passwords: PasswordCache::new(&*world.entropy),
             running_token_checks: Semaphore::new(MAX_CONCURRENT_ADMIN_TOKEN_CHECKS),
             bodies: FairQueue::with_share(Semaphore::MAX_PERMITS, MAX_ADMIN_BODIES_PER_USER),
-            connections: Limiter::new("admin connections", MAX_ADMIN_CONNECTIONS, MAX_ADMIN_CONNECTIONS_PER_USER),
-            requests: Limiter::new("bytes of running requests", MAX_RUNNING_BYTES, MAX_RUNNING_BYTES_PER_USER),
+            connections: Limiter::new("admin_connections", world.handshake_capacity(MAX_ADMIN_CONNECTIONS)),
+            requests: Limiter::new("admin_request_bytes", MAX_RUNNING_BYTES),
             responses: ResponseBudget::new(),
             reserved_responses: ResponseBudget::new(),
             is_registry_restricted: restricts_kafka_clients(config),
             registry_connections: Limiter::new(
-                "registry connections",
+                "registry_connections",
                 world.handshake_capacity(MAX_REGISTRY_CONNECTIONS),
-                world.handshake_capacity(MAX_REGISTRY_CONNECTIONS_PER_USER),
             ),
             registry_responses: ResponseBudget::new(),
             failure_delay: Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0)),
@@ -352,6 +350,12 @@ impl AdminGate {
             *next = now + ADMIN_FAILURE_LOG_INTERVAL;
         }
         is_due
+    }
+
+    /// Returns what each owner uses of the connections and the memory of the ports.
+    pub(crate) fn usage(&self) -> Vec<Usage> {
+        let limiters = [&self.connections, &self.registry_connections, &self.requests];
+        limiters.into_iter().flat_map(Limiter::usage).chain(self.responses.usage()).collect()
     }
 
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {

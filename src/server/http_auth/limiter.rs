@@ -1,82 +1,45 @@
-//! Limits a resource of the admin port, both in total and for each principal.
-
-use std::collections::BTreeMap;
-use std::sync::Arc;
+//! Applies the ledger's rule to a resource of the admin port or the registry port, and reports refusals as statuses.
 
 use tonic::Status;
 
-use crate::base::sync::Mutex;
+use crate::base::ledger::{Charge, Owner, SharedLedger, Usage};
 use crate::grpc::join_hints;
 use crate::metadata::security::LOCAL_OPERATOR;
 use crate::security::Principal;
 
-/// A limit on a resource, of which one principal may use only a share. Clones use the same counts.
-///
-/// The share does not apply to the anonymous principal, which stands for all callers of an open port, or to the holder
-/// of `admin.token`.
+/// A fixed total, of which one principal may use only a share. Clones use the same counts.
 #[derive(Clone)]
 pub(crate) struct Limiter {
-    /// The resource's name in error messages, as a plural noun.
-    resource: &'static str,
-    total: usize,
-    share: usize,
-    usage: Arc<Mutex<Usage>>,
-}
-
-#[derive(Default)]
-struct Usage {
-    total: usize,
-    by_principal: BTreeMap<Principal, usize>,
-}
-
-/// A part of a [`Limiter`]'s resource. Dropping the permit releases it.
-pub(crate) struct Permit {
-    usage: Arc<Mutex<Usage>>,
-    principal: Principal,
-    amount: usize,
+    ledger: SharedLedger,
+    total: u64,
 }
 
 impl Limiter {
-    pub fn new(resource: &'static str, total: usize, share: usize) -> Self {
-        Self { resource, total, share, usage: Arc::default() }
+    /// Creates a limiter. See [`Usage::resource`] for the name.
+    pub fn new(resource: &'static str, total: usize) -> Self {
+        Self { ledger: SharedLedger::new(resource), total: total as u64 }
     }
 
-    /// Takes one unit. Fails with RESOURCE_EXHAUSTED if the principal or the node has reached its limit.
-    pub fn try_acquire(&self, principal: &Principal) -> Result<Permit, Status> {
+    /// Takes one unit. Fails with RESOURCE_EXHAUSTED if the principal has used up its share.
+    pub fn try_acquire(&self, principal: &Principal) -> Result<Charge, Status> {
         self.try_acquire_many(principal, 1)
     }
 
-    /// Takes `amount` units unless a limit has already been reached. The last permit may thus exceed the limit, so that
-    /// no amount is too large ever to be granted.
-    pub fn try_acquire_many(&self, principal: &Principal, amount: usize) -> Result<Permit, Status> {
-        let Self { resource, total, share, .. } = self;
-        let mut usage = self.usage.lock();
-        let has_share = *principal != Principal::anonymous() && principal.name() != LOCAL_OPERATOR;
-        if has_share && usage.by_principal.get(principal).is_some_and(|used| used >= share) {
-            let message = format!("{principal} has reached the limit of {share} {resource} for one user");
-            let hint = "stop this user's other commands, or use another node with --admin";
-            return Err(Status::resource_exhausted(join_hints(message, [hint])));
-        }
-        if usage.total >= *total {
-            let message = format!("this node has reached its limit of {total} {resource}");
-            return Err(Status::resource_exhausted(join_hints(message, ["use another node with --admin"])));
-        }
-        usage.total += amount;
-        *usage.by_principal.entry(principal.clone()).or_default() += amount;
-        Ok(Permit { usage: Arc::clone(&self.usage), principal: principal.clone(), amount })
+    /// Takes `amount` units. More than a whole share counts as a whole share, so that no amount is too large ever to be
+    /// granted.
+    pub fn try_acquire_many(&self, principal: &Principal, amount: usize) -> Result<Charge, Status> {
+        // The anonymous principal stands for all callers of an open port, and the holder of `admin.token` is no tenant.
+        let is_tenant = *principal != Principal::anonymous() && principal.name() != LOCAL_OPERATOR;
+        let owner = if is_tenant { Owner::new(principal.as_str()) } else { Owner::CLUSTER };
+        let amount = owner.allowance(self.total, 0).min(amount as u64);
+        self.ledger.try_charge(&owner, amount, self.total).map_err(|refusal| {
+            let hint = "stop other commands, or use another node with --admin";
+            Status::resource_exhausted(join_hints(refusal.to_string(), [hint]))
+        })
     }
-}
 
-impl Drop for Permit {
-    fn drop(&mut self) {
-        let mut usage = self.usage.lock();
-        usage.total -= self.amount;
-        if let Some(used) = usage.by_principal.get_mut(&self.principal) {
-            *used -= self.amount;
-            if *used == 0 {
-                usage.by_principal.remove(&self.principal);
-            }
-        }
+    pub fn usage(&self) -> Vec<Usage> {
+        self.ledger.usage(self.total)
     }
 }
 
@@ -84,31 +47,24 @@ impl Drop for Permit {
 mod tests {
     use super::*;
 
-    fn take_all(limiter: &Limiter, principal: &Principal) -> Vec<Permit> {
+    fn take_all(limiter: &Limiter, principal: &Principal) -> Vec<Charge> {
         std::iter::from_fn(|| limiter.try_acquire(principal).ok()).take(100).collect()
     }
 
     #[test]
-    fn each_user_gets_a_share_until_the_total_is_reached() {
-        let limiter = Limiter::new("readers", 5, 2);
-        let held = ["alice", "bob", "carol"].map(|name| take_all(&limiter, &Principal::user(name)));
-        assert_eq!(held.each_ref().map(Vec::len), [2, 2, 1]);
-        drop(held);
-        assert!(limiter.usage.lock().by_principal.is_empty());
-        assert_eq!(take_all(&limiter, &Principal::user("carol")).len(), 2);
-    }
-
-    #[test]
-    fn callers_of_an_open_port_and_the_local_operator_may_use_the_total() {
-        let limiter = Limiter::new("readers", 5, 2);
+    fn only_callers_of_an_open_port_and_the_local_operator_may_use_the_total() {
+        let limiter = Limiter::new("readers", 5);
+        assert_eq!(take_all(&limiter, &Principal::user("alice")).len(), 4);
         assert_eq!(take_all(&limiter, &Principal::anonymous()).len(), 5);
         assert_eq!(take_all(&limiter, &Principal::user(LOCAL_OPERATOR)).len(), 5);
     }
 
     #[test]
-    fn one_permit_may_exceed_the_limit() {
-        let (limiter, alice) = (Limiter::new("bytes", 50, 20), Principal::user("alice"));
-        let _large = limiter.try_acquire_many(&alice, 30).unwrap();
+    fn an_oversized_amount_takes_a_whole_share_and_no_more() {
+        let limiter = Limiter::new("bytes", 50);
+        let alice = Principal::user("alice");
+        let _large = limiter.try_acquire_many(&alice, 80).unwrap();
         assert!(limiter.try_acquire(&alice).is_err());
+        assert!(limiter.try_acquire(&Principal::user("bob")).is_ok());
     }
 }

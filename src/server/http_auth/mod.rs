@@ -43,7 +43,7 @@ pub(crate) use caller::Caller;
 pub(crate) use credentials::PortKind;
 pub use gate::AdminGate;
 pub(crate) use gate::has_loaded_metadata;
-pub(crate) use limiter::{Limiter, Permit};
+pub(crate) use limiter::Limiter;
 pub(crate) use registry::RegistryLogin;
 
 use credentials::{Claim, ConnectionInfo};

@@ -22,15 +22,15 @@ use hyper::body::{Frame, SizeHint};
 use tokio::time::{Instant, sleep_until};
 use tonic::Status;
 
-use super::limiter::{Limiter, Permit};
+use super::limiter::Limiter;
+use crate::base::ledger::{Charge, Usage};
 use crate::base::quote::shorten;
 use crate::base::sync::Mutex;
 use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
 use crate::security::Principal;
 
-/// Response bytes that an admin port has not written yet, in total and for one user. A share fits two large records.
+/// Response bytes that an admin port has not written yet.
 const MAX_UNREAD_ADMIN_BYTES: usize = 256 * 1024 * 1024;
-const MAX_UNREAD_ADMIN_BYTES_PER_USER: usize = 64 * 1024 * 1024;
 
 /// The memory that an unwritten frame takes in addition to its data, so that tiny frames cannot evade that limit.
 const ADMIN_FRAME_OVERHEAD_BYTES: usize = 512;
@@ -47,9 +47,8 @@ const STATUS_MESSAGE_HEADER: &str = "grpc-message";
 /// The size from which a frame may be the start of a long list. tonic ends a frame of streamed items at this size.
 const LARGE_ADMIN_FRAME_BYTES: usize = 32 * 1024;
 
-/// Responses with such a frame that is not written yet, in total and for one user. Each may hold the rest of its list.
+/// Responses with such a frame that is not written yet. Each may hold the rest of its list.
 const MAX_UNREAD_LARGE_RESPONSES: usize = 128;
-const MAX_UNREAD_LARGE_RESPONSES_PER_USER: usize = 16;
 
 /// The limits on response data that has not been written yet. Clones use the same counts.
 #[derive(Clone)]
@@ -62,12 +61,14 @@ pub(super) struct ResponseBudget {
 
 impl ResponseBudget {
     pub fn new() -> Self {
-        let total = MAX_UNREAD_LARGE_RESPONSES;
-        let share = MAX_UNREAD_LARGE_RESPONSES_PER_USER;
         Self {
-            bytes: Limiter::new("bytes of unread responses", MAX_UNREAD_ADMIN_BYTES, MAX_UNREAD_ADMIN_BYTES_PER_USER),
-            large_responses: Limiter::new("large unread responses", total, share),
+            bytes: Limiter::new("unread_response_bytes", MAX_UNREAD_ADMIN_BYTES),
+            large_responses: Limiter::new("large_unread_responses", MAX_UNREAD_LARGE_RESPONSES),
         }
+    }
+
+    pub fn usage(&self) -> Vec<Usage> {
+        [self.bytes.usage(), self.large_responses.usage()].concat()
     }
 
     /// Wraps a response, so that its status and its frames count against this budget until they have been written.
@@ -116,8 +117,8 @@ struct MeteredFrame {
     data: Bytes,
     created_at: Instant,
     unwritten: UnwrittenFrames,
-    _bytes: Option<Permit>,
-    _large: Option<Arc<Permit>>,
+    _bytes: Option<Charge>,
+    _large: Option<Arc<Charge>>,
 }
 
 impl AsRef<[u8]> for MeteredFrame {
@@ -142,7 +143,7 @@ struct MeteredBody {
     unwritten: UnwrittenFrames,
     is_first_frame: bool,
     /// The permit that this response's large unwritten frames share.
-    large: Weak<Permit>,
+    large: Weak<Charge>,
 }
 
 impl MeteredBody {
@@ -242,6 +243,8 @@ mod tests {
 
     use super::*;
 
+    const SHARE_BYTES: usize = MAX_UNREAD_ADMIN_BYTES / 10 * 9;
+
     /// Returns the frame that hyper would receive for a response of `size` bytes.
     async fn respond(budget: &ResponseBudget, user: &str, size: usize) -> Frame<Bytes> {
         let response = Response::new(Body::from(vec![0; size]));
@@ -262,8 +265,8 @@ mod tests {
         assert_eq!(status.code(), tonic::Code::NotFound);
         assert!(status.message().starts_with("topic ä") && status.message().ends_with("ä does not exist"));
 
-        // The unwritten header above takes the rest of the user's share.
-        let _unread = respond(&budget, "eve", MAX_UNREAD_ADMIN_BYTES_PER_USER - SMALL_ADMIN_RESPONSE_BYTES).await;
+        // The unwritten header above leaves too little of the user's share for another long message.
+        let _unread = respond(&budget, "eve", SHARE_BYTES - 2 * MAX_STATUS_MESSAGE_BYTES).await;
         let long = "x".repeat(MAX_STATUS_MESSAGE_BYTES);
         assert!(fail(&long).headers()[STATUS_MESSAGE_HEADER].len() <= SMALL_ADMIN_RESPONSE_BYTES);
         drop(huge);
@@ -273,7 +276,7 @@ mod tests {
     #[tokio::test]
     async fn unwritten_bytes_are_limited_for_each_user_except_in_small_responses() {
         let (budget, medium) = (ResponseBudget::new(), SMALL_ADMIN_RESPONSE_BYTES + 1);
-        let unread = respond(&budget, "eve", MAX_UNREAD_ADMIN_BYTES_PER_USER).await;
+        let unread = respond(&budget, "eve", SHARE_BYTES).await;
         let trailers = respond(&budget, "eve", medium).await.into_trailers().unwrap();
         assert_eq!(Status::from_header_map(&trailers).unwrap().code(), tonic::Code::ResourceExhausted);
         assert!(respond(&budget, "eve", SMALL_ADMIN_RESPONSE_BYTES).await.is_data(), "a small response should pass");

@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::listener_context::ListenerContext;
 use super::sasl::{self, session::SaslSession};
 use super::transport::disconnect::DisconnectReason;
+use crate::base::ledger::Owner;
 use crate::base::network::Connection;
 use crate::config::listener::Protocol;
 use crate::metadata::security::SecurityStage;
@@ -29,6 +30,19 @@ pub(super) enum Identity {
     Sasl(SaslSession),
     /// A caller of an admin port, which has relayed the connection through the peer port.
     Relayed(Principal),
+}
+
+impl Identity {
+    /// Returns the owner to which the connection is charged.
+    pub fn owner(&self, context: &ListenerContext) -> Owner {
+        let authorizer = &context.security.authorizer;
+        match self {
+            Self::Plaintext | Self::Tls(None) => authorizer.owner(&Principal::anonymous()),
+            Self::Tls(Some(login)) => authorizer.owner(login.principal()),
+            Self::Sasl(session) => authorizer.owner(session.login().principal()),
+            Self::Relayed(principal) => authorizer.owner(principal),
+        }
+    }
 }
 
 /// Returns the `SecurityStage` to enforce on clients. This is the later of the stage saved on this node and the stage

@@ -26,9 +26,10 @@ use super::client_traffic::ClientTable;
 use super::configs::lookup::ConfigLookup;
 use super::dead_letters::DeadLetterRules;
 use super::dispatch::Dispatcher;
+use super::fetch::SessionCache;
 use super::handshake::{Identity, current_stage, negotiate, wait_for_metadata};
 use super::handshake_counts::HandshakeCounts;
-use super::listener_context::{ListenerContext, MAX_REQUEST_MEMORY_BYTES};
+use super::listener_context::{ListenerContext, MAX_FETCH_SESSION_PARTITIONS, MAX_REQUEST_MEMORY_BYTES};
 use super::metrics::{LoginEvent, PortMetrics, ReactorTimes, RequestErrors, RequestTimes};
 use super::peer_requests::PeerRequestHandler;
 use super::plaintext::PlaintextClients;
@@ -37,10 +38,11 @@ use super::request::context::Client;
 use super::revocation::{WatchedLogin, announce_changes, wake_on_changes};
 use super::transport::connection::{ConnectionConfig, serve};
 use super::transport::connection_quotas::{
-    ConnectionLimits, ConnectionQuotas, ConnectionSlot, ListenerQuota, MAX_PER_IP,
+    ConnectionLimits, ConnectionQuotas, ConnectionRefusal, ConnectionSlot, ListenerQuota,
 };
 use super::transport::disconnect::DisconnectReason;
 use super::transport::handshake_slots::{HandshakeSlot, HandshakeSlots};
+use super::transport::memory::MemoryBudget;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Task};
 use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, DetachedStream, Listener};
@@ -98,12 +100,16 @@ impl KafkaPort {
         let settings = broker.settings();
         let (open, closing) = watch::channel(());
         let names: Vec<String> = listeners.iter().map(|bound| bound.name.clone()).collect();
+        let session_slots = settings.number(key!("max.incremental.fetch.session.cache.slots"));
         let metrics = PortMetrics {
             times: RequestTimes::new(reactors.len()),
             errors: RequestErrors::default(),
             logins: Default::default(),
             client_quotas: ClientQuotas::new(settings),
             connection_quotas: ConnectionQuotas::new(read_limits(broker, &broker.image(), &names)),
+            relayed_connections: relayed::create_quotas(),
+            fetch_sessions: SessionCache::new(u64::try_from(session_slots).unwrap_or(0), MAX_FETCH_SESSION_PARTITIONS),
+            memory: MemoryBudget::new(MAX_REQUEST_MEMORY_BYTES),
             handshakes: HandshakeCounts::default(),
             handshake_slots: HandshakeSlots::default(),
             tls: listeners.iter().filter_map(|bound| Some((bound.name.clone(), bound.tls.clone()?))).collect(),
@@ -185,6 +191,7 @@ async fn watch_limits(broker: Broker, metrics: PortMetrics, listeners: Vec<Strin
     let mut image = broker.image();
     loop {
         metrics.client_quotas.set(image.quotas());
+        metrics.connection_quotas.set_address_rates(image.quotas());
         metrics.connection_quotas.set_limits(read_limits(&broker, &image, &listeners));
         image = broker.image_after(image.applied()).await;
     }
@@ -200,7 +207,7 @@ async fn close_plaintext_when_required(context: ListenerContext) {
 
 fn read_limits(broker: &Broker, image: &Image, listeners: &[String]) -> ConnectionLimits {
     let lookup = ConfigLookup { configs: image.configs(), settings: broker.settings(), node: broker.node() };
-    ConnectionLimits::from_config(&lookup, listeners)
+    ConnectionLimits::from_config(&lookup, listeners).with_open_files(broker.world().disk.max_open_files())
 }
 
 fn connection_config(settings: &ResolvedConfig) -> ConnectionConfig {
@@ -229,22 +236,47 @@ type Accepted = (SocketAddr, Box<dyn DetachedStream>);
 impl Acceptor {
     /// Accepts connections. The first one that needs a handshake starts the `handshake_reactor`.
     async fn run(self: Arc<Self>, mut listener: Box<dyn Listener>, handshake_reactor: Arc<OnceLock<Arc<dyn Reactor>>>) {
+        let reactor =
+            || Arc::clone(handshake_reactor.get_or_init(|| self.context.world().executor.reactor("handshake")));
         loop {
-            match listener.accept().await.and_then(detach) {
-                Ok(accepted) if self.needs_handshake() => {
-                    let reactor = handshake_reactor.get_or_init(|| self.context.world().executor.reactor("handshake"));
-                    self.start_handshake(accepted, &**reactor).await;
-                }
-                Ok(accepted) => {
-                    let slot = self.quota.acquire(accepted.0.ip()).await;
-                    self.assign(accepted, Identity::Plaintext, slot.ok()).await;
-                }
+            let accepted = match listener.accept().await.and_then(detach) {
+                Ok(accepted) => accepted,
                 Err(error) => {
                     warn!(event = "kafka.accept_failed", %error, "failed to accept a connection");
                     sleep(ACCEPT_RETRY).await;
+                    continue;
                 }
+            };
+            let ip = accepted.0.ip();
+            if let Some(delay) = self.quota.throttle_address(ip) {
+                self.close_after(delay, accepted, &*reactor()).await;
+            } else if self.needs_handshake() {
+                self.start_handshake(accepted, &*reactor()).await;
+            } else {
+                let owner = Identity::Plaintext.owner(&self.context);
+                let slot = self.quota.acquire(ip, &owner).await;
+                self.assign(accepted, Identity::Plaintext, slot).await;
             }
         }
+    }
+
+    /// Holds a connection whose address has exceeded its quota, and then closes it. Meanwhile it occupies a handshake
+    /// slot, which bounds the number of such connections.
+    async fn close_after(&self, delay: Duration, (from, stream): Accepted, reactor: &dyn Reactor) {
+        self.quota.report_refusal(from, &ConnectionRefusal::AddressRate);
+        let mut slot = self.acquire_handshake_slot(from);
+        let make_task = move || -> LocalFuture {
+            Box::pin(async move {
+                let _ = timeout(delay, slot.evicted()).await; // either outcome ends the wait
+                drop(stream);
+            })
+        };
+        reactor.run(Box::new(make_task)).await;
+    }
+
+    fn acquire_handshake_slot(&self, from: SocketAddr) -> HandshakeSlot {
+        let capacity = self.context.world().handshake_capacity(MAX_CLIENT_HANDSHAKES);
+        self.context.metrics.handshake_slots.acquire(from.ip(), capacity)
     }
 
     fn needs_handshake(&self) -> bool {
@@ -257,8 +289,7 @@ impl Acceptor {
         self.quota.wait_for_rate().await;
         let acceptor = Arc::clone(self);
         let from = accepted.0;
-        let capacity = self.context.world().handshake_capacity(MAX_CLIENT_HANDSHAKES);
-        let slot = self.context.metrics.handshake_slots.acquire(from.ip(), capacity);
+        let slot = self.acquire_handshake_slot(from);
         let (on_start, started) = oneshot::channel::<()>();
         let make_task = move || -> LocalFuture {
             drop(on_start);
@@ -273,7 +304,8 @@ impl Acceptor {
         let handshake = async {
             let (stream, identity) =
                 negotiate(stream.attach()?, from, &self.context, self.protocol, self.tls.as_ref()).await?;
-            Ok((stream.detach()?, identity, self.quota.wait_for_slot(from.ip()).await))
+            let owner = identity.owner(&self.context);
+            Ok((stream.detach()?, identity, self.quota.wait_for_slot(from.ip(), &owner).await))
         };
         let outcome = tokio::select! {
             biased;
@@ -283,15 +315,16 @@ impl Acceptor {
         };
         self.context.metrics.handshakes.record(&self.context.listener, from, outcome.as_ref().err());
         if let Ok((stream, identity, connection_slot)) = outcome {
-            self.assign((from, stream), identity, connection_slot.ok()).await;
+            self.assign((from, stream), identity, connection_slot).await;
         }
     }
 
-    /// Passes a connection to the next reactor (event loop thread). Closes it if its address was refused a slot.
-    async fn assign(&self, accepted: Accepted, identity: Identity, slot: Option<ConnectionSlot>) {
+    /// Passes a connection to the next reactor (event loop thread). Closes it if it was refused a slot.
+    async fn assign(&self, accepted: Accepted, identity: Identity, slot: Result<ConnectionSlot, ConnectionRefusal>) {
         let from = accepted.0;
-        let Some(slot) = slot else {
-            return warn!(event = "kafka.too_many_connections", %from, "connection rejected: {MAX_PER_IP} reached");
+        let slot = match slot {
+            Ok(slot) => slot,
+            Err(refusal) => return self.quota.report_refusal(from, &refusal),
         };
         let context = self.context.clone();
         let config = self.config;
@@ -355,9 +388,9 @@ async fn serve_client(
         Ok((local_addr, stream)) => (stream, local_addr),
         Err(error) => return debug!(event = "kafka.connection_ended", %from, %error, "failed to set up a connection"),
     };
-    let memory = context.memory.reservation();
     let is_plaintext = matches!(identity, Identity::Plaintext);
     let client = create_client(Arc::clone(&context), from, local_addr, identity);
+    let memory = context.memory.reservation_for(client.owner());
     let login_changes = client.login.is_some().then(|| context.login_changes.subscribe());
     let mut dispatcher = Dispatcher::new(Rc::new(client), times, closing.clone());
     if is_plaintext {

@@ -29,7 +29,7 @@ const DECOMPRESSION_THREADS: usize = 4;
 pub(super) const MAX_REQUEST_MEMORY_BYTES: usize = 256 * 1024 * 1024;
 
 /// Total partitions in all fetch sessions, at about 500 bytes each. Further clients are served without a session.
-const MAX_FETCH_SESSION_PARTITIONS: usize = 1_000_000;
+pub(super) const MAX_FETCH_SESSION_PARTITIONS: u64 = 1_000_000;
 
 /// The broker and settings for the handlers of one listener. Clones share all mutable state.
 #[derive(Clone)]
@@ -71,7 +71,6 @@ impl ListenerContext {
         let executor = &broker.world().executor;
         let settings = broker.settings();
         let size = |key| usize::try_from(settings.number(key)).unwrap_or(0);
-        let slots = size(key!("max.incremental.fetch.session.cache.slots"));
         let selector = settings.optional_text(key!("replica.selector.class"));
         Self {
             listener: String::new(),
@@ -80,8 +79,8 @@ impl ListenerContext {
             cold_reads: executor.worker("cold-read"),
             decompression: Arc::new(DecompressionPool::new(&**executor)),
             regex_worker: executor.worker("regex"),
-            sessions: SessionCache::new(slots, MAX_FETCH_SESSION_PARTITIONS),
-            memory: MemoryBudget::new(MAX_REQUEST_MEMORY_BYTES),
+            sessions: metrics.fetch_sessions.clone(),
+            memory: metrics.memory.clone(),
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),
             security,

@@ -8,13 +8,17 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::client_traffic::ClientTable;
+use super::fetch::SessionCache;
 use super::handshake_counts::HandshakeCounts;
 use super::plaintext::{PlaintextClient, PlaintextClients};
 use super::quotas::ClientQuotas;
 use super::transport::connection_quotas::ConnectionQuotas;
 use super::transport::handshake_slots::HandshakeSlots;
+use super::transport::memory::MemoryBudget;
 use super::transport::response_queue::CompletedRequest;
+use crate::base::ledger::Usage;
 use crate::base::sync::Mutex;
+use crate::broker::Broker;
 use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::telemetry::Latencies;
 use crate::tls::ServerTls;
@@ -32,6 +36,9 @@ pub struct PortMetrics {
     pub errors: RequestErrors,
     pub logins: LoginCounts,
     pub connection_quotas: ConnectionQuotas,
+    pub(super) relayed_connections: ConnectionQuotas,
+    pub(super) fetch_sessions: SessionCache,
+    pub(super) memory: MemoryBudget,
     pub client_quotas: ClientQuotas,
     pub(crate) handshakes: HandshakeCounts,
     pub(crate) handshake_slots: HandshakeSlots,
@@ -55,6 +62,18 @@ impl PortMetrics {
     /// Returns the clients that use a `PLAINTEXT` listener without TLS, or did so within the last minute.
     pub fn plaintext_clients(&self) -> Vec<PlaintextClient> {
         self.plaintext.list()
+    }
+
+    /// Returns what each owner uses of the totals of this port and its broker.
+    pub(crate) fn usage(&self, broker: &Broker) -> Vec<Usage> {
+        let mut usage = self.connection_quotas.usage();
+        usage.extend(self.relayed_connections.usage());
+        usage.extend(self.fetch_sessions.usage());
+        usage.extend(self.memory.usage());
+        usage.extend(broker.share_groups().usage());
+        usage.extend(broker.coordinator_usage());
+        usage.extend(broker.schema_usage());
+        usage
     }
 }
 

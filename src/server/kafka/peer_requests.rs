@@ -12,6 +12,7 @@ use tonic::Status;
 use super::client_traffic::ClientTable;
 use super::metrics::{PortMetrics, RequestTimes};
 use crate::base::executor::BoxFuture;
+use crate::base::ledger::Usage;
 use crate::base::network::Connection;
 use crate::broker::Broker;
 use crate::grpc::peer::KafkaRequest;
@@ -26,6 +27,7 @@ pub struct PeerRequestHandler {
     broker: Broker,
     relay: Option<AcceptRelayed>,
     schema_registry: Option<SchemaRegistry>,
+    metrics: Option<PortMetrics>,
     clients: ClientTable,
     times: RequestTimes,
     started_at: Instant,
@@ -35,7 +37,7 @@ impl PeerRequestHandler {
     pub fn new(broker: Broker) -> Self {
         let clients = ClientTable::default();
         let times = RequestTimes::new(0);
-        Self { broker, relay: None, schema_registry: None, clients, times, started_at: Instant::now() }
+        Self { broker, relay: None, schema_registry: None, metrics: None, clients, times, started_at: Instant::now() }
     }
 
     pub(crate) fn broker(&self) -> &Broker {
@@ -50,12 +52,18 @@ impl PeerRequestHandler {
         &self.times
     }
 
+    /// Returns what each owner uses of this broker's shared totals.
+    pub(crate) fn usage(&self) -> Vec<Usage> {
+        self.metrics.as_ref().map(|metrics| metrics.usage(&self.broker)).unwrap_or_default()
+    }
+
     pub(crate) fn uptime(&self) -> Duration {
         self.started_at.elapsed()
     }
 
     pub(super) fn with_kafka_port(self, relay: AcceptRelayed, metrics: &PortMetrics) -> Self {
-        Self { relay: Some(relay), clients: metrics.clients.clone(), times: metrics.times.clone(), ..self }
+        let clients = metrics.clients.clone();
+        Self { relay: Some(relay), metrics: Some(metrics.clone()), clients, times: metrics.times.clone(), ..self }
     }
 
     pub(super) fn with_schema_registry(self, registry: SchemaRegistry) -> Self {

@@ -92,7 +92,7 @@ impl ClientQuotas {
             ),
             started_at: Instant::now(),
             buckets: Mutex::default(),
-            throttling: Mutex::new(QuotaKind::VALUES.iter().map(unused).collect()),
+            throttling: Mutex::new(QuotaKind::FOR_CLIENTS.iter().map(unused).collect()),
         }))
     }
 
@@ -101,10 +101,10 @@ impl ClientQuotas {
         if Arc::ptr_eq(&self.0.quotas.borrow(), quotas) {
             return;
         }
-        if quotas.is_empty() {
+        if !quotas.limits_clients() {
             *lock(&self.0.buckets) = Buckets::default();
         }
-        self.0.is_enabled.store(!quotas.is_empty(), Ordering::Relaxed);
+        self.0.is_enabled.store(quotas.limits_clients(), Ordering::Relaxed);
         self.0.quotas.send_replace(Arc::clone(quotas));
     }
 
@@ -453,7 +453,8 @@ impl Meter {
         let quotas = Arc::clone(&self.changes.borrow_and_update());
         let user = self.principal.name();
         let client_id = self.client_id.as_deref().unwrap_or_default();
-        let accounts = QuotaKind::VALUES.iter().filter_map(|kind| self.quotas.account(&quotas, *kind, user, client_id));
+        let accounts =
+            QuotaKind::FOR_CLIENTS.iter().filter_map(|kind| self.quotas.account(&quotas, *kind, user, client_id));
         self.accounts = accounts.collect();
         self.start_clock();
     }

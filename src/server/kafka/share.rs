@@ -94,7 +94,7 @@ impl RequestContext {
             let epoch = Some(epoch).filter(|it| *it != CLOSE_EPOCH);
             return broker.share_groups().continue_session(group, member, owner, epoch);
         }
-        let session = broker.share_groups().open_session(group, member, owner)?;
+        let session = broker.share_groups().open_session(group, member, owner, self.client.owner())?;
         let mut guards = self.client.share_sessions.borrow_mut();
         guards.retain(|guard| guard.0.is_open());
         guards.push(SessionGuard(session.clone()));

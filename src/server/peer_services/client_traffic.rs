@@ -1,5 +1,5 @@
-//! The peer service through which a broker reports its busiest clients (`admin/clients.rs`) and its traffic counters
-//! (`admin/cluster.rs`) to an admin port.
+//! The peer service through which a broker reports its busiest clients and the largest uses of its shared totals
+//! (`admin/clients.rs`), and its traffic counters (`admin/cluster.rs`), to an admin port.
 
 use std::time::Duration;
 
@@ -7,7 +7,12 @@ use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
 use super::log_stats::LOG_STATS_PARTITIONS_PER_YIELD;
-use crate::grpc::admin::{BrokerTraffic, BusiestClients, ClientRates};
+use crate::base::ids::NodeId;
+use crate::base::ledger::Usage;
+use crate::broker::Broker;
+use crate::config::key;
+use crate::controller::metadata_usage;
+use crate::grpc::admin::{BrokerTraffic, BusiestClients, ClientRates, ResourceUsage};
 use crate::grpc::controller::client_traffic_server::{ClientTraffic, ClientTrafficServer};
 use crate::grpc::controller::{BrokerTrafficRequest, MeasureTrafficRequest};
 use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, MAX_REPORTED_CLIENTS, PRODUCE_LATENCY_BOUNDS_SECONDS};
@@ -32,7 +37,10 @@ impl ClientTraffic for ClientTrafficService {
         let duration = Duration::from_millis(request.duration_ms.into()).clamp(min, max);
         let mut clients = handler.clients().measure(duration).await;
         keep_busiest(&mut clients, MAX_REPORTED_CLIENTS);
-        Ok(Response::new(BusiestClients { clients, missing_brokers: Vec::new() }))
+        let mut usage = describe_usage(handler.usage(), Some(handler.broker().node()));
+        usage.extend(describe_usage(cluster_usage(handler.broker()), None));
+        keep_largest(&mut usage, MAX_REPORTED_CLIENTS);
+        Ok(Response::new(BusiestClients { clients, missing_brokers: Vec::new(), usage }))
     }
 
     async fn describe(&self, request: Request<BrokerTrafficRequest>) -> Result<Response<BrokerTraffic>, Status> {
@@ -63,4 +71,35 @@ impl ClientTraffic for ClientTrafficService {
 pub(crate) fn keep_busiest(clients: &mut Vec<ClientRates>, limit: usize) {
     clients.sort_by(|a, b| (b.bytes_in + b.bytes_out).total_cmp(&(a.bytes_in + a.bytes_out)));
     clients.truncate(limit);
+}
+
+/// Returns the uses of the metadata, if this is the active broker with the lowest id. All brokers have the same
+/// metadata, so the others report nothing.
+pub(crate) fn cluster_usage(broker: &Broker) -> Vec<Usage> {
+    let image = broker.image();
+    let active = image.nodes().iter().filter(|node| node.is_broker() && !node.is_fenced());
+    if active.map(|node| node.id).min() != Some(broker.node()) {
+        return Vec::new();
+    }
+    let max_bytes = broker.settings().number(key!("dohle.metadata.max.bytes"));
+    metadata_usage(&image, max_bytes.try_into().unwrap_or(usize::MAX))
+}
+
+/// Converts the uses of a broker's totals or, without a `node`, of the cluster's.
+fn describe_usage(usage: Vec<Usage>, node: Option<NodeId>) -> Vec<ResourceUsage> {
+    let describe = |Usage { resource, owner, used, total }| ResourceUsage {
+        resource: resource.to_owned(),
+        node_id: node.map(|node| node.0),
+        principal: owner.to_string(),
+        used,
+        total,
+    };
+    usage.into_iter().map(describe).collect()
+}
+
+/// Sorts uses by the fraction of their total, and keeps the first `limit`.
+pub(crate) fn keep_largest(usage: &mut Vec<ResourceUsage>, limit: usize) {
+    let fraction = |usage: &ResourceUsage| usage.used as f64 / usage.total.max(1) as f64;
+    usage.sort_by(|a, b| fraction(b).total_cmp(&fraction(a)));
+    usage.truncate(limit);
 }

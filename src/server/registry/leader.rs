@@ -11,7 +11,7 @@ use serde::Deserialize;
 use tokio::sync::oneshot;
 use tracing::{info, warn};
 
-use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER, REGISTRY_REQUEST_OVERHEAD_BYTES};
+use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, REGISTRY_REQUEST_OVERHEAD_BYTES};
 use super::{access, catch_panic, codes, too_many_requests};
 use crate::base::ids::LeaderEpoch;
 use crate::broker::{Broker, RegistryAppendError, RegistrySnapshot, Shard, SubmitError};
@@ -66,7 +66,7 @@ impl Leader {
             writer: LazyReactor::background(broker.world(), "registry-write"),
             reads: FairQueue::new(1),
             writes: FairQueue::new(1),
-            pending: Limiter::new("bytes of requests", MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER),
+            pending: Limiter::new("bytes_of_requests", MAX_REGISTRY_BUFFERED_BYTES),
             broker,
             security,
             reactor,

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-/// The bytes of the requests in progress on a registry port, in total and for one user. The leader has the same limits
-/// for the requests of all nodes.
+/// The bytes of the requests in progress on a registry port. The leader has the same limit for the requests of all
+/// nodes.
 pub(super) const MAX_REGISTRY_BUFFERED_BYTES: usize = 64 * 1024 * 1024;
-pub(super) const MAX_REGISTRY_BYTES_PER_USER: usize = 32 * 1024 * 1024;
 
-/// The memory that a request takes in addition to its body, so that the limits above also bound the number of requests.
+/// The memory that a request takes in addition to its body, so that the limit above also bounds the number of requests.
 pub(super) const REGISTRY_REQUEST_OVERHEAD_BYTES: usize = 16 * 1024;
 
 /// How long a node waits for a request's body, and then for the registry's leader. It is below the timeouts of clients

@@ -14,11 +14,10 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::limits::{
-    MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER, REGISTRY_REQUEST_OVERHEAD_BYTES, REGISTRY_REQUEST_TIMEOUT,
-};
+use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, REGISTRY_REQUEST_OVERHEAD_BYTES, REGISTRY_REQUEST_TIMEOUT};
 use super::media_types::{JSON_TYPES, is_supported, negotiate};
 use super::{SchemaRegistry, UNROUTED, codes, too_many_requests};
+use crate::base::ledger::Charge;
 use crate::base::network::Listener;
 use crate::broker::Broker;
 use crate::coordinator::registry::Response;
@@ -26,7 +25,7 @@ use crate::grpc::peer::RestRequest;
 use crate::metadata::Image;
 use crate::schema::limits::MAX_SCHEMA_BYTES;
 use crate::security::Principal;
-use crate::server::http_auth::{self, AdminGate, Limiter, Permit, PortKind, RegistryLogin, has_loaded_metadata};
+use crate::server::http_auth::{self, AdminGate, Limiter, PortKind, RegistryLogin, has_loaded_metadata};
 use crate::server::limits::MAX_STARTUP_HOLD;
 
 /// Maximum size of a request's body on the registry port. Escaping can make a schema much longer than its text.
@@ -53,7 +52,7 @@ impl RegistryPort {
         broker: &Broker,
         gate: Arc<AdminGate>,
     ) -> Self {
-        let requests = Limiter::new("bytes of requests", MAX_REGISTRY_BUFFERED_BYTES, MAX_REGISTRY_BYTES_PER_USER);
+        let requests = Limiter::new("bytes_of_requests", MAX_REGISTRY_BUFFERED_BYTES);
         let handler = Handler { registry: registry.clone(), broker: broker.clone(), gate: Arc::clone(&gate), requests };
         let routes = Router::new().fallback(serve_request).with_state(Arc::new(handler));
         let (open, closed) = oneshot::channel::<()>();
@@ -130,7 +129,7 @@ impl Handler {
     }
 
     /// Reads a request's body. The permit covers the bytes that have arrived, and not a size that the client declares.
-    async fn read_body(&self, mut body: Body, principal: &Principal) -> Result<(Bytes, Permit), Response> {
+    async fn read_body(&self, mut body: Body, principal: &Principal) -> Result<(Bytes, Charge), Response> {
         let acquire = |capacity| {
             let permit = self.requests.try_acquire_many(principal, REGISTRY_REQUEST_OVERHEAD_BYTES + capacity);
             permit.map_err(from_status)

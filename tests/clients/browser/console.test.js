@@ -16,7 +16,7 @@ const BINARY = process.argv[2];
 const KAFKA_TOOLS = path.join(__dirname, '../kafka-tools.sh');
 const LOG_TAIL_LINES = 20;
 /** The limit of the same name in src/admin/records.rs. */
-const MAX_RECORD_READERS_PER_USER = 4;
+const MAX_RECORD_READERS_PER_USER = 14;
 /** The browser's time zone. It differs from UTC, so that a missing conversion is detected. */
 const TIME_ZONE = { id: 'Asia/Kolkata', offsetMs: 330 * 60_000 };
 /** The password of the users that the tests create. */
@@ -545,7 +545,7 @@ describe('a secure cluster', () => {
         const [response] = await Promise.all([page.waitForResponse(/Consume$/), visit(route)]);
         assert.equal(response.headers()['grpc-status'], undefined);
       });
-      await assert.rejects(dohle(read), /reached the limit of \d+ record readers/);
+      await assert.rejects(dohle(read), /uses \d+ record readers/);
       await end();
       await eventually(() => dohle(read));
     }

@@ -212,10 +212,10 @@ fn quotas_are_set_listed_and_removed() {
     sh("dohle quota set --user alice producer_byte_rate=1000 consumer_byte_rate=2000").ok();
     sh("dohle quota set --default-user --client-id batch request_percentage=12.5").ok();
     let table = "\
-USER       CLIENT-ID  QUOTA               LIMIT
-<default>  batch      request_percentage  12.5
-alice      -          consumer_byte_rate  2000
-alice      -          producer_byte_rate  1000
+USER       CLIENT-ID  IP  QUOTA               LIMIT
+<default>  batch      -   request_percentage  12.5
+alice      -          -   consumer_byte_rate  2000
+alice      -          -   producer_byte_rate  1000
 ";
     assert_eq!(sh("dohle quota list").ok(), table);
     let remaining = sh("dohle quota unset --user alice producer_byte_rate -o json").json();

@@ -7,6 +7,7 @@ pub mod certificates;
 pub mod commands;
 mod conversion;
 mod harden;
+mod node;
 mod owners;
 mod peers;
 mod principal;

@@ -41,10 +41,10 @@ const SCRAM: [(&str, ScramMechanism); 2] =
 
 /// A node with an open listener and a SASL listener, and with the users `alice` and `bob`.
 pub(super) struct Node {
-    server: Server,
-    open: String,
+    pub server: Server,
+    pub open: String,
     sasl: String,
-    admin: String,
+    pub admin: String,
     data: TempDir,
 }
 

@@ -1,5 +1,4 @@
-//! AlterClientQuotas (49), versions 0-1. Sets or removes the quotas of users and client ids. Unlike Kafka, Dohle has no
-//! quotas for `ip` entities.
+//! AlterClientQuotas (49), versions 0-1. Sets or removes the quotas of users, client ids and IP addresses.
 //!
 //! Errors (per entity): INVALID_REQUEST, with a message; POLICY_VIOLATION if a limit is reached; REQUEST_TIMED_OUT if
 //! no controller is active.
@@ -55,12 +54,7 @@ fn to_entity(parts: &[EntityData]) -> Result<QuotaEntity, ApiError> {
         let part = match entity_type.as_str() {
             QuotaEntity::USER => &mut entity.user,
             QuotaEntity::CLIENT_ID => &mut entity.client_id,
-            QuotaEntity::IP => {
-                return Err(invalid_request(
-                    "Quotas for ip entities are not supported. Use the broker settings max.connections.per.ip and \
-                     max.connection.creation.rate instead.",
-                ));
-            }
+            QuotaEntity::IP => &mut entity.ip,
             other => return Err(invalid_request(format!("Unhandled client quota entity type: {}", shorten(other)))),
         };
         if part.replace(QuotaName::new(entity_name.as_deref())).is_some() {

@@ -1,5 +1,4 @@
-//! DescribeClientQuotas (48), versions 0-1. Lists the quotas whose entities match a filter. A filter for `ip` entities
-//! matches nothing, because Dohle has no such quotas.
+//! DescribeClientQuotas (48), versions 0-1. Lists the quotas whose entities match a filter.
 //!
 //! Errors: INVALID_REQUEST, with a message; UNSUPPORTED_VERSION for an unknown entity type.
 

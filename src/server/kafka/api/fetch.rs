@@ -241,7 +241,9 @@ impl PendingFetch {
             SessionMode::Transient => 0,
             SessionMode::New => {
                 let sessions = &context.listener_context().sessions;
-                sessions.insert(context.client.principal(), session, Instant::now(), || random_session_id(context))
+                let client = &context.client;
+                sessions
+                    .insert(client.principal(), client.owner(), session, Instant::now(), || random_session_id(context))
             }
             SessionMode::Cached(lease) => {
                 session.rotate();

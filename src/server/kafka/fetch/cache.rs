@@ -6,12 +6,15 @@
 //! A session belongs to the principal that created it. For any other principal, it does not exist.
 //!
 //! As in Kafka, `max.incremental.fetch.session.cache.slots` limits the number of sessions. When the cache is full, a
-//! new session evicts one that has been unused for two minutes. Failing that, it evicts the smallest session older than
-//! two minutes if that is smaller than itself, because large sessions save the most. A client that gets no slot is
-//! served without a session.
+//! new session evicts one that has been unused for two minutes. Failing that, it evicts its owner's smallest session
+//! older than two minutes if that is smaller than itself, because large sessions save the most. A client that gets no
+//! slot is served without a session.
 //!
 //! The total number of partitions is limited too, because a session can list as many as fit in a request, whether they
 //! exist or not. That limit only evicts sessions that have been unused for two minutes.
+//!
+//! A principal may use only its share of both totals (`base/ledger.rs`), and never evicts a session that another
+//! principal is using.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard};
@@ -20,6 +23,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::session::FetchSession;
+use crate::base::ledger::{Ledger, Owner, Usage};
 use crate::base::mutants::Mutant;
 use crate::base::sync::Mutex;
 use crate::kafka_wire::ErrorCode;
@@ -36,20 +40,22 @@ pub struct SessionCache {
 
 struct CacheState {
     entries: BTreeMap<i32, CachedSession>,
-    slots: usize,
-    /// The total number of partitions in all sessions.
-    partitions: usize,
-    max_partitions: usize,
+    slots: Ledger,
+    max_slots: u64,
+    /// The number of partitions in the sessions.
+    partitions: Ledger,
+    max_partitions: u64,
 }
 
 struct CachedSession {
     owner: Principal,
+    charged_to: Owner,
     /// The fetch session, or `None` while a request is using it.
     session: Option<FetchSession>,
     /// The session epoch expected in the next request.
     epoch: i32,
     uses_ids: bool,
-    size: usize,
+    size: u64,
     created_at: Instant,
     used_at: Instant,
 }
@@ -62,10 +68,17 @@ pub(crate) struct SessionLease {
 }
 
 impl SessionCache {
-    pub fn new(slots: usize, max_partitions: usize) -> Self {
-        Self {
-            cache: Arc::new(Mutex::new(CacheState { entries: BTreeMap::new(), slots, partitions: 0, max_partitions })),
-        }
+    pub fn new(max_slots: u64, max_partitions: u64) -> Self {
+        let slots = Ledger::new("fetch_sessions");
+        let partitions = Ledger::new("fetch_session_partitions");
+        let state = CacheState { entries: BTreeMap::new(), slots, max_slots, partitions, max_partitions };
+        Self { cache: Arc::new(Mutex::new(state)) }
+    }
+
+    /// Returns the sessions and their partitions by owner.
+    pub(crate) fn usage(&self) -> Vec<Usage> {
+        let cache = self.lock();
+        [cache.slots.usage(cache.max_slots), cache.partitions.usage(cache.max_partitions)].concat()
     }
 
     /// Takes a fetch session for one request's exclusive use. Validates its session epoch and use of topic ids first.
@@ -97,12 +110,13 @@ impl SessionCache {
     pub fn insert(
         &self,
         owner: &Principal,
+        charged_to: &Owner,
         mut session: FetchSession,
         now: Instant,
         mut random_id: impl FnMut() -> i32,
     ) -> i32 {
         let mut cache = self.lock();
-        if !cache.free_slot(session.len(), now) {
+        if !cache.free_slot(charged_to, session.len() as u64, now) {
             return 0;
         }
         let id = loop {
@@ -113,10 +127,12 @@ impl SessionCache {
         };
         session.build_index();
         let uses_ids = session.uses_ids();
-        let size = session.len();
-        cache.partitions += size;
+        let size = session.len() as u64;
+        cache.slots.add(charged_to, 1);
+        cache.partitions.add(charged_to, size);
         let cached = CachedSession {
             owner: owner.clone(),
+            charged_to: charged_to.clone(),
             session: Some(session),
             epoch: 1,
             uses_ids,
@@ -151,14 +167,22 @@ impl SessionLease {
             return self.id;
         };
         let before = entry.size;
-        let size = session.len();
-        entry.size = size;
+        let size = session.len() as u64;
         entry.session = Some(session);
-        cache.partitions = cache.partitions - before + size;
-        if size > before && !cache.evict_to_fit(0, now) {
+        if size == before {
+            return self.id;
+        }
+
+        // The search for room may evict this session itself, so its size and its charge change together afterwards.
+        let owner = entry.charged_to.clone();
+        let has_room = cache.evict_to_fit(&owner, size.saturating_sub(before), now);
+        let Some(entry) = cache.entries.get_mut(&self.id).filter(|_| has_room) else {
             cache.remove(self.id);
             return 0;
-        }
+        };
+        entry.size = size;
+        cache.partitions.subtract(&owner, before);
+        cache.partitions.add(&owner, size);
         self.id
     }
 }
@@ -172,23 +196,34 @@ impl Drop for SessionLease {
 }
 
 impl CacheState {
-    fn free_slot(&mut self, size: usize, now: Instant) -> bool {
-        if !self.evict_to_fit(size, now) {
+    fn free_slot(&mut self, owner: &Owner, size: u64, now: Instant) -> bool {
+        if !self.evict_to_fit(owner, size, now) {
             return false;
         }
-        if self.entries.len() < self.slots {
-            return true;
+        while !self.has_slot(owner) {
+            let Some(id) = self.find_stale(now) else { return self.replace_smaller(owner, size, now) };
+            self.remove(id);
         }
-        let old = self.entries.iter().filter(|(_, entry)| is_old(entry.created_at, now));
-        let smaller = old.min_by_key(|(_, entry)| entry.size).filter(|(_, entry)| entry.size < size);
-        let Some(id) = self.find_stale(now).or(smaller.map(|(id, _)| *id)) else { return false };
-        self.remove(id);
         true
     }
 
+    fn has_slot(&self, owner: &Owner) -> bool {
+        self.slots.check(owner, 1, self.max_slots).is_ok()
+    }
+
+    /// Evicts the owner's smallest old session if it has fewer than `size` partitions. Returns whether a slot is free.
+    fn replace_smaller(&mut self, owner: &Owner, size: u64, now: Instant) -> bool {
+        let own = self.entries.iter().filter(|(_, entry)| entry.charged_to == *owner);
+        let old = own.filter(|(_, entry)| is_old(entry.created_at, now));
+        let smaller = old.min_by_key(|(_, entry)| entry.size).filter(|(_, entry)| entry.size < size);
+        let Some((&id, _)) = smaller else { return false };
+        self.remove(id);
+        self.has_slot(owner)
+    }
+
     /// Evicts sessions unused for two minutes to make room for `more` partitions. Returns whether there is enough room.
-    fn evict_to_fit(&mut self, more: usize, now: Instant) -> bool {
-        while self.partitions + more > self.max_partitions {
+    fn evict_to_fit(&mut self, owner: &Owner, more: u64, now: Instant) -> bool {
+        while self.partitions.check(owner, more, self.max_partitions).is_err() {
             let Some(id) = self.find_stale(now) else { return false };
             self.remove(id);
         }
@@ -202,7 +237,10 @@ impl CacheState {
     }
 
     fn remove(&mut self, id: i32) {
-        self.partitions -= self.entries.remove(&id).map_or(0, |entry| entry.size);
+        if let Some(entry) = self.entries.remove(&id) {
+            self.slots.subtract(&entry.charged_to, 1);
+            self.partitions.subtract(&entry.charged_to, entry.size);
+        }
     }
 }
 
@@ -238,7 +276,7 @@ mod tests {
     #[test]
     fn other_principals_cannot_use_or_close_a_session() {
         let (sessions, now, other) = (SessionCache::new(10, 100), Instant::now(), Principal::user("mallory"));
-        let id = sessions.insert(&owner(), session(1), now, ids());
+        let id = sessions.insert(&owner(), &Owner::CLUSTER, session(1), now, ids());
         for epoch in [1, 2] {
             assert_eq!(
                 sessions.check_out(&other, id, epoch, false, now).err(),
@@ -252,7 +290,7 @@ mod tests {
     #[test]
     fn session_requests_must_be_sequential() {
         let (sessions, now) = (SessionCache::new(10, 100), Instant::now());
-        let id = sessions.insert(&owner(), session(1), now, ids());
+        let id = sessions.insert(&owner(), &Owner::CLUSTER, session(1), now, ids());
         let error = |id, epoch, uses_ids| sessions.check_out(&owner(), id, epoch, uses_ids, now).err();
         let (not_found, invalid_epoch) = (ErrorCode::FetchSessionIdNotFound, ErrorCode::InvalidFetchSessionEpoch);
         assert_eq!(error(id + 1, 1, false), Some(not_found));
@@ -271,7 +309,7 @@ mod tests {
     #[test]
     fn session_closed_while_checked_out_stays_closed() {
         let (sessions, now) = (SessionCache::new(10, 100), Instant::now());
-        let id = sessions.insert(&owner(), session(1), now, ids());
+        let id = sessions.insert(&owner(), &Owner::CLUSTER, session(1), now, ids());
         let (out, lease) = sessions.check_out(&owner(), id, 1, false, now).unwrap();
         sessions.close(&owner(), id);
         lease.check_in(out, now);
@@ -283,24 +321,24 @@ mod tests {
         let (sessions, mut random_id) = (SessionCache::new(2, 100), ids());
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let small = sessions.insert(&owner(), session(1), at(0), &mut random_id);
-        let middle = sessions.insert(&owner(), session(5), at(0), &mut random_id);
-        let large = sessions.insert(&owner(), session(9), at(60), &mut random_id);
+        let small = sessions.insert(&owner(), &Owner::CLUSTER, session(1), at(0), &mut random_id);
+        let middle = sessions.insert(&owner(), &Owner::CLUSTER, session(5), at(0), &mut random_id);
+        let large = sessions.insert(&owner(), &Owner::CLUSTER, session(9), at(60), &mut random_id);
         assert_eq!(large, 0, "sessions younger than two minutes should not be evicted");
 
         for (id, epoch) in [(small, 1), (middle, 1)] {
             let (session, lease) = sessions.check_out(&owner(), id, epoch, false, at(100)).unwrap();
             lease.check_in(session, at(100));
         }
-        let equal = sessions.insert(&owner(), session(1), at(130), &mut random_id);
+        let equal = sessions.insert(&owner(), &Owner::CLUSTER, session(1), at(130), &mut random_id);
         assert_eq!(equal, 0, "a new session should not evict one of equal size");
-        assert_ne!(sessions.insert(&owner(), session(9), at(130), &mut random_id), 0);
+        assert_ne!(sessions.insert(&owner(), &Owner::CLUSTER, session(9), at(130), &mut random_id), 0);
         assert_eq!(
             sessions.check_out(&owner(), small, 2, false, at(130)).err(),
             Some(ErrorCode::FetchSessionIdNotFound)
         );
         assert_ne!(
-            sessions.insert(&owner(), session(1), at(230), &mut random_id),
+            sessions.insert(&owner(), &Owner::CLUSTER, session(1), at(230), &mut random_id),
             0,
             "a stale session should be evicted"
         );
@@ -311,15 +349,35 @@ mod tests {
     }
 
     #[test]
+    fn a_principal_neither_fills_the_cache_nor_evicts_a_session_in_use() {
+        let sessions = SessionCache::new(10, 100);
+        let mut random_id = ids();
+        let mut insert = |user: &str, partitions: i32, now: Instant| {
+            let principal = Principal::user(user);
+            sessions.insert(&principal, &Owner::new(principal.as_str()), session(partitions), now, &mut random_id)
+        };
+        let start = Instant::now();
+        assert_eq!(insert("eve", 91, start), 0, "the partitions should be shared too");
+        let small = insert("alice", 1, start);
+        let (out, lease) = sessions.check_out(&owner(), small, 1, false, start + FETCH_SESSION_EVICTION).unwrap();
+        lease.check_in(out, start + FETCH_SESSION_EVICTION);
+
+        let later = start + FETCH_SESSION_EVICTION + Duration::from_secs(1);
+        assert_eq!((0..20).filter(|_| insert("eve", 5, later) != 0).count(), 8);
+        assert_ne!(insert("bob", 1, later), 0);
+        assert_eq!(sessions.check_out(&owner(), small, 2, false, later).err(), None);
+    }
+
+    #[test]
     fn limits_the_total_number_of_partitions() {
         let (sessions, mut random_id) = (SessionCache::new(10, 10), ids());
         let start = Instant::now();
-        let idle = sessions.insert(&owner(), session(3), start, &mut random_id);
+        let idle = sessions.insert(&owner(), &Owner::CLUSTER, session(3), start, &mut random_id);
         let later = start + Duration::from_secs(100);
-        let growing = sessions.insert(&owner(), session(5), later, &mut random_id);
-        let excess = sessions.insert(&owner(), session(3), later, &mut random_id);
+        let growing = sessions.insert(&owner(), &Owner::CLUSTER, session(5), later, &mut random_id);
+        let excess = sessions.insert(&owner(), &Owner::CLUSTER, session(3), later, &mut random_id);
         assert_eq!(excess, 0, "a session that exceeds the partition limit should not be cached");
-        assert_ne!(sessions.insert(&owner(), session(2), later, &mut random_id), 0);
+        assert_ne!(sessions.insert(&owner(), &Owner::CLUSTER, session(2), later, &mut random_id), 0);
 
         let grow = |epoch, partitions, now| {
             let (mut out, lease) = sessions.check_out(&owner(), growing, epoch, false, now).unwrap();
@@ -341,7 +399,7 @@ mod tests {
             Some(ErrorCode::FetchSessionIdNotFound)
         );
         assert_ne!(
-            sessions.insert(&owner(), session(8), last, &mut random_id),
+            sessions.insert(&owner(), &Owner::CLUSTER, session(8), last, &mut random_id),
             0,
             "closing a session should free capacity"
         );

@@ -40,6 +40,16 @@ const MAX_RELAYED_CONNECTIONS_PER_ADDRESS: usize = 256;
 /// The listener name under which relayed connections are counted.
 const LISTENER: &str = "RELAY";
 
+pub(super) fn create_quotas() -> ConnectionQuotas {
+    let per_address = MAX_RELAYED_CONNECTIONS_PER_ADDRESS;
+    ConnectionQuotas::new(ConnectionLimits::fixed(
+        "relayed_connections",
+        LISTENER,
+        MAX_RELAYED_CONNECTIONS,
+        per_address,
+    ))
+}
+
 /// Passes relayed connections from the peer port to the reactors.
 pub(super) struct RelayAcceptor {
     reactors: Vec<Arc<dyn Reactor>>,
@@ -66,8 +76,7 @@ impl RelayAcceptor {
         config: ConnectionConfig,
         closing: watch::Receiver<()>,
     ) -> Self {
-        let limits = ConnectionLimits::fixed(LISTENER, MAX_RELAYED_CONNECTIONS, MAX_RELAYED_CONNECTIONS_PER_ADDRESS);
-        let quota = ConnectionQuotas::new(limits).for_listener(LISTENER);
+        let quota = shared.metrics.relayed_connections.for_listener(LISTENER);
         let mut context = shared.for_listener(LISTENER.to_owned(), false);
         context.is_relayed = true;
         Self { reactors: reactors.to_vec(), next: AtomicUsize::new(0), quota, context, config, closing }
@@ -79,10 +88,8 @@ impl RelayAcceptor {
         let RelayedCaller { principal, is_built_in_admin, address, access, slot } =
             timeout(LANE_HANDSHAKE_TIMEOUT, handshake).await??;
         let mut context = self.context.clone();
-        let is_unrestricted = matches!(access, RelayAccess::Token | RelayAccess::Open);
-        let enforcement = if is_unrestricted { Enforcement::Unrestricted } else { Enforcement::Strict };
         let authorizer = context.security.authorizer.for_client(&principal, is_built_in_admin);
-        context.security.authorizer = authorizer.with_enforcement(enforcement);
+        context.security.authorizer = authorizer.with_enforcement(to_enforcement(access));
         let mut lock = context.security.watch_admin_lock();
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.reactors.len();
         let times = context.metrics.times.for_reactor(next);
@@ -112,9 +119,16 @@ impl RelayAcceptor {
         cluster.check_peer(&header.cluster_id).map_err(|mismatch| mismatch.to_string())?;
         relay::check_access(access, security.is_admin_locked(), security.authorizer.is_enabled())?;
         let address: SocketAddr = header.address.parse().map_err(|_| "the caller's address is invalid")?;
-        let slot = self.quota.try_acquire(address.ip().to_canonical()).and_then(Result::ok);
-        let slot = slot.ok_or("the broker has too many connections for admin requests")?;
         let principal = Principal::user(&header.user);
+        let owner = security.authorizer.with_enforcement(to_enforcement(access)).owner(&principal);
+        let slot = self.quota.try_acquire(address.ip().to_canonical(), &owner);
+        let slot = slot.and_then(|slot| slot.inspect_err(|refusal| self.quota.report_refusal(address, refusal)).ok());
+        let slot = slot.ok_or("the broker has too many connections for admin requests")?;
         Ok(RelayedCaller { principal, is_built_in_admin: header.is_built_in_admin, address, access, slot })
     }
+}
+
+fn to_enforcement(access: RelayAccess) -> Enforcement {
+    let is_unrestricted = matches!(access, RelayAccess::Token | RelayAccess::Open);
+    if is_unrestricted { Enforcement::Unrestricted } else { Enforcement::Strict }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use super::api_error::ApiError;
 use crate::base::ids::{NodeId, ProducerId};
+use crate::base::ledger::Owner;
 use crate::broker::{Broker, SessionGuard};
 use crate::config::listener::Address;
 use crate::kafka_wire::{ErrorCode, Frame, Message, RequestHeader, Text, Writer};
@@ -41,6 +42,7 @@ pub struct Client {
     /// The local address that the client has connected to.
     local_addr: SocketAddr,
     access: Rc<ClientAccess>,
+    owner: Owner,
     /// The last producer id that a coordinator has confirmed for this client, with its transactional id.
     pub(crate) confirmed_producer: RefCell<Option<(ProducerId, Text)>>,
     /// The share sessions that were opened on this connection, and that end with it.
@@ -88,6 +90,7 @@ impl Client {
     ) -> Self {
         let authorizer = listener_context.security.authorizer.clone();
         let images = listener_context.raw_broker().images();
+        let owner = authorizer.owner(&principal);
         let access = Rc::new(ClientAccess::new(authorizer, images, principal, address.ip()));
         let confirmed_producer = RefCell::default();
         let (sequence_gaps, coordinator_lookups, writer) = Default::default();
@@ -102,6 +105,7 @@ impl Client {
             login: None,
             local_addr,
             access,
+            owner,
             confirmed_producer,
             share_sessions: RefCell::default(),
             writer,
@@ -110,6 +114,11 @@ impl Client {
 
     pub fn principal(&self) -> &Principal {
         self.access.principal()
+    }
+
+    /// Returns the owner to which the client is charged for its use of shared totals.
+    pub(crate) fn owner(&self) -> &Owner {
+        &self.owner
     }
 
     /// Fails if the client has logged in, and that login is no longer valid.

@@ -4,13 +4,17 @@
 //! rate limit is delayed. In both cases the listener stops accepting other connections. A connection over the limit for
 //! its IP address is closed; `max.connections.per.ip.overrides` sets that limit for specific addresses.
 //!
+//! Each connection is charged to its principal, who may use only a share of the broker's and the listener's limits
+//! (`base/ledger.rs`). A connection beyond that share is closed, because waiting would hold up the listener.
+//!
 //! All limits can change at runtime. If the broker's limit, which covers all listeners, drops below the number of open
 //! connections, those idle for longest are closed. Listener and address limits apply only to new connections.
 
+mod address_rates;
 mod limits;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -20,11 +24,14 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
+use self::address_rates::AddressRates;
 use super::timeouts::LastUse;
+use crate::base::ledger::{Ledger, Owner, Refusal, Usage};
 use crate::base::sync::Mutex;
+use crate::metadata::quotas::Quotas;
 
 pub use limits::ConnectionLimits;
-pub(crate) use limits::{MAX_CONNECTIONS, MAX_PER_IP};
+use limits::{MAX_CONNECTIONS, MAX_PER_IP};
 
 /// The connection limits of a broker, and the connections that count against them. Clones share their state.
 #[derive(Clone)]
@@ -40,14 +47,29 @@ pub(crate) struct ListenerQuota {
 pub(crate) struct ConnectionSlot {
     id: u64,
     ip: IpAddr,
+    owner: Owner,
     listener: String,
     handle: Arc<SlotHandle>,
     quotas: ConnectionQuotas,
 }
 
-/// The error returned when an IP address has reached its connection limit.
-#[derive(PartialEq, Eq, Debug)]
-pub(crate) struct AddressLimitReached;
+/// The reason why a connection is closed instead of served.
+#[derive(PartialEq, Eq, Debug, thiserror::Error)]
+pub(crate) enum ConnectionRefusal {
+    #[error("its address has reached {MAX_PER_IP}")]
+    AddressLimit,
+    #[error("its address has exceeded its connection_creation_rate quota")]
+    AddressRate,
+    #[error(transparent)]
+    Share(Refusal),
+}
+
+/// The number of refusals for one reason, and the time of the last one that was logged.
+#[derive(Default)]
+struct RefusalCount {
+    count: u64,
+    logged_at: Option<Instant>,
+}
 
 struct Shared {
     state: Mutex<QuotaState>,
@@ -62,12 +84,14 @@ struct QuotaState {
     next_id: u64,
     listeners: BTreeMap<String, ListenerState>,
     per_address: BTreeMap<IpAddr, usize>,
+    ledger: Ledger,
     rate: RateLimiter,
+    address_rates: AddressRates,
+    refusals: BTreeMap<&'static str, RefusalCount>,
 }
 
-#[derive(Default)]
 struct ListenerState {
-    open: usize,
+    ledger: Ledger,
     rate: RateLimiter,
 }
 
@@ -85,14 +109,18 @@ struct SlotHandle {
 impl ConnectionQuotas {
     pub fn new(limits: ConnectionLimits) -> Self {
         limits.warn_about_host_names();
-        let listeners = limits.listeners().map(|name| (name.to_owned(), ListenerState::default())).collect();
+        let unused = || ListenerState { ledger: Ledger::new("listener_connections"), rate: RateLimiter::default() };
+        let listeners = limits.listeners().map(|name| (name.to_owned(), unused())).collect();
         let state = QuotaState {
+            ledger: Ledger::new(limits.resource()),
             limits,
             connections: BTreeMap::new(),
             next_id: 0,
             listeners,
             per_address: BTreeMap::new(),
             rate: RateLimiter::default(),
+            address_rates: AddressRates::default(),
+            refusals: BTreeMap::new(),
         };
         Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
@@ -114,6 +142,11 @@ impl ConnectionQuotas {
         }
     }
 
+    /// Applies the quotas of `ip` entities to new connections.
+    pub(crate) fn set_address_rates(&self, quotas: &Arc<Quotas>) {
+        self.state().address_rates.set(quotas);
+    }
+
     /// Closes the connections that were marked with [`ConnectionSlot::mark_plaintext`].
     pub(crate) fn evict_plaintext(&self) {
         for OpenConnection { handle, .. } in self.state().connections.values() {
@@ -124,8 +157,19 @@ impl ConnectionQuotas {
     }
 
     /// Returns the number of open connections of each listener.
-    pub(crate) fn open_connections(&self) -> Vec<(String, usize)> {
-        self.state().listeners.iter().map(|(name, listener)| (name.clone(), listener.open)).collect()
+    pub(crate) fn open_connections(&self) -> Vec<(String, u64)> {
+        self.state().listeners.iter().map(|(name, listener)| (name.clone(), listener.ledger.used())).collect()
+    }
+
+    /// Returns the number of open connections of each owner.
+    pub(crate) fn usage(&self) -> Vec<Usage> {
+        let state = self.state();
+        state.ledger.usage(state.limits.for_principals() as u64)
+    }
+
+    /// Returns the number of refused connections for each reason.
+    pub(crate) fn refusals(&self) -> Vec<(&'static str, u64)> {
+        self.state().refusals.iter().map(|(reason, refusals)| (*reason, refusals.count)).collect()
     }
 
     fn state(&self) -> MutexGuard<'_, QuotaState> {
@@ -135,9 +179,36 @@ impl ConnectionQuotas {
 
 impl ListenerQuota {
     /// Waits until the rate and connection limits allow another connection, and returns its slot.
-    pub async fn acquire(&self, ip: IpAddr) -> Result<ConnectionSlot, AddressLimitReached> {
+    pub async fn acquire(&self, ip: IpAddr, owner: &Owner) -> Result<ConnectionSlot, ConnectionRefusal> {
         self.wait_for_rate().await;
-        self.wait_for_slot(ip).await
+        self.wait_for_slot(ip, owner).await
+    }
+
+    /// Counts a new connection against the quota of its address. If that is exceeded, returns how long to hold the
+    /// connection before closing it.
+    pub fn throttle_address(&self, ip: IpAddr) -> Option<Duration> {
+        self.quotas.state().address_rates.throttle(ip.to_canonical(), Instant::now())
+    }
+
+    /// Counts a refused connection. Logs at most one a second for each reason, because a client can cause many.
+    pub fn report_refusal(&self, from: SocketAddr, refusal: &ConnectionRefusal) {
+        let reason = match refusal {
+            ConnectionRefusal::AddressLimit => "address_limit",
+            ConnectionRefusal::AddressRate => "address_rate",
+            ConnectionRefusal::Share(_) => "principal_share",
+        };
+        let mut state = self.quotas.state();
+        let refusals = state.refusals.entry(reason).or_default();
+        refusals.count += 1;
+        if refusals.logged_at.is_some_and(|at| at.elapsed() < SECOND) {
+            return;
+        }
+        refusals.logged_at = Some(Instant::now());
+        drop(state);
+
+        let listener = &self.listener;
+        let reason = refusal.to_string();
+        warn!(event = "kafka.too_many_connections", listener, %from, reason, "refused a connection");
     }
 
     /// Waits until the rate limits allow another connection.
@@ -156,13 +227,13 @@ impl ListenerQuota {
     }
 
     /// Waits until the connection limits allow another connection, and returns its slot.
-    pub async fn wait_for_slot(&self, ip: IpAddr) -> Result<ConnectionSlot, AddressLimitReached> {
+    pub async fn wait_for_slot(&self, ip: IpAddr, owner: &Owner) -> Result<ConnectionSlot, ConnectionRefusal> {
         let listener = &self.listener;
         let mut has_warned = false;
         loop {
             let mut changed = pin!(self.quotas.0.changed.notified());
             changed.as_mut().enable(); // register before checking the limits, so that no notification is missed
-            if let Some(outcome) = self.try_acquire(ip.to_canonical()) {
+            if let Some(outcome) = self.try_acquire(ip.to_canonical(), owner) {
                 return outcome;
             }
             if !std::mem::replace(&mut has_warned, true) {
@@ -176,16 +247,20 @@ impl ListenerQuota {
     }
 
     /// Tries to acquire a slot. Returns `None` while the broker or the listener is at its connection limit.
-    pub fn try_acquire(&self, ip: IpAddr) -> Option<Result<ConnectionSlot, AddressLimitReached>> {
+    pub fn try_acquire(&self, ip: IpAddr, owner: &Owner) -> Option<Result<ConnectionSlot, ConnectionRefusal>> {
         let mut state = self.quotas.state();
         if !state.has_capacity(&self.listener) {
             return None;
         }
         if state.per_address.get(&ip).copied().unwrap_or(0) >= state.limits.for_address(ip) {
-            return Some(Err(AddressLimitReached));
+            return Some(Err(ConnectionRefusal::AddressLimit));
         }
-        let (id, handle) = state.register(&self.listener, ip);
-        Some(Ok(ConnectionSlot { id, ip, listener: self.listener.clone(), handle, quotas: self.quotas.clone() }))
+        if let Err(refusal) = state.check_share(&self.listener, owner) {
+            return Some(Err(ConnectionRefusal::Share(refusal)));
+        }
+        let (id, handle) = state.register(&self.listener, ip, owner);
+        let listener = self.listener.clone();
+        Some(Ok(ConnectionSlot { id, ip, owner: owner.clone(), listener, handle, quotas: self.quotas.clone() }))
     }
 }
 
@@ -208,7 +283,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.quotas.state().unregister(self.id, &self.listener, self.ip);
+        self.quotas.state().unregister(self.id, &self.listener, self.ip, &self.owner);
         self.quotas.0.changed.notify_waiters();
     }
 }
@@ -223,24 +298,36 @@ impl QuotaState {
 
     fn has_capacity(&self, listener: &str) -> bool {
         self.connections.len() < self.limits.for_broker()
-            && self.listeners[listener].open < self.limits.for_listener(listener)
+            && self.listeners[listener].ledger.used() < self.limits.for_listener(listener) as u64
     }
 
-    fn register(&mut self, listener: &str, ip: IpAddr) -> (u64, Arc<SlotHandle>) {
+    /// Checks that another connection of `owner` leaves room for other principals.
+    fn check_share(&self, listener: &str, owner: &Owner) -> Result<(), Refusal> {
+        // As in Kafka, only the configured limits apply to the clients of an open cluster.
+        if owner.is_cluster() {
+            return Ok(());
+        }
+        self.ledger.check(owner, 1, self.limits.for_principals() as u64)?;
+        self.listeners[listener].ledger.check(owner, 1, self.limits.for_listener(listener) as u64)
+    }
+
+    fn register(&mut self, listener: &str, ip: IpAddr, owner: &Owner) -> (u64, Arc<SlotHandle>) {
         let handle =
             SlotHandle { last_use: LastUse::now(), evict: Notify::new(), is_plaintext: AtomicBool::new(false) };
         let handle = Arc::new(handle);
         let id = self.next_id;
         self.next_id += 1;
         self.connections.insert(id, OpenConnection { handle: Arc::clone(&handle), is_evicted: false });
-        self.listeners.get_mut(listener).expect("the listener is registered").open += 1;
+        self.listeners.get_mut(listener).expect("the listener is registered").ledger.add(owner, 1);
+        self.ledger.add(owner, 1);
         *self.per_address.entry(ip).or_default() += 1;
         (id, handle)
     }
 
-    fn unregister(&mut self, id: u64, listener: &str, ip: IpAddr) {
+    fn unregister(&mut self, id: u64, listener: &str, ip: IpAddr, owner: &Owner) {
         self.connections.remove(&id);
-        self.listeners.get_mut(listener).expect("a listener should outlive its connections").open -= 1;
+        self.listeners.get_mut(listener).expect("a listener should outlive its connections").ledger.subtract(owner, 1);
+        self.ledger.subtract(owner, 1);
         if let Some(count) = self.per_address.get_mut(&ip) {
             *count -= 1;
             if *count == 0 {

@@ -3,18 +3,26 @@
 //! Each connection has a small allowance of its own, so ordinary requests never use the budget. Anything beyond it is
 //! reserved *before* the buffer grows, based on the bytes received and never on the size that a frame declares.
 //!
+//! A client can hold request memory for a long time by not finishing a request, so a principal gets only its share of
+//! that budget (`base/ledger.rs`). The shares are counted with atomics, because large Produce requests draw on them.
+//!
 //! Unsent responses have a budget too. While it is exceeded, a connection with an unsent response handles no further
 //! requests, and fetches return as little as possible, so a client that stops reading holds only one batch. Other
 //! responses cannot shrink, so a connection with a large one is closed when the total is far above the budget.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::sleep;
 
+use crate::base::ledger::{Owner, Usage};
+use crate::base::sync::Mutex;
 use crate::kafka_wire::limits::MAX_KAFKA_MESSAGE_BYTES;
 
 /// Bytes of requests that each Kafka connection may always buffer: one socket read plus a few queued requests.
@@ -27,23 +35,97 @@ pub(super) const MAX_RESPONSE_MEMORY_BYTES: usize = 512 * 1024 * 1024;
 /// Bytes of unsent responses that each Kafka connection may hold even if shared response memory is exhausted.
 pub(super) const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
 
+/// How often a connection whose principal has used up its share checks for room. It cannot wait in the budget's queue,
+/// where it would take the memory that is left for others.
+const SHARE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
 /// The request and response memory budgets that all connections share.
 #[derive(Clone)]
 pub struct MemoryBudget {
     requests: Arc<Semaphore>,
+    max_request_bytes: usize,
+    /// The account of each principal that has a connection. Requests never take this lock.
+    accounts: Arc<Mutex<BTreeMap<Owner, Weak<Account>>>>,
     /// The total size of all unsent responses.
     responses: Arc<AtomicUsize>,
 }
 
+/// The request memory that the connections of one principal have reserved.
+struct Account {
+    owner: Owner,
+    bytes: AtomicUsize,
+}
+
 impl MemoryBudget {
     pub fn new(max_request_bytes: usize) -> Self {
-        let requests = Arc::new(Semaphore::new(max_request_bytes.min(u32::MAX as usize)));
-        Self { requests, responses: Arc::default() }
+        let max_request_bytes = max_request_bytes.min(u32::MAX as usize);
+        let requests = Arc::new(Semaphore::new(max_request_bytes));
+        Self { requests, max_request_bytes, accounts: Arc::default(), responses: Arc::default() }
     }
 
-    /// Creates an empty reservation for a new connection.
+    /// Creates an empty reservation that may use the whole budget.
     pub(crate) fn reservation(&self) -> MemoryReservation {
-        MemoryReservation { memory: self.clone(), reserved: None, acquiring: None, response_bytes: 0 }
+        MemoryReservation { memory: self.clone(), account: None, reserved: None, acquiring: None, response_bytes: 0 }
+    }
+
+    /// Creates an empty reservation for a new connection of `owner`.
+    pub(crate) fn reservation_for(&self, owner: &Owner) -> MemoryReservation {
+        let mut reservation = self.reservation();
+        reservation.account = (!owner.is_cluster()).then(|| self.open_account(owner));
+        reservation
+    }
+
+    fn open_account(&self, owner: &Owner) -> Arc<Account> {
+        let mut accounts = self.accounts.lock();
+        if let Some(account) = accounts.get(owner).and_then(Weak::upgrade) {
+            return account;
+        }
+        accounts.retain(|_, account| account.strong_count() > 0);
+        let account = Arc::new(Account { owner: owner.clone(), bytes: AtomicUsize::new(0) });
+        accounts.insert(owner.clone(), Arc::downgrade(&account));
+        account
+    }
+
+    fn reserved_bytes(&self) -> usize {
+        self.max_request_bytes - self.requests.available_permits()
+    }
+
+    /// Takes request memory, if the budget and the account's share have room for it.
+    fn try_acquire(&self, account: Option<&Account>, bytes: u32) -> Option<OwnedSemaphorePermit> {
+        if let Some(Account { owner, bytes: used }) = account {
+            let used = used.load(Ordering::Relaxed) as u64;
+            let used_by_others = (self.reserved_bytes() as u64).saturating_sub(used);
+            if used + u64::from(bytes) > owner.allowance(self.max_request_bytes as u64, used_by_others) {
+                return None;
+            }
+        }
+        Arc::clone(&self.requests).try_acquire_many_owned(bytes).ok()
+    }
+
+    /// Waits until request memory can be taken.
+    async fn acquire(self, account: Option<Arc<Account>>, bytes: u32) -> OwnedSemaphorePermit {
+        let Some(account) = account else {
+            return self.requests.acquire_many_owned(bytes).await.expect("the semaphore is never closed");
+        };
+        loop {
+            sleep(SHARE_RETRY_INTERVAL).await;
+            if let Some(permit) = self.try_acquire(Some(&account), bytes) {
+                return permit;
+            }
+        }
+    }
+
+    /// Returns the request memory that each owner has reserved.
+    pub(crate) fn usage(&self) -> Vec<Usage> {
+        let accounts: Vec<_> = self.accounts.lock().values().filter_map(Weak::upgrade).collect();
+        let mut by_owner: Vec<_> =
+            accounts.iter().map(|account| (account.owner.clone(), account.bytes.load(Ordering::Relaxed))).collect();
+        let used_by_principals: usize = by_owner.iter().map(|(_, used)| used).sum();
+        by_owner.push((Owner::CLUSTER, self.reserved_bytes().saturating_sub(used_by_principals)));
+
+        let total = self.max_request_bytes as u64;
+        let in_use = by_owner.into_iter().filter(|(_, used)| *used > 0);
+        in_use.map(|(owner, used)| Usage { resource: "request_bytes", owner, used: used as u64, total }).collect()
     }
 
     /// Returns how many bytes remain in the response budget.
@@ -55,6 +137,8 @@ impl MemoryBudget {
 /// One connection's share of the memory budgets.
 pub(crate) struct MemoryReservation {
     memory: MemoryBudget,
+    /// The account of the connection's principal, or `None` if the connection may use the whole budget.
+    account: Option<Arc<Account>>,
     reserved: Option<OwnedSemaphorePermit>,
     /// An attempt to reserve more memory. It stays pending until other connections release enough.
     acquiring: Option<AcquireFuture>,
@@ -77,12 +161,9 @@ impl MemoryReservation {
                 return Poll::Ready(());
             };
             let missing = u32::try_from(missing).unwrap_or(u32::MAX);
-            match self.memory.requests.clone().try_acquire_many_owned(missing) {
-                Ok(permit) => self.add_permit(permit),
-                Err(_) => {
-                    let acquire = self.memory.requests.clone().acquire_many_owned(missing);
-                    self.acquiring = Some(Box::pin(async { acquire.await.expect("the semaphore is never closed") }));
-                }
+            match self.memory.try_acquire(self.account.as_deref(), missing) {
+                Some(permit) => self.add_permit(permit),
+                None => self.acquiring = Some(Box::pin(self.memory.clone().acquire(self.account.clone(), missing))),
             }
         }
     }
@@ -93,6 +174,9 @@ impl MemoryReservation {
         if let Some(reserved) = &mut self.reserved {
             let surplus = reserved.num_permits().saturating_sub(needed);
             drop(reserved.split(surplus));
+            if let Some(account) = self.account.as_ref().filter(|_| surplus > 0) {
+                account.bytes.fetch_sub(surplus, Ordering::Relaxed);
+            }
         }
     }
 
@@ -126,6 +210,9 @@ impl MemoryReservation {
     }
 
     fn add_permit(&mut self, permit: OwnedSemaphorePermit) {
+        if let Some(account) = &self.account {
+            account.bytes.fetch_add(permit.num_permits(), Ordering::Relaxed);
+        }
         match &mut self.reserved {
             Some(reserved) => reserved.merge(permit),
             None => self.reserved = Some(permit),
@@ -135,13 +222,37 @@ impl MemoryReservation {
 
 impl Drop for MemoryReservation {
     fn drop(&mut self) {
+        self.shrink_to(0);
         self.set_response_bytes(0);
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
+
+    use tokio::time::timeout;
+
     use super::*;
+
+    /// Returns whether a reservation can grow to `bytes` of the shared budget within a second.
+    async fn reserve(reservation: &mut MemoryReservation, bytes: usize) -> bool {
+        let reserve = poll_fn(|cx| reservation.poll_reserve(REQUEST_ALLOWANCE_BYTES + bytes, cx));
+        timeout(Duration::from_secs(1), reserve).await.is_ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_principal_that_waits_for_its_share_leaves_the_rest_to_others() {
+        let memory = MemoryBudget::new(1000);
+        let [mut holder, mut waiter, mut other] =
+            ["User:eve", "User:eve", "User:bob"].map(|principal| memory.reservation_for(&Owner::new(principal)));
+        assert!(reserve(&mut holder, 900).await);
+        assert!(!reserve(&mut waiter, 50).await);
+        assert!(reserve(&mut other, 90).await);
+        drop(holder);
+        assert!(reserve(&mut waiter, 50).await);
+        assert_eq!(Vec::from_iter(memory.usage().iter().map(|usage| usage.used)), [90, 50]);
+    }
 
     #[test]
     fn exhausted_budget_blocks_connections_with_unsent_responses() {

@@ -33,10 +33,13 @@ async fn unread_responses_are_limited_for_each_user() {
     let consume = || ConsumeRecordsRequest { topic: "orders".into(), max_records: Some(1), ..Default::default() };
     let mut read = async |user: &str| client.consume(request(consume(), user)).await?.into_inner().message().await;
     let endpoint = Endpoint::from_shared(format!("http://{}", node.admin)).unwrap().initial_stream_window_size(1);
-    let (mut stalled, mut unread) = (RecordsClient::new(endpoint.connect().await.unwrap()), Vec::new());
+    // One connection has fewer streams than a user may have unread responses.
+    let mut stalled = [endpoint.connect().await, endpoint.connect().await].map(|it| RecordsClient::new(it.unwrap()));
+    let mut unread = Vec::new();
     while !read(&eve).await.is_err_and(|status| status.message().contains("large unread responses")) {
-        assert!(unread.len() < 90, "the node should stop keeping this user's responses");
-        unread.push(stalled.consume(request(consume(), &eve)).await);
+        assert!(unread.len() < 180, "the node should stop keeping this user's responses");
+        let response = stalled[unread.len() % 2].consume(request(consume(), &eve)).await;
+        unread.push(response);
     }
     read(&bob).await.unwrap();
 }
@@ -53,7 +56,7 @@ async fn readers_headers_waiting_requests_and_connections_are_limited_for_each_u
     while let Ok(reader) = client.consume(request(follow(), &eve)).await {
         readers.push(reader);
     }
-    assert_eq!(readers.len(), 4);
+    assert_eq!(readers.len(), 14);
     client.consume(request(follow(), &bob)).await.unwrap();
 
     let describe = async |channel, user: &str| {
@@ -62,13 +65,19 @@ async fn readers_headers_waiting_requests_and_connections_are_limited_for_each_u
     };
     let mut channels = vec![node.channel().await];
     describe(channels[0].clone(), &eve).await.unwrap();
-    let results = join_all((0..90).map(|_| describe(channels[0].clone(), &eve))).await;
-    assert!(results.iter().any(|it| it.as_ref().is_err_and(|error| error.contains("8 requests to the brokers"))));
+    // The share is reached only if most of the requests are in progress at the same time.
+    for attempt in 1.. {
+        let results = join_all((0..100).map(|_| describe(channels[0].clone(), &eve))).await;
+        if results.iter().any(|it| it.as_ref().is_err_and(|error| error.contains("57 requests to the brokers"))) {
+            break;
+        }
+        assert!(attempt < 20, "the node should limit this user's requests");
+    }
 
     while describe(channels.last().unwrap().clone(), &eve).await.is_ok() {
-        assert!(channels.len() < 70, "the node should limit this user's connections");
+        assert!(channels.len() < 1_000, "the node should limit this user's connections");
         channels.push(node.channel().await);
     }
-    assert_eq!(channels.len(), 64, "the first client has the remaining connection");
+    assert_eq!(channels.len(), 921, "the first client has the remaining connection");
     describe(node.channel().await, &bob).await.unwrap();
 }

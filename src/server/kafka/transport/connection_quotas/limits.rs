@@ -11,6 +11,10 @@ use crate::server::kafka::configs::lookup::{ConfigLookup, SourcedValue};
 /// Hard limit on Kafka connections per broker, regardless of `max.connections`.
 const MAX_KAFKA_CONNECTIONS: usize = 1_000_000;
 
+/// File descriptors that are kept for handshakes, peers, the other ports and short-lived files. With a low open-file
+/// limit, those shrink as well, and a quarter of the limit is kept.
+const RESERVED_DESCRIPTORS: usize = 8_192;
+
 pub(crate) const MAX_CONNECTIONS: KeyName<i64> = key!("max.connections");
 pub(crate) const MAX_PER_IP: KeyName<i64> = key!("max.connections.per.ip");
 const MAX_PER_IP_OVERRIDES: KeyName<String> = key!("max.connections.per.ip.overrides");
@@ -18,7 +22,11 @@ const MAX_CREATION_RATE: KeyName<i64> = key!("max.connection.creation.rate");
 
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConnectionLimits {
+    /// The name under which these connections appear in `dohle top` and in the metrics.
+    resource: &'static str,
     broker: Quota,
+    /// The number of connections for which the process has file descriptors.
+    descriptors: usize,
     per_address: usize,
     /// The per-address overrides, as the setting's raw text and in parsed form.
     overrides: (String, BTreeMap<IpAddr, usize>),
@@ -47,18 +55,26 @@ impl ConnectionLimits {
         let overrides = server_value(MAX_PER_IP_OVERRIDES.name()).to_string();
         let addresses = parse_addresses(&overrides);
         Self {
+            resource: "kafka_connections",
             broker: Quota::read(server_value),
+            descriptors: usize::MAX,
             per_address: to_count(&server_value(MAX_PER_IP.name())),
             overrides: (overrides, addresses),
             listeners: listeners.iter().map(listener_quota).collect(),
         }
     }
 
+    /// Takes the process's open-file limit into account. The logs use up to half of it.
+    pub(crate) fn with_open_files(self, limit: Option<usize>) -> Self {
+        let descriptors = limit.map_or(usize::MAX, |files| files / 2 - RESERVED_DESCRIPTORS.min(files / 4));
+        Self { descriptors, ..self }
+    }
+
     /// Returns limits for one listener that do not depend on the configuration.
-    pub(crate) fn fixed(listener: &str, connections: usize, per_address: usize) -> Self {
+    pub(crate) fn fixed(resource: &'static str, listener: &str, connections: usize, per_address: usize) -> Self {
         let quota = Quota { connections, per_second: u32::MAX };
         let listeners = BTreeMap::from([(listener.to_owned(), quota)]);
-        Self { broker: quota, per_address, overrides: Default::default(), listeners }
+        Self { resource, broker: quota, descriptors: usize::MAX, per_address, overrides: Default::default(), listeners }
     }
 
     /// Logs a warning for each override that uses a host name. Kafka resolves host names, but Dohle ignores them.
@@ -77,6 +93,15 @@ impl ConnectionLimits {
 
     pub(crate) fn for_broker(&self) -> usize {
         self.broker.connections
+    }
+
+    /// Returns the total that principals share.
+    pub(crate) fn for_principals(&self) -> usize {
+        self.broker.connections.min(self.descriptors)
+    }
+
+    pub(crate) fn resource(&self) -> &'static str {
+        self.resource
     }
 
     pub(crate) fn for_listener(&self, listener: &str) -> usize {

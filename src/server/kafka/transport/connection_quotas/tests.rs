@@ -11,6 +11,8 @@ use crate::config::{RawSetting, load};
 use crate::metadata::configs::Configs;
 use crate::server::kafka::configs::lookup::ConfigLookup;
 
+static CLUSTER: Owner = Owner::CLUSTER;
+
 /// Returns the limits of a node started with these settings.
 fn limits(given: &[&str]) -> ConnectionLimits {
     let given: Vec<_> = given.iter().map(|setting| RawSetting::from_set_arg(setting).expect("key=value")).collect();
@@ -25,15 +27,15 @@ fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
 }
 
 /// Tries once, without waiting, to get permission to open a new connection.
-fn try_connect(quota: &ListenerQuota, from: &str) -> Poll<Result<ConnectionSlot, AddressLimitReached>> {
-    poll(pin!(quota.acquire(from.parse().expect("an address"))))
+fn try_connect(quota: &ListenerQuota, from: &str) -> Poll<Result<ConnectionSlot, ConnectionRefusal>> {
+    poll(pin!(quota.acquire(from.parse().expect("an address"), &CLUSTER)))
 }
 
 /// Opens a connection, and expects it to be accepted immediately.
 fn connect(quota: &ListenerQuota, from: &str) -> ConnectionSlot {
     match try_connect(quota, from) {
         Poll::Ready(Ok(slot)) => slot,
-        Poll::Ready(Err(AddressLimitReached)) => panic!("{from} has too many connections"),
+        Poll::Ready(Err(refusal)) => panic!("{from} was refused: {refusal}"),
         Poll::Pending => panic!("{from} has to wait"),
     }
 }
@@ -42,7 +44,7 @@ fn connect(quota: &ListenerQuota, from: &str) -> ConnectionSlot {
 fn enforces_per_address_limits() {
     let overrides = "max.connections.per.ip.overrides=10.0.0.9:3, host.example:1, [::1]:1, 10.0.0.8:0";
     let quota = ConnectionQuotas::new(limits(&["max.connections.per.ip=2", overrides])).for_listener("INSIDE");
-    let is_rejected = |from| matches!(try_connect(&quota, from), Poll::Ready(Err(AddressLimitReached)));
+    let is_rejected = |from| matches!(try_connect(&quota, from), Poll::Ready(Err(ConnectionRefusal::AddressLimit)));
     let _two = ["10.0.0.1", "::ffff:10.0.0.1"].map(|from| connect(&quota, from));
     assert!(is_rejected("10.0.0.1") && is_rejected("10.0.0.8"));
     let one = connect(&quota, "::1");
@@ -63,7 +65,7 @@ fn connection_over_the_limit_waits_for_a_free_slot() {
     let external = connect(&outside, "10.0.0.1");
     assert!(try_connect(&outside, "10.0.0.2").is_pending(), "the OUTSIDE listener is at its limit");
     let (internal, _another) = (connect(&inside, "10.0.0.3"), connect(&inside, "10.0.0.4"));
-    let mut next = pin!(inside.acquire("10.0.0.5".parse().unwrap()));
+    let mut next = pin!(inside.acquire("10.0.0.5".parse().unwrap(), &CLUSTER));
     assert!(poll(next.as_mut()).is_pending(), "the broker is at its limit");
     drop(internal);
     assert!(matches!(poll(next.as_mut()), Poll::Ready(Ok(_))));
@@ -72,11 +74,26 @@ fn connection_over_the_limit_waits_for_a_free_slot() {
 }
 
 #[test]
+fn a_principal_leaves_a_part_of_the_listener_and_of_the_descriptors() {
+    let limits = limits(&["listener.name.outside.max.connections=20"]).with_open_files(Some(400));
+    let quotas = ConnectionQuotas::new(limits);
+    let take_all = |listener: &str, principal: &str| {
+        let quota = quotas.for_listener(listener);
+        let owner = Owner::new(principal);
+        Vec::from_iter(std::iter::from_fn(|| quota.try_acquire([10, 0, 0, 1].into(), &owner)?.ok()))
+    };
+    let held = [take_all("OUTSIDE", "User:eve"), take_all("INSIDE", "User:eve"), take_all("INSIDE", "User:bob")];
+    assert_eq!(held.each_ref().map(Vec::len), [18, 72, 9]);
+    drop(held);
+    assert_eq!(quotas.usage(), []);
+}
+
+#[test]
 fn raising_the_limit_admits_waiting_connections() {
     let quotas = ConnectionQuotas::new(limits(&["max.connections=1"]));
     let inside = quotas.for_listener("INSIDE");
     let _first = connect(&inside, "10.0.0.1");
-    let mut next = pin!(inside.acquire("10.0.0.2".parse().unwrap()));
+    let mut next = pin!(inside.acquire("10.0.0.2".parse().unwrap(), &CLUSTER));
     assert!(poll(next.as_mut()).is_pending());
     quotas.set_limits(limits(&["max.connections=2"]));
     let Poll::Ready(Ok(_second)) = poll(next.as_mut()) else { panic!("the limit allows two connections") };
