@@ -35,6 +35,7 @@ use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::topics::Topic;
 use crate::peer_transport::{Lane, Peer};
+use crate::server::audit::Outcome;
 use crate::server::http_auth::{Caller, Limiter};
 
 /// Requests for log sizes that an admin port serves concurrently. Each holds about 200 bytes for each partition.
@@ -127,6 +128,10 @@ async fn run_trim(session: RelaySession, trim: TrimTopicRequest) -> Result<Trimm
         for partition in &mut partitions {
             partition.error = errors.remove(&partition.partition).map(|error| format!("{error}; {in_doubt}"));
         }
+    }
+    for partition in partitions.iter().filter(|partition| partition.error.is_some()) {
+        // The error may be a timeout, after which the records can still be deleted.
+        session.caller.results.set_partition(&trim.name, partition.partition, Outcome::Unknown);
     }
     Ok(TrimmedTopic { name: trim.name, partitions, validate_only: trim.validate_only })
 }

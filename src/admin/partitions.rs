@@ -15,6 +15,7 @@ use crate::grpc::admin::{
 };
 use crate::grpc::limits::MAX_REBALANCE_SIZES;
 use crate::metadata::Image;
+use crate::server::audit::Outcome;
 use crate::server::http_auth::Caller;
 
 pub(super) struct PartitionsService {
@@ -64,6 +65,7 @@ impl Partitions for PartitionsService {
 
     async fn reassign(&self, request: Request<ReassignRequest>) -> Result<Response<ReassignReply>, Status> {
         let origin = origin(&request, "Partitions/Reassign");
+        let caller = Caller::of(&request)?;
         let image = self.node.image()?;
         let ReassignRequest { partitions, validate_only } = request.into_inner();
         let (outdated, partitions): (Vec<_>, Vec<_>) = partitions.into_iter().partition(|it| is_outdated(&image, it));
@@ -80,7 +82,10 @@ impl Partitions for PartitionsService {
             partition: it.partition,
             reason: "the partition's replicas have changed since the plan was made".to_owned(),
         });
-        let rejected = outdated.chain(outcomes.into_iter().filter_map(to_rejection)).collect();
+        let rejected: Vec<_> = outdated.chain(outcomes.into_iter().filter_map(to_rejection)).collect();
+        for rejection in &rejected {
+            caller.results.set_partition(&rejection.topic, rejection.partition, Outcome::Failed);
+        }
         Ok(Response::new(ReassignReply { rejected }))
     }
 }

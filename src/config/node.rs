@@ -172,6 +172,21 @@ pub(super) const STATIC: &[Key] = &scoped(
             "Path of the cluster's secret file. If set, other nodes must have the same secret, and the admin port \
              requires a login. If not set, cluster.secret in the data directory is used if it exists.",
         ),
+        boolean("dohle.audit.enable", true)
+            .doc("Whether the node records logins, denials and changes in its audit log."),
+        unset("dohle.audit.dir", ValueType::Text)
+            .allow(Constraint::NotEmpty)
+            .doc("Directory of the audit log, which no other node may use. Defaults to audit in the data directory."),
+        long("dohle.audit.segment.bytes", 8 * MIB).at_least(4 * KIB).doc(
+            "Size at which the audit log starts a new file. At most an eighth of dohle.audit.retention.bytes is used.",
+        ),
+        long("dohle.audit.retention.bytes", 256 * MIB).at_least(64 * KIB).doc(
+            "Maximum size of the audit log. Above it, the principals that occupy the most space lose their oldest \
+             events.",
+        ),
+        long("dohle.audit.retention.ms", 90 * DAY)
+            .at_least(1)
+            .doc("How long a node keeps the events of its audit log."),
         list("dohle.certificate.hosts", "").allow(HOST).doc(
             "Additional host names and IP addresses for the node's generated certificate, such as those of a load \
              balancer that clients bootstrap from.",

@@ -22,6 +22,7 @@ use crate::base::ids::ClusterMismatch;
 pub use client::Transport;
 pub use codec::Streaming;
 pub(crate) use hints::{join_hints, split_hints};
+pub(crate) use server::ReceivedMessage;
 pub use server::ResponseStream;
 
 /// Mirrors the protobuf package hierarchy, because the generated code refers to other packages by relative path.

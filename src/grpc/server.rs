@@ -1,6 +1,7 @@
 //! The code that all generated gRPC servers share.
 
 use std::convert::Infallible;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -24,6 +25,18 @@ pub type ResponseStream<M> = BoxStream<'static, Result<M, Status>>;
 pub(super) type Messages = ResponseStream<Outgoing>;
 
 type Reply = BoxFuture<'static, Result<Response<Messages>, Status>>;
+
+/// A request extension through which a middleware sees the encoded message that the handler has received. The
+/// limits on its size apply first, and nothing is copied.
+#[derive(Clone, Default)]
+pub(crate) struct ReceivedMessage(Arc<OnceLock<Bytes>>);
+
+impl ReceivedMessage {
+    /// Returns `None` if the handler has not been called.
+    pub fn get(&self) -> Option<&Bytes> {
+        self.0.get()
+    }
+}
 
 /// The sizes of the largest messages that a service accepts and sends. `None` selects tonic's default.
 #[derive(Clone, Copy, Default)]
@@ -78,6 +91,9 @@ pub(super) fn decode_admin_message<M: Message + Default>(
     message_type: &str,
 ) -> Result<Request<M>, Status> {
     decoded_size::check(message_type, request.get_ref())?;
+    if let Some(received) = request.extensions().get::<ReceivedMessage>() {
+        received.0.get_or_init(|| request.get_ref().clone());
+    }
     decode_message(request)
 }
 

@@ -36,6 +36,7 @@ use crate::base::executor::Task;
 use crate::broker::{Broker, ControllerLink};
 use crate::config::{NodeConfig, key};
 use crate::quorum::{Controller, Quorum, SetOnce};
+use crate::server::audit::AuditWriter;
 use crate::server::peer_port::{PeerPort, PeerServices};
 use crate::server::peer_services;
 use crate::server::registry::{RegistryPort, SchemaRegistry};
@@ -68,6 +69,7 @@ pub struct RunningNode {
     _peer: PeerPort,
     control: Option<ControlPlane>,
     services: ControlServices,
+    audit: Option<AuditWriter>,
     _data_directory: Box<dyn FileLock>,
 }
 
@@ -122,6 +124,7 @@ impl RunningNode {
             never = hold_clients(kafka.iter_mut().chain(&mut registry)) => match never {},
         };
         let membership = load_membership(world, config, identity.clone(), peer_address)?;
+        let audit = security.audit.start(&config.data_dir, membership.node, health.clone());
         let data = if config.roles.broker {
             let admin_address = address::advertised_admin(config, &membership.peer_address, admin_address.port());
             let health = NodeHealth { health: &health, is_controller: control.is_some() };
@@ -154,6 +157,7 @@ impl RunningNode {
             _peer: peer,
             control,
             services: plane,
+            audit,
             _data_directory: data_directory,
         })
     }
@@ -206,6 +210,9 @@ impl RunningNode {
         drop((self._watchers, self.control)); // stop the controller before stopping Raft
         if let Some(quorum) = quorum {
             quorum.stop().await;
+        }
+        if let Some(audit) = self.audit {
+            audit.stop().await;
         }
         info!(event = "node.stopped", "the node has stopped");
     }

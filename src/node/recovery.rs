@@ -35,6 +35,7 @@ use crate::metadata::security::SecurityStage;
 pub use crate::quorum::Backup;
 use crate::quorum::limits::REDISCOVERY_INTERVAL;
 use crate::quorum::{Bootstrap, Controller, Member, Roster, StoredMetadata, create_store, find_recovery};
+use crate::server::audit::record_offline;
 use crate::telemetry::{Condition, Health};
 
 /// How often a healthy Raft leader checks whether the cluster was recovered without it, in `REDISCOVERY_INTERVAL`s.
@@ -112,6 +113,8 @@ pub struct PreparedRecovery {
     identity: NodeIdentity,
     image: Image,
     pub summary: RecoverySummary,
+    /// The name of the command in the audit log.
+    action: &'static str,
     /// Whether the cluster may have been locked after the backup was taken, without a trace in the data directory.
     pub(crate) is_stage_unknown: bool,
     /// Whether the node must start locked, whatever security stage the metadata has.
@@ -240,7 +243,8 @@ impl PreparedRecovery {
         let is_stage_unknown = is_new
             && backup.metadata.image.security_stage() < SecurityStage::Locked
             && SavedState::read(&*world.disk, data_dir).map_err(io_error(data_dir))? == SavedState::default();
-        Ok(Self { is_stage_unknown, ..Self::prepare(world, (data_dir, lock), identity, backup, &[]).await? })
+        let prepared = Self::prepare(world, (data_dir, lock), identity, backup, &[]).await?;
+        Ok(Self { action: "RestoreMetadata", is_stage_unknown, ..prepared })
     }
 
     async fn prepare(
@@ -276,7 +280,16 @@ impl PreparedRecovery {
         let summary = RecoverySummary { replaces_metadata, ..RecoverySummary::new(source, &image, old.node, lost) };
         let identity = NodeIdentity { stage: DirectoryStage::Formatted, roster, ..old };
         let data_dir = data_dir.to_owned();
-        Ok(Self { data_dir, identity, image, summary, is_stage_unknown: false, starts_locked: false, _lock: lock })
+        Ok(Self {
+            data_dir,
+            identity,
+            image,
+            summary,
+            action: "RecoverQuorum",
+            is_stage_unknown: false,
+            starts_locked: false,
+            _lock: lock,
+        })
     }
 
     /// Writes the new metadata store and switches the node to it.
@@ -295,7 +308,9 @@ impl PreparedRecovery {
             create_store(&*store, image, &identity.roster.controllers[0])?;
             identity.write(&*world.disk, data_dir)
         };
-        commit().map_err(io_error(data_dir))
+        let RecoverySummary { metadata_index, lost_nodes, .. } = &self.summary;
+        let detail = format!("keeps the metadata up to index {metadata_index}, without the nodes {lost_nodes:?}");
+        record_offline(world, data_dir, self.action, &detail, commit).map_err(io_error(data_dir))
     }
 }
 

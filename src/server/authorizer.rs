@@ -12,7 +12,7 @@
 mod denials;
 
 use std::net::IpAddr;
-use std::sync::{Arc, MutexGuard};
+use std::sync::{Arc, MutexGuard, OnceLock};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -20,6 +20,7 @@ use tracing::warn;
 
 use self::denials::Denials;
 pub use self::denials::{Access, MissingAccess};
+use super::audit::{Actor, AuditLog, Category, Outcome, Port, resource_name};
 use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::config::{ResolvedConfig, key};
@@ -33,7 +34,7 @@ use crate::telemetry::Exposition;
 
 /// A node's authorizer. Clones share the same state.
 #[derive(Clone)]
-pub struct NodeAuthorizer(Arc<AuthorizerState>, Enforcement, AdminName);
+pub struct NodeAuthorizer(Arc<AuthorizerState>, Enforcement, AdminName, Port);
 
 /// The meaning of the name `admin` to one handle to the authorizer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,6 +65,8 @@ struct AuthorizerState {
     secured: Policy,
     stage: watch::Receiver<SecurityStage>,
     denials: Mutex<Denials>,
+    /// The log that records denials. Only the authorizers of tests have none.
+    audit: OnceLock<AuditLog>,
 }
 
 /// Whether a node ignores ACLs, only reports violations of them, or enforces them.
@@ -77,28 +80,42 @@ pub(crate) enum AuthorizerMode {
 }
 
 impl NodeAuthorizer {
-    pub fn new(settings: &ResolvedConfig, stage: watch::Receiver<SecurityStage>) -> Self {
+    pub fn new(settings: &ResolvedConfig, stage: watch::Receiver<SecurityStage>, audit: AuditLog) -> Self {
         let is_configured = !settings.text(key!("authorizer.class.name")).is_empty();
-        Self::with_policy(is_configured, Policy::new(settings), stage)
+        let authorizer = Self::with_policy(is_configured, Policy::new(settings), stage);
+        authorizer.0.audit.get_or_init(|| audit);
+        authorizer
     }
 
     pub(crate) fn with_policy(is_configured: bool, configured: Policy, stage: watch::Receiver<SecurityStage>) -> Self {
         let mut secured = configured.clone();
         secured.super_users.insert(Principal::user(ADMIN_USER).as_str().to_owned());
-        let state = AuthorizerState { is_configured, configured, secured, stage, denials: Mutex::default() };
-        Self(Arc::new(state), Enforcement::Normal, AdminName::BuiltIn)
+        let state = AuthorizerState {
+            is_configured,
+            configured,
+            secured,
+            stage,
+            denials: Mutex::default(),
+            audit: OnceLock::new(),
+        };
+        Self(Arc::new(state), Enforcement::Normal, AdminName::BuiltIn, Port::Kafka)
     }
 
     /// Returns a handle that shares this authorizer's state, but has the given `enforcement`.
     pub(crate) fn with_enforcement(&self, enforcement: Enforcement) -> Self {
-        Self(Arc::clone(&self.0), enforcement, self.2)
+        Self(Arc::clone(&self.0), enforcement, self.2, self.3)
+    }
+
+    /// Returns a handle whose denials the audit log attributes to `port`.
+    pub(crate) fn on_port(self, port: Port) -> Self {
+        Self(self.0, self.1, self.2, port)
     }
 
     /// Returns the handle with which to authorize a client. A client that is only called `admin` never becomes a super
     /// user through it, not even between a change of the security stage and the end of its session.
     pub(crate) fn for_client(&self, principal: &Principal, is_built_in_admin: bool) -> Self {
         let is_namesake = principal.name() == ADMIN_USER && !is_built_in_admin;
-        Self(Arc::clone(&self.0), self.1, if is_namesake { AdminName::Ordinary } else { AdminName::BuiltIn })
+        Self(Arc::clone(&self.0), self.1, if is_namesake { AdminName::Ordinary } else { AdminName::BuiltIn }, self.3)
     }
 
     /// Returns whether the client of a handle from [`Self::for_client`] is the built-in administrator.
@@ -268,7 +285,7 @@ impl NodeAuthorizer {
         if has_admin { &self.0.secured } else { &self.0.configured }
     }
 
-    /// Counts a denial, adds it to the list that `dohle acl missing` shows, and logs it if the rate limit allows.
+    /// Counts and audits a denial, lists it for `dohle acl missing`, and logs it if the rate limit allows.
     pub(crate) fn report_denial(
         &self,
         principal: &Principal,
@@ -283,6 +300,13 @@ impl NodeAuthorizer {
         let suppressed = self.denials().record(&access, address, is_enforced, Instant::now());
         if let Some(suppressed) = suppressed {
             access.log_denial(address, is_enforced, suppressed);
+        }
+        if let Some(audit) = self.0.audit.get().filter(|audit| audit.is_enabled()) {
+            let (outcome, detail) =
+                if is_enforced { (Outcome::Denied, "") } else { (Outcome::Ok, "ACLs are not enforced yet") };
+            let actor = Actor::client(principal, address, self.3);
+            let resource = resource_name(resource_type, name);
+            audit.record(actor.event(Category::Denial, operation.name(), &resource, outcome, detail));
         }
     }
 

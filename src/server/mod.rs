@@ -3,8 +3,10 @@
 //! A handler decodes a request, checks its permissions, calls the broker or the controller, and encodes the response.
 //! This module keeps only the state of its clients: connections, logins, fetch sessions and quotas.
 //!
-//! The admin port shares the code that checks a caller (`authorizer.rs`, `login.rs` and `http_auth/`).
+//! The admin port shares the code that checks a caller (`authorizer.rs`, `login.rs` and `http_auth/`), and the audit
+//! log (`audit.rs`).
 
+pub mod audit;
 pub mod authorizer;
 mod fair_queue;
 pub(crate) mod http_auth;

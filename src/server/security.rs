@@ -8,6 +8,7 @@ use std::sync::Arc;
 use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 
+use super::audit::AuditLog;
 use super::authorizer::NodeAuthorizer;
 use super::login::Logins;
 use crate::base::World;
@@ -37,6 +38,7 @@ pub struct NodeSecurity {
     pub peers: PeerTls,
     pub authorizer: NodeAuthorizer,
     pub logins: Logins,
+    pub audit: AuditLog,
     updates: Arc<SecurityUpdates>,
 }
 
@@ -55,14 +57,16 @@ impl NodeSecurity {
     /// Creates the security state of an unsecured node, which has no secret file and is at stage `Open`.
     pub fn open(world: &World, settings: &ResolvedConfig) -> Self {
         let updates = Arc::new(SecurityUpdates::default());
+        let audit = AuditLog::new(world, settings);
         Self {
             stage: updates.stage.subscribe(),
             certificate: updates.certificate.subscribe(),
             secret: updates.secret.subscribe(),
             secret_file: PathBuf::new(),
             peers: PeerTls::default(),
-            authorizer: NodeAuthorizer::new(settings, updates.stage.subscribe()),
+            authorizer: NodeAuthorizer::new(settings, updates.stage.subscribe(), audit.clone()),
             logins: Logins::new(world, settings),
+            audit,
             updates,
         }
     }
@@ -113,8 +117,9 @@ impl NodeSecurity {
         self.cluster_secret().filter(|_| self.peers.is_required() && self.is_admin_locked())
     }
 
-    /// Writes the metrics for this node's security stage and its connections to other nodes.
+    /// Writes the metrics for this node's security stage, its audit log and its connections to other nodes.
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {
+        self.audit.write_metrics(out);
         let help = "The security stage that this node applies, from 0 (open) to 5 (locked).";
         out.gauge("dohle_security_stage", help).value(self.applied_stage().code());
         let help = "Open connections to and from other nodes, for each loaded secret and for plaintext (`none`).";

@@ -25,12 +25,14 @@ pub enum Condition {
     Broker,
     /// No log directory is stalled.
     Disks,
+    /// The audit log is being written, or is turned off.
+    AuditLog,
     /// All of the node's servers are listening.
     Started,
 }
 
 impl Condition {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::DataDirectory,
         Self::Cluster,
         Self::QuorumLeader,
@@ -38,6 +40,7 @@ impl Condition {
         Self::Metadata,
         Self::Broker,
         Self::Disks,
+        Self::AuditLog,
         Self::Started,
     ];
 
@@ -51,6 +54,7 @@ impl Condition {
             Self::Metadata => "metadata caught up",
             Self::Broker => "broker unfenced",
             Self::Disks => "disks respond",
+            Self::AuditLog => "audit log written",
             Self::Started => "servers open",
         }
     }
@@ -66,6 +70,10 @@ impl Condition {
             Self::Disks => Some(
                 "a log directory does not respond; until it does, other nodes lead its partitions where possible (see \
                  `dohle explain cluster`)",
+            ),
+            Self::AuditLog => Some(
+                "the audit log cannot be written; its events wait in memory, and are lost if that fills up or the \
+                 node stops (see the log event audit.write_failed)",
             ),
             _ => None,
         }
@@ -124,7 +132,7 @@ mod tests {
     #[test]
     fn node_is_ready_only_while_conditions_are_met() {
         let health = Health::default();
-        assert_eq!(health.missing().len(), Condition::ALL.len() - 2);
+        assert_eq!(health.missing().len(), Condition::ALL.len() - 3);
         Condition::ALL.into_iter().for_each(|condition| health.set(condition, true));
         assert_eq!(health.missing(), []);
         health.clone().set(Condition::Started, false);
@@ -134,7 +142,7 @@ mod tests {
 
     #[tokio::test]
     async fn node_without_its_vote_or_with_a_stalled_disk_is_ready_but_degraded() {
-        for unmet in [Condition::Vote, Condition::Disks] {
+        for unmet in [Condition::Vote, Condition::Disks, Condition::AuditLog] {
             let health = Health::default();
             Condition::ALL.into_iter().for_each(|condition| health.set(condition, condition != unmet));
             health.ready().await;

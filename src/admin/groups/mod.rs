@@ -26,6 +26,7 @@ use crate::grpc::admin::{
     ListGroupsRequest, ResetGroupRequest,
 };
 use crate::metadata::acls::{Operation, ResourceType};
+use crate::server::audit::Outcome;
 use lookup::{ensure_inactive, require_group};
 
 pub(super) struct GroupsService {
@@ -89,6 +90,7 @@ async fn delete_groups(session: RelaySession, request: DeleteGroupsRequest) -> R
         };
         let delete = async |coordinator: &Coordinator| coordinator.delete(id).await;
         log_outcome(cluster.with_coordinator(id, RELAY_RETRY_TIMEOUT, delete), log).await?;
+        caller.results.set_group(id, Outcome::Ok);
     }
     Ok(groups.iter().map(to_deleted_group).collect())
 }

@@ -175,6 +175,14 @@ impl Request {
         self.name
     }
 
+    pub fn subject(&self) -> Option<&str> {
+        self.subject.as_deref()
+    }
+
+    pub fn is_dry_run(&self) -> bool {
+        self.is_dry_run
+    }
+
     pub(super) fn parameters(&self, name: &'static str) -> impl Iterator<Item = &str> {
         self.query.iter().filter(move |parameter| parameter.0 == name).map(|parameter| parameter.1.as_str())
     }

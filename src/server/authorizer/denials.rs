@@ -1,7 +1,7 @@
 //! Counts denied accesses, limits how often they are logged, and lists them for `dohle acl missing`.
 //!
-//! Clients choose the resource names and retry quickly, so both the list and the log rate are bounded. The counters are
-//! always exact.
+//! Clients choose the resource names and retry quickly, so both the list and the log rate are bounded. Each has a
+//! ledger, so that one principal's denials never hide another's. The counters are always exact.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tracing::warn;
 
+use crate::base::ledger::{Ledger, Owner};
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::partition::limits::MAX_LOGGED_NAME_CHARS;
 use crate::security::Principal;
@@ -46,14 +47,14 @@ pub struct MissingAccess {
 type DenialCounts = BTreeMap<(ResourceType, Operation, bool), u64>;
 
 /// The counters, the bounded list and the log rate limit for the ACL denials on one node.
-#[derive(Default)]
 pub(super) struct Denials {
     counts: DenialCounts,
     listed: BTreeMap<Access, Attempts>,
-    /// The number of denials that were left out of `listed`, because it was full or their names were too long.
+    listed_by_owner: Ledger,
+    /// The number of denials that were left out of `listed`, because of their principal's share or their long names.
     unlisted: u64,
-    /// The start of the current logging interval, and the number of lines logged in it.
-    interval: Option<(Instant, usize)>,
+    /// The start of the current logging interval, and the lines logged in it.
+    interval: Option<(Instant, Ledger)>,
     /// The number of denials since the last one that was logged.
     suppressed: u64,
 }
@@ -65,13 +66,29 @@ struct Attempts {
     logged_at: Option<Instant>,
 }
 
+impl Default for Denials {
+    fn default() -> Self {
+        Self {
+            counts: DenialCounts::new(),
+            listed: BTreeMap::new(),
+            listed_by_owner: Ledger::new("listed_denials"),
+            unlisted: 0,
+            interval: None,
+            suppressed: 0,
+        }
+    }
+}
+
 impl Denials {
     /// Records a denial. Returns `None` if the rate limit forbids logging it, and otherwise the number of denials that
     /// went unlogged since the previous log line.
     pub(super) fn record(&mut self, access: &Access, address: IpAddr, is_enforced: bool, now: Instant) -> Option<u64> {
         *self.counts.entry((access.resource_type, access.operation, is_enforced)).or_default() += 1;
         let is_small = access.name.len() + access.principal.as_str().len() <= MAX_MISSING_ACCESS_BYTES;
-        if is_small && self.listed.len() < MAX_MISSING_ACCESSES && !self.listed.contains_key(access) {
+        let owner = access.owner();
+        let has_room = self.listed_by_owner.check(&owner, 1, MAX_MISSING_ACCESSES as u64).is_ok();
+        if is_small && has_room && !self.listed.contains_key(access) {
+            self.listed_by_owner.add(&owner, 1);
             self.listed.insert(access.clone(), Attempts { address, count: 0, logged_at: None });
         }
         let mut unlisted = Attempts { address, count: 0, logged_at: None };
@@ -80,11 +97,13 @@ impl Denials {
         attempts.count += 1;
 
         let is_recent = |time: Instant| now.duration_since(time) < DENIAL_LOG_INTERVAL;
-        let (start, lines) = self.interval.filter(|(start, _)| is_recent(*start)).unwrap_or((now, 0));
-        let should_log = lines < MAX_LOGGED_DENIALS && !attempts.logged_at.is_some_and(is_recent);
+        self.interval.take_if(|(start, _)| !is_recent(*start));
+        let (_, lines) = self.interval.get_or_insert_with(|| (now, Ledger::new("logged_denials")));
+        let may_log = lines.check(&owner, 1, MAX_LOGGED_DENIALS as u64).is_ok();
+        let should_log = may_log && !attempts.logged_at.is_some_and(is_recent);
         if should_log {
             attempts.logged_at = Some(now);
-            self.interval = Some((start, lines + 1));
+            lines.add(&owner, 1);
         }
         self.unlisted += unlisted.count;
         self.suppressed += u64::from(!should_log);
@@ -108,7 +127,9 @@ impl Denials {
     /// not fit in the list.
     pub(super) fn forget(&mut self, accesses: &[Access]) {
         for access in accesses {
-            self.listed.remove(access);
+            if self.listed.remove(access).is_some() {
+                self.listed_by_owner.subtract(&access.owner(), 1);
+            }
             self.unlisted = 0;
         }
     }
@@ -119,6 +140,10 @@ impl Denials {
 }
 
 impl Access {
+    fn owner(&self) -> Owner {
+        Owner::new(self.principal.as_str())
+    }
+
     pub(super) fn log_denial(&self, address: IpAddr, is_enforced: bool, suppressed: u64) {
         let Self { principal, resource_type, name, operation } = self;
         let name: String = name.escape_debug().take(MAX_LOGGED_NAME_CHARS).collect();

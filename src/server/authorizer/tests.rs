@@ -68,8 +68,13 @@ fn list_is_bounded_and_counts_are_exact() {
     for number in 0..MAX_MISSING_ACCESSES + 5 {
         denials.record(&read(&number.to_string()), ADDRESS, true, now);
     }
-    assert_eq!((denials.missing().len(), denials.unlisted()), (MAX_MISSING_ACCESSES, 6));
+    let share = MAX_MISSING_ACCESSES * 9 / 10;
+    assert_eq!((denials.missing().len(), denials.unlisted()), (share, (MAX_MISSING_ACCESSES - share) as u64 + 6));
     assert_eq!(denials.counts().into_values().sum::<u64>(), MAX_MISSING_ACCESSES as u64 + 6);
+
+    let other = Access { principal: Principal::user("eve"), ..read("payroll") };
+    assert!(denials.record(&other, ADDRESS, true, now).is_some(), "another principal's denial should be logged");
+    assert!(denials.missing().iter().any(|missing| missing.access == other));
 }
 
 #[test]
@@ -78,8 +83,8 @@ fn log_rate_is_limited_per_access_and_in_total() {
     let mut record = |name: &str, at| denials.record(&read(name), ADDRESS, true, at);
     assert_eq!([record("a", now), record("a", now), record("b", now)], [Some(0), None, Some(1)]);
     let logged = (0..2 * MAX_LOGGED_DENIALS).filter_map(|number| record(&number.to_string(), now)).count();
-    assert_eq!(logged, MAX_LOGGED_DENIALS - 2);
-    assert_eq!(record("a", now + DENIAL_LOG_INTERVAL), Some(MAX_LOGGED_DENIALS as u64 + 2));
+    assert_eq!(logged, MAX_LOGGED_DENIALS * 9 / 10 - 2);
+    assert_eq!(record("a", now + DENIAL_LOG_INTERVAL), Some((2 * MAX_LOGGED_DENIALS - logged) as u64));
 }
 
 #[test]

@@ -211,7 +211,7 @@ impl Server {
                     let principal = certificate.map(|it| self.gate.tls.principal(&it)).transpose();
                     io::Result::Ok((connection, Transport::Tls(principal?)))
                 };
-                accept.await.inspect_err(|error| self.gate.record_failed_handshake(info.address, error))
+                accept.await.inspect_err(|error| self.gate.record_failed_handshake(info, error))
             }
             _ => Ok((connection, Transport::Plaintext)),
         }

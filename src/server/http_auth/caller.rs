@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use tonic::{Request, Status};
 
+use super::audit::ResourceResults;
 use crate::base::ids::ClusterIdentity;
 use crate::base::ledger::Owner;
 use crate::base::quote::excerpt;
@@ -12,6 +13,7 @@ use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::metadata::security::AclVersion;
 use crate::security::Principal;
+use crate::server::audit::Port;
 use crate::server::authorizer::NodeAuthorizer;
 use crate::server::relay::check_access;
 use crate::server::security::NodeSecurity;
@@ -25,6 +27,8 @@ pub(crate) struct Caller {
     pub is_local_operator: bool,
     /// The version of the ACLs against which the request was authorized, or `None` if ACLs do not apply to the caller.
     pub acl_version: Option<AclVersion>,
+    /// The results that the audit log records for single resources of the request.
+    pub results: ResourceResults,
     /// The authorizer that checks the caller's permissions. `None` if the caller may do everything, because it has this
     /// node's `admin.token` or the admin port requires no credentials.
     pub(super) authorizer: Option<NodeAuthorizer>,
@@ -41,7 +45,14 @@ impl Caller {
     pub(crate) fn local_operator() -> Self {
         let principal = Principal::anonymous();
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
-        Self { principal, address, is_local_operator: true, acl_version: None, authorizer: None }
+        Self {
+            principal,
+            address,
+            is_local_operator: true,
+            acl_version: None,
+            results: ResourceResults::default(),
+            authorizer: None,
+        }
     }
 
     /// Returns the header that identifies the caller in the requests that this node relays to a broker.
@@ -74,7 +85,8 @@ impl Caller {
             address: header.address.parse().map_err(|_| "the caller's address is invalid")?,
             is_local_operator: access == RelayAccess::Token,
             acl_version: None,
-            authorizer,
+            results: ResourceResults::default(),
+            authorizer: authorizer.map(|authorizer| authorizer.on_port(Port::Registry)),
         })
     }
 

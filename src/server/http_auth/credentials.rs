@@ -20,6 +20,7 @@ use crate::base::ledger::Charge;
 use crate::base::sync::Mutex;
 use crate::metadata::users::{ScramCredential, Users};
 use crate::security::Principal;
+use crate::server::audit::Port;
 
 /// Requests on one admin connection that wait for a password or token check. The checks run one after another.
 const MAX_WAITING_ADMIN_LOGINS: usize = 8;
@@ -35,6 +36,15 @@ const MAX_CACHED_ADMIN_PASSWORDS: usize = 1_024;
 pub(crate) enum PortKind {
     Admin,
     Registry,
+}
+
+impl From<PortKind> for Port {
+    fn from(port: PortKind) -> Self {
+        match port {
+            PortKind::Admin => Self::Admin,
+            PortKind::Registry => Self::Registry,
+        }
+    }
 }
 
 /// The state of one connection to the admin port or the registry port.
@@ -98,6 +108,18 @@ pub(super) enum Credentials {
     Missing,
     /// Credentials that are rejected without a check, for the given reason.
     Unusable(&'static str),
+}
+
+impl Credentials {
+    /// Returns the kind of the credentials, for the audit log.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::Password { .. } => "password",
+            Self::Token(_) => "token",
+            Self::Certificate(_) => "certificate",
+            Self::Missing | Self::Unusable(_) => "none",
+        }
+    }
 }
 
 /// A request's connection and credentials.

@@ -2,7 +2,6 @@
 
 use std::fmt::Display;
 use std::io;
-use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,8 +16,9 @@ use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tracing::warn;
 
+use super::audit::ResourceResults;
 use super::caller::Caller;
-use super::credentials::{Claim, Credentials, PasswordCache, PortKind};
+use super::credentials::{Claim, ConnectionInfo, Credentials, PasswordCache, PortKind};
 use super::limiter::Limiter;
 use super::permissions::Access;
 use super::registry::restricts_kafka_clients;
@@ -31,9 +31,11 @@ use crate::config::listener::Protocol;
 use crate::config::{NodeConfig, Value, key};
 use crate::grpc::join_hints;
 use crate::metadata::Image;
+use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
 use crate::metadata::security::LOCAL_OPERATOR;
 use crate::security::Principal;
 use crate::security::login::Login;
+use crate::server::audit::{Actor, Category, Outcome, resource_name};
 use crate::server::fair_queue::FairQueue;
 use crate::server::security::NodeSecurity;
 use crate::telemetry::Exposition;
@@ -63,7 +65,7 @@ pub(super) const MAX_REGISTRY_CONNECTIONS: usize = 2_048;
 /// The credentials and certificates with which the admin port and the schema registry's port check their callers.
 pub struct AdminGate {
     pub(super) world: World,
-    pub(super) security: NodeSecurity,
+    pub(crate) security: NodeSecurity,
     pub(super) tls: ServerTls,
     pub(crate) console_hosts: AllowedHosts,
     token: String,
@@ -213,11 +215,13 @@ impl AdminGate {
             is_local_operator,
             authorizer,
             acl_version: None,
+            results: ResourceResults::default(),
         };
 
         // The holder of `admin.token` needs neither metadata nor a connection slot. An operator can therefore still get
         // in when the users cannot be loaded, or when others have used up the connections.
         if is_local_operator {
+            self.record_login(connection, &Principal::user(LOCAL_OPERATOR), TOKEN_FILE);
             connection.set_authenticated();
             return Ok(caller(Principal::user(LOCAL_OPERATOR), None));
         }
@@ -227,6 +231,8 @@ impl AdminGate {
 
         let login = self.authenticate(claim).await?;
         let authorizer = self.security.authorizer.for_client(login.principal(), login.is_built_in_admin());
+        let authorizer = authorizer.on_port(connection.port.into());
+        self.record_login(connection, login.principal(), credentials.kind());
         let mut caller = caller(login.principal().clone(), Some(authorizer));
         // A connection above the limit counts as unauthenticated, so it is soon closed.
         if !connection.has_authenticated() {
@@ -252,6 +258,10 @@ impl AdminGate {
                 if self.may_log_failure() {
                     warn!(event = "admin.super_user_required", %principal, %address, "rejected an admin request");
                 }
+                let actor = Actor::client(principal, address.ip(), connection.port.into());
+                let cluster = resource_name(ResourceType::Cluster, CLUSTER_NAME);
+                let event = actor.event(Category::Denial, "SUPER_USER", &cluster, Outcome::Denied, "");
+                self.security.audit.record(event);
                 let hint = "run the command on the node's machine, or as a user that `super.users` lists";
                 return Err(Status::permission_denied(join_hints(format!("{principal} is not a super user"), [hint])));
             }
@@ -277,7 +287,7 @@ impl AdminGate {
             Credentials::Unusable(reason) => Err(*reason),
             Credentials::Certificate(principal) => self.accept_external(principal.clone()),
             Credentials::Password { user, password } => {
-                let verified = self.verify_password(connection.address, user, password).await?;
+                let verified = self.verify_password(connection, user, password).await?;
                 verified.ok_or("the user name or password is wrong")
             }
             Credentials::Token(token) => {
@@ -288,7 +298,8 @@ impl AdminGate {
         };
 
         if let Err(reason) = &outcome {
-            self.record_failed_login(connection.address, reason);
+            let user = if let Credentials::Password { user, .. } = credentials { Some(user.as_str()) } else { None };
+            self.record_failed_login(connection, user, reason);
             // The delay includes the check, whose duration depends on the iteration count of the user's credentials.
             sleep(self.failure_delay.saturating_sub(started_at.elapsed())).await;
         }
@@ -301,11 +312,16 @@ impl AdminGate {
         login.map_err(|_| "the user name is reserved, and super.users does not list it")
     }
 
-    async fn verify_password(&self, from: SocketAddr, user: &str, password: &str) -> Result<Option<Login>, Status> {
+    async fn verify_password(
+        &self,
+        from: &ConnectionInfo,
+        user: &str,
+        password: &str,
+    ) -> Result<Option<Login>, Status> {
         if !self.passwords.contains(self.image()?.users(), user, password) {
             let image = self.image()?;
-            let mut check = PasswordCheck { gate: self, from, is_finished: false };
-            let verified = self.security.logins.verify_password(&image, from.ip(), user, password).await;
+            let mut check = PasswordCheck { gate: self, from, user, is_finished: false };
+            let verified = self.security.logins.verify_password(&image, from.address.ip(), user, password).await;
             check.is_finished = true;
             if verified.is_none() {
                 return Ok(None);
@@ -327,7 +343,22 @@ impl AdminGate {
         Ok(mechanism.and_then(|mechanism| Login::with_password(&image, user, mechanism)))
     }
 
-    fn record_failed_login(&self, address: SocketAddr, reason: &str) {
+    /// Records a login in the audit log. Every request presents credentials, so only a connection's first one counts.
+    fn record_login(&self, connection: &ConnectionInfo, principal: &Principal, kind: &str) {
+        if !connection.has_authenticated() {
+            let actor = Actor::client(principal, connection.address.ip(), connection.port.into());
+            self.security.audit.record(actor.login(Outcome::Ok, kind));
+        }
+    }
+
+    fn record_failed_login(&self, connection: &ConnectionInfo, user: Option<&str>, reason: &str) {
+        // A name that belongs to no user may be a password that was typed into the wrong field.
+        let exists = |user: &&str| self.images().is_some_and(|images| images.borrow().users().contains(user));
+        let principal = user.filter(exists).map(Principal::user);
+        let address = connection.address;
+        let actor = Actor { principal, address: Some(address.ip()), port: connection.port.into() };
+        self.security.audit.record(actor.login(Outcome::Failed, reason));
+
         self.failed_logins.fetch_add(1, Ordering::Relaxed);
         if self.may_log_failure() {
             // The user name is not logged, because people type their password there by mistake.
@@ -335,7 +366,10 @@ impl AdminGate {
         }
     }
 
-    pub(super) fn record_failed_handshake(&self, address: SocketAddr, error: &dyn Display) {
+    pub(super) fn record_failed_handshake(&self, connection: &ConnectionInfo, error: &dyn Display) {
+        let address = connection.address;
+        let actor = Actor { principal: None, address: Some(address.ip()), port: connection.port.into() };
+        self.security.audit.record(actor.login(Outcome::Failed, &format!("TLS: {error}")));
         self.failed_handshakes.fetch_add(1, Ordering::Relaxed);
         if self.may_log_failure() {
             warn!(event = "admin.handshake_failed", %address, %error, "a TLS handshake failed on the admin port");
@@ -378,14 +412,19 @@ impl AdminGate {
 /// so an attacker could otherwise guess unnoticed by cancelling every request that takes longer.
 struct PasswordCheck<'a> {
     gate: &'a AdminGate,
-    from: SocketAddr,
+    from: &'a ConnectionInfo,
+    user: &'a str,
     is_finished: bool,
 }
 
 impl Drop for PasswordCheck<'_> {
     fn drop(&mut self) {
         if !self.is_finished {
-            self.gate.record_failed_login(self.from, "the client cancelled the request during the password check");
+            self.gate.record_failed_login(
+                self.from,
+                Some(self.user),
+                "the client cancelled the request during the password check",
+            );
         }
     }
 }

@@ -10,9 +10,11 @@
 //! therefore checked again whenever the metadata or the lock changes (`recheck`).
 //!
 //! `limiter` gives each user a share of a resource, and `unread` limits the responses that callers have not read.
-//! `registry` applies the same logins and limits to the schema registry's port.
+//! `audit` records requests in the audit log. `registry` applies the same logins and limits to the schema
+//! registry's port.
 
 mod accept;
+mod audit;
 mod caller;
 mod credentials;
 mod gate;
@@ -98,14 +100,13 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
 
     // One check is not enough, because the caller decides how long the request and the response take. Both bodies
     // therefore repeat it.
-    let mut request = request.map(|body| recheck.clone().guard_request(body));
+    let request = request.map(|body| recheck.clone().guard_request(body));
 
     // Only Dohle's own methods change metadata, and each of their requests is a single message.
     let response = if caller.authorizer.is_some() && request.uri().path().starts_with("/dohle.") {
         run_with_current_acls(&gate, &mut recheck, caller, request, next).await.unwrap_or_else(Status::into_http)
     } else {
-        request.extensions_mut().insert(caller);
-        match recheck.supervise(next.run(request)).await {
+        match recheck.supervise(audit::run_recorded(&gate.security.audit, caller, request, next)).await {
             Ok(response) => response,
             Err(status) if is_grpc => status.into_http(),
             Err(status) => to_http(&status),
@@ -138,9 +139,9 @@ async fn run_with_current_acls(
 
     let deadline = Instant::now() + ADMIN_REAUTHORIZATION_TIMEOUT;
     loop {
-        let mut request = Request::from_parts(head.clone(), Body::from(body.clone()));
-        request.extensions_mut().insert(caller);
-        let response = recheck.supervise(next.clone().run(request)).await?;
+        let request = Request::from_parts(head.clone(), Body::from(body.clone()));
+        let handler = audit::run_recorded(&gate.security.audit, caller, request, next.clone());
+        let response = recheck.supervise(handler).await?;
         let is_stale = Status::from_header_map(response.headers()).is_some_and(|it| it.code() == Code::Aborted);
         if !is_stale || Instant::now() >= deadline {
             return Ok(response);

@@ -124,6 +124,7 @@ mod tests {
 
     use super::*;
     use crate::grpc::ADMIN_DESCRIPTORS;
+    use crate::server::http_auth::audit;
 
     /// The parts of protobuf's `FileDescriptorSet` that name methods.
     #[derive(Message)]
@@ -173,6 +174,13 @@ mod tests {
         let differences: Vec<_> = listed.symmetric_difference(&expected).collect();
         assert!(differences.is_empty(), "these paths are missing from the table, or do not exist: {differences:?}");
         assert_eq!(listed.len(), PERMISSIONS.len(), "no path should be listed twice");
+    }
+
+    #[test]
+    fn the_audit_log_describes_every_method_or_knows_that_it_needs_no_record() {
+        for method in PERMISSIONS.iter().filter_map(|(path, _)| path.strip_prefix("dohle.admin.v1.")) {
+            assert_ne!(audit::is_described(method), audit::is_unrecorded(method), "classify {method} in audit.rs");
+        }
     }
 
     #[test]

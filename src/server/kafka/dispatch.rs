@@ -11,12 +11,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::api;
 use super::api::produce::ProduceGroup;
+use super::audit::{Audited, PendingChange};
 use super::client_traffic::TrafficMeter;
 use super::metrics::ReactorTimes;
 use super::plaintext::PlaintextConnection;
@@ -30,12 +32,17 @@ use crate::kafka_wire::messages::produce::ProduceRequest;
 use crate::kafka_wire::{ApiKey, Message, Request, RequestHeader};
 
 /// Declares the handlers. An `immediate` handler returns its response, a `deferred` one returns a future, and a
-/// `custom` one chooses between the two. A `command` handler is a deferred one that changes metadata, and may be run
-/// more than once. Produce requests that arrive together are `grouped`, see [`Dispatcher`].
+/// `custom` one chooses between the two. A `change` handler is a deferred one that the audit log records. A `command`
+/// handler is one of those that changes metadata, and may be run more than once.
+///
+/// Produce requests that arrive together are `grouped`, see [`Dispatcher`].
 macro_rules! apis {
     (Produce => grouped; $($api:ident => $how:ident $module:ident;)*) => {
         /// The supported APIs, ordered by API key.
         pub const SERVED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$api,)*];
+
+        #[cfg(test)]
+        const HANDLER_KINDS: &[(&str, &str)] = &[$((stringify!($api), stringify!($how)),)*];
 
         /// Routes any request other than Produce to its handler.
         fn route(client: Rc<Client>, header: RequestHeader, body: Bytes) -> Result<ApiResponse, DisconnectReason> {
@@ -54,12 +61,12 @@ apis! {
     Fetch => custom fetch;
     ListOffsets => deferred list_offsets;
     Metadata => deferred metadata;
-    OffsetCommit => deferred offset_commit;
+    OffsetCommit => change offset_commit;
     OffsetFetch => deferred offset_fetch;
     FindCoordinator => deferred find_coordinator;
     JoinGroup => deferred join_group;
     Heartbeat => deferred heartbeat;
-    LeaveGroup => deferred leave_group;
+    LeaveGroup => change leave_group;
     SyncGroup => deferred sync_group;
     DescribeGroups => deferred describe_groups;
     ListGroups => deferred list_groups;
@@ -67,29 +74,29 @@ apis! {
     ApiVersions => immediate api_versions;
     CreateTopics => command create_topics;
     DeleteTopics => command delete_topics;
-    DeleteRecords => deferred delete_records;
+    DeleteRecords => change delete_records;
     InitProducerId => deferred init_producer_id;
     OffsetForLeaderEpoch => deferred offset_for_leader_epoch;
     AddPartitionsToTxn => deferred add_partitions_to_txn;
     AddOffsetsToTxn => deferred add_offsets_to_txn;
     EndTxn => deferred end_txn;
-    WriteTxnMarkers => deferred write_txn_markers;
+    WriteTxnMarkers => change write_txn_markers;
     TxnOffsetCommit => deferred txn_offset_commit;
     DescribeAcls => immediate describe_acls;
     CreateAcls => command create_acls;
     DeleteAcls => command delete_acls;
     DescribeConfigs => immediate describe_configs;
     AlterConfigs => command alter_configs;
-    AlterReplicaLogDirs => deferred alter_replica_log_dirs;
+    AlterReplicaLogDirs => change alter_replica_log_dirs;
     DescribeLogDirs => deferred describe_log_dirs;
     SaslAuthenticate => deferred sasl_authenticate;
     CreatePartitions => command create_partitions;
-    DeleteGroups => deferred delete_groups;
+    DeleteGroups => change delete_groups;
     ElectLeaders => command elect_leaders;
     IncrementalAlterConfigs => command incremental_alter_configs;
     AlterPartitionReassignments => command alter_partition_reassignments;
     ListPartitionReassignments => immediate list_partition_reassignments;
-    OffsetDelete => deferred offset_delete;
+    OffsetDelete => change offset_delete;
     DescribeClientQuotas => immediate describe_client_quotas;
     AlterClientQuotas => command alter_client_quotas;
     DescribeUserScramCredentials => immediate describe_user_scram_credentials;
@@ -112,8 +119,8 @@ apis! {
     AddRaftVoter => command add_raft_voter;
     RemoveRaftVoter => command remove_raft_voter;
     DescribeShareGroupOffsets => deferred describe_share_group_offsets;
-    AlterShareGroupOffsets => deferred alter_share_group_offsets;
-    DeleteShareGroupOffsets => deferred delete_share_group_offsets;
+    AlterShareGroupOffsets => change alter_share_group_offsets;
+    DeleteShareGroupOffsets => change delete_share_group_offsets;
 }
 
 /// The request handler of one client connection.
@@ -293,12 +300,28 @@ fn deferred<R: Request, F: Future<Output = R::Response> + 'static>(
     Ok(ApiResponse::Deferred(Box::pin(async move { context.encode(&response.await) })))
 }
 
-fn command<R: Request + Clone + 'static, F: Future<Output = R::Response> + 'static>(
+fn change<R: Audited, F: Future<Output = R::Response> + 'static>(
+    context: RequestContext,
+    body: Bytes,
+    handle: impl FnOnce(Rc<RequestContext>, R) -> F,
+) -> Result<ApiResponse, DisconnectReason> {
+    deferred(context, body, |context, request: R| {
+        // Some handlers start their change before they are polled, so the record must begin first.
+        let pending = PendingChange::begin(&context, &request);
+        handle(context, request).inspect(move |response| {
+            if let Some(mut pending) = pending {
+                pending.finish(response);
+            }
+        })
+    })
+}
+
+fn command<R: Audited, F: Future<Output = R::Response> + 'static>(
     context: RequestContext,
     body: Bytes,
     handle: impl Fn(Rc<RequestContext>, R) -> F + 'static,
 ) -> Result<ApiResponse, DisconnectReason> {
-    deferred(context, body, |context, request: R| async move { context.run_with_current_acls(request, handle).await })
+    change(context, body, |context, request: R| async move { context.run_with_current_acls(request, handle).await })
 }
 
 fn custom<R: Request>(
@@ -349,5 +372,24 @@ impl StallDetector {
             *self = Self::Idle;
         }
         is_expired
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The APIs that applications use to log in, produce, consume and coordinate. The audit log leaves them out.
+    const ORDINARY: &str = "Fetch Metadata OffsetFetch FindCoordinator JoinGroup Heartbeat SyncGroup SaslHandshake \
+        ApiVersions InitProducerId OffsetForLeaderEpoch AddPartitionsToTxn AddOffsetsToTxn EndTxn TxnOffsetCommit \
+        SaslAuthenticate ConsumerGroupHeartbeat ShareGroupHeartbeat ShareFetch ShareAcknowledge";
+
+    #[test]
+    fn every_api_is_audited_or_known_to_make_no_administrative_change() {
+        for (api, kind) in HANDLER_KINDS {
+            let only_describes = api.starts_with("List") || api.contains("Describe");
+            let is_exempt = only_describes || ORDINARY.split(' ').any(|name| name == *api);
+            assert_eq!(["change", "command"].contains(kind), !is_exempt, "{api} has a handler of the kind {kind}");
+        }
     }
 }

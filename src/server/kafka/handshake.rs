@@ -18,6 +18,7 @@ use crate::config::listener::Protocol;
 use crate::metadata::security::SecurityStage;
 use crate::security::Principal;
 use crate::security::login::Login;
+use crate::server::audit::{Actor, Outcome, Port};
 use crate::server::limits::MAX_STARTUP_HOLD;
 use crate::tls::{self, ServerTls};
 
@@ -62,6 +63,30 @@ pub(super) async fn wait_for_metadata(context: &ListenerContext) -> Result<(), D
 ///
 /// In a secured cluster, a `PLAINTEXT` listener speaks `SASL_SSL`, and also plaintext until clients must use TLS.
 pub(super) async fn negotiate(
+    stream: Connection,
+    from: SocketAddr,
+    context: &Arc<ListenerContext>,
+    protocol: Protocol,
+    server_tls: Option<&ServerTls>,
+) -> Result<(Connection, Identity), DisconnectReason> {
+    let result = run_handshakes(stream, from, context, protocol, server_tls).await;
+
+    // A SASL exchange records its own outcome, because it also runs when a client re-authenticates.
+    let audit = &context.security.audit;
+    match &result {
+        Ok((_, Identity::Tls(Some(login)))) => {
+            audit.record(Actor::client(login.principal(), from.ip(), Port::Kafka).login(Outcome::Ok, "certificate"));
+        }
+        Err(DisconnectReason::TlsFailed(error)) => {
+            let actor = Actor { principal: None, address: Some(from.ip()), port: Port::Kafka };
+            audit.record(actor.login(Outcome::Failed, &format!("TLS: {error}")));
+        }
+        _ => {}
+    }
+    result
+}
+
+async fn run_handshakes(
     stream: Connection,
     from: SocketAddr,
     context: &Arc<ListenerContext>,

@@ -14,6 +14,7 @@
 //! (`append.rs`). If they include a large compressed batch, the client's later requests wait until a worker has
 //! validated it.
 
+mod audit;
 mod auth;
 mod client_traffic;
 mod configs;

@@ -13,6 +13,7 @@
 //! first use.
 
 mod access;
+mod audit;
 mod forward;
 mod leader;
 mod limits;

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
+use super::audit::PendingChange;
 use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, REGISTRY_REQUEST_OVERHEAD_BYTES, REGISTRY_REQUEST_TIMEOUT};
 use super::media_types::{JSON_TYPES, is_supported, negotiate};
 use super::{SchemaRegistry, UNROUTED, codes, too_many_requests};
@@ -109,8 +110,12 @@ impl Handler {
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
         let rest = RestRequest { method: head.method.to_string(), target, body };
         let principal = caller.principal.clone();
+        let change = PendingChange::begin(&self.gate.security.audit, &rest, &caller);
         let handler = Box::pin(self.registry.handle(rest, caller));
         let Response { status, body } = login.supervise(handler).await.map_err(from_status)?;
+        if let Some(change) = change {
+            change.finish(status);
+        }
         Ok(login.meter(body, principal).map_or_else(from_status, |body| Response { status, body }))
     }
 

@@ -2,6 +2,7 @@
 mod acls;
 mod admin;
 mod apis;
+mod audit;
 mod authorization;
 pub mod certificates;
 pub mod commands;

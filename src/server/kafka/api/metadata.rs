@@ -28,6 +28,7 @@ use crate::kafka_wire::messages::metadata::{
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
+use crate::server::kafka::audit::AutoCreation;
 use crate::server::kafka::auth::{Authorized, MetadataView, NOT_REQUESTED, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::fields::dedup;
@@ -174,14 +175,19 @@ async fn create_with_defaults(
         |name: &Text| NewTopic { name: name.to_string(), partitions: -1, replication_factor: -1, ..Default::default() };
     let mut new: Vec<_> = names.iter().map(|name| Ok(new_topic(name))).collect();
     let mutations = context.admit_mutations(&mut new, |topics, topic| partitions_to_create(context, topics, topic));
-    let allowed = new.into_iter().flatten().collect();
+    let allowed: Vec<_> = new.into_iter().flatten().collect();
+    let audit = AutoCreation::begin(context, &allowed);
     let command = Command::CreateTopics(CreateTopics { topics: allowed });
     let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_TIMEOUT).await {
         Ok(Reply::CreatedTopics(created)) => created,
         Ok(other) => unreachable!("unexpected response to CreateTopics: {other:?}"),
         // The client will retry its Metadata request.
-        Err(error) => return context.client.throttle.settle_mutations(mutations, Err(&error), |()| true),
+        Err(error) => {
+            audit.fail(error.code);
+            return context.client.throttle.settle_mutations(mutations, Err(&error), |()| true);
+        }
     };
+    audit.finish(&created);
     context.client.throttle.settle_mutations(mutations, Ok(&created), |topic| topic.outcome.is_err());
     let created: BTreeMap<&str, &CreatedTopic> = created.iter().map(|topic| (&*topic.name, topic)).collect();
     for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition) {

@@ -23,6 +23,7 @@ use crate::base::network::Connection;
 use crate::grpc::peer::{RelayAccess, RelayHeader};
 use crate::peer_transport::limits::LANE_HANDSHAKE_TIMEOUT;
 use crate::security::Principal;
+use crate::server::audit::Port;
 use crate::server::authorizer::Enforcement;
 use crate::server::kafka::handshake::Identity;
 use crate::server::kafka::listener_context::ListenerContext;
@@ -89,7 +90,7 @@ impl RelayAcceptor {
             timeout(LANE_HANDSHAKE_TIMEOUT, handshake).await??;
         let mut context = self.context.clone();
         let authorizer = context.security.authorizer.for_client(&principal, is_built_in_admin);
-        context.security.authorizer = authorizer.with_enforcement(to_enforcement(access));
+        context.security.authorizer = authorizer.with_enforcement(to_enforcement(access)).on_port(Port::Admin);
         let mut lock = context.security.watch_admin_lock();
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.reactors.len();
         let times = context.metrics.times.for_reactor(next);

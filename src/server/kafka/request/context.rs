@@ -47,6 +47,8 @@ pub struct Client {
     pub(crate) confirmed_producer: RefCell<Option<(ProducerId, Text)>>,
     /// The share sessions that were opened on this connection, and that end with it.
     pub(crate) share_sessions: RefCell<Vec<SessionGuard>>,
+    /// The last group whose offsets this client has committed from outside, as the audit log has recorded.
+    pub(crate) audited_group: RefCell<Option<Text>>,
     writer: RefCell<Writer>,
 }
 
@@ -108,6 +110,7 @@ impl Client {
             owner,
             confirmed_producer,
             share_sessions: RefCell::default(),
+            audited_group: RefCell::default(),
             writer,
         }
     }

@@ -22,6 +22,7 @@ use crate::security::login::{Login, ReservedName};
 use crate::security::oauth::{self, TokenError};
 use crate::security::scram::{self, ScramError, ScramServer};
 use crate::security::{Principal, plain};
+use crate::server::audit::{Actor, Outcome, Port};
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::metrics::LoginEvent;
 use crate::server::login::ListenerLogins;
@@ -137,6 +138,12 @@ impl Exchange {
         let listener = &self.context.listener;
         let counts = &self.context.metrics.logins;
         counts.record(if self.previous.is_some() { LoginEvent::RenewalFailed } else { LoginEvent::Failed }, listener);
+        let principal = match &error {
+            LoginError::WrongPassword(principal) => Some(principal.clone()),
+            _ => self.previous.as_ref().map(|login| login.identity.principal().clone()),
+        };
+        let actor = Actor { principal, address: Some(self.from.ip()), port: Port::Kafka };
+        self.context.security.audit.record(actor.login(Outcome::Failed, &format!("{}: {error}", self.name())));
         if counts.may_log_failure() {
             let from = self.from;
             let mechanism = self.name();
@@ -187,6 +194,8 @@ impl Exchange {
         let listener = &self.context.listener;
         let event = if self.previous.is_some() { LoginEvent::Renewed } else { LoginEvent::Succeeded };
         self.context.metrics.logins.record(event, listener);
+        let actor = Actor::client(principal, from.ip(), Port::Kafka);
+        self.context.security.audit.record(actor.login(Outcome::Ok, self.name()));
         debug!(event = "sasl.logged_in", %from, listener, mechanism = self.name(), %principal, "client logged in");
         let expires_at = lifetime.and_then(|lifetime| Instant::now().checked_add(lifetime));
         Ok((response, Step::Done(SaslLogin { identity, mechanism, expires_at })))

@@ -1,0 +1,332 @@
+//! Records the admin requests that change something, read records or take a backup in the audit log.
+//!
+//! Every authorized request passes through [`run_recorded`]. A method that this file does not know is recorded as a
+//! change, so a new one cannot be forgotten. A test then fails until `find_recorded` or `is_unrecorded` lists it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use axum::extract::Request;
+use axum::middleware::Next;
+use axum::response::Response;
+use bytes::Bytes;
+use prost::Message;
+use serde::Serialize;
+use tonic::{Code, Status};
+
+use super::caller::Caller;
+use crate::base::quote::excerpt;
+use crate::base::sync::Mutex;
+use crate::grpc::{ReceivedMessage, admin as proto};
+use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
+use crate::server::audit::{Actor, AuditLog, Category, Outcome, Port, describe_setting, resource_name};
+
+const ADMIN_PACKAGE: &str = "/dohle.admin.v1.";
+
+/// The size above which a rejected request is recorded without its resources, so that it is not decoded at great cost.
+const MAX_DESCRIBED_REJECTION_BYTES: usize = 16 * 1024;
+
+/// The most settings that an event names. More would not fit in its detail.
+const MAX_LISTED_SETTINGS: usize = 64;
+
+/// The results of single resources, which a handler reports if they can differ from the status of its request.
+#[derive(Clone, Default)]
+pub(crate) struct ResourceResults(Arc<Mutex<BTreeMap<String, Outcome>>>);
+
+impl ResourceResults {
+    pub fn set_group(&self, group: &str, outcome: Outcome) {
+        self.0.lock().insert(group.to_owned(), outcome);
+    }
+
+    pub fn set_partition(&self, topic: &str, partition: i32, outcome: Outcome) {
+        self.0.lock().insert(partition_key(topic, partition), outcome);
+    }
+}
+
+fn partition_key(topic: &str, partition: i32) -> String {
+    format!("{}-{partition}", excerpt(topic))
+}
+
+/// Runs the handler of a request from `caller`, and records the request if its method requires that.
+pub(super) async fn run_recorded(log: &AuditLog, mut caller: Caller, mut request: Request, next: Next) -> Response {
+    let method = request.uri().path().strip_prefix(ADMIN_PACKAGE).filter(|it| log.is_enabled() && !is_unrecorded(it));
+    let Some(method) = method.map(str::to_owned) else {
+        request.extensions_mut().insert(caller);
+        return next.run(request).await;
+    };
+
+    caller.results = ResourceResults::default();
+    let mut call = Call {
+        log: log.clone(),
+        actor: Actor::client(&caller.principal, caller.address.ip(), Port::Admin),
+        category: if matches!(&*method, "Records/Consume" | "Metadata/Backup") {
+            Category::Read
+        } else {
+            Category::Change
+        },
+        method,
+        message: ReceivedMessage::default(),
+        results: caller.results.clone(),
+        code: None,
+    };
+    request.extensions_mut().insert(call.message.clone());
+    request.extensions_mut().insert(caller);
+    let response = next.run(request).await;
+
+    // A handler's error is in the headers. The status of a success follows its messages.
+    call.code = Some(Status::from_header_map(response.headers()).map_or(Code::Ok, |status| status.code()));
+    response
+}
+
+/// A running request. It is recorded when it is dropped, so a caller that disconnects is recorded too.
+struct Call {
+    log: AuditLog,
+    actor: Actor,
+    category: Category,
+    method: String,
+    message: ReceivedMessage,
+    results: ResourceResults,
+    /// `None` until the handler has returned.
+    code: Option<Code>,
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        // No handler runs without a message. `Aborted` means that nothing has changed, and the port runs it again.
+        let Some(message) = self.message.get().filter(|_| self.code != Some(Code::Aborted)) else { return };
+        let is_rejected = matches!(self.outcome(), Outcome::Denied | Outcome::Failed);
+        let has_changed_nothing = is_rejected && self.results.0.lock().is_empty();
+        let is_too_large = has_changed_nothing && message.len() > MAX_DESCRIBED_REJECTION_BYTES;
+        let describe = find_recorded(&self.method).filter(|_| !is_too_large);
+        if describe.and_then(|describe| describe(self, message)).is_none() {
+            self.add("", "");
+        }
+    }
+}
+
+impl Call {
+    fn outcome(&self) -> Outcome {
+        match self.code {
+            Some(Code::Ok) => Outcome::Ok,
+            Some(Code::PermissionDenied | Code::Unauthenticated) => Outcome::Denied,
+            None | Some(Code::Unknown | Code::DeadlineExceeded | Code::Cancelled | Code::Unavailable) => {
+                Outcome::Unknown
+            }
+            Some(_) => Outcome::Failed,
+        }
+    }
+
+    /// Records a resource with the result of the whole request.
+    fn add(&self, resource: &str, detail: &str) {
+        self.record(resource, detail, self.outcome());
+    }
+
+    /// Records a resource with the result that the handler has reported for `key`, if there is one.
+    fn add_part(&self, key: &str, resource: &str, detail: &str) {
+        let reported = self.results.0.lock().get(key).copied();
+        self.record(resource, detail, reported.unwrap_or_else(|| self.outcome()));
+    }
+
+    fn record(&self, resource: &str, detail: &str, outcome: Outcome) {
+        let detail = match self.code.filter(|code| *code != Code::Ok && outcome != Outcome::Ok) {
+            Some(code) if detail.is_empty() => format!("{code:?}"),
+            Some(code) => format!("{detail}: {code:?}"),
+            None => detail.to_owned(),
+        };
+        self.log.record(self.actor.event(self.category, &self.method, resource, outcome, &detail));
+    }
+}
+
+/// Returns whether a method, such as `Topics/List`, is known to need no record.
+pub(super) fn is_unrecorded(method: &str) -> bool {
+    let (service, name) = method.split_once('/').unwrap_or_default();
+    let only_describes = service == "Explain"
+        || name.starts_with("List")
+        || name.starts_with("Describe")
+        || ["Status", "CanStop", "Measure", "Plan", "Check", "Missing", "Watch", "Log", "Diff", "At"].contains(&name);
+    // These are the admin port's forms of ordinary produce and commit requests.
+    only_describes || ["Records/Produce", "Records/Commit"].contains(&method)
+}
+
+/// Records the resources of an encoded request. Returns `None` if the request is malformed.
+type Describe = fn(&Call, &Bytes) -> Option<()>;
+
+/// Declares how each method is recorded. A request with `validate_only` changes nothing, and is not recorded.
+macro_rules! recorded {
+    ($call:ident, $request:ident; $($method:pat => $message:ident $describe:expr;)*) => {
+        fn find_change(method: &str) -> Option<Describe> {
+            match method {
+                $($method => Some(|$call, bytes| {
+                    let $request = proto::$message::decode(bytes.clone()).ok()?;
+                    if !$request.validate_only {
+                        $describe;
+                    }
+                    Some(())
+                }),)*
+                _ => None,
+            }
+        }
+    };
+}
+
+// `json` shows a whole message, so use it only for messages that can contain no secret.
+recorded! {
+    call, request;
+    "Cluster/FinalizeUpgrade" => FinalizeUpgradeRequest call.add(&cluster(), "");
+    "Cluster/Secure" => SecureRequest call.add(&cluster(), &json(&request));
+    "Nodes/Remove" => RemoveNodeRequest call.add(&node(request.node_id), "");
+    "Nodes/Drain" => DrainNodeRequest call.add(&node(request.node_id), &format!("draining={}", request.draining));
+    "Nodes/MoveReplica" => MoveReplicaRequest call.add(&topic(&request.topic), &json(&request));
+    "Quorum/Change" => ChangeQuorumRequest call.add(&cluster(), &json(&request));
+    "Topics/Create" => CreateTopicRequest describe_creation(call, &request);
+    "Topics/Delete" => DeleteTopicRequest call.add(&topic(&request.name), "");
+    "Topics/AddPartitions" => AddPartitionsRequest call.add(&topic(&request.name), &json(&request));
+    "DeletedTopics/Restore" | "DeletedTopics/Purge" => SelectDeletedTopics
+        call.add(&topic(&request.name), request.topic_id.as_deref().unwrap_or_default());
+    "Logs/Trim" => TrimTopicRequest describe_trim(call, &request);
+    "Configs/Alter" => AlterConfigRequest describe_config(call, &request);
+    "Partitions/Reassign" => ReassignRequest describe_reassignments(call, &request);
+    "Groups/Reset" => ResetGroupRequest call.add(&group(&request.group), &json(&request));
+    "Groups/Delete" => DeleteGroupsRequest describe_group_deletions(call, &request);
+    "Transactions/Abort" => AbortTransactionRequest describe_abort(call, &request);
+    "Schemas/Register" => NewSchema call.add(&subject(Some(&request.subject)), &request.schema_type);
+    "Schemas/Delete" => DeleteSchemaRequest call.add(&subject(Some(&request.subject)), &json(&request));
+    "Schemas/AlterCompatibility" => AlterCompatibilityRequest
+        call.add(&subject(request.subject.as_ref()), &request.compatibility);
+    "Strays/Adopt" => AdoptStraysRequest
+        call.add(&topic(request.name.as_ref().unwrap_or(&request.topic_id)), &request.topic_id);
+    "Strays/Purge" => PurgeStraysRequest call.add(&topic(&request.topic_id), "");
+    "Users/Create" | "Users/SetPassword" => UserCredentials call.add(&resource_name("USER", &request.name), "");
+    "Users/Delete" => DeleteUserRequest call.add(&resource_name("USER", &request.name), "");
+    "Acls/Create" | "Acls/Delete" => AclList describe_acls(call, &request);
+    "Quotas/Alter" => AlterQuotaRequest describe_quota(call, &request);
+}
+
+/// Returns the function that records a method's requests, if this file knows the method.
+fn find_recorded(method: &str) -> Option<Describe> {
+    match method {
+        "Records/Consume" => Some(describe_consume),
+        "Metadata/Backup" => Some(|call, _| {
+            call.add(&cluster(), "");
+            Some(())
+        }),
+        _ => find_change(method),
+    }
+}
+
+#[cfg(test)]
+pub(super) fn is_described(method: &str) -> bool {
+    find_recorded(method).is_some()
+}
+
+/// Records a read. The text of a search is left out, because it is the content of the records that are found.
+fn describe_consume(call: &Call, bytes: &Bytes) -> Option<()> {
+    let request = proto::ConsumeRecordsRequest::decode(bytes.clone()).ok()?;
+    let detail = if request.group.is_empty() { String::new() } else { format!("group {}", excerpt(&request.group)) };
+    call.add(&topic(&request.topic), &detail);
+    Some(())
+}
+
+fn describe_creation(call: &Call, request: &proto::CreateTopicRequest) {
+    let partitions = request.partitions.map(|count| format!("partitions={count}"));
+    let replicas = request.replication_factor.map(|count| format!("replicas={count}"));
+    let settings = request.configs.iter().map(|(name, value)| describe_setting(name, value));
+    call.add(&topic(&request.name), &join(partitions.into_iter().chain(replicas).chain(settings)));
+}
+
+fn describe_config(call: &Call, request: &proto::AlterConfigRequest) {
+    let resource = match (&request.topic, &request.group, request.node_id) {
+        (Some(name), _, _) => topic(name),
+        (_, Some(name), _) => group(name),
+        (_, _, Some(id)) => node(id),
+        _ => cluster(),
+    };
+    let set = request.set.iter().map(|(name, value)| describe_setting(name, value));
+    let unset = request.unset.iter().map(|name| format!("unset {}", excerpt(name)));
+    call.add(&resource, &join(set.chain(unset)));
+}
+
+fn describe_trim(call: &Call, request: &proto::TrimTopicRequest) {
+    let resource = topic(&request.name);
+    for (partition, offset) in &request.offsets {
+        let position = match request.timestamp_ms {
+            _ if *offset >= 0 => format!("offset {offset}"),
+            Some(time_ms) => format!("time {time_ms}"),
+            None => "its end".to_owned(),
+        };
+        let detail = format!("partition {partition} before {position}");
+        call.add_part(&partition_key(&request.name, *partition), &resource, &detail);
+    }
+}
+
+fn describe_reassignments(call: &Call, request: &proto::ReassignRequest) {
+    for it in &request.partitions {
+        let detail = format!("partition {} to nodes {}", it.partition, join(it.replicas.iter().map(i32::to_string)));
+        call.add_part(&partition_key(&it.topic, it.partition), &topic(&it.topic), &detail);
+    }
+}
+
+fn describe_group_deletions(call: &Call, request: &proto::DeleteGroupsRequest) {
+    for id in &request.groups {
+        call.add_part(id, &group(id), "");
+    }
+}
+
+fn describe_abort(call: &Call, request: &proto::AbortTransactionRequest) {
+    match &request.unknown {
+        Some(unknown) => call.add(&topic(&unknown.topic), &format!("producer {}", unknown.producer_id)),
+        None => call.add(&resource_name(ResourceType::TransactionalId, &request.transactional_id), ""),
+    }
+}
+
+fn describe_acls(call: &Call, request: &proto::AclList) {
+    for acl in &request.acls {
+        let [kind, effect, operation, pattern_type] =
+            [&acl.resource_type, &acl.effect, &acl.operation, &acl.pattern_type]
+                .map(|word| excerpt(word).to_string().to_uppercase());
+        let detail =
+            format!("{effect} {} {operation} from {} ({pattern_type})", excerpt(&acl.principal), excerpt(&acl.host));
+        call.add(&resource_name(kind, &acl.name), &detail);
+    }
+}
+
+fn describe_quota(call: &Call, request: &proto::AlterQuotaRequest) {
+    let set = request.set.iter().map(|(name, value)| format!("{}={value}", excerpt(name)));
+    let unset = request.unset.iter().map(|name| format!("unset {}", excerpt(name)));
+    call.add(&resource_name("QUOTA", &json(&request.entity)), &join(set.chain(unset)));
+}
+
+fn cluster() -> String {
+    resource_name(ResourceType::Cluster, CLUSTER_NAME)
+}
+
+fn node(id: i32) -> String {
+    resource_name("NODE", &id.to_string())
+}
+
+fn topic(name: &str) -> String {
+    resource_name(ResourceType::Topic, name)
+}
+
+fn group(name: &str) -> String {
+    resource_name(ResourceType::Group, name)
+}
+
+fn subject(name: Option<&String>) -> String {
+    name.map_or_else(cluster, |name| resource_name("SUBJECT", name))
+}
+
+fn join(mut items: impl Iterator<Item = String>) -> String {
+    let mut listed: Vec<String> = items.by_ref().take(MAX_LISTED_SETTINGS).collect();
+    listed.extend(items.next().map(|_| "...".to_owned()));
+    listed.join(", ")
+}
+
+/// Formats a message without its fields that are unset or false.
+fn json(message: &impl Serialize) -> String {
+    let mut value = serde_json::to_value(message).unwrap_or_default();
+    if let Some(fields) = value.as_object_mut() {
+        fields.retain(|_, field| !field.is_null() && field.as_bool() != Some(false));
+    }
+    value.to_string()
+}

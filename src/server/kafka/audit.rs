@@ -1,0 +1,162 @@
+//! Records the Kafka requests that change something in the audit log, with one event for each resource.
+//!
+//! `dispatch.rs` routes such a request through a [`PendingChange`], and does not compile unless the request's type is
+//! [`Audited`]. `audit/requests.rs` describes each type. A request that an admin port has relayed is recorded by that
+//! port (`server/http_auth/audit.rs`), and not here.
+
+mod requests;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use super::request::context::RequestContext;
+use crate::controller::{CreatedTopic, NewTopic};
+use crate::kafka_wire::{ErrorCode, Request};
+use crate::metadata::acls::ResourceType;
+use crate::server::audit::{Actor, Category, Outcome, Port, resource_name};
+
+/// A request that can change something other than records, commits and group membership.
+pub(crate) trait Audited: Request {
+    /// Returns whether this request is an administrative change. A dry run is not.
+    fn is_change(&self, _context: &RequestContext) -> bool {
+        true
+    }
+
+    /// Adds each resource of the request to `changes`. `response` is empty if the client has left.
+    fn describe(&self, response: &Self::Response, changes: &Changes<'_>);
+}
+
+/// Records the resources of one request.
+pub(crate) struct Changes<'a> {
+    context: &'a RequestContext,
+    action: &'static str,
+    has_response: bool,
+}
+
+impl Changes<'_> {
+    /// Records one resource. `code` is `None` if the response has no result for it.
+    fn add(&self, resource: &str, detail: &str, code: Option<ErrorCode>) {
+        let code = code.filter(|_| self.has_response);
+        let detail = match code.filter(|code| code.is_error()) {
+            Some(code) if detail.is_empty() => code.to_string(),
+            Some(code) => format!("{detail}: {code}"),
+            None => detail.to_owned(),
+        };
+        let client = &self.context.client;
+        let actor = Actor::client(client.principal(), client.address.ip(), Port::Kafka);
+        let outcome = code.map_or(Outcome::Unknown, to_outcome);
+        let event = actor.event(Category::Change, self.action, resource, outcome, &detail);
+        self.context.listener_context().security.audit.record(event);
+    }
+}
+
+fn to_outcome(code: ErrorCode) -> Outcome {
+    match code {
+        ErrorCode::None => Outcome::Ok,
+        ErrorCode::TopicAuthorizationFailed
+        | ErrorCode::GroupAuthorizationFailed
+        | ErrorCode::ClusterAuthorizationFailed
+        | ErrorCode::TransactionalIdAuthorizationFailed => Outcome::Denied,
+        // These can follow a write that is committed later.
+        ErrorCode::RequestTimedOut
+        | ErrorCode::UnknownServerError
+        | ErrorCode::NotCoordinator
+        | ErrorCode::CoordinatorNotAvailable
+        | ErrorCode::NotLeaderOrFollower => Outcome::Unknown,
+        _ => Outcome::Failed,
+    }
+}
+
+/// The error codes in a response, by resource.
+struct Results<K> {
+    codes: BTreeMap<K, ErrorCode>,
+    /// The error of the whole request, if the response has such a field.
+    overall: ErrorCode,
+}
+
+impl<K: Ord> Results<K> {
+    fn new(results: impl Iterator<Item = (K, ErrorCode)>) -> Self {
+        let mut codes = BTreeMap::new();
+        for (key, code) in results {
+            // A client must not hide a success by naming the resource again in a way that fails.
+            let known = codes.entry(key).or_insert(code);
+            if !code.is_error() {
+                *known = code;
+            }
+        }
+        Self { codes, overall: ErrorCode::None }
+    }
+
+    fn or(self, overall: ErrorCode) -> Self {
+        Self { overall, ..self }
+    }
+
+    fn get(&self, key: &K) -> Option<ErrorCode> {
+        if self.overall.is_error() { Some(self.overall) } else { self.codes.get(key).copied() }
+    }
+}
+
+/// The topics that a Metadata request is creating. They are recorded when this value is dropped.
+pub(super) struct AutoCreation<'a> {
+    changes: Changes<'a>,
+    results: BTreeMap<String, Option<ErrorCode>>,
+}
+
+impl<'a> AutoCreation<'a> {
+    pub fn begin(context: &'a RequestContext, topics: &[NewTopic]) -> Self {
+        let results = topics.iter().map(|topic| (topic.name.clone(), None)).collect();
+        Self { changes: Changes { context, action: "AutoCreateTopics", has_response: true }, results }
+    }
+
+    pub fn finish(mut self, created: &[CreatedTopic]) {
+        for topic in created {
+            let rejection = topic.outcome.as_ref().err();
+            let code = rejection.map_or(ErrorCode::None, |it| ErrorCode::from_number(it.code.number()));
+            self.results.insert(topic.name.clone(), Some(code));
+        }
+    }
+
+    pub fn fail(mut self, code: ErrorCode) {
+        self.results.values_mut().for_each(|result| *result = Some(code));
+    }
+}
+
+impl Drop for AutoCreation<'_> {
+    fn drop(&mut self) {
+        for (name, code) in &self.results {
+            self.changes.add(&resource_name(ResourceType::Topic, name), "", *code);
+        }
+    }
+}
+
+/// A change whose handler is running. If it is dropped before it has finished, it is recorded with an unknown result.
+pub(super) struct PendingChange<R: Audited> {
+    context: Rc<RequestContext>,
+    request: Option<R>,
+}
+
+impl<R: Audited> PendingChange<R> {
+    /// Returns `None` if the request is not recorded. The box keeps the future of an ordinary commit small.
+    pub fn begin(context: &Rc<RequestContext>, request: &R) -> Option<Box<Self>> {
+        let listener = context.listener_context();
+        let is_recorded = listener.security.audit.is_enabled() && !listener.is_relayed && request.is_change(context);
+        is_recorded.then(|| Box::new(Self { context: Rc::clone(context), request: Some(request.clone()) }))
+    }
+
+    pub fn finish(&mut self, response: &R::Response) {
+        self.record(response, true);
+    }
+
+    fn record(&mut self, response: &R::Response, has_response: bool) {
+        if let Some(request) = self.request.take() {
+            let action = self.context.header.api.name();
+            request.describe(response, &Changes { context: &self.context, action, has_response });
+        }
+    }
+}
+
+impl<R: Audited> Drop for PendingChange<R> {
+    fn drop(&mut self) {
+        self.record(&R::Response::default(), false);
+    }
+}

@@ -1,0 +1,154 @@
+//! Tests what a node writes to its audit log, and that one user's denials do not hide another's.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use dohle::kafka_wire::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::admin::{TestNode, basic};
+use super::commands::shell;
+use super::tls::{TlsClient, trusting};
+use crate::cluster::Cluster;
+use crate::kafka_api::admin::{SET, alter, change, create, topic};
+use crate::kafka_api::wire::WireClient;
+use crate::process::poll_until;
+
+/// Returns the text of all segments in `dir`.
+fn read_text(dir: &Path) -> String {
+    let mut paths: Vec<_> = fs::read_dir(dir).into_iter().flatten().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    paths.iter().map(|path| fs::read_to_string(path).unwrap()).collect()
+}
+
+fn read_events(dir: &Path) -> Vec<Value> {
+    read_text(dir).lines().filter_map(|line| serde_json::from_str(line).ok()).collect()
+}
+
+/// Waits until the log has the event `last`, and returns all events in the same form.
+fn wait_for(dir: &Path, last: &str) -> Vec<String> {
+    let summarise = |event: &Value| {
+        let fields = ["principal", "port", "category", "action", "resource", "result"];
+        let values = fields.map(|field| event[field].as_str().unwrap());
+        values.into_iter().filter(|value| !value.is_empty()).collect::<Vec<_>>().join(" ")
+    };
+    let read = || read_events(dir).iter().map(summarise).collect::<Vec<_>>();
+    poll_until(last, read, |events| events.iter().any(|event| event == last))
+}
+
+fn password(node: &TestNode, user: &str) -> String {
+    let properties = node.read(&format!("{user}.properties"));
+    properties.split("password=\"").nth(1).unwrap().split('"').next().unwrap().to_owned()
+}
+
+fn log_in_new_user(node: &TestNode, user: &str) -> TlsClient {
+    node.create_user(user);
+    let mut client = TlsClient::connect(&node.kafka, &trusting(&node.read("data/ca.pem")));
+    assert_eq!(client.log_in(user, &password(node, user)).unwrap(), ErrorCode::None);
+    client
+}
+
+#[test]
+fn a_flood_of_denials_hides_no_other_users_denial_and_no_password_is_recorded() {
+    let dir = TempDir::new().unwrap();
+    let audit = dir.path().join("data/audit");
+    let mut node = TestNode::start_with_log_level(dir, &["dohle.secure=true"], "info");
+    let [mut nobody, mut eve] = ["nobody", "eve"].map(|user| log_in_new_user(&node, user));
+
+    let junk = |index| MetadataRequestTopic { name: Some(format!("junk-{index}").into()), ..Default::default() };
+    let topics = Some((0..4_200).map(junk).collect());
+    nobody.call(4, &MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }).unwrap();
+    assert_eq!(eve.describe_topic("payroll").unwrap().error_code, ErrorCode::TopicAuthorizationFailed);
+    assert!(node.as_operator("acl missing").contains("payroll"));
+    while !node.server.wait_for_event("authorizer.denied").to_string().contains("payroll") {}
+
+    assert_eq!(node.get("/metrics", &basic("eve", "a-wrong-secret")).0, 401);
+    assert_eq!(node.get("/metrics", &basic("a-misplaced-secret", "x")).0, 401);
+    assert_eq!(node.get("/metrics", &basic("eve", &password(&node, "eve"))).0, 403);
+    let events = wait_for(&audit, "User:eve admin denial DESCRIBE CLUSTER:kafka-cluster denied");
+    for expected in [
+        "User:local-operator admin change Users/Create USER:eve ok",
+        "User:eve kafka login Login ok",
+        "User:eve kafka denial DESCRIBE TOPIC:payroll denied",
+        "User:eve admin login Login failed",
+        "admin login Login failed",
+        "User:eve admin login Login ok",
+    ] {
+        assert!(events.iter().any(|event| event == expected), "{expected} is missing from {events:#?}");
+    }
+    assert!(events.len() < 200, "the flood should be summarised");
+    let text = read_text(&audit);
+    assert!(!text.contains("-secret") && !text.contains(&password(&node, "eve")), "{text}");
+}
+
+#[test]
+fn each_change_is_recorded_once_with_its_own_result() {
+    let mut cluster = Cluster::start(1, &[]);
+    let audit = cluster.data_directory(1).join("audit");
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic("dry", 1, 1)], true);
+    create(&mut wire, vec![topic("orders", 1, 1), topic("too-wide", 1, 9)], false);
+    alter(&mut wire, vec![change(4, "1", &[("ssl.key.password", SET, Some("a-secret"))])]);
+    shell(&cluster, 1, "echo a-secret | dohle topic produce orders").ok();
+    shell(&cluster, 1, "dohle topic consume orders -n 1").ok();
+    shell(&cluster, 1, "dohle group reset billing --topic orders --to-earliest --execute --yes").ok();
+
+    // A consumer that assigns its own partitions commits from outside its group, again and again.
+    let partitions = vec![OffsetCommitRequestPartition::default()];
+    let topics = vec![OffsetCommitRequestTopic { name: "orders".into(), partitions, ..Default::default() }];
+    let commit = OffsetCommitRequest { group_id: "billing".into(), topics, ..Default::default() };
+    for _ in 0..3 {
+        assert_eq!(wire.call(8, &commit).topics[0].partitions[0].error_code, ErrorCode::None);
+    }
+    shell(&cluster, 1, "dohle group delete billing --yes").ok();
+
+    // The events of the last moment are written when the node stops, and their numbers continue afterwards.
+    cluster.stop(1);
+    cluster.launch(1);
+    cluster.wait_ready(1);
+    shell(&cluster, 1, "dohle topic delete orders --yes").ok();
+    let events = wait_for(&audit, "User:ANONYMOUS admin change Topics/Delete TOPIC:orders ok");
+    let actions: Vec<_> = events.iter().filter_map(|event| event.split_once(' ')).map(|(_, rest)| rest).collect();
+    let actions: Vec<_> = actions.into_iter().filter(|it| !it.contains("Login") && !it.contains("Start")).collect();
+    let expected = [
+        "kafka change CreateTopics TOPIC:orders ok",
+        "kafka change CreateTopics TOPIC:too-wide failed",
+        "kafka change IncrementalAlterConfigs NODE:1 failed",
+        "admin read Records/Consume TOPIC:orders ok",
+        "admin change Groups/Reset GROUP:billing ok",
+        "kafka change OffsetCommit GROUP:billing ok",
+        "admin change Groups/Delete GROUP:billing ok",
+        "admin change Topics/Delete TOPIC:orders ok",
+    ];
+    assert_eq!(actions, expected);
+
+    let sequences: Vec<_> = read_events(&audit).iter().map(|event| event["sequence"].as_u64().unwrap()).collect();
+    assert_eq!(sequences, Vec::from_iter(1..=sequences.len() as u64));
+    assert!(!read_text(&audit).contains("a-secret"));
+    for entry in fs::read_dir(&audit).unwrap() {
+        assert_eq!(entry.unwrap().metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    }
+}
+
+#[test]
+fn a_log_that_cannot_be_written_blocks_no_request_and_catches_up() {
+    let dir = TempDir::new().unwrap();
+    let audit = dir.path().join("data/audit");
+    fs::create_dir(dir.path().join("data")).unwrap();
+    fs::write(&audit, "a file is in the way").unwrap();
+    let node = TestNode::start_with_log_level(dir, &[], "info");
+    node.as_operator("topic create orders");
+    let readiness = || node.get("/readyz", "None");
+    poll_until("the warning", readiness, |(status, body)| *status == 200 && body.contains("audit log"));
+    assert!(node.get("/metrics", "None").1.contains("dohle_audit_failing 1"));
+
+    fs::remove_file(&audit).unwrap();
+    wait_for(&audit, "User:local-operator admin change Topics/Create TOPIC:orders ok");
+    poll_until("the end of the warning", readiness, |(_, body)| !body.contains("audit log"));
+}
