@@ -12,7 +12,8 @@
 //!   readiness over gRPC.
 //! - `routes.rs` creates the services. Each is in the module of its name, such as `Nodes` in `nodes.rs`, with the
 //!   limits and threads that only it uses.
-//! - Two services answer other nodes on the peer port: `Security` in `security.rs`, and `Diagnostics` in `explain.rs`.
+//! - Three services are for other nodes, on the peer port: `Security` in `security.rs`, `Diagnostics` in `explain.rs`,
+//!   and `AuditStore` in `audit/scan.rs`.
 //!
 //! The services share these parts:
 //!
@@ -35,6 +36,7 @@ mod routes;
 
 // The gRPC services.
 mod acls;
+mod audit;
 mod clients;
 mod cluster;
 mod configs;

@@ -13,6 +13,7 @@ use std::task::Poll;
 
 use axum::middleware::from_fn_with_state;
 
+use super::audit::AuditScanner;
 use super::explain::DiagnosticsService;
 use super::handle::NodeHandle;
 use super::metrics::change_counts::ChangeCounter;
@@ -22,6 +23,7 @@ use crate::base::World;
 use crate::base::executor::{BoxFuture, Reactor, Task};
 use crate::base::network::Listener;
 use crate::base::sync::Mutex;
+use crate::grpc::controller::audit_store_server::{AuditStore, AuditStoreServer};
 use crate::grpc::controller::diagnostics_server::{Diagnostics, DiagnosticsServer};
 use crate::grpc::controller::security_server::{Security, SecurityServer};
 use crate::server::http_auth;
@@ -35,6 +37,7 @@ pub use crate::server::http_auth::AdminGate;
 pub struct AdminPort {
     node: NodeHandle,
     security: SecurityService,
+    scanner: AuditScanner,
     changes: ChangeCounter,
     gate: Arc<AdminGate>,
     _server: ServerThread,
@@ -71,16 +74,17 @@ impl AdminPort {
     pub async fn open(world: &World, listener: Box<dyn Listener>, health: Health, gate: AdminGate) -> Self {
         let node = NodeHandle::default();
         let security = SecurityService::new(node.clone());
+        let scanner = AuditScanner::new(world, node.clone());
         let changes = ChangeCounter::default();
         let gate = Arc::new(gate);
-        let routes = routes::routes(world, &node, &security, health.clone()).merge(probes::routes(health));
+        let routes = routes::routes(world, &node, &security, &scanner, health.clone()).merge(probes::routes(health));
         let routes = routes.merge(metrics::routes(node.clone(), changes.clone(), Arc::clone(&gate), world));
         // A layer covers only the routes that exist already, so this must come last.
         let routes = routes.layer(from_fn_with_state(Arc::clone(&gate), http_auth::authorize));
         let routes = web_console::with_console(routes, gate.console_hosts.clone());
         let serve = http_auth::serve(listener, Arc::clone(&gate), routes, http_auth::PortKind::Admin);
         let server = ServerThread::start(world, Box::pin(serve)).await;
-        Self { node, security, changes, gate, _server: server, _recorder: None }
+        Self { node, security, scanner, changes, gate, _server: server, _recorder: None }
     }
 
     /// Returns the gate, which the schema registry's port shares.
@@ -96,6 +100,11 @@ impl AdminPort {
     /// Returns the service for the peer port through which other nodes ask about the groups that this node coordinates.
     pub(crate) fn diagnostics_service(&self) -> DiagnosticsServer<impl Diagnostics + use<>> {
         DiagnosticsServer::new(DiagnosticsService { node: self.node.clone() })
+    }
+
+    /// Returns the service for the peer port through which other nodes read this node's audit log.
+    pub(crate) fn audit_service(&self) -> AuditStoreServer<impl AuditStore + use<>> {
+        AuditStoreServer::new(self.scanner.clone())
     }
 
     /// Connects the admin services to the node's components and starts counting metadata changes.

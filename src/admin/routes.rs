@@ -9,6 +9,7 @@ use http::HeaderValue;
 use tonic::service::Routes;
 
 use super::acls::AclsService;
+use super::audit::{AuditScanner, AuditService, MAX_AUDIT_REQUEST_BYTES};
 use super::clients::ClientsService;
 use super::cluster::ClusterService;
 use super::configs::ConfigsService;
@@ -42,6 +43,7 @@ use crate::grpc::{ADMIN_DESCRIPTORS, STALE_HEADER, admin as proto};
 use crate::schema::limits::MAX_SCHEMA_BYTES;
 use crate::telemetry::{Condition, Health};
 use proto::acls_server::AclsServer;
+use proto::audit_server::AuditServer;
 use proto::clients_server::ClientsServer;
 use proto::cluster_server::ClusterServer;
 use proto::configs_server::ConfigsServer;
@@ -69,13 +71,20 @@ const MAX_RELAYED_REQUEST_BYTES: usize = 256 * 1024;
 const MAX_ADMIN_SCHEMA_BYTES: usize = MAX_SCHEMA_BYTES + 128 * 1024;
 
 /// Returns the routes of the admin services, the gRPC health service and reflection.
-pub(super) fn routes(world: &World, node: &NodeHandle, security: &SecurityService, health: Health) -> Router {
+pub(super) fn routes(
+    world: &World,
+    node: &NodeHandle,
+    security: &SecurityService,
+    scanner: &AuditScanner,
+    health: Health,
+) -> Router {
     // Several services share each of these, and thus its threads and limits. A thread starts with its first request.
     let relay = Arc::new(Relay::new(world, node.clone()));
     let registry = Arc::new(RegistryClientFactory::new(node.clone()));
     let history = History::new(world, node.clone());
     let queries = Arc::new(HistoryQueries::new(world, node.clone(), history.clone()));
 
+    let audit = AuditService::new(node.clone(), scanner.clone());
     let configs = ConfigsService { node: node.clone(), relay: Arc::clone(&relay) };
     let groups = GroupsService { relay: Arc::clone(&relay) };
     let transactions = TransactionsService { relay: Arc::clone(&relay) };
@@ -101,6 +110,7 @@ pub(super) fn routes(world: &World, node: &NodeHandle, security: &SecurityServic
         .add_service(UsersServer::new(UsersService { node: node.clone() }))
         .add_service(AclsServer::new(AclsService { node: node.clone(), security: security.clone() }))
         .add_service(QuotasServer::new(QuotasService { node: node.clone() }))
+        .add_service(AuditServer::new(audit).max_decoding_message_size(MAX_AUDIT_REQUEST_BYTES))
         .add_service(grpc_health::service(health.clone(), &SERVICES));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -124,7 +134,7 @@ pub(super) fn routes(world: &World, node: &NodeHandle, security: &SecurityServic
 }
 
 /// The services that a health check can name.
-const SERVICES: [&str; 20] = [
+const SERVICES: [&str; 21] = [
     proto::cluster_server::SERVICE_NAME,
     proto::nodes_server::SERVICE_NAME,
     proto::quorum_server::SERVICE_NAME,
@@ -145,4 +155,5 @@ const SERVICES: [&str; 20] = [
     proto::users_server::SERVICE_NAME,
     proto::acls_server::SERVICE_NAME,
     proto::quotas_server::SERVICE_NAME,
+    proto::audit_server::SERVICE_NAME,
 ];

@@ -112,7 +112,7 @@ pub(crate) enum Moment {
 
 impl Moment {
     /// Returns `None` for the present, which must not depend on this machine's clock.
-    fn resolve(self, world: &World) -> Option<i64> {
+    pub(super) fn resolve(self, world: &World) -> Option<i64> {
         match self {
             Self::Now => None,
             Self::MillisAgo(ms) => Some(world.clock.now().0.saturating_sub(ms)),
@@ -121,7 +121,7 @@ impl Moment {
     }
 }
 
-fn parse_moment(text: &str) -> Result<Moment, &'static str> {
+pub(super) fn parse_moment(text: &str) -> Result<Moment, &'static str> {
     if text == "now" {
         return Ok(Moment::Now);
     }

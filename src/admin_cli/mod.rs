@@ -12,6 +12,7 @@ mod login;
 mod target;
 
 mod acls;
+mod audit;
 mod cluster;
 mod configs;
 mod events;
@@ -97,6 +98,8 @@ pub(crate) enum AdminCommand {
     Explain(WithTarget<explain::ExplainCommand>),
     /// Print changes to leaders, ISRs, nodes, topics and the active controller
     Events(events::EventsArgs),
+    /// Print the logins, denials and changes in the audit log
+    Audit(audit::AuditArgs),
     /// Check whether a node is ready; exit with status 1 if it is not
     Health(health::HealthArgs),
 }
@@ -189,6 +192,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Quota(args) => quotas::run(args.command, &admin, output, console).await?,
         AdminCommand::Explain(args) => explain::run(args.command, &admin, output).await?,
         AdminCommand::Events(args) => return events::run(&args, &admin, world, console).await,
+        AdminCommand::Audit(args) => return audit::run(&args, admin, world, console).await,
         AdminCommand::Health(args) => health::run(&args, &admin).await?,
     };
     console.print_report(&text);
@@ -201,7 +205,7 @@ impl AdminCommand {
     fn resource(&self) -> Option<&'static str> {
         match self {
             Self::Quorum(WithTarget { command: QuorumCommand::Recover(_), .. }) => None,
-            Self::Quorum(_) | Self::Node(_) => Some("node"),
+            Self::Quorum(_) | Self::Node(_) | Self::Audit(_) => Some("node"),
             // `dohle group reset` creates the group if needed, so its "not found" errors are always about a topic.
             Self::Topic(_) | Self::Group(WithTarget { command: groups::GroupCommand::Reset(_), .. }) => Some("topic"),
             Self::Group(_) => Some("group"),
@@ -238,6 +242,7 @@ impl AdminCommand {
             Self::Quota(args) => &args.target,
             Self::Explain(args) => &args.target,
             Self::Events(args) => &args.target,
+            Self::Audit(args) => &args.target,
             Self::Health(args) => &args.target,
         }
     }

@@ -1,7 +1,7 @@
 //! The `dohle` command line: parses the arguments, runs the command and returns its exit code.
 //!
 //! Exit codes: 0 success, 1 failure, 2 invalid usage, 3 cannot connect, 4 not found, 5 rejected as unsafe, 6
-//! inconclusive lab run.
+//! inconclusive lab run or an incomplete audit listing.
 //!
 //! Results go to stdout, as text or as JSON with `-o json`. Errors and logs go to stderr. With `-o json`, an error is
 //! printed as `{"error":"…","hint":"…"}`.
@@ -43,7 +43,7 @@ const EXAMPLES: &str = "Examples:
   dohle config explain log.retention.hours      # Describe a configuration key and show where it is set
 
 Exit status:
-  0 success, 1 failure, 2 invalid input, 3 no response, 4 not found, 5 refused as unsafe, 6 inconclusive lab run";
+  0 success, 1 failure, 2 invalid input, 3 no response, 4 not found, 5 refused as unsafe, 6 inconclusive or incomplete";
 
 #[derive(Subcommand)]
 enum CliCommand {

@@ -251,7 +251,10 @@ fn spawn_watchers(
 fn control_router(plane: &ControlServices, admin: &AdminPort) -> Router {
     let control =
         peer_services::control_services(plane.bootstrap.clone(), plane.quorum.clone(), plane.controller.clone());
-    control.add_service(admin.security_service()).add_service(admin.diagnostics_service())
+    control
+        .add_service(admin.security_service())
+        .add_service(admin.diagnostics_service())
+        .add_service(admin.audit_service())
 }
 
 async fn open_registry_port(port: Option<Port>, data: Option<&DataPlane>, admin: &AdminPort) -> Option<RegistryPort> {

@@ -45,6 +45,7 @@ const ASSETS: &[Asset] = assets![
     "lib/table.js",
     "lib/ui.js",
     "pages/access.js",
+    "pages/audit.js",
     "pages/cluster.js",
     "pages/groups.js",
     "pages/history.js",

@@ -91,6 +91,9 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.Metadata/Diff", PerResource),
     ("dohle.admin.v1.Metadata/At", PerResource),
     ("dohle.admin.v1.Events/Watch", Cluster(Describe)),
+    // The log names every user and resource, so the `Describe` that monitoring has is too little. With `Alter`, a
+    // caller could already grant itself access to all of them.
+    ("dohle.admin.v1.Audit/List", Cluster(Alter)),
     ("dohle.admin.v1.Explain/Group", PerResource),
     ("dohle.admin.v1.Explain/Cluster", Cluster(Describe)),
     ("dohle.admin.v1.Explain/Node", Cluster(Describe)),

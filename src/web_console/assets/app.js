@@ -8,6 +8,7 @@ import { connect, live, requireLogin } from './lib/live.js';
 import { credentials } from './lib/api.js';
 import { Dialog, Empty, ErrorNotice, Icon, Loading, Notice, Page, html } from './lib/ui.js';
 import { AccessPage } from './pages/access.js';
+import { AuditPage } from './pages/audit.js';
 import { ClusterPage, LabNodes } from './pages/cluster.js';
 import { GroupsPage } from './pages/groups.js';
 import { HistoryPage } from './pages/history.js';
@@ -16,7 +17,7 @@ import { OperationsPage } from './pages/operations.js';
 import { SchemasPage } from './pages/schemas.js';
 import { TopicsPage } from './pages/topics.js';
 
-/** The pages, by the first segment of their path. `g` and then the first letter of that name opens a page. */
+/** The pages, by the first segment of their path. */
 const PAGES = new Map([
   ['cluster', ClusterPage],
   ['topics', TopicsPage],
@@ -25,7 +26,11 @@ const PAGES = new Map([
   ['history', HistoryPage],
   ['operations', OperationsPage],
   ['access', AccessPage],
+  ['audit', AuditPage],
 ]);
+
+/** Returns the key that opens a page after `g`. It is the first letter, except that Access has taken `a`. */
+const shortcutOf = (page) => (page === 'audit' ? 'u' : page[0]);
 
 const CONNECTIONS = {
   connecting: ['warning', 'Connecting'],
@@ -133,7 +138,7 @@ function useShortcuts(showHelp) {
     const onKey = (event) => {
       if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest('input, select, textarea, dialog'))
         return;
-      const page = previous === 'g' && [...PAGES.keys()].find((name) => name[0] === event.key);
+      const page = previous === 'g' && [...PAGES.keys()].find((name) => shortcutOf(name) === event.key);
       previous = page ? undefined : event.key;
       if (page) location.hash = linkTo([page]);
       else if (event.key === '/') document.querySelector('input[type=search]')?.focus();
@@ -147,7 +152,7 @@ function useShortcuts(showHelp) {
 }
 
 function Shortcuts({ onClose }) {
-  const pages = [...PAGES.keys()].map((name) => [['g', name[0]], `Go to ${name}`]);
+  const pages = [...PAGES.keys()].map((name) => [['g', shortcutOf(name)], `Go to ${name}`]);
   const others = [
     [['/'], 'Search on this page'],
     [['?'], 'Show these shortcuts'],

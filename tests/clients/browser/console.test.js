@@ -269,7 +269,7 @@ describe('a secure cluster', () => {
     assert.doesNotMatch(await readPage(), /salary/);
     await visit('topics/weather/records');
     await alert(/weather/).waitFor();
-    for (const [name, sections] of [['Operations', 1], ['Access', 2]]) {
+    for (const [name, sections] of [['Operations', 1], ['Access', 2], ['Audit', 1]]) {
       await follow(name);
       await heading(name).waitFor();
       await eventuallyEqual(() => page.getByText('You do not have access').count(), sections);
@@ -513,6 +513,8 @@ describe('a secure cluster', () => {
     await assertText('client');
     await follow('Access');
     await assertText('user', 'acl');
+    await follow('Audit');
+    await assertText('user');
     await follow('History');
     await assertText('user');
     await click('Log out');
@@ -551,6 +553,22 @@ describe('a secure cluster', () => {
     }
   });
 
+  test('the audit page filters events, and shows new ones', async () => {
+    await dohle('topic create ledger-1 --partitions 1');
+    await openAs('admin', 'cluster');
+    await page.keyboard.type('gu');
+    await heading('Audit').waitFor();
+    await page.getByLabel('Category').selectOption('change');
+    await page.getByRole('searchbox', { name: 'Resource' }).fill('ledger-');
+    await page.keyboard.press('Enter');
+    const readTopics = async () => (await readTable('Audit events', 'Resource')).map(([it]) => it.match(/ledger-\d/)?.[0]);
+    await eventuallyEqual(readTopics, ['ledger-1']);
+    await dohle('topic create ledger-2 --partitions 1');
+    await eventuallyEqual(readTopics, ['ledger-2', 'ledger-1']);
+    await page.getByRole('combobox', { name: 'Result' }).selectOption('denied');
+    await see('No events match');
+  });
+
   test('the keyboard opens pages, the search and the help', async () => {
     await openAs('admin', 'cluster');
     for (const name of ['Consumer groups', 'Schemas', 'History', 'Operations', 'Access', 'Cluster', 'Topics']) {
@@ -586,6 +604,7 @@ describe('a secure cluster', () => {
       'history?topic=audit': 'topic audit',
       operations: 'Peer address',
       access: 'Mechanisms',
+      'audit?resource=audit': 'User:',
       schemas: '--schema-registry-listen',
       cluster: 'Recent changes',
     };

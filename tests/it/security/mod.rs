@@ -3,6 +3,7 @@ mod acls;
 mod admin;
 mod apis;
 mod audit;
+mod audit_reading;
 mod authorization;
 pub mod certificates;
 pub mod commands;

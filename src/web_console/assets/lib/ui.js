@@ -21,6 +21,7 @@ const ICONS = {
   history: 'M4 12a8.5 8.5 0 1 0 2.5-6L4 8.5M4 4v4.5h4.5M12.5 8v4.5l3 2',
   operations: 'M4 7h9M17 7h3M4 17h3M11 17h9M15 5a2 2 0 1 0 .01 0M9 15a2 2 0 1 0 .01 0',
   access: 'M5 11h14v9H5zM8 11V8a4 4 0 0 1 8 0v3M12 15v1.5',
+  audit: 'M6 3h12v18H6zM9.5 8h5M9.5 12h5M9.5 16h2.5',
   theme: 'M20 14A8.5 8.5 0 1 1 10 4a7 7 0 0 0 10 10z',
   keyboard: 'M3 6h18v12H3zM7 10h.01M12 10h.01M17 10h.01M8 14h8',
   logout: 'M10 4H5v16h5M10 12h10M16 8l4 4-4 4',

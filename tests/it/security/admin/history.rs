@@ -1,4 +1,4 @@
-//! Tests of what the metadata history shows to a restricted user.
+//! Tests of what the metadata history and the audit log show to a restricted user.
 
 use dohle::grpc::admin::cluster_client::ClusterClient;
 use dohle::grpc::admin::event::Kind;
@@ -75,4 +75,16 @@ fn each_permission_reveals_only_its_own_part_of_the_history() {
     assert!(shows_reason());
     node.as_operator("acl grant alice --operation describe-configs --cluster");
     assert_eq!(visible(), ["orders", "123456789", "User:bob", "127.0.0.", "555666777"]);
+}
+
+#[test]
+fn the_audit_log_needs_alter_on_the_cluster() {
+    let node = TestNode::start(&[SECURE]);
+    node.create_user("alice");
+    node.as_operator("acl grant alice --operation describe --cluster");
+    node.as_user("alice", "events").unwrap();
+    assert_fails(node.as_user("alice", "audit"), "lacks the Alter permission");
+    node.as_operator("acl grant alice --operation alter --cluster");
+    let read = || node.as_user("alice", "audit --principal alice --result denied").unwrap();
+    crate::process::poll_until("the denial is listed", read, |text| text.contains("User:alice"));
 }

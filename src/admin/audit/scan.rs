@@ -1,0 +1,161 @@
+//! Reads one page of matching events from this node's audit log, for its own admin port or for another node's.
+//!
+//! Requests from other nodes arrive on Raft's thread, so the search runs on a thread of its own.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use prost::Message;
+use tokio::time::Instant;
+use tonic::{Request, Response, Status};
+
+use crate::admin::handle::NodeHandle;
+use crate::base::World;
+use crate::grpc::admin::{self as proto, AuditFilter};
+use crate::grpc::controller::audit_store_server::AuditStore;
+use crate::grpc::controller::{ScanAuditReply, ScanAuditRequest};
+use crate::server::audit::{AuditEvent, AuditLog};
+use crate::server::lazy_reactor::LazyReactor;
+
+/// The size of one read from the log. A page ends once its events have this size, so it can have up to twice as much.
+/// The limit is low because Raft's thread encodes the page.
+const MAX_READ_BYTES: usize = 64 * 1024;
+const MIN_READ_BYTES: usize = 4 * 1024;
+
+/// How long a node searches for matching events before it returns a page, which may be empty.
+const MAX_SCAN_TIME: Duration = Duration::from_millis(250);
+
+/// Searches this node's audit log. Clones share one thread.
+#[derive(Clone)]
+pub(in crate::admin) struct AuditScanner {
+    node: NodeHandle,
+    thread: Arc<LazyReactor>,
+}
+
+impl AuditScanner {
+    pub fn new(world: &World, node: NodeHandle) -> Self {
+        Self { node, thread: Arc::new(LazyReactor::new(world, "audit-scan")) }
+    }
+
+    pub(super) async fn scan_local(&self, request: ScanAuditRequest) -> Result<ScanAuditReply, Status> {
+        let log = self.node.security()?.audit.clone();
+        self.thread.call(move || read_page(log, request)).await
+    }
+}
+
+#[tonic::async_trait]
+impl AuditStore for AuditScanner {
+    async fn scan(&self, request: Request<ScanAuditRequest>) -> Result<Response<ScanAuditReply>, Status> {
+        let request = request.into_inner();
+        let services = &self.node.state()?.services;
+        services.cluster.check_peer(&request.cluster_id)?;
+        if request.node_id != services.node.0 {
+            return Err(Status::failed_precondition(format!("its address belongs to node {}", services.node)));
+        }
+        self.scan_local(request).await.map(Response::new)
+    }
+}
+
+async fn read_page(log: AuditLog, request: ScanAuditRequest) -> Result<ScanAuditReply, Status> {
+    let filter = request.filter.unwrap_or_default();
+    let since_ms = filter.since_ms.unwrap_or(i64::MIN);
+    let max_bytes = (request.max_bytes as usize).clamp(MIN_READ_BYTES, MAX_READ_BYTES);
+    let deadline = Instant::now() + MAX_SCAN_TIME;
+    let mut reply =
+        ScanAuditReply { next_sequence: request.after_sequence, latest_time_ms: i64::MIN, ..Default::default() };
+    loop {
+        let page = log.read(reply.next_sequence, since_ms, max_bytes).await;
+        let page = page.map_err(|error| Status::unavailable(format!("failed to read the audit log: {error}")))?;
+
+        // A node that lost its files numbers its events from the start again. The old cursor would hide them. The
+        // last sequence number is 0 until the node has opened its files.
+        if !reply.was_reset && (1..request.after_sequence).contains(&log.status().last_sequence) {
+            reply.was_reset = true;
+            reply.next_sequence = 0;
+            continue;
+        }
+
+        // The search does not stop at `until_ms`, because the node's clock may have been set back afterwards.
+        for event in page.events {
+            reply.latest_time_ms = reply.latest_time_ms.max(event.time_ms);
+            if event.category == "audit" {
+                reply.records_losses |= event.action == "LoseEvents";
+                reply.records_removals |= event.action == "RemoveEvents";
+            }
+            if is_match(&filter, &event) {
+                reply.events.push(to_message(event));
+            }
+        }
+        reply.next_sequence = page.next_sequence;
+        reply.is_at_end = page.is_at_end;
+        if reply.is_at_end || reply.encoded_len() >= max_bytes || Instant::now() >= deadline {
+            break;
+        }
+    }
+    let status = log.status();
+    Ok(ScanAuditReply { write_error: status.error, lost_events: status.lost_events, ..reply })
+}
+
+fn is_match(filter: &AuditFilter, event: &AuditEvent) -> bool {
+    let equals = |wanted: &str, value: &str| wanted.is_empty() || wanted.eq_ignore_ascii_case(value);
+    let is_user = event.principal.strip_prefix("User:") == Some(filter.principal.as_str());
+    filter.since_ms.is_none_or(|since| event.time_ms >= since)
+        && filter.until_ms.is_none_or(|until| event.time_ms <= until)
+        && (filter.principal.is_empty() || filter.principal == event.principal || is_user)
+        && equals(&filter.address, &event.address)
+        && equals(&filter.category, &event.category)
+        && equals(&filter.result, &event.result)
+        && (filter.action.is_empty() || event.action.to_lowercase().contains(&filter.action.to_lowercase()))
+        && event.resource.contains(&filter.resource)
+}
+
+fn to_message(event: AuditEvent) -> proto::AuditEvent {
+    proto::AuditEvent {
+        sequence: event.sequence,
+        time_ms: event.time_ms,
+        node: event.node,
+        principal: event.principal,
+        address: event.address,
+        port: event.port,
+        category: event.category,
+        action: event.action,
+        resource: event.resource,
+        result: event.result,
+        detail: event.detail,
+        count: event.count,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_field_of_a_filter_must_match() {
+        let event = AuditEvent {
+            time_ms: 100,
+            principal: "User:alice".into(),
+            address: "10.0.0.7".into(),
+            category: "change".into(),
+            action: "DeleteTopics".into(),
+            resource: "TOPIC:orders".into(),
+            result: "ok".into(),
+            ..Default::default()
+        };
+        let accepts = |change: fn(&mut AuditFilter)| {
+            let mut filter = AuditFilter::default();
+            change(&mut filter);
+            is_match(&filter, &event)
+        };
+        assert!(accepts(|_| ()));
+        assert!(accepts(|it| it.principal = "alice".into()) && accepts(|it| it.principal = "User:alice".into()));
+        assert!(!accepts(|it| it.principal = "ali".into()) && !accepts(|it| it.principal = "Alice".into()));
+        assert!(accepts(|it| it.address = "10.0.0.7".into()) && !accepts(|it| it.address = "10.0.0".into()));
+        assert!(accepts(|it| it.action = "delete".into()) && !accepts(|it| it.action = "create".into()));
+        assert!(accepts(|it| it.resource = "orders".into()) && !accepts(|it| it.resource = "payroll".into()));
+        assert!(accepts(|it| it.category = "change".into()) && !accepts(|it| it.category = "login".into()));
+        assert!(accepts(|it| it.result = "ok".into()) && !accepts(|it| it.result = "denied".into()));
+        assert!(accepts(|it| it.since_ms = Some(100)) && !accepts(|it| it.since_ms = Some(101)));
+        assert!(accepts(|it| it.until_ms = Some(100)) && !accepts(|it| it.until_ms = Some(99)));
+    }
+}
