@@ -14,7 +14,7 @@ use crate::base::ledger::{Ledger, Owner};
 /// The owners of topics and of group settings, with the ledger of the metadata's size.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Owners {
-    /// What the cluster owns has no entry.
+    /// The map has no entry for a scope that the cluster owns.
     by_scope: OrdMap<ConfigScope, Owner>,
     /// Images share the ledger until a record changes a size, which no election or ISR change does.
     ledger: Arc<Ledger>,
