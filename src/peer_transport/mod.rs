@@ -17,7 +17,7 @@ pub(crate) use channel::{Peer, channel_over};
 pub(crate) use handshakes::Handshakes;
 pub use lane::Lane;
 pub use peer_tls::PeerTls;
-pub(crate) use peer_tls::{Failure as PeerFailure, Greeting, PendingTls};
+pub(crate) use peer_tls::{Failure as PeerFailure, Greeting};
 pub use probe::LivenessResult;
 pub(crate) use probe::Prober;
 pub(crate) use serve::Incoming;
