@@ -10,11 +10,11 @@ use tokio::time::timeout;
 use super::controller_client::link::ControllerLink;
 use super::controller_client::producer_ids::ProducerIds;
 use super::controller_client::{ControllerAccess, metadata_feed, session};
-use super::coordinators::{CoordinatorSet, GroupContext, ShardTable};
+use super::coordinators::{CoordinatorSet, GroupContext, ShardTable, configure_totals};
 use super::handle::{Broker, Inner};
 use super::partitions::Partitions;
 use super::peers::state::PeerState;
-use super::share::{ReminderQueue, ShareGroupSet, send_reminders};
+use super::share::{ReminderQueue, ShareCoordinatorContext, ShareGroupSet, expire_groups, send_reminders};
 use super::storage::log_dirs::{LogDirs, LogDirsOwner, PreviousRun};
 use super::storage::{Storage, disk_tasks, log_moves};
 use super::transactions::{CompletionQueue, TransactionContext, transaction_settings};
@@ -54,7 +54,7 @@ pub struct BrokerIdentity {
 pub struct RunningBroker {
     pub broker: Broker,
     session: Task,
-    _tasks: [Task; 8],
+    _tasks: [Task; 9],
 }
 
 impl RunningBroker {
@@ -82,12 +82,15 @@ impl RunningBroker {
         let incarnation = registration.incarnation;
         let producer_ids = Arc::new(ProducerIds::default());
         let completions = Arc::new(CompletionQueue::default());
+        let totals = Arc::new(configure_totals(node));
         let transactions = TransactionContext {
+            totals: Arc::clone(&totals),
             settings: transaction_settings(node),
             producer_ids: Arc::clone(&producer_ids),
             completions: Arc::clone(&completions),
         };
         let reminders = Arc::new(ReminderQueue::default());
+        let share_states = ShareCoordinatorContext { reminders: Arc::clone(&reminders), totals: Arc::clone(&totals) };
         let broker = Broker(Arc::new(Inner {
             leading: ReplicationLeader::new(Arc::clone(&context), Arc::clone(&view)),
             following: ReplicationFollower::new(Arc::clone(&context), view, incarnation),
@@ -101,10 +104,10 @@ impl RunningBroker {
             applied: Mutex::default(),
             peers: PeerState::default(),
             coordinators: CoordinatorSet {
-                groups: ShardTable::new(Arc::clone(&context), GroupContext::new(node)),
+                groups: ShardTable::new(Arc::clone(&context), GroupContext::new(node, totals)),
                 transactions: ShardTable::new(Arc::clone(&context), transactions),
                 schemas: ShardTable::new(Arc::clone(&context), Mutex::default()),
-                share_states: ShardTable::new(Arc::clone(&context), Arc::clone(&reminders)),
+                share_states: ShardTable::new(Arc::clone(&context), share_states),
                 creating_internal_topics: Mutex::default(),
             },
             share_groups: ShareGroupSet::new(node),
@@ -126,6 +129,7 @@ impl RunningBroker {
             essential("broker.transactions", Box::pin(transactions::run(broker.clone(), completions))),
             essential("broker.producer_ids", Box::pin(transactions::refill_producer_ids(broker.clone()))),
             essential("broker.dead_letters", Box::pin(send_reminders(broker.clone(), reminders))),
+            essential("broker.share_expiry", Box::pin(expire_groups(broker.clone(), node))),
         ];
         Ok(Self { broker, session, _tasks: tasks })
     }

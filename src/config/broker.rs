@@ -80,10 +80,10 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("offset.metadata.max.bytes", 4096).doc("Maximum size of the metadata committed with an offset."),
         int("offsets.retention.minutes", 10_080)
             .at_least(1)
-            .doc("Retention time for the committed offsets of a group that has no members."),
+            .doc("Retention time for the committed offsets or the share state of a group that has no members."),
         long("offsets.retention.check.interval.ms", 10 * MINUTE)
             .at_least(1)
-            .doc("Interval between checks for expired committed offsets."),
+            .doc("Interval between checks for expired committed offsets and share groups."),
         int("offsets.topic.num.partitions", 50)
             .at_least(1)
             .doc("Number of partitions that __consumer_offsets is created with."),
@@ -98,6 +98,10 @@ pub(super) const STATIC: &[Key] = &scoped(
         int("transactional.id.expiration.ms", 7 * DAY)
             .at_least(1)
             .doc("Time after which an unused transactional id expires."),
+        long("dohle.transaction.state.memory.bytes", GIB).at_least(MIB).doc(
+            "Memory limit per broker for the transactional ids that it coordinates. Above the limit, new ids get \
+             POLICY_VIOLATION.",
+        ),
         int("transaction.remove.expired.transaction.cleanup.interval.ms", HOUR)
             .at_least(1)
             .doc("Interval between checks for expired transactional ids."),

@@ -142,6 +142,10 @@ pub(super) const SERVER: &[Key] = &scoped(
             "Memory limit per broker for the metadata and subscriptions of all group members. Above the limit, new \
              members get COORDINATOR_NOT_AVAILABLE and retry.",
         ),
+        long("dohle.group.state.memory.bytes", 1024 * MIB).at_least(MIB).doc(
+            "Memory limit per broker for the groups that it coordinates, with their committed offsets, assignments and \
+             share state. Above the limit, new groups and the first offsets of partitions are rejected.",
+        ),
         int("group.max.size", INT_MAX).at_least(1).doc("Maximum number of members in a classic group."),
         // Consumer groups, where the coordinator computes the assignment (KIP-848).
         int("group.consumer.session.timeout.ms", 45 * SECOND)

@@ -18,6 +18,7 @@ pub mod group;
 pub mod registry;
 pub mod share;
 pub mod share_window;
+pub mod totals;
 pub mod transaction;
 
 mod log;

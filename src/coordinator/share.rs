@@ -22,9 +22,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::log::{collect_batch, write_in_chunks};
+use super::totals::{Amounts, Charges, GROUP_OVERHEAD_BYTES, Totals};
 use super::{CoordinatorLog, Reply};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::kafka_wire::internal_topics::share_group_state::share_snapshot::{
     ShareSnapshotKey, ShareSnapshotValue, StateBatch,
@@ -33,8 +35,9 @@ use crate::kafka_wire::internal_topics::share_group_state::{ARCHIVING, AVAILABLE
 use crate::kafka_wire::{DecodeError, ErrorCode, Text, Writer};
 use crate::metadata::Image;
 
-/// Maximum number of partitions whose state one partition of `__share_group_state` stores.
-const MAX_SHARE_STATE_PARTITIONS: usize = 100_000;
+/// The estimated memory of one partition's state, with the states of a few ranges of records. The charge is fixed, so
+/// that acknowledgements need no accounting and are never rejected.
+const STATE_BYTES: usize = 1_024;
 
 /// How often leaders are reminded of pending dead letters. Most are written long before the first reminder.
 const REMINDER_INTERVAL_MS: u64 = 5_000;
@@ -72,6 +75,7 @@ pub struct Env<'a> {
     pub now: Millis,
     pub wall: WallMillis,
     pub image: &'a Image,
+    pub totals: &'a Totals,
     pub log: &'a mut dyn CoordinatorLog,
     /// The groups and partitions with pending dead letters, of which the caller must remind the partitions' leaders.
     pub reminders: &'a mut Vec<(Text, PartitionKey)>,
@@ -81,6 +85,8 @@ pub struct Env<'a> {
 #[derive(Default)]
 pub struct ShareCoordinatorShard {
     groups: BTreeMap<Text, BTreeMap<PartitionKey, StoredState>>,
+    /// The charges for each group while this coordinator is active.
+    charges: BTreeMap<Text, Charges>,
     last_offset: Option<Offset>,
     /// The groups and partitions whose state has records in the state Archiving.
     with_dead_letters: BTreeSet<(Text, PartitionKey)>,
@@ -99,8 +105,25 @@ impl ShareCoordinatorShard {
 
     /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
     pub fn activate(&mut self, env: &mut Env<'_>) {
+        for group in self.groups.keys().cloned().collect::<Vec<_>>() {
+            self.update_charges(env, &group);
+        }
         self.delete_purged_topics(env);
         self.schedule_reminder(env.now);
+    }
+
+    /// Charges a group's state to its owners. Call this after creating or deleting any.
+    fn update_charges(&mut self, env: &Env<'_>, group: &Text) {
+        let Some(states) = self.groups.get(group) else {
+            self.charges.remove(group);
+            return;
+        };
+        let mut amounts = Amounts::default();
+        for state in states.values() {
+            amounts.add(&Owner::new(&state.owner), STATE_BYTES);
+        }
+        let amounts = amounts.with_common_cost(GROUP_OVERHEAD_BYTES + group.len());
+        self.charges.entry(group.detached()).or_default().update(&env.totals.groups, &amounts);
     }
 
     /// Returns the time at which `tick` must next be called.
@@ -166,11 +189,13 @@ impl ShareCoordinatorShard {
     }
 
     /// Creates the state of each partition with a start offset. Existing state is replaced only by a `reset`, which
-    /// fails unless it names the current version, and with NON_EMPTY_GROUP while dead letters are pending.
+    /// fails unless it names the current version, and with NON_EMPTY_GROUP while dead letters are pending. New state is
+    /// charged to `owner`, and fails with POLICY_VIOLATION if it does not fit in the total for groups.
     pub fn initialize(
         &mut self,
         env: &mut Env<'_>,
         group: &Text,
+        owner: &Owner,
         partitions: Vec<(PartitionKey, StartPosition)>,
         reset: Option<StateVersion>,
     ) -> Results<Result<StoredState, ErrorCode>> {
@@ -186,14 +211,16 @@ impl ShareCoordinatorShard {
         // An epoch that comes from the log offset also differs from those of state that has been deleted.
         let state_epoch = (self.last_offset.map_or(0, |last| last.0 + 1) & i64::from(i32::MAX)) as i32;
 
-        let mut count = self.groups.values().map(BTreeMap::len).sum::<usize>();
+        let totals = env.totals;
+        let new_owner = Text::from(owner.as_str());
+        let mut created = 0;
         let create_timestamp = env.wall.0;
-        self.update(env, group, partitions, |stored, start| match stored {
+        let results = self.update(env, group, partitions, |stored, start| match stored {
             // A repeated or delayed request to create the state must not move a group that has already started.
             Some(stored) if reset.is_none() => Ok(stored.clone()),
-            None if count >= MAX_SHARE_STATE_PARTITIONS => Err(ErrorCode::PolicyViolation),
+            None if totals.groups.admit(owner, (created + 1) * STATE_BYTES).is_err() => Err(ErrorCode::PolicyViolation),
             _ => {
-                count += usize::from(stored.is_none());
+                created += usize::from(stored.is_none());
                 let leader_epoch = -1;
                 let delivery_complete_count = 0;
                 Ok(StoredState {
@@ -203,10 +230,13 @@ impl ShareCoordinatorShard {
                     offset_epoch: start.epoch.0,
                     delivery_complete_count,
                     create_timestamp,
+                    owner: stored.map_or(&new_owner, |stored| &stored.owner).clone(),
                     ..Default::default()
                 })
             }
-        })
+        });
+        self.update_charges(env, group);
+        results
     }
 
     fn version(&self, group: &Text) -> StateVersion {
@@ -232,6 +262,9 @@ impl ShareCoordinatorShard {
         }
         let tombstones: Vec<_> = keys.iter().map(|key| (*key, None)).collect();
         let response = self.append(env, group, &tombstones).map(|()| keys);
+        if !tombstones.is_empty() {
+            self.update_charges(env, group);
+        }
         Reply { response, after: self.last_offset }
     }
 
@@ -246,7 +279,8 @@ impl ShareCoordinatorShard {
     /// Returns a group's state of all partitions, without the state of individual records.
     pub fn summarize(&self, group: &Text) -> Results<(PartitionKey, StoredState)> {
         let summaries = self.groups.get(group).into_iter().flatten().map(|(key, state)| {
-            (*key, StoredState { state_batches: Vec::new(), tagged_fields: Default::default(), ..*state })
+            let owner = Text::default();
+            (*key, StoredState { state_batches: Vec::new(), owner, tagged_fields: Default::default(), ..*state })
         });
         Reply { response: Ok(summaries.collect()), after: self.last_offset }
     }
@@ -378,6 +412,7 @@ fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
         delivery_complete_count: i32::try_from(complete).unwrap_or(i32::MAX),
         create_timestamp,
         state_batches,
+        owner: stored.owner.clone(),
         ..Default::default()
     }
 }
@@ -437,14 +472,43 @@ mod tests {
     }
 
     #[test]
+    fn state_stays_charged_to_its_owner_after_a_write_and_a_failover() {
+        let (mut shard, mut log, image) = (ShareCoordinatorShard::default(), Vec::new(), Image::default());
+        let totals = &Totals::new(0, 100_000, 0);
+        let reminders = &mut Vec::new();
+        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let [mallory, billing] = ["User:mallory", "User:billing"].map(Owner::new);
+        let start = StartPosition { offset: Offset(0), epoch: LeaderEpoch(0) };
+        let many = (0..100).map(|index| ((KEY.0, index), start)).collect();
+        let results = shard.initialize(env, &GROUP, &mallory, many, None).response.unwrap();
+        assert_eq!(results.last(), Some(&Err(ErrorCode::PolicyViolation)));
+        only(shard.initialize(env, &"other".into(), &billing, vec![(KEY, start)], None)).unwrap();
+        let state = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
+        only(shard.write(env, &GROUP, vec![(KEY, StoredState { owner: Text::default(), ..state })])).unwrap();
+        let usage = totals.usage();
+
+        shard = ShareCoordinatorShard::default();
+        for (offset, record) in (0..).zip(&log) {
+            shard.replay(Offset(offset), &record.key, record.value.as_deref()).unwrap();
+        }
+        let reminders = &mut Vec::new();
+        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        shard.activate(env);
+        assert_eq!(totals.usage(), usage);
+        shard.delete(env, &GROUP, |_| true, shard.version(&GROUP));
+        assert_eq!(totals.usage(), usage[..1]);
+    }
+
+    #[test]
     fn a_new_leader_a_reset_and_a_deletion_fence_earlier_writers() {
         let (mut shard, mut log, image) = (ShareCoordinatorShard::default(), Vec::new(), Image::default());
         let reminders = &mut Vec::new();
-        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, log: &mut log, reminders };
+        let totals = &Totals::unlimited();
+        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
         let at = |offset| vec![(KEY, StartPosition { offset: Offset(offset), epoch: LeaderEpoch(0) })];
         assert_eq!(only(shard.read(env, &GROUP, vec![(KEY, 1)])), Err(ErrorCode::UnknownTopicOrPartition));
-        shard.initialize(env, &GROUP, at(5), None);
-        shard.initialize(env, &GROUP, at(7), None);
+        shard.initialize(env, &GROUP, &Owner::CLUSTER, at(5), None);
+        shard.initialize(env, &GROUP, &Owner::CLUSTER, at(7), None);
         let first = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
         let second = only(shard.read(env, &GROUP, vec![(KEY, 2)])).unwrap();
         assert_eq!(second.start_offset, 5);
@@ -453,12 +517,12 @@ mod tests {
 
         let stale = shard.version(&GROUP);
         only(shard.write(env, &GROUP, vec![(KEY, second.clone())])).unwrap();
-        assert!(shard.initialize(env, &GROUP, at(0), Some(stale)).response.is_err());
+        assert!(shard.initialize(env, &GROUP, &Owner::CLUSTER, at(0), Some(stale)).response.is_err());
         assert!(shard.delete(env, &GROUP, |_| true, stale).response.is_err());
-        shard.initialize(env, &GROUP, at(0), Some(shard.version(&GROUP)));
+        shard.initialize(env, &GROUP, &Owner::CLUSTER, at(0), Some(shard.version(&GROUP)));
         assert_eq!(only(shard.write(env, &GROUP, vec![(KEY, second.clone())])), Err(ErrorCode::FencedStateEpoch));
         assert_eq!(shard.delete(env, &GROUP, |_| true, shard.version(&GROUP)).response, Ok(vec![KEY]));
-        shard.initialize(env, &GROUP, at(0), None);
+        shard.initialize(env, &GROUP, &Owner::CLUSTER, at(0), None);
         shard.read(env, &GROUP, vec![(KEY, 2)]);
         assert_eq!(only(shard.write(env, &GROUP, vec![(KEY, second)])), Err(ErrorCode::FencedStateEpoch));
 

@@ -18,6 +18,8 @@ use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId, Uuid};
 use dohle::base::time::Millis;
+use dohle::base::ledger::Owner;
+use dohle::coordinator::totals::Totals;
 use dohle::coordinator::group::{
     self, ClientInfo, ConsumerSettings, GroupCoordinatorShard, GroupSettings, MigrationPolicy,
 };
@@ -200,7 +202,8 @@ fn with_group_env(log: &mut TestLog, now: u64, step: impl FnOnce(&mut group::Env
         wall: WallMillis(START.0 + now as i64),
         image: &IMAGE,
         settings: &settings,
-        member_budget: &group::MemberBudget::new(usize::MAX),
+        totals: &Totals::unlimited(),
+        owner: Owner::CLUSTER,
         log,
         new_id: &mut || Uuid([1; 16]),
         replies: &mut Vec::new(),
@@ -258,6 +261,8 @@ fn step_transactions(
         wall: WallMillis(START.0 + now as i64),
         image: &IMAGE,
         settings: &settings,
+        totals: &Totals::unlimited(),
+        owner: Owner::CLUSTER,
         log,
         coordinator_epoch: 1,
         new_producer_id: &mut || Some(ProducerId(1_000)),

@@ -2,33 +2,25 @@
 
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tracing::warn;
-
 use super::group_events::{GroupEventLog, log_event};
-use super::{CONSUMER_OFFSETS, InternalTopic};
+use super::{CONSUMER_OFFSETS, InternalTopic, log_refusals};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId};
+use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::coordinator::group::{
-    ConsumerSettings, Env, GroupCoordinatorShard, GroupResponse, GroupSettings, MemberBudget, MigrationPolicy,
-    ShareSettings,
+    ConsumerSettings, Env, GroupCoordinatorShard, GroupResponse, GroupSettings, MigrationPolicy, ShareSettings,
 };
+use crate::coordinator::totals::Totals;
 use crate::coordinator::{CoordinatorLog, DelayedReply};
 use crate::kafka_wire::DecodeError;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image};
 use crate::partition::{BrokerContext, Moment};
-
-/// Minimum time between two warnings that the memory for group members is exhausted. Rejected clients retry quickly.
-const GROUP_MEMORY_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-
-/// The setting that limits the memory for group members. The warning names it, so that an operator can raise it.
-const MEMBER_MEMORY: KeyName<i64> = key!("dohle.group.member.memory.bytes");
 
 /// A coordinator's state machine, whose state is rebuilt by replaying one partition of its internal topic.
 pub trait ShardStateMachine: Default + Send + 'static {
@@ -123,33 +115,13 @@ impl ChangedTopics {
 /// The resources that all group coordinators of a broker share.
 pub struct GroupContext {
     settings: GroupSettings,
-    member_budget: MemberBudget,
-    /// The earliest time, in ms, at which to warn again that group members have used up their memory budget.
-    next_warning_ms: AtomicU64,
+    pub(super) totals: Arc<Totals>,
     pub(super) events: Mutex<GroupEventLog>,
 }
 
 impl GroupContext {
-    pub(in crate::broker) fn new(node: &ResolvedConfig) -> Self {
-        let member_budget = MemberBudget::new(usize::try_from(node.number(MEMBER_MEMORY)).unwrap_or(usize::MAX));
-        Self {
-            settings: group_settings(node),
-            member_budget,
-            next_warning_ms: AtomicU64::new(0),
-            events: Mutex::default(),
-        }
-    }
-
-    fn log_rejections(&self, now: Millis) {
-        if self.member_budget.take_rejection() && now.0 >= self.next_warning_ms.load(Ordering::Relaxed) {
-            self.next_warning_ms.store((now + GROUP_MEMORY_WARNING_INTERVAL).0, Ordering::Relaxed);
-            warn!(
-                event = "coordinator.member_memory_exhausted",
-                used_bytes = self.member_budget.used_bytes(),
-                setting = MEMBER_MEMORY.name(),
-                "rejected a group member because the memory limit for group members was reached"
-            );
-        }
+    pub(in crate::broker) fn new(node: &ResolvedConfig, totals: Arc<Totals>) -> Self {
+        Self { settings: group_settings(node), totals, events: Mutex::default() }
     }
 }
 
@@ -167,14 +139,15 @@ impl ShardStateMachine for GroupCoordinatorShard {
             wall: step.moment.wall,
             image: step.image,
             settings: &step.context.settings,
-            member_budget: &step.context.member_budget,
+            totals: &step.context.totals,
+            owner: Owner::CLUSTER,
             log: step.log,
             new_id: &mut || step.broker.world.entropy.uuid(),
             replies: step.responses,
             events: &mut events,
         };
         let outcome = action(self, &mut env);
-        step.context.log_rejections(step.moment.now);
+        log_refusals(&step.context.totals, step.moment.now);
         for event in &events {
             let suppressed = step.context.events.lock().record(event, step.moment.now, step.moment.wall);
             if let Some(suppressed) = suppressed {

@@ -17,6 +17,7 @@
 
 mod config;
 mod dead_letters;
+mod expiry;
 mod groups;
 mod policy;
 mod reminders;
@@ -31,10 +32,12 @@ use crate::base::executor::Worker;
 use crate::base::ledger::Usage;
 use groups::ShareStats;
 
+pub(super) use expiry::expire_groups;
 pub(super) use groups::ShareGroupSet;
 pub(crate) use policy::DeadLetterPolicy;
 pub(super) use reminders::{ReminderQueue, send_reminders};
 pub(crate) use session::{Acquisition, Confirmation, SessionGuard, ShareSession};
+pub(super) use state::ShareCoordinatorContext;
 
 /// The share groups of one broker. [`Broker::share_groups`] returns this handle.
 #[derive(Clone, Copy)]

@@ -11,15 +11,17 @@ use std::sync::Arc;
 use super::ShareGroups;
 use super::reminders::ReminderQueue;
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::broker::Broker;
-use crate::broker::coordinators::{ChangedTopics, InternalTopic, ShardStateMachine, StepContext};
+use crate::broker::coordinators::{ChangedTopics, InternalTopic, ShardStateMachine, StepContext, log_refusals};
 use crate::broker::peers::requests::PeerRequest;
 use crate::config::internal_topics::SHARE_GROUP_STATE;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::share::{
     Env, PartitionKey, Results, ShareCoordinatorShard, StartPosition, StateVersion, StoredState,
 };
+use crate::coordinator::totals::Totals;
 use crate::kafka_wire::internal_topics::share_group_state::share_snapshot::StateBatch;
 use crate::kafka_wire::messages::share_group_describe::{
     DescribedGroup, ShareGroupDescribeRequest, ShareGroupDescribeResponse,
@@ -47,9 +49,15 @@ macro_rules! convert_batches {
     };
 }
 
+/// The resources that all share coordinators of a broker share.
+pub struct ShareCoordinatorContext {
+    pub reminders: Arc<ReminderQueue>,
+    pub totals: Arc<Totals>,
+}
+
 impl ShardStateMachine for ShareCoordinatorShard {
     const TOPIC: &'static InternalTopic = &SHARE_GROUP_STATE;
-    type Context = Arc<ReminderQueue>;
+    type Context = ShareCoordinatorContext;
     type Env<'a> = Env<'a>;
     type Response = ();
     type ReplayError = DecodeError;
@@ -57,8 +65,11 @@ impl ShardStateMachine for ShareCoordinatorShard {
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
         let Moment { now, wall } = step.moment;
         let mut reminders = Vec::new();
-        let outcome = action(self, &mut Env { now, wall, image: step.image, log: step.log, reminders: &mut reminders });
-        step.context.push(reminders);
+        let totals = &step.context.totals;
+        let mut env = Env { now, wall, image: step.image, totals, log: step.log, reminders: &mut reminders };
+        let outcome = action(self, &mut env);
+        step.context.reminders.push(reminders);
+        log_refusals(totals, now);
         outcome
     }
 
@@ -156,6 +167,7 @@ impl ShareGroups<'_> {
     pub(crate) async fn initialize_state(
         self,
         group: &Text,
+        owner: &Owner,
         offsets: Vec<(PartitionKey, StartPosition)>,
         reset: Option<StateVersion>,
     ) -> Option<Vec<ErrorCode>> {
@@ -169,6 +181,7 @@ impl ShareGroups<'_> {
         });
         let request = initialize::InitializeShareGroupStateRequest {
             group_id: group.clone(),
+            owner: owner.as_str().into(),
             topics: topics.collect(),
             ..Default::default()
         };
@@ -306,9 +319,10 @@ impl PeerRequest for initialize::InitializeShareGroupStateRequest {
             }
         }
         let count = offsets.len();
+        let owner = Owner::new(&self.owner);
         let created = broker
             .share_groups()
-            .run_coordinator(self.group_id, move |it, env, group| it.initialize(env, group, offsets, reset));
+            .run_coordinator(self.group_id, move |it, env, group| it.initialize(env, group, &owner, offsets, reset));
         let created = match created.await {
             Err(rejection @ ErrorCode::NonEmptyGroup) => vec![Err(rejection); count],
             created => created.unwrap_or_default(),
@@ -386,7 +400,7 @@ impl PeerRequest for ShareGroupDescribeRequest {
         let mut groups = Vec::new();
         for id in self.group_ids {
             if let Ok(shard) = broker.coordinators().shard::<GroupCoordinatorShard>(&id) {
-                groups.extend(shard.submit(move |groups, env| groups.describe_share_group(env, &id)).await);
+                groups.extend(shard.submit(move |groups, env| groups.describe_share_group_with_owners(env, &id)).await);
             }
         }
         ShareGroupDescribeResponse { groups, ..Default::default() }

@@ -1,7 +1,7 @@
 //! The task of a share group on one broker. It loads and writes the state of partitions, ends expired locks and writes
 //! dead letters.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use super::dead_letters;
 use super::groups::{GroupState, ShareGroup, SharePartition};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::limits::{SHARE_LOAD_BACKOFF, SHARE_WRITE_TIMEOUT};
@@ -278,24 +279,32 @@ fn validate(
 async fn create_state(broker: &Broker, group: &ShareGroup, missing: Vec<Unloaded>) -> Option<bool> {
     // State that belongs to no group could be neither listed nor deleted.
     let members = broker.share_groups().describe(&group.id).await?.members;
-    let subscribed: BTreeSet<&str> =
-        members.iter().flat_map(|member| &member.subscribed_topic_names).map(|name| name.as_str()).collect();
+
+    // The state of a topic is charged to a principal that subscribes to it.
+    let mut subscribers = BTreeMap::<&str, &str>::new();
+    for member in &members {
+        subscribers.extend(member.subscribed_topic_names.iter().map(|name| (name.as_str(), member.owner.as_str())));
+    }
+
     let reset = group.lock().config.offset_reset;
-    let mut offsets = Vec::new();
-    for (key, epoch, replica) in missing.iter().filter(|(.., replica)| subscribed.contains(&*replica.name)) {
-        let offset = find_start_offset(broker, replica, reset).await;
-        offsets.extend(offset.ok().map(|offset| (*key, StartPosition { offset, epoch: *epoch })));
+    let mut by_owner = BTreeMap::<&str, Vec<_>>::new();
+    for (key, epoch, replica) in &missing {
+        let Some(&owner) = subscribers.get(&*replica.name) else { continue };
+        if let Ok(offset) = find_start_offset(broker, replica, reset).await {
+            by_owner.entry(owner).or_default().push((*key, StartPosition { offset, epoch: *epoch }));
+        }
     }
-    let count = offsets.len();
-    if count > 0
-        && let Some(code) =
-            broker.share_groups().initialize_state(&group.id, offsets, None).await?.into_iter().find(|it| it.is_error())
-    {
-        warn!(event = "share.state_not_created", group = %group.id.escape_debug(), %code,
-            "failed to store a share group's state, because there is too much; delete unused share groups");
-        return Some(false);
+
+    let mut created = 0;
+    for (owner, offsets) in by_owner {
+        let codes = broker.share_groups().initialize_state(&group.id, &Owner::new(owner), offsets, None).await?;
+        created += codes.iter().filter(|code| !code.is_error()).count();
+        if let Some(code) = codes.into_iter().find(|code| code.is_error()) {
+            warn!(event = "share.state_not_created", group = %group.id.escape_debug(), %code,
+                "failed to store a share group's state, because there is too much; delete unused share groups");
+        }
     }
-    Some(count == missing.len())
+    Some(created == missing.len())
 }
 
 async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetReset) -> Result<Offset, PartitionError> {

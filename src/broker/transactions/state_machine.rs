@@ -6,17 +6,22 @@ use std::time::Duration;
 use tokio::sync::Notify;
 
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
+use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::broker::controller_client::producer_ids::ProducerIds;
-use crate::broker::coordinators::{ChangedTopics, InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE};
+use crate::broker::coordinators::{
+    ChangedTopics, InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE, log_refusals,
+};
 use crate::config::{ResolvedConfig, key};
+use crate::coordinator::totals::Totals;
 use crate::coordinator::transaction::{Env, MarkerRequest, TransactionSettings, TxnCoordinatorShard, TxnResponse};
 use crate::kafka_wire::DecodeError;
 
 /// The resources that all transaction coordinators of a broker share.
 pub struct TransactionContext {
     pub settings: TransactionSettings,
+    pub totals: Arc<Totals>,
     pub producer_ids: Arc<ProducerIds>,
     pub completions: Arc<CompletionQueue>,
 }
@@ -38,6 +43,8 @@ impl ShardStateMachine for TxnCoordinatorShard {
             wall: step.moment.wall,
             image: step.image,
             settings: &step.context.settings,
+            totals: &step.context.totals,
+            owner: Owner::CLUSTER,
             log: step.log,
             coordinator_epoch: step.epoch.0,
             new_producer_id: &mut || step.context.producer_ids.take_or_refill(),
@@ -45,6 +52,7 @@ impl ShardStateMachine for TxnCoordinatorShard {
             markers: &mut markers,
         };
         let outcome = action(self, &mut env);
+        log_refusals(&step.context.totals, step.moment.now);
         if markers.is_empty() {
             return outcome;
         }

@@ -32,6 +32,9 @@ impl GroupCoordinatorShard {
             (_, Some(_)) => Reply::now(not_found(format!("Group {id} is not a consumer group."))),
             (_, None) => Reply::now(not_found(format!("Consumer group {id} not found."))),
         };
+        if is_join {
+            self.record_join(env, id);
+        }
         self.maybe_downgrade(env, id);
         self.reschedule(env, id, env.now);
         reply

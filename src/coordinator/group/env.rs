@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use super::events::GroupEvent;
-use super::memory::MemberBudget;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Uuid;
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
+use crate::coordinator::totals::Totals;
 use crate::coordinator::{self, CoordinatorLog};
 use crate::kafka_wire::messages::join_group::JoinGroupResponse;
 use crate::kafka_wire::messages::sync_group::SyncGroupResponse;
@@ -20,7 +21,9 @@ pub struct Env<'a> {
     pub wall: WallMillis,
     pub image: &'a Image,
     pub settings: &'a GroupSettings,
-    pub member_budget: &'a MemberBudget,
+    pub totals: &'a Totals,
+    /// The principal that is charged for the data in the current request.
+    pub owner: Owner,
     pub log: &'a mut dyn CoordinatorLog,
     /// The generator of random member IDs.
     pub new_id: &'a mut dyn FnMut() -> Uuid,

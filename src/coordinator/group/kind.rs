@@ -3,7 +3,7 @@
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerGroup;
 use super::env::Env;
-use super::memory::{Charge, GROUP_OVERHEAD_BYTES};
+use super::memory::GroupCharges;
 use super::offsets::{GroupOffsets, TopicsInUse};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use super::share::ShareGroup;
@@ -19,8 +19,7 @@ pub(crate) struct Group {
     pub offsets: GroupOffsets,
     /// The deadline under which the group is registered in the coordinator's timer queue, if any.
     pub scheduled_at: Option<Millis>,
-    /// The group's part of the broker's memory budget for members. Set only while this broker coordinates the group.
-    pub charge: Option<Charge>,
+    pub charges: GroupCharges,
 }
 
 /// The protocol-specific state of a group.
@@ -36,7 +35,7 @@ pub(crate) enum GroupKind {
 impl Group {
     pub fn new(id: Text) -> Box<Self> {
         let kind = GroupKind::Classic(ClassicGroup::new(id));
-        Box::new(Self { kind, offsets: GroupOffsets::default(), scheduled_at: None, charge: None })
+        Box::new(Self { kind, offsets: GroupOffsets::default(), scheduled_at: None, charges: GroupCharges::default() })
     }
 
     /// Returns whether the group has no members.
@@ -46,16 +45,6 @@ impl Group {
             GroupKind::Consumer(group) => group.is_empty(),
             GroupKind::Share(group) => group.size() == 0,
         }
-    }
-
-    /// Estimates the bytes of memory that the members and the group itself use. Returns 0 if there are no members.
-    pub fn member_bytes(&self, id: &Text) -> usize {
-        let members = match &self.kind {
-            GroupKind::Classic(group) => group.member_bytes(),
-            GroupKind::Consumer(group) => group.member_bytes(),
-            GroupKind::Share(group) => group.member_bytes(),
-        };
-        if members == 0 { 0 } else { GROUP_OVERHEAD_BYTES + id.as_bytes().len() + members }
     }
 
     /// Returns whether the group can be removed from memory without losing any state.

@@ -34,6 +34,7 @@ impl GroupCoordinatorShard {
     ) {
         let join = JoinContext { request_id, client, version, request };
         let ready = validate_join(env.settings, request)
+            .and_then(|()| self.admit_group(env, &request.group_id).map_err(|_| ErrorCode::CoordinatorNotAvailable))
             .and_then(|()| self.prepare_classic_group(env, &request.group_id))
             .and_then(|()| self.find_or_create_group(request));
         match ready {
@@ -50,6 +51,7 @@ impl GroupCoordinatorShard {
             }
             Err(error) => join.reject(error, env.replies),
         }
+        self.record_join(env, &request.group_id);
         self.maybe_downgrade(env, &request.group_id);
         self.reschedule(env, &request.group_id, env.now);
     }

@@ -32,6 +32,8 @@ impl GroupCoordinatorShard {
         request: &ConsumerGroupHeartbeatRequest,
     ) -> Result<(), consumer::GroupError> {
         let id = &request.group_id;
+        self.admit_group(env, id)
+            .map_err(|refusal| consumer::GroupError::new(ErrorCode::CoordinatorNotAvailable, refusal.to_string()))?;
         match self.by_id.get(id).map(|group| &group.kind) {
             Some(GroupKind::Consumer(_) | GroupKind::Share(_)) => return Ok(()),
             Some(GroupKind::Classic(group)) if group.written_at().is_some() || !group.is_empty() => {

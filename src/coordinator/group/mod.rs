@@ -29,7 +29,6 @@ pub use events::GroupEvent;
 #[cfg(test)]
 pub(crate) use events::Reason;
 pub(crate) use events::{Cause, GroupEventKind, MemberLabel};
-pub use memory::MemberBudget;
 pub use shard::GroupCoordinatorShard;
 
 pub use super::RequestId;

@@ -31,3 +31,8 @@ pub(crate) fn commit_error(error: AppendError) -> ErrorCode {
         other => other.code(),
     }
 }
+
+/// Returns whether a classic group's record must be written in the version that can store the owners of these members.
+pub(crate) fn has_owners(members: &[MemberMetadata]) -> bool {
+    members.iter().any(|member| !member.owner.is_empty() || !member.assignment_owner.is_empty())
+}

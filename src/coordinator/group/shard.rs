@@ -66,6 +66,7 @@ impl GroupCoordinatorShard {
     /// Handles due session and rebalance timeouts, visiting each group at most once. Also deletes expired offsets.
     pub fn tick(&mut self, env: &mut Env<'_>) {
         while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() {
+            debug_assert!(self.by_id.get(&id).is_none_or(|group| group.is_charged(&id)), "wrong charge for {id}");
             let result = self.by_id.get_mut(&id).map_or(Ok(()), |group| group.tick(env));
             let delay_ms = if result.is_ok() { 1 } else { RETRY_BACKOFF_MS };
             self.maybe_downgrade(env, &id);
@@ -74,6 +75,7 @@ impl GroupCoordinatorShard {
         if self.next_cleanup.is_some_and(|at| at <= env.now) {
             self.next_cleanup = Some(env.now.plus(env.settings.offsets_retention_check_ms));
             self.expire_offsets(env);
+            debug_assert!(self.by_id.iter().all(|(id, group)| group.is_charged(id)), "wrong charge for a group");
         }
     }
 
@@ -157,8 +159,7 @@ impl GroupCoordinatorShard {
     /// Updates a changed group's next deadline and memory use. Removes the group if it has no state left.
     pub(super) fn reschedule(&mut self, env: &Env<'_>, id: &Text, not_before: Millis) {
         let Some(group) = self.by_id.get_mut(id) else { return };
-        let bytes = group.member_bytes(id);
-        env.member_budget.update(&mut group.charge, bytes);
+        group.update_charges(env, id);
         let next = group.next_deadline().map(|at| at.max(not_before));
         let previous = std::mem::replace(&mut group.scheduled_at, next);
         if previous != next {

@@ -13,8 +13,10 @@ use super::events::{Cause, GroupEvent, GroupEventKind, MemberLabel, Reason};
 use super::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
 use super::records::{self, OffsetsRecord};
 use crate::base::ids::{Offset, TopicId};
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::config::{GroupKeyName, key};
+use crate::coordinator::totals::Amounts;
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::internal_topics::consumer_offsets::share_group_member_metadata::{
     ShareGroupMemberMetadataKey, ShareGroupMemberMetadataValue as MemberInfo,
@@ -42,6 +44,8 @@ pub(crate) struct ShareGroup {
 #[derive(Default)]
 struct Member {
     info: MemberInfo,
+    /// The owner that `info` names.
+    owner: Owner,
     bytes: usize,
     last_heard: Option<Millis>,
     expires_at: Option<Millis>,
@@ -74,8 +78,24 @@ impl ShareGroup {
         if self.members.is_empty() { "Empty" } else { "Stable" }
     }
 
-    pub fn member_bytes(&self) -> usize {
-        self.members.values().map(|member| member.bytes).sum()
+    pub fn member_bytes(&self) -> Amounts {
+        let mut amounts = Amounts::default();
+        for member in self.members.values() {
+            amounts.add(&member.owner, member.bytes);
+        }
+        amounts
+    }
+
+    /// Returns the principal that created the group.
+    pub fn owner(&self) -> Owner {
+        Owner::new(&self.metadata.owner)
+    }
+
+    /// Returns whether the group has had no members and no reset for `offsets.retention.minutes`.
+    pub fn is_expired(&self, env: &Env<'_>) -> bool {
+        let last_used_ms = self.metadata.last_used_ms;
+        let is_old = last_used_ms >= 0 && env.wall.0.saturating_sub(last_used_ms) >= env.settings.offsets_retention_ms;
+        self.members.is_empty() && is_old
     }
 
     pub fn next_deadline(&self) -> Option<Millis> {
@@ -99,8 +119,10 @@ impl ShareGroup {
             OffsetsRecord::ShareGroupMemberMetadata(key, info) => {
                 self.plan = None;
                 let Some(info) = info else { return drop(self.members.remove(&key.member_id)) };
+                let bytes = estimate_bytes(&key.member_id, &info);
                 let member = self.members.entry(key.member_id).or_default();
-                (member.bytes, member.info) = (estimate_bytes(&info), info);
+                member.owner = Owner::new(&info.owner);
+                (member.bytes, member.info) = (bytes, info);
             }
             _ => {}
         }
@@ -184,12 +206,17 @@ impl ShareGroup {
             client_id: client.id.into(),
             client_host: client.host.into(),
             subscribed_topic_names: names,
+            owner: env.owner.as_str().into(),
             ..Default::default()
         };
         if old.is_some_and(|old| old.info == info) {
             return Ok(());
         }
-        env.member_budget.admit(old.map_or(0, |old| old.bytes), estimate_bytes(&info))?;
+        let bytes = estimate_bytes(id, &info);
+        match old {
+            Some(old) => env.admit_existing_member(env.own_bytes(&old.owner, old.bytes), bytes)?,
+            None => env.admit_member(0, bytes)?,
+        }
         let joined = old.is_none().then(|| Cause::new(Reason::NewMember, label(id, &info), None));
         self.write(env, Some((id, Some(info))), self.metadata.metadata_hash)?;
         let event = |cause| GroupEvent::new(&self.id, self.metadata.epoch, GroupEventKind::MemberJoined, cause);
@@ -217,9 +244,17 @@ impl ShareGroup {
         Ok(plan)
     }
 
-    /// Stores the group if it is not stored yet.
-    pub fn persist(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
-        if self.written_at.is_some() { Ok(()) } else { self.write(env, None, 0) }
+    /// Stores the group, and restarts its retention period.
+    pub fn mark_used(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
+        self.write(env, None, self.metadata.metadata_hash)
+    }
+
+    /// Appends the group's record unchanged. Its commit proves that no other broker has taken over the group.
+    pub fn rewrite(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
+        let key = ShareGroupMetadataKey { group_id: self.id.clone() };
+        let record = OffsetsRecord::ShareGroupMetadata(key, Some(self.metadata.clone()));
+        self.written_at = Some(records::append(env.log, &[record])?);
+        Ok(())
     }
 
     /// Raises the group epoch, atomically with an optional change to one member.
@@ -234,7 +269,9 @@ impl ShareGroup {
             OffsetsRecord::ShareGroupMemberMetadata(key, info)
         });
         let epoch = self.metadata.epoch.checked_add(1).unwrap_or(1);
-        let metadata = ShareGroupMetadataValue { epoch, metadata_hash, ..Default::default() };
+        let owner = if self.written_at.is_some() { self.metadata.owner.clone() } else { env.owner.as_str().into() };
+        let last_used_ms = env.wall.0;
+        let metadata = ShareGroupMetadataValue { epoch, metadata_hash, last_used_ms, owner, ..Default::default() };
         let group =
             OffsetsRecord::ShareGroupMetadata(ShareGroupMetadataKey { group_id: self.id.clone() }, Some(metadata));
         let changes: Vec<_> = member.into_iter().chain([group]).collect();
@@ -286,6 +323,11 @@ impl ShareGroup {
             members: members.collect(),
             ..Default::default()
         }
+    }
+
+    /// Lists the stored form of each member's owner, in the order in which `describe` lists the members.
+    pub fn member_owners(&self) -> impl Iterator<Item = &Text> {
+        self.members.values().map(|member| &member.info.owner)
     }
 
     pub fn diagnose(&self) -> Diagnosis {
@@ -340,9 +382,9 @@ fn label(id: &Text, info: &MemberInfo) -> MemberLabel {
     MemberLabel::new(id, None, &info.client_id, &info.client_host)
 }
 
-fn estimate_bytes(info: &MemberInfo) -> usize {
+fn estimate_bytes(id: &Text, info: &MemberInfo) -> usize {
     let texts = info.subscribed_topic_names.iter().chain(&info.rack_id).chain([&info.client_id, &info.client_host]);
-    MEMBER_OVERHEAD_BYTES + texts.map(|text| ENTRY_OVERHEAD_BYTES + text.len()).sum::<usize>()
+    MEMBER_OVERHEAD_BYTES + id.len() + texts.map(|text| ENTRY_OVERHEAD_BYTES + text.len()).sum::<usize>()
 }
 
 #[cfg(test)]

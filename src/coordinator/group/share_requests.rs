@@ -13,9 +13,6 @@ use crate::kafka_wire::messages::share_group_describe::DescribedGroup;
 use crate::kafka_wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use crate::kafka_wire::{ErrorCode, Text};
 
-/// Maximum number of share groups in one partition of `__consumer_offsets`. Share groups do not expire.
-const MAX_SHARE_GROUPS: usize = 1_000;
-
 impl GroupCoordinatorShard {
     /// Handles ShareGroupHeartbeat, with which a member joins, stays alive, gets its assignment, or leaves.
     pub fn share_heartbeat(
@@ -25,7 +22,7 @@ impl GroupCoordinatorShard {
         request: &ShareGroupHeartbeatRequest,
     ) -> Reply<ShareGroupHeartbeatResponse> {
         let result = validate(request)
-            .and_then(|()| self.share_group(&request.group_id, request.member_epoch == JOIN_EPOCH))
+            .and_then(|()| self.share_group(env, &request.group_id, request.member_epoch == JOIN_EPOCH))
             .and_then(|group| group.heartbeat(env, client, request));
         self.reschedule(env, &request.group_id, env.now);
         result.unwrap_or_else(|GroupError { code, message }| {
@@ -35,7 +32,7 @@ impl GroupCoordinatorShard {
     }
 
     pub fn describe_share_group(&mut self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
-        let response = match self.share_group(id, false) {
+        let response = match self.share_group(env, id, false) {
             Ok(group) => group.describe(env.image),
             Err(GroupError { code, message }) => DescribedGroup {
                 group_id: id.clone(),
@@ -47,18 +44,52 @@ impl GroupCoordinatorShard {
         Reply { response, after: self.written_at(id) }
     }
 
-    /// Checks that a share group has no members, so that its offsets may be changed. Creates it if `create` is set.
+    /// Checks that a share group has no members, so that its offsets may be changed. With `create`, which a reset
+    /// sets, creates the group or restarts its retention period.
     pub fn require_empty_share_group(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
         create: bool,
     ) -> Reply<Result<(), GroupError>> {
-        let response = self.share_group(id, create).and_then(|group| match group.size() {
-            0 => Ok(group.persist(env)?),
+        let response = self.share_group(env, id, create).and_then(|group| match group.size() {
+            0 if create => Ok(group.mark_used(env)?),
+            0 => Ok(()),
             _ => Err(GroupError::new(ErrorCode::NonEmptyGroup, ErrorCode::NonEmptyGroup.message())),
         });
-        self.remove_if_unused(id);
+        self.reschedule(env, id, env.now);
+        Reply { response, after: self.written_at(id) }
+    }
+
+    /// Like [`Self::describe_share_group`], but also names the owner of each member. This is for other brokers only.
+    pub fn describe_share_group_with_owners(&mut self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
+        let mut reply = self.describe_share_group(env, id);
+        if let Ok(group) = self.share_group(env, id, false) {
+            for (member, owner) in reply.response.members.iter_mut().zip(group.member_owners()) {
+                member.owner = owner.clone();
+            }
+        }
+        reply
+    }
+
+    /// Lists the share groups whose retention period has ended.
+    pub fn expired_share_groups(&self, env: &Env<'_>) -> Vec<Text> {
+        let is_expired = |group: &Group| matches!(&group.kind, GroupKind::Share(group) if group.is_expired(env));
+        self.by_id.iter().filter(|(_, group)| is_expired(group)).map(|(id, _)| id.clone()).collect()
+    }
+
+    /// Returns whether a share group has expired, so that its state may be deleted. The reply waits for a new record,
+    /// because a replaced coordinator would not know of the members that have joined its successor.
+    pub fn confirm_share_group_expiry(&mut self, env: &mut Env<'_>, id: &Text) -> Reply<bool> {
+        let group = self.share_group(env, id, false);
+        let response = group.is_ok_and(|group| group.is_expired(env) && group.rewrite(env).is_ok());
+        Reply { response, after: self.written_at(id) }
+    }
+
+    /// Deletes a share group whose state has been deleted, unless it was used in the meantime. Returns whether it did.
+    pub fn delete_expired_share_group(&mut self, env: &mut Env<'_>, id: &Text) -> Reply<bool> {
+        let is_expired = self.share_group(env, id, false).is_ok_and(|group| group.is_expired(env));
+        let response = is_expired && self.delete_group(env, id).is_ok();
         Reply { response, after: self.written_at(id) }
     }
 
@@ -66,15 +97,13 @@ impl GroupCoordinatorShard {
         self.by_id.get(id).is_some_and(|group| matches!(group.kind, GroupKind::Share(_)) && group.is_empty())
     }
 
-    fn share_group(&mut self, id: &Text, create: bool) -> Result<&mut ShareGroup, GroupError> {
+    fn share_group(&mut self, env: &Env<'_>, id: &Text, create: bool) -> Result<&mut ShareGroup, GroupError> {
         if id.is_empty() {
             return Err(GroupError::new(ErrorCode::InvalidGroupId, ErrorCode::InvalidGroupId.message()));
         }
         if create && !self.by_id.contains_key(id) {
-            if self.by_id.values().filter(|it| matches!(it.kind, GroupKind::Share(_))).count() >= MAX_SHARE_GROUPS {
-                let message = "This coordinator has too many share groups. Delete those that are no longer used.";
-                return Err(GroupError::new(ErrorCode::GroupMaxSizeReached, message));
-            }
+            self.admit_group(env, id)
+                .map_err(|refusal| GroupError::new(ErrorCode::GroupMaxSizeReached, refusal.to_string()))?;
             let id = id.detached();
             let group = self.by_id.entry(id.clone()).or_insert_with(|| Group::new(id.clone()));
             group.kind = GroupKind::Share(ShareGroup::new(id));

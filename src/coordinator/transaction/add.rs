@@ -134,6 +134,7 @@ impl TxnCoordinatorShard {
             return Ok(());
         }
         let updated = txn.add_partitions(partitions, client_version, env.wall);
+        self.admit_partitions(env, id, &updated)?;
         self.write(env, id, updated).map_err(AppendError::code)
     }
 }

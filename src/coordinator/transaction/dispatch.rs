@@ -3,6 +3,7 @@
 
 use super::env::{DelayedTxnReply, Env, TxnResponse};
 use super::shard::TxnCoordinatorShard;
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
 use crate::kafka_wire::messages::add_offsets_to_txn::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
@@ -27,6 +28,8 @@ pub(crate) struct PendingRequest {
     /// The time at which the request stops waiting and fails.
     pub deadline: Millis,
     pub request: TxnRequest,
+    /// The principal that sent the request.
+    pub owner: Owner,
 }
 
 impl TxnCoordinatorShard {
@@ -71,13 +74,19 @@ impl TxnCoordinatorShard {
     }
 
     fn submit(&mut self, env: &mut Env<'_>, request_id: RequestId, request: TxnRequest) {
-        self.respond_or_wait(env, PendingRequest { request_id, deadline: env.now.plus(MAX_WAIT_MS), request });
+        let deadline = env.now.plus(MAX_WAIT_MS);
+        let owner = env.owner.clone();
+        self.respond_or_wait(env, PendingRequest { request_id, deadline, request, owner });
     }
 
     /// Responds to a request, or queues it if the previous transaction has not completed.
     fn respond_or_wait(&mut self, env: &mut Env<'_>, pending: PendingRequest) {
         let id = pending.request.transactional_id();
+
+        // A request that has waited runs in the context of whatever ended its wait, which has another owner.
+        let outer_owner = std::mem::replace(&mut env.owner, pending.owner.clone());
         let result = self.dispatch(env, &id, &pending.request);
+        env.owner = outer_owner;
 
         let may_wait = matches!(result, Err(ErrorCode::ConcurrentTransactions)) && env.now < pending.deadline;
         if may_wait && let Some(entry) = self.by_id.get_mut(&id).filter(|entry| entry.waiting.len() < MAX_WAITING) {
@@ -97,6 +106,7 @@ impl TxnCoordinatorShard {
         }
         match request {
             TxnRequest::InitProducerId(_, body) => {
+                self.admit_id(env, id)?;
                 self.handle_init_producer_id(env, id, body).map(TxnResponse::InitProducerId)
             }
             TxnRequest::AddPartitions(version, body) => {

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use super::metadata::PartitionId;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LogEnd, Offset, ProducerId};
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
+use crate::coordinator::totals::Totals;
 use crate::coordinator::{self, CoordinatorLog};
 use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::add_offsets_to_txn::AddOffsetsToTxnResponse;
@@ -23,6 +25,9 @@ pub struct Env<'a> {
     pub wall: WallMillis,
     pub image: &'a Image,
     pub settings: &'a TransactionSettings,
+    pub totals: &'a Totals,
+    /// The principal that is charged for the data in the current request.
+    pub owner: Owner,
     pub log: &'a mut dyn CoordinatorLog,
     /// The leader epoch of the coordinator's partition, which is included in transaction markers.
     pub coordinator_epoch: i32,

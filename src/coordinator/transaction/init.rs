@@ -49,6 +49,7 @@ impl TxnCoordinatorShard {
             Err(_) => TxnMetadata::new(allocate_id(env)?, request.transaction_timeout_ms, env.wall),
         };
         next.initialized_in = LeaderEpoch(env.coordinator_epoch);
+        next.owner = env.owner.clone();
 
         let ProducerIdAndEpoch { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) } = next.producer;
         self.write(env, id, next).map_err(AppendError::code)?;

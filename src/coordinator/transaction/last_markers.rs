@@ -15,7 +15,7 @@
 use std::collections::BTreeMap;
 
 use super::metadata::{PartitionId, TxnMetadata};
-use crate::base::ids::{LogEnd, ProducerId};
+use crate::base::ids::{LogEnd, PartitionIndex, ProducerId, TopicId};
 
 /// A producer, and a partition that it has written to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +31,12 @@ pub(super) struct LastMarkers(pub BTreeMap<MarkerKey, LogEnd>);
 impl LastMarkers {
     pub fn get(&self, producer: ProducerId, partition: PartitionId) -> Option<LogEnd> {
         self.0.get(&MarkerKey { producer, partition }).copied()
+    }
+
+    /// Returns the number of partitions in which the position of a producer's last marker is known.
+    pub fn count(&self, producer: ProducerId) -> usize {
+        let first = MarkerKey { producer, partition: (TopicId::default(), PartitionIndex(0)) };
+        self.0.range(first..).take_while(|(key, _)| key.producer == producer).count()
     }
 
     /// Returns the known positions of a producer's last markers in these partitions.

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::record::{TransactionMarker, TxnOutcome};
@@ -78,6 +79,8 @@ pub(crate) struct TxnMetadata {
     pub version: i16,
     /// The leader epoch of the coordinator that handled the last InitProducerId request.
     pub initialized_in: LeaderEpoch,
+    /// The principal that sent the latest InitProducerId request, and is charged for the transactional ID.
+    pub owner: Owner,
 }
 
 /// Whether a valid EndTxn request is a first attempt or a retry.
@@ -104,6 +107,7 @@ impl TxnMetadata {
             updated: now,
             version: 0,
             initialized_in: LeaderEpoch(0),
+            owner: Owner::CLUSTER,
         }
     }
 

@@ -6,6 +6,7 @@ use super::last_markers::MarkerKey;
 use super::metadata::{Decision, DeferredMarkers, ProducerIdAndEpoch, TxnMetadata, TxnPartition, TxnState};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ledger::Owner;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::internal_topics::transaction_state::last_marker::{LastMarkerKey, LastMarkerValue};
 use crate::kafka_wire::internal_topics::transaction_state::transaction_log::{
@@ -56,6 +57,7 @@ fn to_value(txn: &TxnMetadata) -> TransactionLogValue {
         client_transaction_version: txn.version,
         initialized_in: txn.initialized_in.0,
         deferred_markers: group_deferred(&txn.deferred),
+        owner: txn.owner.as_str().into(),
         ..Default::default()
     }
 }
@@ -132,5 +134,6 @@ pub(crate) fn from_value(value: TransactionLogValue) -> Option<TxnMetadata> {
         updated: WallMillis(value.transaction_last_update_timestamp_ms),
         version: value.client_transaction_version,
         initialized_in: LeaderEpoch(value.initialized_in),
+        owner: Owner::new(&value.owner),
     })
 }

@@ -14,6 +14,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, ProducerId};
 use crate::base::time::Millis;
 use crate::coordinator::log::{collect_batch, write_in_chunks};
+use crate::coordinator::totals::Charges;
 use crate::coordinator::{AppendError, LogRecord, Reply};
 use crate::kafka_wire::{DecodeError, ErrorCode, Text, Writer};
 use crate::metadata::Image;
@@ -65,6 +66,8 @@ pub(super) struct TxnEntry {
     due: Option<Millis>,
     /// The deadline under which this transactional ID is registered in the coordinator's timer queue.
     scheduled_at: Option<Millis>,
+    /// The charges for the transactional ID while this coordinator is active.
+    pub charges: Charges,
 }
 
 impl TxnEntry {
@@ -104,6 +107,7 @@ impl TxnCoordinatorShard {
         // gets all of them again. Partitions tolerate a repeated marker.
         let ids: Vec<Text> = self.by_id.keys().cloned().collect();
         for id in ids {
+            self.update_charges(env, &id);
             self.resume(env, &id);
         }
         self.update_all_deferred(env);
@@ -179,6 +183,7 @@ impl TxnCoordinatorShard {
         let was_ongoing = self.by_id.get(id).is_some_and(|entry| entry.transaction.state == TxnState::Ongoing);
         let is_ongoing = transaction.state == TxnState::Ongoing;
         self.apply(offset, id, transaction);
+        self.update_charges(env, id);
         if !(was_ongoing && is_ongoing) {
             self.resume(env, id);
         }
@@ -245,6 +250,7 @@ impl TxnCoordinatorShard {
             waiting: Vec::new(),
             due: None,
             scheduled_at: None,
+            charges: Charges::default(),
         };
         self.by_id.insert(id.clone(), entry);
     }

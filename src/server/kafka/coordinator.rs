@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use super::auth::{Operation, Permission, Resource, ResourceType};
 use super::request::context::RequestContext;
 use crate::base::ids::{ProducerEpoch, ProducerId};
+use crate::base::ledger::Owner;
 use crate::broker::{HostedCoordinator, Shard};
 use crate::coordinator::group::{Env, GroupCoordinatorShard, GroupResponse};
 use crate::coordinator::transaction::{self, TxnCoordinatorShard};
@@ -19,13 +20,34 @@ use crate::coordinator::{Reply, RequestId};
 use crate::kafka_wire::{ErrorCode, Text};
 
 impl RequestContext {
+    /// Returns the owner that is charged for the state which this request leaves in a coordinator.
+    pub(crate) fn state_owner(&self) -> Owner {
+        self.listener_context().security.authorizer.owner(self.client.principal())
+    }
+
+    /// Wraps `act`, so that the group coordinator charges the client for the state that it creates.
+    pub(crate) fn charge_client<T, F>(
+        &self,
+        act: F,
+    ) -> impl FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static + use<T, F>
+    where
+        T: 'static,
+        F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
+    {
+        let owner = self.state_owner();
+        move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
+            env.owner = owner;
+            act(groups, env)
+        }
+    }
+
     /// Runs `act` on the group's coordinator. The future resolves once the result is committed.
     pub(crate) fn call_group<T, F>(&self, group: &str, act: F) -> impl Future<Output = Result<T, ErrorCode>> + use<T, F>
     where
         T: Send + 'static,
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
     {
-        ready(self.group_coordinator(group).map(|shard| shard.submit(act))).try_flatten()
+        ready(self.group_coordinator(group).map(|shard| shard.submit(self.charge_client(act)))).try_flatten()
     }
 
     /// Like `call_group`, but the coordinator may respond later, for example when a rebalance completes.
@@ -37,6 +59,11 @@ impl RequestContext {
     where
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>, RequestId) + Send + 'static,
     {
+        let owner = self.state_owner();
+        let act = move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>, request: RequestId| {
+            env.owner = owner;
+            act(groups, env, request);
+        };
         ready(self.group_coordinator(group).map(|shard| shard.submit_deferred(act))).try_flatten()
     }
 
@@ -89,6 +116,11 @@ impl RequestContext {
     where
         F: FnOnce(&mut TxnCoordinatorShard, &mut transaction::Env<'_>, RequestId) + Send + 'static,
     {
+        let owner = self.state_owner();
+        let act = move |transactions: &mut TxnCoordinatorShard, env: &mut transaction::Env<'_>, request: RequestId| {
+            env.owner = owner;
+            act(transactions, env, request);
+        };
         ready(self.txn_coordinator(transactional_id, TXN_WRITE).map(|shard| shard.submit_deferred(act))).try_flatten()
     }
 

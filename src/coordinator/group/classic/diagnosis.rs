@@ -16,12 +16,12 @@ impl ClassicGroup {
         // A member with a parked request is itself waiting, and sends no heartbeats.
         let members = self.members.iter().filter(|(_, member)| member.parked.is_none());
         // Unused member ids delay the end of the join phase, but nothing else.
-        let pending = self.pending.iter().filter(|_| join_deadline.is_some()).map(|(id, expires_at)| MemberStatus {
+        let pending = self.pending.iter().filter(|_| join_deadline.is_some()).map(|(id, pending)| MemberStatus {
             label: MemberLabel::new(id, None, "", ""),
             action: Some(AwaitedAction::Join),
             last_heard: None,
             session_deadline: None,
-            action_deadline: Some(*expires_at),
+            action_deadline: Some(pending.expires_at),
         });
         let diagnosis = Diagnosis {
             protocol: "classic",

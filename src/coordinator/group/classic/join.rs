@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::member::{ClassicMember, ParkedRequest, identity_bytes, join_error, protocol_bytes};
 use super::rebalance::because;
-use super::{ClassicGroup, ClassicState, select_protocol};
+use super::{ClassicGroup, ClassicState, PendingMember, select_protocol};
 use crate::coordinator::group::env::{ClientInfo, DelayedGroupReply, Env, GroupResponse};
 use crate::coordinator::group::events::{Cause, GroupEventKind, Reason};
 use crate::coordinator::{AppendError, RequestId};
@@ -83,12 +83,13 @@ impl ClassicGroup {
         let instance = join.request.group_instance_id.as_ref();
         let protocols = protocol_bytes(&request.protocols);
         if let Some(member) = self.members.get(&request.member_id) {
-            return env.member_budget.admit_existing(protocol_bytes(&member.protocols), protocols);
+            let identity = identity_bytes(member.client_id.as_bytes(), member.instance_id.as_ref());
+            return env.admit_existing_member(env.own_bytes(&member.owner, member.bytes()), identity + protocols);
         }
         let replaced = instance.filter(|_| request.member_id.is_empty()).and_then(|it| self.static_member(it));
         let replaced = replaced.map(|id| &self.members[id]);
-        let old_bytes = replaced.map_or(0, |member| member.bytes() - member.assignment.len());
-        env.member_budget.admit(old_bytes, identity_bytes(join.client.id.as_bytes(), instance) + protocols)
+        let old_bytes = replaced.map_or(0, |member| env.own_bytes(&member.owner, member.bytes()));
+        env.admit_member(old_bytes, identity_bytes(join.client.id.as_bytes(), instance) + protocols)
     }
 
     /// Returns whether the group has room for member `id`. During the join phase, only members that have rejoined count
@@ -119,7 +120,8 @@ impl ClassicGroup {
             if self.pending.len() >= MAX_PENDING_GROUP_MEMBERS {
                 return Err(ErrorCode::GroupMaxSizeReached);
             }
-            self.pending.insert(id.clone(), env.now.plus(join.request.session_timeout_ms.max(0) as u64));
+            let expires_at = env.now.plus(join.request.session_timeout_ms.max(0) as u64);
+            self.pending.insert(id.clone(), PendingMember { expires_at, owner: env.owner.clone() });
             self.on_member_added();
             join.respond(join_error(id, ErrorCode::MemberIdRequired), env.replies);
         } else {
@@ -129,7 +131,7 @@ impl ClassicGroup {
     }
 
     fn add_member(&mut self, env: &mut Env<'_>, join: &JoinContext<'_>, id: Text) {
-        let mut member = ClassicMember::new(join.client, join.request, env.now);
+        let mut member = ClassicMember::new(join.client, join.request, &env.owner, env.now);
         member.parked = Some(ParkedRequest::Join(join.request_id));
         if self.members.is_empty() {
             self.protocol_type = Some(join.request.protocol_type.detached());
@@ -158,7 +160,7 @@ impl ClassicGroup {
             // The cause is used only if this request starts a rebalance. With unchanged metadata, only the leader can.
             let cause =
                 join.cause(if is_changed { Reason::MetadataChanged } else { Reason::LeaderRejoined }, id, member);
-            member.update(join.request);
+            member.update(join.request, &env.owner);
             member.park(ParkedRequest::Join(join.request_id), env.replies);
             self.rebalance(env, cause);
         }
@@ -187,8 +189,9 @@ impl ClassicGroup {
         id: Text,
     ) -> Result<(), ErrorCode> {
         let Some(old) = self.members.get(old_id) else { return Err(ErrorCode::UnknownMemberId) };
-        let mut member = ClassicMember::new(join.client, join.request, env.now);
+        let mut member = ClassicMember::new(join.client, join.request, &env.owner, env.now);
         member.assignment = old.assignment.clone();
+        member.assignment_owner = old.assignment_owner.clone();
         member.has_synced = true;
         member.is_new = false;
         member.restart_session(env.now);

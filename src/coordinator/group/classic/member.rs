@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
@@ -28,6 +29,10 @@ pub struct ClassicMember {
     pub protocols: Vec<JoinGroupRequestProtocol>,
     /// The assignment computed by the group leader. It is opaque to the coordinator.
     pub assignment: Bytes,
+    /// The principal that sent the member's latest JoinGroup request.
+    pub owner: Owner,
+    /// The principal that supplied the assignment, which is that of the group's leader.
+    pub assignment_owner: Owner,
     /// The JoinGroup or SyncGroup request that is waiting for a response, if any.
     pub parked: Option<ParkedRequest>,
     /// Whether the member has sent SyncGroup in the current generation.
@@ -48,7 +53,7 @@ pub enum ParkedRequest {
 
 impl ClassicMember {
     /// Creates a member from its first JoinGroup request.
-    pub fn new(client: ClientInfo<'_>, request: &JoinGroupRequest, now: Millis) -> Self {
+    pub fn new(client: ClientInfo<'_>, request: &JoinGroupRequest, owner: &Owner, now: Millis) -> Self {
         let mut member = Self {
             instance_id: request.group_instance_id.as_ref().map(Text::detached),
             client_id: client.id.into(),
@@ -57,13 +62,15 @@ impl ClassicMember {
             rebalance_timeout_ms: 0,
             protocols: Vec::new(),
             assignment: Bytes::new(),
+            owner: Owner::CLUSTER,
+            assignment_owner: Owner::CLUSTER,
             parked: None,
             has_synced: false,
             is_new: true,
             last_heard: Some(now),
             session_deadline: now.plus(NEW_MEMBER_JOIN_TIMEOUT_MS),
         };
-        member.update(request);
+        member.update(request, owner);
         member
     }
 
@@ -79,6 +86,8 @@ impl ClassicMember {
             rebalance_timeout_ms: rebalance.unwrap_or(recorded.session_timeout),
             protocols: vec![JoinGroupRequestProtocol { name: protocol.clone(), metadata, ..Default::default() }],
             assignment: recorded.assignment,
+            owner: Owner::new(&recorded.owner),
+            assignment_owner: Owner::new(&recorded.assignment_owner),
             parked: None,
             has_synced: true,
             is_new: false,
@@ -98,24 +107,25 @@ impl ClassicMember {
             session_timeout: self.session_timeout_ms,
             subscription: self.metadata(protocol),
             assignment,
+            owner: self.owner.as_str().into(),
+            assignment_owner: self.assignment_owner.as_str().into(),
             ..Default::default()
         }
     }
 
     /// Updates the timeouts and protocols from a JoinGroup request. If the request has no rebalance timeout, the
     /// session timeout is used instead.
-    pub(crate) fn update(&mut self, request: &JoinGroupRequest) {
+    pub(crate) fn update(&mut self, request: &JoinGroupRequest, owner: &Owner) {
+        self.owner = owner.clone();
         let rebalance = Some(request.rebalance_timeout_ms).filter(|timeout| *timeout >= 0);
         self.session_timeout_ms = request.session_timeout_ms;
         self.rebalance_timeout_ms = rebalance.unwrap_or(request.session_timeout_ms);
         self.protocols = request.protocols.iter().map(detach).collect();
     }
 
-    /// Estimates the bytes of memory that this member uses, excluding its id.
+    /// Estimates the bytes of memory that this member uses, excluding its id and its assignment.
     pub fn bytes(&self) -> usize {
-        identity_bytes(self.client_id.as_bytes(), self.instance_id.as_ref())
-            + protocol_bytes(&self.protocols)
-            + self.assignment.len()
+        identity_bytes(self.client_id.as_bytes(), self.instance_id.as_ref()) + protocol_bytes(&self.protocols)
     }
 
     pub(crate) fn label(&self, id: &Text) -> MemberLabel {

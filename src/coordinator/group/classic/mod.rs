@@ -29,11 +29,13 @@ use bytes::Bytes;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::group::env::DelayedGroupReply;
 use crate::coordinator::group::events::Rebalance;
 use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::coordinator::group::offsets::TopicsInUse;
+use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::consumer_protocol::{ConsumerSubscription, PROTOCOL_TYPE};
 use crate::kafka_wire::messages::describe_groups::{DescribedGroup, DescribedGroupMember};
 use crate::kafka_wire::messages::join_group::JoinGroupRequestProtocol;
@@ -54,14 +56,20 @@ pub(crate) struct ClassicGroup {
     leader: Option<Text>,
     state: ClassicState,
     members: BTreeMap<Text, Box<ClassicMember>>,
-    /// Member ids that were issued but not yet used to join (KIP-394), with their expiry times.
-    pending: BTreeMap<Text, Millis>,
+    /// Member ids that were issued but not yet used to join (KIP-394).
+    pending: BTreeMap<Text, PendingMember>,
     /// The time at which members that have not sent SyncGroup are removed.
     sync_deadline: Option<Millis>,
     /// The log offset of the group's latest record.
     written_at: Option<Offset>,
     /// The rebalance in progress, which is tracked only for events and diagnosis.
     current_rebalance: Option<Box<Rebalance>>,
+}
+
+struct PendingMember {
+    expires_at: Millis,
+    /// The principal that the member id was issued to.
+    owner: Owner,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -120,10 +128,18 @@ impl ClassicGroup {
     }
 
     /// Estimates how many bytes of memory the members and the pending member ids use.
-    pub fn member_bytes(&self) -> usize {
-        let ids = self.members.keys().chain(self.pending.keys()).map(|id| ENTRY_OVERHEAD_BYTES + id.as_bytes().len());
-        let protocol_type = self.protocol_type.iter().filter(|_| !self.is_empty()).map(|name| name.as_bytes().len());
-        ids.chain(protocol_type).chain(self.members.values().map(|member| member.bytes())).sum()
+    pub fn member_bytes(&self) -> Amounts {
+        let id_bytes = |id: &Text| ENTRY_OVERHEAD_BYTES + id.as_bytes().len();
+        let mut amounts = Amounts::default();
+        for (id, member) in &self.members {
+            amounts.add(&member.owner, id_bytes(id) + member.bytes());
+            amounts.add(&member.assignment_owner, member.assignment.len());
+        }
+        for (id, pending) in &self.pending {
+            amounts.add(&pending.owner, id_bytes(id));
+        }
+        let protocol_type = self.protocol_type.as_ref().filter(|_| !self.is_empty());
+        amounts.with_common_cost(protocol_type.map_or(0, |name| name.as_bytes().len()))
     }
 
     pub fn written_at(&self) -> Option<Offset> {

@@ -39,6 +39,7 @@ impl ClassicGroup {
             protocol: self.protocol.clone(),
             leader: self.leader.clone(),
             current_state_timestamp: now.0,
+            has_owners: records::has_owners(&members),
             members,
             ..Default::default()
         }

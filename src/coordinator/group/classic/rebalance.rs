@@ -192,7 +192,7 @@ impl ClassicGroup {
             _ => self.sync_deadline,
         };
         let members = self.members.values().filter_map(|member| member.expires_at());
-        members.chain(self.pending.values().copied()).chain(phase).min()
+        members.chain(self.pending.values().map(|pending| pending.expires_at)).chain(phase).min()
     }
 
     /// Ends a rebalance phase that has timed out, and removes members whose sessions have expired.
@@ -201,7 +201,7 @@ impl ClassicGroup {
         if matches!(self.state, ClassicState::PreparingRebalance { deadline: ends, .. } if ends <= now) {
             self.end_join_phase(env)?; // before sessions expire: a parked member may be due now too
         }
-        let unused = self.pending.iter().filter(|(_, deadline)| **deadline <= now).map(|(id, _)| id.clone());
+        let unused = self.pending.iter().filter(|(_, pending)| pending.expires_at <= now).map(|(id, _)| id.clone());
         let mut expired = self.ids_where(|member| member.expires_at().is_some_and(|expires| expires <= now));
         expired.extend(unused);
         self.remove_members(env, &expired, |id, member| {

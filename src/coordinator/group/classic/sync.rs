@@ -10,6 +10,7 @@ use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::group::env::{DelayedGroupReply, Env, GroupResponse};
 use crate::coordinator::group::events::Reason;
+use crate::coordinator::group::records::MemberMetadata;
 use crate::coordinator::{AppendError, RequestId};
 use crate::kafka_wire::messages::heartbeat::HeartbeatRequest;
 use crate::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment, SyncGroupResponse};
@@ -61,17 +62,20 @@ impl ClassicGroup {
         let copied =
             |entry: &SyncGroupRequestAssignment| (entry.member_id.clone(), Bytes::copy_from_slice(&entry.assignment));
         let mut by_member: BTreeMap<Text, Bytes> = assignments.iter().map(copied).collect();
-        let old_bytes = self.members.values().map(|member| member.assignment.len()).sum();
+        let old_bytes =
+            self.members.values().map(|member| env.own_bytes(&member.assignment_owner, member.assignment.len())).sum();
         let new_bytes = by_member.values().map(Bytes::len).sum();
-        env.member_budget.admit_existing(old_bytes, new_bytes).map_err(AppendError::code)?;
+        env.admit_existing_member(old_bytes, new_bytes).map_err(AppendError::code)?;
         let protocol = self.protocol.clone().unwrap_or_default();
-        let members = self.members.iter();
-        let members =
-            members.map(|(id, member)| member.to_record(id, &protocol, by_member.get(id).cloned().unwrap_or_default()));
+        let members = self.members.iter().map(|(id, member)| MemberMetadata {
+            assignment_owner: env.owner.as_str().into(),
+            ..member.to_record(id, &protocol, by_member.get(id).cloned().unwrap_or_default())
+        });
         let value = self.to_record(env.wall, members.collect());
         self.write(env, value).map_err(AppendError::code)?;
         for (id, member) in &mut self.members {
             member.assignment = by_member.remove(id).unwrap_or_default();
+            member.assignment_owner = env.owner.clone();
         }
         self.state = ClassicState::Stable;
         self.report_rebalance_end(env, Reason::Assigned);

@@ -246,6 +246,7 @@ fn info_from_join(
         rebalance_timeout_ms: rebalance.unwrap_or(request.session_timeout_ms),
         assignor: old.assignor,
         classic: Some(ClassicMetadata { session_timeout_ms: request.session_timeout_ms, protocols }),
+        owner: old.owner,
     }
 }
 

@@ -11,6 +11,7 @@ use super::change::{AssignmentEpoch, GroupEpoch, ResolvedRegex};
 use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
+use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::internal_topics::consumer_offsets;
@@ -77,6 +78,7 @@ impl From<&MemberInfo> for ConsumerGroupMemberMetadataValue {
             rebalance_timeout_ms: it.rebalance_timeout_ms,
             server_assignor: it.assignor.clone(),
             classic_member_metadata: it.classic.as_ref().map(Into::into),
+            owner: it.owner.as_str().into(),
             ..Self::default()
         }
     }
@@ -94,6 +96,7 @@ impl From<&ConsumerGroupMemberMetadataValue> for MemberInfo {
             rebalance_timeout_ms: it.rebalance_timeout_ms,
             assignor: detached(&it.server_assignor),
             classic: it.classic_member_metadata.as_ref().map(Into::into),
+            owner: Owner::new(&it.owner),
         }
     }
 }

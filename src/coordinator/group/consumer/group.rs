@@ -13,7 +13,9 @@ use crate::config::{GroupKeyName, key};
 use crate::coordinator::AppendError;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::{Cause, Reason, Rebalance};
+use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::coordinator::group::{Env, TopicFilter, records};
+use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::Acls;
@@ -129,8 +131,24 @@ impl ConsumerGroup {
     }
 
     /// Estimates the memory used by the members' metadata.
-    pub(crate) fn member_bytes(&self) -> usize {
-        self.state.index.bytes()
+    pub(crate) fn member_bytes(&self) -> Amounts {
+        self.state.index.bytes().clone()
+    }
+
+    /// Estimates the memory of what the coordinator has computed for the members: their partitions, and the topics that
+    /// match their patterns.
+    pub(crate) fn assignment_bytes(&self) -> Amounts {
+        let mut amounts = Amounts::default();
+        for ConsumerMember { info, target, current } in self.state.members.values() {
+            let partitions = target.len() + current.assigned.len() + current.revoking.len();
+            amounts.add(&info.owner, partitions * ENTRY_OVERHEAD_BYTES);
+        }
+        for (owner, subscription) in self.state.index.owned_subscriptions() {
+            let resolved = subscription.pattern.as_ref().and_then(|pattern| self.state.patterns.get(pattern));
+            let names = resolved.into_iter().flat_map(|resolved| &resolved.topics);
+            amounts.add(owner, names.map(|name| ENTRY_OVERHEAD_BYTES + name.as_bytes().len()).sum());
+        }
+        amounts
     }
 
     /// Returns when the retention period of an offset committed at `committed` starts. For an empty group, this is the

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::MemberLabel;
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
@@ -34,6 +35,8 @@ pub struct MemberInfo {
     pub assignor: Option<Text>,
     /// Set only if the member uses the classic protocol.
     pub classic: Option<ClassicMetadata>,
+    /// The principal that last supplied this metadata.
+    pub owner: Owner,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]

@@ -15,6 +15,7 @@ use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::{Cause, GroupEvent, GroupEventKind, Reason};
+use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::coordinator::log::write_in_chunks;
 use crate::kafka_wire::{ErrorCode, Text};
 
@@ -69,6 +70,7 @@ impl ConsumerGroup {
         info: MemberInfo,
         client_reason: Option<&Text>,
     ) -> Result<bool, GroupError> {
+        let info = MemberInfo { owner: env.owner.clone(), ..info };
         let written = self.write_member(env, id, info, client_reason);
         self.renew_session(env, id); // the member is alive even if the write failed
         Ok(written?)
@@ -123,13 +125,23 @@ impl ConsumerGroup {
         old: Option<(&Text, &MemberInfo)>,
         new: (&Text, &MemberInfo),
     ) -> Result<(), AppendError> {
-        // Equal subscriptions are stored once, so charge a member for its subscription only if no other shares it.
+        // Equal subscriptions are stored once, so charge a member for its subscription only if no other member of the
+        // same principal shares it.
+        let own_old = old.filter(|(_, old)| old.owner == env.owner);
         let bytes = |(id, info): (&Text, &MemberInfo)| {
-            let subscribers = self.state.index.subscriptions().get(&info.subscription).copied().unwrap_or(0);
-            let is_own = old.is_some_and(|(_, old)| old.subscription == info.subscription);
+            let subscribers = self.state.index.subscribers_of_owner(info);
+            let is_own = own_old.is_some_and(|(_, old)| old.subscription == info.subscription);
             info.bytes(id) + if subscribers > usize::from(is_own) { 0 } else { info.subscription.bytes() }
         };
-        env.member_budget.admit(old.map_or(0, bytes), bytes(new))
+
+        // A short subscription can lead to a large assignment, whose size is known only once it has been computed.
+        if old.is_none_or(|(_, old)| old.subscription != new.1.subscription) {
+            env.totals.groups.admit_growth(&env.owner, ENTRY_OVERHEAD_BYTES).map_err(|_| AppendError::NotAvailable)?;
+        }
+        match old {
+            Some(_) => env.admit_existing_member(own_old.map_or(0, bytes), bytes(new)),
+            None => env.admit_member(0, bytes(new)),
+        }
     }
 
     /// Moves a member towards its target assignment. Returns whether its assigned partitions changed.

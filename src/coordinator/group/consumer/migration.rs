@@ -10,7 +10,9 @@ use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState,
 use crate::base::error::HintedError;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::{ClassicGroup, ClassicMember};
-use crate::coordinator::group::records::{GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord};
+use crate::coordinator::group::records::{
+    GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord, has_owners,
+};
 use crate::coordinator::group::{Env, MigrationPolicy};
 use crate::kafka_wire::Text;
 use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, NamedPartitions, PROTOCOL_TYPE};
@@ -78,6 +80,8 @@ impl ConsumerGroup {
                 session_timeout: classic.session_timeout_ms,
                 subscription: classic.metadata(&protocol)?.clone(),
                 assignment: encode_assignment(owned.iter(), Some(classic), env.image),
+                owner: member.info.owner.as_str().into(),
+                assignment_owner: member.info.owner.as_str().into(),
                 ..MemberMetadata::default()
             })
         });
@@ -101,6 +105,7 @@ impl ConsumerGroup {
             // Use the assignment epoch as the generation, so that reconciled members are not fenced. They get
             // `REBALANCE_IN_PROGRESS` instead, because the classic group starts leaderless and must rebalance.
             generation: self.state.assignment.epoch,
+            has_owners: has_owners(&classic.members),
             ..classic
         };
         let key = GroupMetadataKey { group: self.id.clone() };
@@ -145,6 +150,7 @@ impl UpgradedMember {
             rebalance_timeout_ms: member.rebalance_timeout_ms,
             assignor: None,
             classic: Some(classic),
+            owner: member.owner.clone(),
         };
         let assigned = partitions(&assignment.partitions).into_iter().collect();
         Ok(Self { info, assigned, owned: partitions(&subscription.owned) })

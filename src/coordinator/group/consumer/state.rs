@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use super::change::{AssignmentEpoch, Change, GroupEpoch, ResolvedRegex};
 use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, Subscription};
+use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::Text;
 
 #[derive(Clone, PartialEq, Default, Debug)]
@@ -27,8 +29,10 @@ pub(crate) struct MemberIndex {
     instances: BTreeMap<Text, Text>,
     /// The number of members with each distinct subscription.
     subscriptions: BTreeMap<Arc<Subscription>, usize>,
+    /// The same numbers for each principal, which is charged once for each of its distinct subscriptions.
+    owned_subscriptions: BTreeMap<(Owner, Arc<Subscription>), usize>,
     /// The estimated memory of all member metadata and distinct subscriptions.
-    bytes: usize,
+    bytes: Amounts,
 }
 
 impl GroupState {
@@ -108,8 +112,18 @@ impl MemberIndex {
         &self.subscriptions
     }
 
-    pub fn bytes(&self) -> usize {
-        self.bytes
+    /// Returns the number of members with the same owner and subscription as `info`.
+    pub fn subscribers_of_owner(&self, info: &MemberInfo) -> usize {
+        self.owned_subscriptions.get(&owned_subscription(info)).copied().unwrap_or(0)
+    }
+
+    /// Lists the distinct subscriptions of each principal.
+    pub fn owned_subscriptions(&self) -> impl Iterator<Item = &(Owner, Arc<Subscription>)> {
+        self.owned_subscriptions.keys()
+    }
+
+    pub fn bytes(&self) -> &Amounts {
+        &self.bytes
     }
 
     /// Deduplicates `subscription`: returns the stored copy if a member already has an equal subscription.
@@ -130,9 +144,10 @@ impl MemberIndex {
     }
 
     fn add_info(&mut self, id: &Text, info: &MemberInfo) {
-        let count = self.subscriptions.entry(info.subscription.clone()).or_default();
+        *self.subscriptions.entry(info.subscription.clone()).or_default() += 1;
+        let count = self.owned_subscriptions.entry(owned_subscription(info)).or_default();
         *count += 1;
-        self.bytes += info.bytes(id) + if *count == 1 { info.subscription.bytes() } else { 0 };
+        self.bytes.add(&info.owner, info.bytes(id) + if *count == 1 { info.subscription.bytes() } else { 0 });
         if let Some(instance) = &info.instance_id {
             self.instances.insert(instance.clone(), id.clone());
         }
@@ -141,14 +156,25 @@ impl MemberIndex {
     fn remove_info(&mut self, id: &Text, info: &MemberInfo) {
         if let Some(count) = self.subscriptions.get_mut(&info.subscription) {
             *count -= 1;
-            self.bytes -= info.bytes(id);
             if *count == 0 {
-                self.bytes -= info.subscription.bytes();
                 self.subscriptions.remove(&info.subscription);
+            }
+        }
+        let key = owned_subscription(info);
+        if let Some(count) = self.owned_subscriptions.get_mut(&key) {
+            *count -= 1;
+            self.bytes.subtract(&info.owner, info.bytes(id));
+            if *count == 0 {
+                self.bytes.subtract(&info.owner, info.subscription.bytes());
+                self.owned_subscriptions.remove(&key);
             }
         }
         if let Some(instance) = info.instance_id.as_ref().filter(|it| self.instances.get(*it) == Some(id)) {
             self.instances.remove(instance);
         }
     }
+}
+
+fn owned_subscription(info: &MemberInfo) -> (Owner, Arc<Subscription>) {
+    (info.owner.clone(), Arc::clone(&info.subscription))
 }

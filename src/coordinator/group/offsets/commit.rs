@@ -1,5 +1,6 @@
 //! Handles OffsetCommit, which stores a group's position in each partition.
 
+use super::offset_bytes;
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
@@ -39,13 +40,16 @@ impl GroupCoordinatorShard {
         // offsets of their new owner. The response has no error code of its own, so a failure is kept and then reported
         // for each partition.
         let permission = self.validate_commit(env.now, version, request);
-        let commit = CommitContext { group: request.group_id.detached(), permission, retention_ms };
+        let owner = env.owner.as_str().into();
+        let commit = CommitContext { group: request.group_id.detached(), owner, permission, retention_ms };
 
         // Collect the records of all accepted partitions, so that one append stores them all.
         let partition_count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         let mut records = Vec::with_capacity(partition_count.min(MAX_PREALLOCATED_RECORDS));
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
+        let codes = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.error_code);
+        self.admit_offsets(env, false, &mut records, codes);
 
         // There is nothing to write, but the errors may depend on a state of the group that is not committed yet.
         if records.is_empty() {
@@ -54,6 +58,7 @@ impl GroupCoordinatorShard {
 
         // The response was built as if the write would succeed, so a failure must replace each success in it.
         let written = self.write(env, records);
+        self.charge_offsets(env, &request.group_id);
         if let Err(error) = written {
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             let accepted = partitions.filter(|partition| partition.error_code == ErrorCode::None);
@@ -63,6 +68,40 @@ impl GroupCoordinatorShard {
         // The client may learn of its success only once the records are committed. Otherwise a failover could lose
         // offsets that the client believes are stored.
         Reply { response, after: written.ok().filter(|_| !Mutant::OffsetsNotAwaited.is_enabled()) }
+    }
+
+    /// Removes the records that do not fit in the total for groups, and fails their partitions. `codes` are the results
+    /// of all partitions, among which each success corresponds to the next record.
+    pub(super) fn admit_offsets<'a>(
+        &self,
+        env: &Env<'_>,
+        is_transactional: bool,
+        records: &mut Vec<OffsetsRecord>,
+        codes: impl Iterator<Item = &'a mut ErrorCode>,
+    ) {
+        let mut accepted = codes.filter(|code| **code == ErrorCode::None);
+        let mut admitted_bytes = 0;
+        records.retain(|record| {
+            let code = accepted.next();
+            let OffsetsRecord::OffsetCommit(key, Some(value)) = record else { return true };
+            let current = self.by_id.get(&key.group).and_then(|group| group.offsets.get(&key.topic, key.partition));
+
+            // An offset in a transaction replaces the current one only when the transaction commits.
+            let replaced = current.filter(|current| !is_transactional && current.owner == value.owner);
+            let released = replaced.map_or(0, |replaced| offset_bytes(&key.topic, replaced));
+            let growth = offset_bytes(&key.topic, value).saturating_sub(released);
+            let is_admitted = match current {
+                Some(_) if growth == 0 => true,
+                Some(_) => env.totals.groups.admit_growth(&env.owner, admitted_bytes + growth).is_ok(),
+                None => env.totals.groups.admit(&env.owner, admitted_bytes + growth).is_ok(),
+            };
+            if is_admitted {
+                admitted_bytes += growth;
+            } else if let Some(code) = code {
+                *code = ErrorCode::PolicyViolation;
+            }
+            is_admitted
+        });
     }
 
     /// Checks whether the client may commit offsets. If the group does not exist, the generation must be negative.
@@ -121,6 +160,8 @@ fn commit_topic(
 /// The parameters shared by all partitions of one commit request.
 pub(super) struct CommitContext<'a> {
     pub group: Text,
+    /// The stored form of the principal that the offsets are charged to.
+    pub owner: Text,
     /// The result of validating the client against the group.
     pub permission: Result<CommitPermission<'a>, ErrorCode>,
     /// The retention time that old clients can set in the request.
@@ -173,12 +214,17 @@ impl CommitContext<'_> {
         position: &PartitionOffset<'_>,
         metadata: Text,
     ) -> OffsetCommitValue {
+        // Kafka's field for the expiry time exists only in a record version that cannot store an owner.
+        let expiry = self.retention_ms.map_or(-1, |retention_ms| env.wall.0.saturating_add(retention_ms));
+        let (expire_timestamp, tagged_expiry) = if self.owner.is_empty() { (expiry, -1) } else { (-1, expiry) };
         OffsetCommitValue {
             offset: position.offset,
             leader_epoch: position.leader_epoch,
             metadata,
             commit_timestamp: env.wall.0,
-            expire_timestamp: self.retention_ms.map_or(-1, |retention_ms| env.wall.0.saturating_add(retention_ms)),
+            expire_timestamp,
+            tagged_expiry,
+            owner: self.owner.clone(),
             topic_id: if self.retention_ms.is_some() { Uuid::ZERO } else { topic.id.0 },
             ..Default::default()
         }

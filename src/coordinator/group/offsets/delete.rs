@@ -125,7 +125,11 @@ impl GroupCoordinatorShard {
             let partition = *partition;
             OffsetsRecord::OffsetCommit(OffsetCommitKey { group, topic, partition }, None)
         };
-        write_in_chunks(partitions, |chunk| self.write(env, chunk.iter().map(tombstone).collect()).map(drop))
+        write_in_chunks(partitions, |chunk| {
+            self.write(env, chunk.iter().map(tombstone).collect())?;
+            self.charge_offsets(env, id);
+            Ok(())
+        })
     }
 
     /// Deletes expired offsets and groups. Failed appends are retried at the next check.
@@ -138,7 +142,7 @@ impl GroupCoordinatorShard {
     }
 
     fn expire_group_offsets(&mut self, env: &mut Env<'_>, id: &Text) -> Result<(), AppendError> {
-        // As in Kafka, a share group exists until it is deleted.
+        // The broker expires share groups, because another coordinator must delete their state first.
         let Some(group) = self.by_id.get(id).filter(|it| !matches!(it.kind, GroupKind::Share(_))) else {
             return Ok(());
         };
@@ -170,8 +174,9 @@ fn build_topic_response(
 
 /// Returns whether an offset has passed its retention period, or the expiry time that an old client set.
 fn is_expired(group: &Group, committed: &OffsetCommitValue, now: WallMillis, retention_ms: i64) -> bool {
-    if committed.expire_timestamp >= 0 {
-        return now.0 >= committed.expire_timestamp;
+    let expiry = committed.expire_timestamp.max(committed.tagged_expiry);
+    if expiry >= 0 {
+        return now.0 >= expiry;
     }
     let since = group.retention_start(WallMillis(committed.commit_timestamp));
     since.is_some_and(|since| now.0.saturating_sub(since.0) >= retention_ms)

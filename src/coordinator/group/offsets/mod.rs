@@ -14,7 +14,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::records::OffsetCommitValue;
 use crate::base::ids::{Offset, ProducerId, Uuid};
+use crate::base::ledger::Owner;
+use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::Text;
+
+/// The estimated fixed memory cost of one offset, excluding its strings.
+const OFFSET_OVERHEAD_BYTES: usize = 384;
 
 /// The offsets of one group.
 #[derive(Default)]
@@ -25,6 +30,8 @@ pub(crate) struct GroupOffsets {
     pending: BTreeMap<(Text, i32), BTreeMap<ProducerId, CommittedOffset>>,
     /// The log offset of the latest record that changed the group's offsets, including those in open transactions.
     written_at: Option<Offset>,
+    /// The estimated memory of the committed and pending offsets.
+    bytes: Amounts,
 }
 
 /// A committed offset and the log offset of its record.
@@ -50,19 +57,48 @@ impl GroupOffsets {
             return;
         }
         if let Some(partitions) = self.by_topic.get_mut(&topic) {
-            partitions.remove(&partition);
+            if let Some(removed) = partitions.remove(&partition) {
+                release(&mut self.bytes, &topic, &removed.value);
+            }
             if partitions.is_empty() {
                 self.by_topic.remove(&topic);
             }
         }
-        self.pending.remove(&(topic, partition));
+        for removed in self.pending.remove(&(topic.clone(), partition)).unwrap_or_default().values() {
+            release(&mut self.bytes, &topic, &removed.value);
+        }
     }
 
     fn insert(&mut self, topic: Text, partition: i32, committed: CommittedOffset) {
-        match self.by_topic.entry(topic).or_default().entry(partition) {
-            Entry::Occupied(mut entry) => **entry.get_mut() = committed,
-            Entry::Vacant(entry) => drop(entry.insert(Box::new(committed))),
+        match self.by_topic.entry(topic.clone()).or_default().entry(partition) {
+            Entry::Occupied(mut entry) => {
+                // Nearly every commit replaces an offset with the same owner and size, which needs no accounting.
+                let old = &entry.get().value;
+                let new = &committed.value;
+                if old.owner != new.owner || offset_bytes(&topic, old) != offset_bytes(&topic, new) {
+                    release(&mut self.bytes, &topic, old);
+                    hold(&mut self.bytes, &topic, new);
+                }
+                **entry.get_mut() = committed;
+            }
+            Entry::Vacant(entry) => {
+                hold(&mut self.bytes, &topic, &committed.value);
+                entry.insert(Box::new(committed));
+            }
         }
+    }
+
+    pub fn bytes(&self) -> &Amounts {
+        &self.bytes
+    }
+
+    /// Computes [`Self::bytes`] from all offsets, so that a debug assertion can compare the two.
+    pub fn count_bytes(&self) -> Amounts {
+        let mut amounts = Amounts::default();
+        for (topic, _, value) in self.iter().chain(self.pending()) {
+            hold(&mut amounts, topic, value);
+        }
+        amounts
     }
 
     /// Returns whether the group has no offsets, either committed or in an open transaction.
@@ -94,4 +130,17 @@ impl TopicsInUse {
 /// Returns whether the offset was committed for a topic ID other than `topic`. False if either ID is unset (zero).
 fn has_stale_topic_id(committed: &OffsetCommitValue, topic: Uuid) -> bool {
     !committed.topic_id.is_zero() && !topic.is_zero() && committed.topic_id != topic
+}
+
+/// Estimates the memory of one offset.
+fn offset_bytes(topic: &Text, value: &OffsetCommitValue) -> usize {
+    OFFSET_OVERHEAD_BYTES + topic.as_bytes().len() + value.metadata.as_bytes().len() + value.owner.as_bytes().len()
+}
+
+fn hold(amounts: &mut Amounts, topic: &Text, value: &OffsetCommitValue) {
+    amounts.add(&Owner::new(&value.owner), offset_bytes(topic, value));
+}
+
+fn release(amounts: &mut Amounts, topic: &Text, value: &OffsetCommitValue) {
+    amounts.subtract(&Owner::new(&value.owner), offset_bytes(topic, value));
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::commit::{CommitContext, PartitionOffset};
-use super::{CommittedOffset, GroupOffsets};
+use super::{CommittedOffset, GroupOffsets, hold, release};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::coordinator::group::consumer::CommitPermission;
@@ -30,10 +30,13 @@ impl GroupCoordinatorShard {
         // The producer epoch does not show whether the application still owns the partitions that it read. Check the
         // consumer's membership too, so that it cannot commit for partitions that have moved to another member.
         let permission = self.validate_txn_commit(version, request);
-        let commit = CommitContext { group: request.group_id.detached(), permission, retention_ms: None };
+        let owner = env.owner.as_str().into();
+        let commit = CommitContext { group: request.group_id.detached(), owner, permission, retention_ms: None };
         let mut records = Vec::new();
         let topics = request.topics.iter().map(|topic| commit_topic(env, &commit, topic, &mut records));
         let mut response = TxnOffsetCommitResponse { topics: topics.collect(), ..Default::default() };
+        let codes = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.error_code);
+        self.admit_offsets(env, true, &mut records, codes);
         if records.is_empty() {
             return Reply { response, after: self.written_at(&request.group_id) };
         }
@@ -42,6 +45,7 @@ impl GroupCoordinatorShard {
         let producer = ProducerId(request.producer_id);
         let epoch = ProducerEpoch(request.producer_epoch);
         let written = self.write_in_transaction(env, producer, epoch, records);
+        self.charge_offsets(env, &request.group_id);
         if let Err(error) = written {
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
             let accepted = partitions.filter(|partition| partition.error_code == ErrorCode::None);
@@ -97,7 +101,11 @@ impl GroupCoordinatorShard {
         marker: &TransactionMarker,
     ) -> Result<Offset, AppendError> {
         let log_offset = env.log.append_marker(marker)?;
+        let groups = self.open_transactions.get(&marker.producer).cloned().unwrap_or_default();
         self.replay_marker(log_offset, marker.producer, marker.is_commit);
+        for id in &groups {
+            self.charge_offsets(env, id);
+        }
         Ok(log_offset)
     }
 
@@ -149,7 +157,11 @@ impl GroupOffsets {
         value: OffsetCommitValue,
     ) {
         self.written_at = Some(log_offset);
-        self.pending.entry((topic, partition)).or_default().insert(producer, CommittedOffset { log_offset, value });
+        hold(&mut self.bytes, &topic, &value);
+        let by_producer = self.pending.entry((topic.clone(), partition)).or_default();
+        if let Some(replaced) = by_producer.insert(producer, CommittedOffset { log_offset, value }) {
+            release(&mut self.bytes, &topic, &replaced.value);
+        }
     }
 
     fn end_transaction(&mut self, log_offset: Offset, producer: ProducerId, is_commit: bool) {
@@ -163,6 +175,7 @@ impl GroupOffsets {
         // The order of the offset records decides which offset wins, not the time of the marker. Compaction keeps only
         // the last record of each key, so any other rule could give a different offset after the log is reloaded.
         for ((topic, partition), committed) in ended {
+            release(&mut self.bytes, &topic, &committed.value);
             let current = self.by_topic.get(&topic).and_then(|partitions| partitions.get(&partition));
             if is_commit && current.is_none_or(|current| current.log_offset < committed.log_offset) {
                 self.insert(topic, partition, committed);

@@ -6,9 +6,11 @@ use bytes::Bytes;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId, Uuid};
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::group::*;
 use crate::coordinator::tests::fixtures::{LogEntry, Origin, TestLog};
+use crate::coordinator::totals::Totals;
 use crate::coordinator::{AppendError, RequestId};
 use crate::kafka_wire::messages::consumer_group_heartbeat::*;
 use crate::kafka_wire::messages::heartbeat::*;
@@ -32,7 +34,9 @@ pub(crate) struct TestShard {
     pub log: TestLog,
     pub now: u64,
     pub settings: GroupSettings,
-    pub member_budget: MemberBudget,
+    pub totals: Totals,
+    /// The principal that sends the requests.
+    pub owner: Owner,
     pub events: Vec<GroupEvent>,
     image: Image,
     last_id: u8,
@@ -73,7 +77,8 @@ impl TestShard {
             log: TestLog::default(),
             now: 0,
             settings: settings(),
-            member_budget: MemberBudget::new(usize::MAX),
+            totals: Totals::unlimited(),
+            owner: Owner::CLUSTER,
             events: Vec::new(),
             image: image(count),
             last_id: 0,
@@ -104,7 +109,8 @@ impl TestShard {
                 wall: WallMillis(self.now as i64),
                 image: &self.image,
                 settings: &self.settings,
-                member_budget: &self.member_budget,
+                totals: &self.totals,
+                owner: self.owner.clone(),
                 log: &mut self.log,
                 new_id: &mut new_id,
                 replies: &mut replies,

@@ -10,6 +10,7 @@ use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::RequestId;
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
+use crate::coordinator::totals::Totals;
 use crate::coordinator::transaction::metadata::ProducerIdAndEpoch;
 use crate::coordinator::transaction::*;
 use crate::kafka_wire::messages::add_offsets_to_txn::*;
@@ -42,6 +43,9 @@ pub(crate) struct TestShard {
     pub ids_left: i64,
     /// The markers that the coordinator has requested and the test has not yet written.
     pub markers: Vec<MarkerRequest>,
+    pub totals: Totals,
+    /// The principal that sends the requests.
+    pub owner: Owner,
     last_id: i64,
     pub image: Image,
     settings: TransactionSettings,
@@ -71,6 +75,8 @@ impl TestShard {
             coordinator_epoch: 0,
             ids_left: i64::MAX,
             markers: Vec::new(),
+            totals: Totals::unlimited(),
+            owner: Owner::CLUSTER,
             last_id: 999,
             image: image(),
             settings,
@@ -111,6 +117,8 @@ impl TestShard {
                 wall: WallMillis(START_TIME_MS + self.now as i64),
                 image: &self.image,
                 settings: &self.settings,
+                totals: &self.totals,
+                owner: self.owner.clone(),
                 log: &mut self.log,
                 coordinator_epoch: self.coordinator_epoch,
                 new_producer_id: &mut new_producer_id,

@@ -7,5 +7,6 @@ mod harness;
 mod listing;
 mod log;
 mod loss;
+mod memory;
 mod random;
 mod scenarios;

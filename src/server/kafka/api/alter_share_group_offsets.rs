@@ -4,6 +4,7 @@
 //! Errors:
 //! - NON_EMPTY_GROUP, also while the partitions have dead letters pending.
 //! - GROUP_ID_NOT_FOUND if the id belongs to another type of group.
+//! - GROUP_MAX_SIZE_REACHED or POLICY_VIOLATION if the user has no room for a new group or for new state.
 //! - NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, GROUP_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION.
 //! - For a partition: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST for a negative offset.
 
@@ -66,7 +67,7 @@ async fn alter(
     if !offsets.is_empty() {
         let codes = broker
             .share_groups()
-            .initialize_state(&request.group_id, offsets.into_iter().collect(), Some(version))
+            .initialize_state(&request.group_id, &context.state_owner(), offsets.into_iter().collect(), Some(version))
             .await;
         codes
             .ok_or(ErrorCode::CoordinatorNotAvailable)?

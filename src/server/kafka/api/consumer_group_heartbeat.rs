@@ -63,6 +63,7 @@ where
     F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<ConsumerGroupHeartbeatResponse> + Send + 'static,
 {
     let shard = context.group_coordinator(&group)?;
+    let act = context.charge_client(act);
     let response = context.listener_context().regex_worker.call(move || shard.submit(act)).await;
     response.await
 }

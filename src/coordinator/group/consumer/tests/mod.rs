@@ -14,10 +14,12 @@ use super::state::GroupState;
 use super::{Change, ConsumerGroup, check_heartbeat};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::group::assignor::TopicIdPartition;
-use crate::coordinator::group::{ClientInfo, ConsumerSettings, Env, GroupSettings, MemberBudget, MigrationPolicy};
+use crate::coordinator::group::{ClientInfo, ConsumerSettings, Env, GroupSettings, MigrationPolicy};
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
+use crate::coordinator::totals::Totals;
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
 use crate::kafka_wire::messages::consumer_group_heartbeat::{
@@ -90,7 +92,8 @@ impl World {
             wall: WallMillis(1_700_000_000_000 + self.now.0 as i64),
             image: &self.image,
             settings: &self.settings,
-            member_budget: &MemberBudget::new(usize::MAX),
+            totals: &Totals::unlimited(),
+            owner: Owner::CLUSTER,
             log: &mut self.log,
             new_id: &mut new_id,
             replies: &mut Vec::new(),

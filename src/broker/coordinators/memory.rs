@@ -1,0 +1,43 @@
+//! Configures the coordinators' totals of memory, and reports who uses them and who was rejected.
+
+use tracing::warn;
+
+use crate::base::ledger::Usage;
+use crate::base::time::Millis;
+use crate::broker::Broker;
+use crate::config::{KeyName, ResolvedConfig, key};
+use crate::coordinator::totals::Totals;
+
+const MEMBER_MEMORY: KeyName<i64> = key!("dohle.group.member.memory.bytes");
+const GROUP_MEMORY: KeyName<i64> = key!("dohle.group.state.memory.bytes");
+const TRANSACTION_MEMORY: KeyName<i64> = key!("dohle.transaction.state.memory.bytes");
+
+pub(in crate::broker) fn configure_totals(node: &ResolvedConfig) -> Totals {
+    let bytes = |setting| node.number(setting).unsigned_abs();
+    Totals::new(bytes(MEMBER_MEMORY), bytes(GROUP_MEMORY), bytes(TRANSACTION_MEMORY))
+}
+
+/// Warns of recent refusals. The warning names the setting, so that an operator can raise it.
+pub(in crate::broker) fn log_refusals(totals: &Totals, now: Millis) {
+    let settings =
+        [(&totals.members, MEMBER_MEMORY), (&totals.groups, GROUP_MEMORY), (&totals.transactions, TRANSACTION_MEMORY)];
+    for (total, setting) in settings {
+        if let Some(refusal) = total.take_refusal(now) {
+            warn!(
+                event = "coordinator.memory_exhausted",
+                principal = %refusal.usage.owner,
+                used_bytes = refusal.usage.used,
+                allowed_bytes = refusal.allowance,
+                setting = setting.name(),
+                "rejected a request because its principal has used up its part of the coordinators' memory"
+            );
+        }
+    }
+}
+
+impl Broker {
+    /// Lists how much each principal uses of the totals of this broker's active coordinators.
+    pub fn coordinator_usage(&self) -> Vec<Usage> {
+        self.coordinators().set.groups.shared.totals.usage()
+    }
+}

@@ -1,0 +1,63 @@
+//! Deletes share groups that have been unused for `offsets.retention.minutes`, together with their state.
+//!
+//! A group and its state have different coordinators, so the group's coordinator takes these steps:
+//! 1. It reads the version of the state.
+//! 2. It confirms that the group has expired.
+//! 3. It deletes the state. This fails if a member has used the state since step 1, or if dead letters are pending.
+//! 4. It deletes the group, unless that was used since step 2.
+//!
+//! The group is deleted last, so the next check finds it again after any failure.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::pending;
+use tokio::time::sleep;
+use tracing::info;
+
+use crate::base::quote::excerpt;
+use crate::broker::Broker;
+use crate::broker::coordinators::Shard;
+use crate::config::{ResolvedConfig, key};
+use crate::coordinator::Reply;
+use crate::coordinator::group::GroupCoordinatorShard;
+use crate::kafka_wire::Text;
+
+/// Checks regularly for expired share groups, for as long as the broker runs.
+pub(in crate::broker) fn expire_groups(broker: Broker, node: &ResolvedConfig) -> impl Future<Output = ()> + use<> {
+    let interval = Duration::from_millis(node.number(key!("offsets.retention.check.interval.ms")).unsigned_abs());
+    let handle = broker.clone();
+    let check = async move {
+        loop {
+            sleep(interval).await;
+            for shard in handle.coordinators().led_shards::<GroupCoordinatorShard>() {
+                let expired = shard.submit(|groups, env| Reply::now(groups.expired_share_groups(env))).await;
+                for id in expired.unwrap_or_default() {
+                    if expire_group(&handle, &shard, &id).await == Some(true) {
+                        info!(event = "share.group_expired", group = %excerpt(&id), "deleted an unused share group");
+                    }
+                }
+            }
+        }
+    };
+    async move {
+        broker.run_on_reactor(Box::pin(check)).await;
+        pending().await
+    }
+}
+
+/// Deletes a group if it has expired. Returns whether it did, or `None` if a coordinator is unavailable.
+async fn expire_group(broker: &Broker, shard: &Arc<Shard<GroupCoordinatorShard>>, id: &Text) -> Option<bool> {
+    let (states, version) = broker.share_groups().summarize_state(id).await?;
+    let group = id.clone();
+    let is_expired = shard.submit(move |groups, env| groups.confirm_share_group_expiry(env, &group)).await.ok()?;
+    if !is_expired {
+        return Some(false);
+    }
+    if !states.is_empty() && broker.share_groups().delete_state(id, None, version).await?.is_err() {
+        return Some(false);
+    }
+    let group = id.clone();
+    shard.submit(move |groups, env| groups.delete_expired_share_group(env, &group)).await.ok()
+}

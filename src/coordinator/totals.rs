@@ -1,0 +1,207 @@
+//! The totals of memory that all coordinators of a broker share, each with a ledger of who uses it.
+//!
+//! Rules:
+//! - State is charged to the principal that supplied it. Its record names that owner, so a failover keeps the charge.
+//! - New state must fit in the total. Existing state may grow until twice the total is used, and a change that needs
+//!   no more memory is never rejected.
+//! - State that is loaded from the log is charged but never rejected.
+//! - Only active coordinators are charged. Dropping a shard releases its charges.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use crate::base::ledger::{Charge, Owner, Refusal, SharedLedger, Usage};
+use crate::base::sync::Mutex;
+use crate::base::time::Millis;
+
+/// The minimum time between two reports that a total is used up. Rejected clients retry quickly.
+const REPORT_INTERVAL_MS: u64 = 60_000;
+
+/// The estimated fixed memory cost of a group.
+pub(crate) const GROUP_OVERHEAD_BYTES: usize = 2_048;
+
+/// The totals of one broker.
+pub struct Totals {
+    /// The data that group members have supplied. It is released when their sessions end.
+    pub members: Total,
+    /// Groups with their committed offsets, computed assignments and share state.
+    pub groups: Total,
+    /// Transactional ids with the partitions of their transactions.
+    pub transactions: Total,
+}
+
+impl Totals {
+    pub fn new(member_bytes: u64, group_bytes: u64, transaction_bytes: u64) -> Self {
+        Self {
+            members: Total::new("group_member_bytes", member_bytes),
+            groups: Total::new("group_state_bytes", group_bytes),
+            transactions: Total::new("transaction_state_bytes", transaction_bytes),
+        }
+    }
+
+    pub fn unlimited() -> Self {
+        Self::new(u64::MAX, u64::MAX, u64::MAX)
+    }
+
+    /// Lists how much of each total each owner uses.
+    pub fn usage(&self) -> Vec<Usage> {
+        let totals = [&self.members, &self.groups, &self.transactions];
+        totals.into_iter().flat_map(|total| total.ledger.usage(total.limit)).collect()
+    }
+}
+
+/// One limit in bytes, and its use by owner.
+pub struct Total {
+    ledger: SharedLedger,
+    limit: u64,
+    /// Whether `report` has a refusal. Every request tests this, so it needs no lock.
+    has_refusal: AtomicBool,
+    report: Mutex<Report>,
+}
+
+#[derive(Default)]
+struct Report {
+    refusal: Option<Refusal>,
+    not_before: Millis,
+}
+
+impl Total {
+    fn new(resource: &'static str, limit: u64) -> Self {
+        Self {
+            ledger: SharedLedger::new(resource),
+            limit,
+            has_refusal: AtomicBool::new(false),
+            report: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn limit(&self) -> u64 {
+        self.limit
+    }
+
+    #[cfg(test)]
+    pub(crate) fn used(&self) -> u64 {
+        self.ledger.used()
+    }
+
+    /// Checks that `owner` may add `bytes` of new state.
+    pub(crate) fn admit(&self, owner: &Owner, bytes: usize) -> Result<(), Refusal> {
+        self.admit_up_to(self.limit, owner, bytes)
+    }
+
+    /// Checks that `owner` may make existing state grow by `bytes`.
+    pub(crate) fn admit_growth(&self, owner: &Owner, bytes: usize) -> Result<(), Refusal> {
+        self.admit_up_to(self.limit.saturating_mul(2), owner, bytes)
+    }
+
+    /// Checks that `owner` may use `bytes` more, as if the total were `limit`.
+    pub(crate) fn admit_up_to(&self, limit: u64, owner: &Owner, bytes: usize) -> Result<(), Refusal> {
+        if bytes == 0 {
+            return Ok(());
+        }
+        let Err(refusal) = self.ledger.check(owner, bytes as u64, limit) else { return Ok(()) };
+
+        // Growth and failovers can leave a principal with more than it could have been granted as new state. The
+        // excess must count only against that principal, or it would take the part that is left for the others.
+        let others = self.ledger.usage(limit).into_iter().filter(|usage| usage.owner != *owner);
+        let used_by_others = others.map(|usage| usage.used.min(usage.owner.allowance(limit, 0))).sum();
+        let allowance = owner.allowance(limit, used_by_others);
+        if refusal.usage.used.saturating_add(bytes as u64) <= allowance {
+            return Ok(());
+        }
+
+        let refusal = Refusal { allowance, ..refusal };
+        self.report.lock().refusal = Some(refusal.clone());
+        self.has_refusal.store(true, Ordering::Relaxed);
+        Err(refusal)
+    }
+
+    /// Returns the latest refusal for the caller to log, unless one was returned recently.
+    pub(crate) fn take_refusal(&self, now: Millis) -> Option<Refusal> {
+        if !self.has_refusal.load(Ordering::Relaxed) {
+            return None;
+        }
+        self.has_refusal.store(false, Ordering::Relaxed);
+        let mut report = self.report.lock();
+        let refusal = report.refusal.take().filter(|_| now >= report.not_before)?;
+        report.not_before = now.plus(REPORT_INTERVAL_MS);
+        Some(refusal)
+    }
+}
+
+/// The bytes that each owner holds in one piece of state, such as a group.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Amounts(BTreeMap<Owner, usize>);
+
+impl Amounts {
+    pub fn add(&mut self, owner: &Owner, bytes: usize) {
+        if let Some(held) = self.0.get_mut(owner) {
+            *held += bytes;
+        } else if bytes > 0 {
+            self.0.insert(owner.clone(), bytes);
+        }
+    }
+
+    pub fn subtract(&mut self, owner: &Owner, bytes: usize) {
+        let held = self.0.remove(owner).unwrap_or(0);
+        debug_assert!(bytes <= held, "{owner} releases {bytes} bytes, but holds {held}");
+        self.add(owner, held.saturating_sub(bytes));
+    }
+
+    /// Adds a cost that the owners have in common. Each pays it in full, so that none can pass it on to another.
+    pub fn with_common_cost(mut self, bytes: usize) -> Self {
+        for held in self.0.values_mut() {
+            *held += bytes;
+        }
+        self
+    }
+}
+
+/// The part of a total that one piece of state uses. Dropping it releases that part.
+#[derive(Default)]
+pub(crate) struct Charges(Vec<Charge>);
+
+impl Charges {
+    /// Replaces the charges with `amounts`. The ledger is locked only if they differ.
+    pub fn update(&mut self, total: &Total, amounts: &Amounts) {
+        if !self.are(amounts) {
+            self.0.clear();
+            self.0 = amounts.0.iter().map(|(owner, bytes)| total.ledger.charge(owner, *bytes as u64)).collect();
+        }
+    }
+
+    /// Like [`Self::update`], for state that has only one owner.
+    pub fn update_single(&mut self, total: &Total, owner: &Owner, bytes: usize) {
+        let is_current = matches!(&self.0[..], [only] if only.owner() == owner && only.amount() == bytes as u64);
+        if !is_current {
+            self.0.clear();
+            self.0 = vec![total.ledger.charge(owner, bytes as u64)];
+        }
+    }
+
+    /// Returns whether exactly these amounts are charged.
+    pub fn are(&self, amounts: &Amounts) -> bool {
+        let charged = self.0.iter().map(|charge| (charge.owner(), charge.amount()));
+        charged.eq(amounts.0.iter().map(|(owner, bytes)| (owner, *bytes as u64)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_principal_above_the_total_leaves_a_tenth_for_the_next() {
+        let total = Total::new("bytes", 1_000);
+        let [mallory, billing] = ["User:mallory", "User:billing"].map(Owner::new);
+        let mut charges = Charges::default();
+        charges.update_single(&total, &mallory, 5_000);
+        assert!(total.admit_growth(&mallory, 1).is_err());
+        assert_eq!(total.admit(&billing, 90), Ok(()));
+        assert_eq!(total.admit(&billing, 91).unwrap_err().allowance, 90);
+
+        assert!(total.take_refusal(Millis(0)).is_some());
+        assert!(total.admit(&mallory, 1).is_err());
+        assert_eq!(total.take_refusal(Millis(1)), None, "reports should be rate limited");
+    }
+}

@@ -1,0 +1,56 @@
+//! Charges transactional IDs to the broker's total for transactions, and checks that requests fit in it.
+//!
+//! Only a new ID or a larger transaction can be rejected. Fencing a producer and ending a transaction always succeed.
+
+use super::env::Env;
+use super::last_markers::LastMarkers;
+use super::metadata::TxnMetadata;
+use super::shard::{TxnCoordinatorShard, TxnEntry};
+use crate::kafka_wire::{ErrorCode, Text};
+
+/// The estimated fixed memory cost of a transactional ID.
+const ID_OVERHEAD_BYTES: usize = 1_024;
+
+/// The estimated memory cost of one partition of a transaction.
+const PARTITION_BYTES: usize = 128;
+
+/// Partitions are charged in blocks of this many, so that small transactions never lock the ledger.
+const PARTITIONS_PER_BLOCK: usize = 16;
+
+impl TxnCoordinatorShard {
+    /// Checks that the sender of a request may create the transactional ID, unless it exists.
+    pub(super) fn admit_id(&self, env: &Env<'_>, id: &Text) -> Result<(), ErrorCode> {
+        if self.by_id.contains_key(id) {
+            return Ok(());
+        }
+        let bytes = ID_OVERHEAD_BYTES + id.as_bytes().len();
+        env.totals.transactions.admit(&env.owner, bytes).map_err(|_| ErrorCode::PolicyViolation)
+    }
+
+    /// Checks that the owner of a transactional ID may replace its state with `updated`, which has more partitions.
+    pub(super) fn admit_partitions(&self, env: &Env<'_>, id: &Text, updated: &TxnMetadata) -> Result<(), ErrorCode> {
+        let Some(entry) = self.by_id.get(id) else { return Ok(()) };
+        let remembered = count_remembered(entry, &self.last_markers);
+        let growth =
+            estimate_bytes(id, remembered, updated).saturating_sub(estimate_bytes(id, remembered, &entry.transaction));
+        env.totals.transactions.admit_growth(&updated.owner, growth).map_err(|_| ErrorCode::PolicyViolation)
+    }
+
+    pub(super) fn update_charges(&mut self, env: &Env<'_>, id: &Text) {
+        let Some(entry) = self.by_id.get_mut(id) else { return };
+        let bytes = estimate_bytes(id, count_remembered(entry, &self.last_markers), &entry.transaction);
+        entry.charges.update_single(&env.totals.transactions, &entry.transaction.owner, bytes);
+    }
+}
+
+/// Counts the partitions of earlier transactions that the coordinator still remembers for a transactional ID.
+fn count_remembered(entry: &TxnEntry, last_markers: &LastMarkers) -> usize {
+    let committed = entry.last_commit.as_ref().map_or(0, |(_, partitions)| partitions.len());
+    committed + last_markers.count(entry.transaction.producer.id)
+}
+
+/// Estimates the memory of a transactional ID whose current state is `transaction`.
+fn estimate_bytes(id: &Text, remembered: usize, transaction: &TxnMetadata) -> usize {
+    let blocks = (transaction.partitions.len() + remembered) / PARTITIONS_PER_BLOCK;
+    ID_OVERHEAD_BYTES + id.as_bytes().len() + blocks * PARTITIONS_PER_BLOCK * PARTITION_BYTES
+}

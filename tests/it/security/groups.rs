@@ -1,0 +1,117 @@
+//! Tests that one user cannot use up the coordinators' memory for the others, and that unused share groups expire.
+
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::alter_share_group_offsets::{
+    AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
+};
+use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use dohle::kafka_wire::messages::list_groups::ListGroupsRequest;
+
+use super::sasl::Node;
+use crate::cluster::Cluster;
+use crate::kafka_api::coordinators::group_coordinator;
+use crate::kafka_api::share_groups::start_offset_and_lag;
+use crate::kafka_api::{WireClient, create, topic};
+use crate::process::poll_until;
+
+const GROUP_KEY: i8 = 0;
+const TRANSACTION_KEY: i8 = 1;
+
+/// Starts a node with one coordinator of the given kind, and returns it with a connection of each of two users.
+fn start(key_type: i8, settings: &[&str]) -> (Node, WireClient, WireClient) {
+    let common = [
+        "sasl.enabled.mechanisms=PLAIN",
+        "offsets.topic.num.partitions=1",
+        "transaction.state.log.num.partitions=1",
+        "group.initial.rebalance.delay.ms=0",
+    ];
+    let node = Node::start(&[&common, settings].concat());
+    let [mut alice, bob] = ["alice", "bob"].map(|user| node.log_in(user));
+    let request = FindCoordinatorRequest { key: "any".into(), key_type, ..Default::default() };
+    poll_until("the coordinator is found", || alice.call(3, &request).error_code, |code| !code.is_error());
+    (node, alice, bob)
+}
+
+fn join(wire: &mut WireClient, group: &str, metadata_bytes: usize) -> ErrorCode {
+    let metadata = vec![0; metadata_bytes].into();
+    let request = JoinGroupRequest {
+        group_id: group.into(),
+        session_timeout_ms: 1_800_000,
+        rebalance_timeout_ms: 1_800_000,
+        protocol_type: "consumer".into(),
+        protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata, ..Default::default() }],
+        ..Default::default()
+    };
+    wire.call(3, &request).error_code
+}
+
+fn create_share_group(wire: &mut WireClient, group: &str) -> ErrorCode {
+    wire.call_latest(&AlterShareGroupOffsetsRequest { group_id: group.into(), ..Default::default() }).error_code
+}
+
+#[test]
+fn one_user_cannot_use_up_the_memory_for_members() {
+    let (_node, mut alice, mut bob) = start(GROUP_KEY, &["dohle.group.member.memory.bytes=1048576"]);
+    poll_until("the first member joins", || join(&mut alice, "first", 0), |code| !code.is_error());
+    for size in [60_000, 0] {
+        let mut codes = (0..100).map(|number| join(&mut alice, &format!("app-{size}-{number}"), size));
+        assert_eq!(codes.find(|code| code.is_error()), Some(ErrorCode::CoordinatorNotAvailable));
+    }
+    assert_eq!(join(&mut bob, "billing", 100), ErrorCode::None);
+}
+
+#[test]
+fn one_user_cannot_use_up_the_share_groups() {
+    let (_node, mut alice, mut bob) = start(GROUP_KEY, &[]);
+    poll_until("the first group is created", || create_share_group(&mut alice, "first"), |code| !code.is_error());
+    for number in 0..1_000 {
+        create_share_group(&mut alice, &format!("app-{number}"));
+    }
+    assert_eq!(create_share_group(&mut bob, "workers"), ErrorCode::None);
+}
+
+#[test]
+fn one_user_cannot_use_up_the_memory_for_groups() {
+    let (_node, mut alice, mut bob) = start(GROUP_KEY, &["dohle.group.state.memory.bytes=1048576"]);
+    poll_until("the first group is created", || create_share_group(&mut alice, "first"), |code| !code.is_error());
+    let mut codes = (0..100).map(|number| create_share_group(&mut alice, &format!("{number:020000}")));
+    assert_eq!(codes.find(|code| code.is_error()), Some(ErrorCode::GroupMaxSizeReached));
+    assert_eq!(create_share_group(&mut bob, &"w".repeat(20_000)), ErrorCode::None);
+}
+
+#[test]
+fn one_user_cannot_use_up_the_memory_for_transactional_ids() {
+    let (_node, mut alice, mut bob) = start(TRANSACTION_KEY, &["dohle.transaction.state.memory.bytes=1048576"]);
+    let init = |wire: &mut WireClient, number: usize| {
+        let transactional_id = Some(format!("{number:020000}").into());
+        let request = InitProducerIdRequest { transactional_id, transaction_timeout_ms: 60_000, ..Default::default() };
+        wire.call(4, &request).error_code
+    };
+    poll_until("the first id is created", || init(&mut alice, 0), |code| !code.is_error());
+    let mut codes = (1..100).map(|number| init(&mut alice, number));
+    assert_eq!(codes.find(|code| code.is_error()), Some(ErrorCode::PolicyViolation));
+    assert_eq!(init(&mut alice, 0), ErrorCode::None);
+    assert_eq!(init(&mut bob, 100), ErrorCode::None);
+}
+
+/// The shortest retention is one minute, so this test is slow.
+#[test]
+fn an_unused_share_group_expires_with_its_state() {
+    let settings = ["offsets.retention.minutes=1", "offsets.retention.check.interval.ms=500"];
+    let cluster = Cluster::start(1, &[&settings[..], &["share.coordinator.state.topic.num.partitions=1"]].concat());
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic("jobs", 1, 1)], false);
+    group_coordinator(cluster.kafka(1), "workers");
+    let partitions = vec![AlterShareGroupOffsetsRequestPartition::default()];
+    let topics =
+        vec![AlterShareGroupOffsetsRequestTopic { topic_name: "jobs".into(), partitions, ..Default::default() }];
+    let request = AlterShareGroupOffsetsRequest { group_id: "workers".into(), topics, ..Default::default() };
+    poll_until("the offsets are set", || wire.call_latest(&request).error_code, |code| !code.is_error());
+    assert_eq!(start_offset_and_lag(cluster.kafka(1), "workers", "jobs").0, 0);
+
+    let list = || wire.call_latest(&ListGroupsRequest::default()).groups.len();
+    poll_until("the group is deleted", list, |count| *count == 0);
+    assert_eq!(start_offset_and_lag(cluster.kafka(1), "workers", "jobs").0, -1);
+}
