@@ -146,7 +146,7 @@ impl AuditFiles {
         self.prepare_segment(now_ms)?;
         let segment = self.segments.last_mut().expect("a segment should have been prepared");
 
-        // The file is opened for each write, so that events never go to a file that somebody has deleted.
+        // The file is opened for each write, so that events never go to a file that an operator has deleted.
         let file = self.disk.open(&segment.name.path(&self.dir), OpenMode::Write)?;
         let position = file.len()?;
         let mut lines = Vec::new();

@@ -59,11 +59,11 @@ fn a_flood_of_denials_hides_no_other_users_denial_and_no_password_is_recorded() 
     let dir = TempDir::new().unwrap();
     let audit = dir.path().join("data/audit");
     let mut node = TestNode::start_with_log_level(dir, &["dohle.secure=true"], "info");
-    let [mut nobody, mut eve] = ["nobody", "eve"].map(|user| log_in_new_user(&node, user));
+    let [mut mallory, mut eve] = ["mallory", "eve"].map(|user| log_in_new_user(&node, user));
 
     let junk = |index| MetadataRequestTopic { name: Some(format!("junk-{index}").into()), ..Default::default() };
     let topics = Some((0..4_200).map(junk).collect());
-    nobody.call(4, &MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }).unwrap();
+    mallory.call(4, &MetadataRequest { topics, allow_auto_topic_creation: false, ..Default::default() }).unwrap();
     assert_eq!(eve.describe_topic("payroll").unwrap().error_code, ErrorCode::TopicAuthorizationFailed);
     assert!(node.as_operator("acl missing").contains("payroll"));
     while !node.server.wait_for_event("authorizer.denied").to_string().contains("payroll") {}

@@ -89,3 +89,8 @@ pub fn admin_runtime(world: &World) -> ClientRuntime {
 pub fn password(user: &str, changes: u64) -> String {
     format!("{user}-password-{changes}")
 }
+
+/// Returns whether `text` contains a password that any user has ever had.
+pub fn contains_password(text: &str) -> bool {
+    text.contains(ADMIN_PASSWORD) || text.contains("-password-")
+}

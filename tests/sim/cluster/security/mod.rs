@@ -18,6 +18,7 @@ mod probes;
 mod users;
 
 use std::future::pending;
+use std::path::Path;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -27,7 +28,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::node::NAMES;
+use super::node::{DATA_DIR, NAMES};
 use super::{Cluster, Phase, Protection, Workload};
 use crate::runner::Coverage;
 use crate::world::Machine;
@@ -118,6 +119,19 @@ pub async fn run(cluster: &Cluster, machine: &Machine, rng: SharedRng) {
     let renewal = Box::pin(conversion::renew_dead_letter_topic(cluster));
     let conversion = Box::pin(conversion::run(cluster, world, rng.fork()));
     tokio::join!(clients, conversion, renewal, probes::run(cluster, world, rng.fork()));
+    check_audit_logs(cluster);
+}
+
+/// Checks that no node has written a password to its audit log.
+fn check_audit_logs(cluster: &Cluster) {
+    let mut text = String::new();
+    for host in &cluster.hosts {
+        let dir = Path::new(DATA_DIR).join("audit");
+        host.machine.disk.visit_files(&dir, |_, bytes| text.push_str(&String::from_utf8_lossy(bytes)));
+    }
+    if let Some(line) = text.lines().find(|line| credentials::contains_password(line)) {
+        cluster.report_violation(format!("an audit log contains a password: {line}"));
+    }
 }
 
 /// Runs next to a node for as long as its process lives. Passes the node's metadata log to the model, and copies the
