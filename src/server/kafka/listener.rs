@@ -390,7 +390,7 @@ async fn serve_client(
     };
     let is_plaintext = matches!(identity, Identity::Plaintext);
     let client = create_client(Arc::clone(&context), from, local_addr, identity);
-    let memory = context.memory.reservation_for(client.owner());
+    let memory = client.memory.reservation();
     let login_changes = client.login.is_some().then(|| context.login_changes.subscribe());
     let mut dispatcher = Dispatcher::new(Rc::new(client), times, closing.clone());
     if is_plaintext {

@@ -9,7 +9,6 @@ use tokio::sync::watch;
 use super::fetch::SessionCache;
 use super::metrics::PortMetrics;
 use super::produce::schema_validation::SchemaIdCache;
-use super::transport::memory::MemoryBudget;
 use crate::base::World;
 use crate::base::executor::{Executor, Worker};
 use crate::base::ids::NodeId;
@@ -48,7 +47,6 @@ pub struct ListenerContext {
     pub regex_worker: Arc<dyn Worker>,
     /// The fetch sessions, shared by all listeners because a client may continue its session on another one.
     pub sessions: SessionCache,
-    pub memory: MemoryBudget,
     pub metrics: PortMetrics,
     pub security: NodeSecurity,
     /// Signals a change of the metadata that may have ended some logins.
@@ -80,7 +78,6 @@ impl ListenerContext {
             decompression: Arc::new(DecompressionPool::new(&**executor)),
             regex_worker: executor.worker("regex"),
             sessions: metrics.fetch_sessions.clone(),
-            memory: metrics.memory.clone(),
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),
             security,

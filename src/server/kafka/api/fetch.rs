@@ -140,7 +140,7 @@ impl PendingFetch {
                 max_bytes: bytes(request.max_bytes)
                     .min(listener_context.max_fetch_bytes)
                     .min(context.client.throttle.max_fetch_bytes())
-                    .min(listener_context.memory.response_bytes_left()),
+                    .min(context.client.memory.response_bytes_left()),
                 hold_errors_until: now + max_wait.min(MAX_PARKED),
             },
             min_bytes: bytes(request.min_bytes),

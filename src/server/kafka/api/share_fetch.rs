@@ -177,7 +177,7 @@ async fn acquire(
     let max_bytes = (request.max_bytes.unsigned_abs() as usize)
         .min(listener.max_fetch_bytes)
         .min(context.client.throttle.max_fetch_bytes())
-        .min(listener.memory.response_bytes_left());
+        .min(context.client.memory.response_bytes_left());
     let mut demand =
         Demand { records: request.max_records.into(), is_strict: request.share_acquire_mode == RECORD_LIMIT_MODE };
     let view = context.view_with(READ_TOPIC);

@@ -25,6 +25,7 @@ use crate::server::kafka::quotas::{Mutations, Throttle};
 use crate::server::kafka::revocation::WatchedLogin;
 use crate::server::kafka::sasl::session::SaslSession;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
+use crate::server::kafka::transport::memory::MemoryBudget;
 
 /// The state of one client connection.
 pub struct Client {
@@ -35,6 +36,8 @@ pub struct Client {
     /// Fetch that is waiting for records returns early when this number rises, to let FindCoordinator be answered.
     pub coordinator_lookups: Cell<u64>,
     pub(crate) throttle: Throttle,
+    /// The share of the memory for requests and responses that the client's principal has.
+    pub(crate) memory: MemoryBudget,
     /// The client's SASL session, if it has logged in with SASL.
     pub(crate) sasl: Option<SaslSession>,
     /// The client's login, if it has logged in with SASL or a certificate.
@@ -93,6 +96,7 @@ impl Client {
         let authorizer = listener_context.security.authorizer.clone();
         let images = listener_context.raw_broker().images();
         let owner = authorizer.owner(&principal);
+        let memory = listener_context.metrics.memory.for_owner(&owner);
         let access = Rc::new(ClientAccess::new(authorizer, images, principal, address.ip()));
         let confirmed_producer = RefCell::default();
         let (sequence_gaps, coordinator_lookups, writer) = Default::default();
@@ -103,6 +107,7 @@ impl Client {
             sequence_gaps,
             coordinator_lookups,
             throttle,
+            memory,
             sasl: None,
             login: None,
             local_addr,

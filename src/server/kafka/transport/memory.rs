@@ -3,12 +3,12 @@
 //! Each connection has a small allowance of its own, so ordinary requests never use the budget. Anything beyond it is
 //! reserved *before* the buffer grows, based on the bytes received and never on the size that a frame declares.
 //!
-//! A client can hold request memory for a long time by not finishing a request, so a principal gets only its share of
-//! that budget (`base/ledger.rs`). The shares are counted with atomics, because large Produce requests draw on them.
-//!
 //! Unsent responses have a budget too. While it is exceeded, a connection with an unsent response handles no further
 //! requests, and fetches return as little as possible, so a client that stops reading holds only one batch. Other
 //! responses cannot shrink, so a connection with a large one is closed when the total is far above the budget.
+//!
+//! A client can hold memory for a long time by not finishing a request or not reading a response. A principal therefore
+//! gets only its share of each budget (`base/ledger.rs`). Produce and Fetch draw on the shares, so atomics count them.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -39,7 +39,7 @@ pub(super) const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
 /// where it would take the memory that is left for others.
 const SHARE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The request and response memory budgets that all connections share.
+/// A handle to the request and response memory budgets that all connections share.
 #[derive(Clone)]
 pub struct MemoryBudget {
     requests: Arc<Semaphore>,
@@ -48,31 +48,49 @@ pub struct MemoryBudget {
     accounts: Arc<Mutex<BTreeMap<Owner, Weak<Account>>>>,
     /// The total size of all unsent responses.
     responses: Arc<AtomicUsize>,
+    /// The part of `responses` by which principals exceed the largest possible share. Each connection may hold one
+    /// response regardless of the budget, and that must not take the memory that is left for other principals.
+    excess_responses: Arc<AtomicUsize>,
+    /// The account that this handle charges, or `None` if it may use the whole budgets.
+    account: Option<Arc<Account>>,
 }
 
-/// The request memory that the connections of one principal have reserved.
+/// The memory that the connections of one principal hold.
 struct Account {
     owner: Owner,
-    bytes: AtomicUsize,
+    request_bytes: AtomicUsize,
+    response_bytes: AtomicUsize,
+}
+
+impl Account {
+    /// Returns the part of `response_bytes` that exceeds the largest possible share.
+    fn excess(&self, response_bytes: usize) -> usize {
+        response_bytes.saturating_sub(self.owner.allowance(MAX_RESPONSE_MEMORY_BYTES as u64, 0) as usize)
+    }
 }
 
 impl MemoryBudget {
     pub fn new(max_request_bytes: usize) -> Self {
         let max_request_bytes = max_request_bytes.min(u32::MAX as usize);
         let requests = Arc::new(Semaphore::new(max_request_bytes));
-        Self { requests, max_request_bytes, accounts: Arc::default(), responses: Arc::default() }
+        Self {
+            requests,
+            max_request_bytes,
+            accounts: Arc::default(),
+            responses: Arc::default(),
+            excess_responses: Arc::default(),
+            account: None,
+        }
     }
 
-    /// Creates an empty reservation that may use the whole budget.
+    /// Returns a handle that charges `owner`.
+    pub(crate) fn for_owner(&self, owner: &Owner) -> Self {
+        Self { account: (!owner.is_cluster()).then(|| self.open_account(owner)), ..self.clone() }
+    }
+
+    /// Creates an empty reservation for a new connection.
     pub(crate) fn reservation(&self) -> MemoryReservation {
-        MemoryReservation { memory: self.clone(), account: None, reserved: None, acquiring: None, response_bytes: 0 }
-    }
-
-    /// Creates an empty reservation for a new connection of `owner`.
-    pub(crate) fn reservation_for(&self, owner: &Owner) -> MemoryReservation {
-        let mut reservation = self.reservation();
-        reservation.account = (!owner.is_cluster()).then(|| self.open_account(owner));
-        reservation
+        MemoryReservation { memory: self.clone(), reserved: None, acquiring: None, response_bytes: 0 }
     }
 
     fn open_account(&self, owner: &Owner) -> Arc<Account> {
@@ -81,7 +99,11 @@ impl MemoryBudget {
             return account;
         }
         accounts.retain(|_, account| account.strong_count() > 0);
-        let account = Arc::new(Account { owner: owner.clone(), bytes: AtomicUsize::new(0) });
+        let account = Arc::new(Account {
+            owner: owner.clone(),
+            request_bytes: AtomicUsize::new(0),
+            response_bytes: AtomicUsize::new(0),
+        });
         accounts.insert(owner.clone(), Arc::downgrade(&account));
         account
     }
@@ -91,9 +113,9 @@ impl MemoryBudget {
     }
 
     /// Takes request memory, if the budget and the account's share have room for it.
-    fn try_acquire(&self, account: Option<&Account>, bytes: u32) -> Option<OwnedSemaphorePermit> {
-        if let Some(Account { owner, bytes: used }) = account {
-            let used = used.load(Ordering::Relaxed) as u64;
+    fn try_acquire(&self, bytes: u32) -> Option<OwnedSemaphorePermit> {
+        if let Some(Account { owner, request_bytes, .. }) = self.account.as_deref() {
+            let used = request_bytes.load(Ordering::Relaxed) as u64;
             let used_by_others = (self.reserved_bytes() as u64).saturating_sub(used);
             if used + u64::from(bytes) > owner.allowance(self.max_request_bytes as u64, used_by_others) {
                 return None;
@@ -103,42 +125,64 @@ impl MemoryBudget {
     }
 
     /// Waits until request memory can be taken.
-    async fn acquire(self, account: Option<Arc<Account>>, bytes: u32) -> OwnedSemaphorePermit {
-        let Some(account) = account else {
+    async fn acquire(self, bytes: u32) -> OwnedSemaphorePermit {
+        if self.account.is_none() {
             return self.requests.acquire_many_owned(bytes).await.expect("the semaphore is never closed");
-        };
+        }
         loop {
             sleep(SHARE_RETRY_INTERVAL).await;
-            if let Some(permit) = self.try_acquire(Some(&account), bytes) {
+            if let Some(permit) = self.try_acquire(bytes) {
                 return permit;
             }
         }
     }
 
-    /// Returns the request memory that each owner has reserved.
+    /// Returns the memory that each owner holds.
     pub(crate) fn usage(&self) -> Vec<Usage> {
         let accounts: Vec<_> = self.accounts.lock().values().filter_map(Weak::upgrade).collect();
-        let mut by_owner: Vec<_> =
-            accounts.iter().map(|account| (account.owner.clone(), account.bytes.load(Ordering::Relaxed))).collect();
-        let used_by_principals: usize = by_owner.iter().map(|(_, used)| used).sum();
-        by_owner.push((Owner::CLUSTER, self.reserved_bytes().saturating_sub(used_by_principals)));
-
-        let total = self.max_request_bytes as u64;
-        let in_use = by_owner.into_iter().filter(|(_, used)| *used > 0);
-        in_use.map(|(owner, used)| Usage { resource: "request_bytes", owner, used: used as u64, total }).collect()
+        let mut usage = Vec::new();
+        let mut add = |resource: &'static str, total: usize, mut rest: usize, counter: fn(&Account) -> &AtomicUsize| {
+            let total = total as u64;
+            for account in &accounts {
+                let used = counter(account).load(Ordering::Relaxed);
+                rest = rest.saturating_sub(used);
+                usage.push(Usage { resource, owner: account.owner.clone(), used: used as u64, total });
+            }
+            usage.push(Usage { resource, owner: Owner::CLUSTER, used: rest as u64, total });
+        };
+        let responses = self.responses.load(Ordering::Relaxed);
+        add("request_bytes", self.max_request_bytes, self.reserved_bytes(), |account| &account.request_bytes);
+        add("response_bytes", MAX_RESPONSE_MEMORY_BYTES, responses, |account| &account.response_bytes);
+        usage.retain(|usage| usage.used > 0);
+        usage
     }
 
-    /// Returns how many bytes remain in the response budget.
+    /// Returns how many bytes remain of this handle's share of the response budget.
     pub(crate) fn response_bytes_left(&self) -> usize {
-        MAX_RESPONSE_MEMORY_BYTES.saturating_sub(self.responses.load(Ordering::Relaxed))
+        let excess = self.excess_responses.load(Ordering::Relaxed);
+        let counted = self.responses.load(Ordering::Relaxed).saturating_sub(excess);
+        let Some(account) = &self.account else { return MAX_RESPONSE_MEMORY_BYTES.saturating_sub(counted) };
+        let used = account.response_bytes.load(Ordering::Relaxed);
+        let used_by_others = counted.saturating_sub(used - account.excess(used));
+        let allowance = account.owner.allowance(MAX_RESPONSE_MEMORY_BYTES as u64, used_by_others as u64);
+        (allowance as usize).saturating_sub(used)
+    }
+
+    /// Changes the size of the unsent responses. A decrease is passed as a difference that has wrapped around.
+    fn change_responses(&self, difference: usize) {
+        self.responses.fetch_add(difference, Ordering::Relaxed);
+        let Some(account) = &self.account else { return };
+        let before = account.response_bytes.fetch_add(difference, Ordering::Relaxed);
+        let excess = account.excess(before.wrapping_add(difference)).wrapping_sub(account.excess(before));
+        if excess != 0 {
+            self.excess_responses.fetch_add(excess, Ordering::Relaxed);
+        }
     }
 }
 
 /// One connection's share of the memory budgets.
 pub(crate) struct MemoryReservation {
     memory: MemoryBudget,
-    /// The account of the connection's principal, or `None` if the connection may use the whole budget.
-    account: Option<Arc<Account>>,
     reserved: Option<OwnedSemaphorePermit>,
     /// An attempt to reserve more memory. It stays pending until other connections release enough.
     acquiring: Option<AcquireFuture>,
@@ -161,9 +205,9 @@ impl MemoryReservation {
                 return Poll::Ready(());
             };
             let missing = u32::try_from(missing).unwrap_or(u32::MAX);
-            match self.memory.try_acquire(self.account.as_deref(), missing) {
+            match self.memory.try_acquire(missing) {
                 Some(permit) => self.add_permit(permit),
-                None => self.acquiring = Some(Box::pin(self.memory.clone().acquire(self.account.clone(), missing))),
+                None => self.acquiring = Some(Box::pin(self.memory.clone().acquire(missing))),
             }
         }
     }
@@ -174,8 +218,8 @@ impl MemoryReservation {
         if let Some(reserved) = &mut self.reserved {
             let surplus = reserved.num_permits().saturating_sub(needed);
             drop(reserved.split(surplus));
-            if let Some(account) = self.account.as_ref().filter(|_| surplus > 0) {
-                account.bytes.fetch_sub(surplus, Ordering::Relaxed);
+            if let Some(account) = self.memory.account.as_ref().filter(|_| surplus > 0) {
+                account.request_bytes.fetch_sub(surplus, Ordering::Relaxed);
             }
         }
     }
@@ -187,14 +231,12 @@ impl MemoryReservation {
     /// Sets the size of this connection's unsent responses.
     pub fn set_response_bytes(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.response_bytes, bytes);
-        match bytes.checked_sub(before) {
-            Some(0) => {}
-            Some(more) => drop(self.memory.responses.fetch_add(more, Ordering::Relaxed)),
-            None => drop(self.memory.responses.fetch_sub(before - bytes, Ordering::Relaxed)),
+        if bytes != before {
+            self.memory.change_responses(bytes.wrapping_sub(before));
         }
     }
 
-    /// Returns whether this connection has no unsent response, or the response budget is not yet exhausted.
+    /// Returns whether this connection has no unsent response, or its share of the budget is not yet exhausted.
     pub fn can_respond(&self) -> bool {
         self.response_bytes == 0 || self.memory.response_bytes_left() > 0
     }
@@ -203,6 +245,7 @@ impl MemoryReservation {
     pub fn exceeds_response_limit(&self) -> bool {
         self.response_bytes > RESPONSE_ALLOWANCE_BYTES
             && self.memory.responses.load(Ordering::Relaxed) > MAX_RESPONSE_MEMORY_BYTES + MAX_KAFKA_MESSAGE_BYTES
+            && self.memory.response_bytes_left() == 0
     }
 
     fn reserved(&self) -> usize {
@@ -210,8 +253,8 @@ impl MemoryReservation {
     }
 
     fn add_permit(&mut self, permit: OwnedSemaphorePermit) {
-        if let Some(account) = &self.account {
-            account.bytes.fetch_add(permit.num_permits(), Ordering::Relaxed);
+        if let Some(account) = &self.memory.account {
+            account.request_bytes.fetch_add(permit.num_permits(), Ordering::Relaxed);
         }
         match &mut self.reserved {
             Some(reserved) => reserved.merge(permit),
@@ -244,14 +287,27 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_principal_that_waits_for_its_share_leaves_the_rest_to_others() {
         let memory = MemoryBudget::new(1000);
-        let [mut holder, mut waiter, mut other] =
-            ["User:eve", "User:eve", "User:bob"].map(|principal| memory.reservation_for(&Owner::new(principal)));
+        let [mut holder, mut waiter, mut other] = ["User:eve", "User:eve", "User:bob"]
+            .map(|principal| memory.for_owner(&Owner::new(principal)).reservation());
         assert!(reserve(&mut holder, 900).await);
         assert!(!reserve(&mut waiter, 50).await);
         assert!(reserve(&mut other, 90).await);
         drop(holder);
         assert!(reserve(&mut waiter, 50).await);
         assert_eq!(Vec::from_iter(memory.usage().iter().map(|usage| usage.used)), [90, 50]);
+    }
+
+    #[test]
+    fn the_unread_responses_of_one_principal_neither_block_nor_close_another() {
+        let memory = MemoryBudget::new(1);
+        let [mut eve, mut bob] = ["User:eve", "User:bob"].map(|name| memory.for_owner(&Owner::new(name)).reservation());
+        eve.set_response_bytes(2 * MAX_RESPONSE_MEMORY_BYTES);
+        bob.set_response_bytes(2 * RESPONSE_ALLOWANCE_BYTES);
+        assert!(!eve.can_respond() && eve.exceeds_response_limit());
+        assert!(bob.can_respond() && !bob.exceeds_response_limit());
+        drop((eve, bob));
+        assert_eq!(memory.excess_responses.load(Ordering::Relaxed), 0);
+        assert_eq!(memory.response_bytes_left(), MAX_RESPONSE_MEMORY_BYTES);
     }
 
     #[test]
