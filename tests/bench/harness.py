@@ -43,9 +43,9 @@ def batch(records, producer=None):
 
 
 class Client:
-    """One blocking connection. It is a super user, except on the SASL listener, where it logs in as `bench`."""
+    """One blocking connection. It is a super user, except on the SASL listener, where it logs in as `user`."""
 
-    def __init__(self, cluster, protocol="PLAINTEXT", node=0):
+    def __init__(self, cluster, protocol="PLAINTEXT", node=0, user="bench"):
         self.socket = socket.create_connection(("127.0.0.1", cluster.ports[node][protocol]), timeout=60)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if protocol == "SSL":
@@ -53,7 +53,8 @@ class Client:
         self.reader = self.socket.makefile("rb")
         if protocol == "SASL_PLAINTEXT":
             self.call(frame(17, 1, encode("s", "PLAIN")))
-            assert self.call(frame(36, 0, encode("y", b"\0bench\0bench")))[:2] == b"\0\0", "the login failed"
+            login = f"\0{user}\0{user}".encode()  # the password is the user's name
+            assert self.call(frame(36, 0, encode("y", login)))[:2] == b"\0\0", "the login failed"
 
     def call(self, request):
         self.socket.sendall(request)
