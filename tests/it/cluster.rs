@@ -299,7 +299,7 @@ impl Cluster {
 }
 
 /// Returns the program that `DOHLE_TEST_SERVER` selects instead of `dohle`, if any.
-fn server_override() -> Option<PathBuf> {
+pub fn server_override() -> Option<PathBuf> {
     std::env::var_os("DOHLE_TEST_SERVER").map(PathBuf::from)
 }
 

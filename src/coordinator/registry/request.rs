@@ -109,6 +109,11 @@ pub enum RequestKind {
 }
 
 impl Request {
+    /// Returns the method and the path of every endpoint. A segment in braces, such as `{subject}`, is a parameter.
+    pub fn endpoints() -> impl Iterator<Item = (&'static str, &'static str)> {
+        ENDPOINTS.iter().map(|&(method, path, ..)| (method, path))
+    }
+
     /// Routes a request. `target` is the percent-encoded path and query. It is cheap. Fails with 400, 404, 405 or 422.
     pub fn parse(method: &str, target: &str, body: Bytes) -> Result<Self, Response> {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));

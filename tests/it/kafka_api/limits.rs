@@ -35,7 +35,7 @@ fn resident(process: u32) -> usize {
 }
 
 /// Returns a memory field of `/proc/<pid>/status`, in bytes.
-fn memory(process: u32, field: &str) -> usize {
+pub fn memory(process: u32, field: &str) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{process}/status")).unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024

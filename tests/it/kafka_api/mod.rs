@@ -20,7 +20,7 @@ mod disk_failures;
 mod error_messages;
 mod explain;
 mod golden;
-mod limits;
+pub mod limits;
 mod listeners;
 mod metrics;
 mod monitoring;

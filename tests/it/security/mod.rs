@@ -8,6 +8,7 @@ mod authorization;
 pub mod certificates;
 pub mod commands;
 mod conversion;
+mod cost;
 mod groups;
 mod harden;
 mod node;

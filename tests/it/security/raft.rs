@@ -50,11 +50,11 @@ impl CpuMeter {
     }
 }
 
-fn process_ticks(pid: u32) -> u64 {
+pub(super) fn process_ticks(pid: u32) -> u64 {
     read_ticks(&format!("/proc/{pid}/stat"))
 }
 
-fn main_thread_ticks(pid: u32) -> u64 {
+pub(super) fn main_thread_ticks(pid: u32) -> u64 {
     read_ticks(&format!("/proc/{pid}/task/{pid}/stat"))
 }
 
