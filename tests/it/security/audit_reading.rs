@@ -53,7 +53,7 @@ fn any_node_merges_and_filters_the_events_of_all_nodes() {
         (format!("--principal '{}' --action '{}'", text("principal"), text("action")), vec![3, 1, 2, 3]),
         (format!("--since {} --until {}", time(1), time(2)), vec![1, 2]),
         ("--node 3".to_owned(), vec![3, 3]),
-        ("--principal nobody".to_owned(), vec![]),
+        ("--principal mallory".to_owned(), vec![]),
         ("--address 192.0.2.1".to_owned(), vec![]),
         ("--action nothing".to_owned(), vec![]),
     ] {
@@ -91,6 +91,20 @@ fn a_controller_without_the_broker_role_is_read_and_serves_the_others() {
     list_all(&cluster, 1, "--node 3");
     cluster.kill(3);
     audit(&cluster, 1, CREATIONS).assert_fails(6, "the events of node 3 are missing");
+}
+
+#[test]
+fn a_node_whose_log_is_unusable_or_off_is_named() {
+    let mut cluster = Cluster::new(3, &[]);
+    cluster.configure(2, &["dohle.audit.dir=/dev/null/audit"]);
+    cluster.configure(3, &["dohle.audit.enable=false"]);
+    (1..=3).for_each(|node| cluster.launch(node));
+    (1..=3).for_each(|node| cluster.wait_ready(node));
+    create_topic(&cluster, 1, "audited-a");
+    let outcome = audit(&cluster, 1, CREATIONS);
+    outcome.assert_fails(6, "node 2 are missing: failed to read the audit log");
+    outcome.assert_fails(6, "node 3 cannot write its audit log: dohle.audit.enable is false");
+    assert_eq!(nodes_of(&parse(&outcome.out)), [1], "{outcome:?}");
 }
 
 #[test]
