@@ -94,7 +94,7 @@ impl BrokerConnection {
             replace_at,
             versions: OnceLock::new(),
             next_correlation_id: AtomicI32::new(0),
-            writer: Mutex::new(Writer::new()),
+            writer: Mutex::new(Writer::for_client()),
             queue,
             task: Mutex::new(Some(task)),
         }))

@@ -17,7 +17,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::error::ErrorCode;
 use super::frame::Frame;
-use super::limits::MAX_KAFKA_MESSAGE_BYTES;
+use super::limits::{MAX_KAFKA_MESSAGE_BYTES, MAX_KAFKA_STRING_BYTES};
 use super::tagged::{KnownTags, TaggedFields};
 use super::text::Text;
 use super::{Records, Uuid};
@@ -43,6 +43,8 @@ pub struct Writer {
     /// The total size of the record batches in the frame, including those that are not copied into `buffer`.
     record_bytes: usize,
     flexible: bool,
+    /// Whether a flexible version also refuses a string that no broker accepts in a request.
+    limits_strings: bool,
     /// The nesting depth of tagged fields. Inside them, all data is copied into `buffer` so its size can be measured.
     tag_depth: u32,
     message: (&'static str, i16),
@@ -68,6 +70,12 @@ macro_rules! fixed {
 impl Writer {
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// Creates a writer for a client. A broker closes the connection if a request has a string that is too long, and
+    /// the client would mistake that for a temporary failure. So this writer refuses such a request.
+    pub fn for_client() -> Self {
+        Self { limits_strings: true, ..Self::default() }
     }
 
     /// Creates a writer with capacity for `count` record values, so that they share one allocation.
@@ -178,7 +186,9 @@ impl Writer {
     #[inline]
     pub fn nullable_text(&mut self, text: Option<&Text>) {
         let bytes = text.map_or(&[][..], Text::as_bytes);
-        if self.flexible {
+        if self.limits_strings && bytes.len() > MAX_KAFKA_STRING_BYTES {
+            self.failure.get_or_insert(EncodeFailure::TextTooLong { bytes: bytes.len() });
+        } else if self.flexible {
             self.compact_length(text.map(|text| text.as_bytes().len()));
         } else if text.is_none() {
             self.int16(-1);

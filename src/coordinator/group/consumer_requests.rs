@@ -6,6 +6,7 @@ use super::consumer;
 use super::env::{ClientInfo, Env};
 use super::kind::{Group, GroupKind};
 use super::shard::GroupCoordinatorShard;
+use crate::base::quote::excerpt;
 use crate::coordinator::Reply;
 use crate::kafka_wire::messages::consumer_group_describe::DescribedGroup;
 use crate::kafka_wire::messages::consumer_group_heartbeat::{
@@ -29,8 +30,8 @@ impl GroupCoordinatorShard {
         let reply = match (ready, self.by_id.get_mut(id).map(|group| &mut group.kind)) {
             (Err(error), _) => Reply::now(error.into()),
             (_, Some(GroupKind::Consumer(group))) => group.heartbeat(env, client, request),
-            (_, Some(_)) => Reply::now(not_found(format!("Group {id} is not a consumer group."))),
-            (_, None) => Reply::now(not_found(format!("Consumer group {id} not found."))),
+            (_, Some(_)) => Reply::now(not_found(format!("Group {} is not a consumer group.", excerpt(id)))),
+            (_, None) => Reply::now(not_found(format!("Consumer group {} not found.", excerpt(id)))),
         };
         if is_join {
             self.record_join(env, id);
@@ -44,8 +45,8 @@ impl GroupCoordinatorShard {
     pub fn describe_consumer_group(&self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
         let error_message = match self.by_id.get(id).map(Box::as_ref) {
             Some(Group { kind: GroupKind::Consumer(group), .. }) => return group.describe(env),
-            Some(_) => format!("Group {id} is not a consumer group."),
-            None => format!("Group {id} not found."),
+            Some(_) => format!("Group {} is not a consumer group.", excerpt(id)),
+            None => format!("Group {} not found.", excerpt(id)),
         };
         let response = DescribedGroup {
             group_id: id.clone(),

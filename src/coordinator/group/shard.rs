@@ -11,6 +11,7 @@ use super::env::Env;
 use super::kind::{Group, GroupKind};
 use super::records::{self, OffsetCommitKey, OffsetsRecord, RETRY_BACKOFF_MS};
 use crate::base::ids::{Offset, ProducerId};
+use crate::base::quote::excerpt;
 use crate::base::time::Millis;
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::consumer_protocol::PROTOCOL_TYPE;
@@ -234,7 +235,7 @@ impl GroupCoordinatorShard {
         let mut response = DescribedGroup { group_id: id.clone(), group_state: "Dead".into(), ..Default::default() };
         if version >= MIN_NOT_FOUND_VERSION {
             response.error_code = ErrorCode::GroupIdNotFound;
-            response.error_message = Some(format!("Group {id} {reason}.").into());
+            response.error_message = Some(format!("Group {} {reason}.", excerpt(id)).into());
         }
         Reply { response, after }
     }

@@ -11,8 +11,12 @@ use super::records::Content;
 use super::request::{LATEST, Request};
 use super::state::{Registry, Version};
 use crate::base::ledger::Owner;
+use crate::base::quote::shorten;
 use crate::schema::limits::MAX_SCHEMA_REFERENCES;
 use crate::schema::{Budget, Dependency, Schema, SchemaError};
+
+/// Maximum length of the JSON parser's error, which repeats the whole of an unexpected value.
+const MAX_BODY_ERROR_BYTES: usize = 1024;
 
 /// The cost of looking up one reference or one property, in steps of the budget.
 pub(super) const LOOKUP_STEPS: usize = 8;
@@ -79,7 +83,7 @@ impl<'a> Context<'a> {
     pub fn body<T: DeserializeOwned>(&self) -> Result<T, Response> {
         serde_json::from_slice(&self.request.body).or_else(|error| {
             let code = if error.is_data() || self.request.body.is_empty() { 422 } else { code::BAD_REQUEST };
-            fail(code, format!("The request body is invalid: {error}"))
+            fail(code, format!("The request body is invalid: {}", shorten(&error.to_string(), MAX_BODY_ERROR_BYTES)))
         })
     }
 

@@ -11,6 +11,7 @@ use super::messages::SchemaMessage;
 use super::outcome::{Response, code, fail, to_json};
 use super::request::{Route, strip_context};
 use super::state::Version;
+use crate::base::quote::excerpt;
 use crate::schema::{JSON_BYTES_PER_STEP, SchemaType};
 
 /// Maximum size of a list that the registry returns. Clients read longer lists with `offset` and `limit`.
@@ -51,7 +52,7 @@ impl<'a> Context<'a> {
         };
         let mut versions = (&mut versions).peekable();
         let Some(&first) = versions.peek() else {
-            return fail(code::SCHEMA_NOT_FOUND, format!("Schema {name} not found"));
+            return fail(code::SCHEMA_NOT_FOUND, format!("Schema {} not found", excerpt(&name.to_string())));
         };
         let readable = versions.find(|it| Arc::ptr_eq(&it.content, &first.content) && self.may_read(&it.subject));
         readable.map_or_else(|| fail(code::FORBIDDEN, format!("User is denied operation Read on Schema: {name}")), Ok)

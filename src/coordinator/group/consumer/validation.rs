@@ -1,11 +1,15 @@
 //! Defines [`GroupError`], and the checks of a ConsumerGroupHeartbeat request that do not depend on the group.
 
 use super::member::STATIC_LEAVE_EPOCH;
+use crate::base::quote::shorten;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::ConsumerSettings;
 use crate::coordinator::pattern::compile;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::{ErrorCode, Text};
+
+/// Maximum length of an error's message, which may repeat the ids and names in a request.
+const MAX_GROUP_ERROR_BYTES: usize = 2 * 1024;
 
 /// The first ConsumerGroupHeartbeat version in which clients generate their own member ids.
 const CLIENT_MEMBER_ID_VERSION: i16 = 1;
@@ -87,7 +91,8 @@ pub struct GroupError {
 
 impl GroupError {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        let message: String = message.into();
+        Self { code, message: shorten(&message, MAX_GROUP_ERROR_BYTES).into_owned() }
     }
 
     /// Creates the error for a group that has reached its maximum size.

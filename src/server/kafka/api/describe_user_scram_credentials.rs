@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::base::quote::excerpt;
 use crate::kafka_wire::messages::describe_user_scram_credentials::{
     CredentialInfo, DescribeUserScramCredentialsRequest, DescribeUserScramCredentialsResponse,
     DescribeUserScramCredentialsResult,
@@ -57,6 +58,6 @@ fn describe(users: &Users, user: Text, count: usize) -> DescribeUserScramCredent
         });
         return DescribeUserScramCredentialsResult { credential_infos: infos.collect(), user, ..Default::default() };
     };
-    let error_message = Some(format!("{reason}: {user}").into());
+    let error_message = Some(format!("{reason}: {}", excerpt(&user)).into());
     DescribeUserScramCredentialsResult { user, error_code, error_message, ..Default::default() }
 }

@@ -1,9 +1,12 @@
 //! Tests that the memory and the work of one request are bounded, whatever it contains.
 
 use bytes::Bytes;
+use dohle::grpc::admin::groups_client::GroupsClient;
 use dohle::grpc::admin::records_client::RecordsClient;
 use dohle::grpc::admin::topics_client::TopicsClient;
-use dohle::grpc::admin::{ConsumeRecordsRequest, DescribeTopicRequest, ProduceRecordsRequest, TopicRecord};
+use dohle::grpc::admin::{
+    ConsumeRecordsRequest, DescribeGroupRequest, DescribeTopicRequest, ProduceRecordsRequest, TopicRecord,
+};
 use dohle::kafka_wire::messages::incremental_alter_configs::IncrementalAlterConfigsRequest;
 use serde_json::{Value, json};
 use tonic::Code;
@@ -53,6 +56,14 @@ async fn an_error_repeats_only_part_of_a_long_name() {
         assert_eq!(status.code(), code);
         assert!(status.message().len() < 4096, "the message has {} bytes", status.message().len());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_that_no_broker_accepts_is_not_relayed() {
+    let node = TestNode::start(&[]);
+    let message = DescribeGroupRequest { group: "x".repeat(40_000) };
+    let status = GroupsClient::new(node.channel().await).describe(message).await.unwrap_err();
+    assert_eq!(status.code(), Code::InvalidArgument, "{status}");
 }
 
 #[test]
