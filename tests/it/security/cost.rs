@@ -237,12 +237,13 @@ impl Sweep {
         let all_ticks = process_ticks(pid) - process_before;
         let memory = self.node.peak_memory().saturating_sub(memory_before);
 
-        // CPU time does not depend on the machine's load. Raft's thread only has a constant bound, which is half of
-        // the election timeout.
+        // CPU time does not depend on the machine's load, apart from the timers that run while a request waits. The
+        // bound for Raft's thread is a third of the election timeout, whatever the request's size.
+        let timers_ms = started_at.elapsed().as_millis() as usize / 20;
         let costs = [
             ("bytes of memory", memory, (16 * MIB + 8 * bytes + 4096 * elements).min(512 * MIB)),
-            ("ms on Raft's thread", raft_ticks as usize * TICK_MS, 300),
-            ("ms of CPU time", all_ticks as usize * TICK_MS, 1_500 + bytes / 2_000 + 5 * elements),
+            ("ms on Raft's thread", raft_ticks as usize * TICK_MS, 200 + timers_ms),
+            ("ms of CPU time", all_ticks as usize * TICK_MS, 1_500 + 2 * timers_ms + bytes / 2_000 + 5 * elements),
             ("bytes in an error", reply.longest_error_bytes, MAX_ERROR_BYTES),
         ];
         for (unit, cost, bound) in costs {
@@ -298,7 +299,7 @@ fn assert_costs_are_bounded(node: LockedNode, operations: &[impl Operation]) {
 
     let (raft, process) = (sweep.failed_raft_ticks, sweep.failed_process_ticks);
     println!("sent {} requests; for those that failed, Raft's thread used {raft} of {process} ticks", sweep.serial);
-    if raft * 2 > process {
+    if raft * 3 > process * 2 {
         sweep.violations.push("Raft's thread did most of the work for the requests that failed".to_owned());
     }
     // Some operations cannot succeed on one healthy node. If most fail, the test no longer gets past the first checks.

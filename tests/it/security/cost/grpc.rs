@@ -102,7 +102,11 @@ fn encode_message(filler: &mut Filler<'_>, path: &str, message: &MessageDescript
 /// Returns whether a valid request has a field of the message at `path`. Optional fields often exclude each other, so
 /// it only has the first of them, and not even that if it fills another.
 fn is_usually_set(filler: &Filler<'_>, path: &str, field: &FieldDescriptor) -> bool {
-    let Some(oneof) = field.containing_oneof() else { return !matches!(field.name(), "unknown" | "search") };
+    let Some(oneof) = field.containing_oneof() else {
+        // A reader either joins a group or chooses its partitions.
+        let is_readers_group = filler.operation == "Records/Consume" && field.name() == "group";
+        return !is_readers_group && !matches!(field.name(), "unknown" | "search");
+    };
     let alternatives: Vec<FieldDescriptor> = if field.field_descriptor_proto().proto3_optional() {
         let is_optional_name =
             |other: &FieldDescriptor| other.containing_oneof().is_some() && other.kind() == Kind::String;

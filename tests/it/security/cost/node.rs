@@ -215,7 +215,7 @@ impl LockedNode {
         if operation.contains("Group") || operation.contains("Offset") {
             self.commit_offset();
         }
-        if operation.contains("Txn") || operation.contains("Transaction") {
+        if ["Txn", "Transaction", "ProducerId"].iter().any(|word| operation.contains(word)) {
             self.init_producer();
         }
         let needs_member = matches!(operation, "Heartbeat" | "SyncGroup" | "LeaveGroup");
