@@ -10,10 +10,9 @@ use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequest
 use dohle::kafka_wire::messages::list_groups::ListGroupsRequest;
 
 use super::sasl::Node;
-use crate::cluster::Cluster;
+use crate::kafka_api::WireClient;
 use crate::kafka_api::coordinators::group_coordinator;
-use crate::kafka_api::share_groups::start_offset_and_lag;
-use crate::kafka_api::{WireClient, create, topic};
+use crate::kafka_api::share_groups::{self, start_offset_and_lag};
 use crate::process::poll_until;
 
 const GROUP_KEY: i8 = 0;
@@ -100,9 +99,8 @@ fn one_user_cannot_use_up_the_memory_for_transactional_ids() {
 #[test]
 fn an_unused_share_group_expires_with_its_state() {
     let settings = ["offsets.retention.minutes=1", "offsets.retention.check.interval.ms=500"];
-    let cluster = Cluster::start(1, &[&settings[..], &["share.coordinator.state.topic.num.partitions=1"]].concat());
+    let cluster = share_groups::start(1, &settings);
     let mut wire = WireClient::connect(cluster.kafka(1));
-    create(&mut wire, vec![topic("jobs", 1, 1)], false);
     group_coordinator(cluster.kafka(1), "workers");
     let partitions = vec![AlterShareGroupOffsetsRequestPartition::default()];
     let topics =
