@@ -337,7 +337,7 @@ pub(crate) fn write_requests(port: &PortMetrics, out: &mut Exposition) {
         open.sample(&[("listener", &listener)], connections);
     }
     let mut refused = out.counter("dohle_refused_connections_total", "Kafka connections that a limit or quota closed.");
-    for (reason, count) in port.connection_quotas.refusals() {
+    for (reason, count) in port.connection_quotas.rejections() {
         refused.sample(&[("reason", &reason)], count);
     }
 }

@@ -38,7 +38,7 @@ use super::request::context::Client;
 use super::revocation::{WatchedLogin, announce_changes, wake_on_changes};
 use super::transport::connection::{ConnectionConfig, serve};
 use super::transport::connection_quotas::{
-    ConnectionLimits, ConnectionQuotas, ConnectionRefusal, ConnectionSlot, ListenerQuota,
+    ConnectionLimits, ConnectionQuotas, ConnectionRejection, ConnectionSlot, ListenerQuota,
 };
 use super::transport::disconnect::DisconnectReason;
 use super::transport::handshake_slots::{HandshakeSlot, HandshakeSlots};
@@ -260,10 +260,10 @@ impl Acceptor {
         }
     }
 
-    /// Holds a connection whose address has exceeded its quota, and then closes it. Meanwhile it occupies a handshake
+    /// Holds a connection whose address has exceeded its quota, and then closes it. Until then it has a handshake
     /// slot, which bounds the number of such connections.
     async fn close_after(&self, delay: Duration, (from, stream): Accepted, reactor: &dyn Reactor) {
-        self.quota.report_refusal(from, &ConnectionRefusal::AddressRate);
+        self.quota.report_rejection(from, &ConnectionRejection::AddressRate);
         let mut slot = self.acquire_handshake_slot(from);
         let make_task = move || -> LocalFuture {
             Box::pin(async move {
@@ -320,11 +320,11 @@ impl Acceptor {
     }
 
     /// Passes a connection to the next reactor (event loop thread). Closes it if it was refused a slot.
-    async fn assign(&self, accepted: Accepted, identity: Identity, slot: Result<ConnectionSlot, ConnectionRefusal>) {
+    async fn assign(&self, accepted: Accepted, identity: Identity, slot: Result<ConnectionSlot, ConnectionRejection>) {
         let from = accepted.0;
         let slot = match slot {
             Ok(slot) => slot,
-            Err(refusal) => return self.quota.report_refusal(from, &refusal),
+            Err(rejection) => return self.quota.report_rejection(from, &rejection),
         };
         let context = self.context.clone();
         let config = self.config;

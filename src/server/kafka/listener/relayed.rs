@@ -123,7 +123,8 @@ impl RelayAcceptor {
         let principal = Principal::user(&header.user);
         let owner = security.authorizer.with_enforcement(to_enforcement(access)).owner(&principal);
         let slot = self.quota.try_acquire(address.ip().to_canonical(), &owner);
-        let slot = slot.and_then(|slot| slot.inspect_err(|refusal| self.quota.report_refusal(address, refusal)).ok());
+        let slot =
+            slot.and_then(|slot| slot.inspect_err(|rejection| self.quota.report_rejection(address, rejection)).ok());
         let slot = slot.ok_or("the broker has too many connections for admin requests")?;
         Ok(RelayedCaller { principal, is_built_in_admin: header.is_built_in_admin, address, access, slot })
     }

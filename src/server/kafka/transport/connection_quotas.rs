@@ -55,7 +55,7 @@ pub(crate) struct ConnectionSlot {
 
 /// The reason why a connection is closed instead of served.
 #[derive(PartialEq, Eq, Debug, thiserror::Error)]
-pub(crate) enum ConnectionRefusal {
+pub(crate) enum ConnectionRejection {
     #[error("its address has reached {MAX_PER_IP}")]
     AddressLimit,
     #[error("its address has exceeded its connection_creation_rate quota")]
@@ -64,9 +64,9 @@ pub(crate) enum ConnectionRefusal {
     Share(Refusal),
 }
 
-/// The number of refusals for one reason, and the time of the last one that was logged.
+/// The number of rejections for one reason, and the time of the last one that was logged.
 #[derive(Default)]
-struct RefusalCount {
+struct RejectionCount {
     count: u64,
     logged_at: Option<Instant>,
 }
@@ -87,7 +87,7 @@ struct QuotaState {
     ledger: Ledger,
     rate: RateLimiter,
     address_rates: AddressRates,
-    refusals: BTreeMap<&'static str, RefusalCount>,
+    rejections: BTreeMap<&'static str, RejectionCount>,
 }
 
 struct ListenerState {
@@ -120,7 +120,7 @@ impl ConnectionQuotas {
             per_address: BTreeMap::new(),
             rate: RateLimiter::default(),
             address_rates: AddressRates::default(),
-            refusals: BTreeMap::new(),
+            rejections: BTreeMap::new(),
         };
         Self(Arc::new(Shared { state: Mutex::new(state), changed: Notify::new() }))
     }
@@ -168,8 +168,8 @@ impl ConnectionQuotas {
     }
 
     /// Returns the number of refused connections for each reason.
-    pub(crate) fn refusals(&self) -> Vec<(&'static str, u64)> {
-        self.state().refusals.iter().map(|(reason, refusals)| (*reason, refusals.count)).collect()
+    pub(crate) fn rejections(&self) -> Vec<(&'static str, u64)> {
+        self.state().rejections.iter().map(|(reason, rejections)| (*reason, rejections.count)).collect()
     }
 
     fn state(&self) -> MutexGuard<'_, QuotaState> {
@@ -179,7 +179,7 @@ impl ConnectionQuotas {
 
 impl ListenerQuota {
     /// Waits until the rate and connection limits allow another connection, and returns its slot.
-    pub async fn acquire(&self, ip: IpAddr, owner: &Owner) -> Result<ConnectionSlot, ConnectionRefusal> {
+    pub async fn acquire(&self, ip: IpAddr, owner: &Owner) -> Result<ConnectionSlot, ConnectionRejection> {
         self.wait_for_rate().await;
         self.wait_for_slot(ip, owner).await
     }
@@ -191,23 +191,23 @@ impl ListenerQuota {
     }
 
     /// Counts a refused connection. Logs at most one a second for each reason, because a client can cause many.
-    pub fn report_refusal(&self, from: SocketAddr, refusal: &ConnectionRefusal) {
-        let reason = match refusal {
-            ConnectionRefusal::AddressLimit => "address_limit",
-            ConnectionRefusal::AddressRate => "address_rate",
-            ConnectionRefusal::Share(_) => "principal_share",
+    pub fn report_rejection(&self, from: SocketAddr, rejection: &ConnectionRejection) {
+        let reason = match rejection {
+            ConnectionRejection::AddressLimit => "address_limit",
+            ConnectionRejection::AddressRate => "address_rate",
+            ConnectionRejection::Share(_) => "principal_share",
         };
         let mut state = self.quotas.state();
-        let refusals = state.refusals.entry(reason).or_default();
-        refusals.count += 1;
-        if refusals.logged_at.is_some_and(|at| at.elapsed() < SECOND) {
+        let rejections = state.rejections.entry(reason).or_default();
+        rejections.count += 1;
+        if rejections.logged_at.is_some_and(|at| at.elapsed() < SECOND) {
             return;
         }
-        refusals.logged_at = Some(Instant::now());
+        rejections.logged_at = Some(Instant::now());
         drop(state);
 
         let listener = &self.listener;
-        let reason = refusal.to_string();
+        let reason = rejection.to_string();
         warn!(event = "kafka.too_many_connections", listener, %from, reason, "refused a connection");
     }
 
@@ -227,7 +227,7 @@ impl ListenerQuota {
     }
 
     /// Waits until the connection limits allow another connection, and returns its slot.
-    pub async fn wait_for_slot(&self, ip: IpAddr, owner: &Owner) -> Result<ConnectionSlot, ConnectionRefusal> {
+    pub async fn wait_for_slot(&self, ip: IpAddr, owner: &Owner) -> Result<ConnectionSlot, ConnectionRejection> {
         let listener = &self.listener;
         let mut has_warned = false;
         loop {
@@ -247,16 +247,16 @@ impl ListenerQuota {
     }
 
     /// Tries to acquire a slot. Returns `None` while the broker or the listener is at its connection limit.
-    pub fn try_acquire(&self, ip: IpAddr, owner: &Owner) -> Option<Result<ConnectionSlot, ConnectionRefusal>> {
+    pub fn try_acquire(&self, ip: IpAddr, owner: &Owner) -> Option<Result<ConnectionSlot, ConnectionRejection>> {
         let mut state = self.quotas.state();
         if !state.has_capacity(&self.listener) {
             return None;
         }
         if state.per_address.get(&ip).copied().unwrap_or(0) >= state.limits.for_address(ip) {
-            return Some(Err(ConnectionRefusal::AddressLimit));
+            return Some(Err(ConnectionRejection::AddressLimit));
         }
-        if let Err(refusal) = state.check_share(&self.listener, owner) {
-            return Some(Err(ConnectionRefusal::Share(refusal)));
+        if let Err(rejection) = state.check_share(&self.listener, owner) {
+            return Some(Err(ConnectionRejection::Share(rejection)));
         }
         let (id, handle) = state.register(&self.listener, ip, owner);
         let listener = self.listener.clone();

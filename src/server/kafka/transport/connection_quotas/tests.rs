@@ -27,7 +27,7 @@ fn poll<F: Future>(future: Pin<&mut F>) -> Poll<F::Output> {
 }
 
 /// Tries once, without waiting, to get permission to open a new connection.
-fn try_connect(quota: &ListenerQuota, from: &str) -> Poll<Result<ConnectionSlot, ConnectionRefusal>> {
+fn try_connect(quota: &ListenerQuota, from: &str) -> Poll<Result<ConnectionSlot, ConnectionRejection>> {
     poll(pin!(quota.acquire(from.parse().expect("an address"), &CLUSTER)))
 }
 
@@ -35,7 +35,7 @@ fn try_connect(quota: &ListenerQuota, from: &str) -> Poll<Result<ConnectionSlot,
 fn connect(quota: &ListenerQuota, from: &str) -> ConnectionSlot {
     match try_connect(quota, from) {
         Poll::Ready(Ok(slot)) => slot,
-        Poll::Ready(Err(refusal)) => panic!("{from} was refused: {refusal}"),
+        Poll::Ready(Err(rejection)) => panic!("{from} was refused: {rejection}"),
         Poll::Pending => panic!("{from} has to wait"),
     }
 }
@@ -44,7 +44,7 @@ fn connect(quota: &ListenerQuota, from: &str) -> ConnectionSlot {
 fn enforces_per_address_limits() {
     let overrides = "max.connections.per.ip.overrides=10.0.0.9:3, host.example:1, [::1]:1, 10.0.0.8:0";
     let quota = ConnectionQuotas::new(limits(&["max.connections.per.ip=2", overrides])).for_listener("INSIDE");
-    let is_rejected = |from| matches!(try_connect(&quota, from), Poll::Ready(Err(ConnectionRefusal::AddressLimit)));
+    let is_rejected = |from| matches!(try_connect(&quota, from), Poll::Ready(Err(ConnectionRejection::AddressLimit)));
     let _two = ["10.0.0.1", "::ffff:10.0.0.1"].map(|from| connect(&quota, from));
     assert!(is_rejected("10.0.0.1") && is_rejected("10.0.0.8"));
     let one = connect(&quota, "::1");
