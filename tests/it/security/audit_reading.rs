@@ -85,7 +85,8 @@ fn a_controller_without_the_broker_role_is_read_and_serves_the_others() {
     let mut cluster = Cluster::new(3, &[]);
     cluster.configure(3, &["process.roles=controller"]);
     (1..=3).for_each(|node| cluster.launch(node));
-    (1..=3).for_each(|node| cluster.wait_ready(node));
+    (1..=2).for_each(|node| cluster.wait_ready(node));
+    cluster.wait_for_event(3, "node.ready");
     create_topic(&cluster, 1, "audited-a");
     poll_until("the controller lists the event", || list_all(&cluster, 3, CREATIONS), |it| nodes_of(it) == [1]);
     list_all(&cluster, 1, "--node 3");
