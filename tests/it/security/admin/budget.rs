@@ -7,6 +7,7 @@ use dohle::grpc::admin::topics_client::TopicsClient;
 use dohle::grpc::admin::{
     ConsumeRecordsRequest, DescribeGroupRequest, DescribeTopicRequest, ProduceRecordsRequest, TopicRecord,
 };
+use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::kafka_wire::messages::incremental_alter_configs::IncrementalAlterConfigsRequest;
 use serde_json::{Value, json};
 use tonic::Code;
@@ -15,7 +16,7 @@ use super::{SECURE, TestNode, request};
 use crate::cluster::free_address;
 use crate::kafka_api::admin::{SET, change};
 use crate::kafka_api::wire::WireClient;
-use crate::process::{eventually, http, http_put};
+use crate::process::{eventually, http, http_put, poll_until};
 
 /// Starts an open node whose registry accepts any new version, and returns the registry's address.
 fn start_with_registry() -> (TestNode, String) {
@@ -61,6 +62,10 @@ async fn an_error_repeats_only_part_of_a_long_name() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_no_broker_accepts_is_not_relayed() {
     let node = TestNode::start(&[]);
+    // The port only relays requests about groups once their internal topic exists.
+    let find = FindCoordinatorRequest { key: "billing".into(), ..Default::default() };
+    let mut wire = WireClient::connect(&node.kafka);
+    poll_until("there is a coordinator", || wire.call(3, &find).error_code, |code| !code.is_error());
     let message = DescribeGroupRequest { group: "x".repeat(40_000) };
     let status = GroupsClient::new(node.channel().await).describe(message).await.unwrap_err();
     assert_eq!(status.code(), Code::InvalidArgument, "{status}");
