@@ -10,7 +10,7 @@
 
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset};
 
-/// What a partition knows about a producer's last marker.
+/// A producer's last marker, as far as a partition knows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum LastMarker {
     /// The producer's state has had no marker since it was created.
@@ -20,7 +20,7 @@ pub(crate) enum LastMarker {
     Unknown,
 }
 
-/// What a coordinator sends to show which transaction its marker belongs to.
+/// The facts that a coordinator sends to show which transaction its marker belongs to.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct MarkerEvidence {
     /// The end of the producer's previous marker in this partition.

@@ -39,7 +39,7 @@ use crate::replication_rules::producers::UnendedTransaction;
 /// The API that the log line of a rejected marker names.
 const API: ApiKey = ApiKey::WriteTxnMarkers;
 
-/// What a leader has done with a marker.
+/// The result of sending a marker to a leader.
 enum MarkerOutcome {
     /// The marker is committed, and ends at this position.
     Written(LogEnd),
@@ -180,7 +180,7 @@ impl Transactions<'_> {
         marker: TransactionMarker,
         evidence: MarkerEvidence,
     ) -> Result<MarkerOutcome, PartitionError> {
-        // Only the current leader can tell whether it has lost the previous marker.
+        // Only the current leader can detect that it has lost the previous marker.
         let leader_epoch = partition.require_leader()?;
         if evidence.shows_newer_leader(leader_epoch) {
             return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Superseded });
