@@ -11,13 +11,11 @@ use dohle::grpc::peer::RelayAccess;
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
 use dohle::kafka_wire::messages::incremental_alter_configs::IncrementalAlterConfigsRequest;
-use futures_util::stream::FuturesUnordered;
-use futures_util::{FutureExt, StreamExt};
+use futures_util::FutureExt;
 use tempfile::TempDir;
 use tonic::Code;
-use tonic::transport::{Channel, Endpoint};
 
-use super::admin::{TestNode, basic, request};
+use super::admin::{TestNode, request};
 use super::commands::shell;
 use super::peers::{OPEN_CLIENTS, SECRET_FILE, Secret};
 use super::principal::{
@@ -30,6 +28,7 @@ use crate::cluster::Cluster;
 use crate::kafka_api::admin::{SET, change};
 use crate::kafka_api::share_groups::{REJECT, Worker, start_offset_and_lag};
 use crate::kafka_api::wire::{WireClient, framed};
+use crate::process::poll_until;
 
 fn start_locked_node() -> TestNode {
     TestNode::start_with_log_level(TempDir::new().unwrap(), &["dohle.secure=true"], "info")
@@ -130,40 +129,40 @@ async fn a_request_with_very_many_empty_items_is_not_decoded() {
     assert!(status.code() == Code::ResourceExhausted && status.message().contains("too many items"), "{status}");
 }
 
-/// A request to create a topic, with a field that the node ignores.
+/// A request to measure clients, with a field that the node ignores.
 #[derive(prost::Message)]
-struct PaddedCreation {
-    #[prost(string, tag = "1")]
-    name: String,
+struct PaddedMeasurement {
+    #[prost(uint32, tag = "1")]
+    duration_ms: u32,
     #[prost(bytes = "vec", tag = "1000")]
     padding: Vec<u8>,
 }
 
-async fn create_padded_topic(channel: Channel, login: &str) -> Code {
-    let mut client = tonic::client::Grpc::new(channel);
-    client.ready().await.unwrap();
-    let message = request(PaddedCreation { name: "orders".into(), padding: vec![0; 4_000_000] }, login);
-    let codec = tonic_prost::ProstCodec::<_, ()>::default();
-    let result = client.unary(message, "/dohle.admin.v1.Topics/Create".parse().unwrap(), codec).await;
-    result.map_or_else(|status| status.code(), |_| Code::Ok)
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn the_bodies_of_one_users_running_requests_are_limited() {
-    let secret = Secret::create();
-    let cluster = Cluster::start_with(3, &[SECRET_FILE, OPEN_CLIENTS], |_, dir| secret.copy_to(dir, "shared.secret"));
-    shell(&cluster, 1, "echo secret | dohle user create eve --password-stdin").ok();
-    let eve = basic("eve", "secret");
-    let channel = Endpoint::from_shared(format!("http://{}", cluster.admin(1))).unwrap().connect().await.unwrap();
-    let mut topics = TopicsClient::new(channel.clone());
-    topics.list(request(ListTopicsRequest::default(), &eve)).await.unwrap();
+async fn the_body_of_a_running_request_counts_against_the_limit_until_the_request_ends() {
+    const PADDING_BYTES: usize = 100_000;
+    let node = start_locked_node();
+    let eve = node.create_user("eve");
+    node.as_operator("acl grant eve --operation describe --cluster");
+    let mut client = tonic::client::Grpc::new(node.channel().await);
+    let login = eve.clone();
+    let measurements = tokio::spawn(async move {
+        loop {
+            client.ready().await.unwrap();
+            let message = request(PaddedMeasurement { duration_ms: 10_000, padding: vec![0; PADDING_BYTES] }, &login);
+            let codec = tonic_prost::ProstCodec::<_, ()>::default();
+            client.unary(message, "/dohle.admin.v1.Clients/Measure".parse().unwrap(), codec).await.unwrap();
+        }
+    });
 
-    // Without a quorum, each request waits for its command. Together, they exceed what all users may hold.
-    cluster.freeze(2);
-    cluster.freeze(3);
-    let mut requests: FuturesUnordered<_> = (0..40).map(|_| create_padded_topic(channel.clone(), &eve)).collect();
-    while requests.next().await.expect("a request should exceed the limit") != Code::ResourceExhausted {}
-    topics.list(request(ListTopicsRequest::default(), &eve)).await.expect("a small request should be exempt");
+    let charged_bytes = || {
+        let (_, metrics) = node.get("/metrics", &eve);
+        let prefix = "dohle_shared_resource_used{resource=\"admin_request_bytes\"} ";
+        metrics.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<usize>().ok()).unwrap_or(0)
+    };
+    poll_until("the request is charged", charged_bytes, |bytes| *bytes >= PADDING_BYTES);
+    measurements.abort();
+    poll_until("the charge is released", charged_bytes, |bytes| *bytes == 0);
 }
 
 #[test]
