@@ -1,10 +1,8 @@
-//! Configures the coordinators' totals of memory, and reports who uses them and who was rejected.
+//! Configures the coordinators' totals of memory, and warns of requests that did not fit in them.
 
 use tracing::warn;
 
-use crate::base::ledger::Usage;
 use crate::base::time::Millis;
-use crate::broker::Broker;
 use crate::config::{KeyName, ResolvedConfig, key};
 use crate::coordinator::totals::Totals;
 
@@ -32,12 +30,5 @@ pub(in crate::broker) fn log_refusals(totals: &Totals, now: Millis) {
                 "rejected a request because its principal has used up its part of the coordinators' memory"
             );
         }
-    }
-}
-
-impl Broker {
-    /// Lists how much each principal uses of the totals of this broker's active coordinators.
-    pub fn coordinator_usage(&self) -> Vec<Usage> {
-        self.coordinators().set.groups.shared.totals.usage()
     }
 }

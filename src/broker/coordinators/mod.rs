@@ -28,6 +28,7 @@ mod requests;
 mod shard;
 mod state_machine;
 mod tables;
+mod usage;
 
 use super::Broker;
 

@@ -3,14 +3,15 @@
 use super::classic::ClassicGroup;
 use super::consumer::ConsumerGroup;
 use super::env::Env;
-use super::memory::GroupCharges;
 use super::offsets::{GroupOffsets, TopicsInUse};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use super::share::ShareGroup;
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::AppendError;
+use crate::coordinator::totals::Charges;
 use crate::kafka_wire::Text;
 
 /// A group of any protocol, with its members and committed offsets.
@@ -20,6 +21,19 @@ pub(crate) struct Group {
     /// The deadline under which the group is registered in the coordinator's timer queue, if any.
     pub scheduled_at: Option<Millis>,
     pub charges: GroupCharges,
+}
+
+/// The charges for one group while this broker coordinates it.
+#[derive(Default)]
+pub(crate) struct GroupCharges {
+    pub members: Charges,
+    pub stored: Charges,
+    pub assignments: Charges,
+    /// The group's latest record when `assignments` was computed.
+    pub assignments_at: Option<Offset>,
+    /// The principal that last tried to join. It pays for a group that has nothing left but its own record. The next
+    /// check for expired offsets deletes such a group, so this owner is not stored.
+    pub last_joined: Option<Owner>,
 }
 
 /// The protocol-specific state of a group.

@@ -1,6 +1,7 @@
 //! The group coordinator's state machine, which manages the groups of one `__consumer_offsets` partition.
 
 mod assignor;
+mod charges;
 mod classic;
 mod consumer;
 mod consumer_requests;
