@@ -113,7 +113,7 @@ fn each_change_is_recorded_once_with_its_own_result() {
     cluster.launch(1);
     cluster.wait_ready(1);
     shell(&cluster, 1, "dohle topic delete orders --yes").ok();
-    let events = wait_for(&audit, "User:ANONYMOUS admin change Topics/Delete TOPIC:orders ok");
+    let events = wait_for(&audit, "User:local-operator admin change Topics/Delete TOPIC:orders ok");
     let actions: Vec<_> = events.iter().filter_map(|event| event.split_once(' ')).map(|(_, rest)| rest).collect();
     let actions: Vec<_> = actions.into_iter().filter(|it| !it.contains("Login") && !it.contains("Start")).collect();
     let expected = [
