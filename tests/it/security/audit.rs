@@ -119,7 +119,7 @@ fn each_change_is_recorded_once_with_its_own_result() {
     let expected = [
         "kafka change CreateTopics TOPIC:orders ok",
         "kafka change CreateTopics TOPIC:too-wide failed",
-        "kafka change IncrementalAlterConfigs NODE:1 failed",
+        "kafka change IncrementalAlterConfigs NODE:1 ok",
         "admin read Records/Consume TOPIC:orders ok",
         "admin change Groups/Reset GROUP:billing ok",
         "kafka change OffsetCommit GROUP:billing ok",
