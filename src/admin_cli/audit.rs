@@ -36,6 +36,7 @@ const HEADER: [&str; 11] =
 #[derive(Args)]
 #[command(after_help = "\
 Prints the last hour by default. Times are in UTC. Exits with status 6 if events may be missing.
+The log does not record what Kafka clients produce or consume.
 
 Examples:
   dohle audit                               # Print recent events
@@ -61,7 +62,7 @@ pub(crate) struct AuditArgs {
     /// Print only the events whose action contains this text, ignoring case
     #[arg(long, value_name = "TEXT")]
     action: Option<String>,
-    /// Print only the events whose resource contains this text
+    /// Print only the events whose resource contains this text (case-sensitive)
     #[arg(long, value_name = "TEXT")]
     resource: Option<String>,
     /// Print only the events with this result
