@@ -42,7 +42,7 @@ struct CacheState {
     entries: BTreeMap<i32, CachedSession>,
     slots: Ledger,
     max_slots: u64,
-    /// The number of partitions in the sessions.
+    /// The weight of the sessions, in partitions.
     partitions: Ledger,
     max_partitions: u64,
 }
@@ -116,7 +116,7 @@ impl SessionCache {
         mut random_id: impl FnMut() -> i32,
     ) -> i32 {
         let mut cache = self.lock();
-        if !cache.free_slot(charged_to, session.len() as u64, now) {
+        if !cache.free_slot(charged_to, session.weight() as u64, now) {
             return 0;
         }
         let id = loop {
@@ -127,7 +127,7 @@ impl SessionCache {
         };
         session.build_index();
         let uses_ids = session.uses_ids();
-        let size = session.len() as u64;
+        let size = session.weight() as u64;
         cache.slots.add(charged_to, 1);
         cache.partitions.add(charged_to, size);
         let cached = CachedSession {
@@ -167,7 +167,7 @@ impl SessionLease {
             return self.id;
         };
         let before = entry.size;
-        let size = session.len() as u64;
+        let size = session.weight() as u64;
         entry.session = Some(session);
         if size == before {
             return self.id;
@@ -253,7 +253,7 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::kafka_wire::messages::fetch::{FetchPartition, FetchTopic};
+    use crate::kafka_wire::messages::fetch::{FetchPartition, FetchTopic, ForgottenTopic};
 
     fn session(partitions: i32) -> FetchSession {
         let partition = |partition| FetchPartition { partition, ..Default::default() };
@@ -403,6 +403,23 @@ mod tests {
             0,
             "closing a session should free capacity"
         );
+    }
+
+    #[test]
+    fn long_names_and_repeated_or_forgotten_partitions_count_against_the_total() {
+        let topic = |name: &str, count| {
+            let partitions = vec![FetchPartition::default(); count];
+            FetchSession::new(&[FetchTopic { topic: name.into(), partitions, ..Default::default() }], false)
+        };
+        let mut emptied = session(200);
+        emptied.build_index();
+        let forgotten = ForgottenTopic { topic: "t".into(), partitions: (0..200).collect(), ..Default::default() };
+        emptied.update(&[], &[forgotten]);
+
+        let sessions = SessionCache::new(10, 100);
+        let is_cached = |new| sessions.insert(&owner(), &Owner::CLUSTER, new, Instant::now(), ids()) != 0;
+        assert_eq!([topic(&"t".repeat(32_000), 1), topic("t", 200), emptied].map(is_cached), [false; 3]);
+        assert!(is_cached(topic(&"t".repeat(249), 100)));
     }
 
     #[test]

@@ -16,6 +16,9 @@ use crate::server::kafka::request::fields;
 /// A Fetch request is checked for duplicate partitions only if it lists more partitions than this.
 const DEDUP_THRESHOLD: usize = 64;
 
+/// A partition weighs one more for each time that its topic's name has this many bytes. No valid name is that long.
+const NAME_BYTES_PER_WEIGHT: usize = 250;
+
 /// A partition as the consumer identifies it, by topic name or topic id.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct PartitionKey {
@@ -31,6 +34,8 @@ pub struct FetchSession {
     pub(super) entries: Vec<Option<SessionPartition>>,
     pub(super) free_tags: Vec<u32>,
     pub(super) count: usize,
+    /// The additional weight of the partitions whose topics have very long names.
+    name_weight: usize,
     /// The index of each partition in `entries`. Only filled for sessions that are cached.
     pub(super) tags: HashMap<PartitionKey, u32>,
     /// The indexes in `entries` of the partitions to read, in order. Partitions that returned records move to the end.
@@ -139,6 +144,12 @@ impl FetchSession {
         self.count
     }
 
+    /// Estimates the session's memory, in ordinary partitions. Removed and repeated partitions count, because the
+    /// session keeps the room that they had.
+    pub(crate) fn weight(&self) -> usize {
+        self.entries.len() + self.name_weight
+    }
+
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -173,6 +184,7 @@ impl FetchSession {
     }
 
     fn add(&mut self, key: PartitionKey, partition: &FetchPartition) -> u32 {
+        self.name_weight += key.topic.len() / NAME_BYTES_PER_WEIGHT;
         let request = PartitionRequest::from(partition);
         let entry = SessionPartition { key, request, last_sent: None, is_due: true, was_served: false, watch: None };
         self.count += 1;
@@ -200,6 +212,7 @@ impl FetchSession {
     fn remove(&mut self, tag: u32) {
         let Some(entry) = self.entries[tag as usize].take() else { return };
         self.count -= 1;
+        self.name_weight -= entry.key.topic.len() / NAME_BYTES_PER_WEIGHT;
         if !entry.is_due {
             self.free_tags.push(tag);
         }
