@@ -72,6 +72,27 @@ fn one_user_cannot_take_all_fetch_sessions() {
 }
 
 #[test]
+fn a_fetch_does_not_wait_if_its_user_has_too_many_waiting_partitions() {
+    let node = Node::start(&[ALL_PASSWORD_MECHANISMS]);
+    node.create_topic();
+    let mut request = fetch(Default::default(), Duration::from_secs(3_600));
+    request.min_bytes = i32::MAX;
+    request.topics[0].topic = "t".into();
+    let partition = request.topics[0].partitions[0].clone();
+    request.topics[0].partitions.resize(100_000, partition);
+    let mut waiting = node.log_in("alice");
+    // A fetch waits only once its partition has a leader.
+    poll_until("the topic is ready", || waiting.try_produce("t", batch(b"record")), |code| *code == ErrorCode::None);
+    for _ in 0..9 {
+        waiting.send(4, &request);
+    }
+    let metrics = || http_text(&node.admin, "/metrics").unwrap().1;
+    let sample = "{resource=\"waiting_fetch_partitions\",principal=\"User:alice\"} 900036\n";
+    poll_until("nine fetches are waiting", || metrics().contains(sample), |is_found| *is_found);
+    assert_eq!(node.log_in("alice").call(4, &request).responses.len(), 1);
+}
+
+#[test]
 fn one_user_cannot_take_all_share_sessions() {
     let node = Node::start(&[ALL_PASSWORD_MECHANISMS, "group.share.max.share.sessions=200"]);
     let topic_id = node.create_topic();

@@ -55,6 +55,8 @@ const MIN_TOPIC_ID_VERSION: i16 = 13;
 const FINAL_EPOCH: i32 = -1;
 /// The session epoch of a request that creates a session.
 const INITIAL_EPOCH: i32 = 0;
+/// The memory of a waiting fetch without its partitions, in partitions.
+const FETCH_WEIGHT: usize = 4;
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Read);
 
@@ -68,6 +70,10 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
             return Ok(ApiResponse::Ready(context.encode(&FetchResponse { error_code, ..Default::default() })?));
         }
     };
+    let weight = FETCH_WEIGHT + fetch.session.weight();
+    if !context.client.memory.can_wait(weight) {
+        fetch.deadline = Instant::now();
+    }
     let mut pass = fetch.read(&context);
     if fetch.has_enough(&pass) && !pass.has_out_of_range {
         pass.select_records();
@@ -75,6 +81,7 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
             return Ok(ApiResponse::Ready(fetch.respond(&context, pass)?));
         }
     }
+    let waiting = context.client.memory.start_waiting(weight).ok_or(DisconnectReason::TooManyHeldRequests)?;
     Ok(ApiResponse::Deferred(Box::pin(async move {
         let mut pass = fetch.wait(&context, pass).await;
         if pass.has_out_of_range {
@@ -83,6 +90,7 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
         }
         pass.select_records();
         complete_reads(&mut pass).await;
+        drop(waiting);
         fetch.respond(&context, pass)
     })))
 }

@@ -196,6 +196,9 @@ impl<A: RequestHandler> ClientConnection<A> {
                 break written;
             }
         };
+        if !self.memory.keep_requests(self.request_memory()) {
+            return Poll::Ready(Err(DisconnectReason::TooManyHeldRequests));
+        }
         let state = self.state();
         if written > 0 && state == ConnectionState::Idle && self.handler.is_closing() {
             return Poll::Ready(Err(DisconnectReason::Stopping));

@@ -31,7 +31,9 @@ pub enum DisconnectReason {
     SlowRequest { received: usize },
     #[error("timed out waiting for memory for a large request: too many other requests are in flight")]
     NoMemory,
-    #[error("cannot buffer a large response: too much memory is held by responses waiting to be read")]
+    #[error("the connections of the client's user hold too many unfinished requests")]
+    TooManyHeldRequests,
+    #[error("cannot buffer a response: too much memory is held by responses waiting to be read")]
     TooManyUnreadResponses,
     #[error("max.connections was lowered, and this connection was among the least recently used")]
     Evicted,

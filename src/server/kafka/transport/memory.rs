@@ -9,6 +9,9 @@
 //!
 //! A client can hold memory for a long time by not finishing a request or not reading a response. A principal therefore
 //! gets only its share of each budget (`base/ledger.rs`). Produce and Fetch draw on the shares, so atomics count them.
+//!
+//! A principal can have very many connections, so the sum of their allowances is limited too. So is the number of
+//! partitions in its waiting fetches, each of which takes many times the memory that it took in the request.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -35,6 +38,18 @@ pub(super) const MAX_RESPONSE_MEMORY_BYTES: usize = 512 * 1024 * 1024;
 /// Bytes of unsent responses that each Kafka connection may hold even if shared response memory is exhausted.
 pub(super) const RESPONSE_ALLOWANCE_BYTES: usize = 1 << 20;
 
+/// Bytes of requests that all connections of one principal may hold outside the shared budget.
+const MAX_UNRESERVED_REQUEST_BYTES: usize = 512 * 1024 * 1024;
+
+/// That limit counts whole blocks of this size, so that small requests do not write to a counter that threads share.
+const UNRESERVED_BLOCK_BYTES: usize = 4 * 1024;
+
+/// Bytes of unsent responses that all connections of one principal may hold, however small each response is.
+const MAX_PRINCIPAL_RESPONSE_BYTES: usize = 2 * MAX_RESPONSE_MEMORY_BYTES;
+
+/// Partitions in the waiting fetches of one principal. Each takes about 500 bytes.
+const MAX_WAITING_PARTITIONS: usize = 1_000_000;
+
 /// How often a connection whose principal has used up its share checks for room. It cannot wait in the budget's queue,
 /// where it would take the memory that is left for others.
 const SHARE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -60,6 +75,22 @@ struct Account {
     owner: Owner,
     request_bytes: AtomicUsize,
     response_bytes: AtomicUsize,
+    unreserved_bytes: AtomicUsize,
+    waiting_partitions: AtomicUsize,
+}
+
+/// The partitions of one waiting fetch. Dropping this releases them.
+pub(crate) struct WaitingPartitions {
+    account: Option<Arc<Account>>,
+    count: usize,
+}
+
+impl Drop for WaitingPartitions {
+    fn drop(&mut self) {
+        if let Some(account) = &self.account {
+            account.waiting_partitions.fetch_sub(self.count, Ordering::Relaxed);
+        }
+    }
 }
 
 impl Account {
@@ -90,7 +121,13 @@ impl MemoryBudget {
 
     /// Creates an empty reservation for a new connection.
     pub(crate) fn reservation(&self) -> MemoryReservation {
-        MemoryReservation { memory: self.clone(), reserved: None, acquiring: None, response_bytes: 0 }
+        MemoryReservation {
+            memory: self.clone(),
+            reserved: None,
+            acquiring: None,
+            response_bytes: 0,
+            unreserved_bytes: 0,
+        }
     }
 
     fn open_account(&self, owner: &Owner) -> Arc<Account> {
@@ -103,6 +140,8 @@ impl MemoryBudget {
             owner: owner.clone(),
             request_bytes: AtomicUsize::new(0),
             response_bytes: AtomicUsize::new(0),
+            unreserved_bytes: AtomicUsize::new(0),
+            waiting_partitions: AtomicUsize::new(0),
         });
         accounts.insert(owner.clone(), Arc::downgrade(&account));
         account
@@ -153,6 +192,8 @@ impl MemoryBudget {
         let responses = self.responses.load(Ordering::Relaxed);
         add("request_bytes", self.max_request_bytes, self.reserved_bytes(), |account| &account.request_bytes);
         add("response_bytes", MAX_RESPONSE_MEMORY_BYTES, responses, |account| &account.response_bytes);
+        add("connection_buffer_bytes", MAX_UNRESERVED_REQUEST_BYTES, 0, |account| &account.unreserved_bytes);
+        add("waiting_fetch_partitions", MAX_WAITING_PARTITIONS, 0, |account| &account.waiting_partitions);
         usage.retain(|usage| usage.used > 0);
         usage
     }
@@ -166,6 +207,22 @@ impl MemoryBudget {
         let used_by_others = counted.saturating_sub(used - account.excess(used));
         let allowance = account.owner.allowance(MAX_RESPONSE_MEMORY_BYTES as u64, used_by_others as u64);
         (allowance as usize).saturating_sub(used)
+    }
+
+    /// Returns whether a fetch with `count` partitions may wait for records.
+    pub(crate) fn can_wait(&self, count: usize) -> bool {
+        let has_room =
+            |account: &Account| account.waiting_partitions.load(Ordering::Relaxed) + count <= MAX_WAITING_PARTITIONS;
+        self.account.as_deref().is_none_or(has_room)
+    }
+
+    /// Counts the partitions of a waiting fetch. A fetch that waits for the disk or the controller cannot return early,
+    /// so this returns `None` only at twice the limit.
+    pub(crate) fn start_waiting(&self, count: usize) -> Option<WaitingPartitions> {
+        let add = |account: &Account| account.waiting_partitions.fetch_add(count, Ordering::Relaxed) + count;
+        let total = self.account.as_deref().map_or(0, add);
+        let waiting = WaitingPartitions { account: self.account.clone(), count };
+        (total <= 2 * MAX_WAITING_PARTITIONS).then_some(waiting)
     }
 
     /// Changes the size of the unsent responses. A decrease is passed as a difference that has wrapped around.
@@ -187,6 +244,8 @@ pub(crate) struct MemoryReservation {
     /// An attempt to reserve more memory. It stays pending until other connections release enough.
     acquiring: Option<AcquireFuture>,
     response_bytes: usize,
+    /// The bytes of requests that `reserved` does not cover, as last added to the account.
+    unreserved_bytes: usize,
 }
 
 type AcquireFuture = Pin<Box<dyn Future<Output = OwnedSemaphorePermit>>>;
@@ -228,6 +287,20 @@ impl MemoryReservation {
         self.acquiring.is_some()
     }
 
+    /// Sets the size of the requests that this connection keeps while it waits. Returns false if it must close, because
+    /// it has added to what its principal holds outside the budget, and that is too much.
+    pub fn keep_requests(&mut self, bytes: usize) -> bool {
+        let Some(account) = &self.memory.account else { return true };
+        let unreserved = bytes.saturating_sub(self.reserved()) / UNRESERVED_BLOCK_BYTES * UNRESERVED_BLOCK_BYTES;
+        let before = std::mem::replace(&mut self.unreserved_bytes, unreserved);
+        if unreserved == before {
+            return true;
+        }
+        let difference = unreserved.wrapping_sub(before);
+        let total = account.unreserved_bytes.fetch_add(difference, Ordering::Relaxed).wrapping_add(difference);
+        unreserved < before || total <= MAX_UNRESERVED_REQUEST_BYTES
+    }
+
     /// Sets the size of this connection's unsent responses.
     pub fn set_response_bytes(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.response_bytes, bytes);
@@ -241,8 +314,13 @@ impl MemoryReservation {
         self.response_bytes == 0 || self.memory.response_bytes_left() > 0
     }
 
-    /// Returns whether to close this connection because its unsent responses are large and memory is exhausted.
+    /// Returns whether to close this connection because its unsent responses are large and memory is exhausted, or
+    /// because its principal holds too many small ones.
     pub fn exceeds_response_limit(&self) -> bool {
+        let is_over = |account: &Account| account.response_bytes.load(Ordering::Relaxed) > MAX_PRINCIPAL_RESPONSE_BYTES;
+        if self.response_bytes > 0 && self.memory.account.as_deref().is_some_and(is_over) {
+            return true;
+        }
         self.response_bytes > RESPONSE_ALLOWANCE_BYTES
             && self.memory.responses.load(Ordering::Relaxed) > MAX_RESPONSE_MEMORY_BYTES + MAX_KAFKA_MESSAGE_BYTES
             && self.memory.response_bytes_left() == 0
@@ -266,6 +344,7 @@ impl MemoryReservation {
 impl Drop for MemoryReservation {
     fn drop(&mut self) {
         self.shrink_to(0);
+        self.keep_requests(0);
         self.set_response_bytes(0);
     }
 }
@@ -308,6 +387,41 @@ mod tests {
         drop((eve, bob));
         assert_eq!(memory.excess_responses.load(Ordering::Relaxed), 0);
         assert_eq!(memory.response_bytes_left(), MAX_RESPONSE_MEMORY_BYTES);
+    }
+
+    #[test]
+    fn the_allowances_of_a_principals_connections_have_a_limited_sum() {
+        let memory = MemoryBudget::new(1);
+        let connect = |name: &str| memory.for_owner(&Owner::new(name)).reservation();
+        let hold_request = |name: &str| {
+            let mut connection = connect(name);
+            connection.keep_requests(REQUEST_ALLOWANCE_BYTES).then_some(connection)
+        };
+        let hold_response = |name: &str| {
+            let mut connection = connect(name);
+            connection.set_response_bytes(RESPONSE_ALLOWANCE_BYTES);
+            (!connection.exceeds_response_limit()).then_some(connection)
+        };
+        let requests: Vec<_> = (0..5_000).filter_map(|_| hold_request("User:eve")).collect();
+        let responses: Vec<_> = (0..5_000).filter_map(|_| hold_response("User:eve")).collect();
+        assert_eq!(requests.len(), MAX_UNRESERVED_REQUEST_BYTES / REQUEST_ALLOWANCE_BYTES);
+        assert_eq!(responses.len(), MAX_PRINCIPAL_RESPONSE_BYTES / RESPONSE_ALLOWANCE_BYTES);
+        assert!(hold_request("User:bob").is_some() && hold_response("User:bob").is_some());
+
+        let _idle = connect("User:eve");
+        drop((requests, responses));
+        assert_eq!(memory.usage(), []);
+    }
+
+    #[test]
+    fn waiting_fetches_are_limited_for_each_principal() {
+        let memory = MemoryBudget::new(1);
+        let [eve, bob] = ["User:eve", "User:bob"].map(|name| memory.for_owner(&Owner::new(name)));
+        let waiting = eve.start_waiting(MAX_WAITING_PARTITIONS);
+        assert!(!eve.can_wait(1) && bob.can_wait(1));
+        assert!(eve.start_waiting(1).is_some() && eve.start_waiting(MAX_WAITING_PARTITIONS + 1).is_none());
+        drop(waiting);
+        assert!(eve.can_wait(MAX_WAITING_PARTITIONS));
     }
 
     #[test]
