@@ -45,6 +45,9 @@ const REMINDER_INTERVAL_MS: u64 = 5_000;
 /// A topic id and a partition index.
 pub type PartitionKey = (Uuid, i32);
 
+/// A group and a partition with pending dead letters, and the owner of that state.
+pub type Reminder = (Text, PartitionKey, Owner);
+
 /// The stored delivery state of one partition.
 pub type StoredState = ShareSnapshotValue;
 
@@ -78,7 +81,7 @@ pub struct Env<'a> {
     pub totals: &'a Totals,
     pub log: &'a mut dyn CoordinatorLog,
     /// The groups and partitions with pending dead letters, of which the caller must remind the partitions' leaders.
-    pub reminders: &'a mut Vec<(Text, PartitionKey)>,
+    pub reminders: &'a mut Vec<Reminder>,
 }
 
 /// The delivery state of the groups that map to one partition of `__share_group_state`.
@@ -134,7 +137,10 @@ impl ShareCoordinatorShard {
     /// Requests the reminders of pending dead letters, if they are due.
     pub fn tick(&mut self, env: &mut Env<'_>) {
         if self.next_reminder.take_if(|at| *at <= env.now).is_some() {
-            env.reminders.extend(self.with_dead_letters.iter().cloned());
+            env.reminders.extend(self.with_dead_letters.iter().filter_map(|(group, key)| {
+                let state = self.groups.get(group)?.get(key)?;
+                Some((group.clone(), *key, Owner::new(&state.owner)))
+            }));
             self.schedule_reminder(env.now);
         }
     }
@@ -497,6 +503,22 @@ mod tests {
         assert_eq!(totals.usage(), usage);
         shard.delete(env, &GROUP, |_| true, shard.version(&GROUP));
         assert_eq!(totals.usage(), usage[..1]);
+    }
+
+    #[test]
+    fn a_reminder_names_the_owner_of_the_state() {
+        let (mut shard, mut log, image) = (ShareCoordinatorShard::default(), Vec::new(), Image::default());
+        let totals = &Totals::unlimited();
+        let reminders = &mut Vec::new();
+        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let mallory = Owner::new("User:mallory");
+        let start = StartPosition { offset: Offset(0), epoch: LeaderEpoch(0) };
+        only(shard.initialize(env, &GROUP, &mallory, vec![(KEY, start)], None)).unwrap();
+        let state = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
+        only(shard.write(env, &GROUP, vec![(KEY, with_batches(&state, 0, &[(0, 0, ARCHIVING, 1)]))])).unwrap();
+        env.now = shard.next_deadline().unwrap();
+        shard.tick(env);
+        assert_eq!(*env.reminders, [(GROUP, KEY, mallory)]);
     }
 
     #[test]

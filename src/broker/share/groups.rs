@@ -33,7 +33,7 @@ pub(in crate::broker) struct ShareGroupSet {
     groups: Mutex<GroupTable>,
     pub(super) max_sessions: u64,
     pub(super) session_slots: SharedLedger,
-    /// The entries of `groups`. Each is charged to the owner of the session that caused it to be loaded.
+    /// The entries of `groups`. Each is charged to the owner of the session or the dead letters that it was loaded for.
     pub(super) group_slots: SharedLedger,
     pub(super) partition_slots: SharedLedger,
     pub(super) next_session: AtomicU64,

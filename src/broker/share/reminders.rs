@@ -18,7 +18,7 @@ use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::broker::peers::connections::parse_topic_id;
-use crate::coordinator::share::PartitionKey;
+use crate::coordinator::share::Reminder;
 use crate::grpc::peer::{PendingDeadLetters, ResumeDeadLettersRequest};
 use crate::kafka_wire::Text;
 use crate::partition::Partition;
@@ -30,19 +30,19 @@ const MAX_REMINDERS_PER_REQUEST: usize = 500;
 /// grow beyond the coordinators' state.
 #[derive(Default)]
 pub struct ReminderQueue {
-    queued: Mutex<BTreeSet<(Text, PartitionKey)>>,
+    queued: Mutex<BTreeSet<Reminder>>,
     pushed: Notify,
 }
 
 impl ReminderQueue {
-    pub(super) fn push(&self, reminders: Vec<(Text, PartitionKey)>) {
+    pub(super) fn push(&self, reminders: Vec<Reminder>) {
         if !reminders.is_empty() {
             self.queued.lock().extend(reminders);
             self.pushed.notify_one();
         }
     }
 
-    async fn take(&self) -> BTreeSet<(Text, PartitionKey)> {
+    async fn take(&self) -> BTreeSet<Reminder> {
         self.pushed.notified().await;
         std::mem::take(&mut *self.queued.lock())
     }
@@ -62,16 +62,15 @@ pub(in crate::broker) async fn send_reminders(broker: Broker, queue: Arc<Reminde
 }
 
 /// Groups reminders by their partition's leader, and drops those of partitions that have none.
-fn group_by_leader(
-    broker: &Broker,
-    reminders: BTreeSet<(Text, PartitionKey)>,
-) -> BTreeMap<NodeId, Vec<PendingDeadLetters>> {
+fn group_by_leader(broker: &Broker, reminders: BTreeSet<Reminder>) -> BTreeMap<NodeId, Vec<PendingDeadLetters>> {
     let image = broker.image();
     let mut by_leader = BTreeMap::<_, Vec<_>>::new();
-    for (group, (topic, partition)) in reminders {
+    for (group, (topic, partition), owner) in reminders {
         let assigned = image.topics().get(TopicId(topic)).and_then(|it| it.partition(PartitionIndex(partition)));
         let Some(leader) = assigned.and_then(|assigned| assigned.state.leader) else { continue };
-        let entry = PendingDeadLetters { group: group.to_string(), topic_id: topic.0.to_vec().into(), partition };
+        let owner = owner.as_str().to_owned();
+        let entry =
+            PendingDeadLetters { group: group.to_string(), topic_id: topic.0.to_vec().into(), partition, owner };
         by_leader.entry(leader).or_default().push(entry);
     }
     by_leader
@@ -100,23 +99,25 @@ impl ShareGroups<'_> {
         for entry in partitions {
             let topic = parse_topic_id(&entry.topic_id)?;
             if let Ok(replica) = self.broker.partition(topic, PartitionIndex(entry.partition)) {
-                self.load_for_dead_letters(&Text::from(entry.group.as_str()), &replica);
+                self.load_for_dead_letters(&Text::from(entry.group.as_str()), &replica, &Owner::new(&entry.owner));
             }
         }
         Ok(())
     }
 
-    fn load_for_dead_letters(self, group_id: &Text, replica: &Arc<Partition>) {
+    fn load_for_dead_letters(self, group_id: &Text, replica: &Arc<Partition>, owner: &Owner) {
         let Ok(leader_epoch) = replica.require_leader() else { return };
         let mut groups = self.set.lock();
         // Dead letters that cannot be written must not use up the room for groups that have members. A group without
         // sessions is unloaded after a while, so the others get their turn.
-        if !groups.contains_key(group_id) && groups.len() >= self.set.session_count() + CLOSING_GROUPS / 2 {
+        let has_room = groups.len() < self.set.session_count() + CLOSING_GROUPS / 2
+            && self.set.group_slots.check(owner, 1, self.set.max_groups()).is_ok();
+        if !groups.contains_key(group_id) && !has_room {
             return;
         }
-        let group = self.find_or_start_group(&mut groups, group_id, &Owner::CLUSTER);
+        let group = self.find_or_start_group(&mut groups, group_id, owner);
         let mut state = group.lock();
-        if let Some(partition) = self.track_partition(&group, &mut state, replica, leader_epoch, &Owner::CLUSTER) {
+        if let Some(partition) = self.track_partition(&group, &mut state, replica, leader_epoch, owner) {
             partition.expects_dead_letters = true;
         }
     }
