@@ -10,6 +10,7 @@ use crate::grpc::admin::{ConfigChanged, NodeChanged, PropertyChanged};
 use crate::metadata::Image;
 use crate::metadata::acls::Operation::{Describe, DescribeConfigs};
 use crate::metadata::acls::ResourceType;
+use crate::metadata::configs::is_delegation_key;
 use crate::server::http_auth::Caller;
 
 /// A caller, with the filters of its request.
@@ -37,6 +38,8 @@ impl View {
             Kind::ConfigChanged(ConfigChanged { topic: Some(name), .. }) => {
                 may(DescribeConfigs, ResourceType::Topic, name)
             }
+            // The record of who writes a group's dead letters has that user's name and address.
+            Kind::ConfigChanged(ConfigChanged { key, .. }) if is_delegation_key(key) && !on_cluster(Describe) => false,
             Kind::ConfigChanged(ConfigChanged { group: Some(name), .. }) => {
                 may(DescribeConfigs, ResourceType::Group, name)
             }

@@ -42,6 +42,20 @@ async fn a_restricted_user_gets_only_the_new_changes_and_the_partitions_of_its_t
 }
 
 #[test]
+fn the_history_of_a_group_does_not_name_the_writer_of_its_dead_letters() {
+    let node = TestNode::start(&[SECURE]);
+    for user in ["alice", "the-writer"] {
+        node.create_user(user);
+        node.as_operator(&format!("acl grant {user} --operation all --group workers --topic dlq.jobs"));
+    }
+    node.as_user("the-writer", "config set --group workers errors.deadletterqueue.topic.name=dlq.jobs").unwrap();
+    let command = "metadata log --all --expand -o json";
+    let history = node.as_user("alice", command).unwrap();
+    assert!(history.contains("dlq.jobs") && !history.contains("the-writer"), "{history}");
+    assert!(node.as_operator(command).contains("dohle.dead.letter.writer"));
+}
+
+#[test]
 fn each_permission_reveals_only_its_own_part_of_the_history() {
     let node = TestNode::start(&[SECURE]);
     node.create_user("alice");
