@@ -37,8 +37,8 @@ use proto::metadata_record::MetadataRecord as Kind;
 /// every change would carry it.
 const MAX_ORIGIN_FIELD_BYTES: usize = 256;
 
-/// The length at which the principal of a change is cut. A token or a certificate can have a very long subject. The
-/// limit is above that of an ACL, so a principal that was cut is never mistaken for one that an ACL names.
+/// The length at which the principal of a change is cut, in case another node sends a longer one than a login accepts.
+/// The limit is above that of an ACL, so a principal that was cut is never mistaken for one that an ACL names.
 const MAX_ORIGIN_PRINCIPAL_BYTES: usize = 2 * MAX_SECURITY_NAME_BYTES;
 
 /// An error from decoding or applying an entry of the metadata log.

@@ -4,12 +4,14 @@
 //! while a cluster is open. A `Login` therefore keeps its issuer, and three rules follow:
 //!
 //! 1. Only the credential that a secured cluster stores for `admin` makes a client the built-in administrator.
-//! 2. A name from outside the cluster must not be a reserved one, unless `super.users` lists it.
+//! 2. A name from outside the cluster must fit in an ACL. It must not be reserved, unless `super.users` lists it.
 //! 3. A login ends when its credential changes or is deleted, when the cluster stops being open, and when it is locked.
 
 use super::Principal;
 use super::authorizer::Policy;
 use crate::metadata::Image;
+use crate::metadata::acls::WILDCARD;
+use crate::metadata::limits::MAX_SECURITY_NAME_BYTES;
 use crate::metadata::security::{ADMIN_USER, ANONYMOUS_USER, LOCAL_OPERATOR, SecurityStage};
 use crate::metadata::users::{ScramCredential, ScramMechanism, Users};
 
@@ -31,10 +33,16 @@ enum Issuer {
     External,
 }
 
-/// The error for a token, a certificate or a JAAS user that has a name which Dohle gives a meaning of its own.
+/// The reason why the name in a token, a certificate or a JAAS configuration cannot log in.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the name {0} is reserved, and super.users does not list it")]
-pub(crate) struct ReservedName(Principal);
+pub(crate) enum UnusableName {
+    /// Dohle gives the name a meaning of its own.
+    #[error("the name {0} is reserved, and super.users does not list it")]
+    Reserved(Principal),
+    /// No ACL could deny this client what `User:*` may do.
+    #[error("the principal has more than the {MAX_SECURITY_NAME_BYTES} bytes that an ACL can name")]
+    TooLong,
+}
 
 /// The reason why a login is no longer valid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -58,15 +66,18 @@ impl Login {
     }
 
     /// Returns the login for a name that was issued outside the cluster. `configured` has the node's own `super.users`.
-    pub fn external(principal: Principal, stage: SecurityStage, configured: &Policy) -> Result<Self, ReservedName> {
+    pub fn external(principal: Principal, stage: SecurityStage, configured: &Policy) -> Result<Self, UnusableName> {
+        if principal.as_str().len() > MAX_SECURITY_NAME_BYTES {
+            return Err(UnusableName::TooLong);
+        }
         let is_reserved = match principal.name() {
-            ANONYMOUS_USER | LOCAL_OPERATOR => true,
+            ANONYMOUS_USER | LOCAL_OPERATOR | WILDCARD => true,
             // An open cluster has no built-in administrator, so the name is an ordinary one there, as in Kafka.
             ADMIN_USER => stage >= SecurityStage::Audit,
             _ => false,
         };
         if is_reserved && !configured.super_users.contains(principal.as_str()) {
-            return Err(ReservedName(principal));
+            return Err(UnusableName::Reserved(principal));
         }
         Ok(Self { principal, issuer: Issuer::External, stage })
     }

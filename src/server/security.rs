@@ -17,7 +17,7 @@ use crate::metadata::Image;
 use crate::metadata::security::SecurityStage;
 use crate::peer_transport::{PeerFailure, PeerTls};
 use crate::security::Principal;
-use crate::security::login::{Login, ReservedName};
+use crate::security::login::{Login, UnusableName};
 use crate::security::secret::ClusterSecret;
 use crate::telemetry::Exposition;
 
@@ -95,7 +95,7 @@ impl NodeSecurity {
 
     /// Turns the name in a token, a certificate or a JAAS configuration into a login. Every port must use this function
     /// for such names. `known` is the security stage in the node's metadata, which the applied stage can lag behind.
-    pub(crate) fn accept_external(&self, principal: Principal, known: SecurityStage) -> Result<Login, ReservedName> {
+    pub(crate) fn accept_external(&self, principal: Principal, known: SecurityStage) -> Result<Login, UnusableName> {
         let stage = self.applied_stage().max(known);
         Login::external(principal, stage, self.authorizer.configured_policy())
     }

@@ -200,7 +200,7 @@ impl Server {
             // A failure is not reported, because a command tries every token that it finds on its machine.
             token::FIRST_BYTE => {
                 connection.read_u8().await?;
-                Ok((self.accept_tls(connection, self.gate.token_tls()?).await?.0, Transport::Tls(None)))
+                Ok((self.accept_tls(connection, self.gate.token_tls()?).await?.0, Transport::TokenTls))
             }
             tls::HANDSHAKE_BYTE => {
                 let accept = async {
@@ -208,6 +208,7 @@ impl Server {
                     // gRPC clients insist on negotiating HTTP/2.
                     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
                     let (connection, certificate) = self.accept_tls(connection, Arc::new(config)).await?;
+                    let certificate = certificate.filter(|_| self.gate.has_certificate_logins);
                     let principal = certificate.map(|it| self.gate.tls.principal(&it)).transpose();
                     io::Result::Ok((connection, Transport::Tls(principal?)))
                 };

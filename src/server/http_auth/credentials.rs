@@ -69,6 +69,9 @@ pub(super) enum Transport {
     Plaintext,
     /// TLS, with the principal of the client's certificate if it sent one.
     Tls(Option<Principal>),
+    /// TLS with the certificate that is derived from `admin.token`. Anyone can complete that handshake, and none of the
+    /// port's `ssl.*` settings apply to it, so it must carry no other credentials than that token.
+    TokenTls,
 }
 
 impl ConnectionInfo {
@@ -131,7 +134,8 @@ pub(super) struct Claim {
 impl Claim {
     pub fn new(connection: Arc<ConnectionInfo>, headers: &HeaderMap) -> Self {
         let transport = connection.transport.get();
-        let is_private = matches!(transport, Some(Transport::Tls(_))) || connection.address.ip().is_loopback();
+        let is_private =
+            matches!(transport, Some(Transport::Tls(_) | Transport::TokenTls)) || connection.address.ip().is_loopback();
         // The console sends `None` before a login, so that the browser does not add a password that it remembers.
         let header = headers.get(AUTHORIZATION).filter(|value| *value != "None");
         let credentials = match (header, transport) {

@@ -18,7 +18,7 @@ use tracing::warn;
 
 use super::audit::ResourceResults;
 use super::caller::Caller;
-use super::credentials::{Claim, ConnectionInfo, Credentials, PasswordCache, PortKind};
+use super::credentials::{Claim, ConnectionInfo, Credentials, PasswordCache, PortKind, Transport};
 use super::limiter::Limiter;
 use super::permissions::Access;
 use super::registry::restricts_kafka_clients;
@@ -34,7 +34,7 @@ use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
 use crate::metadata::security::LOCAL_OPERATOR;
 use crate::security::Principal;
-use crate::security::login::Login;
+use crate::security::login::{Login, UnusableName};
 use crate::server::audit::{Actor, Category, Outcome, resource_name};
 use crate::server::fair_queue::FairQueue;
 use crate::server::security::NodeSecurity;
@@ -62,11 +62,16 @@ const ADMIN_FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(1);
 /// Connections to a registry port. There are fewer if the open-file limit is low.
 pub(super) const MAX_REGISTRY_CONNECTIONS: usize = 2_048;
 
+/// The name in the prefix of the admin port's own `ssl.*` settings.
+const ADMIN_LISTENER: &str = "ADMIN";
+
 /// The credentials and certificates with which the admin port and the schema registry's port check their callers.
 pub struct AdminGate {
     pub(super) world: World,
     pub(crate) security: NodeSecurity,
     pub(super) tls: ServerTls,
+    /// Whether a client certificate identifies its holder. Otherwise it is only verified.
+    pub(super) has_certificate_logins: bool,
     pub(crate) console_hosts: AllowedHosts,
     token: String,
     token_tls: OnceLock<Arc<ServerConfig>>,
@@ -108,7 +113,7 @@ impl AdminGate {
         let inherits_client_auth = config.listeners.iter().any(|listener| listener.protocol == Protocol::Ssl)
             && (is_set("ssl.truststore.location") || is_set("ssl.truststore.certificates"));
         let protocol = if inherits_client_auth { Protocol::Ssl } else { Protocol::SaslSsl };
-        let tls = ServerTls::new(world, settings, "ADMIN", protocol, security.certificate.clone(), kafka_tls)?;
+        let tls = ServerTls::new(world, settings, ADMIN_LISTENER, protocol, security.certificate.clone(), kafka_tls)?;
         let mut token = [0; 32];
         world.entropy.fill(&mut token);
         let delay_ms = settings.number(key!("connection.failed.authentication.delay.ms"));
@@ -116,6 +121,7 @@ impl AdminGate {
             world: world.clone(),
             security,
             tls,
+            has_certificate_logins: has_certificate_logins(config),
             console_hosts: AllowedHosts::from_config(config),
             token: URL_SAFE_NO_PAD.encode(token),
             token_tls: OnceLock::new(),
@@ -285,6 +291,9 @@ impl AdminGate {
             }
             Credentials::Missing => return Err(Status::unauthenticated("this admin port requires credentials")),
             Credentials::Unusable(reason) => Err(*reason),
+            _ if matches!(connection.transport.get(), Some(Transport::TokenTls)) => {
+                Err("this kind of connection accepts only admin.token")
+            }
             Credentials::Certificate(principal) => self.accept_external(principal.clone()),
             Credentials::Password { user, password } => {
                 let verified = self.verify_password(connection, user, password).await?;
@@ -309,7 +318,10 @@ impl AdminGate {
     fn accept_external(&self, principal: Principal) -> Result<Login, &'static str> {
         let stage = self.images().map(|images| images.borrow().security_stage()).unwrap_or_default();
         let login = self.security.accept_external(principal, stage);
-        login.map_err(|_| "the user name is reserved, and super.users does not list it")
+        login.map_err(|error| match error {
+            UnusableName::Reserved(_) => "the user name is reserved, and super.users does not list it",
+            UnusableName::TooLong => "the user name is too long for an ACL",
+        })
     }
 
     async fn verify_password(
@@ -434,4 +446,28 @@ impl Drop for PasswordCheck<'_> {
 pub(crate) fn has_loaded_metadata(image: &Image, broker: Option<&Broker>) -> bool {
     let has_replayed = |broker: &Broker| broker.epoch().is_some_and(|it| image.applied().0.cast_signed() >= it.0);
     image.cluster().id.is_some() && broker.is_none_or(has_replayed)
+}
+
+/// Returns whether a client certificate can log in to the admin and registry ports.
+///
+/// The settings without a prefix count only if an `SSL` listener identifies its clients in the same way. Otherwise a
+/// certificate that every Kafka listener rejects, or maps to another user, could log in here.
+fn has_certificate_logins(config: &NodeConfig) -> bool {
+    const CLIENT_AUTH: &str = "ssl.client.auth";
+    const TRUST_STORES: [&str; 2] = ["ssl.truststore.location", "ssl.truststore.certificates"];
+    let settings = &config.settings;
+    let is_own = |name: &str| settings.listener_setting(ADMIN_LISTENER, name).is_some();
+    if is_own(CLIENT_AUTH) || TRUST_STORES.into_iter().any(is_own) {
+        return true;
+    }
+
+    let value = |listener: &str, name: &str| {
+        settings.listener_setting(listener, name).or(settings.setting(name)).map(|setting| setting.value.to_string())
+    };
+    config.listeners.iter().filter(|listener| listener.protocol == Protocol::Ssl).any(|listener| {
+        let is_same = |name: &str| value(&listener.name, name) == value(ADMIN_LISTENER, name);
+        let has_client_auth = value(&listener.name, CLIENT_AUTH).is_some_and(|mode| !mode.eq_ignore_ascii_case("none"));
+        let has_rules = is_own("ssl.principal.mapping.rules") || is_same("ssl.principal.mapping.rules");
+        has_client_auth && has_rules && TRUST_STORES.into_iter().all(is_same)
+    })
 }

@@ -119,7 +119,7 @@ async fn run_handshakes(
             let principal = certificate.map(|certificate| server_tls.principal(&certificate)).transpose();
             let principal = principal.map_err(tls_failure)?;
             let login = principal.map(|name| context.security.accept_external(name, current_stage(context)));
-            let login = login.transpose().map_err(|reserved| tls_failure(io::Error::other(reserved)))?;
+            let login = login.transpose().map_err(|unusable| tls_failure(io::Error::other(unusable)))?;
             return Ok((stream, Identity::Tls(login)));
         }
     }

@@ -4,6 +4,7 @@ mod budget;
 mod dry_runs;
 mod history;
 mod limits;
+mod token_tls;
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};

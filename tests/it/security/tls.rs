@@ -259,6 +259,41 @@ fn client_certificates_are_verified_and_mapped_to_principals() {
 }
 
 #[test]
+fn the_admin_port_identifies_a_certificate_only_as_a_kafka_listener_would() {
+    for (setting, expected) in [
+        ("listener.name.ssl.ssl.client.auth=required", "HTTP/1.1 403"),
+        ("listener.name.ssl.ssl.client.auth=none", "HTTP/1.1 401"),
+        ("listener.name.ssl.ssl.truststore.location=other.pem", "HTTP/1.1 401"),
+        ("listener.name.ssl.ssl.principal.mapping.rules=RULE:CN=app-(.*)/$1/", "HTTP/1.1 401"),
+    ] {
+        let setup = Setup::new();
+        setup.ca.issue("bob").write(Path::new(&setup.path("bob")));
+        TestCa::new("Other CA").write(Path::new(&setup.path("other.pem")));
+        let settings =
+            [KEY_STORE, "dohle.secure=true", "ssl.truststore.location=ca.pem", "ssl.client.auth=requested", setting];
+        let node = setup.start(&["SSL"], &settings);
+        let TlsClient(mut stream) = TlsClient::connect(&node.admin, &setup.client(Some("bob")));
+        stream.write_all(b"GET /metrics HTTP/1.1\r\n\r\n").unwrap();
+        let mut status = [0; 12];
+        stream.read_exact(&mut status).unwrap();
+        assert_eq!(String::from_utf8_lossy(&status), expected, "with {setting}");
+    }
+}
+
+#[test]
+fn a_certificate_that_no_acl_could_single_out_is_rejected() {
+    let setup = Setup::new();
+    let rules = "ssl.principal.mapping.rules=RULE:CN=(.*)/$1/";
+    let node = setup.start(&["SSL"], &[KEY_STORE, "ssl.truststore.location=ca.pem", "ssl.client.auth=required", rules]);
+    let longest = "x".repeat(1024 - "User:".len());
+    for (name, is_accepted) in [(longest.clone(), true), (format!("{longest}x"), false), ("*".to_owned(), false)] {
+        setup.ca.issue(&name).write(Path::new(&setup.path("client")));
+        let mut client = TlsClient::connect(&node.kafka[0], &setup.client(Some("client")));
+        assert_eq!(client.is_served(), is_accepted, "a name of {} bytes", name.len());
+    }
+}
+
+#[test]
 fn client_checks_the_chain_even_without_host_name_verification() {
     let setup = Setup::new();
     let elsewhere = setup.ca.issue_with("elsewhere", |params| params.subject_alt_names.clear());

@@ -18,7 +18,7 @@ use crate::kafka_wire::messages::sasl_authenticate::SaslAuthenticateResponse;
 use crate::kafka_wire::messages::sasl_handshake::SaslHandshakeResponse;
 use crate::metadata::Image;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
-use crate::security::login::{Login, ReservedName};
+use crate::security::login::{Login, UnusableName};
 use crate::security::oauth::{self, TokenError};
 use crate::security::scram::{self, ScramError, ScramServer};
 use crate::security::{Principal, plain};
@@ -52,7 +52,7 @@ pub(super) enum LoginError {
     #[error("the client changed its principal or mechanism while re-authenticating")]
     IdentityChanged,
     #[error(transparent)]
-    Reserved(#[from] ReservedName),
+    Name(#[from] UnusableName),
     #[error(transparent)]
     Scram(#[from] ScramError),
     #[error(transparent)]
@@ -287,7 +287,7 @@ impl Exchange {
         Ok((Vec::new(), Some((self.accept_external(token.principal)?, Some(lifetime)))))
     }
 
-    fn accept_external(&self, principal: Principal) -> Result<Login, ReservedName> {
+    fn accept_external(&self, principal: Principal) -> Result<Login, UnusableName> {
         self.context.security.accept_external(principal, self.context.raw_broker().image().security_stage())
     }
 }
