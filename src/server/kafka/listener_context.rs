@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 
 use super::fetch::SessionCache;
 use super::metrics::PortMetrics;
@@ -12,16 +12,21 @@ use super::produce::schema_validation::SchemaIdCache;
 use crate::base::World;
 use crate::base::executor::{Executor, Worker};
 use crate::base::ids::NodeId;
+use crate::base::ledger::Owner;
 use crate::broker::Broker;
 use crate::config::{RACK_AWARE_SELECTOR, ResolvedConfig, key};
 use crate::kafka_wire::Text;
 use crate::record::check::{DeferredBatch, SchemaIds};
 use crate::record::{Batch, RecordError};
+use crate::server::fair_queue::FairQueue;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 
 /// Threads that decompress large batches. Each thread may hold one decompressed batch in memory.
 const DECOMPRESSION_THREADS: usize = 4;
+
+/// Jobs that one principal may have running or queued for each shared worker. The second keeps the worker busy.
+const JOBS_PER_WORKER: usize = 2;
 
 /// Size of the memory pool for requests. A Kafka connection draws on it once the connection buffers more than
 /// `REQUEST_ALLOWANCE_BYTES`, and waits if the pool is empty.
@@ -44,7 +49,7 @@ pub struct ListenerContext {
     pub cold_reads: Arc<dyn Worker>,
     pub decompression: Arc<DecompressionPool>,
     /// The worker that compiles clients' regular expressions, which can take tens of milliseconds.
-    pub regex_worker: Arc<dyn Worker>,
+    pub regex_worker: Arc<FairWorkers>,
     /// The fetch sessions, shared by all listeners because a client may continue its session on another one.
     pub sessions: SessionCache,
     pub metrics: PortMetrics,
@@ -76,7 +81,7 @@ impl ListenerContext {
             is_relayed: false,
             cold_reads: executor.worker("cold-read"),
             decompression: Arc::new(DecompressionPool::new(&**executor)),
-            regex_worker: executor.worker("regex"),
+            regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),
             sessions: metrics.fetch_sessions.clone(),
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),
@@ -118,22 +123,88 @@ impl ListenerContext {
 /// of the reactor's clients.
 ///
 /// The pool does not preserve order. A connection waits for all its batches before it appends any (`dispatch.rs`).
-pub struct DecompressionPool {
-    workers: Vec<Arc<dyn Worker>>,
-    /// The counter that assigns batches to workers round-robin.
-    next: AtomicUsize,
-}
+pub struct DecompressionPool(FairWorkers);
 
 impl DecompressionPool {
     pub fn new(executor: &dyn Executor) -> Self {
-        let workers = (0..DECOMPRESSION_THREADS).map(|_| executor.worker("decompression")).collect();
-        Self { workers, next: AtomicUsize::new(0) }
+        Self(FairWorkers::new((0..DECOMPRESSION_THREADS).map(|_| executor.worker("decompression")).collect()))
     }
 
-    pub(crate) async fn decompress(&self, batch: DeferredBatch) -> Result<(Batch, SchemaIds), RecordError> {
-        let next = self.next.fetch_add(1, Ordering::Relaxed) % self.workers.len();
+    pub(crate) async fn decompress(
+        &self,
+        owner: &Owner,
+        batch: DeferredBatch,
+    ) -> Result<(Batch, SchemaIds), RecordError> {
         // A panic on the worker would stop the node. Rethrow it here, so that it closes only the batch's connection.
         let job = move || catch_unwind(AssertUnwindSafe(|| batch.validate()));
-        self.workers[next].call(job).await.unwrap_or_else(|panic| resume_unwind(panic))
+        self.0.call(owner, job).await.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+}
+
+/// Workers at which each principal can queue only a few jobs, however many connections it has. Another principal's job
+/// therefore does not wait for its backlog.
+pub struct FairWorkers {
+    workers: Vec<Arc<dyn Worker>>,
+    /// The counter that assigns jobs to workers round-robin.
+    next: AtomicUsize,
+    turns: FairQueue<Owner>,
+}
+
+impl FairWorkers {
+    fn new(workers: Vec<Arc<dyn Worker>>) -> Self {
+        let turns = FairQueue::with_share(Semaphore::MAX_PERMITS, JOBS_PER_WORKER * workers.len());
+        Self { workers, next: AtomicUsize::new(0), turns }
+    }
+
+    /// Runs `job` on a worker and returns its result.
+    pub(crate) async fn call<T: Send + 'static>(&self, owner: &Owner, job: impl FnOnce() -> T + Send + 'static) -> T {
+        let turn = if owner.is_cluster() { None } else { Some(self.turns.wait_for_turn(owner).await) };
+        let next = self.next.fetch_add(1, Ordering::Relaxed) % self.workers.len();
+        // The job holds the turn, because it stays queued if its connection closes.
+        let job = move || {
+            let result = job();
+            drop(turn);
+            result
+        };
+        self.workers[next].call(job).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use futures_util::future::BoxFuture;
+
+    use super::*;
+    use crate::base::executor::Job;
+    use crate::base::sync::Mutex;
+
+    #[derive(Default)]
+    struct QueuedJobs(Mutex<Vec<Job>>);
+
+    impl Worker for QueuedJobs {
+        fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
+            self.0.lock().push(job);
+            Box::pin(async {})
+        }
+    }
+
+    #[test]
+    fn a_principal_queues_only_a_few_jobs_even_if_it_abandons_them() {
+        let worker = Arc::new(QueuedJobs::default());
+        let workers = FairWorkers::new(vec![Arc::clone(&worker) as Arc<dyn Worker>]);
+        let submit = |name: &str| assert!(workers.call(&Owner::new(name), || ()).now_or_never().is_none());
+        for _ in 0..100 {
+            submit("User:eve");
+        }
+        submit("User:bob");
+        let jobs = std::mem::take(&mut *worker.0.lock());
+        assert_eq!(jobs.len(), JOBS_PER_WORKER + 1);
+
+        for job in jobs {
+            job();
+        }
+        submit("User:eve");
+        assert_eq!(worker.0.lock().len(), 1);
     }
 }

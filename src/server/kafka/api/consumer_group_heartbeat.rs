@@ -64,7 +64,8 @@ where
 {
     let shard = context.group_coordinator(&group)?;
     let act = context.charge_client(act);
-    let response = context.listener_context().regex_worker.call(move || shard.submit(act)).await;
+    let response =
+        context.listener_context().regex_worker.call(context.client.owner(), move || shard.submit(act)).await;
     response.await
 }
 

@@ -16,7 +16,8 @@ use crate::server::kafka::request::context::RequestContext;
 pub(crate) const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: ListTransactionsRequest) -> ListTransactionsResponse {
-    let filter = match context.listener_context().regex_worker.call(move || TransactionFilter::new(&request)).await {
+    let compile = move || TransactionFilter::new(&request);
+    let filter = match context.listener_context().regex_worker.call(context.client.owner(), compile).await {
         Ok(filter) => Arc::new(filter),
         Err(error_code) => return ListTransactionsResponse { error_code, ..Default::default() },
     };

@@ -91,7 +91,8 @@ impl ProduceGroup {
         let Some(request) = self.requests.first() else { return self };
         let listener = request.context.listener_context();
         let verify = std::mem::take(&mut self.unverified).verify(&request.context);
-        let ((), rejected) = tokio::join!(self.appends.decompress(&listener.decompression), verify);
+        let decompress = self.appends.decompress(&listener.decompression, request.context.client.owner());
+        let ((), rejected) = tokio::join!(decompress, verify);
         rejected.into_iter().for_each(|(slot, code)| self.appends.reject(slot, code));
         self.appends.validate_schemas(listener).await;
         self

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use crate::base::ledger::Owner;
 use crate::kafka_wire::ErrorCode;
 use crate::partition::{AppendResult, NotLeaderReason, ParkedAppend, Partition, PartitionError};
 use crate::record::check::{DeferredBatch, SchemaIds, Validation};
@@ -109,9 +110,9 @@ impl Appends {
     }
 
     /// Decompresses and validates the batches on `pool`, one at a time so that other connections can use it too.
-    pub async fn decompress(&mut self, pool: &DecompressionPool) {
+    pub async fn decompress(&mut self, pool: &DecompressionPool, owner: &Owner) {
         for (index, compressed) in std::mem::take(&mut self.compressed) {
-            self.appends[index].batch = match pool.decompress(compressed).await {
+            self.appends[index].batch = match pool.decompress(owner, compressed).await {
                 Ok((batch, ids)) => {
                     self.add_schema_ids(index, ids);
                     Ok(batch)
