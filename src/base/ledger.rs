@@ -162,6 +162,10 @@ impl SharedLedger {
         self.0.lock().used()
     }
 
+    pub fn used_by(&self, owner: &Owner) -> u64 {
+        self.0.lock().used_by(owner)
+    }
+
     /// See [`Ledger::check`].
     pub fn check(&self, owner: &Owner, amount: u64, total: u64) -> Result<(), Refusal> {
         self.0.lock().check(owner, amount, total)
@@ -201,6 +205,22 @@ impl Charge {
 
     pub fn amount(&self) -> u64 {
         self.amount
+    }
+
+    /// Changes the amount without a check. The ledger is locked only if the amount differs.
+    pub fn resize(&mut self, amount: u64) {
+        if amount != self.amount {
+            let mut ledger = self.ledger.0.lock();
+            ledger.add(&self.owner, amount);
+            ledger.subtract(&self.owner, self.amount);
+            self.amount = amount;
+        }
+    }
+}
+
+impl fmt::Debug for Charge {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "{} charged to {}", self.amount, self.owner)
     }
 }
 

@@ -24,6 +24,7 @@ use super::storage::log_dirs::{DiskStatus, LogDirReport};
 use crate::base::World;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
 use crate::base::ids::{BrokerEpoch, ClusterId, ClusterIdentity, MetadataIndex, NodeId, PartitionIndex, TopicId};
+use crate::base::ledger::Usage;
 use crate::base::limits::LEADER_TRANSFER_TIMEOUT;
 use crate::base::time::Millis;
 use crate::config::ResolvedConfig;
@@ -105,6 +106,11 @@ impl Broker {
     /// Returns the number of reports of transactions that may have been committed, but are open or were aborted.
     pub(crate) fn unknown_outcomes(&self) -> &AtomicU64 {
         &self.0.context.unknown_outcomes
+    }
+
+    /// Lists who uses the memory for producer state on this broker.
+    pub(crate) fn producer_usage(&self) -> Vec<Usage> {
+        self.0.context.producer_memory.usage()
     }
 
     /// Returns the monotonic time.

@@ -22,7 +22,7 @@ use super::{coordinators, effects, transactions};
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::{ClusterIdentity, NodeId, PartitionIndex, TopicId};
-use crate::config::ResolvedConfig;
+use crate::config::{ResolvedConfig, key};
 use crate::log::{DirMeta, LogError};
 use crate::metadata::Image;
 use crate::metadata::nodes::Registration;
@@ -65,7 +65,9 @@ impl RunningBroker {
         node: &ResolvedConfig,
         reactors: &[Arc<dyn Reactor>],
     ) -> Result<Self, LogError> {
-        let context = Arc::new(BrokerContext::new(identity.node, world.clone()).with_reactors(reactors));
+        let producer_memory = node.number(key!("dohle.producer.state.memory.bytes")).unsigned_abs();
+        let context = BrokerContext::new(identity.node, world.clone()).with_reactors(reactors);
+        let context = Arc::new(context.with_producer_memory(producer_memory));
         let BrokerIdentity { directory: meta, cluster, data_dir, previous_run, mut registration, .. } = identity;
         let previous_epoch = previous_run.epoch;
         let owner = LogDirsOwner { meta, cluster, data_dir, previous_run };

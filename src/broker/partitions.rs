@@ -431,6 +431,9 @@ impl Partitions {
         let may_rebuild = self.may_rebuild(assigned);
         let request = OpenRequest { context, topic, index: key.1, assigned, settings, disk, may_rebuild };
         let opened = self.log_dirs.open_log(&request);
+        if let Ok(OpenOutcome::Opened(partition)) = &opened {
+            partition.set_topic_owner(&image.owners().of(&ConfigScope::Topic(key.0)));
+        }
         if let Ok(OpenOutcome::Opened(partition)) = &opened
             && settings.cleanup.compact.is_some()
             && is_leftover(partition, assigned, me)

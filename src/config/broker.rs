@@ -102,6 +102,10 @@ pub(super) const STATIC: &[Key] = &scoped(
             "Memory limit per broker for the transactional ids that it coordinates. Above the limit, new ids get \
              POLICY_VIOLATION.",
         ),
+        long("dohle.producer.state.memory.bytes", GIB).at_least(1024).doc(
+            "Memory per broker for the sequence numbers of users' producers, at 512 bytes for each producer and \
+             partition. Beyond it, a new producer gets NOT_ENOUGH_REPLICAS. An open cluster has no such limit.",
+        ),
         int("transaction.remove.expired.transaction.cleanup.interval.ms", HOUR)
             .at_least(1)
             .doc("Interval between checks for expired transactional ids."),

@@ -287,6 +287,10 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             "Size of the cluster's metadata beyond which new topics, partitions, settings, users and grants are \
              refused. Failovers, deletions and revocations are never refused.",
         ),
+        long("dohle.tenant.max.partitions", 200_000).at_least(1).doc(
+            "Number of partitions that all users together may own. Those that were created with admin.token, or \
+             while the cluster was open, do not count.",
+        ),
         long("dohle.topic.delete.grace.ms", 3_600_000).at_least(0).doc(
             "How long a deleted topic's files are kept, so that `dohle topic restore` can bring it back. Low disk \
              space ends the period early. With 0, files are deleted at once. A change affects only later deletions.",

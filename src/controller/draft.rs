@@ -176,4 +176,6 @@ pub struct Defaults {
     pub delete_grace_ms: i64,
     /// The size beyond which users cannot grow the metadata, unless the cluster sets `dohle.metadata.max.bytes`.
     pub max_metadata_bytes: usize,
+    /// The number of partitions that users may own, unless the cluster sets `dohle.tenant.max.partitions`.
+    pub max_tenant_partitions: u64,
 }

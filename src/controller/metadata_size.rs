@@ -4,18 +4,23 @@
 //! keep the cluster available, to recover data, to stop a user, or to make room.
 //!
 //! Principals share the bound by the rule of `base/ledger.rs`. `owners.rs` decides who pays for what.
+//!
+//! A replica takes far more memory on its broker than its partition takes in the metadata, so the partitions that
+//! tenants own have a second bound. A broker has at most one replica of each, however they are assigned.
 
 use super::{Command, ConfigOperation, Env, Rejection, RejectionCode, deleted_topics};
-use crate::base::ledger::{Owner, Refusal, Usage};
+use crate::base::ledger::{Ledger, Owner, Refusal, Usage};
 use crate::metadata::Image;
 use crate::metadata::acls::Effect;
 use crate::metadata::configs::{
-    ConfigScope, ELECTION_KEYS, METADATA_MAX_BYTES, QUORUM_MEMBER, QUORUM_VOTERS, TOPIC_DELETE_GRACE,
+    ConfigScope, ELECTION_KEYS, METADATA_MAX_BYTES, QUORUM_MEMBER, QUORUM_VOTERS, TENANT_MAX_PARTITIONS,
+    TOPIC_DELETE_GRACE,
 };
 use crate::metadata::limits::MAX_ESSENTIAL_VALUE_BYTES;
 
 /// The settings that can be changed while the metadata is full, in addition to those that affect elections.
-const ESSENTIAL_KEYS: [&str; 4] = [METADATA_MAX_BYTES, QUORUM_MEMBER, QUORUM_VOTERS, TOPIC_DELETE_GRACE];
+const ESSENTIAL_KEYS: [&str; 5] =
+    [METADATA_MAX_BYTES, QUORUM_MEMBER, QUORUM_VOTERS, TENANT_MAX_PARTITIONS, TOPIC_DELETE_GRACE];
 
 /// Returns the bound that is in effect: the cluster's `dohle.metadata.max.bytes`, or else the node's `default`.
 pub(crate) fn max_metadata_bytes(image: &Image, default: usize) -> usize {
@@ -32,6 +37,16 @@ pub fn metadata_usage(image: &Image, default: usize) -> Vec<Usage> {
     usage
 }
 
+/// Lists how many partitions each tenant owns. `default` is the node's `dohle.tenant.max.partitions`.
+pub(crate) fn partition_usage(image: &Image, default: u64) -> Vec<Usage> {
+    image.owners().partitions().usage(max_tenant_partitions(image, default))
+}
+
+fn max_tenant_partitions(image: &Image, default: u64) -> u64 {
+    let configured = image.configs().value(&ConfigScope::Cluster, TENANT_MAX_PARTITIONS);
+    configured.and_then(|it| it.trim().parse().ok()).unwrap_or(default)
+}
+
 /// Rejects a command that changes the metadata from `before` to `after`, if it grows the metadata beyond the bound or
 /// the caller's use beyond its share.
 pub(super) fn check_growth(command: &Command, before: &Image, after: &Image, env: &Env<'_>) -> Result<(), Rejection> {
@@ -39,10 +54,19 @@ pub(super) fn check_growth(command: &Command, before: &Image, after: &Image, env
         return Ok(());
     }
     let limit = max_metadata_bytes(after, env.defaults.max_metadata_bytes);
-    check_share(&env.caller, before, after, limit).map_err(|refusal| {
+    check_share(&env.caller, before.owners().ledger(), after.owners().ledger(), limit as u64).map_err(|refusal| {
         RejectionCode::PolicyViolation.because(format!(
             "The change does not fit in the cluster's metadata: {refusal}. Delete unused topics and erase them with \
              `dohle topic purge`, remove unused settings, or have {METADATA_MAX_BYTES} raised."
+        ))
+    })?;
+
+    let max_partitions = max_tenant_partitions(after, env.defaults.max_tenant_partitions);
+    let share = check_share(&env.caller, before.owners().partitions(), after.owners().partitions(), max_partitions);
+    share.map_err(|refusal| {
+        RejectionCode::PolicyViolation.because(format!(
+            "The change needs too many partitions: {refusal}. Delete unused topics and erase them with `dohle topic \
+             purge`, or have {TENANT_MAX_PARTITIONS} raised."
         ))
     })?;
 
@@ -58,17 +82,17 @@ pub(super) fn check_growth(command: &Command, before: &Image, after: &Image, env
     )))
 }
 
-fn check_share(caller: &Owner, before: &Image, after: &Image, limit: usize) -> Result<(), Refusal> {
-    let used_before = before.owners().ledger().used_by(caller);
-    let growth = after.owners().ledger().used_by(caller).saturating_sub(used_before);
+fn check_share(caller: &Owner, before: &Ledger, after: &Ledger, limit: u64) -> Result<(), Refusal> {
+    let used_before = before.used_by(caller);
+    let growth = after.used_by(caller).saturating_sub(used_before);
     if growth == 0 || caller.is_cluster() {
         return Ok(());
     }
 
     // The others' use is taken from `after`, so that a topic which the caller takes over does not count twice.
-    let mut ledger = after.owners().ledger().clone();
+    let mut ledger = after.clone();
     ledger.subtract(caller, growth);
-    ledger.check(caller, growth, limit as u64)
+    ledger.check(caller, growth, limit)
 }
 
 /// Returns whether a command may grow the metadata beyond the bound. Only an administrator can repeat such a command

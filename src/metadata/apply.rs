@@ -267,6 +267,7 @@ impl Image {
     fn remove_topic(&mut self, id: TopicId) -> Result<Arc<Topic>, Violation> {
         let topic = self.topics.remove(id).ok_or("no such topic")?;
         self.owners.subtract(&ConfigScope::Topic(id), size::topic(&topic));
+        self.owners.subtract_partitions(&ConfigScope::Topic(id), topic.partition_count());
         self.hash.toggle(topic.digest());
         for (index, partition) in topic.partitions() {
             self.hash.toggle(partition_digest(id, index, partition));
@@ -286,6 +287,7 @@ impl Image {
     fn put_restorable(&mut self, deleted: RestorableTopic) {
         deleted.toggle(&mut self.hash);
         self.owners.add(&ConfigScope::Topic(deleted.topic.id), size::restorable(&deleted));
+        self.owners.add_partitions(&ConfigScope::Topic(deleted.topic.id), deleted.topic.partition_count());
         self.restorable.0.insert(deleted.topic.id, deleted);
     }
 
@@ -293,6 +295,7 @@ impl Image {
         let deleted = self.restorable.0.remove(&id).ok_or("no such deleted topic")?;
         deleted.toggle(&mut self.hash);
         self.owners.subtract(&ConfigScope::Topic(id), size::restorable(&deleted));
+        self.owners.subtract_partitions(&ConfigScope::Topic(id), deleted.topic.partition_count());
         Ok(deleted)
     }
 
@@ -341,6 +344,7 @@ impl Image {
             self.hash.toggle(partition_digest(id, PartitionIndex(first.0 + offset as i32), partition));
         }
         self.owners.add(&ConfigScope::Topic(id), size::partitions(partitions.len()));
+        self.owners.add_partitions(&ConfigScope::Topic(id), partitions.len());
         self.topics.add_partitions(id, partitions);
         Ok(())
     }
@@ -408,7 +412,10 @@ impl Image {
     }
 
     fn replace_owner(&mut self, scope: &ConfigScope, bytes: usize, owner: &Owner) {
+        let partitions = size::partition_count(self, scope);
+        self.owners.subtract_partitions(scope, partitions);
         let before = self.owners.replace(scope, bytes, owner);
+        self.owners.add_partitions(scope, partitions);
         for owner in [&before, owner].into_iter().filter(|owner| !owner.is_cluster()) {
             self.hash.toggle(owners::digest(scope, owner));
         }

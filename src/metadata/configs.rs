@@ -58,6 +58,9 @@ pub(crate) const TOPIC_DELETE_GRACE: &str = "dohle.topic.delete.grace.ms";
 /// The key for the size beyond which users cannot grow the metadata.
 pub(crate) const METADATA_MAX_BYTES: &str = "dohle.metadata.max.bytes";
 
+/// The key for the number of partitions that all users together may own.
+pub(crate) const TENANT_MAX_PARTITIONS: &str = "dohle.tenant.max.partitions";
+
 /// The key for the number of voters in the controller quorum.
 pub(crate) const QUORUM_VOTERS: &str = "dohle.quorum.voters";
 /// The key that controls whether a node votes in the controller quorum: always, never, or only when needed.

@@ -18,11 +18,17 @@ pub struct Owners {
     by_scope: OrdMap<ConfigScope, Owner>,
     /// Images share the ledger until a record changes a size, which no election or ISR change does.
     ledger: Arc<Ledger>,
+    /// The partitions of the topics that tenants own. Deleted topics count, because a restore is never refused.
+    partitions: Arc<Ledger>,
 }
 
 impl Default for Owners {
     fn default() -> Self {
-        Self { by_scope: OrdMap::new(), ledger: Arc::new(Ledger::new("metadata_bytes")) }
+        Self {
+            by_scope: OrdMap::new(),
+            ledger: Arc::new(Ledger::new("metadata_bytes")),
+            partitions: Arc::new(Ledger::new("partitions")),
+        }
     }
 }
 
@@ -39,6 +45,24 @@ impl Owners {
 
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
+    }
+
+    pub fn partitions(&self) -> &Ledger {
+        &self.partitions
+    }
+
+    /// Charges `count` partitions to the owner of `scope`, unless that is the cluster.
+    pub(super) fn add_partitions(&mut self, scope: &ConfigScope, count: usize) {
+        if let Some(owner) = self.by_scope.get(scope) {
+            Arc::make_mut(&mut self.partitions).add(owner, count as u64);
+        }
+    }
+
+    /// Undoes an [`Self::add_partitions`].
+    pub(super) fn subtract_partitions(&mut self, scope: &ConfigScope, count: usize) {
+        if let Some(owner) = self.by_scope.get(scope) {
+            Arc::make_mut(&mut self.partitions).subtract(owner, count as u64);
+        }
     }
 
     /// Charges `bytes` to the owner of `scope`.

@@ -33,6 +33,15 @@ pub(super) fn owned(image: &Image, scope: &ConfigScope) -> Option<usize> {
     }
 }
 
+/// Returns the number of partitions of a topic that exists or can be restored, and 0 for any other scope.
+pub(super) fn partition_count(image: &Image, scope: &ConfigScope) -> usize {
+    let ConfigScope::Topic(id) = scope else { return 0 };
+    match image.topics().get(*id) {
+        Some(existing) => existing.partition_count(),
+        None => image.restorable().get(*id).map_or(0, |deleted| deleted.topic.partition_count()),
+    }
+}
+
 /// Returns the size of a topic with its partitions, but without its settings.
 pub(super) fn topic(topic: &Topic) -> usize {
     TOPIC_BYTES + topic.name.len() + partitions(topic.partition_count())

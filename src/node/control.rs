@@ -385,6 +385,7 @@ impl Startup<'_> {
                 is_factor_capped: *settings.origin::<i64>(key!("default.replication.factor")) == Origin::Default,
                 delete_grace_ms: settings.number(key!("dohle.topic.delete.grace.ms")),
                 max_metadata_bytes: settings.number(key!("dohle.metadata.max.bytes")).try_into().unwrap_or(usize::MAX),
+                max_tenant_partitions: settings.number(key!("dohle.tenant.max.partitions")).unsigned_abs(),
             },
             settings: settings.clone(),
         }

@@ -14,6 +14,7 @@ use super::read::workers::ReadWorkers;
 use super::roles::lease::Lease;
 use super::roles::suspects::Suspects;
 use super::roles::throttle::ReassignmentThrottle;
+use super::write::producer_memory::ProducerMemory;
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::executor::Reactor;
@@ -34,6 +35,7 @@ pub struct BrokerContext {
     pub lease: Lease,
     pub full_log_dirs: FullLogDirs,
     pub tail_memory: TailMemory,
+    pub producer_memory: ProducerMemory,
     pub copy_throttle: ReassignmentThrottle,
     /// How often this broker has reported a transaction that may have been committed, but is open or aborted here.
     pub unknown_outcomes: AtomicU64,
@@ -56,6 +58,7 @@ impl BrokerContext {
             lease: Lease::default(),
             full_log_dirs: FullLogDirs::default(),
             tail_memory: TailMemory::default(),
+            producer_memory: ProducerMemory::new(u64::MAX),
             copy_throttle: ReassignmentThrottle::default(),
             unknown_outcomes: AtomicU64::default(),
             read_workers: ReadWorkers::default(),
@@ -69,6 +72,11 @@ impl BrokerContext {
     /// Sets the event loops that run replication connections, so that other work in the process cannot delay them.
     pub fn with_reactors(self, reactors: &[Arc<dyn Reactor>]) -> Self {
         Self { reactors: reactors.iter().map(Arc::downgrade).collect(), ..self }
+    }
+
+    /// Sets the total of memory for producer state, which is otherwise unlimited.
+    pub(crate) fn with_producer_memory(self, bytes: u64) -> Self {
+        Self { producer_memory: ProducerMemory::new(bytes), ..self }
     }
 
     /// Returns all event loops that are still running.

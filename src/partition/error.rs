@@ -53,6 +53,11 @@ pub enum PartitionError {
          uncommitted batch; try again later"
     )]
     TooManyProducers,
+    #[error(
+        "this user or this topic's owner has used up its part of dohle.producer.state.memory.bytes on this broker, so \
+         a new producer must wait until others expire"
+    )]
+    ProducerMemoryFull,
     #[error("the batch's schema ids could not be looked up in the schema registry; try again later")]
     SchemaRegistryUnavailable,
     #[error(transparent)]
@@ -165,7 +170,9 @@ impl PartitionError {
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
             // The condition is temporary, but librdkafka treats THROTTLING_QUOTA_EXCEEDED as fatal when producing.
             // Every client retries NOT_ENOUGH_REPLICAS and knows that nothing was written.
-            Self::TooManyProducers | Self::SchemaRegistryUnavailable => ErrorCode::NotEnoughReplicas,
+            Self::TooManyProducers | Self::ProducerMemoryFull | Self::SchemaRegistryUnavailable => {
+                ErrorCode::NotEnoughReplicas
+            }
             Self::Record(error) => record_code(error),
             Self::Coordinator { code } => *code,
             Self::NoSpace | Self::Storage(_) => ErrorCode::KafkaStorageError,

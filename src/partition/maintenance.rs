@@ -119,6 +119,7 @@ impl Partition {
         self.with_state(|state, _| {
             let producer_idle_ms = state.settings.producer_idle_ms;
             state.producers.expire(now, producer_idle_ms, state.role.high_watermark());
+            state.recount_producers();
             let retention_check_at = state.schedule_retention_check(moment, interval);
             // Closed segments may not be flushed or old enough for compaction yet, so check them again later.
             let is_dirty = state.settings.cleanup.compact.is_some() && state.log.cleaned_to() < state.log.active_base();

@@ -46,4 +46,5 @@ pub use traffic::{Traffic, TrafficKind};
 pub use write::appends::AppendResult;
 pub use write::coordinator_log::{ReplayChunk, ReplayRange};
 pub use write::produce::ParkedAppend;
+pub use write::producer_memory::ProducerMemory;
 pub use write::transactions::ProducerLoader;

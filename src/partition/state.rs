@@ -14,6 +14,7 @@ use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ledger::Charge;
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::log::{Log, TxnIndexCount};
@@ -66,6 +67,8 @@ pub(super) struct PartitionInner {
     pub(super) role: Role,
     pub(super) settings: TopicSettings,
     pub(super) producers: Producers,
+    /// What the topic's owner pays for `producers`.
+    pub(super) producer_charge: Charge,
     pub(super) verifications: Verifications,
     /// The produce requests that are waiting for the high watermark to pass their records.
     pub(super) commit_waiters: ProduceWaiters<oneshot::Sender<Result<(), PartitionError>>>,
@@ -227,6 +230,7 @@ impl Partition {
             tail: TailShare::new(&context.tail_memory),
             role: Role::follower(Follower::new(ends, high_watermark)),
             settings,
+            producer_charge: context.producer_memory.charge_replica(&name, producers.len()),
             producers,
             verifications: Verifications::default(),
             commit_waiters: ProduceWaiters::default(),

@@ -24,6 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::markers::LastMarker;
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
+use crate::base::ledger::Charge;
 use crate::base::time::Millis;
 use crate::record::{AbortedTransaction, EndTxnMarker, TransactionMarker, TxnOutcome};
 
@@ -135,7 +136,7 @@ pub struct Producers {
     imported_to: Offset,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug)]
 struct ProducerState {
     epoch: ProducerEpoch,
     window: BatchWindow,
@@ -148,6 +149,8 @@ struct ProducerState {
     current_txn_first_offset: Option<Offset>,
     /// When this producer last appended. Producer expiry uses this time, because record timestamps can be arbitrary.
     appended_at: Millis,
+    /// What the producer's principal pays for this state, if this replica admitted the producer as the leader.
+    charge: Option<Charge>,
 }
 
 impl Producers {
@@ -165,6 +168,13 @@ impl Producers {
 
     pub fn contains(&self, id: ProducerId) -> bool {
         self.by_id.contains_key(&id)
+    }
+
+    /// Holds `charge` for as long as the producer has state here.
+    pub(crate) fn hold_charge(&mut self, id: ProducerId, charge: Charge) {
+        if let Some(producer) = self.by_id.get_mut(&id) {
+            drop(producer.charge.replace(charge));
+        }
     }
 
     /// Checks batches from one or more requests as a group, without recording any of them.
@@ -449,6 +459,7 @@ impl ProducerState {
             coordinator_epoch: -1,
             current_txn_first_offset: None,
             appended_at: now,
+            charge: None,
         }
     }
 

@@ -152,6 +152,7 @@ fn start_controller(
         is_factor_capped: false,
         delete_grace_ms: 0,
         max_metadata_bytes: usize::MAX,
+        max_tenant_partitions: u64::MAX,
     };
     let config = ControllerConfig { node: NODE, create_cluster, defaults, settings: ResolvedConfig::default() };
     let detector = FailureDetectorConfig { session_timeout, ..FailureDetectorConfig::default() };

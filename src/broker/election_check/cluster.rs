@@ -386,6 +386,7 @@ impl Cluster {
                 is_factor_capped: false,
                 delete_grace_ms: 0,
                 max_metadata_bytes: usize::MAX,
+                max_tenant_partitions: u64::MAX,
             },
             recovery: RecoveryId::default(),
             controllers: &[],

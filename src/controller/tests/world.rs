@@ -59,6 +59,7 @@ impl World {
                 is_factor_capped: false,
                 delete_grace_ms: 0,
                 max_metadata_bytes: usize::MAX,
+                max_tenant_partitions: u64::MAX,
             },
             caller: Owner::CLUSTER,
             commands: 0,

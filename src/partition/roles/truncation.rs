@@ -203,6 +203,7 @@ impl PartitionInner {
         self.truncations += 1;
         self.log.truncate_fully_and_start_at(at, moment.wall)?;
         self.producers = ProducerLoader::new(moment).producers;
+        self.recount_producers();
         self.verifications = Verifications::default(); // the reset skips these transactions' end markers
         let follower = self.follower();
         follower.core.on_restarted(at, &mut follower.effects);

@@ -6,6 +6,7 @@ use tokio::sync::oneshot;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
+use crate::base::ledger::Owner;
 use crate::partition::PartitionError;
 use crate::record::Batch;
 use crate::replication_rules::leader::Acks;
@@ -33,6 +34,7 @@ pub(crate) struct QueuedAppend {
     pub(crate) id: u64,
     pub(crate) batches: Vec<Batch>,
     pub(crate) acks: Acks,
+    pub(crate) writer: Owner,
     pub(crate) bytes: usize,
     pub(crate) reply: oneshot::Sender<Result<AppendResult, PartitionError>>,
 }

@@ -3,4 +3,5 @@
 pub(crate) mod appends;
 pub(crate) mod coordinator_log;
 pub(crate) mod produce;
+pub(crate) mod producer_memory;
 pub(crate) mod transactions;

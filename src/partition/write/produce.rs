@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use super::appends::QueuedAppend;
 use super::transactions::batch_info;
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
+use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::log::{AppendInfo, LogError};
@@ -24,20 +25,21 @@ use crate::replication_rules::producers::{BatchCheck, BatchInfo};
 const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
 
 impl Partition {
-    /// Appends validated batches, or returns their original offsets if they are duplicates.
+    /// Appends validated batches in the cluster's name, or returns their original offsets if they are duplicates.
     ///
     /// The commit receiver in the result has no deadline. The API handler enforces the request timeout.
     pub fn produce(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<AppendResult, PartitionError> {
-        self.with_state(|state, effects| state.produce(self, &mut batches, acks, effects))
+        self.with_state(|state, effects| state.produce(self, &mut batches, acks, &Owner::CLUSTER, effects))
     }
 
-    /// Like `produce`, but for batches from several requests. Returns one result per batch, in order.
+    /// Like `produce`, but for several requests of `writer`. Returns one result per batch, in order.
     pub fn produce_each(
         self: &Arc<Self>,
         mut batches: Vec<Batch>,
         acks: Acks,
+        writer: &Owner,
     ) -> Vec<Result<AppendResult, PartitionError>> {
-        self.with_state(|state, effects| state.produce_each(self, &mut batches, acks, effects))
+        self.with_state(|state, effects| state.produce_each(self, &mut batches, acks, writer, effects))
     }
 
     /// Returns whether the leader may have just failed. If so, requests should wait for the election rather than fail.
@@ -51,13 +53,18 @@ impl Partition {
     }
 
     /// Appends the batches now if this replica is the leader. Otherwise queues them until it becomes the leader.
-    pub fn park(self: &Arc<Self>, mut batches: Vec<Batch>, acks: Acks) -> Result<ParkedAppend, PartitionError> {
+    pub fn park(
+        self: &Arc<Self>,
+        mut batches: Vec<Batch>,
+        acks: Acks,
+        writer: &Owner,
+    ) -> Result<ParkedAppend, PartitionError> {
         self.with_state(|state, effects| {
             let (reply, outcome) = oneshot::channel();
             state.parked.last_id += 1;
             let id = state.parked.last_id;
             if matches!(state.role, Role::Leading(_)) {
-                let result = state.produce_parked(self, &mut batches, acks, effects);
+                let result = state.produce_parked(self, &mut batches, acks, writer, effects);
                 effects.reply_parked(reply, result);
             } else {
                 let bytes: usize = batches.iter().map(Batch::size).sum();
@@ -67,7 +74,7 @@ impl Partition {
                     return Err(PartitionError::NotLeader { leader, reason });
                 }
                 state.parked.bytes += bytes;
-                state.parked.queue.push_back(QueuedAppend { id, batches, acks, bytes, reply });
+                state.parked.queue.push_back(QueuedAppend { id, batches, acks, writer: writer.clone(), bytes, reply });
             }
             Ok(ParkedAppend { partition: Arc::clone(self), id, outcome })
         })
@@ -91,12 +98,18 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         batches: &mut [Batch],
         acks: Acks,
+        writer: &Owner,
         effects: &mut PostUnlock,
     ) -> Result<AppendResult, PartitionError> {
         let moment = partition.context.moment();
         let (epoch, verdict) = self.validate_append(partition, batches, acks, moment.now)?;
         let (base, last) = match verdict {
-            BatchCheck::Append => self.append(partition, batches, epoch, moment, effects)?,
+            BatchCheck::Append => {
+                let admitted = self.admit_producers(partition, batches, writer)?;
+                let offsets = self.append(partition, batches, epoch, moment, effects)?;
+                self.hold_charges(admitted);
+                offsets
+            }
             BatchCheck::Duplicate { base_offset, last_offset, .. } => (base_offset, last_offset),
             BatchCheck::OutOfOrderSequence { expected } => {
                 return Err(PartitionError::OutOfOrderSequence { expected: expected.0 });
@@ -113,9 +126,10 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         batches: &mut [Batch],
         acks: Acks,
+        writer: &Owner,
         effects: &mut PostUnlock,
     ) -> Vec<Result<AppendResult, PartitionError>> {
-        if batches.len() > 1 && self.append_together(partition, batches, acks, effects) {
+        if batches.len() > 1 && self.append_together(partition, batches, acks, writer, effects) {
             let appended = batches.iter().map(|batch| {
                 let header = batch.header();
                 Ok(self.append_result(header.base_offset, header.last_offset(), Some(batch), acks))
@@ -129,7 +143,7 @@ impl PartitionInner {
             if let Some((_, rejection)) = retriable.iter().find(|(id, _)| Some(*id) == producer) {
                 self.check_order(batch).map_err(|_| PartitionError::clone(rejection))?;
             }
-            let result = self.produce(partition, slice::from_mut(batch), acks, effects);
+            let result = self.produce(partition, slice::from_mut(batch), acks, writer, effects);
             let rejection = result.as_ref().err().filter(|error| error.code().is_retriable());
             retriable.extend(producer.zip(rejection.cloned()));
             result
@@ -143,6 +157,7 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         batches: &mut [Batch],
         acks: Acks,
+        writer: &Owner,
         effects: &mut PostUnlock,
     ) -> bool {
         let moment = partition.context.moment();
@@ -154,9 +169,12 @@ impl PartitionInner {
         let Ok((epoch, BatchCheck::Append)) = self.validate_append(partition, batches, acks, moment.now) else {
             return false;
         };
+        let Ok(admitted) = self.admit_producers(partition, batches, writer) else { return false };
         let was_full = self.is_disk_full;
         let is_done = self.append(partition, batches, epoch, moment, effects).is_ok();
-        if !is_done {
+        if is_done {
+            self.hold_charges(admitted);
+        } else {
             self.is_disk_full = was_full; // some of the batches may still fit individually
         }
         is_done
@@ -236,8 +254,8 @@ impl PartitionInner {
 
     /// Appends the batches that were queued during the leader election, ahead of any new request.
     pub(crate) fn append_parked(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
-        for QueuedAppend { mut batches, acks, reply: outcome, .. } in std::mem::take(&mut self.parked.queue) {
-            let result = self.produce_parked(partition, &mut batches, acks, effects);
+        for QueuedAppend { mut batches, acks, writer, reply: outcome, .. } in std::mem::take(&mut self.parked.queue) {
+            let result = self.produce_parked(partition, &mut batches, acks, &writer, effects);
             effects.reply_parked(outcome, result);
         }
         self.parked.bytes = 0;
@@ -249,10 +267,11 @@ impl PartitionInner {
         partition: &Arc<Partition>,
         batches: &mut [Batch],
         acks: Acks,
+        writer: &Owner,
         effects: &mut PostUnlock,
     ) -> Result<AppendResult, PartitionError> {
         batches.first().map_or(Ok(()), |batch| self.check_order(batch))?;
-        self.produce(partition, batches, acks, effects)
+        self.produce(partition, batches, acks, writer, effects)
     }
 
     /// Rejects a batch that could overtake earlier batches of its producer.

@@ -281,6 +281,7 @@ impl PartitionInner {
                 self.verifications.remove(stamp.id);
             }
         }
+        self.recount_producers();
     }
 
     /// Writes a snapshot of producer state at the log end. If this fails, recovery just has to replay more of the log.
@@ -312,6 +313,7 @@ impl PartitionInner {
                 Err(error) => self.log.fail(&error), // sequences cannot be validated against incomplete state
             }
         }
+        self.recount_producers();
     }
 }
 

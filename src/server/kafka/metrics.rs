@@ -72,6 +72,7 @@ impl PortMetrics {
         usage.extend(self.memory.usage());
         usage.extend(broker.share_groups().usage());
         usage.extend(broker.coordinator_usage());
+        usage.extend(broker.producer_usage());
         usage.extend(broker.schema_usage());
         usage
     }

@@ -11,7 +11,7 @@ use crate::base::ids::NodeId;
 use crate::base::ledger::Usage;
 use crate::broker::Broker;
 use crate::config::key;
-use crate::controller::metadata_usage;
+use crate::controller::{metadata_usage, partition_usage};
 use crate::grpc::admin::{BrokerTraffic, BusiestClients, ClientRates, ResourceUsage};
 use crate::grpc::controller::client_traffic_server::{ClientTraffic, ClientTrafficServer};
 use crate::grpc::controller::{BrokerTrafficRequest, MeasureTrafficRequest};
@@ -82,7 +82,10 @@ pub(crate) fn cluster_usage(broker: &Broker) -> Vec<Usage> {
         return Vec::new();
     }
     let max_bytes = broker.settings().number(key!("dohle.metadata.max.bytes"));
-    metadata_usage(&image, max_bytes.try_into().unwrap_or(usize::MAX))
+    let max_partitions = broker.settings().number(key!("dohle.tenant.max.partitions")).unsigned_abs();
+    let mut usage = metadata_usage(&image, max_bytes.try_into().unwrap_or(usize::MAX));
+    usage.extend(partition_usage(&image, max_partitions));
+    usage
 }
 
 /// Converts the uses of a broker's totals or, without a `node`, of the cluster's.

@@ -16,6 +16,7 @@ use dohle::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, IncarnationId, LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionEpoch,
     PartitionIndex, TopicId, Uuid,
 };
+use dohle::base::ledger::Owner;
 use dohle::config::Roles;
 use dohle::log::{CompactionStep, LastShutdown, Log, LogOptions, Manifest, RecoveryParams, TxnIndexCount};
 use dohle::metadata::nodes::{BootKind, Registration};
@@ -305,7 +306,7 @@ impl Broker {
 
     /// Queues a one-record batch, to be appended when this broker becomes the leader.
     pub fn park(&self, index: i32, bytes: usize) -> Result<ParkedAppend, PartitionError> {
-        self.partition(index).park(vec![batch(index, 1, bytes)], Acks::Leader)
+        self.partition(index).park(vec![batch(index, 1, bytes)], Acks::Leader, &Owner::CLUSTER)
     }
 
     /// Appends one record with a key.

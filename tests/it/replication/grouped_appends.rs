@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{Offset, ProducerEpoch, ProducerId};
+use dohle::base::ledger::Owner;
 use dohle::base::rng::Rng;
 use dohle::log::LogOptions;
 use dohle::partition::{AppendResult, Partition, PartitionError, TopicSettings};
@@ -134,7 +135,8 @@ fn grouped_appends_have_the_same_outcomes_as_separate_ones() {
             }
             let acks = if producers.random.one_in(2) { Acks::All } else { Acks::Leader };
             let expected = append_separately(&separate, &batches, acks);
-            let actual: Vec<Outcome> = grouped.partition.produce_each(batches, acks).into_iter().map(outcome).collect();
+            let actual: Vec<Outcome> =
+                grouped.partition.produce_each(batches, acks, &Owner::CLUSTER).into_iter().map(outcome).collect();
             assert_eq!(actual, expected, "seed {seed}");
             waiting += actual.iter().filter(|outcome| matches!(outcome, Ok((_, true)))).count();
             for outcome in actual {
@@ -162,7 +164,7 @@ fn a_group_that_overflows_relative_offsets_is_split_across_segments() {
     let header = BatchHeader { last_offset_delta: i32::MAX - 1, count: i32::MAX, ..*batch.header() };
     let mut bytes = Bytes::from([&header.encode()[..], batch.parts()[1]].concat());
     let batch = Batch::split_from(&mut bytes).unwrap();
-    let produced = leader.partition.produce_each(vec![batch.clone(), batch], Acks::All);
+    let produced = leader.partition.produce_each(vec![batch.clone(), batch], Acks::All, &Owner::CLUSTER);
     let bases: Vec<_> = produced.into_iter().map(|produced| produced.unwrap().base.0).collect();
     assert_eq!(bases, [0, i64::from(i32::MAX)]);
     assert_eq!((leader.writes(), leader.segments().len()), (2, 2));
@@ -178,7 +180,7 @@ fn a_group_of_appends_is_one_disk_write() {
     };
     for writes in 1..=10 {
         let batches = plain(&mut producers);
-        assert!(leader.partition.produce_each(batches, Acks::All).iter().all(Result::is_ok));
+        assert!(leader.partition.produce_each(batches, Acks::All, &Owner::CLUSTER).iter().all(Result::is_ok));
         assert_eq!(leader.writes(), writes);
     }
 }

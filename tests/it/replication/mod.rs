@@ -22,6 +22,7 @@ use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
+use dohle::base::ledger::Owner;
 use dohle::base::limits::MAX_BATCH_BYTES;
 use dohle::base::time::Millis;
 use dohle::log::{CleanerConfig, Retention};
@@ -240,8 +241,11 @@ fn parked_batch_does_not_overtake_one_that_exceeded_the_parking_limit() {
         let builder = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), sequence);
         vec![builder.record(WallMillis(1), None, Some(&vec![0; bytes]), &[]).build()]
     };
-    assert!(partition.park(batch(0, 5 << 20), Acks::Leader).is_err(), "the batch exceeds the parking limit");
-    let parked = partition.park(batch(1, 100), Acks::Leader).unwrap();
+    assert!(
+        partition.park(batch(0, 5 << 20), Acks::Leader, &Owner::CLUSTER).is_err(),
+        "the batch exceeds the parking limit"
+    );
+    let parked = partition.park(batch(1, 100), Acks::Leader, &Owner::CLUSTER).unwrap();
     cluster.elect(0, 2, 1);
     let result = outcome(parked);
     assert!(matches!(result, Err(PartitionError::NotLeader { .. })), "sequence 0 must come first: {result:?}");
@@ -304,7 +308,7 @@ fn parked_batch_does_not_overtake_earlier_sequences() {
     let park = |sequence| {
         let builder = BatchBuilder::idempotent(ProducerId(7), ProducerEpoch(0), sequence);
         let batch = builder.record(WallMillis(1), None, Some(b"value"), &[]).build();
-        outcome(partition.park(vec![batch], Acks::Leader).unwrap())
+        outcome(partition.park(vec![batch], Acks::Leader, &Owner::CLUSTER).unwrap())
     };
     let result = park(2);
     assert!(matches!(result, Err(PartitionError::NotLeader { .. })), "sequences 0 and 1 must come first: {result:?}");

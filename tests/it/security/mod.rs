@@ -15,6 +15,7 @@ mod node;
 mod owners;
 mod peers;
 mod principal;
+mod producers;
 mod quotas;
 mod raft;
 mod relay;

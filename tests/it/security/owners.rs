@@ -10,7 +10,7 @@ use crate::kafka_api::{WireClient, create, topic};
 use crate::process::eventually;
 
 /// With these settings, the Kafka port's anonymous client is a tenant that may do everything.
-const ANONYMOUS_TENANT: [&str; 2] = [
+pub(super) const ANONYMOUS_TENANT: [&str; 2] = [
     "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer",
     "allow.everyone.if.no.acl.found=true",
 ];
@@ -42,6 +42,20 @@ fn one_user_cannot_fill_the_metadata() {
     }
     node.as_user("ada", "topic create ada-orders --partitions 4").unwrap();
     assert!(node.as_operator("topic describe ada-orders").contains("User:ada"));
+}
+
+#[test]
+fn one_user_cannot_take_all_partitions() {
+    let node = start_with_users("dohle.tenant.max.partitions=20", &["mallory", "ada"]);
+    node.as_operator("topic create shared --partitions 21");
+    node.as_user("mallory", "topic create mallory-1 --partitions 18").unwrap();
+    let one_more = || node.as_user("mallory", "topic create mallory-2 --partitions 1");
+    let error = one_more().unwrap_err();
+    assert!(error.contains("dohle.tenant.max.partitions"), "{error}");
+    node.as_user("ada", "topic create ada-orders --partitions 1").unwrap();
+
+    node.as_operator("topic delete mallory-1 --purge --yes");
+    one_more().unwrap();
 }
 
 #[test]

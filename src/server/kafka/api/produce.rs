@@ -101,7 +101,8 @@ impl ProduceGroup {
     /// Appends the batches and queues the responses, in request order.
     pub fn append(self, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
         let Some(first) = self.requests.first() else { return Ok(()) };
-        let mut outcomes = append_all(self.appends, &mut first.context.client.sequence_gaps.borrow_mut());
+        let writer = first.context.client.owner();
+        let mut outcomes = append_all(self.appends, writer, &mut first.context.client.sequence_gaps.borrow_mut());
         self.requests.into_iter().try_for_each(|request| {
             responses.push(request.finish(&self.view, &mut outcomes)?);
             Ok(())

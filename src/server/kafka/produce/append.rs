@@ -175,6 +175,7 @@ impl ProduceDeadlines {
 /// Appends all batches, grouped by partition. Returns the outcomes in the order in which the batches were pushed.
 pub(crate) fn append_all(
     Appends { appends, .. }: Appends,
+    writer: &Owner,
     gaps: &mut SequenceGaps,
 ) -> impl Iterator<Item = Result<AppendOutcome, ProduceError>> + use<> {
     let mut outcomes: Vec<_> = appends.iter().map(|_| None).collect();
@@ -205,7 +206,8 @@ pub(crate) fn append_all(
             headers.push((index, header));
             batches.push(batch);
         }
-        let appended = if parks { park(&partition, batches, acks) } else { append(&partition, batches, acks) };
+        let appended =
+            if parks { park(&partition, batches, acks, writer) } else { append(&partition, batches, acks, writer) };
         for ((index, header), outcome) in headers.into_iter().zip(appended) {
             outcomes[index] = Some(track_gap(outcome.map_err(ProduceError::from), &partition, &header, gaps));
         }
@@ -228,13 +230,24 @@ fn track_gap(
     outcome
 }
 
-fn park(partition: &Arc<Partition>, batches: Vec<Batch>, acks: Acks) -> Vec<Result<AppendOutcome, PartitionError>> {
-    let park = |batch| Ok(AppendOutcome::Pending(PendingAppend::Leadership(partition.park(vec![batch], acks)?)));
+fn park(
+    partition: &Arc<Partition>,
+    batches: Vec<Batch>,
+    acks: Acks,
+    writer: &Owner,
+) -> Vec<Result<AppendOutcome, PartitionError>> {
+    let park =
+        |batch| Ok(AppendOutcome::Pending(PendingAppend::Leadership(partition.park(vec![batch], acks, writer)?)));
     batches.into_iter().map(park).collect()
 }
 
-fn append(partition: &Arc<Partition>, batches: Vec<Batch>, acks: Acks) -> Vec<Result<AppendOutcome, PartitionError>> {
-    let produced = partition.produce_each(batches, acks).into_iter();
+fn append(
+    partition: &Arc<Partition>,
+    batches: Vec<Batch>,
+    acks: Acks,
+    writer: &Owner,
+) -> Vec<Result<AppendOutcome, PartitionError>> {
+    let produced = partition.produce_each(batches, acks, writer).into_iter();
     produced.map(|produced| produced.map(AppendOutcome::new)).collect()
 }
 
