@@ -54,18 +54,18 @@ pub(super) fn check_growth(command: &Command, before: &Image, after: &Image, env
         return Ok(());
     }
     let limit = max_metadata_bytes(after, env.defaults.max_metadata_bytes);
-    check_share(&env.caller, before.owners().ledger(), after.owners().ledger(), limit as u64).map_err(|refusal| {
+    check_share(&env.caller, before.owners().ledger(), after.owners().ledger(), limit as u64).map_err(|error| {
         RejectionCode::PolicyViolation.because(format!(
-            "The change does not fit in the cluster's metadata: {refusal}. Delete unused topics and erase them with \
+            "The change does not fit in the cluster's metadata: {error}. Delete unused topics and erase them with \
              `dohle topic purge`, remove unused settings, or have {METADATA_MAX_BYTES} raised."
         ))
     })?;
 
     let max_partitions = max_tenant_partitions(after, env.defaults.max_tenant_partitions);
     let share = check_share(&env.caller, before.owners().partitions(), after.owners().partitions(), max_partitions);
-    share.map_err(|refusal| {
+    share.map_err(|error| {
         RejectionCode::PolicyViolation.because(format!(
-            "The change needs too many partitions: {refusal}. Delete unused topics and erase them with `dohle topic \
+            "The change needs too many partitions: {error}. Delete unused topics and erase them with `dohle topic \
              purge`, or have {TENANT_MAX_PARTITIONS} raised."
         ))
     })?;

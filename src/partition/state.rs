@@ -67,7 +67,7 @@ pub(super) struct PartitionInner {
     pub(super) role: Role,
     pub(super) settings: TopicSettings,
     pub(super) producers: Producers,
-    /// What the topic's owner pays for `producers`.
+    /// The charge to the topic's owner for `producers`.
     pub(super) producer_charge: Charge,
     pub(super) verifications: Verifications,
     /// The produce requests that are waiting for the high watermark to pass their records.

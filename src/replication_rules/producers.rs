@@ -149,7 +149,7 @@ struct ProducerState {
     current_txn_first_offset: Option<Offset>,
     /// When this producer last appended. Producer expiry uses this time, because record timestamps can be arbitrary.
     appended_at: Millis,
-    /// What the producer's principal pays for this state, if this replica admitted the producer as the leader.
+    /// The charge to the producer's principal for this state, if this replica admitted the producer as the leader.
     charge: Option<Charge>,
 }
 

@@ -17,12 +17,12 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId, Uuid};
-use dohle::base::time::Millis;
 use dohle::base::ledger::Owner;
-use dohle::coordinator::totals::Totals;
+use dohle::base::time::Millis;
 use dohle::coordinator::group::{
     self, ClientInfo, ConsumerSettings, GroupCoordinatorShard, GroupSettings, MigrationPolicy,
 };
+use dohle::coordinator::totals::Totals;
 use dohle::coordinator::transaction::{self, TransactionFilter, TransactionSettings, TxnCoordinatorShard};
 use dohle::coordinator::{self, LogRecord};
 use dohle::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
@@ -254,8 +254,12 @@ fn step_transactions(
     now: u64,
     step: fn(&mut TxnCoordinatorShard, &mut transaction::Env<'_>),
 ) {
-    let settings =
-        TransactionSettings { max_timeout_ms: 900_000, id_expiration_ms: 1_000, id_expiration_check_ms: CLEANUP_MS };
+    let settings = TransactionSettings {
+        max_timeout_ms: 900_000,
+        id_expiration_ms: 1_000,
+        id_expiration_check_ms: CLEANUP_MS,
+        producer_expiration_ms: 1_000,
+    };
     let mut env = transaction::Env {
         now: Millis(now),
         wall: WallMillis(START.0 + now as i64),

@@ -86,6 +86,7 @@ pub(crate) fn transaction_settings(node: &ResolvedConfig) -> TransactionSettings
     TransactionSettings {
         max_timeout_ms: i32::try_from(node.number(key!("transaction.max.timeout.ms"))).unwrap_or(i32::MAX),
         id_expiration_ms: node.number(key!("transactional.id.expiration.ms")),
+        producer_expiration_ms: node.number(key!("producer.id.expiration.ms")),
         id_expiration_check_ms: node
             .number(key!("transaction.remove.expired.transaction.cleanup.interval.ms"))
             .unsigned_abs(),

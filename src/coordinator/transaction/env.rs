@@ -76,4 +76,6 @@ pub struct TransactionSettings {
     pub id_expiration_ms: i64,
     /// `transaction.remove.expired.transaction.cleanup.interval.ms`
     pub id_expiration_check_ms: u64,
+    /// `producer.id.expiration.ms`
+    pub producer_expiration_ms: i64,
 }

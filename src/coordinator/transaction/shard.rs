@@ -8,6 +8,7 @@ use super::deferred::{DeferredProgress, is_present};
 use super::dispatch::PendingRequest;
 use super::env::{Env, MarkerRequest};
 use super::last_markers::{LastMarkers, MarkerKey};
+use super::memory::MarkedPartitions;
 use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata, TxnPartition, TxnState};
 use super::records::{self, TransactionRecord};
 use crate::base::clock::WallMillis;
@@ -68,6 +69,7 @@ pub(super) struct TxnEntry {
     scheduled_at: Option<Millis>,
     /// The charges for the transactional ID while this coordinator is active.
     pub charges: Charges,
+    pub marked: MarkedPartitions,
 }
 
 impl TxnEntry {
@@ -102,6 +104,7 @@ impl TxnCoordinatorShard {
     pub fn activate(&mut self, env: &mut Env<'_>) {
         self.unclean_epoch = env.log.unclean_epoch();
         self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
+        self.expire_marked_partitions(env);
 
         // The log does not show which markers the previous coordinator has written, so a transaction in a Prepare state
         // gets all of them again. Partitions tolerate a repeated marker.
@@ -136,6 +139,7 @@ impl TxnCoordinatorShard {
             self.update_all_deferred(env); // no event announces that a deleted topic was purged
             self.expire_ids(env);
             self.expire_last_markers(env);
+            self.expire_marked_partitions(env);
         }
     }
 
@@ -220,6 +224,7 @@ impl TxnCoordinatorShard {
         if let Some(entry) = self.by_id.get_mut(id) {
             let previous = std::mem::replace(&mut entry.transaction, transaction);
             entry.written_at = offset;
+            entry.marked.record(&entry.transaction);
 
             // The Complete record lists no partitions, so take them from the Prepare record. They are the proof that
             // `hanging.rs` needs to commit a transaction in a partition that has lost its marker.
@@ -239,6 +244,8 @@ impl TxnCoordinatorShard {
         }
 
         self.by_producer.extend(transaction.producer_ids().map(|new| (new, id.clone())));
+        let mut marked = MarkedPartitions::default();
+        marked.record(&transaction);
         let entry = TxnEntry {
             transaction,
             written_at: offset,
@@ -251,6 +258,7 @@ impl TxnCoordinatorShard {
             due: None,
             scheduled_at: None,
             charges: Charges::default(),
+            marked,
         };
         self.by_id.insert(id.clone(), entry);
     }

@@ -11,8 +11,12 @@
 //!
 //! A topic of the cluster counts as its own owner, so that a flood in one such topic does not affect the others.
 
+use std::fmt;
+
 use crate::base::ids::ProducerId;
 use crate::base::ledger::{Charge, Owner, SharedLedger, Usage};
+use crate::base::sync::Mutex;
+use crate::base::time::Millis;
 use crate::partition::PartitionError;
 use crate::partition::state::{Partition, PartitionInner};
 use crate::record::Batch;
@@ -20,18 +24,22 @@ use crate::record::Batch;
 /// The measured memory of one producer in one partition, with its part of the map.
 const PRODUCER_BYTES: u64 = 512;
 
+/// The minimum time between two warnings about rejected producers, which retry quickly.
+const WARNING_INTERVAL_MS: u64 = 10_000;
+
 /// The ledgers of a broker's producer state.
 pub struct ProducerMemory {
     by_writer: SharedLedger,
     by_topic_owner: SharedLedger,
     total: u64,
+    next_warning: Mutex<Millis>,
 }
 
 impl ProducerMemory {
     pub(crate) fn new(total: u64) -> Self {
         let by_writer = SharedLedger::new("producer_state_bytes");
         let by_topic_owner = SharedLedger::new("topic_producer_state_bytes");
-        Self { by_writer, by_topic_owner, total }
+        Self { by_writer, by_topic_owner, total, next_warning: Mutex::default() }
     }
 
     /// Lists what each principal uses, and the owners of topics that are at least halfway to their limit.
@@ -46,6 +54,16 @@ impl ProducerMemory {
     pub(crate) fn charge_replica(&self, topic: &str, producers: usize) -> Charge {
         self.by_topic_owner.charge(&Owner::new(&format!("Topic:{topic}")), producers as u64 * PRODUCER_BYTES)
     }
+
+    /// Returns whether a warning may be logged at `now`, and if so postpones the next one.
+    fn take_warning(&self, now: Millis) -> bool {
+        let mut next = self.next_warning.lock();
+        let is_due = now >= *next;
+        if is_due {
+            *next = now.plus(WARNING_INTERVAL_MS);
+        }
+        is_due
+    }
 }
 
 impl Partition {
@@ -56,6 +74,19 @@ impl Partition {
             let bytes = state.producer_charge.amount();
             state.producer_charge = self.context.producer_memory.by_topic_owner.charge(owner, bytes);
         }
+    }
+
+    /// Logs that a new producer of `writer` was rejected, unless another one was logged recently. Returns the error.
+    fn reject_producer(&self, writer: &Owner, reason: fmt::Arguments<'_>) -> PartitionError {
+        if self.context.producer_memory.take_warning(self.context.now()) {
+            tracing::warn!(
+                event = "partition.producer_memory_exhausted",
+                topic = %self.name, partition = %self.index, user = %writer, %reason,
+                setting = "dohle.producer.state.memory.bytes",
+                "rejected a new producer, because the memory for producer state is used up"
+            );
+        }
+        PartitionError::ProducerMemoryFull
     }
 }
 
@@ -79,12 +110,13 @@ impl PartitionInner {
                 continue;
             }
             let added = (admitted.len() as u64 + 1) * PRODUCER_BYTES;
-            if memory.by_topic_owner.used_by(self.producer_charge.owner()) + added > memory.total {
-                return Err(PartitionError::ProducerMemoryFull);
+            let topic_owner = self.producer_charge.owner();
+            let used = memory.by_topic_owner.used_by(topic_owner);
+            if used + added > memory.total {
+                return Err(partition.reject_producer(writer, format_args!("{topic_owner} holds {used} bytes here")));
             }
-            let Ok(charge) = memory.by_writer.try_charge(writer, PRODUCER_BYTES, memory.total) else {
-                return Err(PartitionError::ProducerMemoryFull);
-            };
+            let charge = memory.by_writer.try_charge(writer, PRODUCER_BYTES, memory.total);
+            let charge = charge.map_err(|error| partition.reject_producer(writer, format_args!("{error}")))?;
             admitted.push((id, charge));
         }
         Ok(admitted)
@@ -97,7 +129,7 @@ impl PartitionInner {
         }
     }
 
-    /// Updates what the topic's owner pays. Call this wherever the number of producers may have changed.
+    /// Updates the charge to the topic's owner. Call this wherever the number of producers may have changed.
     pub(crate) fn recount_producers(&mut self) {
         self.producer_charge.resize(self.producers.len() as u64 * PRODUCER_BYTES);
     }

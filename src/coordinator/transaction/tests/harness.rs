@@ -66,6 +66,7 @@ impl TestShard {
             max_timeout_ms: 900_000,
             id_expiration_ms: 7 * DAY as i64,
             id_expiration_check_ms: 3_600_000,
+            producer_expiration_ms: DAY as i64,
         };
         let mut shard = Self {
             transactions: TxnCoordinatorShard::default(),

@@ -26,3 +26,24 @@ fn a_full_total_rejects_only_the_new_ids_of_its_user() {
     shard.fail_over();
     assert_eq!(shard.totals.usage(), usage);
 }
+
+#[test]
+fn a_tenant_is_charged_for_the_producer_state_of_its_markers_until_it_expires() {
+    let mut shard = TestShard::new();
+    // Existing state may grow to 2,700 bytes, which is enough for the ID and two partitions.
+    shard.totals = Totals::new(0, 0, 1_500);
+    shard.owner = Owner::new("User:mallory");
+    let mut producer = shard.new_producer();
+    for index in [0, 1, 0] {
+        shard.add(producer, &[index]).unwrap();
+        producer = shard.end(producer, true).unwrap().unwrap();
+        shard.write_markers();
+    }
+    assert_eq!(shard.add(producer, &[2]), Err(ErrorCode::PolicyViolation));
+
+    shard.fail_over();
+    assert_eq!(shard.add(producer, &[2]), Err(ErrorCode::PolicyViolation));
+
+    shard.advance(2 * DAY);
+    shard.add(producer, &[2]).unwrap();
+}
