@@ -15,6 +15,19 @@ use crate::kafka_wire::messages::consumer_group_heartbeat::{
 use crate::kafka_wire::{ErrorCode, Text};
 
 impl GroupCoordinatorShard {
+    /// Returns the scan whose result must be passed to `consumer_heartbeat` with this request, if it needs one.
+    pub(crate) fn plan_pattern_scan(
+        &self,
+        env: &Env<'_>,
+        client: ClientInfo<'_>,
+        request: &ConsumerGroupHeartbeatRequest,
+    ) -> Option<consumer::PatternScan> {
+        match self.by_id.get(&request.group_id).map(|group| &group.kind) {
+            Some(GroupKind::Consumer(group)) => consumer::PatternScan::plan(Some(group), env, client, request),
+            _ => consumer::PatternScan::plan(None, env, client, request),
+        }
+    }
+
     /// Handles ConsumerGroupHeartbeat, with which a member joins, reports the partitions it owns, or leaves.
     pub fn consumer_heartbeat(
         &mut self,
@@ -25,7 +38,7 @@ impl GroupCoordinatorShard {
     ) -> Reply<ConsumerGroupHeartbeatResponse> {
         let id = &request.group_id;
         let is_join = request.member_epoch == consumer::JOIN_EPOCH;
-        let ready = consumer::check_heartbeat(version, request, &env.settings.consumer)
+        let ready = consumer::check_heartbeat(version, request, &env.settings.consumer, client.matches)
             .and_then(|()| if is_join { self.prepare_consumer_group(env, request) } else { Ok(()) });
         let reply = match (ready, self.by_id.get_mut(id).map(|group| &mut group.kind)) {
             (Err(error), _) => Reply::now(error.into()),

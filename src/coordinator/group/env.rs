@@ -1,14 +1,16 @@
 //! The inputs, outputs and settings of the group coordinator's state machine.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::events::GroupEvent;
 use crate::base::clock::WallMillis;
-use crate::base::ids::Uuid;
+use crate::base::ids::{MetadataIndex, Uuid};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::totals::Totals;
 use crate::coordinator::{self, CoordinatorLog};
+use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::join_group::JoinGroupResponse;
 use crate::kafka_wire::messages::sync_group::SyncGroupResponse;
 use crate::metadata::Image;
@@ -50,6 +52,16 @@ pub struct ClientInfo<'a> {
     pub host: &'a str,
     /// The topics that the client's pattern subscription may match. `None` allows all topics.
     pub topic_filter: Option<&'a TopicFilter>,
+    /// The result of the scan that preceded this request. Without it, the group's patterns keep their current topics.
+    pub matches: Option<&'a PatternMatches>,
+}
+
+/// The result of matching subscription patterns against all topics, regardless of ACLs.
+pub struct PatternMatches {
+    /// The version of the metadata that was scanned.
+    pub(super) version: MetadataIndex,
+    /// The topics that match each pattern, or the reason why the pattern is invalid.
+    pub(super) by_pattern: BTreeMap<Text, Result<Vec<Text>, String>>,
 }
 
 /// A function that returns whether the ACLs in an image let a client describe the topic with this name.

@@ -21,10 +21,11 @@ mod share_requests;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use consumer::PatternScan;
 pub(crate) use diagnosis::{AwaitedAction, Diagnosis, MemberStatus};
 pub use env::{
-    ClientInfo, ConsumerSettings, DelayedGroupReply, Env, GroupResponse, GroupSettings, MigrationPolicy, ShareSettings,
-    TopicFilter,
+    ClientInfo, ConsumerSettings, DelayedGroupReply, Env, GroupResponse, GroupSettings, MigrationPolicy,
+    PatternMatches, ShareSettings, TopicFilter,
 };
 pub use events::GroupEvent;
 #[cfg(test)]

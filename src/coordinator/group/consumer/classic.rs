@@ -58,7 +58,7 @@ impl ConsumerGroup {
         let info = info_from_join(self.stored_info(&id, instance_id), client, request, &subscription);
         let timeout_ms = info.rebalance_timeout_ms();
         let resubscribed = self.upsert_member(env, &id, info, request.reason.as_ref())?;
-        self.update_assignment(env)?;
+        self.update_assignment(env, None)?;
         let owned =
             subscription.owned.iter().flat_map(|(topic, indexes)| resolve_partitions(env.image, topic, indexes));
         self.reconcile(env, &id, &Some(owned.collect()), resubscribed)?;
@@ -152,7 +152,7 @@ impl ConsumerGroup {
         self.renew_session(env, &id);
         // Classic heartbeats also update the target assignment, because the group may have only classic members. If the
         // update fails, the next heartbeat retries it.
-        let _ = self.update_assignment(env);
+        let _ = self.update_assignment(env, None);
         if self.needs_rejoin(&id) { Err(self.request_rejoin(env, &id)) } else { Ok(()) }
     }
 

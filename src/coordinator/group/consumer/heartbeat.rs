@@ -63,7 +63,7 @@ impl ConsumerGroup {
         if has_pattern {
             self.set_topic_filter(env, client.topic_filter);
         }
-        match self.update_assignment(env) {
+        match self.update_assignment(env, client.matches) {
             Err(error) if is_join || error == AppendError::NotCoordinator => return Err(error.into()),
             _ => {} // after any other error, the member continues with the existing target assignment
         }

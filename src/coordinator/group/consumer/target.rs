@@ -6,9 +6,9 @@ use super::ConsumerGroup;
 use super::change::{AssignmentEpoch, Change};
 use super::member::Subscription;
 use crate::coordinator::AppendError;
-use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::{Assignor, GroupSpec, MemberSpec, TopicIdPartition};
 use crate::coordinator::group::records::RETRY_BACKOFF_MS;
+use crate::coordinator::group::{Env, PatternMatches};
 use crate::coordinator::log::write_in_chunks;
 use crate::metadata::Image;
 
@@ -18,13 +18,17 @@ impl ConsumerGroup {
     /// # Errors
     /// Fails if the result cannot be written to the log. Recomputing would block other groups, so later calls return
     /// the same error until `RETRY_BACKOFF_MS` has passed or another write succeeds.
-    pub(super) fn update_assignment(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
+    pub(super) fn update_assignment(
+        &mut self,
+        env: &mut Env<'_>,
+        matches: Option<&PatternMatches>,
+    ) -> Result<(), AppendError> {
         if let Some((error, failed_at)) = self.update_error
             && env.now.ms_since(failed_at) < RETRY_BACKOFF_MS
         {
             return Err(error);
         }
-        let result = self.refresh_topics(env).and_then(|()| self.update_target(env));
+        let result = self.refresh_topics(env, matches).and_then(|()| self.update_target(env));
         self.update_error = result.err().map(|error| (error, env.now));
         result
     }

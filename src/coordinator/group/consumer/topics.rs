@@ -14,13 +14,12 @@ use super::validation::GroupError;
 use crate::base::ids::TopicId;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::events::Reason;
-use crate::coordinator::group::{Env, TopicFilter};
-use crate::coordinator::pattern::compile;
+use crate::coordinator::group::{ClientInfo, Env, PatternMatches, TopicFilter};
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 
-/// Maximum number and total length of a consumer group's distinct subscription patterns. When topics change, the
-/// coordinator compiles and matches every pattern while holding its lock. Most groups have at most two.
+/// Maximum number and total length of a consumer group's distinct subscription patterns. When topics change, a
+/// worker compiles and matches every pattern. Most groups have at most two.
 pub(super) const MAX_GROUP_PATTERNS: usize = 16;
 pub(super) const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
 
@@ -64,19 +63,26 @@ impl ConsumerGroup {
 
     /// Sets the permissions with which patterns are matched. If the ACLs have changed, the patterns are matched again.
     pub(super) fn set_topic_filter(&mut self, env: &Env<'_>, filter: Option<&TopicFilter>) {
-        let filter = filter.map(|filter| (Arc::clone(filter), Arc::downgrade(env.image.acls())));
-        let [old, new] = [&self.topic_filter, &filter].map(|filter| filter.as_ref().map(|(_, acls)| acls.as_ptr()));
-        self.topics_changed |= old != new;
-        self.topic_filter = filter;
+        self.topics_changed |= self.have_acls_changed(env, filter);
+        self.topic_filter = filter.map(|filter| (Arc::clone(filter), Arc::downgrade(env.image.acls())));
     }
 
-    /// Bumps the group epoch if the subscribed topics have changed.
-    pub(super) fn refresh_topics(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
+    fn have_acls_changed(&self, env: &Env<'_>, filter: Option<&TopicFilter>) -> bool {
+        self.topic_filter.as_ref().map(|(_, acls)| acls.as_ptr()) != filter.map(|_| Arc::as_ptr(env.image.acls()))
+    }
+
+    /// Bumps the group epoch if the subscribed topics have changed. If `matches` lacks a pattern that must be matched,
+    /// the refresh remains due for the next heartbeat.
+    pub(super) fn refresh_topics(
+        &mut self,
+        env: &mut Env<'_>,
+        matches: Option<&PatternMatches>,
+    ) -> Result<(), AppendError> {
         if !self.is_refresh_due(env) {
             return Ok(());
         }
         let mut changes = Vec::new();
-        let topics_hash = self.resolve_patterns(env, &mut changes);
+        let Some(topics_hash) = self.resolve_patterns(env, matches, &mut changes) else { return Ok(()) };
         if !changes.is_empty() || topics_hash != self.state.group.topics_hash {
             changes.push(Change::Group(Some(GroupEpoch { epoch: self.state.group.next(), topics_hash })));
         }
@@ -87,10 +93,17 @@ impl ConsumerGroup {
         if is_bumped {
             self.report_rebalance_start(env, reason.into());
         }
-        self.topics_changed = false;
+        // A topic may have been created during the scan.
+        self.topics_changed = matches.is_some_and(|matches| matches.version != env.image.applied());
         self.has_new_pattern = false;
         self.resolved_at = Some(env.now);
         Ok(())
+    }
+
+    /// Returns whether a heartbeat that does not change the member's subscription may refresh the topics.
+    pub(super) fn will_refresh(&self, env: &Env<'_>, client: ClientInfo<'_>, member_id: &Text) -> bool {
+        let has_pattern = || self.state.members.get(member_id).is_some_and(|it| it.info.subscription.pattern.is_some());
+        self.is_refresh_due(env) || self.have_acls_changed(env, client.topic_filter) && has_pattern()
     }
 
     fn is_refresh_due(&self, env: &Env<'_>) -> bool {
@@ -105,8 +118,14 @@ impl ConsumerGroup {
         env.now.ms_since(resolved_at) >= interval_ms
     }
 
-    /// Adds each subscribed regex's matching topics to `changes` as needed. Returns a hash of all subscribed topics.
-    fn resolve_patterns(&self, env: &Env<'_>, changes: &mut Vec<Change>) -> i64 {
+    /// Adds each subscribed regex's matching topics to `changes` as needed. Returns a hash of all subscribed topics,
+    /// or `None` if `matches` lacks a pattern.
+    fn resolve_patterns(
+        &self,
+        env: &Env<'_>,
+        matches: Option<&PatternMatches>,
+        changes: &mut Vec<Change>,
+    ) -> Option<i64> {
         let subscriptions = self.state.index.subscriptions().keys();
         let patterns: BTreeSet<&Text> = subscriptions.clone().filter_map(|it| it.pattern.as_ref()).collect();
         let mut names: BTreeSet<Text> = subscriptions.flat_map(|it| it.names.iter().cloned()).collect();
@@ -116,13 +135,27 @@ impl ConsumerGroup {
                 names.extend(known.topics.iter().cloned());
                 continue;
             }
-            let resolved = resolve_pattern(pattern, self.topic_filter.as_ref().map(|(filter, _)| filter), env);
+            let resolved = self.resolve_pattern(env, pattern, matches?)?;
             names.extend(resolved.topics.iter().cloned());
             if self.state.patterns.get(pattern).is_none_or(|known| known.topics != resolved.topics) {
                 changes.push(Change::Regex(pattern.clone(), Some(resolved)));
             }
         }
-        hash_topics(&names, env.image)
+        Some(hash_topics(&names, env.image))
+    }
+
+    /// Selects the matches of `pattern` that still exist and that the group may describe. An invalid pattern matches
+    /// nothing. It can only come from a log written by another Kafka implementation, because requests are validated.
+    fn resolve_pattern(&self, env: &Env<'_>, pattern: &Text, matches: &PatternMatches) -> Option<ResolvedRegex> {
+        let scanned = matches.by_pattern.get(pattern)?.as_deref().unwrap_or_default();
+        // An outdated scan must not remove a topic that a later scan has already added.
+        let known = self.state.patterns.get(pattern).filter(|_| matches.version != env.image.applied());
+        let names = scanned.iter().chain(known.into_iter().flat_map(|known| &known.topics));
+        let names = names.filter(|name| env.image.topics().named(name).is_some());
+        let filter = self.topic_filter.as_ref().map(|(filter, _)| filter);
+        let topics =
+            names.filter(|name| filter.is_none_or(|allows| allows(env.image, name.as_str()))).cloned().collect();
+        Some(ResolvedRegex { topics, version: matches.version.0 as i64, timestamp: env.wall })
     }
 
     /// Checks the group's limits on regex subscriptions before a member changes its subscription from `old` to `new`.
@@ -173,17 +206,6 @@ impl ConsumerGroup {
             |pattern| self.state.patterns.get(pattern).is_none_or(|resolved| resolved.topics.contains(topic));
         subscription.names.contains(topic) || subscription.pattern.as_ref().is_some_and(may_match)
     }
-}
-
-/// Finds the topics that match `pattern`. An invalid pattern matches nothing. Such a pattern can only come from a log
-/// written by another Kafka implementation, because this broker rejects invalid patterns in requests.
-fn resolve_pattern(pattern: &Text, filter: Option<&TopicFilter>, env: &Env<'_>) -> ResolvedRegex {
-    let regex = compile(pattern);
-    let is_match = |name: &str| regex.as_ref().is_ok_and(|regex| regex.is_match(name.as_bytes()));
-    let topics = env.image.topics().iter_by_name().filter(|topic| is_match(&topic.name));
-    let topics = topics.filter(|topic| filter.is_none_or(|allows| allows(env.image, &topic.name)));
-    let topics = topics.map(|topic| Text::from(&*topic.name)).collect();
-    ResolvedRegex { topics, version: env.image.applied().0 as i64, timestamp: env.wall }
 }
 
 /// Hashes topic ids and partition counts (64-bit FNV-1a) to detect created, deleted, expanded or recreated topics.

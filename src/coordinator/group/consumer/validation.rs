@@ -3,7 +3,7 @@
 use super::member::STATIC_LEAVE_EPOCH;
 use crate::base::quote::shorten;
 use crate::coordinator::AppendError;
-use crate::coordinator::group::ConsumerSettings;
+use crate::coordinator::group::{ConsumerSettings, PatternMatches};
 use crate::coordinator::pattern::compile;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::{ErrorCode, Text};
@@ -22,6 +22,7 @@ pub(crate) fn check_heartbeat(
     version: i16,
     request: &ConsumerGroupHeartbeatRequest,
     settings: &ConsumerSettings,
+    matches: Option<&PatternMatches>,
 ) -> Result<(), GroupError> {
     let epoch = request.member_epoch;
     if version >= CLIENT_MEMBER_ID_VERSION || epoch > JOIN_EPOCH || epoch == LEAVE_EPOCH {
@@ -37,7 +38,7 @@ pub(crate) fn check_heartbeat(
         _ => {}
     }
     check_assignor(request.server_assignor.as_ref(), &settings.assignors)?;
-    check_pattern(request.subscribed_topic_regex.as_ref().filter(|_| epoch >= JOIN_EPOCH))
+    check_pattern(request.subscribed_topic_regex.as_ref().filter(|_| epoch >= JOIN_EPOCH), matches)
 }
 
 fn check_join(request: &ConsumerGroupHeartbeatRequest) -> Result<(), GroupError> {
@@ -70,10 +71,15 @@ fn check_assignor(name: Option<&Text>, supported: &[String]) -> Result<(), Group
     }
 }
 
-fn check_pattern(pattern: Option<&Text>) -> Result<(), GroupError> {
-    let checked = pattern.map_or(Ok(()), |pattern| compile(pattern).map(drop));
+/// Checks that a pattern is valid. It is compiled here only if no scan has covered it.
+fn check_pattern(pattern: Option<&Text>, matches: Option<&PatternMatches>) -> Result<(), GroupError> {
+    let Some(pattern) = pattern.filter(|pattern| !pattern.is_empty()) else { return Ok(()) };
+    let checked = match matches.and_then(|matches| matches.by_pattern.get(pattern)) {
+        Some(Ok(_)) => Ok(()),
+        Some(Err(error)) => Err(error.clone()),
+        None => compile(pattern).map(drop).map_err(|error| error.to_string()),
+    };
     checked.map_err(|error| {
-        let pattern = pattern.map(Text::as_str).unwrap_or_default();
         let message = format!("SubscribedTopicRegex `{pattern}` is not a valid regular expression: {error}.");
         GroupError::new(ErrorCode::InvalidRegularExpression, message)
     })

@@ -156,7 +156,8 @@ impl TestShard {
             protocols: params.protocols.iter().map(protocol).collect(),
             ..Default::default()
         };
-        let (id, client) = (self.next_request_id(), ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None });
+        let (id, client) =
+            (self.next_request_id(), ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None, matches: None });
         self.with(|groups, env| groups.join(env, id, client, params.version, &request));
         id
     }
@@ -249,7 +250,7 @@ impl TestShard {
     }
 
     pub fn send_heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> ConsumerGroupHeartbeatResponse {
-        let client = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None };
+        let client = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None, matches: None };
         self.with(|groups, env| groups.consumer_heartbeat(env, client, 1, request)).response
     }
 

@@ -123,7 +123,7 @@ fn share_heartbeat(shard: &mut TestShard, member_epoch: i32) {
         subscribed_topic_names: Some(vec!["orders".into()]),
         ..Default::default()
     };
-    let client = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None };
+    let client = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None, matches: None };
     let reply = shard.with(|groups, env| groups.share_heartbeat(env, client, &request));
     assert_eq!(reply.response.error_code, ErrorCode::None);
 }

@@ -16,7 +16,7 @@ use futures_util::future::Either;
 use crate::base::ids::TopicId;
 use crate::config::key;
 use crate::coordinator::Reply;
-use crate::coordinator::group::{ClientInfo, Env, GroupCoordinatorShard};
+use crate::coordinator::group::{ClientInfo, Env, GroupCoordinatorShard, PatternMatches, PatternScan, TopicFilter};
 use crate::kafka_wire::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
 };
@@ -31,42 +31,70 @@ pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: ConsumerGroupHeartbeatRequest,
 ) -> impl Future<Output = ConsumerGroupHeartbeatResponse> {
-    let group = request.group_id.clone();
-    let version = context.version();
-    let id = context.header.client_id.clone().unwrap_or_default();
-    let host = context.client_host();
-    let has_pattern = request.subscribed_topic_regex.as_ref().is_some_and(|pattern| !pattern.is_empty());
-    let compiles_pattern = has_pattern && request.member_epoch >= 0;
-    let topic_filter = context.access().topic_filter();
     let pending = validate(&context, &request).map(|()| {
-        let act = move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
-            let client = ClientInfo { id: &id, host: &host, topic_filter: topic_filter.as_ref() };
-            groups.consumer_heartbeat(env, client, version, &request)
+        let group = request.group_id.clone();
+        let heartbeat = Heartbeat {
+            request,
+            version: context.version(),
+            client_id: context.header.client_id.clone().unwrap_or_default(),
+            host: context.client_host(),
+            topic_filter: context.access().topic_filter(),
         };
-        if compiles_pattern {
-            Either::Left(run_on_worker(Rc::clone(&context), group, act))
-        } else {
-            Either::Right(context.call_group(&group, act))
-        }
+        context.call_group(&group, move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
+            if let Some(scan) = groups.plan_pattern_scan(env, heartbeat.client(None), &heartbeat.request) {
+                return Reply::now(Either::Right(Box::new((heartbeat, scan))));
+            }
+            let Reply { response, after } = heartbeat.apply(groups, env, None);
+            Reply { response: Either::Left(response), after }
+        })
     });
-    let on_error = |error_code| ConsumerGroupHeartbeatResponse { error_code, ..Default::default() };
-    async { pending?.await }.map_ok_or_else(on_error, move |response| hide_denied_topics(&context, response))
+    let responded = async move {
+        let response = match pending?.await? {
+            Either::Left(response) => response,
+            Either::Right(deferred) => {
+                let (heartbeat, scan) = *deferred;
+                Box::pin(scan_and_apply(&context, heartbeat, scan)).await?
+            }
+        };
+        Ok::<_, ErrorCode>(hide_denied_topics(&context, response))
+    };
+    responded.unwrap_or_else(|error_code| ConsumerGroupHeartbeatResponse { error_code, ..Default::default() })
 }
 
-/// Handles the heartbeat on a worker thread, so that compiling a subscription regex does not block the reactor.
-async fn run_on_worker<F>(
-    context: Rc<RequestContext>,
-    group: Text,
-    act: F,
-) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode>
-where
-    F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<ConsumerGroupHeartbeatResponse> + Send + 'static,
-{
-    let shard = context.group_coordinator(&group)?;
-    let act = context.charge_client(act);
-    let response =
-        context.listener_context().regex_worker.call(context.client.owner(), move || shard.submit(act)).await;
-    response.await
+/// A request, with the facts about its sender that the coordinator needs.
+struct Heartbeat {
+    request: ConsumerGroupHeartbeatRequest,
+    version: i16,
+    client_id: Text,
+    host: String,
+    topic_filter: Option<TopicFilter>,
+}
+
+impl Heartbeat {
+    fn client<'a>(&'a self, matches: Option<&'a PatternMatches>) -> ClientInfo<'a> {
+        ClientInfo { id: &self.client_id, host: &self.host, topic_filter: self.topic_filter.as_ref(), matches }
+    }
+
+    fn apply(
+        &self,
+        groups: &mut GroupCoordinatorShard,
+        env: &mut Env<'_>,
+        matches: Option<&PatternMatches>,
+    ) -> Reply<ConsumerGroupHeartbeatResponse> {
+        groups.consumer_heartbeat(env, self.client(matches), self.version, &self.request)
+    }
+}
+
+/// Matches patterns on a worker, where that blocks neither a reactor nor the coordinator. Then applies the heartbeat.
+async fn scan_and_apply(
+    context: &RequestContext,
+    heartbeat: Heartbeat,
+    scan: PatternScan,
+) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode> {
+    let matches = context.listener_context().regex_worker.call(context.client.owner(), move || scan.run()).await;
+    let group = heartbeat.request.group_id.clone();
+    let act = move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| heartbeat.apply(groups, env, Some(&matches));
+    context.call_group(&group, act).await
 }
 
 /// Hides assigned topics that the client may not describe. A pattern may have been matched with the permissions of

@@ -24,7 +24,13 @@ pub(crate) fn handle(
     let id = context.header.client_id.clone().unwrap_or_default();
     let host = context.client_host();
     let joined = context.call_group_deferred(&group, move |groups, env, reply_to| {
-        groups.join(env, reply_to, ClientInfo { id: &id, host: &host, topic_filter: None }, version, &request);
+        groups.join(
+            env,
+            reply_to,
+            ClientInfo { id: &id, host: &host, topic_filter: None, matches: None },
+            version,
+            &request,
+        );
     });
     async move {
         match joined.await {

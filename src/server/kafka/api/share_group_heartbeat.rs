@@ -31,7 +31,11 @@ pub(crate) fn handle(
     let host = context.client_host();
     let pending = validate(&context, &request).map(|()| {
         context.call_group(&request.group_id.clone(), move |groups, env| {
-            groups.share_heartbeat(env, ClientInfo { id: &id, host: &host, topic_filter: None }, &request)
+            groups.share_heartbeat(
+                env,
+                ClientInfo { id: &id, host: &host, topic_filter: None, matches: None },
+                &request,
+            )
         })
     });
     let on_error = |error_code| ShareGroupHeartbeatResponse { error_code, ..Default::default() };

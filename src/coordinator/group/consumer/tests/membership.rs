@@ -96,6 +96,31 @@ fn pattern_matches_whole_names_and_new_topics() {
 }
 
 #[test]
+fn patterns_are_matched_only_by_a_scan() {
+    let mut world = World::with_topics(&[("crows", 1)]);
+    let mut ada = Consumer::with_pattern("ada", "cro.*");
+    settle(&mut world, std::slice::from_mut(&mut ada));
+    let request = ada.request();
+    let count_topics = |world: &World| world.group.state.patterns.values().map(|it| it.topics.len()).sum::<usize>();
+    assert!(world.plan_scan(&request).is_none(), "an ordinary heartbeat needs no worker");
+
+    world.create_topic("crossbills", 1);
+    assert_eq!(world.heartbeat_with(&request, None).response.error_code, ErrorCode::None);
+    assert_eq!(count_topics(&world), 1, "the state machine must not match patterns itself");
+
+    let outdated = world.plan_scan(&request).unwrap().run();
+    world.create_topic("crombecs", 1);
+    world.heartbeat_with(&request, Some(&outdated));
+    assert_eq!(count_topics(&world), 2);
+    settle(&mut world, std::slice::from_mut(&mut ada));
+    assert_eq!(count_topics(&world), 3, "a topic that is created during a scan is found by the next one");
+
+    world.create_topic("magpies", 1);
+    world.heartbeat_with(&ada.request(), Some(&outdated));
+    assert_eq!(count_topics(&world), 3, "an outdated scan removes no topic");
+}
+
+#[test]
 fn kafka_regex_syntax_is_supported() {
     let mut world = World::with_topics(&[("crows", 1), ("crow.s", 1), ("magpies2", 1)]);
     let many: Vec<String> = (0..500).map(|number| format!("a-topic-with-a-name-of-usual-length-{number}")).collect();

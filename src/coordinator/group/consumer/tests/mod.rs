@@ -11,11 +11,12 @@ use bytes::Bytes;
 
 use super::codec::{group_by_topic, to_partitions};
 use super::state::GroupState;
-use super::{Change, ConsumerGroup, check_heartbeat};
+use super::{Change, ConsumerGroup, PatternScan, check_heartbeat};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
+use crate::coordinator::group::PatternMatches;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::{ClientInfo, ConsumerSettings, Env, GroupSettings, MigrationPolicy};
 use crate::coordinator::tests::fixtures::{LogEntry, TestLog};
@@ -103,8 +104,21 @@ impl World {
     }
 
     pub fn heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> Reply<ConsumerGroupHeartbeatResponse> {
-        let client = ClientInfo { id: "jay", host: "/127.0.0.1", topic_filter: None };
-        self.step(|group, env| match check_heartbeat(1, request, &env.settings.consumer) {
+        let matches = self.plan_scan(request).map(PatternScan::run);
+        self.heartbeat_with(request, matches.as_ref())
+    }
+
+    pub fn plan_scan(&mut self, request: &ConsumerGroupHeartbeatRequest) -> Option<PatternScan> {
+        self.step(|group, env| PatternScan::plan(Some(&*group), env, CLIENT, request))
+    }
+
+    pub fn heartbeat_with(
+        &mut self,
+        request: &ConsumerGroupHeartbeatRequest,
+        matches: Option<&PatternMatches>,
+    ) -> Reply<ConsumerGroupHeartbeatResponse> {
+        let client = ClientInfo { matches, ..CLIENT };
+        self.step(|group, env| match check_heartbeat(1, request, &env.settings.consumer, matches) {
             Ok(()) => group.heartbeat(env, client, request),
             Err(error) => Reply::now(error.into()),
         })
@@ -130,6 +144,8 @@ impl World {
         self.step(ConsumerGroup::activate);
     }
 }
+
+const CLIENT: ClientInfo<'static> = ClientInfo { id: "jay", host: "/127.0.0.1", topic_filter: None, matches: None };
 
 fn settings() -> GroupSettings {
     GroupSettings {
