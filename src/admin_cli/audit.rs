@@ -4,6 +4,7 @@
 //! including the one that it is connected to.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::time::Duration;
 
 use clap::Args;
@@ -55,7 +56,7 @@ pub(crate) struct AuditArgs {
     principal: Option<String>,
     /// Print only the events of clients with this IP address
     #[arg(long, value_name = "IP")]
-    address: Option<String>,
+    address: Option<IpAddr>,
     /// Print only the events of this category
     #[arg(long, value_parser = ["login", "denial", "change", "read", "audit"])]
     category: Option<String>,
@@ -81,13 +82,15 @@ pub(crate) struct AuditArgs {
 impl AuditArgs {
     fn to_filter(&self, world: &World) -> AuditFilter {
         let now_ms = world.clock.now().0;
+        // The start is resolved first, so that two equal durations never form a reversed period.
+        let since_ms = self.since.map(|since| since.resolve(world).unwrap_or(now_ms));
         let until_ms = self.until.and_then(|until| until.resolve(world));
         let default_since_ms = until_ms.unwrap_or(now_ms).saturating_sub(DEFAULT_EVENTS_AGE.as_millis() as i64);
         AuditFilter {
-            since_ms: Some(self.since.map_or(default_since_ms, |since| since.resolve(world).unwrap_or(now_ms))),
+            since_ms: Some(since_ms.unwrap_or(default_since_ms)),
             until_ms,
             principal: self.principal.clone().unwrap_or_default(),
-            address: self.address.clone().unwrap_or_default(),
+            address: self.address.map(|address| address.to_canonical().to_string()).unwrap_or_default(),
             category: self.category.clone().unwrap_or_default(),
             action: self.action.clone().unwrap_or_default(),
             resource: self.resource.clone().unwrap_or_default(),
@@ -103,6 +106,12 @@ pub(super) async fn run(
     console: &mut Console,
 ) -> Result<(), CliError> {
     let filter = args.to_filter(world);
+    // `--until now` sets no end in the filter, but it can also precede `--since`.
+    let until_ms = args.until.map(|_| filter.until_ms.unwrap_or_else(|| world.clock.now().0));
+    if until_ms.zip(filter.since_ms).is_some_and(|(until_ms, since_ms)| until_ms < since_ms) {
+        let error = CliError::usage("--until is earlier than --since");
+        return Err(error.with_hint("a duration counts back from now, as in `--since 2h --until 1h`"));
+    }
     let mut progress = Progress::default();
     let mut printer = Printer { output: args.target.output, widths: Vec::new(), has_printed: false };
     loop {

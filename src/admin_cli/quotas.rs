@@ -16,6 +16,9 @@ use crate::cli_core::error::CliError;
 use crate::grpc::admin::quotas_client::QuotasClient;
 use crate::grpc::admin::{AlterQuotaRequest, ListQuotasRequest, Quota, QuotaEntity};
 
+/// The only quota of IP addresses. Users and client ids cannot have it.
+const ADDRESS_QUOTA: &str = "connection_creation_rate";
+
 #[derive(Subcommand)]
 pub(crate) enum QuotaCommand {
     /// Limit what a user, client id or IP address may use on each broker
@@ -96,6 +99,10 @@ pub(super) async fn run(
         QuotaCommand::Set { entity, limits, dry_run } => (entity, configs::to_unique_map(limits)?, Vec::new(), dry_run),
         QuotaCommand::Unset { entity, quotas, dry_run } => (entity, BTreeMap::new(), quotas, dry_run),
     };
+    if entity.ip.is_none() && !entity.default_ip && set.keys().chain(&unset).any(|key| key == ADDRESS_QUOTA) {
+        let error = CliError::usage(format!("{ADDRESS_QUOTA} applies only to IP addresses"));
+        return Err(error.with_hint("select the clients with `--ip ADDRESS` or `--default-ip`"));
+    }
     let entity = Some(QuotaEntity {
         user: entity.user,
         is_default_user: entity.default_user,

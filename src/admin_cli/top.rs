@@ -187,10 +187,10 @@ fn format_clients(BusiestClients { clients, missing_brokers, usage }: &BusiestCl
 }
 
 fn format_usage(usage: &[ResourceUsage]) -> String {
-    let mut table = TextTable::new(["RESOURCE", "NODE", "PRINCIPAL", "USED", "TOTAL", "SHARE"]);
+    let mut table = TextTable::new(["RESOURCE", "NODE", "PRINCIPAL", "USED", "TOTAL", "%TOTAL"]);
     for ResourceUsage { resource, node_id, principal, used, total } in usage {
         let node = node_id.map_or_else(|| "all".to_owned(), |id| id.to_string());
-        let share = format!("{:.1}%", 100.0 * *used as f64 / (*total).max(1) as f64);
+        let percentage = format!("{:.1}%", 100.0 * *used as f64 / (*total).max(1) as f64);
         let is_size = resource.ends_with("_bytes");
         let format_amount = |amount: u64| if is_size { format_bytes(amount as f64) } else { amount.to_string() };
         table.push([
@@ -199,7 +199,7 @@ fn format_usage(usage: &[ResourceUsage]) -> String {
             printable(principal),
             format_amount(*used),
             format_amount(*total),
-            share,
+            percentage,
         ]);
     }
     table.render()

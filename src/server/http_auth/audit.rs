@@ -293,7 +293,17 @@ fn describe_acls(call: &Call, request: &proto::AclList) {
 fn describe_quota(call: &Call, request: &proto::AlterQuotaRequest) {
     let set = request.set.iter().map(|(name, value)| format!("{}={value}", excerpt(name)));
     let unset = request.unset.iter().map(|name| format!("unset {}", excerpt(name)));
-    call.add(&resource_name("QUOTA", &json(&request.entity)), &join(set.chain(unset)));
+    let entity = request.entity.iter().flat_map(|it| {
+        [
+            ("user", it.user.as_deref(), it.is_default_user),
+            ("client-id", it.client_id.as_deref(), it.is_default_client_id),
+            ("ip", it.ip.as_deref(), it.is_default_ip),
+        ]
+    });
+    let entity = entity.filter_map(|(kind, name, is_default)| {
+        name.or(is_default.then_some("<default>")).map(|name| format!("{kind}={}", excerpt(name)))
+    });
+    call.add(&resource_name("QUOTA", &join(entity)), &join(set.chain(unset)));
 }
 
 fn cluster() -> String {

@@ -62,6 +62,9 @@ fn any_node_merges_and_filters_the_events_of_all_nodes() {
     let table = shell(&cluster, 1, &format!("dohle audit --node 1 {CREATIONS}")).ok();
     assert!(table.starts_with("TIME ") && table.lines().count() == 2 && table.contains("audited-b"), "{table}");
     audit(&cluster, 1, "--node 9").assert_fails(4, "node 9 is not a member");
+    audit(&cluster, 1, "--address localhost").assert_fails(2, "invalid IP address");
+    audit(&cluster, 1, "--since 1h --until 2h").assert_fails(2, "--until is earlier than --since");
+    shell(&cluster, 1, "dohle quota set --user eve connection_creation_rate=1").assert_fails(2, "--ip ADDRESS");
 }
 
 #[test]
