@@ -59,7 +59,7 @@ impl World {
 
     pub fn create_topic(&mut self, name: &str, partitions: i32) {
         let topic = topic_id(name);
-        self.image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.into() });
+        self.image.apply(self.next_index(), &MetadataRecord::TopicCreated { topic, name: name.into() });
         self.grow_topic(name, 0, partitions);
     }
 
@@ -68,13 +68,17 @@ impl World {
         let partitions = vec![Partition { replicas: [NodeId(1)].into(), state }; count as usize];
         let first = PartitionIndex(first);
         self.image
-            .apply(MetadataIndex(1), &MetadataRecord::PartitionsCreated { topic: topic_id(name), first, partitions });
+            .apply(self.next_index(), &MetadataRecord::PartitionsCreated { topic: topic_id(name), first, partitions });
         self.group.on_topics_changed();
     }
 
     pub fn delete_topic(&mut self, name: &str) {
-        self.image.apply(MetadataIndex(1), &MetadataRecord::TopicDeleted { topic: topic_id(name) });
+        self.image.apply(self.next_index(), &MetadataRecord::TopicDeleted { topic: topic_id(name) });
         self.group.on_topics_changed();
+    }
+
+    fn next_index(&self) -> MetadataIndex {
+        MetadataIndex(self.image.applied().0 + 1)
     }
 
     pub fn advance(&mut self, ms: u64) {
