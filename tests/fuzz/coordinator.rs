@@ -157,7 +157,8 @@ fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>,
             topic_partitions: Some(Vec::new()),
             ..Default::default()
         };
-        groups.consumer_heartbeat(env, ClientInfo { id: "fuzz", host: "/127.0.0.1", topic_filter: None, matches: None }, 0, &request);
+        let client = ClientInfo { id: "fuzz", host: "/127.0.0.1", topic_filter: None, matches: None };
+        groups.consumer_heartbeat(env, client, 0, &request);
     }
 }
 

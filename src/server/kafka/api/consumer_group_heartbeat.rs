@@ -61,7 +61,7 @@ pub(crate) fn handle(
     responded.unwrap_or_else(|error_code| ConsumerGroupHeartbeatResponse { error_code, ..Default::default() })
 }
 
-/// A request, with the facts about its sender that the coordinator needs.
+/// A request, with the details of its sender that the coordinator needs.
 struct Heartbeat {
     request: ConsumerGroupHeartbeatRequest,
     version: i16,
