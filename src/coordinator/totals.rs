@@ -28,6 +28,9 @@ pub struct Totals {
     pub groups: Total,
     /// Transactional ids with the partitions of their transactions.
     pub transactions: Total,
+    /// The producer state that the markers of tenants' transactions leave in partitions. It has its own total, so that
+    /// an application with a new id for each transaction can still use all of `transactions` for those ids.
+    pub markers: Total,
 }
 
 impl Totals {
@@ -36,6 +39,7 @@ impl Totals {
             members: Total::new("group_member_bytes", member_bytes),
             groups: Total::new("group_state_bytes", group_bytes),
             transactions: Total::new("transaction_state_bytes", transaction_bytes),
+            markers: Total::new("transaction_marker_bytes", transaction_bytes.saturating_mul(2)),
         }
     }
 
@@ -45,7 +49,7 @@ impl Totals {
 
     /// Lists how much of each total each owner uses.
     pub fn usage(&self) -> Vec<Usage> {
-        let totals = [&self.members, &self.groups, &self.transactions];
+        let totals = [&self.members, &self.groups, &self.transactions, &self.markers];
         totals.into_iter().flat_map(|total| total.ledger.usage(total.limit)).collect()
     }
 }

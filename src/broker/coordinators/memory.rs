@@ -17,8 +17,12 @@ pub(in crate::broker) fn configure_totals(node: &ResolvedConfig) -> Totals {
 
 /// Warns of recent refusals. The warning names the setting, so that an operator can raise it.
 pub(in crate::broker) fn log_refusals(totals: &Totals, now: Millis) {
-    let settings =
-        [(&totals.members, MEMBER_MEMORY), (&totals.groups, GROUP_MEMORY), (&totals.transactions, TRANSACTION_MEMORY)];
+    let settings = [
+        (&totals.members, MEMBER_MEMORY),
+        (&totals.groups, GROUP_MEMORY),
+        (&totals.transactions, TRANSACTION_MEMORY),
+        (&totals.markers, TRANSACTION_MEMORY),
+    ];
     for (total, setting) in settings {
         if let Some(refusal) = total.take_refusal(now) {
             warn!(

@@ -12,6 +12,7 @@ use super::last_markers::{LastMarkers, MarkerKey};
 use super::metadata::TxnMetadata;
 use super::shard::{TxnCoordinatorShard, TxnEntry};
 use crate::base::clock::WallMillis;
+use crate::coordinator::totals::Charges;
 use crate::kafka_wire::{ErrorCode, Text};
 
 /// The estimated fixed memory cost of a transactional ID.
@@ -65,15 +66,21 @@ impl TxnCoordinatorShard {
         let remembered = count_remembered(entry, &self.last_markers);
         let growth =
             estimate_bytes(id, remembered, updated).saturating_sub(estimate_bytes(id, remembered, &entry.transaction));
+        env.totals.transactions.admit_growth(&updated.owner, growth).map_err(|_| ErrorCode::PolicyViolation)?;
+
         let marked = entry.marked.count_new(updated) * MARKED_PARTITION_BYTES;
-        env.totals.transactions.admit_growth(&updated.owner, growth + marked).map_err(|_| ErrorCode::PolicyViolation)
+        env.totals.markers.admit(&updated.owner, marked).map_err(|_| ErrorCode::PolicyViolation)
     }
 
     pub(super) fn update_charges(&mut self, env: &Env<'_>, id: &Text) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
         let bytes = estimate_bytes(id, count_remembered(entry, &self.last_markers), &entry.transaction);
-        let marked = entry.marked.0.len() * MARKED_PARTITION_BYTES;
-        entry.charges.update_single(&env.totals.transactions, &entry.transaction.owner, bytes + marked);
+        entry.charges.update_single(&env.totals.transactions, &entry.transaction.owner, bytes);
+
+        match entry.marked.0.len() * MARKED_PARTITION_BYTES {
+            0 => entry.marker_charges = Charges::default(),
+            marked => entry.marker_charges.update_single(&env.totals.markers, &entry.transaction.owner, marked),
+        }
     }
 
     /// Releases the charges for the producer state that partitions have expired by now.

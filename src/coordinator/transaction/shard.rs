@@ -70,6 +70,8 @@ pub(super) struct TxnEntry {
     /// The charges for the transactional ID while this coordinator is active.
     pub charges: Charges,
     pub marked: MarkedPartitions,
+    /// The charges for `marked` while this coordinator is active.
+    pub marker_charges: Charges,
 }
 
 impl TxnEntry {
@@ -259,6 +261,7 @@ impl TxnCoordinatorShard {
             scheduled_at: None,
             charges: Charges::default(),
             marked,
+            marker_charges: Charges::default(),
         };
         self.by_id.insert(id.clone(), entry);
     }

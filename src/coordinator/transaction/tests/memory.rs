@@ -30,8 +30,8 @@ fn a_full_total_rejects_only_the_new_ids_of_its_user() {
 #[test]
 fn a_tenant_is_charged_for_the_producer_state_of_its_markers_until_it_expires() {
     let mut shard = TestShard::new();
-    // Existing state may grow to 2,700 bytes, which is enough for the ID and two partitions.
-    shard.totals = Totals::new(0, 0, 1_500);
+    // A tenant may use 1,350 bytes for markers, which is enough for two partitions.
+    shard.totals.markers = Totals::new(0, 0, 750).markers;
     shard.owner = Owner::new("User:mallory");
     let mut producer = shard.new_producer();
     for index in [0, 1, 0] {
@@ -46,4 +46,19 @@ fn a_tenant_is_charged_for_the_producer_state_of_its_markers_until_it_expires() 
 
     shard.advance(2 * DAY);
     shard.add(producer, &[2]).unwrap();
+}
+
+#[test]
+fn the_producer_state_of_markers_leaves_room_for_new_ids() {
+    let mut shard = TestShard::new();
+    // A tenant may use 2,700 bytes, which is enough for two IDs.
+    shard.totals = Totals::new(0, 0, 3_000);
+    shard.owner = Owner::new("User:flink");
+    let producer = shard.new_producer();
+    shard.add(producer, &[0, 1]).unwrap();
+    shard.end(producer, true).unwrap();
+    shard.write_markers();
+
+    let request = shard.send_init(5, "checkpoint-2", None);
+    assert_eq!(shard.result_now(request).map(drop), Ok(()));
 }
