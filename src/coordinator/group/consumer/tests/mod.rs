@@ -59,7 +59,7 @@ impl World {
 
     pub fn create_topic(&mut self, name: &str, partitions: i32) {
         let topic = topic_id(name);
-        self.image.apply(self.next_index(), &MetadataRecord::TopicCreated { topic, name: name.into() });
+        self.apply(MetadataRecord::TopicCreated { topic, name: name.into() });
         self.grow_topic(name, 0, partitions);
     }
 
@@ -67,18 +67,19 @@ impl World {
         let state = PartitionState { isr: ReplicaSet::first(1), leader: Some(NodeId(1)), ..PartitionState::default() };
         let partitions = vec![Partition { replicas: [NodeId(1)].into(), state }; count as usize];
         let first = PartitionIndex(first);
-        self.image
-            .apply(self.next_index(), &MetadataRecord::PartitionsCreated { topic: topic_id(name), first, partitions });
+        self.apply(MetadataRecord::PartitionsCreated { topic: topic_id(name), first, partitions });
         self.group.on_topics_changed();
     }
 
     pub fn delete_topic(&mut self, name: &str) {
-        self.image.apply(self.next_index(), &MetadataRecord::TopicDeleted { topic: topic_id(name) });
+        self.apply(MetadataRecord::TopicDeleted { topic: topic_id(name) });
         self.group.on_topics_changed();
     }
 
-    fn next_index(&self) -> MetadataIndex {
-        MetadataIndex(self.image.applied().0 + 1)
+    /// Applies `record` and advances the version of the metadata, which `Image::apply` would leave unchanged.
+    fn apply(&mut self, record: MetadataRecord) {
+        let next = MetadataIndex(self.image.applied().0 + 1);
+        self.image.apply_without_hash(next, &[record]).unwrap();
     }
 
     pub fn advance(&mut self, ms: u64) {
