@@ -114,7 +114,7 @@ impl Broker {
     }
 
     /// Returns the monotonic time.
-    pub(super) fn now(&self) -> Millis {
+    pub(crate) fn now(&self) -> Millis {
         self.0.context.now()
     }
 

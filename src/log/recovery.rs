@@ -76,8 +76,13 @@ pub struct RecoveryParams {
 
 /// A visitor that rebuilds producer state from a snapshot and the batches after it.
 pub trait ProducerVisitor {
-    /// Receives the producer state as of `offset` (empty if there is no snapshot), which replaces any earlier state.
+    /// Receives the producer state as of `offset`, which replaces any earlier state.
     fn visit_snapshot(&mut self, offset: Offset, producers: Vec<ProducerEntry>);
+
+    /// Starts at `log_start`, if there is no snapshot. The producers of any earlier batches are then unknown.
+    fn visit_log_start(&mut self, log_start: Offset) {
+        self.visit_snapshot(log_start, Vec::new());
+    }
 
     /// Receives a batch header and its transaction marker, if any. On an abort, returns the aborted transaction.
     fn visit_batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction>;
@@ -197,8 +202,13 @@ impl Log {
 
     /// Like [`Self::visit_producers`], but ignores the snapshots beyond `not_after`.
     fn replay(&mut self, not_after: Offset, visitor: &mut dyn ProducerVisitor) -> Result<(), LogError> {
-        let (from, producers) = self.snapshot_at_or_before(not_after)?.unwrap_or((self.log_start, Vec::new()));
-        visitor.visit_snapshot(from, producers);
+        let from = if let Some((at, producers)) = self.snapshot_at_or_before(not_after)? {
+            visitor.visit_snapshot(at, producers);
+            at
+        } else {
+            visitor.visit_log_start(self.log_start);
+            self.log_start
+        };
         self.since_snapshot = 0;
         if from >= self.log_end {
             return Ok(());

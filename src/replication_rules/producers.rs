@@ -22,7 +22,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::markers::LastMarker;
+use super::markers::{LastMarker, MarkerHistory};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::ledger::Charge;
 use crate::base::time::Millis;
@@ -33,6 +33,9 @@ const EVICTION_SLACK_DIVISOR: usize = 16;
 
 /// The `offset_delta` of a snapshot row that describes a producer's last marker, and not a batch.
 const MARKER_ROW: i32 = -1;
+
+/// The `offset_delta` of the snapshot row that names the highest producer id whose marker may have been forgotten.
+const FORGOTTEN_ROW: i32 = -2;
 
 /// The producer id, epoch and first sequence number of a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -134,6 +137,7 @@ pub struct Producers {
     limit: usize,
     /// The offset of the imported snapshot. Batches before it were not replayed.
     imported_to: Offset,
+    history: MarkerHistory,
 }
 
 #[derive(Debug)]
@@ -155,7 +159,8 @@ struct ProducerState {
 
 impl Producers {
     pub fn new(limit: usize) -> Self {
-        Self { by_id: BTreeMap::new(), transactions: OngoingTransactions::default(), limit, imported_to: Offset(0) }
+        let (transactions, history) = (OngoingTransactions::default(), MarkerHistory::default());
+        Self { by_id: BTreeMap::new(), transactions, limit, imported_to: Offset(0), history }
     }
 
     pub fn len(&self) -> usize {
@@ -234,6 +239,8 @@ impl Producers {
 
     /// Records a batch that the leader has validated. If the batch aborts a transaction, returns that transaction.
     pub fn record(&mut self, batch: &BatchInfo, high_watermark: Offset, at: Millis) -> Option<AbortedTransaction> {
+        self.history.skip_to(batch.base_offset);
+        self.history.continue_at(batch.base_offset.plus(i64::from(batch.last_offset_delta) + 1));
         let stamp = batch.stamp?;
         let hard_limit = self.limit.saturating_add(self.limit / EVICTION_SLACK_DIVISOR);
         if self.by_id.len() >= hard_limit && !self.by_id.contains_key(&stamp.id) {
@@ -242,7 +249,8 @@ impl Producers {
 
         // A marker advances the epoch too. That is how a partition learns that the coordinator has fenced a producer.
         let is_continuation = batch.is_transactional && stamp.first_sequence.is_some_and(|first| first != Sequence(0));
-        let last_marker = if is_continuation { LastMarker::Unknown } else { LastMarker::None };
+        let may_be_forgotten = is_continuation || self.history.may_have_forgotten(stamp.id);
+        let last_marker = if may_be_forgotten { LastMarker::Unknown } else { LastMarker::None };
         let new_state = || ProducerState { last_marker, ..ProducerState::new(stamp.epoch, batch.base_offset, at) };
         let producer = self.by_id.entry(stamp.id).or_insert_with(new_state);
         producer.appended_at = at;
@@ -276,7 +284,12 @@ impl Producers {
     }
 
     pub(crate) fn last_marker(&self, id: ProducerId) -> LastMarker {
-        self.by_id.get(&id).map_or(LastMarker::Unknown, |producer| producer.last_marker)
+        self.by_id.get(&id).map_or(LastMarker::Unknown, |producer| self.history.check(producer.last_marker))
+    }
+
+    /// Records that the log continues at `offset`, even if this state has not seen all batches before it.
+    pub(crate) fn skip_to(&mut self, offset: Offset) {
+        self.history.skip_to(offset);
     }
 
     pub(crate) fn has_open_transaction(&self) -> bool {
@@ -309,6 +322,7 @@ impl Producers {
     pub(crate) fn truncate_to(&mut self, end: Offset) -> Rollback {
         // A producer whose first batch was truncated had no state before it, so removing the producer is exact.
         self.by_id.retain(|_, producer| producer.first_offset < end);
+        self.history.truncate_to(end);
 
         // The state in memory is not enough if a truncated marker reopens its transaction, or if the log now ends
         // before the imported snapshot, which includes the effects of truncated batches.
@@ -330,15 +344,34 @@ impl Producers {
 
     /// Removes producers that have been idle for `idle_ms`, unless they have an uncommitted batch or open transaction.
     pub(crate) fn expire(&mut self, now: Millis, idle_ms: u64, high_watermark: Offset) {
-        self.by_id
-            .retain(|_, producer| producer.is_pinned(high_watermark) || now.ms_since(producer.appended_at) < idle_ms);
+        self.by_id.retain(|id, producer| {
+            let is_kept = producer.is_pinned(high_watermark) || now.ms_since(producer.appended_at) < idle_ms;
+            if !is_kept {
+                self.history.forget(*id, producer.last_marker);
+            }
+            is_kept
+        });
     }
 
-    /// Returns the rows of a snapshot, sorted by producer id. A producer's marker row comes before its batches, so that
-    /// a reader that keeps one row per producer drops it.
+    /// Returns the rows of a snapshot. The rows about markers come before their producer's batches, so that a reader
+    /// that keeps one row per producer drops them.
     pub(crate) fn snapshot_rows(&self) -> Vec<ProducerRow> {
-        let rows = self.by_id.iter().flat_map(|(id, state)| state.marker_row(*id).into_iter().chain(state.rows(*id)));
-        rows.collect()
+        let forgotten = self.history.forgotten_to.map(|producer_id| ProducerRow {
+            producer_id,
+            producer_epoch: ProducerEpoch(0),
+            last_sequence: -1,
+            last_offset: Offset(-1),
+            offset_delta: FORGOTTEN_ROW,
+            timestamp: -1,
+            coordinator_epoch: -1,
+            current_txn_first_offset: Offset(-1),
+        });
+        let mut rows = Vec::from_iter(forgotten);
+        for (id, state) in &self.by_id {
+            rows.extend(state.marker_row(*id, self.history.check(state.last_marker)));
+            rows.extend(state.rows(*id));
+        }
+        rows
     }
 
     /// Returns the rows of the producers' recent batches, sorted by producer id.
@@ -349,10 +382,16 @@ impl Producers {
     /// Starts importing a snapshot that was taken at `offset`.
     pub(crate) fn begin_import(&mut self, offset: Offset) {
         self.imported_to = offset;
+        self.history.continue_at(offset);
     }
 
     /// Restores one producer from a snapshot row. `at` is the time of the producer's last append.
     pub(crate) fn import(&mut self, row: &ProducerRow, at: Millis) {
+        if row.offset_delta == FORGOTTEN_ROW && row.last_sequence < 0 {
+            self.history.forget(row.producer_id, LastMarker::Unknown);
+            return;
+        }
+
         // The producer's first offset is unknown. Use -1 so that a truncation never drops the producer as newly added.
         let new_state = || ProducerState::new(row.producer_epoch, Offset(-1), at);
         let producer = self.by_id.entry(row.producer_id).or_insert_with(new_state);
@@ -443,7 +482,9 @@ impl Producers {
         idle.sort_unstable();
         let surplus = (self.by_id.len() + 1).saturating_sub(self.limit);
         for (.., id) in idle.into_iter().take(surplus) {
-            self.by_id.remove(&id);
+            if let Some(producer) = self.by_id.remove(&id) {
+                self.history.forget(id, producer.last_marker);
+            }
         }
     }
 }
@@ -522,8 +563,8 @@ impl ProducerState {
     }
 
     /// Returns the snapshot row that stores `last_marker`, unless that has its initial value.
-    fn marker_row(&self, id: ProducerId) -> Option<ProducerRow> {
-        let last_offset = match self.last_marker {
+    fn marker_row(&self, id: ProducerId, last_marker: LastMarker) -> Option<ProducerRow> {
+        let last_offset = match last_marker {
             LastMarker::None => return None,
             LastMarker::At(offset) => offset,
             LastMarker::Unknown => Offset(-1),

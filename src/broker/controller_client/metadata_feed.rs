@@ -268,6 +268,24 @@ impl Broker {
         !context.lease.is_expired(context.now()) && self.sync_within(COMMAND_TIMEOUT).await
     }
 
+    /// Like [`Self::sync_metadata`], but concurrent callers share one command, and give up after `max_wait`.
+    pub(crate) async fn sync_metadata_together(&self, max_wait: Duration) -> bool {
+        let controller = self.controller();
+        // A sync that is already in flight may describe a moment before this call.
+        let needed = controller.syncs_started.load(Ordering::SeqCst) + 1;
+        let sync = async {
+            let mut succeeded = controller.last_sync.lock().await;
+            if *succeeded < needed {
+                let number = controller.syncs_started.fetch_add(1, Ordering::SeqCst) + 1;
+                if self.sync_metadata().await {
+                    *succeeded = number;
+                }
+            }
+            *succeeded >= needed
+        };
+        timeout(max_wait, sync).await.unwrap_or(false)
+    }
+
     /// Tries to catch up with the controller's metadata, at most once per `METADATA_REFRESH_INTERVAL`.
     ///
     /// This is for frequent requests that must also be served without a controller.

@@ -33,6 +33,10 @@ pub(crate) struct ControllerAccess {
     producer_ids: Arc<ProducerIds>,
     /// The start time of the last completed `Broker::refresh_metadata`, on the clock of `Broker::now`.
     metadata_refreshed_at: AtomicU64,
+    /// The number of syncs that `Broker::sync_metadata_together` has started.
+    syncs_started: AtomicU64,
+    /// The number of the last such sync that has succeeded. It is locked while one is in flight.
+    last_sync: tokio::sync::Mutex<u64>,
 }
 
 impl ControllerAccess {
@@ -43,7 +47,16 @@ impl ControllerAccess {
         producer_ids: Arc<ProducerIds>,
     ) -> Self {
         let epoch = watch::Sender::new(None);
-        Self { node, link, registration, epoch, producer_ids, metadata_refreshed_at: AtomicU64::default() }
+        Self {
+            node,
+            link,
+            registration,
+            epoch,
+            producer_ids,
+            metadata_refreshed_at: AtomicU64::default(),
+            syncs_started: AtomicU64::default(),
+            last_sync: tokio::sync::Mutex::new(0),
+        }
     }
 
     pub(super) fn epoch(&self) -> Option<BrokerEpoch> {

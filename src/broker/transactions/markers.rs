@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -20,7 +21,7 @@ use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, ProducerEpoc
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::{CONSUMER_OFFSETS, TRANSACTION_STATE};
-use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
+use crate::broker::limits::{COMMAND_TIMEOUT, COORDINATOR_COMMIT_TIMEOUT};
 use crate::broker::peers::requests::PeerRequest;
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
@@ -38,6 +39,9 @@ use crate::replication_rules::producers::UnendedTransaction;
 
 /// The API that the log line of a rejected marker names.
 const API: ApiKey = ApiKey::WriteTxnMarkers;
+
+/// How long a marker waits for the controller to confirm this leader. After that, its coordinator confirms the marker.
+const LEADER_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The result of sending a marker to a leader.
 enum MarkerOutcome {
@@ -136,13 +140,14 @@ impl Transactions<'_> {
         };
         let WritableTxnMarker { if_hanging, validate_only, follows_loss, .. } = request;
         let coordinator = PartitionIndex(request.coordinator_index);
+        let led = &self.check_leadership(&request).await;
         let topics = join_all(request.topics.into_iter().map(async |topic: WritableTxnMarkerTopic| {
             let evidence = collect_evidence(&topic);
             let WritableTxnMarkerTopic { name, partition_indexes, topic_id, .. } = topic;
             let partitions = join_all(partition_indexes.into_iter().map(async |partition_index| {
                 let id = (TopicId(topic_id), PartitionIndex(partition_index));
                 let evidence = evidence.get(&partition_index).copied().unwrap_or_default();
-                let evidence = MarkerEvidence { follows_loss, ..evidence };
+                let evidence = MarkerEvidence { follows_loss, led: led.get(&id).copied(), ..evidence };
                 let outcome = match self.find_partition(&name, id) {
                     Ok(partition) if if_hanging => {
                         let ended = Box::pin(self.end_if_hanging(&partition, marker, validate_only)).await;
@@ -170,6 +175,33 @@ impl Transactions<'_> {
             WritableTxnMarkerTopicResult { partitions: partitions.await, name, ..Default::default() }
         }));
         WritableTxnMarkerResult { producer_id: request.producer_id, topics: topics.await, ..Default::default() }
+    }
+
+    /// Returns the ends of the open transactions that a marker without an epoch bump would end, if the controller then
+    /// confirms this broker's metadata. No successor of a leader that is still in its epoch can have stored the marker.
+    async fn check_leadership(self, request: &WritableTxnMarker) -> BTreeMap<PartitionId, LogEnd> {
+        let mut ends = BTreeMap::new();
+        if i16::from(request.transaction_version) >= TXN_VERSION_2 || request.coordinator_index < 0 {
+            return ends;
+        }
+        for topic in &request.topics {
+            for index in &topic.partition_indexes {
+                let id = (TopicId(topic.topic_id), PartitionIndex(*index));
+                if let Ok(partition) = self.find_partition(&topic.name, id)
+                    && let Ok(epoch) = partition.require_leader()
+                    && let Some(open) = partition.open_transaction(ProducerId(request.producer_id))
+                {
+                    ends.insert(id, LogEnd { epoch, offset: open.last_offset.plus(1) });
+                }
+            }
+        }
+
+        // After a loss, the coordinator cannot confirm the marker in the controller's place.
+        let max_wait = if request.follows_loss { COMMAND_TIMEOUT } else { LEADER_CHECK_TIMEOUT };
+        if !ends.is_empty() && !Box::pin(self.broker.sync_metadata_together(max_wait)).await {
+            ends.clear();
+        }
+        ends
     }
 
     /// Appends a marker to one partition and waits for it to commit, unless it may belong to another transaction.
@@ -212,6 +244,9 @@ impl Transactions<'_> {
             let end = LogEnd { epoch: leader_epoch, offset: open.last_offset.plus(1) };
             match partition.accepts_evidence(marker.producer, end, &evidence) {
                 true => {}
+                false if evidence.follows_loss && evidence.led != Some(end) => {
+                    return Err(PartitionError::RequestTimedOut);
+                }
                 false if evidence.follows_loss => {
                     self.report_unknown(&(Arc::clone(partition), open));
                     return Ok(MarkerOutcome::Settled);

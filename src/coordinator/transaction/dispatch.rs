@@ -73,6 +73,26 @@ impl TxnCoordinatorShard {
         self.submit(env, id, TxnRequest::EndTxn(version, body.clone()));
     }
 
+    /// Like [`Self::end_txn`], for a request that its client is known to have sent after `sent_after`.
+    ///
+    /// A delayed request of an earlier transaction looks like one for the ongoing transaction, and would end it. If the
+    /// time leaves a doubt, the error is retriable. Only a client that still waits for the response sends it again.
+    pub(crate) fn end_txn_unless_late(
+        &mut self,
+        env: &mut Env<'_>,
+        version: i16,
+        body: &EndTxnRequest,
+        sent_after: Millis,
+        id: RequestId,
+    ) {
+        if self.may_be_late(&body.transactional_id, version, sent_after) {
+            let response = EndTxnResponse { error_code: ErrorCode::CoordinatorLoadInProgress, ..Default::default() };
+            env.replies.push(DelayedTxnReply { request_id: id, response: TxnResponse::EndTxn(response), after: None });
+        } else {
+            self.end_txn(env, version, body, id);
+        }
+    }
+
     fn submit(&mut self, env: &mut Env<'_>, request_id: RequestId, request: TxnRequest) {
         let deadline = env.now.plus(MAX_WAIT_MS);
         let owner = env.owner.clone();

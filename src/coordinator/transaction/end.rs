@@ -2,9 +2,10 @@
 
 use super::env::Env;
 use super::init::allocate_id;
-use super::metadata::{EndAttempt, ProducerIdAndEpoch, TxnMetadata};
+use super::metadata::{EndAttempt, ProducerIdAndEpoch, TxnMetadata, TxnState};
 use super::shard::TxnCoordinatorShard;
 use crate::base::ids::{ProducerEpoch, ProducerId};
+use crate::base::time::Millis;
 use crate::coordinator::AppendError;
 use crate::kafka_wire::messages::end_txn::{EndTxnRequest, EndTxnResponse};
 use crate::kafka_wire::{ErrorCode, Text};
@@ -52,6 +53,12 @@ impl TxnCoordinatorShard {
         let ProducerIdAndEpoch { id: ProducerId(producer_id), epoch: ProducerEpoch(producer_epoch) } =
             self.get(id)?.successor();
         Ok(EndTxnResponse { producer_id, producer_epoch, ..Default::default() })
+    }
+
+    /// Returns whether an EndTxn request without an epoch bump may have been sent before the ongoing transaction began.
+    pub(super) fn may_be_late(&self, id: &str, version: i16, sent_after: Millis) -> bool {
+        let ongoing = self.by_id.get(id).filter(|entry| entry.transaction.state == TxnState::Ongoing);
+        version < MIN_EPOCH_BUMP_VERSION && ongoing.is_some_and(|entry| sent_after < entry.since)
     }
 
     /// Aborts a transaction on the coordinator's initiative, and bumps the epoch to fence its producer.

@@ -50,6 +50,8 @@ pub(super) struct TxnEntry {
     pub transaction: TxnMetadata,
     /// The log offset of the record that holds `transaction`.
     pub written_at: Offset,
+    /// When the transaction entered its state, or when this coordinator took it over.
+    pub since: Millis,
     /// The partitions to which the commit or abort marker has not been written yet.
     pending_markers: BTreeSet<PartitionId>,
     /// The partitions that were absent when that marker was due. Their markers are deferred when the transaction
@@ -251,6 +253,7 @@ impl TxnCoordinatorShard {
         let entry = TxnEntry {
             transaction,
             written_at: offset,
+            since: Millis(0),
             pending_markers: BTreeSet::new(),
             absent: Vec::new(),
             progress: DeferredProgress::default(),
@@ -281,6 +284,7 @@ impl TxnCoordinatorShard {
     /// that commit or abort markers be written to its partitions.
     fn resume(&mut self, env: &mut Env<'_>, id: &Text) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
+        entry.since = env.now;
         entry.due = entry.transaction.timeout().map(|timeout_ms| {
             // The start time may come from another broker's clock, so cap the time left at the full timeout.
             let elapsed_ms = env.wall.0.saturating_sub(entry.transaction.started.unwrap_or(env.wall).0);

@@ -139,8 +139,7 @@ impl Partition {
 
     /// Returns whether a marker with this evidence may end its producer's open transaction, which ends at `open`.
     pub(crate) fn accepts_evidence(&self, producer: ProducerId, open: LogEnd, evidence: &MarkerEvidence) -> bool {
-        let has_lease = !self.context.lease.is_expired(self.context.now());
-        evidence.allows(open, self.lock().producers.last_marker(producer), has_lease)
+        evidence.allows(open, self.lock().producers.last_marker(producer))
     }
 
     /// Returns the open transactions that have not written to this partition for a while, if this replica leads it.
@@ -291,6 +290,7 @@ impl PartitionInner {
 
     /// Writes a producer snapshot at `offset`. The producer state must reflect exactly the batches before `offset`.
     pub(crate) fn write_snapshot_at(&mut self, offset: Offset) {
+        self.producers.skip_to(offset); // the log may have been reset, or may continue after a gap
         let entries: Vec<ProducerEntry> = self.producers.snapshot_rows().into_iter().map(row_to_entry).collect();
         if let Err(error) = self.log.write_snapshot_at(offset, &entries)
             && !error.is_retriable()
@@ -358,6 +358,12 @@ impl ProducerVisitor for ProducerLoader {
         for entry in entries {
             self.producers.import(&entry_to_row(&entry), self.moment.to_monotonic(entry.timestamp));
         }
+    }
+
+    fn visit_log_start(&mut self, log_start: Offset) {
+        *self = Self::new(self.moment);
+        self.producers.skip_to(log_start);
+        self.producers.begin_import(log_start);
     }
 
     fn visit_batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction> {

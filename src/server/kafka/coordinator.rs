@@ -124,6 +124,11 @@ impl RequestContext {
         ready(self.txn_coordinator(transactional_id, TXN_WRITE).map(|shard| shard.submit_deferred(act))).try_flatten()
     }
 
+    /// Records that the client is about to get a response, after which it may end its transaction.
+    pub(crate) fn record_txn_response(&self) {
+        self.client.txn_response_at.set(self.listener_context().raw_broker().now());
+    }
+
     /// Returns the coordinator of a transactional id, after checking that the client has `permission` on that id.
     pub(crate) fn txn_coordinator(
         &self,

@@ -5,6 +5,10 @@ use std::path::PathBuf;
 
 use dohle::base::ids::{ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
+use dohle::kafka_wire::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
+use dohle::kafka_wire::messages::describe_producers::{DescribeProducersRequest, TopicRequest};
+use dohle::kafka_wire::messages::end_txn::EndTxnRequest;
 use dohle::kafka_wire::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
@@ -240,6 +244,88 @@ fn a_commit_that_the_coordinator_repeats_after_a_loss_does_not_end_a_later_trans
     assert!(!visible.contains_key("open"), "a transaction that was never committed is visible");
     abort_when_reported(&mut cluster);
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "next"), ["committed", "next"]);
+}
+
+/// Initializes the transactional id `billing`, and returns its producer id.
+fn init_billing(cluster: &Cluster) -> i64 {
+    drop(txn_producer(&cluster.client(), "billing").unwrap());
+    json(cluster, 1, "transaction describe billing")["producer_id"].as_i64().unwrap()
+}
+
+/// Begins a transaction in the older protocol.
+fn add_partition(wire: &mut WireClient, producer_id: i64) {
+    let topic = AddPartitionsToTxnTopic { name: TOPIC.into(), partitions: vec![0], ..Default::default() };
+    let request = AddPartitionsToTxnRequest {
+        v3_and_below_transactional_id: "billing".into(),
+        v3_and_below_producer_id: producer_id,
+        v3_and_below_topics: vec![topic],
+        ..Default::default()
+    };
+    let add = || wire.call(3, &request).results_by_topic_v3_and_below[0].results_by_partition[0].partition_error_code;
+    poll_until("the partition is added", add, |code| *code == ErrorCode::None);
+}
+
+fn end_txn(wire: &mut WireClient, producer_id: i64, committed: bool) -> ErrorCode {
+    let request = EndTxnRequest { transactional_id: "billing".into(), producer_id, committed, ..Default::default() };
+    wire.call(3, &request).error_code
+}
+
+#[test]
+fn a_delayed_request_to_commit_does_not_end_the_next_transaction() {
+    let cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let producer_id = init_billing(&cluster);
+    let [mut abandoned, mut idle] = [(); 2].map(|()| WireClient::connect(cluster.kafka(1)));
+    idle.topic_id(TOPIC);
+    add_partition(&mut abandoned, producer_id);
+
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    assert_eq!(end_txn(&mut wire, producer_id, true), ErrorCode::None);
+    wait_for_state(&cluster, "billing", "CompleteCommit");
+    add_partition(&mut wire, producer_id);
+    assert_eq!(send_late_batch(&mut wire, producer_id, 0), ErrorCode::None);
+    assert_eq!(end_txn(&mut abandoned, producer_id, true), ErrorCode::CoordinatorLoadInProgress);
+
+    // A client with several connections succeeds with its retry.
+    let codes = [(); 2].map(|()| end_txn(&mut idle, producer_id, false));
+    assert_eq!(codes, [ErrorCode::CoordinatorLoadInProgress, ErrorCode::None]);
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
+}
+
+#[test]
+fn a_commit_that_is_repeated_after_a_loss_does_not_end_a_later_transaction_of_a_forgotten_producer() {
+    let settings = [CLUSTER_ID, "auto.create.topics.enable=false", "producer.id.expiration.ms=200"];
+    let mut cluster = Cluster::start(1, &settings);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let producer_id = init_billing(&cluster);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    add_partition(&mut wire, producer_id);
+    assert_eq!(end_txn(&mut wire, producer_id, true), ErrorCode::None);
+    wait_for_state(&cluster, "billing", "CompleteCommit");
+    let lose_completion = before_last_batch(&cluster, TRANSACTION_STATE);
+
+    let topics = vec![TopicRequest { name: TOPIC.into(), partition_indexes: vec![0], ..Default::default() }];
+    let describe = DescribeProducersRequest { topics, ..Default::default() };
+    let count = || wire.call_latest(&describe).topics[0].partitions[0].active_producers.len();
+    poll_until("the producer has expired", count, |count| *count == 0);
+
+    // Without the deletion, the restart would find the marker in the log.
+    let partitions = vec![DeleteRecordsPartition { offset: 1, ..Default::default() }];
+    let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions, ..Default::default() }];
+    let delete = DeleteRecordsRequest { topics, timeout_ms: 60_000, ..Default::default() };
+    assert_eq!(wire.call_latest(&delete).topics[0].partitions[0].error_code, ErrorCode::None);
+    let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
+    cluster.wait_until("the marker's segment is deleted", || !segment.exists());
+    add_partition(&mut wire, producer_id);
+    assert_eq!(send_late_batch(&mut wire, producer_id, 0), ErrorCode::None);
+    cluster.kill(1);
+    lose_completion();
+    adopt_all(&mut cluster);
+
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+    abort_when_reported(&mut cluster);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
 }
 
 #[test]

@@ -17,6 +17,7 @@ pub(crate) const NEEDS: Permission = Permission::group(Operation::Read);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: AddOffsetsToTxnRequest) -> AddOffsetsToTxnResponse {
     let added = add(&context, request).await;
+    context.record_txn_response();
     added.unwrap_or_else(|error_code| AddOffsetsToTxnResponse { error_code, ..Default::default() })
 }
 

@@ -50,6 +50,7 @@ pub(crate) fn handle(
     let added = join_all(transactions.map(|txn| add(&context, txn)).collect::<Vec<_>>());
     async move {
         let results_by_transaction = added.await;
+        context.record_txn_response();
         if from_broker {
             let error_code = denied.map_or(ErrorCode::None, |error| error.code);
             return AddPartitionsToTxnResponse { error_code, results_by_transaction, ..Default::default() };

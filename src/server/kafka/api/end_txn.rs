@@ -18,11 +18,14 @@ pub(crate) const NEEDS: Permission = TXN_WRITE;
 pub(crate) fn handle(context: Rc<RequestContext>, request: EndTxnRequest) -> impl Future<Output = EndTxnResponse> {
     let id = request.transactional_id.clone();
     let version = context.version();
+    let sent_after = context.client.txn_response_at.get();
     let ended = context.call_txn_coordinator(&id, move |transactions, env, reply_to| {
-        transactions.end_txn(env, version, &request, reply_to);
+        transactions.end_txn_unless_late(env, version, &request, sent_after, reply_to);
     });
     async move {
-        match ended.await {
+        let ended = ended.await;
+        context.record_txn_response();
+        match ended {
             Ok(TxnResponse::EndTxn(response)) => response,
             Ok(other) => unreachable!("unexpected response to EndTxn: {other:?}"),
             Err(error_code) => EndTxnResponse { error_code, ..Default::default() },

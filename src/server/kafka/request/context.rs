@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::api_error::ApiError;
 use crate::base::ids::{NodeId, ProducerId};
 use crate::base::ledger::Owner;
+use crate::base::time::Millis;
 use crate::broker::{Broker, SessionGuard};
 use crate::config::listener::Address;
 use crate::kafka_wire::{ErrorCode, Frame, Message, RequestHeader, Text, Writer};
@@ -48,6 +49,9 @@ pub struct Client {
     owner: Owner,
     /// The last producer id that a coordinator has confirmed for this client, with its transactional id.
     pub(crate) confirmed_producer: RefCell<Option<(ProducerId, Text)>>,
+    /// When this connection was opened, or last got a response that began or ended a transaction. A producer waits for
+    /// that response before it sends EndTxn.
+    pub(crate) txn_response_at: Cell<Millis>,
     /// The share sessions that were opened on this connection, and that end with it.
     pub(crate) share_sessions: RefCell<Vec<SessionGuard>>,
     /// The last group whose offsets this client has committed from outside, as the audit log has recorded.
@@ -99,6 +103,7 @@ impl Client {
         let memory = listener_context.metrics.memory.for_owner(&owner);
         let access = Rc::new(ClientAccess::new(authorizer, images, principal, address.ip()));
         let confirmed_producer = RefCell::default();
+        let txn_response_at = Cell::new(listener_context.raw_broker().now());
         let (sequence_gaps, coordinator_lookups, writer) = Default::default();
         let throttle = Throttle::new(listener_context.metrics.client_quotas.clone());
         Self {
@@ -114,6 +119,7 @@ impl Client {
             access,
             owner,
             confirmed_producer,
+            txn_response_at,
             share_sessions: RefCell::default(),
             audited_group: RefCell::default(),
             writer,
