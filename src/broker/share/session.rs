@@ -99,7 +99,7 @@ impl ShareGroups<'_> {
             let events = Arc::clone(&self.set.events);
             let config = ShareConfig::resolve(id, &image, self.broker.settings());
             let group = Arc::new(ShareGroup::new(id.clone(), config, image.applied(), events));
-            let run = task::run(self.broker.clone(), Arc::clone(&group));
+            let run = Box::pin(task::run(self.broker.clone(), Arc::clone(&group)));
             let slot = self.set.group_slots.charge(owner, 1);
             let run = async move {
                 run.await;

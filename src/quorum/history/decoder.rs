@@ -28,6 +28,7 @@ pub struct Change {
 }
 
 /// One item of a replay.
+#[expect(clippy::large_enum_variant, reason = "nearly every step is a change")]
 pub enum Step {
     /// The state at the start of a segment. `is_gap` is set if changes before it are missing from the middle of the
     /// history.
