@@ -13,6 +13,7 @@ use super::{AuditEvent, retention};
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::NodeId;
 use crate::base::ledger::Owner;
+use crate::base::limits::MIN_FREE_BYTES;
 
 const EXTENSION: &str = ".jsonl";
 
@@ -21,6 +22,10 @@ const MAX_SEGMENT_AGE_MS: i64 = 24 * 60 * 60 * 1_000;
 
 /// The log has at least this many segments when it is full, because only closed segments can lose events.
 const MIN_SEGMENTS: u64 = 8;
+
+/// The log stops growing when its disk has less free space than this, and less than a tenth of its size. It usually
+/// shares the disk with partitions and metadata, and any client can cause events.
+const LOW_FREE_BYTES: u64 = 4 * MIN_FREE_BYTES;
 
 #[derive(Clone, Copy)]
 pub(super) struct FileLimits {
@@ -80,6 +85,8 @@ pub(super) struct AuditFiles {
     /// Whether the last segment must get no more events, because its end is torn or a write to it has failed.
     is_tail_suspect: bool,
     last_sequence: u64,
+    /// The size of the log when its disk became low on space, for as long as that lasts.
+    bytes_at_low_space: Option<u64>,
 }
 
 impl AuditFiles {
@@ -93,6 +100,7 @@ impl AuditFiles {
             is_loaded: false,
             is_tail_suspect: false,
             last_sequence: 0,
+            bytes_at_low_space: None,
         }
     }
 
@@ -124,14 +132,35 @@ impl AuditFiles {
 
         // The events that were removed before a failure must be reported too.
         let mut removed = BTreeMap::new();
-        let result = retention::enforce_size(&*self.disk, &self.dir, &mut self.segments, self.limits, &mut removed);
-        let detail = "the oldest events of this principal were removed, because of dohle.audit.retention.bytes";
+        let limits = FileLimits { retention_bytes: self.find_size_limit()?, ..self.limits };
+        let result = retention::enforce_size(&*self.disk, &self.dir, &mut self.segments, limits, &mut removed);
+        let detail = if limits.retention_bytes < self.limits.retention_bytes {
+            "the oldest events of this principal were removed, because the disk is nearly full"
+        } else {
+            "the oldest events of this principal were removed, because of dohle.audit.retention.bytes"
+        };
         let to_event = |(owner, count): (Owner, u64)| AuditEvent {
             time_ms: now_ms,
             ..AuditEvent::gap("RemoveEvents", &owner, count, detail)
         };
         self.append_all(&removed.into_iter().map(to_event).collect::<Vec<_>>(), now_ms)?;
         result
+    }
+
+    /// Returns the size that the log may have at present. It does not shrink with the free space, so a client that
+    /// fills the disk erases no events.
+    fn find_size_limit(&mut self) -> io::Result<u64> {
+        let FileLimits { segment_bytes, retention_bytes, .. } = self.limits;
+        let space = self.disk.space(&self.dir)?;
+        if space.free >= LOW_FREE_BYTES.min(space.total / 10) {
+            self.bytes_at_low_space = None;
+            return Ok(retention_bytes);
+        }
+        let bytes: u64 = self.segments.iter().map(|segment| segment.bytes).sum();
+        let bytes = *self.bytes_at_low_space.get_or_insert(bytes);
+
+        // Even an empty log needs room for a closed segment and the last one.
+        Ok(retention_bytes.min(bytes + 2 * segment_bytes))
     }
 
     pub fn append_all(&mut self, mut events: &[AuditEvent], now_ms: i64) -> io::Result<()> {

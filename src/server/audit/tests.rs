@@ -127,6 +127,22 @@ fn a_flood_of_changes_does_not_rotate_other_events_away() {
 }
 
 #[test]
+fn a_log_stops_growing_on_a_nearly_full_disk_and_keeps_other_events() {
+    let disk = MemoryDisk::default();
+    let limits = FileLimits::new(8_000, 1 << 30, DAY_MS);
+    let mut files = AuditFiles::new(Arc::new(disk.clone()), DIR.into(), NodeId(1), limits);
+    files.append_all(&vec![change("eve", "payroll"); 10], 0).unwrap();
+    disk.set_free_bytes(Some(10 << 20));
+    for _ in 0..40 {
+        files.append_all(&vec![change("mallory", "junk"); 50], 0).unwrap();
+        files.apply_retention(0).unwrap();
+    }
+    let events = read_all(&disk, 0, 0);
+    assert!(events.len() < 200, "{} events", events.len());
+    assert_eq!(events.iter().filter(|event| event.principal == "User:eve").count(), 10);
+}
+
+#[test]
 fn sequence_numbers_continue_after_a_torn_line_and_a_full_disk() {
     let disk = MemoryDisk::default();
     open(&disk, 1 << 30).append_all(&[change("ada", "a"), change("ada", "b")], 0).unwrap();
