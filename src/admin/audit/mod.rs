@@ -15,7 +15,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::timeout;
+use prost::Message;
+use tokio::time::{Instant, timeout};
 use tonic::{Request, Response, Status};
 
 use self::merge::{NodePage, merge_pages};
@@ -42,6 +43,16 @@ const MERGE_BYTES: usize = 1024 * 1024;
 /// How long a call waits for a node's page. It is well below the time for which commands wait for the call.
 const PAGE_TIMEOUT: Duration = Duration::from_secs(4);
 
+/// How long the list of learners is reused, so that callers do not query the active controller for every page.
+const LEARNERS_MAX_AGE: Duration = Duration::from_secs(2);
+
+/// The controllers that do not vote. Only the active controller knows them.
+#[derive(Default)]
+struct Learners {
+    addresses: Vec<(i32, String)>,
+    queried_at: Option<Instant>,
+}
+
 pub(super) struct AuditService {
     node: NodeHandle,
     scanner: AuditScanner,
@@ -49,21 +60,35 @@ pub(super) struct AuditService {
     /// The connections to other nodes, by address. Callers that follow the log would otherwise cause a TLS handshake
     /// with every node each second.
     peers: Mutex<BTreeMap<String, Arc<Peer>>>,
+    learners: tokio::sync::Mutex<Learners>,
 }
 
 impl AuditService {
     pub fn new(node: NodeHandle, scanner: AuditScanner) -> Self {
         let readers = Limiter::new("requests_for_audit_events", MAX_READERS);
-        Self { node, scanner, readers, peers: Mutex::new(BTreeMap::new()) }
+        Self { node, scanner, readers, peers: Mutex::new(BTreeMap::new()), learners: tokio::sync::Mutex::default() }
     }
 
-    /// Returns a client for each broker and voter that this node knows, by node id.
-    fn find_peers(&self, state: &JoinedNode) -> Result<BTreeMap<i32, Arc<Peer>>, Status> {
-        // A controller without the broker role is known only as a voter.
+    /// Returns the id and address of each learner. Without an active controller, they are the last known ones.
+    async fn find_learners(&self, state: &JoinedNode) -> Vec<(i32, String)> {
+        let mut learners = self.learners.lock().await;
+        if learners.queried_at.is_none_or(|time| time.elapsed() >= LEARNERS_MAX_AGE) {
+            if let Some(quorum) = (state.services.quorum)().await {
+                let members = quorum.learners.into_iter().filter_map(|learner| learner.member);
+                learners.addresses = members.map(|member| (member.node_id, member.address)).collect();
+            }
+            learners.queried_at = Some(Instant::now());
+        }
+        learners.addresses.clone()
+    }
+
+    /// Returns a client for each broker and controller that this node knows, by node id.
+    fn find_peers(&self, state: &JoinedNode, learners: Vec<(i32, String)>) -> Result<BTreeMap<i32, Arc<Peer>>, Status> {
+        // A controller without the broker role is known only as a voter or a learner.
         let voters = state.services.voters().into_iter().map(|voter| (voter.node.0, voter.address));
         let image = self.node.image()?;
         let registered = image.nodes().iter().map(|node| (node.id.0, node.registration.peer_address.clone()));
-        let addresses: BTreeMap<i32, String> = voters.chain(registered).collect();
+        let addresses: BTreeMap<i32, String> = learners.into_iter().chain(voters).chain(registered).collect();
 
         let mut connections = self.peers.lock();
         connections.retain(|address, _| addresses.values().any(|current| current == address));
@@ -89,10 +114,11 @@ impl AuditService {
         }
         let peer = peer.ok_or_else(|| HintedError::new("the node is not a member of the cluster"))?;
         let scan = |channel| async move { AuditStoreClient::new(channel).scan(request).await };
-        peer.call(PAGE_TIMEOUT, scan).await.map_err(|error| match error {
+        let reply = peer.call(PAGE_TIMEOUT, scan).await.map_err(|error| match error {
             PeerError::Rejected { status, .. } => HintedError::new(status.message().to_owned()),
             error => HintedError::new(error.to_string()),
-        })
+        })?;
+        ScanAuditReply::decode(reply.page).map_err(|error| HintedError::new(format!("its reply is malformed: {error}")))
     }
 }
 
@@ -102,7 +128,8 @@ impl Audit for AuditService {
         let _permit = self.readers.try_acquire(&Caller::of(&request)?.principal)?;
         let ListAuditRequest { filter, node_id, cursors, skipped_nodes } = request.into_inner();
         let state = self.node.state()?;
-        let peers = self.find_peers(state)?;
+        let learners = self.find_learners(state).await;
+        let peers = self.find_peers(state, learners)?;
         let cursors: BTreeMap<i32, u64> = cursors.iter().map(|it| (it.node_id, it.sequence)).collect();
 
         // A node that left the cluster during a listing still has a cursor, and is reported as unreadable.

@@ -1,40 +1,47 @@
 //! Reads one page of matching events from this node's audit log, for its own admin port or for another node's.
 //!
-//! Requests from other nodes arrive on Raft's thread, so the search runs on a thread of its own.
+//! Requests from other nodes arrive on Raft's thread, so a thread of its own searches and encodes each page.
+//! Raft's thread still sends the bytes, so the rate of pages is limited.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use tokio::time::Instant;
+use tokio::sync::Mutex;
+use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
 use crate::admin::handle::NodeHandle;
 use crate::base::World;
 use crate::grpc::admin::{self as proto, AuditFilter};
 use crate::grpc::controller::audit_store_server::AuditStore;
-use crate::grpc::controller::{ScanAuditReply, ScanAuditRequest};
+use crate::grpc::controller::{EncodedAuditPage, ScanAuditReply, ScanAuditRequest};
 use crate::server::audit::{AuditEvent, AuditLog};
 use crate::server::lazy_reactor::LazyReactor;
 
 /// The size of one read from the log. A page ends once its events have this size, so it can have up to twice as much.
-/// The limit is low because Raft's thread encodes the page.
+/// The limit is low because Raft's thread sends the page.
 const MAX_READ_BYTES: usize = 64 * 1024;
 const MIN_READ_BYTES: usize = 4 * 1024;
 
 /// How long a node searches for matching events before it returns a page, which may be empty.
 const MAX_SCAN_TIME: Duration = Duration::from_millis(250);
 
+/// The time between the starts of two searches for other nodes, however many clients read the log.
+const PAGE_INTERVAL: Duration = Duration::from_millis(10);
+
 /// Searches this node's audit log. Clones share one thread.
 #[derive(Clone)]
 pub(in crate::admin) struct AuditScanner {
     node: NodeHandle,
     thread: Arc<LazyReactor>,
+    /// Each request of another node holds this for `PAGE_INTERVAL`.
+    turn: Arc<Mutex<()>>,
 }
 
 impl AuditScanner {
     pub fn new(world: &World, node: NodeHandle) -> Self {
-        Self { node, thread: Arc::new(LazyReactor::new(world, "audit-scan")) }
+        Self { node, thread: Arc::new(LazyReactor::new(world, "audit-scan")), turn: Arc::default() }
     }
 
     pub(super) async fn scan_local(&self, request: ScanAuditRequest) -> Result<ScanAuditReply, Status> {
@@ -45,14 +52,21 @@ impl AuditScanner {
 
 #[tonic::async_trait]
 impl AuditStore for AuditScanner {
-    async fn scan(&self, request: Request<ScanAuditRequest>) -> Result<Response<ScanAuditReply>, Status> {
+    async fn scan(&self, request: Request<ScanAuditRequest>) -> Result<Response<EncodedAuditPage>, Status> {
         let request = request.into_inner();
         let services = &self.node.state()?.services;
         services.cluster.check_peer(&request.cluster_id)?;
         if request.node_id != services.node.0 {
             return Err(Status::failed_precondition(format!("its address belongs to node {}", services.node)));
         }
-        self.scan_local(request).await.map(Response::new)
+        let turn = self.turn.lock().await;
+        sleep(PAGE_INTERVAL).await;
+        drop(turn);
+
+        let log = self.node.security()?.audit.clone();
+        let encode = move || async move { read_page(log, request).await.map(|page| page.encode_to_vec()) };
+        let page = self.thread.call(encode).await?;
+        Ok(Response::new(EncodedAuditPage { page: page.into() }))
     }
 }
 

@@ -1,13 +1,16 @@
 //! Tests of `dohle audit`: merging the nodes' events, filters, following, unreadable nodes and the permission.
 
 use std::collections::BTreeSet;
+use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 
+use dohle::kafka_wire::messages::delete_groups::DeleteGroupsRequest;
 use serde_json::Value;
 
 use super::commands::{Outcome, shell};
 use crate::cluster::Cluster;
+use crate::kafka_api::wire::WireClient;
 use crate::process::{DOHLE, poll_until, with_timeout};
 
 /// Selects the creation of the topics of these tests.
@@ -95,6 +98,42 @@ fn a_controller_without_the_broker_role_is_read_and_serves_the_others() {
     list_all(&cluster, 1, "--node 3");
     cluster.kill(3);
     audit(&cluster, 1, CREATIONS).assert_fails(6, "the events of node 3 are missing");
+}
+
+#[test]
+fn a_learner_without_the_broker_role_is_read() {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.launch_another(&["process.roles=controller", "node.id=2"]);
+    let read = || audit(&cluster, 1, "--category audit");
+    poll_until("the learner's events are listed", read, |it| nodes_of(&parse(&it.out)).contains(&2));
+}
+
+#[test]
+fn a_hung_log_blocks_no_request_and_its_losses_are_reported() {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.stop(1);
+
+    // The writer reads this file first, which blocks while it is a FIFO without a writer.
+    let [pending, fifo] = ["audit.pending", "fifo"].map(|name| cluster.data_directory(1).join(name));
+    assert!(Command::new("mkfifo").arg(&pending).status().unwrap().success());
+    cluster.launch(1);
+    cluster.wait_ready(1);
+
+    // There is no coordinator yet, so the result of each deletion is unknown, and none is summarised.
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    for round in 0..8 {
+        let groups_names = (0..4_000).map(|index| format!("{round}-{index:01000}").into()).collect();
+        wire.call(0, &DeleteGroupsRequest { groups_names, ..Default::default() });
+    }
+    shell(&cluster, 1, "dohle topic create audited-a").ok();
+    let read = || audit(&cluster, 1, CREATIONS);
+    poll_until("the hang is reported", read, |it| it.code == Some(6) && it.err.contains("the disk does not respond"));
+
+    // The operator's change is kept, although the flood has used up its own share of the memory.
+    fs::rename(&pending, &fifo).unwrap();
+    drop(File::options().read(true).write(true).open(&fifo).unwrap());
+    let outcome = poll_until("the loss is reported", read, |it| it.err.contains("lost events in this period"));
+    assert_eq!((outcome.code, nodes_of(&parse(&outcome.out))), (Some(6), vec![1]), "{outcome:?}");
 }
 
 #[test]
