@@ -19,6 +19,7 @@ use crate::metadata::acls::{Acl, AclFilter, Effect, Operation, PatternType, Reso
 use crate::security::Principal;
 use crate::security::authorizer::Decision;
 use crate::server::authorizer::MissingAccess;
+use crate::server::http_auth::Caller;
 
 pub(super) struct AclsService {
     pub node: NodeHandle,
@@ -39,7 +40,13 @@ impl Acls for AclsService {
         let command = Command::CreateAcls(CreateAcls { acls });
         let origin = origin(&request, "Acls/Create");
         let validate_only = request.get_ref().validate_only;
-        check_outcomes(self.node.submit_or_validate(command, &origin, validate_only).await?)?;
+        let reply = self.node.submit_or_validate(command, &origin, validate_only).await?;
+
+        // The valid ACLs are created even if the request fails because of another one.
+        if let Reply::Outcomes(outcomes) = &reply {
+            Caller::of(&request)?.results.set_entries(outcomes);
+        }
+        check_outcomes(reply)?;
         Ok(Response::new(request.into_inner()))
     }
 
@@ -50,6 +57,7 @@ impl Acls for AclsService {
         let validate_only = request.get_ref().validate_only;
         let reply = self.node.submit_or_validate(command, &origin, validate_only).await?;
         let Reply::DeletedAcls(outcomes) = reply else { return Err(unexpected_reply()) };
+        Caller::of(&request)?.results.set_entries(&outcomes);
         let deleted: Vec<_> = outcomes.into_iter().collect::<Result<_, _>>().map_err(|it| to_status(&it))?;
         Ok(Response::new(AclList { acls: deleted.iter().flatten().map(convert::acl).collect(), validate_only }))
     }

@@ -77,6 +77,9 @@ impl Partitions for PartitionsService {
         let alter = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor: false };
         let reply = self.node.submit_or_validate(Command::AlterReassignments(alter), &origin, validate_only).await?;
         let Reply::PartitionOutcomes(outcomes) = reply else { return Err(unexpected_reply()) };
+        for accepted in outcomes.iter().filter(|it| it.outcome.is_ok()) {
+            caller.results.set_partition(&accepted.topic, accepted.partition.0, Outcome::Ok);
+        }
         let outdated = outdated.into_iter().map(|it| RejectedReassignment {
             topic: it.topic,
             partition: it.partition,

@@ -50,6 +50,7 @@ impl Relay {
         let cluster = self.kafka(&request)?;
         let caller = Caller::of(&request)?;
         let principal = caller.principal.clone();
+        let results = caller.results.clone();
         let (change, last_change) = watch::channel(None);
         let image = self.node.image()?;
         let clock = Arc::clone(&self.node.state()?.world.clock);
@@ -57,7 +58,10 @@ impl Relay {
         let message = request.into_inner();
         let result = self.run_relayed(&principal, move || operation(session, message)).await;
         result.map_err(|status| match &*last_change.borrow() {
-            Some(change) => mention_change(&status, change),
+            Some(change) => {
+                results.set_in_doubt();
+                mention_change(&status, change)
+            }
             None => status,
         })
     }

@@ -18,6 +18,7 @@ mod files;
 mod floods;
 mod offline;
 mod reader;
+mod request;
 mod retention;
 mod writer;
 
@@ -26,10 +27,11 @@ mod tests;
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use self::backlog::Backlog;
@@ -37,6 +39,7 @@ pub use self::event::AuditEvent;
 pub(crate) use self::event::{Actor, Category, Outcome, Port, describe_setting, resource_name};
 use self::files::{AuditFiles, FileLimits};
 pub(crate) use self::offline::record_offline;
+pub(crate) use self::request::{PartResult, RequestEvents};
 pub(crate) use self::writer::AuditWriter;
 use crate::base::World;
 use crate::base::executor::Worker;
@@ -66,7 +69,7 @@ struct Shared {
     /// Why the files cannot be written at present.
     error: Mutex<Option<String>>,
     /// The sequence number of the last event on disk.
-    last_sequence: watch::Sender<u64>,
+    last_sequence: AtomicU64,
     /// The directory and the worker that reads it. Set once the node has joined its cluster.
     source: OnceLock<(PathBuf, Arc<dyn Worker>)>,
 }
@@ -107,7 +110,7 @@ impl AuditLog {
             backlog: Mutex::new(Backlog::new(backlog::MAX_BACKLOG_BYTES)),
             wake: Notify::new(),
             error: Mutex::default(),
-            last_sequence: watch::Sender::new(0),
+            last_sequence: AtomicU64::new(0),
             source: OnceLock::new(),
         }))
     }
@@ -148,7 +151,7 @@ impl AuditLog {
         };
 
         // A failed write is undone, so its events must stay hidden. Nothing is written before the end is known.
-        let written = *self.0.last_sequence.borrow();
+        let written = self.0.last_sequence.load(Ordering::Acquire);
         let last_sequence = if written == 0 { u64::MAX } else { written };
         let query = reader::Query { after_sequence, last_sequence, since_ms, max_bytes };
         let disk = Arc::clone(&self.0.world.disk);
@@ -162,12 +165,7 @@ impl AuditLog {
         let turned_off = (!self.is_enabled()).then(|| "dohle.audit.enable is false".to_owned());
         let error = self.0.error.lock().clone().or(turned_off);
         let lost_events = self.0.backlog.lock().lost_events();
-        AuditStatus { error, lost_events, last_sequence: *self.0.last_sequence.borrow() }
-    }
-
-    /// Returns a receiver for the sequence number of the last event that has been written.
-    pub fn changed(&self) -> watch::Receiver<u64> {
-        self.0.last_sequence.subscribe()
+        AuditStatus { error, lost_events, last_sequence: self.0.last_sequence.load(Ordering::Acquire) }
     }
 
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {

@@ -13,7 +13,7 @@ use crate::security::Principal;
 
 /// The longest principal, and the longest resource or detail. A longer one loses its middle.
 const MAX_PRINCIPAL_BYTES: usize = 512;
-const MAX_TEXT_BYTES: usize = 1_024;
+pub(super) const MAX_TEXT_BYTES: usize = 1_024;
 
 /// The owner of all failed logins. An attacker chooses the name in one, so that user must not be charged for it.
 const UNAUTHENTICATED: &str = "(unauthenticated)";
@@ -205,7 +205,7 @@ impl AuditEvent {
 }
 
 /// Bounds the length of a client's text, and escapes the characters with which it could control a terminal.
-fn sanitize(text: &str, max_bytes: usize) -> String {
+pub(super) fn sanitize(text: &str, max_bytes: usize) -> String {
     let text = shorten(text, max_bytes);
     if !text.contains(char::is_control) {
         return text.into_owned();

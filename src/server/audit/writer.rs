@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -211,7 +212,6 @@ impl WriteJob {
 
     /// Makes the events that have been written visible to readers.
     fn publish(&self) {
-        let written = self.files.last_sequence();
-        self.log.0.last_sequence.send_if_modified(|last| std::mem::replace(last, written) != written);
+        self.log.0.last_sequence.store(self.files.last_sequence(), Ordering::Release);
     }
 }

@@ -4,6 +4,7 @@
 //! change, so a new one cannot be forgotten. A test then fails until `find_recorded` or `is_unrecorded` lists it.
 
 use std::collections::BTreeMap;
+use std::mem::take;
 use std::sync::Arc;
 
 use axum::extract::Request;
@@ -12,6 +13,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use prost::Message;
 use serde::Serialize;
+use serde_json::Value;
 use tonic::{Code, Status};
 
 use super::caller::Caller;
@@ -19,27 +21,56 @@ use crate::base::quote::excerpt;
 use crate::base::sync::Mutex;
 use crate::grpc::{ReceivedMessage, admin as proto};
 use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
-use crate::server::audit::{Actor, AuditLog, Category, Outcome, Port, describe_setting, resource_name};
+use crate::server::audit::{
+    Actor, AuditLog, Category, Outcome, PartResult, Port, RequestEvents, describe_setting, resource_name,
+};
 
 const ADMIN_PACKAGE: &str = "/dohle.admin.v1.";
 
 /// The size above which a rejected request is recorded without its resources, so that it is not decoded at great cost.
 const MAX_DESCRIBED_REJECTION_BYTES: usize = 16 * 1024;
 
-/// The most settings that an event names. More would not fit in its detail.
-const MAX_LISTED_SETTINGS: usize = 64;
+/// The most items of one value, such as the replicas of a partition, that an event names.
+const MAX_LISTED_ITEMS: usize = 64;
 
 /// The results of single resources, which a handler reports if they can differ from the status of its request.
 #[derive(Clone, Default)]
-pub(crate) struct ResourceResults(Arc<Mutex<BTreeMap<String, Outcome>>>);
+pub(crate) struct ResourceResults(Arc<Mutex<Reported>>);
+
+#[derive(Default)]
+struct Reported {
+    by_key: BTreeMap<String, Outcome>,
+    is_in_doubt: bool,
+}
 
 impl ResourceResults {
     pub fn set_group(&self, group: &str, outcome: Outcome) {
-        self.0.lock().insert(group.to_owned(), outcome);
+        self.set(group.to_owned(), outcome);
     }
 
     pub fn set_partition(&self, topic: &str, partition: i32, outcome: Outcome) {
-        self.0.lock().insert(partition_key(topic, partition), outcome);
+        self.set(partition_key(topic, partition), outcome);
+    }
+
+    /// Reports the result of each entry of the request's list, in the order of that list.
+    pub fn set_entries<T, E>(&self, results: &[Result<T, E>]) {
+        for (position, result) in results.iter().enumerate() {
+            self.set(position.to_string(), if result.is_ok() { Outcome::Ok } else { Outcome::Failed });
+        }
+    }
+
+    /// Reports that the request may have changed something, whichever error it returns.
+    pub fn set_in_doubt(&self) {
+        self.0.lock().is_in_doubt = true;
+    }
+
+    fn set(&self, key: String, outcome: Outcome) {
+        // A client must not hide a success by naming the resource again in a way that fails.
+        let mut reported = self.0.lock();
+        let known = reported.by_key.entry(key).or_insert(outcome);
+        if *known != Outcome::Ok {
+            *known = outcome;
+        }
     }
 }
 
@@ -56,14 +87,11 @@ pub(super) async fn run_recorded(log: &AuditLog, mut caller: Caller, mut request
     };
 
     caller.results = ResourceResults::default();
+    let actor = Actor::client(&caller.principal, caller.address.ip(), Port::Admin);
+    let is_read = matches!(&*method, "Records/Consume" | "Metadata/Backup");
+    let category = if is_read { Category::Read } else { Category::Change };
     let mut call = Call {
-        log: log.clone(),
-        actor: Actor::client(&caller.principal, caller.address.ip(), Port::Admin),
-        category: if matches!(&*method, "Records/Consume" | "Metadata/Backup") {
-            Category::Read
-        } else {
-            Category::Change
-        },
+        events: RequestEvents::new(log, actor, category, &method),
         method,
         message: ReceivedMessage::default(),
         results: caller.results.clone(),
@@ -80,9 +108,7 @@ pub(super) async fn run_recorded(log: &AuditLog, mut caller: Caller, mut request
 
 /// A running request. It is recorded when it is dropped, so a caller that disconnects is recorded too.
 struct Call {
-    log: AuditLog,
-    actor: Actor,
-    category: Category,
+    events: RequestEvents,
     method: String,
     message: ReceivedMessage,
     results: ResourceResults,
@@ -95,7 +121,7 @@ impl Drop for Call {
         // No handler runs without a message. `Aborted` means that nothing has changed, and the port runs it again.
         let Some(message) = self.message.get().filter(|_| self.code != Some(Code::Aborted)) else { return };
         let is_rejected = matches!(self.outcome(), Outcome::Denied | Outcome::Failed);
-        let has_changed_nothing = is_rejected && self.results.0.lock().is_empty();
+        let has_changed_nothing = is_rejected && self.results.0.lock().by_key.is_empty();
         let is_too_large = has_changed_nothing && message.len() > MAX_DESCRIBED_REJECTION_BYTES;
         let describe = find_recorded(&self.method).filter(|_| !is_too_large);
         if describe.and_then(|describe| describe(self, message)).is_none() {
@@ -108,6 +134,7 @@ impl Call {
     fn outcome(&self) -> Outcome {
         match self.code {
             Some(Code::Ok) => Outcome::Ok,
+            Some(_) if self.results.0.lock().is_in_doubt => Outcome::Unknown,
             Some(Code::PermissionDenied | Code::Unauthenticated) => Outcome::Denied,
             None | Some(Code::Unknown | Code::DeadlineExceeded | Code::Cancelled | Code::Unavailable) => {
                 Outcome::Unknown
@@ -118,22 +145,23 @@ impl Call {
 
     /// Records a resource with the result of the whole request.
     fn add(&self, resource: &str, detail: &str) {
-        self.record(resource, detail, self.outcome());
+        self.events.add(resource, detail, &self.to_result(self.outcome()));
+    }
+
+    /// Like `add`, for a resource with any number of details.
+    fn add_list(&self, resource: &str, details: impl Iterator<Item = String>) {
+        self.events.add_list(resource, details, &self.to_result(self.outcome()));
     }
 
     /// Records a resource with the result that the handler has reported for `key`, if there is one.
     fn add_part(&self, key: &str, resource: &str, detail: &str) {
-        let reported = self.results.0.lock().get(key).copied();
-        self.record(resource, detail, reported.unwrap_or_else(|| self.outcome()));
+        let reported = self.results.0.lock().by_key.get(key).copied();
+        self.events.add(resource, detail, &self.to_result(reported.unwrap_or_else(|| self.outcome())));
     }
 
-    fn record(&self, resource: &str, detail: &str, outcome: Outcome) {
-        let detail = match self.code.filter(|code| *code != Code::Ok && outcome != Outcome::Ok) {
-            Some(code) if detail.is_empty() => format!("{code:?}"),
-            Some(code) => format!("{detail}: {code:?}"),
-            None => detail.to_owned(),
-        };
-        self.log.record(self.actor.event(self.category, &self.method, resource, outcome, &detail));
+    fn to_result(&self, outcome: Outcome) -> PartResult {
+        let code = self.code.filter(|code| *code != Code::Ok && outcome != Outcome::Ok);
+        PartResult { outcome, error: code.map(|code| format!("{code:?}")).unwrap_or_default() }
     }
 }
 
@@ -186,7 +214,7 @@ recorded! {
     "Logs/Trim" => TrimTopicRequest describe_trim(call, &request);
     "Configs/Alter" => AlterConfigRequest describe_config(call, &request);
     "Partitions/Reassign" => ReassignRequest describe_reassignments(call, &request);
-    "Groups/Reset" => ResetGroupRequest call.add(&group(&request.group), &json(&request));
+    "Groups/Reset" => ResetGroupRequest describe_reset(call, request);
     "Groups/Delete" => DeleteGroupsRequest describe_group_deletions(call, &request);
     "Transactions/Abort" => AbortTransactionRequest describe_abort(call, &request);
     "Schemas/Register" => NewSchema call.add(&subject(Some(&request.subject)), &request.schema_type);
@@ -231,7 +259,7 @@ fn describe_creation(call: &Call, request: &proto::CreateTopicRequest) {
     let partitions = request.partitions.map(|count| format!("partitions={count}"));
     let replicas = request.replication_factor.map(|count| format!("replicas={count}"));
     let settings = request.configs.iter().map(|(name, value)| describe_setting(name, value));
-    call.add(&topic(&request.name), &join(partitions.into_iter().chain(replicas).chain(settings)));
+    call.add_list(&topic(&request.name), partitions.into_iter().chain(replicas).chain(settings));
 }
 
 fn describe_config(call: &Call, request: &proto::AlterConfigRequest) {
@@ -243,7 +271,7 @@ fn describe_config(call: &Call, request: &proto::AlterConfigRequest) {
     };
     let set = request.set.iter().map(|(name, value)| describe_setting(name, value));
     let unset = request.unset.iter().map(|name| format!("unset {}", excerpt(name)));
-    call.add(&resource, &join(set.chain(unset)));
+    call.add_list(&resource, set.chain(unset));
 }
 
 fn describe_trim(call: &Call, request: &proto::TrimTopicRequest) {
@@ -266,6 +294,15 @@ fn describe_reassignments(call: &Call, request: &proto::ReassignRequest) {
     }
 }
 
+fn describe_reset(call: &Call, mut request: proto::ResetGroupRequest) {
+    let resource = group(&take(&mut request.group));
+    let topics = take(&mut request.topics).into_iter().map(|selector| json(&selector));
+    let offsets = take(&mut request.offsets).into_iter();
+    let offsets = offsets.map(|it| format!("{} to offset {}", partition_key(&it.topic, it.partition), it.offset));
+    let target = request.target.is_some().then(|| json(&request));
+    call.add_list(&resource, target.into_iter().chain(topics).chain(offsets));
+}
+
 fn describe_group_deletions(call: &Call, request: &proto::DeleteGroupsRequest) {
     for id in &request.groups {
         call.add_part(id, &group(id), "");
@@ -280,13 +317,13 @@ fn describe_abort(call: &Call, request: &proto::AbortTransactionRequest) {
 }
 
 fn describe_acls(call: &Call, request: &proto::AclList) {
-    for acl in &request.acls {
+    for (position, acl) in request.acls.iter().enumerate() {
         let [kind, effect, operation, pattern_type] =
             [&acl.resource_type, &acl.effect, &acl.operation, &acl.pattern_type]
                 .map(|word| excerpt(word).to_string().to_uppercase());
         let detail =
             format!("{effect} {} {operation} from {} ({pattern_type})", excerpt(&acl.principal), excerpt(&acl.host));
-        call.add(&resource_name(kind, &acl.name), &detail);
+        call.add_part(&position.to_string(), &resource_name(kind, &acl.name), &detail);
     }
 }
 
@@ -303,7 +340,7 @@ fn describe_quota(call: &Call, request: &proto::AlterQuotaRequest) {
     let entity = entity.filter_map(|(kind, name, is_default)| {
         name.or(is_default.then_some("<default>")).map(|name| format!("{kind}={}", excerpt(name)))
     });
-    call.add(&resource_name("QUOTA", &join(entity)), &join(set.chain(unset)));
+    call.add_list(&resource_name("QUOTA", &join(entity)), set.chain(unset));
 }
 
 fn cluster() -> String {
@@ -327,16 +364,17 @@ fn subject(name: Option<&String>) -> String {
 }
 
 fn join(mut items: impl Iterator<Item = String>) -> String {
-    let mut listed: Vec<String> = items.by_ref().take(MAX_LISTED_SETTINGS).collect();
+    let mut listed: Vec<String> = items.by_ref().take(MAX_LISTED_ITEMS).collect();
     listed.extend(items.next().map(|_| "...".to_owned()));
     listed.join(", ")
 }
 
-/// Formats a message without its fields that are unset or false.
+/// Formats a message without its fields that are unset, false or empty.
 fn json(message: &impl Serialize) -> String {
     let mut value = serde_json::to_value(message).unwrap_or_default();
     if let Some(fields) = value.as_object_mut() {
-        fields.retain(|_, field| !field.is_null() && field.as_bool() != Some(false));
+        let is_empty = |field: &Value| field.as_str() == Some("") || field.as_array().is_some_and(Vec::is_empty);
+        fields.retain(|_, field| !field.is_null() && field.as_bool() != Some(false) && !is_empty(field));
     }
     value.to_string()
 }

@@ -54,6 +54,8 @@ pub(super) struct ConnectionInfo {
     /// Whether the connection uses plaintext or TLS. Set when the handshake has finished.
     pub transport: OnceLock<Transport>,
     has_authenticated: AtomicBool,
+    /// The principal of the last login that the audit log has recorded.
+    pub last_login: Mutex<Option<Principal>>,
     /// The connection's place in the limit on connections. It belongs to the first user who authenticated.
     pub permit: OnceLock<Charge>,
     pub unwritten: UnwrittenFrames,
@@ -81,6 +83,7 @@ impl ConnectionInfo {
             address: SocketAddr::new(address.ip().to_canonical(), address.port()),
             transport: OnceLock::new(),
             has_authenticated: AtomicBool::new(false),
+            last_login: Mutex::new(None),
             permit: OnceLock::new(),
             unwritten: UnwrittenFrames::default(),
             evicted: Notify::new(),

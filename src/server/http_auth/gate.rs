@@ -355,9 +355,10 @@ impl AdminGate {
         Ok(mechanism.and_then(|mechanism| Login::with_password(&image, user, mechanism)))
     }
 
-    /// Records a login in the audit log. Every request presents credentials, so only a connection's first one counts.
+    /// Records a login in the audit log. Every request presents credentials, so only a change of the user counts.
     fn record_login(&self, connection: &ConnectionInfo, principal: &Principal, kind: &str) {
-        if !connection.has_authenticated() {
+        let previous = connection.last_login.lock().replace(principal.clone());
+        if previous.as_ref() != Some(principal) {
             let actor = Actor::client(principal, connection.address.ip(), connection.port.into());
             self.security.audit.record(actor.login(Outcome::Ok, kind));
         }

@@ -8,12 +8,15 @@ mod requests;
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use super::request::context::RequestContext;
+use crate::base::ids::{TopicId, Uuid};
 use crate::controller::{CreatedTopic, NewTopic};
 use crate::kafka_wire::{ErrorCode, Request};
+use crate::metadata::Image;
 use crate::metadata::acls::ResourceType;
-use crate::server::audit::{Actor, Category, Outcome, Port, resource_name};
+use crate::server::audit::{Actor, Category, Outcome, PartResult, Port, RequestEvents, resource_name};
 
 /// A request that can change something other than records, commits and group membership.
 pub(crate) trait Audited: Request {
@@ -29,25 +32,45 @@ pub(crate) trait Audited: Request {
 /// Records the resources of one request.
 pub(crate) struct Changes<'a> {
     context: &'a RequestContext,
-    action: &'static str,
+    events: RequestEvents,
+    /// The metadata from before the request, which still has the topics that it deletes.
+    image: Arc<Image>,
     has_response: bool,
 }
 
-impl Changes<'_> {
+impl<'a> Changes<'a> {
+    fn new(context: &'a RequestContext, action: &str, image: Arc<Image>, has_response: bool) -> Self {
+        let client = &context.client;
+        let actor = Actor::client(client.principal(), client.address.ip(), Port::Kafka);
+        let events = RequestEvents::new(&context.listener_context().security.audit, actor, Category::Change, action);
+        Self { context, events, image, has_response }
+    }
+
     /// Records one resource. `code` is `None` if the response has no result for it.
     fn add(&self, resource: &str, detail: &str, code: Option<ErrorCode>) {
-        let code = code.filter(|_| self.has_response);
-        let detail = match code.filter(|code| code.is_error()) {
-            Some(code) if detail.is_empty() => code.to_string(),
-            Some(code) => format!("{detail}: {code}"),
-            None => detail.to_owned(),
-        };
-        let client = &self.context.client;
-        let actor = Actor::client(client.principal(), client.address.ip(), Port::Kafka);
-        let outcome = code.map_or(Outcome::Unknown, to_outcome);
-        let event = actor.event(Category::Change, self.action, resource, outcome, &detail);
-        self.context.listener_context().security.audit.record(event);
+        self.events.add(resource, detail, &self.to_result(code));
     }
+
+    /// Like `add`, for a resource with any number of details.
+    fn add_list(&self, resource: &str, details: impl Iterator<Item = String>, code: Option<ErrorCode>) {
+        self.events.add_list(resource, details, &self.to_result(code));
+    }
+
+    fn to_result(&self, code: Option<ErrorCode>) -> PartResult {
+        let code = code.filter(|_| self.has_response);
+        let error = code.filter(|code| code.is_error()).map(|code| code.to_string());
+        PartResult { outcome: code.map_or(Outcome::Unknown, to_outcome), error: error.unwrap_or_default() }
+    }
+
+    /// Returns the name of a topic that existed when the request began, or that exists now.
+    fn find_topic_name(&self, id: Uuid) -> Option<String> {
+        let find = |image: &Image| image.topics().get(TopicId(id)).map(|topic| topic.name.to_string());
+        find(&self.image).or_else(|| find(&current_image(self.context)))
+    }
+}
+
+fn current_image(context: &RequestContext) -> Arc<Image> {
+    context.listener_context().raw_broker().image()
 }
 
 fn to_outcome(code: ErrorCode) -> Outcome {
@@ -105,7 +128,7 @@ pub(super) struct AutoCreation<'a> {
 impl<'a> AutoCreation<'a> {
     pub fn begin(context: &'a RequestContext, topics: &[NewTopic]) -> Self {
         let results = topics.iter().map(|topic| (topic.name.clone(), None)).collect();
-        Self { changes: Changes { context, action: "AutoCreateTopics", has_response: true }, results }
+        Self { changes: Changes::new(context, "AutoCreateTopics", current_image(context), true), results }
     }
 
     pub fn finish(mut self, created: &[CreatedTopic]) {
@@ -132,6 +155,7 @@ impl Drop for AutoCreation<'_> {
 /// A change whose handler is running. If it is dropped before it has finished, it is recorded with an unknown result.
 pub(super) struct PendingChange<R: Audited> {
     context: Rc<RequestContext>,
+    image: Arc<Image>,
     request: Option<R>,
 }
 
@@ -140,7 +164,10 @@ impl<R: Audited> PendingChange<R> {
     pub fn begin(context: &Rc<RequestContext>, request: &R) -> Option<Box<Self>> {
         let listener = context.listener_context();
         let is_recorded = listener.security.audit.is_enabled() && !listener.is_relayed && request.is_change(context);
-        is_recorded.then(|| Box::new(Self { context: Rc::clone(context), request: Some(request.clone()) }))
+        is_recorded.then(|| {
+            let image = current_image(context);
+            Box::new(Self { context: Rc::clone(context), image, request: Some(request.clone()) })
+        })
     }
 
     pub fn finish(&mut self, response: &R::Response) {
@@ -150,7 +177,7 @@ impl<R: Audited> PendingChange<R> {
     fn record(&mut self, response: &R::Response, has_response: bool) {
         if let Some(request) = self.request.take() {
             let action = self.context.header.api.name();
-            request.describe(response, &Changes { context: &self.context, action, has_response });
+            request.describe(response, &Changes::new(&self.context, action, Arc::clone(&self.image), has_response));
         }
     }
 }

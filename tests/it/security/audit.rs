@@ -4,7 +4,12 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
+use dohle::grpc::admin::acls_client::AclsClient;
+use dohle::grpc::admin::partitions_client::PartitionsClient;
+use dohle::grpc::admin::topics_client::TopicsClient;
+use dohle::grpc::admin::{Acl, AclList, DeleteTopicRequest, ReassignRequest, Reassignment};
 use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -12,7 +17,7 @@ use dohle::kafka_wire::messages::offset_commit::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::admin::{TestNode, basic};
+use super::admin::{TestNode, basic, request};
 use super::commands::shell;
 use super::tls::{TlsClient, trusting};
 use crate::cluster::Cluster;
@@ -151,4 +156,72 @@ fn a_log_that_cannot_be_written_blocks_no_request_and_catches_up() {
     fs::remove_file(&audit).unwrap();
     wait_for(&audit, "User:local-operator admin change Topics/Create TOPIC:orders ok");
     poll_until("the end of the warning", readiness, |(_, body)| !body.contains("audit log"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failing_entry_hides_no_change_and_a_connection_hides_no_login() {
+    let dir = TempDir::new().unwrap();
+    let audit = dir.path().join("data/audit");
+    let node = TestNode::start_with_log_level(dir, &["dohle.secure=true"], "info");
+    let [mallory, eve] = ["mallory", "eve"].map(|user| {
+        node.create_user(user);
+        basic(user, &password(&node, user))
+    });
+    node.as_operator("acl grant mallory --operation alter --cluster");
+    node.as_operator("topic create orders --partitions 1");
+    let channel = node.channel().await;
+
+    let acl = |name: &str, principal: &str| Acl {
+        resource_type: "topic".into(),
+        pattern_type: "literal".into(),
+        name: name.into(),
+        principal: principal.into(),
+        host: "*".into(),
+        operation: "read".into(),
+        effect: "allow".into(),
+    };
+    let acls = AclList { acls: vec![acl("junk", "invalid"), acl("payroll", "User:mallory")], validate_only: false };
+    AclsClient::new(channel.clone()).create(request(acls, &mallory)).await.unwrap_err();
+    wait_for(&audit, "User:mallory admin change Acls/Create TOPIC:junk failed");
+    wait_for(&audit, "User:mallory admin change Acls/Create TOPIC:payroll ok");
+
+    let id = i32::try_from(read_events(&audit)[0]["node"].as_i64().unwrap()).unwrap();
+    let plan = |before| Reassignment { topic: "orders".into(), partition: 0, before, replicas: vec![id] };
+    let twice = ReassignRequest { partitions: vec![plan(vec![id]), plan(vec![id + 1])], validate_only: false };
+    PartitionsClient::new(channel.clone()).reassign(request(twice, &mallory)).await.unwrap();
+    wait_for(&audit, "User:mallory admin change Partitions/Reassign TOPIC:orders ok");
+
+    let deletion = DeleteTopicRequest { name: "orders".into(), ..Default::default() };
+    TopicsClient::new(channel).delete(request(deletion, &eve)).await.unwrap_err();
+    wait_for(&audit, "User:eve admin login Login ok");
+}
+
+#[test]
+fn padding_and_topic_ids_hide_nothing_and_many_partitions_make_few_events() {
+    let cluster = Cluster::start(1, &["delete.topic.enable=false"]);
+    let audit = cluster.data_directory(1).join("audit");
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic("orders", 1, 1)], false);
+    let [policy, compression] = ["delete", "producer"].map(|value| format!("{value:900}"));
+    let settings = [
+        ("cleanup.policy", SET, Some(&*policy)),
+        ("retention.ms", SET, Some("12345")),
+        ("compression.type", SET, Some(&*compression)),
+    ];
+    assert_eq!(alter(&mut wire, vec![change(2, "orders", &settings)]), [ErrorCode::None]);
+
+    shell(&cluster, 1, "dohle group reset billing --topic orders --to-earliest --execute --yes").ok();
+    let partitions = vec![OffsetCommitRequestPartition { committed_offset: 7, ..Default::default() }; 1_000];
+    let topics = vec![OffsetCommitRequestTopic { name: "orders".into(), partitions, ..Default::default() }];
+    let commit = OffsetCommitRequest { group_id: "billing".into(), topics, ..Default::default() };
+    assert_eq!(wire.call(8, &commit).topics[0].partitions[0].error_code, ErrorCode::None);
+
+    // As after a timeout, the response to this request does not name the topic.
+    let topics = vec![DeleteTopicState { name: None, topic_id: wire.topic_id("orders"), ..Default::default() }];
+    wire.call(6, &DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() });
+    let events = wait_for(&audit, "User:ANONYMOUS kafka change DeleteTopics TOPIC:orders failed");
+    assert!(events.len() < 100, "{} events", events.len());
+    let text = read_text(&audit);
+    assert!(text.contains("retention.ms=12345"), "{text}");
+    assert_eq!(text.matches("orders-0 to offset 7").count(), 1_000);
 }

@@ -1,7 +1,7 @@
 //! Describes each Kafka request that changes something: its resources, and the result for each of them.
 
 use super::{Audited, Changes, Results};
-use crate::base::ids::{TopicId, Uuid};
+use crate::base::ids::Uuid;
 use crate::base::quote::excerpt;
 use crate::kafka_wire::messages::add_raft_voter::AddRaftVoterRequest;
 use crate::kafka_wire::messages::alter_client_quotas::AlterClientQuotasRequest;
@@ -49,18 +49,18 @@ impl Audited for CreateTopicsRequest {
             let sizes =
                 [format!("partitions={}", topic.num_partitions), format!("replicas={}", topic.replication_factor)];
             let settings = topic.configs.iter().map(|it| describe_setting(&it.name, or_empty(it.value.as_ref())));
-            let detail = join(sizes.into_iter().chain(settings));
-            changes.add(&topic_resource(&topic.name), &detail, results.get(&&topic.name));
+            let details = sizes.into_iter().chain(settings);
+            changes.add_list(&topic_resource(&topic.name), details, results.get(&&topic.name));
         }
     }
 }
 
 impl Audited for DeleteTopicsRequest {
     fn describe(&self, response: &Self::Response, changes: &Changes<'_>) {
-        // Only the response has the names of topics that the request identifies by id.
+        // A request that times out or is abandoned has no names for the topics that it identifies by id.
         let name_or_id = |name: Option<&Text>, id: Uuid| match name.filter(|name| !name.is_empty()) {
             Some(name) => topic_resource(name),
-            None => topic_resource(&id.to_string()),
+            None => topic_resource(&changes.find_topic_name(id).unwrap_or_else(|| id.to_string())),
         };
         for topic in &response.responses {
             changes.add(&name_or_id(topic.name.as_ref(), topic.topic_id), "", Some(topic.error_code));
@@ -175,7 +175,7 @@ impl Audited for AlterConfigsRequest {
         for resource in &self.resources {
             let settings = resource.configs.iter().map(|it| describe_setting(&it.name, or_empty(it.value.as_ref())));
             let code = results.get(&(resource.resource_type, &resource.resource_name));
-            changes.add(&config_resource(resource.resource_type, &resource.resource_name), &join(settings), code);
+            changes.add_list(&config_resource(resource.resource_type, &resource.resource_name), settings, code);
         }
     }
 }
@@ -199,7 +199,7 @@ impl Audited for IncrementalAlterConfigsRequest {
                 }
             });
             let code = results.get(&(resource.resource_type, &resource.resource_name));
-            changes.add(&config_resource(resource.resource_type, &resource.resource_name), &join(settings), code);
+            changes.add_list(&config_resource(resource.resource_type, &resource.resource_name), settings, code);
         }
     }
 }
@@ -312,10 +312,8 @@ impl Audited for OffsetCommitRequest {
         });
         let results = Results::new(codes);
         let resource = group_resource(&self.group_id);
-        let image = changes.context.listener_context().raw_broker().image();
         for topic in &self.topics {
-            let by_id = image.topics().get(TopicId(topic.topic_id));
-            let name = by_id.map_or_else(|| excerpt(&topic.name).to_string(), |it| it.name.to_string());
+            let name = changes.find_topic_name(topic.topic_id).unwrap_or_else(|| excerpt(&topic.name).to_string());
             for partition in &topic.partitions {
                 let index = partition.partition_index;
                 let detail = format!("{name}-{index} to offset {}", partition.committed_offset);
@@ -393,7 +391,7 @@ impl Audited for AlterClientQuotasRequest {
                 if it.remove { format!("unset {key}") } else { format!("{key}={}", it.value) }
             });
             let code = response.entries.get(position).map(|it| it.error_code);
-            changes.add(&resource_name("QUOTA", &join(entity)), &join(operations), code);
+            changes.add_list(&resource_name("QUOTA", &join(entity)), operations, code);
         }
     }
 }
