@@ -5,7 +5,8 @@
 //! only after its predecessor's marker is stored, so a partition with a later marker has a later transaction open.
 //!
 //! That holds only on the current leader, because a successor may have stored the marker long ago. A lease cannot rule
-//! that out, since the clock of a suspended machine stands still. The leader therefore checks with the controller.
+//! that out, since the clock of a suspended machine stands still. The leader therefore checks with the controller
+//! before it commits.
 //!
 //! A leader that has doubts refuses the marker, and names the open transaction. If the coordinator is still writing
 //! that marker, the producer cannot have begun another transaction, and so the coordinator confirms this one. A
@@ -77,7 +78,7 @@ pub(crate) struct MarkerEvidence {
     pub previous: Option<LogEnd>,
     /// The open transaction that the coordinator has confirmed, as the leader's epoch and the end of its last batch.
     pub confirmed: Option<LogEnd>,
-    /// The transaction that was open before the controller confirmed this leader, in the same form. The leader adds it.
+    /// The transaction that was open before this leader checked that it leads, in the same form. The leader adds it.
     pub led: Option<LogEnd>,
     /// Whether the coordinator's log may have lost records of this producer.
     pub follows_loss: bool,

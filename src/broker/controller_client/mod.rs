@@ -33,10 +33,8 @@ pub(crate) struct ControllerAccess {
     producer_ids: Arc<ProducerIds>,
     /// The start time of the last completed `Broker::refresh_metadata`, on the clock of `Broker::now`.
     metadata_refreshed_at: AtomicU64,
-    /// The number of syncs that `Broker::sync_metadata_together` has started.
-    syncs_started: AtomicU64,
-    /// The number of the last such sync that has succeeded. It is locked while one is in flight.
-    last_sync: tokio::sync::Mutex<u64>,
+    /// The command that concurrent callers of `Broker::sync_metadata_together` share.
+    shared_sync: metadata_feed::SharedCheck,
 }
 
 impl ControllerAccess {
@@ -54,8 +52,7 @@ impl ControllerAccess {
             epoch,
             producer_ids,
             metadata_refreshed_at: AtomicU64::default(),
-            syncs_started: AtomicU64::default(),
-            last_sync: tokio::sync::Mutex::new(0),
+            shared_sync: metadata_feed::SharedCheck::default(),
         }
     }
 

@@ -21,7 +21,7 @@ use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, ProducerEpoc
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::{CONSUMER_OFFSETS, TRANSACTION_STATE};
-use crate::broker::limits::{COMMAND_TIMEOUT, COORDINATOR_COMMIT_TIMEOUT};
+use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
 use crate::broker::peers::requests::PeerRequest;
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
@@ -40,7 +40,7 @@ use crate::replication_rules::producers::UnendedTransaction;
 /// The API that the log line of a rejected marker names.
 const API: ApiKey = ApiKey::WriteTxnMarkers;
 
-/// How long a marker waits for the controller to confirm this leader. After that, its coordinator confirms the marker.
+/// How long the controller may take to confirm this leader. After that, a marker's coordinator confirms the marker.
 const LEADER_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The result of sending a marker to a leader.
@@ -179,29 +179,44 @@ impl Transactions<'_> {
 
     /// Returns the ends of the open transactions that a marker without an epoch bump would end, if the controller then
     /// confirms this broker's metadata. No successor of a leader that is still in its epoch can have stored the marker.
+    ///
+    /// A lease is enough for an abort. It exposes nothing, and a later batch that it hides in a replaced leader's log
+    /// was already lost in the election.
     async fn check_leadership(self, request: &WritableTxnMarker) -> BTreeMap<PartitionId, LogEnd> {
         let mut ends = BTreeMap::new();
         if i16::from(request.transaction_version) >= TXN_VERSION_2 || request.coordinator_index < 0 {
             return ends;
         }
+        let producer = ProducerId(request.producer_id);
         for topic in &request.topics {
+            let evidence = collect_evidence(topic);
             for index in &topic.partition_indexes {
                 let id = (TopicId(topic.topic_id), PartitionIndex(*index));
                 if let Ok(partition) = self.find_partition(&topic.name, id)
                     && let Ok(epoch) = partition.require_leader()
-                    && let Some(open) = partition.open_transaction(ProducerId(request.producer_id))
+                    && let Some(open) = partition.open_transaction(producer)
                 {
-                    ends.insert(id, LogEnd { epoch, offset: open.last_offset.plus(1) });
+                    let end = LogEnd { epoch, offset: open.last_offset.plus(1) };
+                    let evidence = evidence.get(index).copied().unwrap_or_default();
+                    let accepts = |led| partition.accepts_evidence(producer, end, &MarkerEvidence { led, ..evidence });
+
+                    // The check is useless if the coordinator has confirmed the transaction, or must do so anyway.
+                    if request.follows_loss || (partition.holds_lease() && !accepts(None) && accepts(Some(end))) {
+                        ends.insert(id, end);
+                    }
                 }
             }
         }
 
-        // After a loss, the coordinator cannot confirm the marker in the controller's place.
-        let max_wait = if request.follows_loss { COMMAND_TIMEOUT } else { LEADER_CHECK_TIMEOUT };
-        if !ends.is_empty() && !Box::pin(self.broker.sync_metadata_together(max_wait)).await {
-            ends.clear();
-        }
-        ends
+        let is_current = if ends.is_empty() {
+            true
+        } else if request.follows_loss {
+            // The coordinator cannot confirm the marker in the controller's place, so wait for a slow controller too.
+            Box::pin(self.broker.sync_metadata()).await
+        } else {
+            !request.transaction_result || Box::pin(self.broker.sync_metadata_together(LEADER_CHECK_TIMEOUT)).await
+        };
+        if is_current { ends } else { BTreeMap::new() }
     }
 
     /// Appends a marker to one partition and waits for it to commit, unless it may belong to another transaction.

@@ -137,6 +137,11 @@ impl Partition {
         last_marker.is_some_and(|marker| self.end_if_in_doubt(open).is_some_and(|end| end < marker))
     }
 
+    /// Returns whether this broker's session with the controller is still valid by its own clock.
+    pub(crate) fn holds_lease(&self) -> bool {
+        !self.context.lease.is_expired(self.context.now())
+    }
+
     /// Returns whether a marker with this evidence may end its producer's open transaction, which ends at `open`.
     pub(crate) fn accepts_evidence(&self, producer: ProducerId, open: LogEnd, evidence: &MarkerEvidence) -> bool {
         evidence.allows(open, self.lock().producers.last_marker(producer))
