@@ -4,8 +4,8 @@
 //!   the ports ─► floods.rs ─► backlog.rs ─► writer.rs ─► files.rs ─► reader.rs ─► dohle audit
 //! ```
 //!
-//! 1. Recording an event only takes a lock and queues it, so no request waits for the disk. Only the log's own workers
-//!    touch its files.
+//! 1. Recording an event only takes a lock and queues it. Only the log's own workers touch its files. A change or read
+//!    needs an `Admission`, for which it waits only if its own principal has a large backlog and the log is working.
 //! 2. Logins, denials and failures are summarised when they flood. A change or read that may have succeeded never is.
 //! 3. Each event is charged to one principal, both in memory and in the files (`retention.rs`). When space runs out, a
 //!    principal that floods the log loses only its own events.
@@ -44,8 +44,10 @@ pub(crate) use self::writer::AuditWriter;
 use crate::base::World;
 use crate::base::executor::Worker;
 use crate::base::ids::NodeId;
+use crate::base::ledger::Charge;
 use crate::base::sync::Mutex;
 use crate::config::{ResolvedConfig, key};
+use crate::security::Principal;
 use crate::telemetry::{Exposition, Health};
 
 /// The subdirectory of the data directory that holds the files, unless `dohle.audit.dir` is set.
@@ -66,12 +68,27 @@ struct Shared {
     backlog: Mutex<Backlog>,
     /// Wakes the writer when an event has been recorded.
     wake: Notify,
+    /// Wakes the requests that wait to be admitted.
+    room: Notify,
     /// Why the files cannot be written at present.
     error: Mutex<Option<String>>,
     /// The sequence number of the last event on disk.
     last_sequence: AtomicU64,
     /// The directory and the worker that reads it. Set once the node has joined its cluster.
     source: OnceLock<(PathBuf, Arc<dyn Worker>)>,
+}
+
+/// Allows one change or read to run. It must be held until the request's events have been recorded.
+pub(crate) struct Admission {
+    log: AuditLog,
+    charge: Charge,
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        self.charge.resize(0);
+        self.log.0.room.notify_waiters();
+    }
 }
 
 /// Consecutive events of one node.
@@ -109,6 +126,7 @@ impl AuditLog {
             limits,
             backlog: Mutex::new(Backlog::new(backlog::MAX_BACKLOG_BYTES)),
             wake: Notify::new(),
+            room: Notify::new(),
             error: Mutex::default(),
             last_sequence: AtomicU64::new(0),
             source: OnceLock::new(),
@@ -127,11 +145,35 @@ impl AuditLog {
         // This event shows a reader where a crash may have lost the last events, or the log may have been off.
         self.record(Actor::node().event(Category::Audit, "Start", "", Outcome::Ok, "the node started its audit log"));
         let files = AuditFiles::new(Arc::clone(&world.disk), dir, node, *limits);
+        self.set_draining(true);
         Some(AuditWriter::start(self.clone(), files, data_dir, health))
     }
 
     pub(crate) fn is_enabled(&self) -> bool {
         self.0.is_enabled
+    }
+
+    /// Admits a request of `request_bytes`, unless the log must first catch up with the earlier ones of `principal`.
+    pub(crate) fn try_admit(&self, principal: &Principal, request_bytes: u64) -> Option<Admission> {
+        let owner = event::to_owner(principal);
+        let charge = self.0.backlog.lock().try_admit(&owner, request_bytes)?;
+        Some(Admission { log: self.clone(), charge })
+    }
+
+    /// Waits until `try_admit` succeeds. It does so as soon as the log fails or stops.
+    pub(crate) async fn admit(&self, principal: &Principal, request_bytes: u64) -> Admission {
+        loop {
+            let room = self.0.room.notified();
+            if let Some(admission) = self.try_admit(principal, request_bytes) {
+                return admission;
+            }
+            room.await;
+        }
+    }
+
+    fn set_draining(&self, is_draining: bool) {
+        self.0.backlog.lock().is_draining = is_draining;
+        self.0.room.notify_waiters();
     }
 
     /// Queues an event, and gives it the current time. This never waits for the disk.

@@ -1,4 +1,7 @@
 //! The audit events that wait in memory to be written, and the counts of those that did not fit.
+//!
+//! While the log is being written, the events of changes and reads are never dropped. Their memory is bounded by
+//! admitting no further request of a principal that has too many. All other events share a fixed total.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::mem;
@@ -9,6 +12,12 @@ use crate::base::ledger::{Charge, Owner, SharedLedger};
 
 /// The memory for events that have not been written, which is enough for about 100,000 ordinary ones.
 pub(super) const MAX_BACKLOG_BYTES: u64 = 32 << 20;
+
+/// A principal's next request waits while its admitted requests and their unwritten events have this much memory.
+const MAX_ADMITTED_BYTES: u64 = 8 << 20;
+
+/// The memory of events that is expected for each byte of a running request, since a short name makes a whole event.
+const EVENT_BYTES_PER_REQUEST_BYTE: u64 = 32;
 
 /// The principals whose losses are counted separately. The losses of further ones share one count.
 const MAX_PRINCIPALS_WITH_LOSSES: usize = 4_096;
@@ -24,6 +33,12 @@ pub(super) struct Backlog {
     floods: Floods,
     queue: VecDeque<QueuedEvent>,
     ledger: SharedLedger,
+    /// The events that may not be dropped. They are kept out of `ledger`, so that they take no room from others.
+    guaranteed: SharedLedger,
+    /// The events that running requests are expected to record.
+    expected: SharedLedger,
+    /// Whether the writer is running and is not failing.
+    pub is_draining: bool,
     /// The losses that no event reports yet.
     unreported: BTreeMap<Owner, u64>,
     lost_events: u64,
@@ -36,9 +51,20 @@ impl Backlog {
             floods: Floods::default(),
             queue: VecDeque::new(),
             ledger: SharedLedger::new("audit_backlog_bytes"),
+            guaranteed: SharedLedger::new("guaranteed_audit_bytes"),
+            expected: SharedLedger::new("expected_audit_bytes"),
+            is_draining: false,
             unreported: BTreeMap::new(),
             lost_events: 0,
         }
+    }
+
+    /// Returns `None` if a request of `owner` must wait. Otherwise the charge must be held until it has been recorded.
+    pub fn try_admit(&self, owner: &Owner, request_bytes: u64) -> Option<Charge> {
+        let admitted = self.guaranteed.used_by(owner) + self.expected.used_by(owner);
+        let must_wait = self.is_draining && admitted >= MAX_ADMITTED_BYTES;
+        let expected = request_bytes.min(MAX_ADMITTED_BYTES) * EVENT_BYTES_PER_REQUEST_BYTE;
+        (!must_wait).then(|| self.expected.charge(owner, expected))
     }
 
     pub fn record(&mut self, event: AuditEvent) {
@@ -49,7 +75,12 @@ impl Backlog {
 
     fn push(&mut self, event: AuditEvent) {
         let owner = event.owner();
-        if let Ok(charge) = self.ledger.try_charge(&owner, event.memory(), self.max_bytes) {
+        let charge = if self.is_draining && !event.may_be_summarised() {
+            Some(self.guaranteed.charge(&owner, event.memory()))
+        } else {
+            self.ledger.try_charge(&owner, event.memory(), self.max_bytes).ok()
+        };
+        if let Some(charge) = charge {
             self.queue.push_back(QueuedEvent { event, _charge: charge });
             return;
         }
@@ -88,6 +119,6 @@ impl Backlog {
     }
 
     pub fn bytes(&self) -> u64 {
-        self.ledger.used()
+        self.ledger.used() + self.guaranteed.used()
     }
 }

@@ -204,6 +204,11 @@ impl AuditEvent {
     }
 }
 
+/// Returns the owner of the changes and reads of `principal`.
+pub(super) fn to_owner(principal: &Principal) -> Owner {
+    Owner::new(&sanitize(principal.as_str(), MAX_PRINCIPAL_BYTES))
+}
+
 /// Bounds the length of a client's text, and escapes the characters with which it could control a terminal.
 pub(super) fn sanitize(text: &str, max_bytes: usize) -> String {
     let text = shorten(text, max_bytes);

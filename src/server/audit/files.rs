@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{AuditEvent, retention};
 use crate::base::disk::{Disk, OpenMode};
@@ -87,6 +88,8 @@ pub(super) struct AuditFiles {
     last_sequence: u64,
     /// The size of the log when its disk became low on space, for as long as that lasts.
     bytes_at_low_space: Option<u64>,
+    /// Set after the work on each segment, so that much work can be distinguished from a disk that hangs.
+    pub has_progressed: Arc<AtomicBool>,
 }
 
 impl AuditFiles {
@@ -101,6 +104,7 @@ impl AuditFiles {
             is_tail_suspect: false,
             last_sequence: 0,
             bytes_at_low_space: None,
+            has_progressed: Arc::default(),
         }
     }
 
@@ -115,6 +119,7 @@ impl AuditFiles {
     /// Writes and syncs as many of `events` as fit in one segment, and returns their number. This is at least one.
     pub fn append(&mut self, events: &mut dyn Iterator<Item = &AuditEvent>, now_ms: i64) -> io::Result<usize> {
         let result = self.try_append(events, now_ms);
+        self.has_progressed.store(true, Ordering::Relaxed);
         self.is_loaded &= result.is_ok();
         result
     }
@@ -133,7 +138,9 @@ impl AuditFiles {
         // The events that were removed before a failure must be reported too.
         let mut removed = BTreeMap::new();
         let limits = FileLimits { retention_bytes: self.find_size_limit()?, ..self.limits };
-        let result = retention::enforce_size(&*self.disk, &self.dir, &mut self.segments, limits, &mut removed);
+        let on_progress = || self.has_progressed.store(true, Ordering::Relaxed);
+        let result =
+            retention::enforce_size(&*self.disk, &self.dir, &mut self.segments, limits, &mut removed, &on_progress);
         let detail = if limits.retention_bytes < self.limits.retention_bytes {
             "the oldest events of this principal were removed, because the disk is nearly full"
         } else {

@@ -40,6 +40,7 @@ pub(super) fn enforce_size(
     segments: &mut Vec<Segment>,
     limits: FileLimits,
     removed: &mut ByOwner,
+    on_progress: &dyn Fn(),
 ) -> io::Result<()> {
     let closed_count = segments.len().saturating_sub(1);
     let closed = &mut segments[..closed_count];
@@ -52,6 +53,7 @@ pub(super) fn enforce_size(
     for segment in closed.iter_mut() {
         if segment.usage.is_none() {
             segment.usage = Some(measure(&read(disk, dir, segment)?));
+            on_progress();
         }
         for (owner, bytes) in segment.usage.iter().flatten() {
             *usage.entry(owner.clone()).or_default() += bytes;
@@ -64,9 +66,10 @@ pub(super) fn enforce_size(
         let has_excess = |owner: &Owner| excess.get(owner).is_some_and(|bytes| *bytes > 0);
         if segment.usage.iter().flat_map(BTreeMap::keys).any(has_excess) {
             remove_excess(disk, dir, segment, &mut excess, removed)?;
+            on_progress();
         }
     }
-    merge_small_segments(disk, dir, segments, limits)
+    merge_small_segments(disk, dir, segments, limits, on_progress)
 }
 
 /// Returns the largest number of bytes that every owner can keep, so that all of them together keep at most `total`.
@@ -116,6 +119,7 @@ fn merge_small_segments(
     dir: &Path,
     segments: &mut Vec<Segment>,
     limits: FileLimits,
+    on_progress: &dyn Fn(),
 ) -> io::Result<()> {
     let mut index = 0;
     while index + 2 < segments.len() {
@@ -137,6 +141,7 @@ fn merge_small_segments(
         // A crash at this point leaves events in both files. Readers skip a sequence number that does not rise.
         disk.remove_file(&second_path)?;
         segments.remove(index + 1);
+        on_progress();
     }
     Ok(())
 }

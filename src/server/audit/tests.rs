@@ -12,6 +12,7 @@ use super::reader::{self, Query};
 use super::{Actor, AuditEvent, Category, Outcome, Port, describe_setting};
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::NodeId;
+use crate::base::ledger::Owner;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::security::Principal;
 
@@ -103,6 +104,28 @@ fn a_full_backlog_loses_only_the_events_of_the_flood_and_reports_them() {
     assert_eq!((&*gap.category, &*gap.principal), ("audit", "User:mallory"));
     assert_eq!(gap.count, 1_000 - kept.len() as u64);
     assert_eq!((backlog.lost_events(), backlog.bytes()), (gap.count, 0));
+}
+
+#[test]
+fn a_working_log_drops_no_change_and_delays_only_the_principal_that_floods_it() {
+    let [mallory, eve] = ["User:mallory", "User:eve"].map(Owner::new);
+    let mut backlog = Backlog::new(100_000);
+    backlog.is_draining = true;
+    let running = backlog.try_admit(&mallory, 1 << 20).unwrap();
+    assert!(backlog.try_admit(&mallory, 1).is_none(), "a large request should count before it has events");
+    for _ in 0..50_000 {
+        backlog.record(change("mallory", "junk"));
+    }
+    drop(running);
+    backlog.record(denial("eve", "payroll"));
+    assert!(backlog.try_admit(&mallory, 1).is_none());
+    assert!(backlog.try_admit(&eve, 1).is_some());
+
+    backlog.is_draining = false;
+    assert!(backlog.try_admit(&mallory, 1).is_some(), "a failing log should block no request");
+    backlog.is_draining = true;
+    assert_eq!((drain(&mut backlog).len(), backlog.lost_events()), (50_001, 0));
+    assert!(backlog.try_admit(&mallory, 1).is_some());
 }
 
 #[test]

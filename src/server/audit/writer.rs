@@ -5,7 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
@@ -26,8 +26,12 @@ const WRITE_PAUSE: Duration = Duration::from_millis(50);
 /// The pause after a write has failed.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a write may take before the log counts as failing.
+/// How long a write may make no progress before the log counts as failing. Its total duration does not count, or a
+/// client could make a working log fail by giving it much to write.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often the progress of a write is checked.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often an idle log looks for expired segments.
 const IDLE_INTERVAL: Duration = Duration::from_secs(3_600);
@@ -47,6 +51,7 @@ struct WriterTask {
     health: Health,
     worker: Arc<dyn Worker>,
     dir: PathBuf,
+    has_progressed: Arc<AtomicBool>,
     /// Only the worker's jobs lock this, one after another.
     job: Arc<Mutex<WriteJob>>,
     /// The number of lost events at the time of the last warning.
@@ -67,6 +72,7 @@ impl AuditWriter {
     pub(super) fn start(log: AuditLog, files: AuditFiles, data_dir: &Path, health: Health) -> Self {
         let executor = &log.0.world.executor;
         let dir = files.dir().to_owned();
+        let has_progressed = Arc::clone(&files.has_progressed);
         let job =
             WriteJob { log: log.clone(), files, import_from: Some(data_dir.to_owned()), unwritten: VecDeque::new() };
         let writer = WriterTask {
@@ -74,6 +80,7 @@ impl AuditWriter {
             health,
             worker: executor.worker("audit-write"),
             dir,
+            has_progressed,
             job: Arc::new(Mutex::new(job)),
             logged_losses: 0,
             next_loss_warning: Instant::now(),
@@ -142,12 +149,19 @@ impl WriterTask {
     /// Writes the backlog, and returns whether that succeeded. A write that hangs is reported, but never abandoned.
     async fn write(&self) -> bool {
         let job = Arc::clone(&self.job);
+        self.has_progressed.store(false, Ordering::Relaxed);
         let mut write = pin!(self.worker.call(move || job.lock().run()));
-        let result = if let Ok(result) = timeout(STALL_TIMEOUT, &mut write).await {
-            result
-        } else {
-            self.set_error(Some("the disk does not respond".to_owned()));
-            write.await
+        let mut progressed_at = Instant::now();
+        let result = loop {
+            if let Ok(result) = timeout(PROGRESS_INTERVAL, &mut write).await {
+                break result;
+            }
+            if self.has_progressed.swap(false, Ordering::Relaxed) {
+                progressed_at = Instant::now();
+            } else if progressed_at.elapsed() >= STALL_TIMEOUT {
+                self.set_error(Some("the disk does not respond".to_owned()));
+                break write.await;
+            }
         };
         self.set_error(result.as_ref().err().map(ToString::to_string));
         result.is_ok()
@@ -157,6 +171,7 @@ impl WriterTask {
         let dir = self.dir.display();
         let message = error.as_ref().map(|error| format!("failed to write to {dir}: {error}"));
         let was_failing = std::mem::replace(&mut *self.log.0.error.lock(), message).is_some();
+        self.log.set_draining(error.is_none());
         self.health.set(Condition::AuditLog, error.is_none());
         match error {
             Some(error) if !was_failing => error!(
@@ -177,6 +192,12 @@ impl WriterTask {
             self.logged_losses = lost_events;
             self.next_loss_warning = Instant::now() + SUMMARY_INTERVAL;
         }
+    }
+}
+
+impl Drop for WriterTask {
+    fn drop(&mut self) {
+        self.log.set_draining(false);
     }
 }
 
@@ -206,6 +227,12 @@ impl WriteJob {
             let now_ms = self.log.0.world.clock.now().0;
             let count = self.files.append(&mut self.unwritten.iter().map(|queued| &queued.event), now_ms)?;
             self.unwritten.drain(..count);
+            self.publish();
+            self.log.0.room.notify_waiters();
+            if !self.unwritten.is_empty() {
+                // A large backlog must not fill the disk. `run` repeats this step, and reports an error that persists.
+                drop(self.files.apply_retention(now_ms));
+            }
         }
         Ok(())
     }

@@ -22,7 +22,7 @@ use crate::base::sync::Mutex;
 use crate::grpc::{ReceivedMessage, admin as proto};
 use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
 use crate::server::audit::{
-    Actor, AuditLog, Category, Outcome, PartResult, Port, RequestEvents, describe_setting, resource_name,
+    Actor, Admission, AuditLog, Category, Outcome, PartResult, Port, RequestEvents, describe_setting, resource_name,
 };
 
 const ADMIN_PACKAGE: &str = "/dohle.admin.v1.";
@@ -78,10 +78,20 @@ fn partition_key(topic: &str, partition: i32) -> String {
     format!("{}-{partition}", excerpt(topic))
 }
 
+/// Returns the method of the request for `path`, if it is recorded.
+fn find_method<'a>(log: &AuditLog, path: &'a str) -> Option<&'a str> {
+    path.strip_prefix(ADMIN_PACKAGE).filter(|method| log.is_enabled() && !is_unrecorded(method))
+}
+
+/// Waits until the log admits a request, if it is recorded. The result must be held until `run_recorded` has ended.
+pub(super) async fn admit(log: &AuditLog, caller: &Caller, path: &str, request_bytes: u64) -> Option<Admission> {
+    find_method(log, path)?;
+    Some(log.admit(&caller.principal, request_bytes).await)
+}
+
 /// Runs the handler of a request from `caller`, and records the request if its method requires that.
 pub(super) async fn run_recorded(log: &AuditLog, mut caller: Caller, mut request: Request, next: Next) -> Response {
-    let method = request.uri().path().strip_prefix(ADMIN_PACKAGE).filter(|it| log.is_enabled() && !is_unrecorded(it));
-    let Some(method) = method.map(str::to_owned) else {
+    let Some(method) = find_method(log, request.uri().path()).map(str::to_owned) else {
         request.extensions_mut().insert(caller);
         return next.run(request).await;
     };

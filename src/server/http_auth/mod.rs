@@ -106,6 +106,9 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
     let response = if caller.authorizer.is_some() && request.uri().path().starts_with("/dohle.") {
         run_with_current_acls(&gate, &mut recheck, caller, request, next).await.unwrap_or_else(Status::into_http)
     } else {
+        // The request's body checks the caller again after this wait.
+        let uri = request.uri().clone();
+        let _admission = audit::admit(&gate.security.audit, &caller, uri.path(), 0).await;
         match recheck.supervise(audit::run_recorded(&gate.security.audit, caller, request, next)).await {
             Ok(response) => response,
             Err(status) if is_grpc => status.into_http(),
@@ -130,6 +133,9 @@ async fn run_with_current_acls(
     let body = read_body(gate, &caller, body).await?;
     let is_large = body.len() > SMALL_ADMIN_REQUEST_BYTES;
     let _permit = is_large.then(|| gate.requests.try_acquire_many(&caller.principal, body.len())).transpose()?;
+
+    // The caller can prolong this wait, so it also comes before the check.
+    let _admission = audit::admit(&gate.security.audit, &caller, head.uri.path(), body.len() as u64).await;
 
     // A node that was frozen or cut off may still know a revoked password, which could then be made valid again.
     if recheck.changes_cluster() {

@@ -1,6 +1,6 @@
 //! Records the Kafka requests that change something in the audit log, with one event for each resource.
 //!
-//! `dispatch.rs` routes such a request through a [`PendingChange`], and does not compile unless the request's type is
+//! `dispatch.rs` routes such a request through [`run_recorded`], and does not compile unless the request's type is
 //! [`Audited`]. `audit/requests.rs` describes each type. A request that an admin port has relayed is recorded by that
 //! port (`server/http_auth/audit.rs`), and not here.
 
@@ -10,13 +10,16 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures_util::FutureExt;
+use futures_util::future::LocalBoxFuture;
+
 use super::request::context::RequestContext;
 use crate::base::ids::{TopicId, Uuid};
 use crate::controller::{CreatedTopic, NewTopic};
-use crate::kafka_wire::{ErrorCode, Request};
+use crate::kafka_wire::{ErrorCode, Request, Text};
 use crate::metadata::Image;
 use crate::metadata::acls::ResourceType;
-use crate::server::audit::{Actor, Category, Outcome, PartResult, Port, RequestEvents, resource_name};
+use crate::server::audit::{Actor, Admission, Category, Outcome, PartResult, Port, RequestEvents, resource_name};
 
 /// A request that can change something other than records, commits and group membership.
 pub(crate) trait Audited: Request {
@@ -123,12 +126,23 @@ impl<K: Ord> Results<K> {
 pub(super) struct AutoCreation<'a> {
     changes: Changes<'a>,
     results: BTreeMap<String, Option<ErrorCode>>,
+    _admission: Admission,
 }
 
 impl<'a> AutoCreation<'a> {
-    pub fn begin(context: &'a RequestContext, topics: &[NewTopic]) -> Self {
+    /// Returns `None` if the topics must not be created yet. A Metadata request does not wait, as clients repeat it.
+    pub fn admit(context: &RequestContext, names: &[Text]) -> Option<Admission> {
+        let request_bytes = names.iter().map(|name| name.len() as u64 + 1).sum();
+        context.listener_context().security.audit.try_admit(context.client.principal(), request_bytes)
+    }
+
+    pub fn begin(context: &'a RequestContext, topics: &[NewTopic], admission: Admission) -> Self {
         let results = topics.iter().map(|topic| (topic.name.clone(), None)).collect();
-        Self { changes: Changes::new(context, "AutoCreateTopics", current_image(context), true), results }
+        Self {
+            changes: Changes::new(context, "AutoCreateTopics", current_image(context), true),
+            results,
+            _admission: admission,
+        }
     }
 
     pub fn finish(mut self, created: &[CreatedTopic]) {
@@ -152,25 +166,51 @@ impl Drop for AutoCreation<'_> {
     }
 }
 
+pub(super) fn is_recorded(context: &RequestContext, request: &impl Audited) -> bool {
+    let listener = context.listener_context();
+    listener.security.audit.is_enabled() && !listener.is_relayed && request.is_change(context)
+}
+
+/// Runs a change once the audit log has admitted it, and records it. The box keeps the future of a commit small.
+pub(super) fn run_recorded<R: Audited, F: Future<Output = R::Response> + 'static>(
+    context: Rc<RequestContext>,
+    request: R,
+    request_bytes: u64,
+    handle: impl FnOnce(Rc<RequestContext>, R) -> F + 'static,
+) -> LocalBoxFuture<'static, R::Response> {
+    let start = move |context: Rc<RequestContext>, admission: Admission| {
+        // Some handlers start their change before they are polled, so the record must begin first.
+        let mut pending = PendingChange {
+            context: Rc::clone(&context),
+            image: current_image(&context),
+            request: Some(request.clone()),
+            _admission: admission,
+        };
+        handle(context, request).inspect(move |response| pending.finish(response))
+    };
+    let log = context.listener_context().security.audit.clone();
+    let principal = context.client.principal().clone();
+    if let Some(admission) = log.try_admit(&principal, request_bytes) {
+        return Box::pin(start(context, admission));
+    }
+    context.client.awaits_audit_log.set(true);
+    Box::pin(async move {
+        let admission = log.admit(&principal, request_bytes).await;
+        context.client.awaits_audit_log.set(false);
+        start(context, admission).await
+    })
+}
+
 /// A change whose handler is running. If it is dropped before it has finished, it is recorded with an unknown result.
-pub(super) struct PendingChange<R: Audited> {
+struct PendingChange<R: Audited> {
     context: Rc<RequestContext>,
     image: Arc<Image>,
     request: Option<R>,
+    _admission: Admission,
 }
 
 impl<R: Audited> PendingChange<R> {
-    /// Returns `None` if the request is not recorded. The box keeps the future of an ordinary commit small.
-    pub fn begin(context: &Rc<RequestContext>, request: &R) -> Option<Box<Self>> {
-        let listener = context.listener_context();
-        let is_recorded = listener.security.audit.is_enabled() && !listener.is_relayed && request.is_change(context);
-        is_recorded.then(|| {
-            let image = current_image(context);
-            Box::new(Self { context: Rc::clone(context), image, request: Some(request.clone()) })
-        })
-    }
-
-    pub fn finish(&mut self, response: &R::Response) {
+    fn finish(&mut self, response: &R::Response) {
         self.record(response, true);
     }
 

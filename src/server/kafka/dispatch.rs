@@ -18,7 +18,7 @@ use tokio::time::{Instant, Sleep, sleep};
 
 use super::api;
 use super::api::produce::ProduceGroup;
-use super::audit::{Audited, PendingChange};
+use super::audit::{Audited, is_recorded, run_recorded};
 use super::client_traffic::TrafficMeter;
 use super::metrics::ReactorTimes;
 use super::plaintext::PlaintextConnection;
@@ -245,7 +245,9 @@ impl RequestHandler for Dispatcher {
     }
 
     fn is_busy(&self) -> bool {
-        self.preparing.is_some() || self.client.sasl.as_ref().is_some_and(SaslSession::has_failed)
+        self.preparing.is_some()
+            || self.client.awaits_audit_log.get()
+            || self.client.sasl.as_ref().is_some_and(SaslSession::has_failed)
     }
 
     fn admit(&mut self, frame: &Bytes) -> Result<bool, DisconnectReason> {
@@ -303,16 +305,15 @@ fn deferred<R: Request, F: Future<Output = R::Response> + 'static>(
 fn change<R: Audited, F: Future<Output = R::Response> + 'static>(
     context: RequestContext,
     body: Bytes,
-    handle: impl FnOnce(Rc<RequestContext>, R) -> F,
+    handle: impl FnOnce(Rc<RequestContext>, R) -> F + 'static,
 ) -> Result<ApiResponse, DisconnectReason> {
+    let request_bytes = body.len() as u64;
     deferred(context, body, |context, request: R| {
-        // Some handlers start their change before they are polled, so the record must begin first.
-        let pending = PendingChange::begin(&context, &request);
-        handle(context, request).inspect(move |response| {
-            if let Some(mut pending) = pending {
-                pending.finish(response);
-            }
-        })
+        if is_recorded(&context, &request) {
+            run_recorded(context, request, request_bytes, handle).left_future()
+        } else {
+            handle(context, request).right_future()
+        }
     })
 }
 
@@ -321,7 +322,11 @@ fn command<R: Audited, F: Future<Output = R::Response> + 'static>(
     body: Bytes,
     handle: impl Fn(Rc<RequestContext>, R) -> F + 'static,
 ) -> Result<ApiResponse, DisconnectReason> {
-    change(context, body, |context, request: R| async move { context.run_with_current_acls(request, handle).await })
+    change(
+        context,
+        body,
+        move |context, request: R| async move { context.run_with_current_acls(request, handle).await },
+    )
 }
 
 fn custom<R: Request>(

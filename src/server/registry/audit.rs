@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::coordinator::registry::{Request, RequestKind};
 use crate::grpc::peer::RestRequest;
 use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
-use crate::server::audit::{Actor, AuditLog, Category, Outcome, Port, resource_name};
+use crate::server::audit::{Actor, Admission, AuditLog, Category, Outcome, Port, resource_name};
 use crate::server::http_auth::Caller;
 
 /// A running change. It is recorded when it is dropped, so a caller that disconnects is recorded too.
@@ -17,11 +17,12 @@ pub(super) struct PendingChange {
     detail: String,
     /// The HTTP status of the response, once there is one.
     status: Option<u16>,
+    _admission: Admission,
 }
 
 impl PendingChange {
-    /// Returns `None` if the request cannot change anything.
-    pub fn begin(log: &AuditLog, rest: &RestRequest, caller: &Caller) -> Option<Self> {
+    /// Waits until the log admits the request. Returns `None` at once if it cannot change anything.
+    pub async fn begin(log: &AuditLog, rest: &RestRequest, caller: &Caller) -> Option<Self> {
         if rest.method == "GET" || !log.is_enabled() {
             return None;
         }
@@ -33,13 +34,16 @@ impl PendingChange {
             Some(subject) => resource_name("SUBJECT", subject),
             None => resource_name(ResourceType::Cluster, CLUSTER_NAME),
         };
+        let action = request.name();
+        let admission = log.admit(&caller.principal, rest.target.len() as u64).await;
         Some(Self {
             log: log.clone(),
             actor: Actor::client(&caller.principal, caller.address.ip(), Port::Registry),
-            action: request.name(),
+            action,
             resource,
             detail: format!("{} {}", rest.method, rest.target),
             status: None,
+            _admission: admission,
         })
     }
 

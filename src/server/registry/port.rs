@@ -110,7 +110,15 @@ impl Handler {
         let target = head.uri.path_and_query().map_or("/", |target| target.as_str()).to_owned();
         let rest = RestRequest { method: head.method.to_string(), target, body };
         let principal = caller.principal.clone();
-        let change = PendingChange::begin(&self.gate.security.audit, &rest, &caller);
+        let mut change = PendingChange::begin(&self.gate.security.audit, &rest, &caller).await;
+        if change.is_some() {
+            // The sender can also prolong the wait for the audit log.
+            caller = login.admit().await.map_err(from_status).inspect_err(|response| {
+                if let Some(change) = change.take() {
+                    change.finish(response.status);
+                }
+            })?;
+        }
         let handler = Box::pin(self.registry.handle(rest, caller));
         let Response { status, body } = login.supervise(handler).await.map_err(from_status)?;
         if let Some(change) = change {

@@ -9,6 +9,7 @@ use dohle::grpc::admin::partitions_client::PartitionsClient;
 use dohle::grpc::admin::topics_client::TopicsClient;
 use dohle::grpc::admin::{Acl, AclList, DeleteTopicRequest, ReassignRequest, Reassignment};
 use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::delete_groups::DeleteGroupsRequest;
 use dohle::kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use dohle::kafka_wire::messages::offset_commit::{
@@ -194,6 +195,25 @@ async fn a_failing_entry_hides_no_change_and_a_connection_hides_no_login() {
     let deletion = DeleteTopicRequest { name: "orders".into(), ..Default::default() };
     TopicsClient::new(channel).delete(request(deletion, &eve)).await.unwrap_err();
     wait_for(&audit, "User:eve admin login Login ok");
+}
+
+#[test]
+fn a_huge_request_loses_no_event_and_hides_no_later_change() {
+    const NAMES: usize = 200_000;
+    let cluster = Cluster::start(1, &[]);
+    let audit = cluster.data_directory(1).join("audit");
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic("orders", 1, 1)], false);
+    for group in ["a", "b"] {
+        shell(&cluster, 1, &format!("dohle group reset {group} --topic orders --to-earliest --execute --yes")).ok();
+    }
+
+    // The names alternate, because consecutive parts with the same resource share an event.
+    let groups_names = ["a", "b"].into_iter().cycle().take(NAMES).map(Into::into).collect();
+    wire.call_latest(&DeleteGroupsRequest { groups_names, ..Default::default() });
+    create(&mut wire, vec![topic("hidden", 1, 1)], false);
+    poll_until("the later change", || read_text(&audit).contains("TOPIC:hidden"), |is_recorded| *is_recorded);
+    assert_eq!(read_text(&audit).matches("DeleteGroups").count(), NAMES);
 }
 
 #[test]

@@ -171,12 +171,13 @@ async fn create_with_defaults(
     authorized: Authorized,
     topics: &mut [MetadataResponseTopic],
 ) {
+    let Some(admission) = AutoCreation::admit(context, names) else { return };
     let new_topic =
         |name: &Text| NewTopic { name: name.to_string(), partitions: -1, replication_factor: -1, ..Default::default() };
     let mut new: Vec<_> = names.iter().map(|name| Ok(new_topic(name))).collect();
     let mutations = context.admit_mutations(&mut new, |topics, topic| partitions_to_create(context, topics, topic));
     let allowed: Vec<_> = new.into_iter().flatten().collect();
-    let audit = AutoCreation::begin(context, &allowed);
+    let audit = AutoCreation::begin(context, &allowed, admission);
     let command = Command::CreateTopics(CreateTopics { topics: allowed });
     let created = match context.submit(&command, authorized, KAFKA_AUTO_CREATE_TIMEOUT).await {
         Ok(Reply::CreatedTopics(created)) => created,
