@@ -81,9 +81,11 @@ mod index;
 mod segment;
 mod tail_cache;
 
+mod producer_visitor;
 mod recovery;
+pub use producer_visitor::ProducerVisitor;
 pub(crate) use recovery::last_copy::{InvalidTail, LastCopy};
-pub use recovery::{LastShutdown, ProducerVisitor, RecoveredLog, RecoveryParams, TruncatedTail};
+pub use recovery::{LastShutdown, RecoveredLog, RecoveryParams, TruncatedTail};
 
 pub use recovery::snapshot::ProducerEntry;
 

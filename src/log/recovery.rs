@@ -29,17 +29,18 @@ use std::sync::Arc;
 use self::last_copy::{InvalidTail, LastCopy};
 use super::epochs::{EpochRebuilder, EpochStart};
 use super::file_sync::sync_file;
+use super::producer_visitor::ProducerVisitor;
 use super::reader::ReadRequest;
 use super::segment::Segment;
 use super::segment::dir::{DirListing, FileKind, SegmentDir};
 use super::segment::scan::{BatchDefect, BatchScanner, is_misplaced};
 use super::txn_index::TxnIndexCount;
-use super::{Log, LogError, LogOptions, ProducerEntry, checkpoint};
+use super::{Log, LogError, LogOptions, checkpoint};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
-use crate::record::{AbortedTransaction, BatchHeader, EndTxnMarker, TxnOutcome};
+use crate::record::{BatchHeader, TxnOutcome};
 
 /// The largest base offset that recovery accepts, far above any real offset. A batch's checksum does not cover its base
 /// offset, and a damaged value near `i64::MAX` would overflow offset arithmetic.
@@ -72,20 +73,6 @@ pub struct RecoveryParams {
     pub log_start: Offset,
     /// The transaction index entries that the log had at the checkpoint.
     pub txn_indexes: TxnIndexCount,
-}
-
-/// A visitor that rebuilds producer state from a snapshot and the batches after it.
-pub trait ProducerVisitor {
-    /// Receives the producer state as of `offset`, which replaces any earlier state.
-    fn visit_snapshot(&mut self, offset: Offset, producers: Vec<ProducerEntry>);
-
-    /// Starts at `log_start`, if there is no snapshot. The producers of any earlier batches are then unknown.
-    fn visit_log_start(&mut self, log_start: Offset) {
-        self.visit_snapshot(log_start, Vec::new());
-    }
-
-    /// Receives a batch header and its transaction marker, if any. On an abort, returns the aborted transaction.
-    fn visit_batch(&mut self, header: &BatchHeader, marker: Option<EndTxnMarker>) -> Option<AbortedTransaction>;
 }
 
 /// The result of [`Log::open`].

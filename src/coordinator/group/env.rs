@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use super::events::GroupEvent;
 use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
 use crate::base::ids::{MetadataIndex, Uuid};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
@@ -61,7 +62,7 @@ pub struct PatternMatches {
     /// The version of the metadata that was scanned.
     pub(super) version: MetadataIndex,
     /// The topics that match each pattern, or the reason why the pattern is invalid.
-    pub(super) by_pattern: BTreeMap<Text, Result<Vec<Text>, String>>,
+    pub(super) by_pattern: BTreeMap<Text, Result<Vec<Text>, HintedError>>,
 }
 
 /// A function that returns whether the ACLs in an image let a client describe the topic with this name.

@@ -5,10 +5,8 @@
 //! A marker creates producer state in its partition even if the producer wrote nothing there, and a partition cannot
 //! reject it. A tenant's ID is therefore charged for that state from when it adds the partition until it expires.
 
-use std::collections::BTreeMap;
-
 use super::env::Env;
-use super::last_markers::{LastMarkers, MarkerKey};
+use super::last_markers::LastMarkers;
 use super::metadata::TxnMetadata;
 use super::shard::{TxnCoordinatorShard, TxnEntry};
 use crate::base::clock::WallMillis;
@@ -24,31 +22,8 @@ const PARTITION_BYTES: usize = 128;
 /// Partitions are charged in blocks of this many, so that small transactions never lock the ledger.
 const PARTITIONS_PER_BLOCK: usize = 16;
 
-/// The estimated memory cost of a producer's state in one partition, and of its entry in [`MarkedPartitions`].
+/// The estimated memory cost of a producer's state in one partition, and of its entry in `MarkedPartitions`.
 const MARKED_PARTITION_BYTES: usize = 640;
-
-/// The partitions in which the markers of a tenant's transactional ID leave producer state, each with its last use.
-///
-/// A new coordinator rebuilds this from the records that compaction has not removed yet.
-#[derive(Default)]
-pub(super) struct MarkedPartitions(BTreeMap<MarkerKey, WallMillis>);
-
-impl MarkedPartitions {
-    pub fn record(&mut self, transaction: &TxnMetadata) {
-        self.0.extend(marker_keys(transaction).map(|key| (key, transaction.updated)));
-    }
-
-    fn count_new(&self, transaction: &TxnMetadata) -> usize {
-        marker_keys(transaction).filter(|key| !self.0.contains_key(key)).count()
-    }
-}
-
-/// Lists the producer state that the markers of `transaction` create. The cluster's own transactions have no bound.
-fn marker_keys(transaction: &TxnMetadata) -> impl Iterator<Item = MarkerKey> {
-    let producer = transaction.producer.id;
-    let partitions = (!transaction.owner.is_cluster()).then_some(&transaction.partitions);
-    partitions.into_iter().flatten().map(move |partition| MarkerKey { producer, partition: partition.id() })
-}
 
 impl TxnCoordinatorShard {
     /// Checks that the sender of a request may create the transactional ID, unless it exists.
@@ -77,7 +52,7 @@ impl TxnCoordinatorShard {
         let bytes = estimate_bytes(id, count_remembered(entry, &self.last_markers), &entry.transaction);
         entry.charges.update_single(&env.totals.transactions, &entry.transaction.owner, bytes);
 
-        match entry.marked.0.len() * MARKED_PARTITION_BYTES {
+        match entry.marked.count() * MARKED_PARTITION_BYTES {
             0 => entry.marker_charges = Charges::default(),
             marked => entry.marker_charges.update_single(&env.totals.markers, &entry.transaction.owner, marked),
         }
@@ -88,9 +63,7 @@ impl TxnCoordinatorShard {
         let cutoff = WallMillis(env.wall.0.saturating_sub(env.settings.producer_expiration_ms));
         let mut changed = Vec::new();
         for (id, entry) in &mut self.by_id {
-            let before = entry.marked.0.len();
-            entry.marked.0.retain(|_, used_at| *used_at > cutoff);
-            if entry.marked.0.len() < before {
+            if entry.marked.expire(cutoff) {
                 changed.push(id.clone());
             }
         }

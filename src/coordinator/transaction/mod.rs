@@ -32,6 +32,7 @@ mod hanging;
 mod init;
 mod last_markers;
 mod listing;
+mod marked_partitions;
 mod memory;
 mod metadata;
 mod records;

@@ -8,7 +8,7 @@ use super::deferred::{DeferredProgress, is_present};
 use super::dispatch::PendingRequest;
 use super::env::{Env, MarkerRequest};
 use super::last_markers::{LastMarkers, MarkerKey};
-use super::memory::MarkedPartitions;
+use super::marked_partitions::MarkedPartitions;
 use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata, TxnPartition, TxnState};
 use super::records::{self, TransactionRecord};
 use crate::base::clock::WallMillis;

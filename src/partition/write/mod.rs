@@ -2,6 +2,7 @@
 
 pub(crate) mod appends;
 pub(crate) mod coordinator_log;
+mod new_producers;
 pub(crate) mod produce;
 pub(crate) mod producer_memory;
 pub(crate) mod transactions;

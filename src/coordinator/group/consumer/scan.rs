@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 
 use super::ConsumerGroup;
 use super::validation::JOIN_EPOCH;
+use crate::base::error::HintedError;
 use crate::coordinator::group::{ClientInfo, Env, PatternMatches};
 use crate::coordinator::pattern::compile;
 use crate::kafka_wire::Text;
@@ -41,8 +42,8 @@ impl PatternScan {
 
     /// Compiles and matches the patterns. This can be slow, so it must not run on a reactor.
     pub(crate) fn run(self) -> PatternMatches {
-        let find_topics = |pattern: &Text| -> Result<Vec<Text>, String> {
-            let regex = compile(pattern).map_err(|error| error.to_string())?;
+        let find_topics = |pattern: &Text| -> Result<Vec<Text>, HintedError> {
+            let regex = compile(pattern)?;
             let topics = self.image.topics().iter_by_name().filter(|topic| regex.is_match(topic.name.as_bytes()));
             Ok(topics.map(|topic| Text::from(&*topic.name)).collect())
         };

@@ -77,7 +77,7 @@ fn check_pattern(pattern: Option<&Text>, matches: Option<&PatternMatches>) -> Re
     let checked = match matches.and_then(|matches| matches.by_pattern.get(pattern)) {
         Some(Ok(_)) => Ok(()),
         Some(Err(error)) => Err(error.clone()),
-        None => compile(pattern).map(drop).map_err(|error| error.to_string()),
+        None => compile(pattern).map(drop),
     };
     checked.map_err(|error| {
         let message = format!("SubscribedTopicRegex `{pattern}` is not a valid regular expression: {error}.");
