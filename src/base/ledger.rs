@@ -67,13 +67,13 @@ pub struct Usage {
 
 /// The reason why a [`Ledger`] has no room for an owner.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Refusal {
+pub struct LimitExceeded {
     pub usage: Usage,
     /// How much the owner may hold at present.
     pub allowance: u64,
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for LimitExceeded {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Usage { resource, owner, used, total } = &self.usage;
         let resource = resource.replace('_', " ");
@@ -85,7 +85,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl std::error::Error for Refusal {}
+impl std::error::Error for LimitExceeded {}
 
 /// The use of one total, by owner.
 ///
@@ -112,13 +112,13 @@ impl Ledger {
     }
 
     /// Checks that `owner` may use `amount` more of `total`. A request for nothing always succeeds.
-    pub fn check(&self, owner: &Owner, amount: u64, total: u64) -> Result<(), Refusal> {
+    pub fn check(&self, owner: &Owner, amount: u64, total: u64) -> Result<(), LimitExceeded> {
         let used = self.used_by(owner);
         let allowance = owner.allowance(total, self.used - used);
         if amount == 0 || used.saturating_add(amount) <= allowance {
             return Ok(());
         }
-        Err(Refusal { usage: Usage { resource: self.resource, owner: owner.clone(), used, total }, allowance })
+        Err(LimitExceeded { usage: Usage { resource: self.resource, owner: owner.clone(), used, total }, allowance })
     }
 
     /// Records a use without a check, because stored state must load even if it exceeds a total that was lowered.
@@ -167,12 +167,12 @@ impl SharedLedger {
     }
 
     /// See [`Ledger::check`].
-    pub fn check(&self, owner: &Owner, amount: u64, total: u64) -> Result<(), Refusal> {
+    pub fn check(&self, owner: &Owner, amount: u64, total: u64) -> Result<(), LimitExceeded> {
         self.0.lock().check(owner, amount, total)
     }
 
     /// Checks and records a use in one step.
-    pub fn try_charge(&self, owner: &Owner, amount: u64, total: u64) -> Result<Charge, Refusal> {
+    pub fn try_charge(&self, owner: &Owner, amount: u64, total: u64) -> Result<Charge, LimitExceeded> {
         let mut ledger = self.0.lock();
         ledger.check(owner, amount, total)?;
         ledger.add(owner, amount);
@@ -271,9 +271,9 @@ mod tests {
         let mut ledger = Ledger::new("schema_bytes");
         ledger.add(&ada, 500);
         assert_eq!(ledger.check(&ada, 0, 100), Ok(()));
-        let refusal = ledger.check(&ada, 1, 100).unwrap_err();
+        let rejection = ledger.check(&ada, 1, 100).unwrap_err();
         assert_eq!(
-            refusal.to_string(),
+            rejection.to_string(),
             "User:ada uses 500 schema bytes, and may use 90 of the 100 that all users share"
         );
     }

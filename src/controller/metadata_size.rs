@@ -9,7 +9,7 @@
 //! tenants own have a second bound. A broker has at most one replica of each, however they are assigned.
 
 use super::{Command, ConfigOperation, Env, Rejection, RejectionCode, deleted_topics};
-use crate::base::ledger::{Ledger, Owner, Refusal, Usage};
+use crate::base::ledger::{Ledger, LimitExceeded, Owner, Usage};
 use crate::metadata::Image;
 use crate::metadata::acls::Effect;
 use crate::metadata::configs::{
@@ -82,7 +82,7 @@ pub(super) fn check_growth(command: &Command, before: &Image, after: &Image, env
     )))
 }
 
-fn check_share(caller: &Owner, before: &Ledger, after: &Ledger, limit: u64) -> Result<(), Refusal> {
+fn check_share(caller: &Owner, before: &Ledger, after: &Ledger, limit: u64) -> Result<(), LimitExceeded> {
     let used_before = before.used_by(caller);
     let growth = after.used_by(caller).saturating_sub(used_before);
     if growth == 0 || caller.is_cluster() {

@@ -10,7 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::base::ledger::{Charge, Owner, Refusal, SharedLedger, Usage};
+use crate::base::ledger::{Charge, LimitExceeded, Owner, SharedLedger, Usage};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 
@@ -58,14 +58,14 @@ impl Totals {
 pub struct Total {
     ledger: SharedLedger,
     limit: u64,
-    /// Whether `report` has a refusal. Every request tests this, so it needs no lock.
-    has_refusal: AtomicBool,
+    /// Whether `report` has a rejection. Every request tests this, so it needs no lock.
+    has_rejection: AtomicBool,
     report: Mutex<Report>,
 }
 
 #[derive(Default)]
 struct Report {
-    refusal: Option<Refusal>,
+    rejection: Option<LimitExceeded>,
     not_before: Millis,
 }
 
@@ -74,7 +74,7 @@ impl Total {
         Self {
             ledger: SharedLedger::new(resource),
             limit,
-            has_refusal: AtomicBool::new(false),
+            has_rejection: AtomicBool::new(false),
             report: Mutex::default(),
         }
     }
@@ -89,47 +89,47 @@ impl Total {
     }
 
     /// Checks that `owner` may add `bytes` of new state.
-    pub(crate) fn admit(&self, owner: &Owner, bytes: usize) -> Result<(), Refusal> {
+    pub(crate) fn admit(&self, owner: &Owner, bytes: usize) -> Result<(), LimitExceeded> {
         self.admit_up_to(self.limit, owner, bytes)
     }
 
     /// Checks that `owner` may make existing state grow by `bytes`.
-    pub(crate) fn admit_growth(&self, owner: &Owner, bytes: usize) -> Result<(), Refusal> {
+    pub(crate) fn admit_growth(&self, owner: &Owner, bytes: usize) -> Result<(), LimitExceeded> {
         self.admit_up_to(self.limit.saturating_mul(2), owner, bytes)
     }
 
     /// Checks that `owner` may use `bytes` more, as if the total were `limit`.
-    pub(crate) fn admit_up_to(&self, limit: u64, owner: &Owner, bytes: usize) -> Result<(), Refusal> {
+    pub(crate) fn admit_up_to(&self, limit: u64, owner: &Owner, bytes: usize) -> Result<(), LimitExceeded> {
         if bytes == 0 {
             return Ok(());
         }
-        let Err(refusal) = self.ledger.check(owner, bytes as u64, limit) else { return Ok(()) };
+        let Err(rejection) = self.ledger.check(owner, bytes as u64, limit) else { return Ok(()) };
 
         // Growth and failovers can leave a principal with more than it could have been granted as new state. The
         // excess must count only against that principal, or it would take the part that is left for the others.
         let others = self.ledger.usage(limit).into_iter().filter(|usage| usage.owner != *owner);
         let used_by_others = others.map(|usage| usage.used.min(usage.owner.allowance(limit, 0))).sum();
         let allowance = owner.allowance(limit, used_by_others);
-        if refusal.usage.used.saturating_add(bytes as u64) <= allowance {
+        if rejection.usage.used.saturating_add(bytes as u64) <= allowance {
             return Ok(());
         }
 
-        let refusal = Refusal { allowance, ..refusal };
-        self.report.lock().refusal = Some(refusal.clone());
-        self.has_refusal.store(true, Ordering::Relaxed);
-        Err(refusal)
+        let rejection = LimitExceeded { allowance, ..rejection };
+        self.report.lock().rejection = Some(rejection.clone());
+        self.has_rejection.store(true, Ordering::Relaxed);
+        Err(rejection)
     }
 
-    /// Returns the latest refusal for the caller to log, unless one was returned recently.
-    pub(crate) fn take_refusal(&self, now: Millis) -> Option<Refusal> {
-        if !self.has_refusal.load(Ordering::Relaxed) {
+    /// Returns the latest rejection for the caller to log, unless one was returned recently.
+    pub(crate) fn take_rejection(&self, now: Millis) -> Option<LimitExceeded> {
+        if !self.has_rejection.load(Ordering::Relaxed) {
             return None;
         }
-        self.has_refusal.store(false, Ordering::Relaxed);
+        self.has_rejection.store(false, Ordering::Relaxed);
         let mut report = self.report.lock();
-        let refusal = report.refusal.take().filter(|_| now >= report.not_before)?;
+        let rejection = report.rejection.take().filter(|_| now >= report.not_before)?;
         report.not_before = now.plus(REPORT_INTERVAL_MS);
-        Some(refusal)
+        Some(rejection)
     }
 }
 
@@ -204,8 +204,8 @@ mod tests {
         assert_eq!(total.admit(&billing, 90), Ok(()));
         assert_eq!(total.admit(&billing, 91).unwrap_err().allowance, 90);
 
-        assert!(total.take_refusal(Millis(0)).is_some());
+        assert!(total.take_rejection(Millis(0)).is_some());
         assert!(total.admit(&mallory, 1).is_err());
-        assert_eq!(total.take_refusal(Millis(1)), None, "reports should be rate limited");
+        assert_eq!(total.take_rejection(Millis(1)), None, "reports should be rate limited");
     }
 }

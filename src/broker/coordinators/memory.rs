@@ -15,8 +15,8 @@ pub(in crate::broker) fn configure_totals(node: &ResolvedConfig) -> Totals {
     Totals::new(bytes(MEMBER_MEMORY), bytes(GROUP_MEMORY), bytes(TRANSACTION_MEMORY))
 }
 
-/// Warns of recent refusals. The warning names the setting, so that an operator can raise it.
-pub(in crate::broker) fn log_refusals(totals: &Totals, now: Millis) {
+/// Warns of recent rejections. The warning names the setting, so that an operator can raise it.
+pub(in crate::broker) fn log_rejections(totals: &Totals, now: Millis) {
     let settings = [
         (&totals.members, MEMBER_MEMORY),
         (&totals.groups, GROUP_MEMORY),
@@ -24,12 +24,12 @@ pub(in crate::broker) fn log_refusals(totals: &Totals, now: Millis) {
         (&totals.markers, TRANSACTION_MEMORY),
     ];
     for (total, setting) in settings {
-        if let Some(refusal) = total.take_refusal(now) {
+        if let Some(rejection) = total.take_rejection(now) {
             warn!(
                 event = "coordinator.memory_exhausted",
-                principal = %refusal.usage.owner,
-                used_bytes = refusal.usage.used,
-                allowed_bytes = refusal.allowance,
+                principal = %rejection.usage.owner,
+                used_bytes = rejection.usage.used,
+                allowed_bytes = rejection.allowance,
                 setting = setting.name(),
                 "rejected a request because its principal has used up its part of the coordinators' memory"
             );

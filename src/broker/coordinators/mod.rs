@@ -35,7 +35,7 @@ use super::Broker;
 pub use crate::config::internal_topics::{CONSUMER_OFFSETS, InternalTopic, TRANSACTION_STATE};
 pub(super) use driver::run;
 pub(crate) use group_report::GroupReport;
-pub(super) use memory::{configure_totals, log_refusals};
+pub(super) use memory::{configure_totals, log_rejections};
 pub(crate) use registry::{RegistryAppendError, RegistrySnapshot, check_schemas_topic};
 pub use shard::Shard;
 pub use state_machine::{ChangedTopics, GroupContext, ShardStateMachine, StepContext};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::group_events::{GroupEventLog, log_event};
-use super::{CONSUMER_OFFSETS, InternalTopic, log_refusals};
+use super::{CONSUMER_OFFSETS, InternalTopic, log_rejections};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
@@ -147,7 +147,7 @@ impl ShardStateMachine for GroupCoordinatorShard {
             events: &mut events,
         };
         let outcome = action(self, &mut env);
-        log_refusals(&step.context.totals, step.moment.now);
+        log_rejections(&step.context.totals, step.moment.now);
         for event in &events {
             let suppressed = step.context.events.lock().record(event, step.moment.now, step.moment.wall);
             if let Some(suppressed) = suppressed {

@@ -14,7 +14,7 @@ use crate::base::ids::{LeaderEpoch, Offset, Uuid};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::broker::Broker;
-use crate::broker::coordinators::{ChangedTopics, InternalTopic, ShardStateMachine, StepContext, log_refusals};
+use crate::broker::coordinators::{ChangedTopics, InternalTopic, ShardStateMachine, StepContext, log_rejections};
 use crate::broker::peers::requests::PeerRequest;
 use crate::config::internal_topics::SHARE_GROUP_STATE;
 use crate::coordinator::group::GroupCoordinatorShard;
@@ -69,7 +69,7 @@ impl ShardStateMachine for ShareCoordinatorShard {
         let mut env = Env { now, wall, image: step.image, totals, log: step.log, reminders: &mut reminders };
         let outcome = action(self, &mut env);
         step.context.reminders.push(reminders);
-        log_refusals(totals, now);
+        log_rejections(totals, now);
         outcome
     }
 

@@ -11,7 +11,7 @@ use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::broker::controller_client::producer_ids::ProducerIds;
 use crate::broker::coordinators::{
-    ChangedTopics, InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE, log_refusals,
+    ChangedTopics, InternalTopic, ShardStateMachine, StepContext, TRANSACTION_STATE, log_rejections,
 };
 use crate::config::{ResolvedConfig, key};
 use crate::coordinator::totals::Totals;
@@ -52,7 +52,7 @@ impl ShardStateMachine for TxnCoordinatorShard {
             markers: &mut markers,
         };
         let outcome = action(self, &mut env);
-        log_refusals(&step.context.totals, step.moment.now);
+        log_rejections(&step.context.totals, step.moment.now);
         if markers.is_empty() {
             return outcome;
         }

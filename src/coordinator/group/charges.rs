@@ -6,13 +6,13 @@
 use super::env::Env;
 use super::kind::{Group, GroupKind};
 use super::shard::GroupCoordinatorShard;
-use crate::base::ledger::Refusal;
+use crate::base::ledger::LimitExceeded;
 use crate::coordinator::totals::{Amounts, GROUP_OVERHEAD_BYTES};
 use crate::kafka_wire::Text;
 
 impl GroupCoordinatorShard {
     /// Checks that the sender of a request may create the group, unless it exists.
-    pub(super) fn admit_group(&self, env: &Env<'_>, id: &Text) -> Result<(), Refusal> {
+    pub(super) fn admit_group(&self, env: &Env<'_>, id: &Text) -> Result<(), LimitExceeded> {
         if self.by_id.contains_key(id) {
             return Ok(());
         }

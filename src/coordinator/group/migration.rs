@@ -32,8 +32,9 @@ impl GroupCoordinatorShard {
         request: &ConsumerGroupHeartbeatRequest,
     ) -> Result<(), consumer::GroupError> {
         let id = &request.group_id;
-        self.admit_group(env, id)
-            .map_err(|refusal| consumer::GroupError::new(ErrorCode::CoordinatorNotAvailable, refusal.to_string()))?;
+        self.admit_group(env, id).map_err(|rejection| {
+            consumer::GroupError::new(ErrorCode::CoordinatorNotAvailable, rejection.to_string())
+        })?;
         match self.by_id.get(id).map(|group| &group.kind) {
             Some(GroupKind::Consumer(_) | GroupKind::Share(_)) => return Ok(()),
             Some(GroupKind::Classic(group)) if group.written_at().is_some() || !group.is_empty() => {

@@ -103,7 +103,7 @@ impl GroupCoordinatorShard {
         }
         if create && !self.by_id.contains_key(id) {
             self.admit_group(env, id)
-                .map_err(|refusal| GroupError::new(ErrorCode::GroupMaxSizeReached, refusal.to_string()))?;
+                .map_err(|rejection| GroupError::new(ErrorCode::GroupMaxSizeReached, rejection.to_string()))?;
             let id = id.detached();
             let group = self.by_id.entry(id.clone()).or_insert_with(|| Group::new(id.clone()));
             group.kind = GroupKind::Share(ShareGroup::new(id));

@@ -3,7 +3,7 @@
 //! Each record in `_schemas` names the owner of what it adds. The ledgers are therefore a function of the log, and a
 //! restart, a failover or a compaction leaves them unchanged.
 
-use crate::base::ledger::{Ledger, Owner, Refusal, Usage};
+use crate::base::ledger::{Ledger, LimitExceeded, Owner, Usage};
 
 /// Maximum total size of the registry's schemas, names and reserved ids. Every replica holds them in memory.
 pub(super) const MAX_REGISTRY_BYTES: u64 = 256 * 1024 * 1024;
@@ -26,7 +26,7 @@ impl Default for Ledgers {
 
 impl Ledgers {
     /// Checks that `owner` may add one entry of this size.
-    pub fn check(&self, owner: &Owner, bytes: usize) -> Result<(), Refusal> {
+    pub fn check(&self, owner: &Owner, bytes: usize) -> Result<(), LimitExceeded> {
         self.entries.check(owner, 1, MAX_REGISTRY_ENTRIES)?;
         self.bytes.check(owner, bytes as u64, MAX_REGISTRY_BYTES)
     }

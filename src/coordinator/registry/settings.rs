@@ -90,8 +90,8 @@ impl Context<'_> {
             let message = format!("The record has {bytes} bytes, and the limit is {MAX_REGISTRY_RECORD_BYTES}.");
             return fail(code::SCHEMA_TOO_LARGE, message);
         }
-        if is_new && let Err(refusal) = self.registry.ledgers.check(self.caller, bytes) {
-            let message = format!("The registry has no room: {refusal}. Delete subjects permanently.");
+        if is_new && let Err(rejection) = self.registry.ledgers.check(self.caller, bytes) {
+            let message = format!("The registry has no room: {rejection}. Delete subjects permanently.");
             return fail(code::NOT_PERMITTED, message);
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Applies the ledger's rule to a resource of the admin port or the registry port, and reports refusals as statuses.
+//! Applies the ledger's rule to a resource of the admin port or the registry port, and reports rejections as statuses.
 
 use tonic::Status;
 
@@ -32,9 +32,9 @@ impl Limiter {
         let is_tenant = *principal != Principal::anonymous() && principal.name() != LOCAL_OPERATOR;
         let owner = if is_tenant { Owner::new(principal.as_str()) } else { Owner::CLUSTER };
         let amount = owner.allowance(self.total, 0).min(amount as u64);
-        self.ledger.try_charge(&owner, amount, self.total).map_err(|refusal| {
+        self.ledger.try_charge(&owner, amount, self.total).map_err(|rejection| {
             let hint = "stop other commands, or use another node with --admin";
-            Status::resource_exhausted(join_hints(refusal.to_string(), [hint]))
+            Status::resource_exhausted(join_hints(rejection.to_string(), [hint]))
         })
     }
 

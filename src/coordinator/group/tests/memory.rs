@@ -36,7 +36,7 @@ fn large_members_are_rejected_until_others_expire() {
     let mut shard = limited_shard();
     assert_eq!(rejection(&mut shard, &large_member()), None);
     assert_eq!(rejection(&mut shard, &large_member()), Some(ErrorCode::CoordinatorNotAvailable));
-    assert!(shard.totals.members.take_refusal(Millis(0)).is_some());
+    assert!(shard.totals.members.take_rejection(Millis(0)).is_some());
     assert_eq!(rejection(&mut shard, &JoinParams { version: 3, ..consumer() }), None, "a small member still fits");
 
     shard.advance(60_000);

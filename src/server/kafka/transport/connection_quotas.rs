@@ -26,7 +26,7 @@ use tracing::{debug, warn};
 
 use self::address_rates::AddressRates;
 use super::timeouts::LastUse;
-use crate::base::ledger::{Ledger, Owner, Refusal, Usage};
+use crate::base::ledger::{Ledger, LimitExceeded, Owner, Usage};
 use crate::base::sync::Mutex;
 use crate::metadata::quotas::Quotas;
 
@@ -61,7 +61,7 @@ pub(crate) enum ConnectionRejection {
     #[error("its address has exceeded its connection_creation_rate quota")]
     AddressRate,
     #[error(transparent)]
-    Share(Refusal),
+    Share(LimitExceeded),
 }
 
 /// The number of rejections for one reason, and the time of the last one that was logged.
@@ -302,7 +302,7 @@ impl QuotaState {
     }
 
     /// Checks that another connection of `owner` leaves room for other principals.
-    fn check_share(&self, listener: &str, owner: &Owner) -> Result<(), Refusal> {
+    fn check_share(&self, listener: &str, owner: &Owner) -> Result<(), LimitExceeded> {
         // As in Kafka, only the configured limits apply to the clients of an open cluster.
         if owner.is_cluster() {
             return Ok(());
