@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::request::context::RequestContext;
@@ -172,13 +171,22 @@ pub(super) fn is_recorded(context: &RequestContext, request: &impl Audited) -> b
 }
 
 /// Runs a change once the audit log has admitted it, and records it. The box keeps the future of a commit small.
+///
+/// The change seeks admission only when it is polled, which is after all earlier requests of its connection have ended.
+/// Otherwise it could hold its admission behind a fetch that waits for days, and block its principal's other changes.
 pub(super) fn run_recorded<R: Audited, F: Future<Output = R::Response> + 'static>(
     context: Rc<RequestContext>,
     request: R,
     request_bytes: u64,
     handle: impl FnOnce(Rc<RequestContext>, R) -> F + 'static,
 ) -> LocalBoxFuture<'static, R::Response> {
-    let start = move |context: Rc<RequestContext>, admission: Admission| {
+    context.client.awaits_audit_log.set(true);
+    Box::pin(async move {
+        let log = context.listener_context().security.audit.clone();
+        let principal = context.client.principal().clone();
+        let admission = log.admit(&principal, request_bytes).await;
+        context.client.awaits_audit_log.set(false);
+
         // Some handlers start their change before they are polled, so the record must begin first.
         let mut pending = PendingChange {
             context: Rc::clone(&context),
@@ -186,18 +194,9 @@ pub(super) fn run_recorded<R: Audited, F: Future<Output = R::Response> + 'static
             request: Some(request.clone()),
             _admission: admission,
         };
-        handle(context, request).inspect(move |response| pending.finish(response))
-    };
-    let log = context.listener_context().security.audit.clone();
-    let principal = context.client.principal().clone();
-    if let Some(admission) = log.try_admit(&principal, request_bytes) {
-        return Box::pin(start(context, admission));
-    }
-    context.client.awaits_audit_log.set(true);
-    Box::pin(async move {
-        let admission = log.admit(&principal, request_bytes).await;
-        context.client.awaits_audit_log.set(false);
-        start(context, admission).await
+        let response = handle(context, request).await;
+        pending.finish(&response);
+        response
     })
 }
 

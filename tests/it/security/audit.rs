@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
+use std::time::Duration;
 
 use dohle::grpc::admin::acls_client::AclsClient;
 use dohle::grpc::admin::partitions_client::PartitionsClient;
@@ -20,6 +21,7 @@ use tempfile::TempDir;
 
 use super::admin::{TestNode, basic, request};
 use super::commands::shell;
+use super::sasl::fetch;
 use super::tls::{TlsClient, trusting};
 use crate::cluster::Cluster;
 use crate::kafka_api::admin::{SET, alter, change, create, topic};
@@ -214,6 +216,25 @@ fn a_huge_request_loses_no_event_and_hides_no_later_change() {
     create(&mut wire, vec![topic("hidden", 1, 1)], false);
     poll_until("the later change", || read_text(&audit).contains("TOPIC:hidden"), |is_recorded| *is_recorded);
     assert_eq!(read_text(&audit).matches("DeleteGroups").count(), NAMES);
+}
+
+#[test]
+fn a_change_behind_a_waiting_fetch_blocks_no_other_connection() {
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic("orders", 1, 1)], false);
+    let topic_id = wire.topic_id("orders");
+
+    let mut waiting = WireClient::connect(cluster.kafka(1));
+    waiting.send(17, &fetch(topic_id, Duration::from_secs(3_600)));
+    let groups_names = std::iter::repeat_n("a-group-with-a-long-name", 12_000).map(Into::into).collect();
+    waiting.send(2, &DeleteGroupsRequest { groups_names, ..Default::default() });
+
+    // No response shows when the node has read the large request, so one later change would not be enough.
+    for number in 0..10 {
+        let created = create(&mut wire, vec![topic(&format!("later-{number}"), 1, 1)], false);
+        assert_eq!(created[0].1, ErrorCode::None);
+    }
 }
 
 #[test]
