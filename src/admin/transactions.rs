@@ -1,4 +1,4 @@
-//! The `Transactions` service, which lists, describes and aborts transactions.
+//! The `Transactions` service, which lists, describes and ends transactions.
 //!
 //! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`relay.rs`).
 
@@ -72,7 +72,7 @@ async fn abort(session: RelaySession, request: AbortTransactionRequest) -> Resul
         if !request.transactional_id.is_empty() {
             return Err(Status::invalid_argument("give either a transactional id or a producer id, but not both"));
         }
-        return Box::pin(abort_unknown(&session, unknown, request.validate_only)).await;
+        return Box::pin(end_unknown(&session, unknown, request.validate_only)).await;
     }
     let before = require_transaction(&session, Operation::Write, &request.transactional_id).await?;
     if !request.validate_only {
@@ -96,15 +96,15 @@ async fn abort(session: RelaySession, request: AbortTransactionRequest) -> Resul
     Ok(to_summary(&before, session.now()))
 }
 
-/// Aborts a producer's hanging transactions in all partitions of one topic.
-async fn abort_unknown(
+/// Commits or aborts a producer's hanging transactions in all partitions of one topic.
+async fn end_unknown(
     session: &RelaySession,
-    UnknownTransaction { producer_id, topic }: &UnknownTransaction,
+    UnknownTransaction { producer_id, topic, commit }: &UnknownTransaction,
     validate_only: bool,
 ) -> Result<TransactionSummary, Status> {
     session.require(Operation::Alter, ResourceType::Cluster, CLUSTER_NAME)?;
     session.require(Operation::Read, ResourceType::Topic, topic)?;
-    let producer = ProducerId(*producer_id);
+    let (producer, commit) = (ProducerId(*producer_id), *commit);
     let found = session.image.topics().named(topic).ok_or_else(|| not_found("topic", topic, &[]))?;
 
     let name = Text::from(topic.as_str());
@@ -119,7 +119,12 @@ async fn abort_unknown(
         return Err(Status::not_found(format!("producer {producer} has no open transaction in topic {topic}")));
     }
 
-    let hanging = abort_each(session, open, true).await?;
+    let hanging = end_each(session, open, commit, true).await?;
+    if hanging.is_empty() && commit {
+        let message =
+            format!("the transaction of producer {producer} does not hang, or its coordinator rules out a commit");
+        return Err(Status::failed_precondition(message));
+    }
     if hanging.is_empty() {
         let message =
             format!("the transaction of producer {producer} does not hang, so its coordinator decides the outcome");
@@ -128,36 +133,50 @@ async fn abort_unknown(
     }
     let mut partitions = hanging.len();
     if !validate_only {
-        session.begin_change("the transaction may have been aborted in some partitions".to_owned());
+        session.begin_change("the transaction may have been ended in some partitions".to_owned());
         let log = move |outcome| {
-            info!(
-                event = "admin.unknown_transaction_aborted",
-                producer_id,
-                topic,
-                partitions,
-                outcome,
-                principal = %session.caller.principal,
-                address = %session.caller.address,
-                "aborted a hanging transaction whose outcome was unknown"
-            );
+            if commit {
+                info!(
+                    event = "admin.unknown_transaction_committed",
+                    producer_id,
+                    topic,
+                    partitions,
+                    outcome,
+                    principal = %session.caller.principal,
+                    address = %session.caller.address,
+                    "committed a hanging transaction whose outcome was unknown"
+                );
+            } else {
+                info!(
+                    event = "admin.unknown_transaction_aborted",
+                    producer_id,
+                    topic,
+                    partitions,
+                    outcome,
+                    principal = %session.caller.principal,
+                    address = %session.caller.address,
+                    "aborted a hanging transaction whose outcome was unknown"
+                );
+            }
         };
-        partitions = log_outcome(abort_each(session, hanging, false), log).await?.len();
+        partitions = log_outcome(end_each(session, hanging, commit, false), log).await?.len();
     }
     let state = "Unknown".to_owned();
     let partitions = partitions as u32;
     Ok(TransactionSummary { state, producer_id: producer.0, producer_epoch: -1, partitions, ..Default::default() })
 }
 
-/// Aborts those of the open transactions that hang, and returns them. Each leader makes that check itself, because only
+/// Ends those of the open transactions that hang, and returns them. Each leader makes that check itself, because only
 /// it can do so atomically with the marker.
-async fn abort_each(
+async fn end_each(
     session: &RelaySession,
     open: Vec<(TopicPartition, ProducerState)>,
+    is_commit: bool,
     validate_only: bool,
 ) -> Result<Vec<(TopicPartition, ProducerState)>, ClientError> {
     let mut hanging = Vec::new();
     for (partition, state) in open {
-        if session.cluster.abort_if_hanging(&partition, &state, validate_only).await? {
+        if session.cluster.end_if_hanging(&partition, &state, is_commit, validate_only).await? {
             hanging.push((partition, state));
         }
     }

@@ -86,7 +86,7 @@ pub(crate) enum AdminCommand {
     Stray(WithTarget<strays::StrayCommand>),
     /// List, describe, reset and delete consumer groups and share groups
     Group(WithTarget<groups::GroupCommand>),
-    /// List, describe and abort transactions
+    /// List, describe, abort and commit transactions
     Transaction(WithTarget<transactions::TransactionCommand>),
     /// Create, list and delete users, and change their passwords
     User(WithTarget<users::UserCommand>),

@@ -1,4 +1,4 @@
-//! `dohle transaction list|describe|abort`, which call the `Transactions` service.
+//! `dohle transaction list|describe|abort|commit`, which call the `Transactions` service.
 
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
@@ -69,6 +69,27 @@ Examples:
         #[arg(long, short)]
         yes: bool,
     },
+    /// Commit a hanging transaction whose outcome is unknown
+    #[command(after_help = "\
+Take the producer id and the topic from the event transaction.outcome_unknown. Commit only if the producer committed
+all of the transaction's records, because consumers with isolation.level=read_committed then receive them.
+
+Examples:
+  dohle transaction commit --producer-id 4503599627370496 --topic orders")]
+    Commit {
+        /// Commit the hanging transaction of this producer
+        #[arg(long, value_name = "ID")]
+        producer_id: i64,
+        /// Topic in which that producer's transaction is open
+        #[arg(long)]
+        topic: String,
+        /// Run the checks without changing anything
+        #[arg(long)]
+        dry_run: bool,
+        /// Skip the confirmation prompt
+        #[arg(long, short)]
+        yes: bool,
+    },
 }
 
 pub(super) async fn run(
@@ -90,10 +111,19 @@ pub(super) async fn run(
         TransactionCommand::Abort { producer_id: Some(producer_id), topic: Some(topic), dry_run, yes, .. } => {
             let transaction = format!("the transaction of producer {producer_id} in topic {}", printable(&topic));
             console.confirm(&format!("Abort {transaction}? It may have been committed elsewhere."), yes || dry_run)?;
-            let unknown = Some(UnknownTransaction { producer_id, topic });
+            let unknown = Some(UnknownTransaction { producer_id, topic, commit: false });
             let request = AbortTransactionRequest { unknown, validate_only: dry_run, ..Default::default() };
             let before = admin.call(client.abort(request)).await?;
             let verb = if dry_run { "dry run: would abort" } else { "aborted" };
+            Ok(render(&before, output, |_| format!("{verb} {transaction}\n")))
+        }
+        TransactionCommand::Commit { producer_id, topic, dry_run, yes } => {
+            let transaction = format!("the transaction of producer {producer_id} in topic {}", printable(&topic));
+            console.confirm(&format!("Commit {transaction}? It may have been aborted elsewhere."), yes || dry_run)?;
+            let unknown = Some(UnknownTransaction { producer_id, topic, commit: true });
+            let request = AbortTransactionRequest { unknown, validate_only: dry_run, ..Default::default() };
+            let before = admin.call(client.abort(request)).await?;
+            let verb = if dry_run { "dry run: would commit" } else { "committed" };
             Ok(render(&before, output, |_| format!("{verb} {transaction}\n")))
         }
         TransactionCommand::Abort { id, dry_run, yes, .. } => {

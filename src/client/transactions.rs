@@ -137,12 +137,13 @@ impl KafkaCluster {
         Ok(open.find(|state| state.producer_id == producer.0))
     }
 
-    /// Aborts the transaction that [`Self::open_transaction`] has returned, if its leader confirms that it hangs.
+    /// Ends the transaction that [`Self::open_transaction`] has returned, if its leader confirms that it hangs.
     /// Returns whether it does.
-    pub(crate) async fn abort_if_hanging(
+    pub(crate) async fn end_if_hanging(
         &self,
         partition: &TopicPartition,
         open: &ProducerState,
+        is_commit: bool,
         validate_only: bool,
     ) -> Result<bool, ClientError> {
         let partition_indexes = vec![partition.index.0];
@@ -153,7 +154,7 @@ impl KafkaCluster {
             producer_id: open.producer_id,
             producer_epoch: i16::try_from(open.producer_epoch).unwrap_or(i16::MAX),
             coordinator_epoch: open.coordinator_epoch,
-            transaction_result: false,
+            transaction_result: is_commit,
             if_hanging: true,
             validate_only,
             topics: vec![topic],

@@ -128,7 +128,8 @@ impl Transactions<'_> {
         let open = partition.open_transaction(marker.producer).ok_or(PartitionError::UnknownTransaction)?;
         let (known, have_all_responded) = self.query_coordinators(&[(Arc::clone(partition), open)], true).await;
         match known.get(&0) {
-            Some(Some(outcome)) if !outcome.is_commit => {}
+            // A coordinator's abort may be the producer's choice, so it rules out a commit.
+            Some(Some(outcome)) if !outcome.is_commit && !marker.is_commit => {}
             None if have_all_responded => {}
             Some(_) => return Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions }),
             None => return Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable }),
@@ -283,7 +284,7 @@ impl Transactions<'_> {
             partition = %partition.index,
             producer_id = open.producer.0,
             first_offset = %open.first_offset,
-            "found a hanging transaction whose outcome is unknown; end it with `dohle transaction abort --producer-id`"
+            "found a hanging transaction whose outcome is unknown; end it with `dohle transaction commit` or `abort`"
         );
     }
 }

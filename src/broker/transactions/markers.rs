@@ -257,7 +257,12 @@ impl Transactions<'_> {
 
         if let Some(open) = open {
             let end = LogEnd { epoch: leader_epoch, offset: open.last_offset.plus(1) };
-            match partition.accepts_evidence(marker.producer, end, &evidence) {
+
+            // A replaced leader that missed the marker may have added a batch of the next transaction. If both logs
+            // have lost what followed, they look the same as after an interrupted commit that included that batch.
+            let is_in_doubt =
+                evidence.follows_loss && marker.is_commit && partition.may_precede_unclean_election(&open);
+            match !is_in_doubt && partition.accepts_evidence(marker.producer, end, &evidence) {
                 true => {}
                 false if evidence.follows_loss && evidence.led != Some(end) => {
                     return Err(PartitionError::RequestTimedOut);

@@ -132,6 +132,14 @@ impl Partition {
         Some(LogEnd { epoch, offset: open.last_offset.plus(1) })
     }
 
+    /// Returns whether an unclean election may have followed the last batch of `open`. An adoption counts as one, and
+    /// its epoch is above those in the leader's log. The batch's epoch is unknown once it has been deleted.
+    pub(crate) fn may_precede_unclean_election(&self, open: &UnendedTransaction) -> bool {
+        let state = self.lock();
+        let Ok(leader) = state.role.as_leader(None) else { return true };
+        leader.unclean_epoch() > state.log.epoch_at(open.last_offset)
+    }
+
     /// Returns whether this leader has lost the marker of `open`, given where its producer's last marker was committed.
     pub(crate) fn has_lost_marker(&self, open: &UnendedTransaction, last_marker: Option<LogEnd>) -> bool {
         last_marker.is_some_and(|marker| self.end_if_in_doubt(open).is_some_and(|end| end < marker))

@@ -321,7 +321,10 @@ fn describe_group_deletions(call: &Call, request: &proto::DeleteGroupsRequest) {
 
 fn describe_abort(call: &Call, request: &proto::AbortTransactionRequest) {
     match &request.unknown {
-        Some(unknown) => call.add(&topic(&unknown.topic), &format!("producer {}", unknown.producer_id)),
+        Some(unknown) => {
+            let outcome = if unknown.commit { ", commit" } else { "" };
+            call.add(&topic(&unknown.topic), &format!("producer {}{outcome}", unknown.producer_id));
+        }
         None => call.add(&resource_name(ResourceType::TransactionalId, &request.transactional_id), ""),
     }
 }

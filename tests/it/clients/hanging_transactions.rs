@@ -159,9 +159,13 @@ fn assert_fenced(producer: &TxnProducer) {
 
 /// Waits until the node reports a transaction with an unknown outcome, and aborts it as an operator would.
 fn abort_when_reported(cluster: &mut Cluster) {
+    end_when_reported(cluster, "abort");
+}
+
+fn end_when_reported(cluster: &mut Cluster, verb: &str) {
     let producer_id = cluster.wait_for_event(1, "transaction.outcome_unknown")["producer_id"].take();
-    let abort = format!("transaction abort --producer-id {producer_id} --topic {TOPIC} --yes");
-    poll_until("the transaction is aborted", || dohle(cluster, 1, &abort), |(code, _)| *code == Some(0));
+    let end = format!("transaction {verb} --producer-id {producer_id} --topic {TOPIC} --yes");
+    poll_until("the transaction has ended", || dohle(cluster, 1, &end), |(code, _)| *code == Some(0));
 }
 
 /// Returns a function that resets a topic's only written segment to what it held before its current last batch.
@@ -344,6 +348,7 @@ fn a_commit_that_was_interrupted_is_completed_after_an_adoption() {
             remove_batch();
         }
         adopt_all(&mut cluster);
+        end_when_reported(&mut cluster, "commit");
         assert_eq!(read_committed_through(&cluster.client(), TOPIC, payloads[payloads.len() - 1]), payloads);
     }
 }
@@ -449,6 +454,10 @@ fn only_an_operator_ends_a_transaction_whose_outcome_is_unknown() {
     cluster.restart(1);
     produce_numbers(&cluster.client(), TOPIC, 0..1);
     assert_eq!(cluster.wait_for_event(1, "transaction.outcome_unknown")["producer_id"], producer_id);
+
+    let (code, output) =
+        dohle(&cluster, 1, &format!("transaction commit --producer-id {producer_id} --topic {TOPIC} -y"));
+    assert!(code == Some(5) && output.contains("rules out a commit"), "{output}");
 
     let abort = format!("transaction abort --producer-id {producer_id} --topic {TOPIC}");
     json(&cluster, 1, &format!("{abort} --dry-run"));

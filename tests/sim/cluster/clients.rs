@@ -146,11 +146,14 @@ pub async fn process(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) ->
     let processors = async {
         wait_for_access(cluster).await;
         let client = trusted_client(cluster, &machine, "group");
-        match cluster.workload.processing {
-            Processing::None => {}
-            Processing::Group => members::run_group(cluster, &client, &rng).await,
-            Processing::Transactions | Processing::Queues => transactions::process(cluster, &client, &rng).await,
-        }
+        let work = async {
+            match cluster.workload.processing {
+                Processing::None => {}
+                Processing::Group => members::run_group(cluster, &client, &rng).await,
+                Processing::Transactions | Processing::Queues => transactions::process(cluster, &client, &rng).await,
+            }
+        };
+        tokio::join!(Box::pin(work), Box::pin(transactions::end_hanging(cluster, &client)));
     };
     let users = async {
         if cluster.workload.is_secured() {

@@ -48,6 +48,8 @@ struct Decision {
 struct Prepared {
     decision: Decision,
     partitions: Vec<TopicPartition>,
+    /// For a commit in the older protocol, the leader epoch of its first Prepare record.
+    older_commit_epoch: Option<LeaderEpoch>,
 }
 
 /// The read position in one partition.
@@ -68,6 +70,8 @@ pub struct CommitOrder {
     markers: BTreeSet<(Decision, TopicPartition)>,
     /// The transactions that have a committed Prepare record but no Complete record yet, by transactional id.
     prepared: BTreeMap<Text, Prepared>,
+    /// The markers of commits that a recovery interrupted, which the operator must write (`operator.rs`).
+    left_to_operator: BTreeSet<(Decision, TopicPartition)>,
     /// A node that was sent a transaction marker by another node in the last simulation step.
     pub marker_recipient: Option<usize>,
 }
@@ -85,13 +89,15 @@ impl CommitOrder {
 
         let mut violations = Vec::new();
         for (partition, batch) in self.read_committed(hosts, image, TRANSACTION_STATE.name) {
+            let log = image.topics().named(TRANSACTION_STATE.name).and_then(|topic| topic.partition(partition.1));
+            let unclean_epoch = log.and_then(|log| log.state.unclean_epoch);
             for (id, value) in transactions_in(&batch) {
                 // A coordinator may repeat a Prepare record, to confirm its leadership or to drop a deferred marker.
                 let prepared = self.prepared.get(&id).map(|prepared| prepared.decision);
                 if decision_in(&value) != prepared {
-                    violations.extend(self.check_completion(&id));
+                    violations.extend(self.check_completion(&id, unclean_epoch));
                 }
-                self.record_decision(image, &partition, id, &value);
+                self.record_decision(image, &partition, batch.header().leader_epoch, id, &value);
             }
         }
 
@@ -106,14 +112,22 @@ impl CommitOrder {
 
     /// Returns an error message if some transaction has a committed Prepare record but no committed Complete record.
     pub fn incomplete(&self) -> Option<String> {
+        if let Some(marker) = self.left_to_operator.difference(&self.markers).next() {
+            return Some(format!("the operator has not completed an interrupted commit: {marker:?}"));
+        }
         let (id, Prepared { decision, .. }) = self.prepared.first_key_value()?;
         Some(format!("the transaction of {id} was decided but never completed: {decision:?}"))
     }
 
     /// Checks that all markers of a prepared transaction are committed. Call this when the transaction's Complete
     /// record commits.
-    fn check_completion(&mut self, id: &Text) -> Option<String> {
-        let Prepared { decision, partitions } = self.prepared.remove(id)?;
+    fn check_completion(&mut self, id: &Text, unclean_epoch: Option<LeaderEpoch>) -> Option<String> {
+        let Prepared { decision, partitions, older_commit_epoch } = self.prepared.remove(id)?;
+        if older_commit_epoch.is_some() && older_commit_epoch < unclean_epoch {
+            let checked = partitions.into_iter().filter(|partition| self.cursors.contains_key(partition));
+            self.left_to_operator.extend(checked.map(|partition| (decision, partition)));
+            return None;
+        }
         let (topic, index) = partitions.into_iter().find(|partition| {
             self.cursors.get(partition).is_some_and(|cursor| cursor.is_current)
                 && !self.markers.contains(&(decision, partition.clone()))
@@ -122,7 +136,14 @@ impl CommitOrder {
     }
 
     /// Stores the commit or abort decision of a Prepare record. Ignores other records of the transaction log.
-    fn record_decision(&mut self, image: &Image, log: &TopicPartition, id: Text, value: &TransactionLogValue) {
+    fn record_decision(
+        &mut self,
+        image: &Image,
+        log: &TopicPartition,
+        epoch: LeaderEpoch,
+        id: Text,
+        value: &TransactionLogValue,
+    ) {
         let Some(decision) = decision_in(value) else { return };
         let topics = value.transaction_partitions.iter().flatten();
         let partitions: Vec<_> = topics
@@ -131,7 +152,9 @@ impl CommitOrder {
         let leader = |(topic, index): &TopicPartition| image.topics().named(topic)?.partition(*index)?.state.leader;
         self.marker_recipient = partitions.iter().filter_map(leader).find(|it| Some(*it) != leader(log)).map(host_of);
         self.decisions.insert(decision);
-        self.prepared.insert(id, Prepared { decision, partitions });
+        let first_epoch = self.prepared.get(&id).and_then(|prepared| prepared.older_commit_epoch).unwrap_or(epoch);
+        let older_commit_epoch = (decision.is_commit && value.client_transaction_version < 2).then_some(first_epoch);
+        self.prepared.insert(id, Prepared { decision, partitions, older_commit_epoch });
     }
 
     /// Returns the batches of a topic that were committed since the last call.

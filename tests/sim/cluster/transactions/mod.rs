@@ -15,6 +15,7 @@
 
 mod commit_order;
 mod convergence;
+mod operator;
 mod outcomes;
 mod processor;
 mod producer;
@@ -36,6 +37,7 @@ use super::{Cluster, PARTITIONS, Phase, members, queues};
 use crate::world::rng::SharedRng;
 pub use commit_order::CommitOrder;
 pub use convergence::{convergence_blocker, ends};
+pub use operator::end_hanging;
 pub use outcomes::{InputRange, STATE_PREFIX, TxnChecker};
 use processor::Processor;
 pub use producer::{GroupIdentity, TxnProducer, VERSION_1, VERSION_2};

@@ -1,0 +1,68 @@
+//! An operator who ends the transactions that a recovery of the metadata has left open, as `dohle transaction commit`
+//! and `abort` do. The outcome is the one that the producer chose.
+
+use std::time::Duration;
+
+use dohle::base::ids::NodeId;
+use dohle::client::{ClientError, KafkaCluster as Client};
+use dohle::kafka_wire::Text;
+use dohle::kafka_wire::messages::write_txn_markers::{
+    WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest,
+};
+use tokio::time::sleep;
+
+use crate::cluster::monitor::host_of;
+use crate::cluster::node::NodeHost;
+use crate::cluster::{Cluster, Phase};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Tries to end the open transactions of producers from before the recovery. A leader refuses unless one hangs.
+pub async fn end_hanging(cluster: &Cluster, client: &Client) {
+    while cluster.workload.is_mixed && cluster.phase() <= Phase::Draining {
+        sleep(INTERVAL).await;
+        let markers: Vec<_> = cluster.hosts.iter().filter_map(|host| markers_for(cluster, host)).flatten().collect();
+        for (leader, marker) in markers {
+            drop(send(client, leader, marker).await); // retried in the next round
+        }
+    }
+}
+
+/// Returns a marker for each such transaction in the partitions that `host` leads.
+fn markers_for(cluster: &Cluster, host: &NodeHost) -> Option<Vec<(NodeId, WritableTxnMarker)>> {
+    let first_new_producer = cluster.replaced_metadata()?.cluster().next_producer_id;
+    let node = host.node()?;
+    let image = node.broker.image();
+    let mut markers = Vec::new();
+    for name in [super::OUTPUT, dohle::broker::CONSUMER_OFFSETS.name, crate::cluster::restored_topic::NAME] {
+        let Some(topic) = image.topics().named(name) else { continue };
+        for (index, assigned) in topic.partitions() {
+            let Some(leader) = assigned.state.leader.filter(|leader| host_of(*leader) == host.index) else { continue };
+            let Ok(partition) = node.broker.partition(topic.id, index) else { continue };
+            for row in partition.active_producers() {
+                if row.current_txn_first_offset.0 < 0 || row.producer_id >= first_new_producer {
+                    continue;
+                }
+                let (name, partition_indexes) = (Text::from_static(name), vec![index.0]);
+                let marker = WritableTxnMarker {
+                    producer_id: row.producer_id.0,
+                    producer_epoch: row.producer_epoch.0,
+                    coordinator_epoch: row.coordinator_epoch,
+                    transaction_result: cluster.outcomes().committing.contains(&row.producer_id),
+                    if_hanging: true,
+                    topics: vec![WritableTxnMarkerTopic { name, partition_indexes, ..Default::default() }],
+                    ..Default::default()
+                };
+                markers.push((leader, marker));
+            }
+        }
+    }
+    Some(markers)
+}
+
+async fn send(client: &Client, leader: NodeId, marker: WritableTxnMarker) -> Result<(), ClientError> {
+    let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
+    client.refresh(&[]).await?;
+    client.dial(leader).await?.call(&request, REQUEST_TIMEOUT).await.map(drop)
+}
