@@ -119,8 +119,10 @@ async fn end_unknown(
         return Err(Status::not_found(format!("producer {producer} has no open transaction in topic {topic}")));
     }
 
+    // A commit of only some partitions would expose a part of the transaction, and report that as a success.
+    let open_count = open.len();
     let hanging = end_each(session, open, commit, true).await?;
-    if hanging.is_empty() && commit {
+    if commit && hanging.len() < open_count {
         let message =
             format!("the transaction of producer {producer} does not hang, or its coordinator rules out a commit");
         return Err(Status::failed_precondition(message));
@@ -160,6 +162,11 @@ async fn end_unknown(
             }
         };
         partitions = log_outcome(end_each(session, hanging, commit, false), log).await?.len();
+        if commit && partitions < open_count {
+            let skipped = open_count - partitions;
+            let message = format!("the transaction no longer hangs in {skipped} of its {open_count} partitions");
+            return Err(Status::failed_precondition(message));
+        }
     }
     let state = "Unknown".to_owned();
     let partitions = partitions as u32;

@@ -492,6 +492,17 @@ fn one_request_checks_only_one_partition_for_a_hanging_transaction() {
 }
 
 #[test]
+fn a_marker_that_claims_to_be_a_dry_run_is_never_written() {
+    let cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let topic = WritableTxnMarkerTopic { name: TOPIC.into(), partition_indexes: vec![0], ..Default::default() };
+    let marker = WritableTxnMarker { validate_only: true, topics: vec![topic], ..Default::default() };
+    let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
+    let response = WireClient::connect(cluster.kafka(1)).call_latest(&request);
+    assert_eq!(response.markers[0].topics[0].partitions[0].error_code, ErrorCode::InvalidRequest);
+}
+
+#[test]
 fn an_adopted_topic_gets_the_marker_of_a_transaction_that_ended_while_it_was_a_stray() {
     let mut cluster = Cluster::start(1, &[]);
     create_topic(&cluster.client(), "earlier", (1, 1), &[]);

@@ -531,8 +531,9 @@ impl Driver {
                 violations.push(format!("a consumer read partition {index} up to {next}, beyond its high watermark"));
             }
         }
-        if self.cluster.workload.has_transactions() {
+        if self.cluster.workload.may_end_transactions() {
             violations.extend(self.commit_order.check(&self.cluster.hosts, self.monitor.newest()));
+            self.cluster.outcomes().interrupted_commits.extend(self.commit_order.newly_interrupted.drain(..));
         }
         if sim.elapsed() >= self.next_log_check {
             self.next_log_check = sim.elapsed() + LOG_CHECK_INTERVAL;

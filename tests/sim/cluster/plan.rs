@@ -68,6 +68,11 @@ impl Workload {
         matches!(self.processing, Processing::Transactions | Processing::Queues)
     }
 
+    /// Returns whether any client uses transactions. In the mixed suite, the writer of the restored topic always does.
+    pub fn may_end_transactions(self) -> bool {
+        self.has_transactions() || self.is_mixed
+    }
+
     pub fn has_queues(self) -> bool {
         self.processing == Processing::Queues
     }

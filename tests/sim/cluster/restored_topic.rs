@@ -208,7 +208,6 @@ impl TestTopic<'_> {
         let value = self.new_value();
         self.expected.uncommitted.insert(value.clone());
         producer.produce(NAME, PartitionIndex(0), &[(value.clone(), value.clone())]).await.ok()?;
-        self.cluster.outcomes().committing.remove(&producer.identity().0);
         self.producer = Some(producer);
         Some(value)
     }
@@ -217,9 +216,6 @@ impl TestTopic<'_> {
     async fn end_transaction(&mut self, value: Bytes) {
         let mut producer = self.producer.take().expect("a transaction is open");
         let is_commit = self.rng.chance(50);
-        if is_commit {
-            self.cluster.outcomes().committing.insert(producer.identity().0);
-        }
         let result = producer.end(is_commit).await;
         self.trace(format_args!("ended the transaction of {value:?}, commit {is_commit}: {result:?}"));
         // A commit that failed may have taken effect.

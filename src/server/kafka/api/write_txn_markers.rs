@@ -6,7 +6,7 @@
 //! TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT; CLUSTER_AUTHORIZATION_FAILED unless the client has ALTER or
 //! CLUSTER_ACTION on the cluster. With the tag that `dohle transaction abort` sends, also CONCURRENT_TRANSACTIONS or
 //! INVALID_TXN_STATE if the transaction does not hang, COORDINATOR_NOT_AVAILABLE, and INVALID_REQUEST for more than
-//! one partition.
+//! one partition. A dry run without that tag also gets INVALID_REQUEST.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -40,7 +40,7 @@ pub(crate) async fn handle(
     let is_operator = context.access().is_granted(Operation::Alter, Resource::Cluster);
     let permission = if is_operator { Permission::cluster(Operation::Alter) } else { NEEDS };
     let error_code = match context.authorize_one_with(permission, Resource::Cluster) {
-        Ok(_) if has_too_many_checks(&request) => ErrorCode::InvalidRequest,
+        Ok(_) if has_too_many_checks(&request) || has_unsupported_dry_run(&request) => ErrorCode::InvalidRequest,
         Ok(authorized) => {
             let response = context.broker(&authorized).transactions().write_markers(request, context.client_id()).await;
             return remove_positions(response);
@@ -65,6 +65,11 @@ fn remove_positions(mut response: WriteTxnMarkersResponse) -> WriteTxnMarkersRes
 fn has_too_many_checks(request: &WriteTxnMarkersRequest) -> bool {
     let topics = request.markers.iter().filter(|marker| marker.if_hanging).flat_map(|marker| &marker.topics);
     topics.map(|topic| topic.partition_indexes.len()).sum::<usize>() > 1
+}
+
+/// Returns whether a marker is a dry run without a check to run. It would be written, but audited as a dry run.
+fn has_unsupported_dry_run(request: &WriteTxnMarkersRequest) -> bool {
+    request.markers.iter().any(|marker| marker.validate_only && !marker.if_hanging)
 }
 
 /// Removes duplicate partitions, because each entry appends a batch and one marker per partition is enough.

@@ -72,6 +72,8 @@ pub struct CommitOrder {
     prepared: BTreeMap<Text, Prepared>,
     /// The markers of commits that a recovery interrupted, which the operator must write (`operator.rs`).
     left_to_operator: BTreeSet<(Decision, TopicPartition)>,
+    /// The producers of such commits that the operator has not been given yet.
+    pub newly_interrupted: Vec<ProducerId>,
     /// A node that was sent a transaction marker by another node in the last simulation step.
     pub marker_recipient: Option<usize>,
 }
@@ -126,6 +128,7 @@ impl CommitOrder {
         if older_commit_epoch.is_some() && older_commit_epoch < unclean_epoch {
             let checked = partitions.into_iter().filter(|partition| self.cursors.contains_key(partition));
             self.left_to_operator.extend(checked.map(|partition| (decision, partition)));
+            self.newly_interrupted.push(decision.producer);
             return None;
         }
         let (topic, index) = partitions.into_iter().find(|partition| {

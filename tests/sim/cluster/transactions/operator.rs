@@ -1,5 +1,7 @@
-//! An operator who ends the transactions that a recovery of the metadata has left open, as `dohle transaction commit`
-//! and `abort` do. The outcome is the one that the producer chose.
+//! An operator who completes the commits that a recovery has interrupted, as `dohle transaction commit` does.
+//!
+//! Only a commit in the older protocol can need that. The operator leaves every other transaction alone, so that a run
+//! fails if the cluster does not end it.
 
 use std::time::Duration;
 
@@ -18,9 +20,9 @@ use crate::cluster::{Cluster, Phase};
 const INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Tries to end the open transactions of producers from before the recovery. A leader refuses unless one hangs.
+/// Tries to commit the open transactions of the interrupted producers. A leader refuses unless one hangs.
 pub async fn end_hanging(cluster: &Cluster, client: &Client) {
-    while cluster.workload.is_mixed && cluster.phase() <= Phase::Draining {
+    while cluster.workload.may_end_transactions() && cluster.phase() <= Phase::Draining {
         sleep(INTERVAL).await;
         let markers: Vec<_> = cluster.hosts.iter().filter_map(|host| markers_for(cluster, host)).flatten().collect();
         for (leader, marker) in markers {
@@ -31,7 +33,7 @@ pub async fn end_hanging(cluster: &Cluster, client: &Client) {
 
 /// Returns a marker for each such transaction in the partitions that `host` leads.
 fn markers_for(cluster: &Cluster, host: &NodeHost) -> Option<Vec<(NodeId, WritableTxnMarker)>> {
-    let first_new_producer = cluster.replaced_metadata()?.cluster().next_producer_id;
+    let interrupted = cluster.outcomes().interrupted_commits.clone();
     let node = host.node()?;
     let image = node.broker.image();
     let mut markers = Vec::new();
@@ -41,7 +43,7 @@ fn markers_for(cluster: &Cluster, host: &NodeHost) -> Option<Vec<(NodeId, Writab
             let Some(leader) = assigned.state.leader.filter(|leader| host_of(*leader) == host.index) else { continue };
             let Ok(partition) = node.broker.partition(topic.id, index) else { continue };
             for row in partition.active_producers() {
-                if row.current_txn_first_offset.0 < 0 || row.producer_id >= first_new_producer {
+                if row.current_txn_first_offset.0 < 0 || !interrupted.contains(&row.producer_id) {
                     continue;
                 }
                 let (name, partition_indexes) = (Text::from_static(name), vec![index.0]);
@@ -49,7 +51,7 @@ fn markers_for(cluster: &Cluster, host: &NodeHost) -> Option<Vec<(NodeId, Writab
                     producer_id: row.producer_id.0,
                     producer_epoch: row.producer_epoch.0,
                     coordinator_epoch: row.coordinator_epoch,
-                    transaction_result: cluster.outcomes().committing.contains(&row.producer_id),
+                    transaction_result: true,
                     if_hanging: true,
                     topics: vec![WritableTxnMarkerTopic { name, partition_indexes, ..Default::default() }],
                     ..Default::default()

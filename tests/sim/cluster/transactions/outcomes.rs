@@ -63,8 +63,8 @@ pub struct TxnChecker {
     busy: BTreeSet<u32>,
     processors: u32,
     pub aborted: u64,
-    /// The producers that have requested a commit of the last transaction in which they wrote a record.
-    pub committing: BTreeSet<ProducerId>,
+    /// The producers whose last commit, in the older protocol, was interrupted by an unclean election or a recovery.
+    pub interrupted_commits: BTreeSet<ProducerId>,
     /// The partition and offset of each committed output record that is not a state record.
     pub results: BTreeSet<(PartitionIndex, Offset)>,
 }

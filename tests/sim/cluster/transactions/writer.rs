@@ -78,7 +78,6 @@ impl<'a> TxnWriter<'a> {
     async fn produce(&mut self, output: PartitionIndex, records: &[(Bytes, Bytes)]) -> Result<(), ClientError> {
         let is_fenced = self.cluster.outcomes().is_fenced(self.producer.identity());
         self.producer.produce(OUTPUT, output, records).await?;
-        self.cluster.outcomes().committing.remove(&self.producer.identity().0);
         if is_fenced {
             self.cluster.report_violation(format!("producer {} wrote a batch after it was fenced", self.producer));
         }
@@ -88,7 +87,6 @@ impl<'a> TxnWriter<'a> {
     async fn end(&mut self, txn: TxnNumber, commit: bool) -> Result<(), ClientError> {
         if commit {
             self.cluster.outcomes().on_commit_requested(txn);
-            self.cluster.outcomes().committing.insert(self.producer.identity().0);
         }
         let result = self.producer.end(commit).await;
         let is_rejected = result.as_ref().is_err_and(|failure| failure.is_rejected);
