@@ -506,6 +506,33 @@ mod tests {
     }
 
     #[test]
+    fn a_reset_whose_new_state_does_not_fit_changes_no_partition() {
+        let mut shard = ShareCoordinatorShard::default();
+        let mut log: Vec<LogRecord> = Vec::new();
+        let image = Image::default();
+        let totals = &Totals::new(0, 100_000, 0);
+        let reminders = &mut Vec::new();
+        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let mallory = Owner::new("User:mallory");
+        let start_at = |count: i32, offset: i64| -> Vec<(PartitionKey, StartPosition)> {
+            let start = StartPosition { offset: Offset(offset), epoch: LeaderEpoch(0) };
+            (0..count).map(|index| ((KEY.0, index), start)).collect()
+        };
+
+        // This uses up the owner's share, so the last partitions get no state.
+        shard.initialize(env, &GROUP, &mallory, start_at(100, 5), None);
+        let before = shard.groups.clone();
+        let version = Some(shard.version(&GROUP));
+        let reset = shard.initialize(env, &GROUP, &mallory, start_at(100, 777), version);
+        assert_eq!(reset.response.err(), Some(ErrorCode::PolicyViolation));
+        assert_eq!(shard.groups, before);
+
+        // A reset of existing state needs no room.
+        let state = only(shard.initialize(env, &GROUP, &mallory, start_at(1, 777), version)).unwrap();
+        assert_eq!(state.start_offset, 777);
+    }
+
+    #[test]
     fn a_reminder_names_the_owner_of_the_state() {
         let (mut shard, mut log, image) = (ShareCoordinatorShard::default(), Vec::new(), Image::default());
         let totals = &Totals::unlimited();

@@ -226,3 +226,23 @@ impl<R: Audited> Drop for PendingChange<R> {
         self.record(&R::Response::default(), false);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_repeated_resource_gets_the_result_that_most_likely_changed_it() {
+        for (winner, loser) in [
+            (ErrorCode::None, ErrorCode::InvalidConfig),
+            (ErrorCode::None, ErrorCode::RequestTimedOut),
+            (ErrorCode::RequestTimedOut, ErrorCode::InvalidConfig),
+            (ErrorCode::KafkaStorageError, ErrorCode::TopicAuthorizationFailed),
+        ] {
+            for codes in [[winner, loser], [loser, winner]] {
+                let results = Results::new(codes.into_iter().map(|code| ("orders", code)));
+                assert_eq!(results.get(&"orders"), Some(winner));
+            }
+        }
+    }
+}

@@ -40,7 +40,7 @@ fn read_events(dir: &Path) -> Vec<Value> {
 }
 
 /// Waits until the log has the event `last`, and returns all events in the same form.
-fn wait_for(dir: &Path, last: &str) -> Vec<String> {
+pub(super) fn wait_for(dir: &Path, last: &str) -> Vec<String> {
     let summarise = |event: &Value| {
         let fields = ["principal", "port", "category", "action", "resource", "result"];
         let values = fields.map(|field| event[field].as_str().unwrap());

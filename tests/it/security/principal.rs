@@ -238,6 +238,9 @@ fn a_dead_letter_topic_is_created_only_for_a_user_who_may_create_it() {
     assert!(reason.contains("Create"), "{reason}");
     shell(&cluster, 1, "dohle acl grant ANONYMOUS --operation create --topic dlq.jobs").ok();
     wait_for_dead_letters(&cluster, 2);
+
+    let audit_dir = cluster.data_directory(1).join("audit");
+    super::audit::wait_for(&audit_dir, "User:ANONYMOUS local change AutoCreateTopics TOPIC:dlq.jobs ok");
 }
 
 #[test]
