@@ -690,3 +690,31 @@ fn crash_at_any_point_loses_no_retained_record() {
         }
     }
 }
+
+#[test]
+fn a_step_ends_after_a_batch_that_expands_to_its_limit() {
+    const BATCHES: usize = 4;
+    let mut test = TestLog::new();
+    test.log.options.segment_bytes = 1 << 20;
+    let value = "0".repeat(pass::STEP_BYTES as usize);
+    let plain = test.record(BatchBuilder::new(), "key", Some(&value)).build();
+    let compressed = plain.recompress(Compression::new(Codec::Zstd), 2 * value.len()).expect("compression failed");
+    for _ in 0..BATCHES {
+        test.append(compressed.clone());
+    }
+    test.put("key", Some("latest"));
+    test.close_segment();
+
+    let dirty = test.log.dirty_range(&CONFIG, test.log.log_end(), test.now).expect("no dirty range");
+    let mut compaction = test.log.begin_compaction(&dirty, test.input()).expect("begin failed");
+    let mut steps_with_one_batch = 0;
+    loop {
+        match compaction.step().expect("step failed") {
+            CompactionStep::More { bytes } => steps_with_one_batch += usize::from(bytes == compressed.size() as u64),
+            CompactionStep::Swap(cleaned) => assert!(swap(&mut test.log, cleaned).expect("swap failed")),
+            CompactionStep::Done { .. } => break,
+        }
+    }
+    assert_eq!(steps_with_one_batch, 2 * BATCHES, "both the key scan and the rewrite should stop after each batch");
+    assert_eq!(test.records(), [(BATCHES as i64, "key".to_owned(), Some("latest".to_owned()))]);
+}
