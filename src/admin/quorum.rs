@@ -10,6 +10,7 @@ use crate::grpc::admin::quorum_server::Quorum;
 use crate::grpc::admin::{ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
 use crate::metadata::Image;
 use crate::metadata::configs::QUORUM_MEMBER;
+use crate::server::http_auth::Caller;
 
 pub(super) struct QuorumService {
     pub node: NodeHandle,
@@ -22,6 +23,7 @@ impl Quorum for QuorumService {
     }
 
     async fn change(&self, request: Request<ChangeQuorumRequest>) -> Result<Response<QuorumStatus>, Status> {
+        let caller = Caller::of(&request)?;
         let origin = origin(&request, "Quorum/Change");
         let change = request.into_inner();
         validate_change(&change, &*self.node.image()?, &self.node.quorum_status().await?)?;
@@ -32,6 +34,11 @@ impl Quorum for QuorumService {
         let Reply::AlteredConfigs(altered) = reply else {
             return Err(Status::internal("the controller sent an unexpected reply"));
         };
+
+        // The controller changes each node on its own, so a rejection of one does not undo the others.
+        if altered.iter().any(|it| it.outcome.is_ok()) {
+            caller.results.set_in_doubt();
+        }
         for altered in altered {
             altered.outcome.map_err(|rejection| Status::failed_precondition(rejection.message))?;
         }

@@ -196,7 +196,8 @@ impl ShareCoordinatorShard {
 
     /// Creates the state of each partition with a start offset. Existing state is replaced only by a `reset`, which
     /// fails unless it names the current version, and with NON_EMPTY_GROUP while dead letters are pending. New state is
-    /// charged to `owner`, and fails with POLICY_VIOLATION if it does not fit in the total for groups.
+    /// charged to `owner`, and fails with POLICY_VIOLATION if it does not fit in the total for groups. A reset then
+    /// changes no partition.
     pub fn initialize(
         &mut self,
         env: &mut Env<'_>,
@@ -214,6 +215,16 @@ impl ShareCoordinatorShard {
             return Reply::now(Err(ErrorCode::NonEmptyGroup));
         }
 
+        // The client and the audit log get one result for a whole reset, so a rejection must leave every partition as
+        // it was.
+        if reset.is_some() {
+            let existing = self.groups.get(group);
+            let new_partitions = partitions.iter().filter(|(key, _)| existing.is_none_or(|it| !it.contains_key(key)));
+            if env.totals.groups.admit(owner, new_partitions.count() * STATE_BYTES).is_err() {
+                return Reply::now(Err(ErrorCode::PolicyViolation));
+            }
+        }
+
         // An epoch that comes from the log offset also differs from those of state that has been deleted.
         let state_epoch = (self.last_offset.map_or(0, |last| last.0 + 1) & i64::from(i32::MAX)) as i32;
 
@@ -224,7 +235,10 @@ impl ShareCoordinatorShard {
         let results = self.update(env, group, partitions, |stored, start| match stored {
             // A repeated or delayed request to create the state must not move a group that has already started.
             Some(stored) if reset.is_none() => Ok(stored.clone()),
-            None if totals.groups.admit(owner, (created + 1) * STATE_BYTES).is_err() => Err(ErrorCode::PolicyViolation),
+            // A reset is not checked again, because another coordinator may have taken its room in the meantime.
+            None if reset.is_none() && totals.groups.admit(owner, (created + 1) * STATE_BYTES).is_err() => {
+                Err(ErrorCode::PolicyViolation)
+            }
             _ => {
                 created += usize::from(stored.is_none());
                 let leader_epoch = -1;

@@ -232,7 +232,7 @@ impl ShareGroups<'_> {
     }
 
     /// Runs `action` on the local share coordinator of a group, and waits for the commit. The sender of a request
-    /// retries after any error, except for the rejection NON_EMPTY_GROUP.
+    /// retries after any error, except for the rejections NON_EMPTY_GROUP and POLICY_VIOLATION.
     async fn run_coordinator<T: Send + 'static>(
         self,
         group: Text,
@@ -324,7 +324,7 @@ impl PeerRequest for initialize::InitializeShareGroupStateRequest {
             .share_groups()
             .run_coordinator(self.group_id, move |it, env, group| it.initialize(env, group, &owner, offsets, reset));
         let created = match created.await {
-            Err(rejection @ ErrorCode::NonEmptyGroup) => vec![Err(rejection); count],
+            Err(rejection @ (ErrorCode::NonEmptyGroup | ErrorCode::PolicyViolation)) => vec![Err(rejection); count],
             created => created.unwrap_or_default(),
         };
         let results = created.into_iter().map(|result| {

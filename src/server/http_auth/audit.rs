@@ -149,6 +149,8 @@ impl Call {
             None | Some(Code::Unknown | Code::DeadlineExceeded | Code::Cancelled | Code::Unavailable) => {
                 Outcome::Unknown
             }
+            // A handler returns this if it cannot use the reply to a change that it has already sent.
+            Some(Code::Internal) => Outcome::Unknown,
             Some(_) => Outcome::Failed,
         }
     }

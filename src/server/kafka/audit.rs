@@ -82,8 +82,9 @@ fn to_outcome(code: ErrorCode) -> Outcome {
         | ErrorCode::GroupAuthorizationFailed
         | ErrorCode::ClusterAuthorizationFailed
         | ErrorCode::TransactionalIdAuthorizationFailed => Outcome::Denied,
-        // These can follow a write that is committed later.
+        // These can follow a write that has taken effect, or that is committed later.
         ErrorCode::RequestTimedOut
+        | ErrorCode::KafkaStorageError
         | ErrorCode::UnknownServerError
         | ErrorCode::NotCoordinator
         | ErrorCode::CoordinatorNotAvailable
@@ -103,9 +104,10 @@ impl<K: Ord> Results<K> {
     fn new(results: impl Iterator<Item = (K, ErrorCode)>) -> Self {
         let mut codes = BTreeMap::new();
         for (key, code) in results {
-            // A client must not hide a success by naming the resource again in a way that fails.
+            // A client must not hide a possible success by naming the resource again in a way that fails.
             let known = codes.entry(key).or_insert(code);
-            if !code.is_error() {
+            let may_have_succeeded = matches!(to_outcome(code), Outcome::Ok | Outcome::Unknown);
+            if may_have_succeeded && known.is_error() {
                 *known = code;
             }
         }

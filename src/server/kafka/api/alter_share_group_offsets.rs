@@ -4,7 +4,8 @@
 //! Errors:
 //! - NON_EMPTY_GROUP, also while the partitions have dead letters pending.
 //! - GROUP_ID_NOT_FOUND if the id belongs to another type of group.
-//! - GROUP_MAX_SIZE_REACHED or POLICY_VIOLATION if the user has no room for a new group or for new state.
+//! - GROUP_MAX_SIZE_REACHED or POLICY_VIOLATION if the user has no room for a new group or for new state. No offset
+//!   changes then.
 //! - NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE, GROUP_AUTHORIZATION_FAILED, UNSUPPORTED_VERSION.
 //! - For a partition: UNKNOWN_TOPIC_OR_PARTITION, TOPIC_AUTHORIZATION_FAILED, INVALID_REQUEST for a negative offset.
 

@@ -50,7 +50,15 @@ async fn delete_share_group(context: &Rc<RequestContext>, group_id: &Text) -> Re
     let version = context.require_empty_share_group(group_id, false).await?;
     broker.share_groups().delete_state(group_id, None, version).await.ok_or(ErrorCode::CoordinatorNotAvailable)??;
     let group = group_id.clone();
-    let code = context.call_group(group_id, move |groups, env| groups.delete(env, &group)).await?;
-    // A member that has just joined never saw the deleted state, so it has in effect created a new group.
-    Ok(if code == ErrorCode::NonEmptyGroup { ErrorCode::None } else { code })
+    let deleted = context.call_group(group_id, move |groups, env| groups.delete(env, &group)).await;
+
+    // The state is gone, so the result must not be an error which means that nothing has changed.
+    match deleted.unwrap_or_else(|code| code) {
+        // A member that has just joined never saw the deleted state, so it has in effect created a new group.
+        ErrorCode::NonEmptyGroup => Ok(ErrorCode::None),
+        // Another request has completed the deletion.
+        ErrorCode::GroupIdNotFound => Ok(ErrorCode::None),
+        ErrorCode::CoordinatorLoadInProgress => Err(ErrorCode::CoordinatorNotAvailable),
+        code => Ok(code),
+    }
 }
