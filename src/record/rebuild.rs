@@ -33,6 +33,11 @@ impl DecodedBatch {
         Ok(Self { header: *batch.header(), body: batch.decompress_body(max_bytes)? })
     }
 
+    /// Returns the size of the records after decompression.
+    pub(crate) fn expanded_bytes(&self) -> u64 {
+        self.body.len() as u64
+    }
+
     /// Calls `visit` for each record.
     pub fn for_each(&self, mut visit: impl FnMut(RecordView<'_>)) -> Result<(), RecordError> {
         self.for_each_raw(|record| visit(self.view(record)))

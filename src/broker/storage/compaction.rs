@@ -1,91 +1,120 @@
-//! Compacts the logs of one disk, one at a time and dirtiest first. The disks share `log.cleaner.dedupe.buffer.size`
-//! and `log.cleaner.io.max.bytes.per.second` equally.
+//! Compacts the logs of one disk, one step at a time. `compaction_schedule.rs` chooses the log for each step. The disks
+//! share `log.cleaner.dedupe.buffer.size` and `log.cleaner.io.max.bytes.per.second` equally.
 //!
 //! Log maintenance (`maintenance.rs`) finds the dirty logs, and checks each again after a pass because one pass may not
 //! be enough. A log whose compaction failed is not retried until it has changed.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::{debug, warn};
 
+use super::compaction_schedule::{CompactionSchedule, Turn};
 use super::log_dirs::DiskIndex;
 use crate::base::error::HintedError;
 use crate::base::executor::Worker;
-use crate::base::ids::{PartitionIndex, TopicId};
 use crate::broker::Broker;
 use crate::config::key;
 use crate::log::{Compaction, CompactionStep, DeletedFiles};
+use crate::metadata::configs::ConfigScope;
 use crate::partition::Partition;
 
-/// The queue of logs to compact, and the compaction pass in progress.
+/// The files that a pass has replaced, each with the delay before it may be deleted.
+type ObsoleteFiles = Vec<(DeletedFiles, Duration)>;
+
+/// What a step leaves: the rest of its pass, or the obsolete files if the pass has ended.
+type AfterStep = ControlFlow<ObsoleteFiles, Job>;
+
+/// The compaction of one log, between two steps.
+enum Job {
+    Queued(Weak<Partition>),
+    Started { partition: Arc<Partition>, pass: Box<Compaction>, obsolete: ObsoleteFiles },
+}
+
+/// The queue of logs to compact, and the compaction passes in progress.
 pub(crate) struct CompactionQueue {
     broker: Broker,
     disk: DiskIndex,
     worker: Arc<dyn Worker>,
-    /// The queued logs, ordered by descending dirty ratio in parts per million.
-    queued: BTreeMap<(Reverse<u32>, TopicId, PartitionIndex), Weak<Partition>>,
-    current_pass: Option<BoxFuture<'static, Vec<(DeletedFiles, Duration)>>>,
+    schedule: CompactionSchedule<Job>,
+    current_step: Option<BoxFuture<'static, (Turn, Duration, AfterStep)>>,
 }
 
 impl CompactionQueue {
     pub(crate) fn new(broker: &Broker, disk: DiskIndex) -> Self {
         let worker =
             broker.world().executor.disk_worker("log-compaction", &broker.storage().log_dirs.dirs()[disk].path);
-        Self { broker: broker.clone(), disk, worker, queued: BTreeMap::new(), current_pass: None }
+        Self { broker: broker.clone(), disk, worker, schedule: CompactionSchedule::new(), current_step: None }
     }
 
     /// Queues a log for compaction, replacing any earlier entry for it.
     pub(crate) fn enqueue(&mut self, partition: &Arc<Partition>, dirty_ppm: u32) {
-        let topic = partition.topic;
-        let index = partition.index;
-        self.queued.retain(|(_, other, at), _| (*other, *at) != (topic, index));
-        self.queued.insert((Reverse(dirty_ppm), topic, index), Arc::downgrade(partition));
+        let owner = self.broker.image().owners().of(&ConfigScope::Topic(partition.topic));
+        let log = (partition.topic, partition.index);
+        self.schedule.enqueue(owner, log, dirty_ppm, Job::Queued(Arc::downgrade(partition)));
     }
 
-    /// Runs the next compaction pass. Returns the obsolete files, each with the delay before it may be deleted.
+    /// Runs steps until a pass ends. Returns its obsolete files, each with the delay before it may be deleted.
     pub(crate) async fn next(&mut self) -> Vec<(DeletedFiles, Duration)> {
         loop {
-            if let Some(pass) = &mut self.current_pass {
-                let obsolete = pass.await;
-                self.current_pass = None;
-                return obsolete;
-            }
-            match self.queued.pop_first() {
-                Some((_, partition)) => {
-                    let Some(partition) = partition.upgrade().filter(|it| self.broker.has_partition(it)) else {
-                        continue;
-                    };
-                    self.current_pass =
-                        Some(Box::pin(compact(self.broker.clone(), self.disk, partition, Arc::clone(&self.worker))));
+            if let Some(current_step) = &mut self.current_step {
+                let (turn, elapsed, after) = current_step.await;
+                self.current_step = None;
+                match after {
+                    ControlFlow::Continue(job) => self.schedule.end_step(turn, elapsed, Some(job)),
+                    ControlFlow::Break(obsolete) => {
+                        self.schedule.end_step(turn, elapsed, None);
+                        return obsolete;
+                    }
                 }
-                None => std::future::pending().await,
             }
+            let Some((turn, job)) = self.schedule.begin_step() else { return std::future::pending().await };
+            let broker = self.broker.clone();
+            let worker = Arc::clone(&self.worker);
+            self.current_step = Some(Box::pin(take_turn(broker, self.disk, worker, turn, job)));
         }
     }
 }
 
-async fn compact(
+/// Runs one step of a job and measures it. The time includes the throttling pause, which delays the other passes too.
+async fn take_turn(
     broker: Broker,
     disk: DiskIndex,
-    partition: Arc<Partition>,
     worker: Arc<dyn Worker>,
-) -> Vec<(DeletedFiles, Duration)> {
+    turn: Turn,
+    job: Job,
+) -> (Turn, Duration, AfterStep) {
     let settings = broker.settings();
     let disks = broker.storage().log_dirs.dirs().len();
     let key_bytes = usize::try_from(settings.number(key!("log.cleaner.dedupe.buffer.size"))).unwrap_or(usize::MAX);
-    let key_bytes = key_bytes / disks;
+    let key_bytes = turn.key_bytes(key_bytes / disks);
     let bytes_per_second = (settings.double(key!("log.cleaner.io.max.bytes.per.second")) / disks as f64).max(1.0);
-    let mut obsolete = Vec::new();
-    let topic = &partition.name;
-    let index = partition.index;
+
+    let started_at = Instant::now();
+    let after = match job {
+        Job::Queued(partition) => begin_pass(broker.clone(), disk, worker, partition, key_bytes).await,
+        Job::Started { partition, pass, obsolete } => {
+            continue_pass(worker, partition, pass, obsolete, bytes_per_second).await
+        }
+    };
+    (turn, started_at.elapsed(), after)
+}
+
+async fn begin_pass(
+    broker: Broker,
+    disk: DiskIndex,
+    worker: Arc<dyn Worker>,
+    partition: Weak<Partition>,
+    key_bytes: usize,
+) -> AfterStep {
+    let Some(partition) = partition.upgrade().filter(|it| broker.has_partition(it)) else {
+        return ControlFlow::Break(Vec::new());
+    };
     let started = {
-        let broker = broker.clone();
         let partition = Arc::clone(&partition);
         let begin = move || {
             let Some(dirty_range) = partition.dirty_range()? else { return Ok(None) };
@@ -97,37 +126,42 @@ async fn compact(
         };
         worker.call(begin).await
     };
-    let mut pass = match started {
-        Ok(Some(pass)) => pass,
-        Ok(None) => return obsolete,
+    match started {
+        Ok(Some(pass)) => ControlFlow::Continue(Job::Started { partition, pass: Box::new(pass), obsolete: Vec::new() }),
+        Ok(None) => ControlFlow::Break(Vec::new()),
         Err(error) => {
             log_failure(&partition, &error);
-            return obsolete;
+            ControlFlow::Break(Vec::new())
         }
+    }
+}
+
+async fn continue_pass(
+    worker: Arc<dyn Worker>,
+    partition: Arc<Partition>,
+    pass: Box<Compaction>,
+    mut obsolete: ObsoleteFiles,
+    bytes_per_second: f64,
+) -> AfterStep {
+    let (next_pass, outcome) = {
+        let partition = Arc::clone(&partition);
+        worker.call(move || step(&partition, pass)).await
     };
-    loop {
-        let (next_pass, outcome) = {
-            let partition = Arc::clone(&partition);
-            worker.call(move || step(&partition, pass)).await
-        };
-        match outcome {
-            Ok(StepOutcome::Progress { bytes, replaced }) => {
-                obsolete.extend(replaced.map(|replaced| (replaced, partition.delete_delay())));
-                sleep(Duration::from_secs_f64((bytes as f64 / bytes_per_second).min(MAX_PAUSE_SECONDS))).await;
-            }
-            Ok(StepOutcome::Finished) => {
-                debug!(event = "log.compacted", topic = %topic, partition = %index, "finished a compaction pass");
-                return obsolete;
-            }
-            Err(error) => {
-                log_failure(&partition, &error);
-                return obsolete;
-            }
+    match outcome {
+        Ok(StepOutcome::Progress { bytes, replaced }) => {
+            obsolete.extend(replaced.map(|replaced| (replaced, partition.delete_delay())));
+            sleep(Duration::from_secs_f64((bytes as f64 / bytes_per_second).min(MAX_PAUSE_SECONDS))).await;
         }
-        match next_pass {
-            Some(next_pass) => pass = next_pass,
-            None => return obsolete,
+        Ok(StepOutcome::Finished) => {
+            let topic = &partition.name;
+            let index = partition.index;
+            debug!(event = "log.compacted", topic = %topic, partition = %index, "finished a compaction pass");
         }
+        Err(error) => log_failure(&partition, &error),
+    }
+    match next_pass {
+        Some(pass) => ControlFlow::Continue(Job::Started { partition, pass, obsolete }),
+        None => ControlFlow::Break(obsolete),
     }
 }
 
@@ -152,7 +186,10 @@ enum StepOutcome {
 }
 
 /// Runs one step of a compaction pass. Returns the pass, unless it has ended, and the outcome of the step.
-fn step(partition: &Arc<Partition>, mut pass: Compaction) -> (Option<Compaction>, Result<StepOutcome, HintedError>) {
+fn step(
+    partition: &Arc<Partition>,
+    mut pass: Box<Compaction>,
+) -> (Option<Box<Compaction>>, Result<StepOutcome, HintedError>) {
     let outcome = match partition.step_compaction(&mut pass) {
         Ok(CompactionStep::More { bytes }) => Ok(StepOutcome::Progress { bytes, replaced: None }),
         Ok(CompactionStep::Swap(cleaned)) => match partition.swap_segments(*cleaned) {

@@ -4,6 +4,7 @@
 //! on those decisions. Each disk has its own workers and tasks (`disk_tasks.rs`), so one disk never waits for another.
 
 pub(crate) mod compaction;
+mod compaction_schedule;
 pub(crate) mod copies;
 pub(crate) mod directory_queue;
 pub(crate) mod disk_tasks;

@@ -8,6 +8,7 @@
 //! least one key, and compaction cannot loop forever.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 
 use super::offset_map::OffsetMap;
 use super::pass::{ScanCursor, SourceReader};
@@ -16,7 +17,7 @@ use crate::base::ids::{Offset, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::log::LogError;
 use crate::record::check::MAX_STORED_EXPANDED_BYTES;
-use crate::record::{Batch, BatchHeader, DecodedBatch, EndTxnMarker, RecordError, TxnOutcome};
+use crate::record::{BatchHeader, DecodedBatch, EndTxnMarker, RecordError, TxnOutcome};
 
 pub(super) struct KeyScan {
     from: Offset,
@@ -97,17 +98,21 @@ impl KeyScan {
     fn collect_keys(&mut self, reader: &mut SourceReader) -> Result<u64, LogError> {
         let mut at = self.cursor;
         let bytes = reader.for_each_batch(&mut at, |reader, scan, at, header| {
+            let mut expanded_bytes = 0;
             if header.base_offset >= self.until {
                 self.end = Some(self.until);
             } else if header.attributes.is_transactional() && self.lookahead.is_none() {
                 // The cursor stays on this batch, so it is visited again once its outcome is known.
                 self.lookahead = Some(TxnLookahead { cursor: at, open: BTreeMap::new() });
-                return Ok(false);
+                return Ok(ControlFlow::Break(()));
             } else if self.should_scan(header) {
                 let batch = reader.read_batch(scan, at, header)?;
-                self.end = self.add_keys(&batch).map_err(|error| reader.undecodable_error(at, &error))?;
+                let undecodable = |error: RecordError| reader.undecodable_error(at, &error);
+                let decoded = DecodedBatch::new(&batch, MAX_STORED_EXPANDED_BYTES).map_err(undecodable)?;
+                expanded_bytes = decoded.expanded_bytes();
+                self.end = self.add_keys(&decoded).map_err(undecodable)?;
             }
-            Ok(self.end.is_none())
+            Ok(if self.end.is_none() { ControlFlow::Continue(expanded_bytes) } else { ControlFlow::Break(()) })
         })?;
         self.cursor = at;
         Ok(bytes)
@@ -120,9 +125,9 @@ impl KeyScan {
     }
 
     /// Adds a batch's keys to the offset map. If the map fills up, returns the offset of the first record left out.
-    fn add_keys(&mut self, batch: &Batch) -> Result<Option<Offset>, RecordError> {
+    fn add_keys(&mut self, batch: &DecodedBatch) -> Result<Option<Offset>, RecordError> {
         let mut left_out = None;
-        DecodedBatch::new(batch, MAX_STORED_EXPANDED_BYTES)?.for_each(|record| {
+        batch.for_each(|record| {
             let Some(key) = record.key.filter(|_| left_out.is_none() && record.offset >= self.from) else { return };
             if !self.map.put(key, record.offset) && !Mutant::KeysNotRemembered.is_enabled() {
                 left_out = Some(record.offset);
@@ -148,7 +153,7 @@ impl TxnLookahead {
                     aborted.0.entry(producer).or_default().push((first, header.base_offset));
                 }
             }
-            Ok(true)
+            Ok(ControlFlow::Continue(0))
         })
     }
 }

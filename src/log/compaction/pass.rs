@@ -3,6 +3,7 @@
 //! A pass holds no reference to its log except the partition directory. Its output becomes part of the log only when
 //! the log swaps it in (`swap.rs`).
 
+use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::key_scan::KeyScan;
@@ -17,8 +18,12 @@ use crate::log::segment::scan::BatchScanner;
 use crate::log::{Log, LogError, LogOptions};
 use crate::record::{AbortedTransaction, Batch, BatchHeader};
 
-/// The number of bytes that one compaction step reads before it returns to the caller.
+/// The number of bytes that one compaction step reads, or decompresses, before it returns to the caller. Both count,
+/// because a batch of a few kilobytes can expand to hundreds of megabytes, and other logs wait for the step.
 pub(super) const STEP_BYTES: u64 = 4 << 20;
+
+/// Whether a scan continues after a batch, and if so, to how many bytes the visitor expanded the batch.
+pub(super) type Visited = ControlFlow<(), u64>;
 
 /// A compaction pass in progress.
 pub struct Compaction {
@@ -163,23 +168,25 @@ impl SourceReader {
         Ok(BatchScanner::new(file, cursor.position, source.size))
     }
 
-    /// Calls `visit` for each batch until `visit` returns `false`, the segment ends, or `STEP_BYTES` have been read.
-    /// Advances `cursor` past each batch for which `visit` returned `true`, and returns the number of bytes advanced.
+    /// Calls `visit` for each batch until `visit` breaks, the segment ends, or the step reaches `STEP_BYTES`.
+    /// Advances `cursor` past each batch after which `visit` continued, and returns the number of bytes advanced.
     pub(super) fn for_each_batch(
         &mut self,
         cursor: &mut ScanCursor,
-        mut visit: impl FnMut(&Self, &mut BatchScanner, ScanCursor, &BatchHeader) -> Result<bool, LogError>,
+        mut visit: impl FnMut(&Self, &mut BatchScanner, ScanCursor, &BatchHeader) -> Result<Visited, LogError>,
     ) -> Result<u64, LogError> {
         let start = cursor.position;
         let mut scan = self.scan(*cursor)?;
-        while cursor.position - start < STEP_BYTES {
+        let mut expanded_bytes = 0;
+        while cursor.position - start < STEP_BYTES && expanded_bytes < STEP_BYTES {
             let Some(header) = self.read_header(&mut scan, *cursor)? else {
                 let bytes = cursor.position - start;
                 *cursor = ScanCursor { source: cursor.source + 1, position: 0 };
                 return Ok(bytes);
             };
-            if !visit(self, &mut scan, *cursor, &header)? {
-                break;
+            match visit(self, &mut scan, *cursor, &header)? {
+                ControlFlow::Continue(bytes) => expanded_bytes += bytes,
+                ControlFlow::Break(()) => break,
             }
             scan.skip(&header);
             cursor.position = scan.position();

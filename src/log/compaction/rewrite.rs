@@ -30,6 +30,8 @@ pub(super) struct Rewrite {
     unfinished: Option<Offset>,
     /// The producers for which a transactional batch has been read since their last marker.
     open_txns: BTreeSet<ProducerId>,
+    /// The size after decompression of the records that the current step has filtered.
+    expanded_bytes: u64,
 }
 
 /// Consecutive source segments that are merged into one cleaned segment.
@@ -44,7 +46,7 @@ struct SegmentGroup {
 impl Rewrite {
     pub(super) fn new(keys: KeyScan, end: Offset) -> Self {
         let cursor = ScanCursor { source: 0, position: 0 };
-        Self { keys, end, cursor, group: None, unfinished: None, open_txns: BTreeSet::new() }
+        Self { keys, end, cursor, group: None, unfinished: None, open_txns: BTreeSet::new(), expanded_bytes: 0 }
     }
 
     pub(super) fn step(
@@ -122,7 +124,8 @@ impl Rewrite {
         let mut scan = reader.scan(self.cursor)?;
         let mut aborted = reader.load_txn_index(&source)?;
 
-        while self.cursor.position - start < STEP_BYTES {
+        self.expanded_bytes = 0;
+        while self.cursor.position - start < STEP_BYTES && self.expanded_bytes < STEP_BYTES {
             let Some(header) = reader.read_header(&mut scan, self.cursor)? else { break };
             let batch = reader.read_batch(&mut scan, self.cursor, &header)?;
             let is_end = is_last && self.cursor.position + header.size() as u64 == source.size;
@@ -207,6 +210,7 @@ impl Rewrite {
         // The map has only the keys of the dirty range, so a key that it lacks has not been superseded. A tombstone
         // stays until its horizon, so that consumers that have read the old value also see the deletion.
         let unpacked = DecodedBatch::new(batch, MAX_STORED_EXPANDED_BYTES)?;
+        self.expanded_bytes += unpacked.expanded_bytes();
         let have_tombstones_expired = header.delete_horizon().is_some_and(|horizon| has_expired(horizon, input));
         let map = &self.keys.map;
         let should_keep = |offset: Offset, key: Option<&[u8]>, has_value: bool| {
