@@ -37,7 +37,7 @@ pub(crate) use coordinators::{GroupReport, RegistryAppendError, RegistrySnapshot
 pub use handle::Broker;
 pub use lifecycle::{BrokerIdentity, RunningBroker};
 pub use partitions::{OfflineReplica, Partitions};
-pub(crate) use share::{Acquisition, Confirmation, DeadLetterPolicy, SessionGuard, ShareSession};
+pub(crate) use share::{Acquisition, Confirmation, DeadLetterPolicy, PendingCreation, SessionGuard, ShareSession};
 pub use storage::directory_queue::DirectoryWork;
 pub(crate) use storage::log_dirs::LogDirReport;
 pub use storage::log_dirs::{

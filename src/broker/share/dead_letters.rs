@@ -33,7 +33,7 @@ use crate::broker::limits::{
     COORDINATOR_COMMIT_TIMEOUT, INTERNAL_TOPIC_TIMEOUT, SHARE_LOAD_BACKOFF, SHARE_WRITE_TIMEOUT,
 };
 use crate::broker::peers::requests::{NoResponse, PeerRequest};
-use crate::broker::{Broker, Confirmation};
+use crate::broker::{Broker, Confirmation, SubmitError};
 use crate::config::key;
 use crate::controller::{Command, CreateTopics, NewTopic, RejectionCode, Reply};
 use crate::coordinator::share::PartitionKey;
@@ -352,7 +352,13 @@ async fn repair_destination(
         let describe =
             |error: &dyn std::fmt::Display| format!("failed to create topic {}: {error}", name.escape_debug());
         let origin = RecordOrigin { owner: policy.owner(&config.writer), ..broker_origin("CreateDeadLetterTopic") };
+        let Some(audit) = policy.begin_creation(&config.writer, group, name) else {
+            let principal = &config.writer.principal;
+            return Err(Failure::Temporary(format!("{principal} has too many unwritten audit events")));
+        };
         let reply = broker.submit(&command, &origin, INTERNAL_TOPIC_TIMEOUT).await;
+        audit.finish(to_creation_code(&reply));
+
         let Reply::CreatedTopics(created) = reply.map_err(|error| Failure::Temporary(describe(&error)))? else {
             unreachable!("CreateTopics should return the created topics")
         };
@@ -368,6 +374,17 @@ async fn repair_destination(
         return find_destination(broker, config, source).map_err(to_temporary);
     }
     find_destination(broker, config, source)
+}
+
+/// Returns the code that a client would get for this reply to the creation of one topic.
+fn to_creation_code(reply: &Result<Reply, SubmitError>) -> ErrorCode {
+    let rejection = match reply {
+        Ok(Reply::CreatedTopics(created)) => created[0].outcome.as_ref().err(),
+        Ok(_) => return ErrorCode::UnknownServerError,
+        Err(SubmitError::Rejected(rejection)) => Some(rejection),
+        Err(SubmitError::Unknown(_) | SubmitError::NotReady(_)) => return ErrorCode::RequestTimedOut,
+    };
+    rejection.map_or(ErrorCode::None, |it| ErrorCode::from_number(it.code.number()))
 }
 
 /// Builds the dead letters of one source partition.

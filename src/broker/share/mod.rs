@@ -34,7 +34,7 @@ use groups::ShareStats;
 
 pub(super) use expiry::expire_groups;
 pub(super) use groups::ShareGroupSet;
-pub(crate) use policy::DeadLetterPolicy;
+pub(crate) use policy::{DeadLetterPolicy, PendingCreation};
 pub(super) use reminders::{ReminderQueue, send_reminders};
 pub(crate) use session::{Acquisition, Confirmation, SessionGuard, ShareSession};
 pub(super) use state::ShareCoordinatorContext;

@@ -14,11 +14,19 @@ use futures_util::future::LocalBoxFuture;
 
 use super::request::context::RequestContext;
 use crate::base::ids::{TopicId, Uuid};
+use crate::base::quote::excerpt;
+use crate::broker::PendingCreation;
 use crate::controller::{CreatedTopic, NewTopic};
 use crate::kafka_wire::{ErrorCode, Request, Text};
 use crate::metadata::Image;
 use crate::metadata::acls::ResourceType;
-use crate::server::audit::{Actor, Admission, Category, Outcome, PartResult, Port, RequestEvents, resource_name};
+use crate::security::delegation::Delegation;
+use crate::server::audit::{
+    Actor, Admission, AuditLog, Category, Outcome, PartResult, Port, RequestEvents, resource_name,
+};
+
+/// The action of a topic that is created because a client needs it, without a request to create it.
+const AUTO_CREATE_ACTION: &str = "AutoCreateTopics";
 
 /// A request that can change something other than records, commits and group membership.
 pub(crate) trait Audited: Request {
@@ -59,9 +67,7 @@ impl<'a> Changes<'a> {
     }
 
     fn to_result(&self, code: Option<ErrorCode>) -> PartResult {
-        let code = code.filter(|_| self.has_response);
-        let error = code.filter(|code| code.is_error()).map(|code| code.to_string());
-        PartResult { outcome: code.map_or(Outcome::Unknown, to_outcome), error: error.unwrap_or_default() }
+        to_part_result(code.filter(|_| self.has_response))
     }
 
     /// Returns the name of a topic that existed when the request began, or that exists now.
@@ -73,6 +79,11 @@ impl<'a> Changes<'a> {
 
 fn current_image(context: &RequestContext) -> Arc<Image> {
     context.listener_context().raw_broker().image()
+}
+
+fn to_part_result(code: Option<ErrorCode>) -> PartResult {
+    let error = code.filter(|code| code.is_error()).map(|code| code.to_string());
+    PartResult { outcome: code.map_or(Outcome::Unknown, to_outcome), error: error.unwrap_or_default() }
 }
 
 fn to_outcome(code: ErrorCode) -> Outcome {
@@ -140,7 +151,7 @@ impl<'a> AutoCreation<'a> {
     pub fn begin(context: &'a RequestContext, topics: &[NewTopic], admission: Admission) -> Self {
         let results = topics.iter().map(|topic| (topic.name.clone(), None)).collect();
         Self {
-            changes: Changes::new(context, "AutoCreateTopics", current_image(context), true),
+            changes: Changes::new(context, AUTO_CREATE_ACTION, current_image(context), true),
             results,
             _admission: admission,
         }
@@ -164,6 +175,44 @@ impl Drop for AutoCreation<'_> {
         for (name, code) in &self.results {
             self.changes.add(&resource_name(ResourceType::Topic, name), "", *code);
         }
+    }
+}
+
+/// A dead-letter topic that the broker is creating for a client. It is recorded when this value is dropped.
+pub(super) struct DeadLetterCreation {
+    events: RequestEvents,
+    resource: String,
+    detail: String,
+    code: Option<ErrorCode>,
+    _admission: Admission,
+}
+
+impl DeadLetterCreation {
+    /// Returns `None` if the topic must not be created yet. This does not wait, as the broker retries its dead letters.
+    pub fn begin(log: &AuditLog, writer: &Delegation, group: &str, topic: &str) -> Option<Self> {
+        let admission = log.try_admit(&writer.principal, topic.len() as u64)?;
+
+        // No request causes the creation. The address is the one from which the client chose the topic.
+        let actor = Actor::client(&writer.principal, writer.address, Port::Local);
+        Some(Self {
+            events: RequestEvents::new(log, actor, Category::Change, AUTO_CREATE_ACTION),
+            resource: resource_name(ResourceType::Topic, topic),
+            detail: format!("dead letters of group {}", excerpt(group)),
+            code: None,
+            _admission: admission,
+        })
+    }
+}
+
+impl PendingCreation for DeadLetterCreation {
+    fn finish(mut self: Box<Self>, code: ErrorCode) {
+        self.code = Some(code);
+    }
+}
+
+impl Drop for DeadLetterCreation {
+    fn drop(&mut self) {
+        self.events.add(&self.resource, &self.detail, &to_part_result(self.code));
     }
 }
 

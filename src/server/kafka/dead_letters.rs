@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use super::audit::DeadLetterCreation;
 use super::quotas::ClientQuotas;
 use crate::base::ledger::Owner;
-use crate::broker::DeadLetterPolicy;
+use crate::broker::{DeadLetterPolicy, PendingCreation};
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::metadata::quotas::QuotaKind;
@@ -63,6 +64,11 @@ impl DeadLetterPolicy for DeadLetterRules {
             return Owner::CLUSTER;
         }
         self.security.authorizer.owner(&writer.principal)
+    }
+
+    fn begin_creation(&self, writer: &Delegation, group: &str, topic: &str) -> Option<Box<dyn PendingCreation>> {
+        let creation = DeadLetterCreation::begin(&self.security.audit, writer, group, topic)?;
+        Some(Box::new(creation))
     }
 
     fn charge(&self, writer: &Delegation, group: &str, kind: QuotaKind, amount: usize) -> Duration {
