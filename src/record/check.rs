@@ -1,8 +1,8 @@
 //! Validates the batches that a leader receives from clients or that a follower receives from its leader.
 //!
 //! Consumers can decode every accepted batch, unless the topic disables the validation of compressed batches. CPU time
-//! and memory are bounded by the input size and the decompression limit. Slow validation is returned as a
-//! [`DeferredBatch`] for the caller to run on a worker thread.
+//! and memory are bounded by the input size and the decompression limit. Recompression, and decompression that exceeds
+//! the caller's [`InlineBudget`], are returned as a [`DeferredBatch`] for the caller to run on a worker thread.
 //!
 //! Producer sequence numbers and epochs are checked by the replica. Schema ids are only collected here, and the Produce
 //! handler looks them up in the schema registry.
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::batch::{Batch, BatchHeader, Codec, NO_TIMESTAMP};
-use super::compression::Compression;
+use super::compression::{Compression, setup_cost};
 use super::error::{MAX_BATCH_SCHEMA_IDS, RecordError, RejectReason, RejectedRecord, SchemaViolation};
 use super::records::RawRecord;
 use crate::base::clock::WallMillis;
@@ -28,9 +28,12 @@ pub const MAX_EXPANDED_BYTES: usize = 128 << 20;
 pub const MAX_STORED_EXPANDED_BYTES: usize = MAX_EXPANDED_BYTES / 7 * 16 + 16;
 
 /// The size limits, before and after decompression, for validating a batch on the calling thread (up to about 100 µs).
-/// Larger batches go to a worker thread if they need to be decompressed or compressed.
+/// Larger batches go to a worker thread if they need to be decompressed.
 const MAX_INLINE_BYTES: usize = 32 << 10;
 const MAX_INLINE_EXPANDED_BYTES: usize = 128 << 10;
+
+/// The size of an [`InlineBudget`]. It takes about a millisecond, and fits a few dozen batches of the usual 16 KiB.
+pub const INLINE_BUDGET_BYTES: usize = 1 << 20;
 
 /// The maximum number of rejected records to report per batch. It matches librdkafka's limit on records per batch.
 const MAX_REJECTED_RECORDS: usize = 10_000;
@@ -109,6 +112,40 @@ pub struct DeferredBatch {
     rules: BatchRules,
 }
 
+/// The decompression work that a series of batches may cause on the calling thread, measured in decompressed bytes.
+///
+/// A limit for each batch is not enough, because one request can list many thousands of batches. The last batch may
+/// exceed the budget, because its cost is only known afterwards.
+#[derive(Default, Debug)]
+pub struct InlineBudget {
+    spent: usize,
+}
+
+impl InlineBudget {
+    pub fn spent(&self) -> usize {
+        self.spent
+    }
+
+    /// Validates the records of a compressed batch, or returns `None` if that is left to a worker thread.
+    fn validate(&mut self, batch: &Batch, codec: Codec, rules: &BatchRules) -> Result<Option<Summary>, RecordError> {
+        if self.spent >= INLINE_BUDGET_BYTES || batch.size() > MAX_INLINE_BYTES {
+            return Ok(None);
+        }
+        let result = validate_records(batch, rules, MAX_INLINE_EXPANDED_BYTES);
+
+        // A failed attempt counts in full, because the decoder may have worked beyond the point of failure. The input
+        // counts too, because it can consist of blocks that produce no output.
+        let expanded = result.as_ref().map_or(MAX_INLINE_EXPANDED_BYTES, |summary| summary.expanded_bytes);
+        let [_, body] = batch.parts();
+        self.spent += setup_cost(codec, body) + body.len() + expanded;
+
+        match result {
+            Err(RecordError::Expansion { .. }) => Ok(None),
+            other => other.map(Some),
+        }
+    }
+}
+
 impl Validation {
     pub fn header(&self) -> &BatchHeader {
         match self {
@@ -118,17 +155,38 @@ impl Validation {
 }
 
 impl DeferredBatch {
-    pub fn validate(mut self) -> Result<(Batch, SchemaIds), RecordError> {
-        let (max_timestamp, schema_ids) = validate_records(&mut self.batch, &self.rules, MAX_EXPANDED_BYTES)?;
-        Ok((apply_timestamps(self.batch, max_timestamp, &self.rules)?, schema_ids))
+    /// Returns the size of the batch as the client sent it.
+    pub fn size(&self) -> usize {
+        self.batch.size()
+    }
+
+    /// Returns the compression that the batch will be converted to, if any.
+    pub fn recompression(&self) -> Option<Compression> {
+        self.rules.recompress(self.batch.header().attributes.codec().ok()?)
+    }
+
+    /// Validates the records, and recompresses them if the topic requires it.
+    pub fn validate(self) -> Result<(Batch, SchemaIds), RecordError> {
+        let (batch, summary) = match self.recompression() {
+            Some(compression) => validate_and_recompress(&self.batch, &self.rules, compression)?,
+            None => {
+                let summary = validate_records(&self.batch, &self.rules, MAX_EXPANDED_BYTES)?;
+                (self.batch, summary)
+            }
+        };
+        Ok((apply_timestamps(batch, summary.max_timestamp, &self.rules)?, summary.schema_ids))
     }
 }
 
 /// Validates the batch that a client produced to a partition. `records` must contain exactly one batch.
 ///
 /// If the rules do not require decompressing the batch, the timestamps in its header are trusted.
-pub fn from_client(mut records: Bytes, rules: &BatchRules) -> Result<Validation, RecordError> {
-    let mut batch = Batch::split_from(&mut records)?;
+pub fn from_client(
+    mut records: Bytes,
+    rules: &BatchRules,
+    budget: &mut InlineBudget,
+) -> Result<Validation, RecordError> {
+    let batch = Batch::split_from(&mut records)?;
     if !records.is_empty() {
         return Err(RecordError::MoreThanOneBatch(records.len()));
     }
@@ -136,42 +194,48 @@ pub fn from_client(mut records: Bytes, rules: &BatchRules) -> Result<Validation,
     batch.verify()?;
     check_header(batch.header())?;
     let codec = batch.header().attributes.codec()?;
-    let needs_codec = codec != Codec::None || rules.recompress(codec).is_some();
-    let result = if !rules.needs_decoding(codec) {
-        Ok((batch.header().max_timestamp, SchemaIds::new()))
-    } else if needs_codec && batch.size() > MAX_INLINE_BYTES {
-        Err(RecordError::Expansion { limit: MAX_INLINE_EXPANDED_BYTES }) // too slow to validate inline
+    let summary = if !rules.needs_decoding(codec) {
+        Some(Summary { max_timestamp: batch.header().max_timestamp, schema_ids: SchemaIds::new(), expanded_bytes: 0 })
+    } else if rules.recompress(codec).is_some() {
+        // The topic's owner chooses the compression level, and a high level is slow even for a small batch.
+        None
+    } else if codec == Codec::None {
+        Some(validate_records(&batch, rules, MAX_EXPANDED_BYTES)?)
     } else {
-        validate_records(&mut batch, rules, MAX_INLINE_EXPANDED_BYTES)
+        budget.validate(&batch, codec, rules)?
     };
-    match result {
-        Ok((max_timestamp, ids)) => Ok(Validation::Done(apply_timestamps(batch, max_timestamp, rules)?, ids)),
-        Err(RecordError::Expansion { .. }) => Ok(Validation::Deferred(DeferredBatch { batch, rules: *rules })),
-        Err(error) => Err(error),
-    }
+    let Some(summary) = summary else { return Ok(Validation::Deferred(DeferredBatch { batch, rules: *rules })) };
+    Ok(Validation::Done(apply_timestamps(batch, summary.max_timestamp, rules)?, summary.schema_ids))
 }
 
-/// Validates the records and recompresses them if the topic requires it. Returns their maximum timestamp and their
-/// schema ids.
-fn validate_records(
-    batch: &mut Batch,
-    rules: &BatchRules,
-    max_bytes: usize,
-) -> Result<(WallMillis, SchemaIds), RecordError> {
+/// What validation found out about the records of a valid batch.
+struct Summary {
+    max_timestamp: WallMillis,
+    schema_ids: SchemaIds,
+    /// The size of the records that were decoded, after decompression.
+    expanded_bytes: usize,
+}
+
+/// Validates the records. Fails if they are compressed and expand beyond `max_bytes`.
+fn validate_records(batch: &Batch, rules: &BatchRules, max_bytes: usize) -> Result<Summary, RecordError> {
     let mut validator = RecordValidator::new(*batch.header(), rules);
-    let Some(compression) = rules.recompress(batch.header().attributes.codec()?) else {
-        let rest = batch.decompress_chunks(max_bytes, &mut |buffer| {
-            buffer.drain(..validator.consume(buffer)?);
-            Ok(())
-        })?;
-        return validator.finish(&rest);
-    };
-    let body = batch.decompress_body(max_bytes)?;
-    let summary = validator.finish(&body)?;
+    let rest = batch.decompress_chunks(max_bytes, &mut |buffer| {
+        buffer.drain(..validator.consume(buffer)?);
+        Ok(())
+    })?;
+    validator.finish(&rest)
+}
+
+fn validate_and_recompress(
+    batch: &Batch,
+    rules: &BatchRules,
+    compression: Compression,
+) -> Result<(Batch, Summary), RecordError> {
+    let body = batch.decompress_body(MAX_EXPANDED_BYTES)?;
+    let summary = RecordValidator::new(*batch.header(), rules).finish(&body)?;
     let recompressed = Batch::from_uncompressed(*batch.header(), body, compression);
     check_size(&recompressed, rules)?; // recompression may have made the batch larger
-    *batch = recompressed;
-    Ok(summary)
+    Ok((recompressed, summary))
 }
 
 /// Applies the topic's timestamp rules to the batch.
@@ -239,6 +303,7 @@ struct RecordValidator<'a> {
     header: BatchHeader,
     rules: &'a BatchRules,
     next: i32,
+    consumed_bytes: usize,
     max_timestamp: WallMillis,
     rejected: Vec<RejectedRecord>,
     schema_ids: SchemaIds,
@@ -246,7 +311,15 @@ struct RecordValidator<'a> {
 
 impl<'a> RecordValidator<'a> {
     fn new(header: BatchHeader, rules: &'a BatchRules) -> Self {
-        Self { header, rules, next: 0, max_timestamp: NO_TIMESTAMP, rejected: Vec::new(), schema_ids: SchemaIds::new() }
+        Self {
+            header,
+            rules,
+            next: 0,
+            consumed_bytes: 0,
+            max_timestamp: NO_TIMESTAMP,
+            rejected: Vec::new(),
+            schema_ids: SchemaIds::new(),
+        }
     }
 
     /// Validates the complete records at the start of `chunk`. Returns the number of bytes consumed.
@@ -258,11 +331,14 @@ impl<'a> RecordValidator<'a> {
         if self.next == self.header.count {
             self.expect_end(rest)?;
         }
-        Ok(chunk.len() - rest.len())
+        let consumed = chunk.len() - rest.len();
+        self.consumed_bytes += consumed;
+        Ok(consumed)
     }
 
-    /// Validates the remaining records. Returns the maximum timestamp and the schema ids of the batch.
-    fn finish(mut self, mut rest: &[u8]) -> Result<(WallMillis, SchemaIds), RecordError> {
+    /// Validates the remaining records.
+    fn finish(mut self, mut rest: &[u8]) -> Result<Summary, RecordError> {
+        let expanded_bytes = self.consumed_bytes + rest.len();
         // If the header overstates the record count, the input soon runs out, as every record takes at least a byte.
         while self.next < self.header.count {
             self.validate_next(&mut rest)?;
@@ -271,7 +347,7 @@ impl<'a> RecordValidator<'a> {
         if !self.rejected.is_empty() {
             return Err(RecordError::Rejected(self.rejected));
         }
-        Ok((self.max_timestamp, self.schema_ids))
+        Ok(Summary { max_timestamp: self.max_timestamp, schema_ids: self.schema_ids, expanded_bytes })
     }
 
     fn validate_next(&mut self, rest: &mut &[u8]) -> Result<(), RecordError> {

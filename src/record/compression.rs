@@ -39,6 +39,11 @@ impl Compression {
         };
         Self { codec, level }
     }
+
+    /// Returns whether the level is above the codec's default. Such a level can be hundreds of times slower.
+    pub fn has_high_level(self) -> bool {
+        matches!(self.codec, Codec::Gzip | Codec::Zstd) && self.level > Self::new(self.codec).level
+    }
 }
 
 /// The default level of gzip, which Kafka configures as -1.
@@ -61,6 +66,24 @@ const MAX_ZSTD_CONTEXT_BYTES: usize = 4 << 20;
 thread_local! {
     /// A cached zstd context. Creating one takes longer than decompressing a small batch.
     static ZSTD_CONTEXT: Cell<Option<DCtx<'static>>> = const { Cell::new(None) };
+}
+
+/// Estimates the work of setting up a decoder for `bytes`, as the number of bytes that take as long to validate.
+pub(super) fn setup_cost(codec: Codec, bytes: &[u8]) -> usize {
+    const MIN_COST: usize = 4 << 10;
+    /// How much faster it is to fill memory with zeros than to validate it.
+    const ZEROING_SPEEDUP: usize = 64;
+
+    // The LZ4 decoder zeroes a buffer of the block size that the frame declares, however little data follows.
+    let zeroed_bytes: usize = match (codec, bytes) {
+        (Codec::Lz4, [0x04, 0x22, 0x4d, 0x18, _flags, descriptor, ..]) => {
+            let size_id = (*descriptor >> 4) & 7;
+            256 << (2 * size_id)
+        }
+        (Codec::Lz4, _) => 8 << 20, // the block size of the legacy frame format
+        _ => 0,
+    };
+    MIN_COST.max(zeroed_bytes / ZEROING_SPEEDUP)
 }
 
 /// Decompresses the records of a batch. Fails if they expand beyond `max_bytes`.

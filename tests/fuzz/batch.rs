@@ -12,7 +12,7 @@ mod common;
 use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
-use dohle::record::check::{self, BatchRules, TimestampType, Validation};
+use dohle::record::check::{self, BatchRules, InlineBudget, TimestampType, Validation};
 use dohle::record::compression::Compression;
 use dohle::record::{
     Batch, BatchBuilder, Codec, DecodedBatch, EndTxnMarker, HEADER_LEN, NO_TIMESTAMP, Record, RecordError, TxnOutcome,
@@ -55,7 +55,7 @@ fn run(input: &[u8]) {
     }
     let bytes = Bytes::from(bytes);
 
-    let (checked, allocated) = allocated_by(|| check::from_client(bytes.clone(), &rules));
+    let (checked, allocated) = allocated_by(|| check::from_client(bytes.clone(), &rules, &mut InlineBudget::default()));
     assert!(allocated <= MAX_ALLOCATED_BYTES, "validating {} bytes allocated {allocated} bytes", bytes.len());
     let replicated = check::from_leader(bytes);
     let Ok([batch]) = replicated.as_deref() else {
@@ -72,7 +72,8 @@ fn run(input: &[u8]) {
     }
 
     let result = finish(checked);
-    let expected = finish(check::from_client(serialize(&plain).into(), &BatchRules { compression: None, ..rules }));
+    let plain_rules = BatchRules { compression: None, ..rules };
+    let expected = finish(check::from_client(serialize(&plain).into(), &plain_rules, &mut InlineBudget::default()));
     assert_eq!(result.as_ref().err(), expected.as_ref().err(), "compression changed the result of validation");
     if let (Ok(accepted), Ok(expected)) = (result, expected) {
         assert_eq!(records(&accepted), records(&expected), "compression changed the records");

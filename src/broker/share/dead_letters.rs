@@ -474,7 +474,7 @@ async fn append(broker: &Broker, topic: TopicId, data: PartitionProduceData) -> 
     // The timestamps come from the sender's clock, which must not make the batch invalid.
     let now = Batch::split_from(&mut bytes.clone())?.header().max_timestamp;
     let rules = BatchRules { schema_fields: &[], ..partition.settings().rules(now) };
-    let validate = move || match check::from_client(bytes, &rules)? {
+    let validate = move || match check::from_client(bytes, &rules, &mut check::InlineBudget::default())? {
         Validation::Done(batch, _) => Ok(batch),
         Validation::Deferred(batch) => batch.validate().map(|(batch, _)| batch),
     };

@@ -1,7 +1,7 @@
 //! Tests that built batches can be read back and pass validation.
 
 use super::*;
-use crate::record::check::{BatchRules, TimestampType, Validation, from_client};
+use crate::record::check::{BatchRules, InlineBudget, TimestampType, Validation, from_client};
 
 #[test]
 fn built_records_round_trip() {
@@ -44,6 +44,6 @@ fn built_batch_passes_validation() {
         schema_fields: &[],
         now: WallMillis(999),
     };
-    let checked = from_client(Bytes::from(sent), &rules).expect("valid batch");
+    let checked = from_client(Bytes::from(sent), &rules, &mut InlineBudget::default()).expect("valid batch");
     assert!(matches!(checked, Validation::Done(batch, _) if batch.header().count == 1000), "validated inline");
 }

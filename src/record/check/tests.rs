@@ -21,9 +21,14 @@ const RULES: BatchRules = BatchRules {
 
 const CODECS: [Codec; 4] = [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd];
 
+/// Validates a batch as far as the broker would on a reactor, if it were the only batch of its request.
+fn validate_inline(records: Bytes, rules: &BatchRules) -> Result<Validation, RecordError> {
+    super::from_client(records, rules, &mut InlineBudget::default())
+}
+
 /// Validates a batch completely, including the part that the broker would defer to a worker thread.
 fn from_client(records: Bytes, rules: &BatchRules) -> Result<Batch, RecordError> {
-    match super::from_client(records, rules)? {
+    match validate_inline(records, rules)? {
         Validation::Done(batch, _) => Ok(batch),
         Validation::Deferred(deferred) => deferred.validate().map(|(batch, _)| batch),
     }
@@ -172,7 +177,7 @@ fn schema_ids_are_collected_even_if_compressed_batches_are_not_validated() {
     let rules = BatchRules { schema_fields: &[Key, Value], check_compressed: false, ..RULES };
     let expected = SchemaIds::from([((Key, 7), 0), ((Value, 7), 1), ((Value, 8), 2)]);
     for sent in [bytes(&batch).into(), compressed(&batch, Codec::Lz4)] {
-        let checked = super::from_client(sent, &rules);
+        let checked = validate_inline(sent, &rules);
         assert!(matches!(&checked, Ok(Validation::Done(_, ids)) if *ids == expected), "{checked:?}");
     }
 }
@@ -366,14 +371,56 @@ fn large_compressed_batch_is_deferred_and_validated_in_chunks() {
     let large = large.build();
     for codec in CODECS {
         let sent = compressed(&large, codec);
-        assert!(matches!(super::from_client(sent.clone(), &RULES), Ok(Validation::Deferred(_))), "{codec:?}");
+        assert!(matches!(validate_inline(sent.clone(), &RULES), Ok(Validation::Deferred(_))), "{codec:?}");
         assert_eq!(from_client(sent.clone(), &RULES).map(|accepted| bytes(&accepted)), Ok(sent.to_vec()), "{codec:?}");
         let small = compressed(&valid().build(), codec);
-        assert!(matches!(super::from_client(small, &RULES), Ok(Validation::Done(..))), "{codec:?}");
+        assert!(matches!(validate_inline(small, &RULES), Ok(Validation::Done(..))), "{codec:?}");
     }
     let plain = Bytes::from(bytes(&large));
     let rules = BatchRules { max_bytes: plain.len(), ..RULES };
-    assert!(matches!(super::from_client(plain.clone(), &rules), Ok(Validation::Done(..))), "no decompression needed");
+    assert!(matches!(validate_inline(plain.clone(), &rules), Ok(Validation::Done(..))), "no decompression needed");
     let recompress = BatchRules { compression: Some(Compression::new(Codec::Zstd)), ..rules };
-    assert!(matches!(super::from_client(plain, &recompress), Ok(Validation::Deferred(_))), "compression is slow too");
+    assert!(matches!(validate_inline(plain, &recompress), Ok(Validation::Deferred(_))), "compression is slow too");
+}
+
+/// Validates 1,000 copies of a batch with one budget, and returns how many of them were not deferred.
+fn count_inline(sent: &Bytes, rules: &BatchRules) -> usize {
+    let mut budget = InlineBudget::default();
+    let results = (0..1_000).map(|_| super::from_client(sent.clone(), rules, &mut budget));
+    let count = results.filter(|result| !matches!(result, Ok(Validation::Deferred(_)))).count();
+    assert!(budget.spent() < 2 * INLINE_BUDGET_BYTES, "{budget:?}");
+    count
+}
+
+fn with_value_bytes(size: usize) -> Batch {
+    let value = vec![b'v'; size];
+    BatchBuilder::new().record(NOW, None, Some(&value), &[]).build()
+}
+
+#[test]
+fn batches_share_one_budget_for_inline_decompression() {
+    let keys_required = BatchRules { keys_required: true, ..RULES };
+    for codec in CODECS {
+        let count = |size: usize, rules: &BatchRules| count_inline(&compressed(&with_value_bytes(size), codec), rules);
+        assert!((36..64).contains(&count(16 << 10, &RULES)), "{codec:?}: a few dozen usual batches stay inline");
+        assert!(count(1, &RULES) <= 256, "{codec:?}: setting up a decoder is work");
+        assert!(count(127 << 10, &RULES) <= 8, "{codec:?}: the decompressed size counts");
+        assert!(count(127 << 10, &keys_required) <= 8, "{codec:?}: rejected batches count");
+        assert_eq!(count(200 << 10, &RULES), 0, "{codec:?}: attempts stop although none succeeds");
+    }
+    assert_eq!(count_inline(&bytes(&valid().build()).into(), &RULES), 1_000, "uncompressed batches need no budget");
+}
+
+#[test]
+fn lz4_setup_cost_grows_with_the_declared_block_size() {
+    let cost = |descriptor: u8| setup_cost(Codec::Lz4, &[0x04, 0x22, 0x4d, 0x18, 0x60, descriptor]);
+    assert_eq!([0x40, 0x70].map(cost), [4 << 10, 64 << 10]);
+}
+
+#[test]
+fn even_a_small_batch_is_not_recompressed_inline() {
+    let rules = BatchRules { compression: Some(Compression { codec: Codec::Zstd, level: 22 }), ..RULES };
+    for codec in [Codec::None, Codec::Gzip] {
+        assert_eq!(count_inline(&compressed(&valid().build(), codec), &rules), 0, "{codec:?}");
+    }
 }

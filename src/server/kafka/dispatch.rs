@@ -4,6 +4,7 @@
 //! Produce requests that arrive together are executed as a group before any later request of the connection, even if
 //! they must wait for decompression or transaction verification. A client's appends thus happen in request order.
 
+use std::cell::Cell;
 use std::future::Future;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -14,6 +15,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
+use tokio::task::yield_now;
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::api;
@@ -30,6 +32,7 @@ use super::transport::response_queue::{ApiResponse, CompletedRequest, ResponseQu
 use crate::kafka_wire::header::HeaderError;
 use crate::kafka_wire::messages::produce::ProduceRequest;
 use crate::kafka_wire::{ApiKey, Message, Request, RequestHeader};
+use crate::record::check::{INLINE_BUDGET_BYTES, InlineBudget};
 
 /// Declares the handlers. An `immediate` handler returns its response, a `deferred` one returns a future, and a
 /// `custom` one chooses between the two. A `change` handler is a deferred one that the audit log records. A `command`
@@ -131,6 +134,8 @@ pub(crate) struct Dispatcher {
     /// The task that decompresses and verifies produce requests. Meanwhile, the following request waits in `next`.
     preparing: Option<LocalBoxFuture<'static, ProduceGroup>>,
     next: Option<DecodedRequest>,
+    /// The decompression work that this connection has done on the reactor since its task last woke up.
+    inline_work: Cell<usize>,
     times: ReactorTimes,
     traffic: TrafficMeter,
     stalled: StallDetector,
@@ -151,6 +156,7 @@ impl Dispatcher {
             produces: Vec::new(),
             preparing: None,
             next: None,
+            inline_work: Cell::new(0),
             times,
             stalled: StallDetector::Idle,
             closing,
@@ -160,10 +166,23 @@ impl Dispatcher {
 
     /// Executes the collected produce requests, or starts preparing them if they need decompression or verification.
     fn flush_produces(&mut self, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
-        match ProduceGroup::validate(std::mem::take(&mut self.produces)) {
-            Some(group) if group.needs_prepare() => self.preparing = Some(Box::pin(group.prepare())),
-            Some(group) => group.append(responses)?,
-            None => {}
+        let mut budget = InlineBudget::default();
+        let Some(group) = ProduceGroup::validate(std::mem::take(&mut self.produces), &mut budget) else {
+            return Ok(());
+        };
+        self.inline_work.set(self.inline_work.get() + budget.spent());
+
+        // Each group has its own budget, and a client can pipeline any number of groups. The reactor's other
+        // connections therefore get a turn once the groups together have done the work of one budget.
+        if self.inline_work.get() >= INLINE_BUDGET_BYTES {
+            self.preparing = Some(Box::pin(async move {
+                yield_now().await;
+                group.prepare().await
+            }));
+        } else if group.needs_prepare() {
+            self.preparing = Some(Box::pin(group.prepare()));
+        } else {
+            group.append(responses)?;
         }
         Ok(())
     }
@@ -259,6 +278,7 @@ impl RequestHandler for Dispatcher {
     }
 
     fn on_resume(&self) {
+        self.inline_work.set(0);
         self.client.throttle.resume();
     }
 

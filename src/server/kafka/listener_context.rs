@@ -12,7 +12,7 @@ use super::produce::schema_validation::SchemaIdCache;
 use crate::base::World;
 use crate::base::executor::{Executor, Worker};
 use crate::base::ids::NodeId;
-use crate::base::ledger::Owner;
+use crate::base::ledger::{Charge, Owner, SharedLedger};
 use crate::broker::Broker;
 use crate::config::{RACK_AWARE_SELECTOR, ResolvedConfig, key};
 use crate::kafka_wire::Text;
@@ -22,8 +22,13 @@ use crate::server::fair_queue::FairQueue;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 
-/// Threads that decompress large batches. Each thread may hold one decompressed batch in memory.
+/// Threads in each of the two sets of a [`DecompressionPool`]. Each thread may hold one decompressed batch in memory.
 const DECOMPRESSION_THREADS: usize = 4;
+
+/// The total by which the results of a [`DecompressionPool`] may exceed the size of their requests. A batch of 100
+/// bytes can grow to `max.message.bytes` if its topic uses another codec, and is held until its whole group is ready.
+/// The total fits the largest batch, so a retry succeeds once the other results have been appended.
+const MAX_BATCH_GROWTH_BYTES: u64 = 256 << 20;
 
 /// Jobs that one principal may have running or queued for each shared worker. The second keeps the worker busy.
 const JOBS_PER_WORKER: usize = 2;
@@ -123,11 +128,23 @@ impl ListenerContext {
 /// of the reactor's clients.
 ///
 /// The pool does not preserve order. A connection waits for all its batches before it appends any (`dispatch.rs`).
-pub struct DecompressionPool(FairWorkers);
+pub struct DecompressionPool {
+    ordinary: FairWorkers,
+    /// The workers that compress at a high level. One such batch can take minutes, so other work never waits for it.
+    high_level: FairWorkers,
+    growth: SharedLedger,
+}
 
 impl DecompressionPool {
     pub fn new(executor: &dyn Executor) -> Self {
-        Self(FairWorkers::new((0..DECOMPRESSION_THREADS).map(|_| executor.worker("decompression")).collect()))
+        let workers =
+            || FairWorkers::new((0..DECOMPRESSION_THREADS).map(|_| executor.worker("decompression")).collect());
+        Self { ordinary: workers(), high_level: workers(), growth: SharedLedger::new("batch_growth_bytes") }
+    }
+
+    /// Reserves memory for a result that is `bytes` larger than its input, if it fits into the share of `owner`.
+    pub(crate) fn reserve_growth(&self, owner: &Owner, bytes: usize) -> Option<Charge> {
+        self.growth.try_charge(owner, bytes as u64, MAX_BATCH_GROWTH_BYTES).ok()
     }
 
     pub(crate) async fn decompress(
@@ -135,9 +152,12 @@ impl DecompressionPool {
         owner: &Owner,
         batch: DeferredBatch,
     ) -> Result<(Batch, SchemaIds), RecordError> {
+        let has_high_level = batch.recompression().is_some_and(|compression| compression.has_high_level());
+        let workers = if has_high_level { &self.high_level } else { &self.ordinary };
+
         // A panic on the worker would stop the node. Rethrow it here, so that it closes only the batch's connection.
         let job = move || catch_unwind(AssertUnwindSafe(|| batch.validate()));
-        self.0.call(owner, job).await.unwrap_or_else(|panic| resume_unwind(panic))
+        workers.call(owner, job).await.unwrap_or_else(|panic| resume_unwind(panic))
     }
 }
 
@@ -187,6 +207,19 @@ mod tests {
             self.0.lock().push(job);
             Box::pin(async {})
         }
+    }
+
+    #[test]
+    fn a_principal_holds_only_its_share_of_grown_batches() {
+        let workers = || FairWorkers::new(Vec::new());
+        let pool = DecompressionPool { ordinary: workers(), high_level: workers(), growth: SharedLedger::new("test") };
+        let eve = Owner::new("User:eve");
+        let held: Vec<_> = (0..1_000).map_while(|_| pool.reserve_growth(&eve, 1 << 20)).collect();
+        assert!((1..256).contains(&held.len()), "{} MiB are held", held.len());
+        assert!(pool.reserve_growth(&Owner::new("User:bob"), 1 << 20).is_some(), "others should have room");
+
+        drop(held);
+        assert!(pool.reserve_growth(&eve, 128 << 20).is_some(), "the largest batch should fit");
     }
 
     #[test]

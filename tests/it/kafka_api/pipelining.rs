@@ -198,3 +198,33 @@ fn batch_after_a_rejected_one_gets_a_retriable_error() {
     // The batch that fills the sequence gap may also be resent on another connection.
     assert_eq!([send(&mut WireClient::connect(cluster.kafka(leader)), 1), send(&mut wire, 2)], [ErrorCode::None; 2]);
 }
+
+/// Together these batches exceed the budget for decompression on a reactor. In one group, the later ones go to workers.
+/// If other requests split them into many groups, the connection yields between the groups.
+#[test]
+fn pipelined_batches_stay_in_order_beyond_the_inline_budget() {
+    const BATCHES: i32 = 30;
+    let cluster = Cluster::start(1, &[]);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let topic = create(&mut wire, TOPIC, 1);
+    let value = vec![b'v'; 100_000];
+    let mut burst = Burst::default();
+    for sequence in 0..2 * BATCHES {
+        burst = burst.with(&produce_request(topic, 0, idempotent_batch(1, sequence, &value)));
+        if sequence >= BATCHES {
+            burst = burst.with(&end_request());
+        }
+    }
+    wire.send_bytes(&burst.bytes).unwrap();
+
+    let mut id = 0;
+    for sequence in 0..2 * BATCHES {
+        id += 1;
+        assert_eq!(produce_result(&mut wire, id), Ok(i64::from(sequence)));
+        if sequence >= BATCHES {
+            id += 1;
+            let response = read_response::<OffsetForLeaderEpochRequest>(&mut wire, id);
+            assert_eq!(end_offset(&response), i64::from(sequence) + 1);
+        }
+    }
+}

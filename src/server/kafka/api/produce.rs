@@ -16,6 +16,7 @@
 //!   that leader may have just died (`partition/write/produce.rs`).
 //! - Validation errors (`record/check.rs`), with the invalid records (v8+); sequence errors; NOT_ENOUGH_REPLICAS.
 //! - INVALID_RECORD if schema validation fails; NOT_ENOUGH_REPLICAS if it needs a registry that is unavailable.
+//! - NOT_ENOUGH_REPLICAS if the principal has used up its share of the memory for recompressed batches.
 //! - The transaction coordinator's errors, mapped to codes that the request version supports.
 //! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED for a transactional batch whose transactional id is missing or not
 //!   authorized. With an authorizer, this fails all partitions of the request. An authorizer also returns this error
@@ -36,7 +37,7 @@ use crate::kafka_wire::messages::produce::{
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::topics::Topic;
 use crate::partition::{AppendResult, Partition, PartitionError, TrafficKind};
-use crate::record::check::{self, Validation};
+use crate::record::check::{self, InlineBudget, Validation};
 use crate::record::{BatchHeader, RecordError};
 use crate::replication_rules::leader::Acks;
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource, TopicRef};
@@ -67,16 +68,17 @@ pub(crate) struct ProduceGroup {
 }
 
 impl ProduceGroup {
-    /// Validates the requests, or returns `None` if there are none. Large compressed batches, unverified
-    /// transactions and schema ids are left for `prepare` to check.
-    pub fn validate(requests: Vec<(RequestContext, ProduceRequest)>) -> Option<Self> {
+    /// Validates the requests, or returns `None` if there are none. Compressed batches that exceed `budget`,
+    /// recompression, unverified transactions and schema ids are left for `prepare`.
+    pub fn validate(requests: Vec<(RequestContext, ProduceRequest)>, budget: &mut InlineBudget) -> Option<Self> {
         let (context, _) = requests.first()?;
         let view = context.view();
         let now = context.listener_context().world().clock.now();
         let mut appends = Appends::with_capacity(requests.len());
         let mut unverified = UnverifiedAppends::default();
-        let start =
-            |(context, request)| PendingProduce::new(context, request, &view, now, (&mut appends, &mut unverified));
+        let start = |(context, request)| {
+            PendingProduce::new(context, request, &view, now, budget, (&mut appends, &mut unverified))
+        };
         let requests = requests.into_iter().map(start).collect();
         Some(Self { requests, appends, unverified, view })
     }
@@ -86,7 +88,7 @@ impl ProduceGroup {
         self.appends.needs_validation() || !self.unverified.is_empty()
     }
 
-    /// Validates large compressed batches on workers, verifies new transactions, and looks up schema ids.
+    /// Validates the deferred batches on workers, verifies new transactions, and looks up schema ids.
     pub async fn prepare(mut self) -> Self {
         let Some(request) = self.requests.first() else { return self };
         let listener = request.context.listener_context();
@@ -138,6 +140,7 @@ impl PendingProduce {
         request: ProduceRequest,
         view: &MetadataView,
         now: WallMillis,
+        budget: &mut InlineBudget,
         (appends, unverified): (&mut Appends, &mut UnverifiedAppends),
     ) -> Self {
         let acks = parse_acks(&request);
@@ -160,7 +163,7 @@ impl PendingProduce {
                     continue;
                 }
                 let found = found.as_ref().map_err(|error| ProduceError::Partition(error.clone()));
-                match found.and_then(|topic| validate_batch(&context, view, topic, &data, acks, now)) {
+                match found.and_then(|topic| validate_batch(&context, view, topic, &data, acks, now, budget)) {
                     Ok((_, batch, _)) if is_txn_denied(&context, batch.header(), id) => {
                         rejected.push((slot, ProduceError::Code(ErrorCode::TransactionalIdAuthorizationFailed)));
                     }
@@ -223,6 +226,7 @@ fn validate_batch(
     data: &PartitionProduceData,
     acks: Result<Acks, ErrorCode>,
     now: WallMillis,
+    budget: &mut InlineBudget,
 ) -> Result<(Arc<Partition>, Validation, Acks), ProduceError> {
     let partition = partitions::partition(context, topic, data.index);
     if let Ok(partition) = &partition {
@@ -234,7 +238,7 @@ fn validate_batch(
     }
     let partition = partition?;
     let rules = partition.settings().rules(now);
-    let batch = check::from_client(batch_bytes(data), &rules).map_err(PartitionError::Record)?;
+    let batch = check::from_client(batch_bytes(data), &rules, budget).map_err(PartitionError::Record)?;
     Ok((partition, batch, acks))
 }
 

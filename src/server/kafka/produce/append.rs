@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::base::ledger::Owner;
+use crate::base::ledger::{Charge, Owner};
 use crate::kafka_wire::ErrorCode;
 use crate::partition::{AppendResult, NotLeaderReason, ParkedAppend, Partition, PartitionError};
 use crate::record::check::{DeferredBatch, SchemaIds, Validation};
@@ -35,6 +35,8 @@ pub(crate) struct Appends {
     compressed: Vec<(usize, DeferredBatch)>,
     /// The schema ids that still have to be validated, each with its batch's index in `appends`.
     schema_ids: Vec<(usize, SchemaIds)>,
+    /// The memory reserved for results of `decompress` that are larger than the batches that the client sent.
+    growth: Vec<Charge>,
 }
 
 struct Append {
@@ -75,7 +77,12 @@ impl From<RecordError> for ProduceError {
 
 impl Appends {
     pub fn with_capacity(appends: usize) -> Self {
-        Self { appends: Vec::with_capacity(appends), compressed: Vec::new(), schema_ids: Vec::new() }
+        Self {
+            appends: Vec::with_capacity(appends),
+            compressed: Vec::new(),
+            schema_ids: Vec::new(),
+            growth: Vec::new(),
+        }
     }
 
     /// Returns the index that the next pushed append will have.
@@ -112,7 +119,25 @@ impl Appends {
     /// Decompresses and validates the batches on `pool`, one at a time so that other connections can use it too.
     pub async fn decompress(&mut self, pool: &DecompressionPool, owner: &Owner) {
         for (index, compressed) in std::mem::take(&mut self.compressed) {
-            self.appends[index].batch = match pool.decompress(owner, compressed).await {
+            let sent_bytes = compressed.size();
+            let result = pool.decompress(owner, compressed).await;
+
+            // The memory for requests only covers the bytes that the client sent.
+            let result_bytes = match &result {
+                Ok((batch, _)) => batch.size(),
+                Err(RecordError::Rejected(records)) => size_of_val(records.as_slice()),
+                Err(_) => 0,
+            };
+            if result_bytes > sent_bytes {
+                let Some(charge) = pool.reserve_growth(owner, result_bytes - sent_bytes) else {
+                    // Every client retries after this error, and knows that nothing was written.
+                    self.reject(index, ErrorCode::NotEnoughReplicas);
+                    continue;
+                };
+                self.growth.push(charge);
+            }
+
+            self.appends[index].batch = match result {
                 Ok((batch, ids)) => {
                     self.add_schema_ids(index, ids);
                     Ok(batch)
