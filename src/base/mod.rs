@@ -23,6 +23,8 @@ pub mod clock;
 pub mod disk;
 pub mod entropy;
 pub mod executor;
+pub(crate) mod fair_queue;
+pub mod fair_workers;
 pub mod network;
 pub mod read_origin;
 pub mod store;

@@ -23,6 +23,7 @@ use super::storage::directory_queue::DirectoryQueue;
 use super::storage::log_dirs::{DiskStatus, LogDirReport};
 use crate::base::World;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
+use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::{BrokerEpoch, ClusterId, ClusterIdentity, MetadataIndex, NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::Usage;
 use crate::base::limits::LEADER_TRANSFER_TIMEOUT;
@@ -111,6 +112,11 @@ impl Broker {
     /// Lists who uses the memory for producer state on this broker.
     pub(crate) fn producer_usage(&self) -> Vec<Usage> {
         self.0.context.producer_memory.usage()
+    }
+
+    /// Returns the workers that decompress batches for clients.
+    pub(crate) fn decompression(&self) -> &Arc<FairWorkers> {
+        self.0.context.decompression()
     }
 
     /// Returns the monotonic time.

@@ -63,7 +63,7 @@ pub use compaction::{CleanedSegment, CleanerConfig, Compaction, CompactionStep, 
 pub(crate) use compaction::{CleanerInput, LastBatch};
 
 mod timestamp_search;
-pub use timestamp_search::{TimestampMatch, TimestampSearch};
+pub use timestamp_search::{CandidateBatch, SearchStep, TimestampMatch, TimestampSearch};
 
 mod epochs;
 pub use epochs::{EpochStart, LogEpochEnd};

@@ -1,7 +1,7 @@
 //! Defines [`BrokerContext`], which gives partitions access to the broker's clocks, event loops and shared state.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -18,6 +18,7 @@ use super::write::producer_memory::ProducerMemory;
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::executor::Reactor;
+use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::NodeId;
 use crate::base::time::{Millis, to_millis};
 use crate::replication_rules::StreamId;
@@ -25,6 +26,9 @@ use crate::replication_rules::StreamId;
 /// The value of `BrokerContext::now` at process start. It leaves room for the times of batches that an earlier process
 /// appended.
 const START_TIME: Millis = Millis(to_millis(PRODUCER_RETRY_WINDOW));
+
+/// Threads that decompress batches. Each thread may hold one decompressed batch in memory.
+const DECOMPRESSION_THREADS: usize = 4;
 
 /// The state shared by all partitions on a broker.
 pub struct BrokerContext {
@@ -40,6 +44,7 @@ pub struct BrokerContext {
     /// How often this broker has reported a transaction that may have been committed, but is open or aborted here.
     pub unknown_outcomes: AtomicU64,
     pub(super) read_workers: ReadWorkers,
+    decompression: OnceLock<Arc<FairWorkers>>,
     /// The event loops that run replication. Their tasks own this context, so strong references would form a cycle.
     reactors: Vec<Weak<dyn Reactor>>,
     /// The counter that selects the next entry of `reactors`, in round-robin order.
@@ -62,6 +67,7 @@ impl BrokerContext {
             copy_throttle: ReassignmentThrottle::default(),
             unknown_outcomes: AtomicU64::default(),
             read_workers: ReadWorkers::default(),
+            decompression: OnceLock::new(),
             reactors: Vec::new(),
             cursor: AtomicUsize::default(),
             started: Instant::now(),
@@ -77,6 +83,14 @@ impl BrokerContext {
     /// Sets the total of memory for producer state, which is otherwise unlimited.
     pub(crate) fn with_producer_memory(self, bytes: u64) -> Self {
         Self { producer_memory: ProducerMemory::new(bytes), ..self }
+    }
+
+    /// Returns the workers that decompress batches for clients, whether the batches are new or stored.
+    pub fn decompression(&self) -> &Arc<FairWorkers> {
+        self.decompression.get_or_init(|| {
+            let workers = (0..DECOMPRESSION_THREADS).map(|_| self.world.executor.worker("decompression"));
+            Arc::new(FairWorkers::new(workers.collect()))
+        })
     }
 
     /// Returns all event loops that are still running.

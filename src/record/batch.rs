@@ -320,7 +320,7 @@ impl Batch {
     }
 
     /// Overwrites the maximum timestamp in the header. The time index and retention rely on this value being correct.
-    pub(super) fn set_max_timestamp(&mut self, max_timestamp: WallMillis) {
+    pub(crate) fn set_max_timestamp(&mut self, max_timestamp: WallMillis) {
         self.header.max_timestamp = max_timestamp;
         self.update_crc();
     }

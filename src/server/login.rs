@@ -12,10 +12,10 @@ use std::sync::{Arc, OnceLock};
 use tokio::time::timeout;
 
 use self::key_cache::KeyCache;
-use super::fair_queue::FairQueue;
 use super::login::key_cache::KEY_SET_TIMEOUT;
 use crate::base::World;
 use crate::base::executor::Worker;
+use crate::base::fair_queue::FairQueue;
 use crate::base::network::client_network;
 use crate::config::ResolvedConfig;
 use crate::config::sasl::{KeySource, SaslConfig, listener_names};

@@ -8,7 +8,6 @@
 
 pub mod audit;
 pub mod authorizer;
-mod fair_queue;
 pub(crate) mod http_auth;
 pub mod kafka;
 pub(crate) mod lazy_reactor;

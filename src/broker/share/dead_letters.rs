@@ -13,7 +13,7 @@
 //! copying of records may not write to the topic. The Kafka port keeps members that an ACL denies the topic from
 //! acquiring records, so they cannot cause dead letters.
 
-use std::iter::Peekable;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use super::session::MAX_SHARE_READ_BYTES;
 use super::{ShareGroups, task};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ledger::Owner;
 use crate::base::quote::excerpt;
 use crate::broker::controller_client::link::broker_origin;
 use crate::broker::limits::{
@@ -51,7 +52,7 @@ use crate::metadata::quotas::QuotaKind;
 use crate::metadata::record::RecordOrigin;
 use crate::partition::{Partition, PartitionError, TopicSettings};
 use crate::record::check::{self, BatchRules, MAX_STORED_EXPANDED_BYTES, Validation};
-use crate::record::{Batch, BatchBuilder, Record};
+use crate::record::{Batch, BatchBuilder, Codec, Record};
 use crate::replication_rules::leader::Acks;
 use crate::security::delegation::Delegation;
 
@@ -266,12 +267,23 @@ async fn send(
         found => found?,
     };
     let Destination { topic, index, leader, max_bytes, is_compacted } = destination;
-    let reader = source.reader();
     let replica = Arc::clone(&source);
-    let writer = BatchWriter { source, group: group.clone(), now: broker.world().clock.now(), max_bytes, is_compacted };
-    let copies = config.copier.is_some();
-    let all = letters.clone();
-    let batch = task::read_unless_stalled(broker, &replica, reader.call(move || writer.build(&all, copies))).await;
+    let writer = BatchWriter {
+        source,
+        group: group.clone(),
+        now: broker.world().clock.now(),
+        max_bytes,
+        is_compacted,
+        letters: letters.iter().cloned().collect(),
+        batches: VecDeque::new(),
+        builder: BatchBuilder::new(),
+    };
+
+    // The work counts against the client that chose the topic, like the dead letters themselves.
+    let policy = broker.share_groups().set.dead_letter_policy.get();
+    let owner = policy.map_or(Owner::CLUSTER, |policy| policy.owner(&config.writer));
+    let build = Box::pin(writer.build(broker, &owner, config.copier.is_some()));
+    let batch = task::read_unless_stalled(broker, &replica, build).await;
     let batch = batch.map_err(|error| Failure::Temporary(format!("failed to read the records: {error}")))?;
     letters.truncate(batch.header().count.unsigned_abs() as usize);
     let bytes = bytes::Bytes::from(batch.parts().map(|part| &part[..]).concat());
@@ -394,42 +406,78 @@ struct BatchWriter {
     now: WallMillis,
     max_bytes: usize,
     is_compacted: bool,
+    /// The dead letters that have yet to be added, in the order of their offsets.
+    letters: VecDeque<DeadLetter>,
+    /// The stored batches that have the records of `letters`.
+    batches: VecDeque<Batch>,
+    builder: BatchBuilder,
 }
 
 impl BatchWriter {
-    /// Builds a batch for a non-empty prefix of `letters`. Blocks on disk I/O.
-    fn build(&self, letters: &[DeadLetter], copies_records: bool) -> Result<Batch, PartitionError> {
+    /// Builds a batch for a non-empty prefix of the dead letters.
+    async fn build(self, broker: &Broker, owner: &Owner, copies_records: bool) -> Result<Batch, PartitionError> {
+        let source = Arc::clone(&self.source);
+        let _turn = source.wait_for_decoding_turn(owner).await;
+        let reader = source.reader();
+        let mut writer = reader.compute(move || self.read(copies_records)).await?;
+        while !writer.letters.is_empty() {
+            writer = broker.decompression().compute(owner, move || writer.step()).await;
+        }
+        Ok(writer.builder.build())
+    }
+
+    /// Reads the batches that are needed, and drops the dead letters beyond that read. Blocks on disk I/O.
+    fn read(mut self, copies_records: bool) -> Result<Self, PartitionError> {
         let log = self.source.log_ends();
-        let first = Offset(letters[0].offset);
-        let from = first.max(log.log_start);
+        let from = Offset(self.letters[0].offset).max(log.log_start);
         if !copies_records || from >= log.end {
-            return Ok(self.fill(letters, std::iter::empty().peekable()));
+            return Ok(self.step()); // without batches, there is nothing to decompress
         }
         let chunk = self.source.read_for_replay(from, log.end, MAX_SHARE_READ_BYTES)?;
-        let letters = &letters[..letters.partition_point(|letter| letter.offset < chunk.next.0)];
-        let is_needed = |batch: &&Batch| {
+        self.letters.retain(|letter| letter.offset < chunk.next.0);
+        let letters = &self.letters;
+        let is_needed = |batch: &Batch| {
             let header = batch.header();
             let next = letters.get(letters.partition_point(|letter| letter.offset < header.base_offset.0));
             !header.attributes.is_control() && next.is_some_and(|letter| letter.offset < header.next_offset().0)
         };
-        // A record may have been rejected because it cannot be decoded. Its dead letter then has only headers.
-        let batches = chunk.batches.iter().filter(is_needed);
-        let records = batches.flat_map(|batch| batch.decode_records(MAX_STORED_EXPANDED_BYTES)).flatten().flatten();
-        Ok(self.fill(letters, records.peekable()))
+        self.batches = chunk.batches.into_iter().filter(is_needed).collect();
+        Ok(self)
     }
 
-    fn fill(&self, letters: &[DeadLetter], mut records: Peekable<impl Iterator<Item = Record>>) -> Batch {
-        let mut builder = BatchBuilder::new();
+    /// Adds dead letters until none is left or one batch has been decompressed.
+    fn step(mut self) -> Self {
+        while !self.letters.is_empty() {
+            let Some(batch) = self.batches.pop_front() else {
+                self.fill(i64::MAX, std::iter::empty());
+                break;
+            };
+            // A record may have been rejected because it cannot be decoded. Its dead letter then has only headers.
+            let records = batch.decode_records(MAX_STORED_EXPANDED_BYTES).into_iter().flatten().flatten();
+            self.fill(batch.header().last_offset().0, records);
+            if !matches!(batch.header().attributes.codec(), Ok(Codec::None)) {
+                break;
+            }
+        }
+        self
+    }
+
+    /// Adds the dead letters up to `last_offset`. If one does not fit, drops it and all later ones.
+    fn fill(&mut self, last_offset: i64, records: impl Iterator<Item = Record>) {
+        let mut records = records.peekable();
         let partition = self.source.index.to_string();
         let overhead = OVERHEAD_BYTES + 2 * self.source.name.len() + self.group.len();
+        let count = self.letters.partition_point(|letter| letter.offset <= last_offset);
+        let letters: Vec<DeadLetter> = self.letters.drain(..count).collect();
         for letter in letters {
             while records.next_if(|record| record.offset.0 < letter.offset).is_some() {}
             let record = records.next_if(|record| record.offset.0 == letter.offset);
             let (mut key, mut value) = record.map_or((None, None), |record| (record.key, record.value));
             let bytes: usize = key.iter().chain(&value).map(|bytes| bytes.len()).sum();
-            if builder.size() + overhead + bytes > self.max_bytes {
-                if builder.count() > 0 {
-                    break;
+            if self.builder.size() + overhead + bytes > self.max_bytes {
+                if self.builder.count() > 0 {
+                    self.letters.clear();
+                    return;
                 }
                 (key, value) = (None, None); // the record is too large for the dead-letter topic
             }
@@ -447,9 +495,8 @@ impl BatchWriter {
                 ("__dlq.errors.message", if letter.is_rejected { REJECTED } else { EXHAUSTED }),
             ];
             let headers = headers.map(|(name, text)| (name, Some(text.as_bytes())));
-            builder.push(self.now, key.as_deref(), value.as_deref(), &headers);
+            self.builder.push(self.now, key.as_deref(), value.as_deref(), &headers);
         }
-        builder.build()
     }
 }
 

@@ -290,7 +290,7 @@ async fn create_state(broker: &Broker, group: &ShareGroup, missing: Vec<Unloaded
     let mut by_owner = BTreeMap::<&str, Vec<_>>::new();
     for (key, epoch, replica) in &missing {
         let Some(&owner) = subscribers.get(&*replica.name) else { continue };
-        if let Ok(offset) = find_start_offset(broker, replica, reset).await {
+        if let Ok(offset) = find_start_offset(broker, replica, reset, &Owner::new(owner)).await {
             by_owner.entry(owner).or_default().push((*key, StartPosition { offset, epoch: *epoch }));
         }
     }
@@ -307,7 +307,12 @@ async fn create_state(broker: &Broker, group: &ShareGroup, missing: Vec<Unloaded
     Some(created == missing.len())
 }
 
-async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetReset) -> Result<Offset, PartitionError> {
+async fn find_start_offset(
+    broker: &Broker,
+    replica: &Partition,
+    reset: OffsetReset,
+    owner: &Owner,
+) -> Result<Offset, PartitionError> {
     let latest = || Ok(replica.latest_offset(Isolation::ReadUncommitted)?.0);
     match reset {
         OffsetReset::Earliest => Ok(replica.earliest_offset()?.0),
@@ -318,7 +323,7 @@ async fn find_start_offset(broker: &Broker, replica: &Partition, reset: OffsetRe
             let find = async {
                 let end = latest()?;
                 let (search, _) = replica.search_timestamp(time, Isolation::ReadUncommitted)?;
-                Ok(replica.run_search(search).await?.map_or(end, |found| found.offset.min(end)))
+                Ok(replica.run_search(search, owner).await?.map_or(end, |found| found.offset.min(end)))
             };
             read_unless_stalled(broker, replica, find).await
         }

@@ -11,9 +11,10 @@ use crate::base::tests::memory_disk::MemoryDisk;
 use crate::log::segment::Segment;
 use crate::log::{
     FoundManifest, LastShutdown, LogRead, LogSlice, ProducerEntry, ProducerVisitor, ReadOutcome, ReadRequest,
-    RecoveredLog, RecoveryParams, Retention, TimestampSearch, TruncatedTail, TxnIndexCount,
+    RecoveredLog, RecoveryParams, Retention, SearchStep, TimestampSearch, TruncatedTail, TxnIndexCount,
 };
-use crate::record::{AbortedTransaction, BatchBuilder, BatchHeader, EndTxnMarker, HEADER_LEN, TxnOutcome};
+use crate::record::compression::Compression;
+use crate::record::{AbortedTransaction, BatchBuilder, BatchHeader, Codec, EndTxnMarker, HEADER_LEN, TxnOutcome};
 
 const DIR: &str = "/log/orders-0";
 const EPOCH: LeaderEpoch = LeaderEpoch(0);
@@ -571,6 +572,36 @@ fn timestamp_search_finds_records_in_compressed_batches() {
     for time in &times {
         let first = times.iter().position(|other| other >= time).expect("the timestamp is in the list");
         assert_eq!(offset(*time), Some(2 + first as i64));
+    }
+}
+
+#[test]
+fn timestamp_search_takes_bounded_steps_past_headers_that_overstate_their_timestamp() {
+    const BATCHES: usize = 20;
+    for codec in [Codec::None, Codec::Zstd] {
+        let (_, mut log) = create_on_new_disk(LogOptions::default());
+        let build = |time| {
+            let plain = BatchBuilder::new().record(WallMillis(time), None, Some(&[0; 600][..]), &[]).build();
+            plain.recompress(Compression::new(codec), 1 << 20).expect("valid batch")
+        };
+        for _ in 0..BATCHES {
+            let mut batch = build(10);
+            batch.set_max_timestamp(WallMillis(30));
+            append(&mut log, batch);
+        }
+        append(&mut log, build(30));
+
+        // A compressed batch ends a step, and so does an uncompressed batch of this size.
+        let mut search = log.search_timestamp(WallMillis(20)).expect("the log is intact");
+        for _ in 0..BATCHES {
+            match search.step().expect("the log is intact") {
+                SearchStep::Done(found) => panic!("{codec:?}: the search ended early with {found:?}"),
+                SearchStep::More => assert_eq!(codec, Codec::None),
+                SearchStep::Compressed(batch) => assert_eq!(batch.search().expect("valid batch"), None),
+            }
+        }
+        let found = search.run().expect("the log is intact");
+        assert_eq!(found.map(|found| found.offset), Some(Offset(BATCHES as i64)), "{codec:?}");
     }
 }
 

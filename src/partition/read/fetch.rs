@@ -12,10 +12,11 @@ use super::watch::Watches;
 use crate::base::clock::WallMillis;
 use crate::base::disk::{File, truncated_error};
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
+use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::base::read_origin::FileOwner;
 use crate::log::{
-    AbortedSearch, Log, LogEpochEnd, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest,
+    AbortedSearch, Log, LogEpochEnd, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest, SearchStep,
     TimestampMatch, TimestampSearch,
 };
 use crate::partition::effects::PostUnlock;
@@ -279,12 +280,37 @@ impl Partition {
         Ok((search, state.read_limit(isolation)))
     }
 
-    /// Runs a search that `search_timestamp` has prepared, on a worker of this partition's disk.
-    pub(crate) async fn run_search(&self, search: TimestampSearch) -> Result<Option<TimestampMatch>, PartitionError> {
-        let partition = self.to_arc();
+    /// Runs a search that `search_timestamp` has prepared, on behalf of `owner`. Each job is short, so other clients'
+    /// jobs run in between, and the search stops when the future is dropped.
+    pub async fn run_search(
+        &self,
+        mut search: TimestampSearch,
+        owner: &Owner,
+    ) -> Result<Option<TimestampMatch>, PartitionError> {
         let version = search.version;
-        let run = move || search.run().map_err(|error| partition.on_read_failed(version, error));
-        self.reader().call(run).await
+        // The search has open files, which stay on this disk even if the log moves.
+        let reader = self.reader();
+        loop {
+            let _turn = self.wait_for_decoding_turn(owner).await;
+            let partition = self.to_arc();
+            let read = move || match search.step() {
+                Ok(step) => Ok((search, step)),
+                Err(error) => Err(partition.on_read_failed(version, error)),
+            };
+            let (rest, step) = reader.compute(read).await?;
+            search = rest;
+
+            match step {
+                SearchStep::Done(found) => return Ok(found),
+                SearchStep::More => {}
+                SearchStep::Compressed(batch) => {
+                    let found = self.context.decompression().compute(owner, move || batch.search()).await;
+                    if let Some(found) = found.map_err(|error| self.on_read_failed(version, error))? {
+                        return Ok(Some(found));
+                    }
+                }
+            }
+        }
     }
 
     /// Returns the largest record timestamp in the log, for ListOffsets(MAX_TIMESTAMP).

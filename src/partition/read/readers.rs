@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use super::workers::ReadKind;
 use crate::base::executor::Worker;
+use crate::base::fair_queue::Turn;
+use crate::base::ledger::Owner;
 use crate::partition::Partition;
 
 /// The number of coordinators that can replay their logs from one disk at the same time. A second worker keeps one long
@@ -14,6 +16,12 @@ impl Partition {
     /// Returns the worker that runs blocking reads of this partition for clients.
     pub(crate) fn reader(&self) -> Arc<dyn Worker> {
         self.read_worker(ReadKind::Client)
+    }
+
+    /// Waits until `owner` may read batches in order to decompress them. Hold the turn as long as the batches.
+    pub(crate) async fn wait_for_decoding_turn(&self, owner: &Owner) -> Turn {
+        let turns = self.context.read_workers.decoding_turns(&self.log_dir());
+        turns.wait_for_turn(owner).await
     }
 
     /// Returns the worker that runs blocking reads of this partition for its followers.

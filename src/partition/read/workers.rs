@@ -1,11 +1,22 @@
 //! The workers that run blocking reads. Each log directory has its own, so a disk that hangs delays only its own reads.
+//!
+//! All clients of a disk share one worker. Its jobs therefore read a bounded amount and never decompress, because a
+//! small batch can take a second to expand. That work belongs on `BrokerContext::decompression`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
+use tokio::sync::Semaphore;
+
 use crate::base::executor::{Executor, Worker};
+use crate::base::fair_queue::FairQueue;
+use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
+
+/// The number of reads from one disk whose batches one principal may hold while they wait to be decompressed. This
+/// bounds their memory, and is enough to use all decompression threads.
+const DECODING_TURNS: usize = 4;
 
 /// The purpose of a read. Each has its own worker, so that consumers with a backlog delay neither commits nor failover.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,7 +28,17 @@ pub(super) enum ReadKind {
 }
 
 /// The workers of one log directory.
-type DirWorkers = BTreeMap<ReadKind, Arc<dyn Worker>>;
+struct DirWorkers {
+    by_kind: BTreeMap<ReadKind, Arc<dyn Worker>>,
+    decoding_turns: Arc<FairQueue<Owner>>,
+}
+
+impl Default for DirWorkers {
+    fn default() -> Self {
+        let decoding_turns = Arc::new(FairQueue::with_share(Semaphore::MAX_PERMITS, DECODING_TURNS));
+        Self { by_kind: BTreeMap::new(), decoding_turns }
+    }
+}
 
 /// The read workers of all log directories. A worker is created when it is first needed.
 #[derive(Default)]
@@ -32,7 +53,12 @@ impl ReadWorkers {
         };
         let mut dirs = self.0.lock();
         let workers = dirs.entry(Arc::clone(dir)).or_default();
-        let worker = workers.entry(kind).or_insert_with(|| executor.disk_worker(name, dir));
+        let worker = workers.by_kind.entry(kind).or_insert_with(|| executor.disk_worker(name, dir));
         Arc::clone(worker)
+    }
+
+    pub(super) fn decoding_turns(&self, dir: &Arc<Path>) -> Arc<FairQueue<Owner>> {
+        let mut dirs = self.0.lock();
+        Arc::clone(&dirs.entry(Arc::clone(dir)).or_default().decoding_turns)
     }
 }

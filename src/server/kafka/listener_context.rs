@@ -2,15 +2,15 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 
 use super::fetch::SessionCache;
 use super::metrics::PortMetrics;
 use super::produce::schema_validation::SchemaIdCache;
 use crate::base::World;
-use crate::base::executor::{Executor, Worker};
+use crate::base::executor::Worker;
+use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::NodeId;
 use crate::base::ledger::{Charge, Owner, SharedLedger};
 use crate::broker::Broker;
@@ -18,20 +18,16 @@ use crate::config::{RACK_AWARE_SELECTOR, ResolvedConfig, key};
 use crate::kafka_wire::Text;
 use crate::record::check::{DeferredBatch, SchemaIds};
 use crate::record::{Batch, RecordError};
-use crate::server::fair_queue::FairQueue;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 
-/// Threads in each of the two sets of a [`DecompressionPool`]. Each thread may hold one decompressed batch in memory.
-const DECOMPRESSION_THREADS: usize = 4;
+/// Threads that compress at a high level. Each may hold one decompressed batch in memory.
+const HIGH_LEVEL_THREADS: usize = 4;
 
 /// The total by which the results of a [`DecompressionPool`] may exceed the size of their requests. A batch of 100
 /// bytes can grow to `max.message.bytes` if its topic uses another codec, and is held until its whole group is ready.
 /// The total fits the largest batch, so a retry succeeds once the other results have been appended.
 const MAX_BATCH_GROWTH_BYTES: u64 = 256 << 20;
-
-/// Jobs that one principal may have running or queued for each shared worker. The second keeps the worker busy.
-const JOBS_PER_WORKER: usize = 2;
 
 /// Size of the memory pool for requests. A Kafka connection draws on it once the connection buffers more than
 /// `REQUEST_ALLOWANCE_BYTES`, and waits if the pool is empty.
@@ -85,7 +81,7 @@ impl ListenerContext {
             is_address_guessed: false,
             is_relayed: false,
             cold_reads: executor.worker("cold-read"),
-            decompression: Arc::new(DecompressionPool::new(&**executor)),
+            decompression: Arc::new(DecompressionPool::new(&broker)),
             regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),
             sessions: metrics.fetch_sessions.clone(),
             metrics,
@@ -129,17 +125,20 @@ impl ListenerContext {
 ///
 /// The pool does not preserve order. A connection waits for all its batches before it appends any (`dispatch.rs`).
 pub struct DecompressionPool {
-    ordinary: FairWorkers,
+    ordinary: Arc<FairWorkers>,
     /// The workers that compress at a high level. One such batch can take minutes, so other work never waits for it.
     high_level: FairWorkers,
     growth: SharedLedger,
 }
 
 impl DecompressionPool {
-    pub fn new(executor: &dyn Executor) -> Self {
-        let workers =
-            || FairWorkers::new((0..DECOMPRESSION_THREADS).map(|_| executor.worker("decompression")).collect());
-        Self { ordinary: workers(), high_level: workers(), growth: SharedLedger::new("batch_growth_bytes") }
+    fn new(broker: &Broker) -> Self {
+        let workers = (0..HIGH_LEVEL_THREADS).map(|_| broker.world().executor.worker("decompression"));
+        Self {
+            ordinary: Arc::clone(broker.decompression()),
+            high_level: FairWorkers::new(workers.collect()),
+            growth: SharedLedger::new("batch_growth_bytes"),
+        }
     }
 
     /// Reserves memory for a result that is `bytes` larger than its input, if it fits into the share of `owner`.
@@ -153,7 +152,7 @@ impl DecompressionPool {
         batch: DeferredBatch,
     ) -> Result<(Batch, SchemaIds), RecordError> {
         let has_high_level = batch.recompression().is_some_and(|compression| compression.has_high_level());
-        let workers = if has_high_level { &self.high_level } else { &self.ordinary };
+        let workers = if has_high_level { &self.high_level } else { &*self.ordinary };
 
         // A panic on the worker would stop the node. Rethrow it here, so that it closes only the batch's connection.
         let job = move || catch_unwind(AssertUnwindSafe(|| batch.validate()));
@@ -161,58 +160,18 @@ impl DecompressionPool {
     }
 }
 
-/// Workers at which each principal can queue only a few jobs, however many connections it has. Another principal's job
-/// therefore does not wait for its backlog.
-pub struct FairWorkers {
-    workers: Vec<Arc<dyn Worker>>,
-    /// The counter that assigns jobs to workers round-robin.
-    next: AtomicUsize,
-    turns: FairQueue<Owner>,
-}
-
-impl FairWorkers {
-    fn new(workers: Vec<Arc<dyn Worker>>) -> Self {
-        let turns = FairQueue::with_share(Semaphore::MAX_PERMITS, JOBS_PER_WORKER * workers.len());
-        Self { workers, next: AtomicUsize::new(0), turns }
-    }
-
-    /// Runs `job` on a worker and returns its result.
-    pub(crate) async fn call<T: Send + 'static>(&self, owner: &Owner, job: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = if owner.is_cluster() { None } else { Some(self.turns.wait_for_turn(owner).await) };
-        let next = self.next.fetch_add(1, Ordering::Relaxed) % self.workers.len();
-        // The job holds the turn, because it stays queued if its connection closes.
-        let job = move || {
-            let result = job();
-            drop(turn);
-            result
-        };
-        self.workers[next].call(job).await
-    }
-}
-
 #[cfg(test)]
 mod tests {
-    use futures_util::FutureExt;
-    use futures_util::future::BoxFuture;
-
     use super::*;
-    use crate::base::executor::Job;
-    use crate::base::sync::Mutex;
-
-    #[derive(Default)]
-    struct QueuedJobs(Mutex<Vec<Job>>);
-
-    impl Worker for QueuedJobs {
-        fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
-            self.0.lock().push(job);
-            Box::pin(async {})
-        }
-    }
 
     #[test]
     fn a_principal_holds_only_its_share_of_grown_batches() {
         let workers = || FairWorkers::new(Vec::new());
-        let pool = DecompressionPool { ordinary: workers(), high_level: workers(), growth: SharedLedger::new("test") };
+        let pool = DecompressionPool {
+            ordinary: Arc::new(workers()),
+            high_level: workers(),
+            growth: SharedLedger::new("test"),
+        };
         let eve = Owner::new("User:eve");
         let held: Vec<_> = (0..1_000).map_while(|_| pool.reserve_growth(&eve, 1 << 20)).collect();
         assert!((1..256).contains(&held.len()), "{} MiB are held", held.len());
@@ -220,24 +179,5 @@ mod tests {
 
         drop(held);
         assert!(pool.reserve_growth(&eve, 128 << 20).is_some(), "the largest batch should fit");
-    }
-
-    #[test]
-    fn a_principal_queues_only_a_few_jobs_even_if_it_abandons_them() {
-        let worker = Arc::new(QueuedJobs::default());
-        let workers = FairWorkers::new(vec![Arc::clone(&worker) as Arc<dyn Worker>]);
-        let submit = |name: &str| assert!(workers.call(&Owner::new(name), || ()).now_or_never().is_none());
-        for _ in 0..100 {
-            submit("User:eve");
-        }
-        submit("User:bob");
-        let jobs = std::mem::take(&mut *worker.0.lock());
-        assert_eq!(jobs.len(), JOBS_PER_WORKER + 1);
-
-        for job in jobs {
-            job();
-        }
-        submit("User:eve");
-        assert_eq!(worker.0.lock().len(), 1);
     }
 }

@@ -14,6 +14,7 @@ use tonic::Status;
 use super::codes;
 use super::leader::{Failure, Leader, Operation};
 use super::limits::REGISTRY_REQUEST_TIMEOUT;
+use crate::base::fair_queue::{FairQueue, Turn};
 use crate::base::ids::{ClusterIdentity, LeaderEpoch, NodeId, PartitionIndex};
 use crate::base::network::Network;
 use crate::base::sync::Mutex;
@@ -27,7 +28,6 @@ use crate::grpc::peer::{RegistryReply, RegistryRequest, SubjectId};
 use crate::metadata::Image;
 use crate::peer_transport::{Lane, Peer, PeerError};
 use crate::security::Principal;
-use crate::server::fair_queue::{FairQueue, Turn};
 use crate::server::http_auth::Caller;
 
 /// The lists, and the other reads of one kind, that a node forwards to the leader at once. Further ones wait. The

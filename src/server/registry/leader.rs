@@ -13,6 +13,7 @@ use tracing::{info, warn};
 
 use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, REGISTRY_REQUEST_OVERHEAD_BYTES};
 use super::{access, catch_panic, codes, too_many_requests};
+use crate::base::fair_queue::{FairQueue, Turn};
 use crate::base::ids::LeaderEpoch;
 use crate::broker::{Broker, RegistryAppendError, RegistrySnapshot, Shard, SubmitError};
 use crate::config::internal_topics::SCHEMAS;
@@ -21,7 +22,6 @@ use crate::coordinator::AppendError;
 use crate::coordinator::registry::{Outcome, Registry, RegistryEvent, Request, RequestKind, Response};
 use crate::grpc::peer::RestRequest;
 use crate::security::Principal;
-use crate::server::fair_queue::{FairQueue, Turn};
 use crate::server::http_auth::{Caller, Limiter};
 use crate::server::lazy_reactor::LazyReactor;
 use crate::server::security::NodeSecurity;

@@ -9,7 +9,7 @@
 //! meaning of the requests is in `coordinator/registry`.
 //!
 //! Requests run on a thread of their own, so they delay neither Kafka clients nor Raft. Schemas are parsed and compared
-//! on low-priority workers, at which principals take turns (`server/fair_queue.rs`). All of these threads start on
+//! on low-priority workers, at which principals take turns (`base/fair_queue.rs`). All of these threads start on
 //! first use.
 
 mod access;

@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::ledger::Owner;
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
@@ -90,7 +91,7 @@ async fn list_partition(
         return ListOffsetsPartitionResponse { error_code: ErrorCode::UnsupportedVersion, ..unknown };
     }
     let found = match partition {
-        Ok(partition) => find_offset(&partition, query, isolation).await,
+        Ok(partition) => find_offset(&partition, query, isolation, context.client.owner()).await,
         Err(error) => Err(error),
     };
     match found {
@@ -124,6 +125,7 @@ async fn find_offset(
     partition: &Partition,
     query: &ListOffsetsPartition,
     isolation: Isolation,
+    owner: &Owner,
 ) -> Result<Option<TimestampMatch>, PartitionError> {
     partitions::check_epoch(partition, fields::parse_epoch(query.current_leader_epoch))?;
     let to_found = |(offset, leader_epoch): (Offset, LeaderEpoch)| {
@@ -134,10 +136,10 @@ async fn find_offset(
         EARLIEST | EARLIEST_LOCAL => partition.earliest_offset().map(to_found),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(None),
         MAX_TIMESTAMP => match partition.max_timestamp()? {
-            Some(largest) => search(partition, largest, isolation).await,
+            Some(largest) => search(partition, largest, isolation, owner).await,
             None => Ok(None),
         },
-        time => search(partition, WallMillis(time), isolation).await,
+        time => search(partition, WallMillis(time), isolation, owner).await,
     }
 }
 
@@ -145,8 +147,9 @@ async fn search(
     partition: &Partition,
     time: WallMillis,
     isolation: Isolation,
+    owner: &Owner,
 ) -> Result<Option<TimestampMatch>, PartitionError> {
     let (search, end) = partition.search_timestamp(time, isolation)?;
-    let found = partition.run_search(search).await?;
+    let found = partition.run_search(search, owner).await?;
     Ok(found.filter(|found| found.offset < end)) // offsets from `end` on are not visible at this isolation level
 }

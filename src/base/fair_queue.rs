@@ -13,7 +13,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::base::sync::Mutex;
 
-pub(super) struct FairQueue<K> {
+pub(crate) struct FairQueue<K> {
     /// The number of one sender's requests that can run or wait in the shared queue.
     share: usize,
     shared: Arc<Semaphore>,
@@ -22,7 +22,7 @@ pub(super) struct FairQueue<K> {
 }
 
 /// The right to run a request. Dropping it lets the next one run.
-pub(super) struct Turn {
+pub(crate) struct Turn {
     _shared: OwnedSemaphorePermit,
     _own: OwnedSemaphorePermit,
 }
@@ -62,12 +62,11 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::security::Principal;
 
     #[test]
     fn a_request_overtakes_the_backlog_of_another_principal() {
         let queue = FairQueue::new(1);
-        let [eve, bob] = ["eve", "bob"].map(Principal::user);
+        let [eve, bob] = ["eve", "bob"].map(String::from);
         let running = queue.wait_for_turn(&eve).now_or_never().unwrap();
         let mut waiting = [&eve, &eve, &bob].map(|principal| Box::pin(queue.wait_for_turn(principal)));
         assert!(waiting.iter_mut().all(|request| request.now_or_never().is_none()));

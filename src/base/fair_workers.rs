@@ -1,0 +1,120 @@
+//! Worker threads at which principals take turns, for work whose cost a client chooses.
+
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tokio::sync::Semaphore;
+
+use super::executor::Worker;
+use super::fair_queue::{FairQueue, Turn};
+use super::ledger::Owner;
+
+/// Jobs that one principal may have running or queued for each shared worker. The second keeps the worker busy.
+const JOBS_PER_WORKER: usize = 2;
+
+/// Workers at which each principal can queue only a few jobs, however many connections it has. Another principal's job
+/// therefore does not wait for its backlog.
+pub struct FairWorkers {
+    workers: Vec<Arc<dyn Worker>>,
+    /// The counter that assigns jobs to workers round-robin.
+    next: AtomicUsize,
+    turns: FairQueue<Owner>,
+}
+
+impl FairWorkers {
+    pub(crate) fn new(workers: Vec<Arc<dyn Worker>>) -> Self {
+        let turns = FairQueue::with_share(Semaphore::MAX_PERMITS, JOBS_PER_WORKER * workers.len());
+        Self { workers, next: AtomicUsize::new(0), turns }
+    }
+
+    /// Runs `job` on a worker and returns its result.
+    pub async fn call<T: Send + 'static>(&self, owner: &Owner, job: impl FnOnce() -> T + Send + 'static) -> T {
+        let turn = self.wait_for_turn(owner).await;
+        // The job holds the turn, because it stays queued if its connection closes.
+        let job = move || {
+            let result = job();
+            drop(turn);
+            result
+        };
+        self.next_worker().call(job).await
+    }
+
+    /// Like `call`, but skips the job if the caller is cancelled before it starts. Use it for a job without effects.
+    pub(crate) async fn compute<T: Send + 'static>(
+        &self,
+        owner: &Owner,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let turn = self.wait_for_turn(owner).await;
+        // A panic on the worker would stop the node. It is rethrown in the caller, which may be only a connection.
+        let job = move || {
+            let result = catch_unwind(AssertUnwindSafe(job));
+            drop(turn);
+            result
+        };
+        self.next_worker().compute(job).await.unwrap_or_else(|panic| resume_unwind(panic))
+    }
+
+    async fn wait_for_turn(&self, owner: &Owner) -> Option<Turn> {
+        if owner.is_cluster() { None } else { Some(self.turns.wait_for_turn(owner).await) }
+    }
+
+    fn next_worker(&self) -> &Arc<dyn Worker> {
+        &self.workers[self.next.fetch_add(1, Ordering::Relaxed) % self.workers.len()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use futures_util::future::BoxFuture;
+
+    use super::*;
+    use crate::base::executor::Job;
+    use crate::base::sync::Mutex;
+
+    #[derive(Default)]
+    struct QueuedJobs(Mutex<Vec<Job>>);
+
+    impl Worker for QueuedJobs {
+        fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
+            self.0.lock().push(job);
+            Box::pin(async {})
+        }
+    }
+
+    #[test]
+    fn a_principal_queues_only_a_few_jobs_even_if_it_abandons_them() {
+        let worker = Arc::new(QueuedJobs::default());
+        let workers = FairWorkers::new(vec![Arc::clone(&worker) as Arc<dyn Worker>]);
+        let submit = |name: &str| assert!(workers.call(&Owner::new(name), || ()).now_or_never().is_none());
+        for _ in 0..100 {
+            submit("User:eve");
+        }
+        submit("User:bob");
+        let jobs = std::mem::take(&mut *worker.0.lock());
+        assert_eq!(jobs.len(), JOBS_PER_WORKER + 1);
+
+        for job in jobs {
+            job();
+        }
+        submit("User:eve");
+        assert_eq!(worker.0.lock().len(), 1);
+    }
+
+    #[test]
+    fn an_abandoned_computation_is_skipped_and_returns_its_turn() {
+        let worker = Arc::new(QueuedJobs::default());
+        let workers = FairWorkers::new(vec![Arc::clone(&worker) as Arc<dyn Worker>]);
+        let eve = Owner::new("User:eve");
+        let runs = Arc::new(AtomicUsize::new(0));
+        for _ in 0..=JOBS_PER_WORKER {
+            let runs = Arc::clone(&runs);
+            assert!(workers.compute(&eve, move || runs.fetch_add(1, Ordering::Relaxed)).now_or_never().is_none());
+            let job = worker.0.lock().pop().expect("the principal should have a free turn");
+            job();
+        }
+        assert_eq!(runs.load(Ordering::Relaxed), 0);
+    }
+}
