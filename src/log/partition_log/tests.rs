@@ -1,5 +1,7 @@
 //! Tests of appends, reads, truncation and recovery on a single log.
 
+mod work_limits;
+
 use std::path::Path;
 use std::slice;
 
