@@ -78,6 +78,7 @@ mod damage;
 mod file_cache;
 mod file_sync;
 mod index;
+mod roll_allowance;
 mod segment;
 mod tail_cache;
 

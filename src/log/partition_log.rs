@@ -10,8 +10,9 @@ use super::LogError;
 use super::epochs::{EpochCache, EpochStart, LogEpochEnd};
 use super::manifest::Manifest;
 use super::reader::{ColdRead, LogRead, LogSlice, MAX_COPY_BYTES, ReadRequest, SegmentView};
+use super::roll_allowance::RollAllowance;
 use super::segment::dir::SegmentDir;
-use super::segment::{AppendSummary, Segment};
+use super::segment::{AppendSummary, RollVerdict, Segment};
 use super::tail_cache::TailCache;
 use crate::base::clock::WallMillis;
 use crate::base::disk::Disk;
@@ -21,6 +22,10 @@ use crate::record::{Batch, BatchHeader};
 
 /// The number of bytes to append between producer snapshots. Recovery can replay this much in milliseconds.
 const SNAPSHOT_INTERVAL_BYTES: u64 = if cfg!(test) { 2_000 } else { 64 << 20 };
+
+/// The largest effective `index.interval.bytes`. A read scans the batch headers that follow an index entry, often on a
+/// reactor, so the owner of a topic must not be able to make that distance long.
+const MAX_INDEX_INTERVAL_BYTES: u32 = 64 << 10;
 
 /// The result of a successful append.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -41,6 +46,7 @@ pub struct Log {
     pub(super) options: LogOptions,
     /// The segments, oldest first.
     pub(super) segments: Vec<Segment>,
+    early_rolls: RollAllowance,
     pub(super) epochs: EpochCache,
     pub(super) tail: TailCache,
     /// The offsets of the producer snapshots, in ascending order.
@@ -90,6 +96,7 @@ impl Log {
             dir,
             options,
             segments: vec![Segment::empty(start, now)],
+            early_rolls: RollAllowance::full(now),
             epochs: EpochCache::default(),
             tail: TailCache::new(options.tail_bytes),
             snapshots: Vec::new(),
@@ -257,7 +264,13 @@ impl Log {
     fn write_batches(&mut self, batches: &[Batch], summary: &AppendSummary, now: WallMillis) -> Result<bool, LogError> {
         let options = self.options;
         let (active, dir) = self.active();
-        if active.should_roll(dir, summary, &options, now)? {
+        let verdict = active.check_roll(dir, summary, &options, now)?;
+        let should_roll = match verdict {
+            RollVerdict::Keep => false,
+            RollVerdict::Roll => true,
+            RollVerdict::RollEarly => self.early_rolls.try_take(now),
+        };
+        if should_roll {
             self.start_segment(now)?;
         }
         for header in batches.iter().map(Batch::header) {
@@ -506,6 +519,13 @@ pub struct LogOptions {
     pub max_index_bytes: u32,
     /// The maximum size of the in-memory cache of recently appended batches.
     pub tail_bytes: usize,
+}
+
+impl LogOptions {
+    /// Returns the number of log bytes after which the offset index gets its next entry.
+    pub(super) fn effective_index_interval(&self) -> u64 {
+        u64::from(self.index_interval_bytes.min(MAX_INDEX_INTERVAL_BYTES))
+    }
 }
 
 impl Default for LogOptions {

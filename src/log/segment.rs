@@ -13,6 +13,7 @@ use std::sync::Arc;
 use super::file_sync::{FileSync, ReadBack};
 use super::index::{Index, IndexEntry, OffsetEntry, TimeEntry};
 use super::reader::{ReadRequest, SegmentView};
+use super::roll_allowance::SMALL_SEGMENT_BYTES;
 use super::segment::dir::{FileKind, SegmentDir};
 use super::segment::scan::BatchScanner;
 use super::{LogError, LogOptions};
@@ -65,6 +66,14 @@ impl AppendSummary {
             max_timestamp: headers().map(|header| header.max_timestamp).max().unwrap_or(NO_TIMESTAMP),
         }
     }
+}
+
+/// Whether a segment should be rolled before an append.
+pub(super) enum RollVerdict {
+    Keep,
+    Roll,
+    /// The settings demand a roll, but the segment is small. See `roll_allowance.rs`.
+    RollEarly,
 }
 
 impl Segment {
@@ -129,23 +138,41 @@ impl Segment {
 
     /// Returns whether to roll before an append. As in Kafka, a segment rolls when it is too large or spans too much
     /// time, when an index is full, or when a relative offset would overflow.
-    pub(super) fn should_roll(
+    pub(super) fn check_roll(
+        &mut self,
+        dir: &SegmentDir,
+        summary: &AppendSummary,
+        options: &LogOptions,
+        now: WallMillis,
+    ) -> Result<RollVerdict, LogError> {
+        if self.size == 0 {
+            return Ok(RollVerdict::Keep);
+        }
+
+        // These rolls are never postponed, and a client cannot cause them cheaply. `segment.bytes` is at least
+        // 1 MiB, and an overflow takes 2^31 real records, because the leader verifies the record count of each batch.
+        let full = self.size + summary.bytes > u64::from(options.segment_bytes).min(i32::MAX as u64);
+        let overflows = summary.last_offset.0 - self.base.0 > i64::from(i32::MAX);
+        if full || overflows {
+            return Ok(RollVerdict::Roll);
+        }
+
+        let indexes_full = self.offsets.bytes() + OffsetEntry::SIZE > options.max_index_bytes as usize
+            || self.times.bytes() + 2 * TimeEntry::SIZE > options.max_index_bytes as usize;
+        if !indexes_full && !self.is_too_old(dir, summary, options, now)? {
+            return Ok(RollVerdict::Keep);
+        }
+        Ok(if self.size < SMALL_SEGMENT_BYTES { RollVerdict::RollEarly } else { RollVerdict::Roll })
+    }
+
+    /// Returns whether the segment would span more than `segment.ms` after an append.
+    fn is_too_old(
         &mut self,
         dir: &SegmentDir,
         summary: &AppendSummary,
         options: &LogOptions,
         now: WallMillis,
     ) -> Result<bool, LogError> {
-        if self.size == 0 {
-            return Ok(false);
-        }
-        let full = self.size + summary.bytes > u64::from(options.segment_bytes).min(i32::MAX as u64);
-        let indexes_full = self.offsets.bytes() + OffsetEntry::SIZE > options.max_index_bytes as usize
-            || self.times.bytes() + 2 * TimeEntry::SIZE > options.max_index_bytes as usize;
-        let overflows = summary.last_offset.0 - self.base.0 > i64::from(i32::MAX);
-        if full || indexes_full || overflows {
-            return Ok(true);
-        }
         let first = self.first_timestamp(dir)?;
         let (from, to) = if first.0 >= 0 { (first, summary.max_timestamp) } else { (self.created_at, now) };
         Ok(to.0.saturating_sub(from.0) > options.segment_ms - self.jitter_ms(dir, options))
@@ -201,7 +228,7 @@ impl Segment {
         }
         // After a gap left by compaction, an offset can be too far from the base for the index's 32-bit field.
         let fits_index = header.last_offset().0.saturating_sub(self.base.0) <= i64::from(i32::MAX);
-        if fits_index && self.since_entry > u64::from(options.index_interval_bytes) {
+        if fits_index && self.since_entry > options.effective_index_interval() {
             self.offsets.push(OffsetEntry { last_offset: header.last_offset(), position: self.size as u32 });
             self.index_timestamp();
             self.since_entry = 0;

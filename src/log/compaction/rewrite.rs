@@ -95,7 +95,7 @@ impl Rewrite {
         let fits = |source: &&SourceSegment| {
             size += source.size;
             let offsets_fit = source.next.0 - 1 - first.base.0 <= i64::from(i32::MAX);
-            let index_bytes = size / u64::from(options.index_interval_bytes.max(1)) * 12;
+            let index_bytes = size / options.effective_index_interval().max(1) * 12;
             let size_fits =
                 size <= u64::from(options.segment_bytes) && index_bytes <= u64::from(options.max_index_bytes);
             source.base == first.base || (offsets_fit && size_fits && source.base < self.end)
