@@ -150,7 +150,7 @@ impl Segment {
         }
 
         // These rolls are never postponed, and a client cannot cause them cheaply. `segment.bytes` is at least
-        // 1 MiB, and an overflow takes 2^31 real records, because the leader verifies the record count of each batch.
+        // 1 MiB, and an overflow takes 2^31 records or bytes, because the leader verifies an implausible record count.
         let full = self.size + summary.bytes > u64::from(options.segment_bytes).min(i32::MAX as u64);
         let overflows = summary.last_offset.0 - self.base.0 > i64::from(i32::MAX);
         if full || overflows {

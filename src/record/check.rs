@@ -194,7 +194,10 @@ pub fn from_client(
     batch.verify()?;
     check_header(batch.header())?;
     let codec = batch.header().attributes.codec()?;
-    let summary = if !rules.needs_decoding(codec) {
+
+    // A false record count could use up a segment's offsets with a few bytes, and so force a roll for every batch.
+    let is_count_plausible = batch.header().count as usize <= batch.size();
+    let summary = if is_count_plausible && !rules.needs_decoding(codec) {
         Some(Summary { max_timestamp: batch.header().max_timestamp, schema_ids: SchemaIds::new(), expanded_bytes: 0 })
     } else if rules.recompress(codec).is_some() {
         // The topic's owner chooses the compression level, and a high level is slow even for a small batch.

@@ -349,6 +349,15 @@ fn compressed_records_are_decoded_only_if_a_rule_requires_it() {
 }
 
 #[test]
+fn an_implausible_record_count_is_checked_even_if_validation_is_disabled() {
+    let mut sent = compressed(&valid().build(), Codec::Zstd).to_vec();
+    put_i32(&mut sent, 23, i32::MAX - 1); // the last offset delta
+    put_i32(&mut sent, 57, i32::MAX); // the record count
+    let result = from_client(fix_crc(sent), &BatchRules { check_compressed: false, ..RULES });
+    assert_eq!(result.map_err(|error| error.kind()).err(), Some(RecordErrorKind::Invalid));
+}
+
+#[test]
 fn invalid_compressed_data_is_rejected_unless_validation_is_disabled() {
     let header = &bytes(&valid().build())[..HEADER_LEN];
     for codec in CODECS {
