@@ -196,13 +196,16 @@ impl RecordError {
         records.iter().any(|record| matches!(record.reason, RejectReason::Schema(..)))
     }
 
-    /// Returns the index and message of each invalid record, or nothing for an error about the whole batch.
-    pub(crate) fn record_errors(&self, partition: &str) -> Vec<(i32, String)> {
+    /// Returns the index and message of the first `limit` invalid records, or nothing for an error about the batch.
+    pub(crate) fn record_errors(&self, partition: &str, limit: usize) -> Vec<(i32, String)> {
         match self {
+            _ if limit == 0 => Vec::new(),
             Self::Malformed { record, .. } | Self::OffsetDelta { record, .. } => vec![(*record, self.to_string())],
-            Self::Rejected(records) => {
-                records.iter().map(|rejected| (rejected.record, rejected.client_message(partition))).collect()
-            }
+            Self::Rejected(records) => records
+                .iter()
+                .take(limit)
+                .map(|rejected| (rejected.record, rejected.client_message(partition)))
+                .collect(),
             _ => Vec::new(),
         }
     }

@@ -227,7 +227,7 @@ fn every_rejected_record_is_reported() {
 }
 
 fn rejected_indexes(error: &RecordError) -> Vec<i32> {
-    error.record_errors("orders-0").into_iter().map(|(record, _)| record).collect()
+    error.record_errors("orders-0", usize::MAX).into_iter().map(|(record, _)| record).collect()
 }
 
 #[test]

@@ -307,6 +307,7 @@ fn error_entry(
     (topic, name, index): (TopicId, &str, PartitionIndex),
     failure: ProduceError,
     hints: &mut LeaderHints<'_>,
+    max_record_errors: usize,
 ) -> PartitionProduceResponse {
     let response = PartitionProduceResponse { index: index.0, base_offset: -1, ..Default::default() };
     let error = match failure {
@@ -317,12 +318,13 @@ fn error_entry(
         context.listener_context().metrics.schema_rejections.fetch_add(1, Ordering::Relaxed);
     }
     let leader = hints.leader(topic, index, &error);
-    let record_errors = list_record_errors(&error, &format!("{name}-{index}"));
+    let partition = format!("{name}-{index}");
+    let record_errors = list_record_errors(&error, &partition, max_record_errors);
     let error_code = match partitions::report_error(context, name, index.0, &error) {
         _ if error == PartitionError::UnknownTransaction => verification::unknown_transaction(context.version()),
         code => code,
     };
-    let error_message = Some(error_message(&error, &record_errors).into());
+    let error_message = Some(error_message(&error, &partition).into());
     let current_leader = to_leader_hint(leader);
     PartitionProduceResponse { error_code, error_message, record_errors, current_leader, ..response }
 }
@@ -341,7 +343,7 @@ fn to_leader_hint(leader: Option<(NodeId, LeaderEpoch)>) -> LeaderIdAndEpoch {
 }
 
 /// Returns Kafka's message for the error, with any available details.
-fn error_message(error: &PartitionError, records: &[BatchIndexAndErrorMessage]) -> String {
+fn error_message(error: &PartitionError, partition: &str) -> String {
     /// The number of record errors that Kafka lists in the message.
     const MAX_LISTED_ERRORS: usize = 3;
     let code = error.code();
@@ -350,11 +352,10 @@ fn error_message(error: &PartitionError, records: &[BatchIndexAndErrorMessage]) 
         | PartitionError::UnknownTopicOrPartition
         | PartitionError::UnknownTopicId
         | PartitionError::TopicUnauthorized => code.message().to_owned(),
-        PartitionError::Record(RecordError::Rejected(_)) => {
-            let listed = records.iter().take(MAX_LISTED_ERRORS).map(|record| {
-                let reason = record.batch_index_error_message.as_ref().map_or("", Text::as_str);
-                format!("RecordError(batchIndex={}, message='{reason}')", record.batch_index)
-            });
+        PartitionError::Record(rejection @ RecordError::Rejected(records)) => {
+            let first = rejection.record_errors(partition, MAX_LISTED_ERRORS);
+            let listed =
+                first.iter().map(|(index, reason)| format!("RecordError(batchIndex={index}, message='{reason}')"));
             format!(
                 "One or more records have been rejected due to {} record errors in total, and only showing the first \
                  three errors at most: [{}]",
@@ -366,15 +367,15 @@ fn error_message(error: &PartitionError, records: &[BatchIndexAndErrorMessage]) 
     }
 }
 
-/// Returns an error entry for each record that caused the batch to be rejected.
-fn list_record_errors(error: &PartitionError, partition: &str) -> Vec<BatchIndexAndErrorMessage> {
+/// Returns an error entry for each of the first `limit` records that caused the batch to be rejected.
+fn list_record_errors(error: &PartitionError, partition: &str, limit: usize) -> Vec<BatchIndexAndErrorMessage> {
     let PartitionError::Record(reason) = error else { return Vec::new() };
     let to_entry = |(batch_index, reason): (i32, String)| BatchIndexAndErrorMessage {
         batch_index,
         batch_index_error_message: Some(reason.into()),
         ..Default::default()
     };
-    reason.record_errors(partition).into_iter().map(to_entry).collect()
+    reason.record_errors(partition, limit).into_iter().map(to_entry).collect()
 }
 
 fn node_endpoint(Endpoint { node, host, port, rack }: Endpoint) -> NodeEndpoint {
@@ -413,9 +414,7 @@ fn write_outcomes(
             Err(failure) => {
                 let found = view.topic_by_id(topic);
                 let name = found.map_or("", |topic| &topic.name);
-                let mut response = error_entry(context, (topic, name, index), failure, &mut hints);
-                response.record_errors.truncate(record_errors_left);
-                response.record_errors.shrink_to_fit();
+                let response = error_entry(context, (topic, name, index), failure, &mut hints, record_errors_left);
                 record_errors_left -= response.record_errors.len();
                 found.inspect(|topic| count_failure(context, topic, &response));
                 response
@@ -426,4 +425,22 @@ fn write_outcomes(
         |endpoint: &Endpoint| response.node_endpoints.iter().any(|is_listed| is_listed.node_id == endpoint.node.0);
     let new: Vec<_> = hints.into_endpoints().into_iter().filter(|endpoint| !is_listed(endpoint)).collect();
     response.node_endpoints.extend(new.into_iter().map(node_endpoint));
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{PartitionError, RecordError, error_message, list_record_errors};
+    use crate::record::{RejectReason, RejectedRecord};
+
+    #[test]
+    fn record_errors_stop_at_the_limit_but_the_message_counts_all() {
+        let records = (0..10).map(|record| RejectedRecord { record, reason: RejectReason::NoKey });
+        let error = PartitionError::Record(RecordError::Rejected(records.collect()));
+        for limit in [0, 2, 10] {
+            assert_eq!(list_record_errors(&error, "orders-0", limit).len(), limit);
+        }
+        let message = error_message(&error, "orders-0");
+        assert!(message.contains("10 record errors in total"), "{message}");
+        assert_eq!(message.matches("RecordError(").count(), 3);
+    }
 }
