@@ -123,8 +123,16 @@ impl Coordinator {
         let mut groups = Vec::new();
         let mut selected = self.group_ids().await?;
         selected.retain(filter);
-        for ids in selected.chunks(MAX_DESCRIBE_GROUPS) {
-            groups.extend(self.describe_within(ids, 0).await?);
+        let mut pending: Vec<&[Text]> = selected.chunks(MAX_DESCRIBE_GROUPS).rev().collect();
+        while let Some(ids) = pending.pop() {
+            match self.describe_within(ids, 0).await {
+                // The groups of a request share one size limit, so they may fit in two requests.
+                Err(error) if ids.len() > 1 && error.code() == Some(ErrorCode::MessageTooLarge) => {
+                    let (first, second) = ids.split_at(ids.len() / 2);
+                    pending.extend([second, first]);
+                }
+                described => groups.extend(described?),
+            }
         }
         Ok(groups)
     }

@@ -26,6 +26,7 @@
 //! replication and controller APIs are not implemented, because Dohle's nodes use `grpc/`.
 
 pub mod api;
+pub mod budget;
 pub mod error;
 pub(crate) mod limits;
 

@@ -379,6 +379,11 @@ impl Producers {
         self.by_id.iter().flat_map(|(id, producer)| producer.rows(*id)).collect()
     }
 
+    /// Returns the row of each producer's last batch, sorted by producer id.
+    pub(crate) fn last_rows(&self) -> Vec<ProducerRow> {
+        self.by_id.iter().filter_map(|(id, producer)| producer.rows(*id).last()).collect()
+    }
+
     /// Starts importing a snapshot that was taken at `offset`.
     pub(crate) fn begin_import(&mut self, offset: Offset) {
         self.imported_to = offset;

@@ -124,7 +124,8 @@ fn check_groups(mut log: TestLog) {
     assert_eq!(successor.committed_offsets(), groups.committed_offsets(), "the next coordinator has other offsets");
     with_group_env(&mut log, 0, |env| {
         for listed in groups.list(&Default::default()) {
-            let [old, new] = [&groups, &successor].map(|groups| groups.describe_consumer_group(env, &listed.group_id));
+            let [old, new] = [&groups, &successor]
+                .map(|groups| groups.describe_consumer_group(env, &listed.group_id, &Default::default()));
             assert_eq!(new.response, old.response, "the next coordinator has another consumer group");
         }
     });
@@ -143,7 +144,7 @@ fn check_groups(mut log: TestLog) {
 /// Sends a `ConsumerGroupHeartbeat` for each member of a group. If the group id starts with `c`, a new member also
 /// joins, so that the fuzzer can trigger the upgrade of a classic group to the consumer protocol.
 fn send_heartbeats(groups: &mut GroupCoordinatorShard, env: &mut group::Env<'_>, group_id: &dohle::kafka_wire::Text) {
-    let mut members: Vec<_> = groups.describe_consumer_group(env, group_id).response.members;
+    let mut members: Vec<_> = groups.describe_consumer_group(env, group_id, &Default::default()).response.members;
     if group_id.starts_with('c') {
         members.push(Default::default());
     }

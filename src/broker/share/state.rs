@@ -3,6 +3,7 @@
 //! Brokers use Kafka's messages for this, on the peer port only, with these conventions:
 //! - A response has one result for each partition of the request, in the same order.
 //! - A response without results means that the coordinator is unavailable.
+//! - ShareGroupDescribe lists only the subscribed topics, each under one member, and the owners of those members.
 //! - The zero topic id selects all topics of a group for deletion.
 //! - A [`StateVersion`] is sent as the state epoch of a reset or a summary, and as the partition of a deletion.
 
@@ -101,8 +102,8 @@ impl ShareGroups<'_> {
         self.broker.peers().send(coordinator, request).await
     }
 
-    /// Describes a share group. A group that does not exist has no members.
-    pub(super) async fn describe(self, group: &Text) -> Option<DescribedGroup> {
+    /// See [`GroupCoordinatorShard::list_share_topic_owners`]. A group that does not exist has no members.
+    pub(super) async fn list_topic_owners(self, group: &Text) -> Option<DescribedGroup> {
         let request = ShareGroupDescribeRequest { group_ids: vec![group.clone()], ..Default::default() };
         let coordinator = self.broker.coordinators().find::<GroupCoordinatorShard>(group).await?;
         self.broker.peers().send(coordinator, request).await?.groups.pop()
@@ -400,7 +401,7 @@ impl PeerRequest for ShareGroupDescribeRequest {
         let mut groups = Vec::new();
         for id in self.group_ids {
             if let Ok(shard) = broker.coordinators().shard::<GroupCoordinatorShard>(&id) {
-                groups.extend(shard.submit(move |groups, env| groups.describe_share_group_with_owners(env, &id)).await);
+                groups.extend(shard.submit(move |groups, env| groups.list_share_topic_owners(env, &id)).await);
             }
         }
         ShareGroupDescribeResponse { groups, ..Default::default() }

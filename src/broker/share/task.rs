@@ -278,7 +278,7 @@ fn validate(
 /// Stores the start offsets of partitions that the group has not consumed before. Returns whether all were stored.
 async fn create_state(broker: &Broker, group: &ShareGroup, missing: Vec<Unloaded>) -> Option<bool> {
     // State that belongs to no group could be neither listed nor deleted.
-    let members = broker.share_groups().describe(&group.id).await?.members;
+    let members = broker.share_groups().list_topic_owners(&group.id).await?.members;
 
     // The state of a topic is charged to a principal that subscribes to it.
     let mut subscribers = BTreeMap::<&str, &str>::new();

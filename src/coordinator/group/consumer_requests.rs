@@ -8,6 +8,7 @@ use super::kind::{Group, GroupKind};
 use super::shard::GroupCoordinatorShard;
 use crate::base::quote::excerpt;
 use crate::coordinator::Reply;
+use crate::kafka_wire::budget::ResponseBudget;
 use crate::kafka_wire::messages::consumer_group_describe::DescribedGroup;
 use crate::kafka_wire::messages::consumer_group_heartbeat::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse,
@@ -55,9 +56,9 @@ impl GroupCoordinatorShard {
     }
 
     /// Describes a consumer group and its members. Returns GROUP_ID_NOT_FOUND for a classic or missing group.
-    pub fn describe_consumer_group(&self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
+    pub fn describe_consumer_group(&self, env: &Env<'_>, id: &Text, budget: &ResponseBudget) -> Reply<DescribedGroup> {
         let error_message = match self.by_id.get(id).map(Box::as_ref) {
-            Some(Group { kind: GroupKind::Consumer(group), .. }) => return group.describe(env),
+            Some(Group { kind: GroupKind::Consumer(group), .. }) => return group.describe(env, budget),
             Some(_) => format!("Group {} is not a consumer group.", excerpt(id)),
             None => format!("Group {} not found.", excerpt(id)),
         };

@@ -14,6 +14,7 @@ use crate::base::ids::{Offset, ProducerId};
 use crate::base::quote::excerpt;
 use crate::base::time::Millis;
 use crate::coordinator::{AppendError, Reply};
+use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge};
 use crate::kafka_wire::consumer_protocol::PROTOCOL_TYPE;
 use crate::kafka_wire::messages::describe_groups::DescribedGroup;
 use crate::kafka_wire::messages::list_groups::{ListGroupsRequest, ListedGroup};
@@ -226,10 +227,16 @@ impl GroupCoordinatorShard {
     }
 
     /// Describes a classic group and its members. A missing group is reported as `Dead`.
-    pub fn describe(&self, id: &Text, version: i16) -> Reply<DescribedGroup> {
+    pub fn describe(&self, id: &Text, version: i16, budget: &ResponseBudget) -> Reply<DescribedGroup> {
         let after = self.written_at(id);
         if let Some(Group { kind: GroupKind::Classic(group), .. }) = self.by_id.get(id).map(Box::as_ref) {
-            return Reply { response: group.describe(), after };
+            let response = group.describe(budget).unwrap_or_else(|_| DescribedGroup {
+                group_id: id.clone(),
+                error_code: ResponseTooLarge::CODE,
+                error_message: (version >= MIN_NOT_FOUND_VERSION).then(|| ResponseTooLarge::MESSAGE.into()),
+                ..Default::default()
+            });
+            return Reply { response, after };
         }
         let reason = if self.by_id.contains_key(id) { "is not a classic group" } else { "not found" };
         let mut response = DescribedGroup { group_id: id.clone(), group_state: "Dead".into(), ..Default::default() };
@@ -241,7 +248,7 @@ impl GroupCoordinatorShard {
     }
 }
 
-/// The first DescribeGroups version that returns GROUP_ID_NOT_FOUND for a missing group.
+/// The first DescribeGroups version that returns GROUP_ID_NOT_FOUND for a missing group, and has error messages.
 const MIN_NOT_FOUND_VERSION: i16 = 6;
 
 fn to_listed_group(id: &Text, group: &Group) -> ListedGroup {

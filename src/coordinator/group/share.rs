@@ -4,7 +4,8 @@
 //! is a function of the members and the subscribed topics, and is not stored. Any change to either raises the group
 //! epoch, and a member that sends an older epoch gets its new assignment.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use super::consumer::{GroupError, JOIN_EPOCH, LEAVE_EPOCH, default_heartbeat_interval_ms, hash_topics};
 use super::diagnosis::{Diagnosis, MemberStatus};
@@ -18,6 +19,7 @@ use crate::base::time::Millis;
 use crate::config::{GroupKeyName, key};
 use crate::coordinator::totals::Amounts;
 use crate::coordinator::{AppendError, Reply};
+use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge, entry_bytes, string_array_bytes, total_length};
 use crate::kafka_wire::internal_topics::consumer_offsets::share_group_member_metadata::{
     ShareGroupMemberMetadataKey, ShareGroupMemberMetadataValue as MemberInfo,
 };
@@ -294,8 +296,11 @@ impl ShareGroup {
         env.image.configs().value(&ConfigScope::Group(self.id.as_str().into()), key.name())?.trim().parse().ok()
     }
 
-    pub fn describe(&self, image: &Image) -> describe::DescribedGroup {
+    pub fn describe(&self, image: &Image, budget: &ResponseBudget) -> Result<describe::DescribedGroup, GroupError> {
         let plan = Plan::new(&self.members, image);
+        let reserved = budget.reserve(self.description_bytes(&plan));
+        reserved.map_err(|_| GroupError::new(ResponseTooLarge::CODE, ResponseTooLarge::MESSAGE))?;
+
         let members = self.members.iter().map(|(id, Member { info, .. })| {
             let topics = plan.assignment(id, info).map(|(name, topic, partitions)| describe::TopicPartitions {
                 topic_id: topic.0,
@@ -314,7 +319,7 @@ impl ShareGroup {
                 ..Default::default()
             }
         });
-        describe::DescribedGroup {
+        Ok(describe::DescribedGroup {
             group_id: self.id.clone(),
             group_state: self.state_name().into(),
             group_epoch: self.metadata.epoch,
@@ -322,12 +327,41 @@ impl ShareGroup {
             assignor_name: "simple".into(),
             members: members.collect(),
             ..Default::default()
-        }
+        })
     }
 
-    /// Lists the stored form of each member's owner, in the order in which `describe` lists the members.
-    pub fn member_owners(&self) -> impl Iterator<Item = &Text> {
-        self.members.values().map(|member| &member.info.owner)
+    /// Returns the size of the group's description, without computing the members' lists of partitions.
+    fn description_bytes(&self, plan: &Plan) -> usize {
+        let mut bytes = entry_bytes::<describe::DescribedGroup>(self.id.as_bytes().len());
+        for (id, Member { info, .. }) in &self.members {
+            let strings = [id, &info.client_id, &info.client_host].into_iter().chain(&info.rack_id);
+            bytes += entry_bytes::<describe::Member>(total_length(strings));
+            bytes += string_array_bytes(&info.subscribed_topic_names);
+        }
+        for (name, topic) in &plan.0 {
+            let subscribers = topic.subscribers.len();
+            let assigned: usize =
+                (0..subscribers).map(|rank| share_of(rank, subscribers, topic.partitions).len()).sum();
+            bytes += subscribers * entry_bytes::<describe::TopicPartitions>(name.as_bytes().len());
+            bytes += assigned * size_of::<i32>();
+        }
+        bytes
+    }
+
+    /// Lists each subscribed topic once, under the last member that subscribes to it, with the stored form of that
+    /// member's owner.
+    pub fn topic_owners(&self) -> Vec<describe::Member> {
+        let mut listed = BTreeSet::new();
+        let mut members = Vec::new();
+        for Member { info, .. } in self.members.values().rev() {
+            let names: Vec<_> =
+                info.subscribed_topic_names.iter().filter(|name| listed.insert(*name)).cloned().collect();
+            if !names.is_empty() {
+                let owner = info.owner.clone();
+                members.push(describe::Member { subscribed_topic_names: names, owner, ..Default::default() });
+            }
+        }
+        members
     }
 
     pub fn diagnose(&self) -> Diagnosis {
@@ -375,7 +409,11 @@ impl Plan {
 /// Returns the partitions of the member with this rank. They are its equal share of the topic, rounded outwards, so a
 /// partition is shared by neighbours unless the numbers divide evenly.
 fn assign(rank: usize, members: usize, partitions: usize) -> Vec<i32> {
-    (rank * partitions / members..((rank + 1) * partitions).div_ceil(members)).map(|index| index as i32).collect()
+    share_of(rank, members, partitions).map(|index| index as i32).collect()
+}
+
+fn share_of(rank: usize, members: usize, partitions: usize) -> Range<usize> {
+    rank * partitions / members..((rank + 1) * partitions).div_ceil(members)
 }
 
 fn label(id: &Text, info: &MemberInfo) -> MemberLabel {

@@ -9,6 +9,7 @@ use super::shard::GroupCoordinatorShard;
 use super::share::ShareGroup;
 use crate::base::ids::Offset;
 use crate::coordinator::Reply;
+use crate::kafka_wire::budget::ResponseBudget;
 use crate::kafka_wire::messages::share_group_describe::DescribedGroup;
 use crate::kafka_wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use crate::kafka_wire::{ErrorCode, Text};
@@ -31,9 +32,9 @@ impl GroupCoordinatorShard {
         })
     }
 
-    pub fn describe_share_group(&mut self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
-        let response = match self.share_group(env, id, false) {
-            Ok(group) => group.describe(env.image),
+    pub fn describe_share_group(&mut self, env: &Env<'_>, id: &Text, budget: &ResponseBudget) -> Reply<DescribedGroup> {
+        let response = match self.share_group(env, id, false).and_then(|group| group.describe(env.image, budget)) {
+            Ok(described) => described,
             Err(GroupError { code, message }) => DescribedGroup {
                 group_id: id.clone(),
                 error_code: code,
@@ -61,15 +62,12 @@ impl GroupCoordinatorShard {
         Reply { response, after: self.written_at(id) }
     }
 
-    /// Like [`Self::describe_share_group`], but also names the owner of each member. This is for other brokers only.
-    pub fn describe_share_group_with_owners(&mut self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
-        let mut reply = self.describe_share_group(env, id);
-        if let Ok(group) = self.share_group(env, id, false) {
-            for (member, owner) in reply.response.members.iter_mut().zip(group.member_owners()) {
-                member.owner = owner.clone();
-            }
-        }
-        reply
+    /// Names a principal that subscribes to each topic of a share group. This is for other brokers only. It repeats no
+    /// topic and omits the assignments, so it needs no budget, and a group that is too large to describe can consume.
+    pub fn list_share_topic_owners(&mut self, env: &Env<'_>, id: &Text) -> Reply<DescribedGroup> {
+        let members = self.share_group(env, id, false).map(|group| group.topic_owners()).unwrap_or_default();
+        let response = DescribedGroup { group_id: id.clone(), members, ..Default::default() };
+        Reply { response, after: self.written_at(id) }
     }
 
     /// Lists the share groups whose retention period has ended.

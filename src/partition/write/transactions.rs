@@ -167,12 +167,14 @@ impl Partition {
 
     /// Returns the last batch of each known producer, ordered by producer id.
     pub fn active_producers(&self) -> Vec<ProducerRow> {
+        self.lock().producers.last_rows()
+    }
+
+    /// Like [`Self::active_producers`], but copies nothing unless `admit` accepts the number of producers.
+    pub fn try_active_producers<E>(&self, admit: impl FnOnce(usize) -> Result<(), E>) -> Result<Vec<ProducerRow>, E> {
         let state = self.lock();
-        let mut rows = state.producers.export();
-        rows.reverse(); // newest batch first, so that dedup keeps it
-        rows.dedup_by_key(|row| row.producer_id);
-        rows.reverse();
-        rows
+        admit(state.producers.len())?;
+        Ok(state.producers.last_rows())
     }
 }
 

@@ -36,6 +36,7 @@ use crate::coordinator::group::events::Rebalance;
 use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::coordinator::group::offsets::TopicsInUse;
 use crate::coordinator::totals::Amounts;
+use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge, entry_bytes, total_length};
 use crate::kafka_wire::consumer_protocol::{ConsumerSubscription, PROTOCOL_TYPE};
 use crate::kafka_wire::messages::describe_groups::{DescribedGroup, DescribedGroupMember};
 use crate::kafka_wire::messages::join_group::JoinGroupRequestProtocol;
@@ -196,8 +197,18 @@ impl ClassicGroup {
     }
 
     /// Describes the group and its members. The protocol and member metadata are included only in `Stable`.
-    pub fn describe(&self) -> DescribedGroup {
+    pub fn describe(&self, budget: &ResponseBudget) -> Result<DescribedGroup, ResponseTooLarge> {
         let protocol = self.protocol.as_ref().filter(|_| self.state == ClassicState::Stable);
+        let group_strings = [&self.id].into_iter().chain(&self.protocol_type).chain(protocol);
+        let mut bytes = entry_bytes::<DescribedGroup>(total_length(group_strings));
+        for (id, member) in self.members() {
+            let strings = [id, &member.client_id, &member.client_host].into_iter().chain(&member.instance_id);
+            let metadata_bytes = protocol.map_or(0, |protocol| member.metadata(protocol).len());
+            let payload_bytes = total_length(strings) + metadata_bytes + member.assignment.len();
+            bytes += entry_bytes::<DescribedGroupMember>(payload_bytes);
+        }
+        budget.reserve(bytes)?;
+
         let describe_member = |id: &Text, member: &ClassicMember| DescribedGroupMember {
             member_id: id.clone(),
             group_instance_id: member.instance_id.clone(),
@@ -207,14 +218,14 @@ impl ClassicGroup {
             member_assignment: member.assignment.clone(),
             ..Default::default()
         };
-        DescribedGroup {
+        Ok(DescribedGroup {
             group_id: self.id.clone(),
             group_state: Text::from_static(self.state_name()),
             protocol_type: self.protocol_type.clone().unwrap_or_default(),
             protocol_data: protocol.cloned().unwrap_or_default(),
             members: self.members.iter().map(|(id, member)| describe_member(id, member)).collect(),
             ..Default::default()
-        }
+        })
     }
 
     pub fn generation(&self) -> i32 {

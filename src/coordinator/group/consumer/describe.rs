@@ -11,6 +11,7 @@ use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::offsets::TopicsInUse;
 use crate::kafka_wire::Text;
+use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge, entry_bytes, string_array_bytes, total_length};
 use crate::kafka_wire::messages::consumer_group_describe::{
     Assignment, DescribedGroup, Member as Described, TopicPartitions,
 };
@@ -33,7 +34,18 @@ impl ConsumerGroup {
         }
     }
 
-    pub fn describe(&self, env: &Env<'_>) -> Reply<DescribedGroup> {
+    /// Describes the group and its members, or returns an error if the description does not fit in `budget`.
+    pub fn describe(&self, env: &Env<'_>, budget: &ResponseBudget) -> Reply<DescribedGroup> {
+        if budget.reserve(self.description_bytes(env.image)).is_err() {
+            let response = DescribedGroup {
+                group_id: self.id.clone(),
+                error_code: ResponseTooLarge::CODE,
+                error_message: Some(Text::from_static(ResponseTooLarge::MESSAGE)),
+                ..DescribedGroup::default()
+            };
+            return Reply { response, after: self.written_at };
+        }
+
         let members = self.state.members.iter().map(|(id, member)| describe_member(id, member, env.image));
         let response = DescribedGroup {
             group_id: self.id.clone(),
@@ -45,6 +57,25 @@ impl ConsumerGroup {
             ..DescribedGroup::default()
         };
         Reply { response, after: self.written_at }
+    }
+
+    /// Returns the size of the group's description, in time proportional to the state that the group stores.
+    fn description_bytes(&self, image: &Image) -> usize {
+        let mut bytes = entry_bytes::<DescribedGroup>(self.id.as_bytes().len());
+
+        // A subscription is stored once, but the description repeats it for each of its members.
+        for (subscription, members) in self.state.index.subscriptions() {
+            bytes += members * (string_array_bytes(&subscription.names) + total_length(&subscription.pattern));
+        }
+        for (id, member) in &self.state.members {
+            let info = &member.info;
+            let required = [id, &info.client_id, &info.client_host];
+            let strings = required.into_iter().chain(&info.instance_id).chain(&info.rack_id);
+            bytes += entry_bytes::<Described>(total_length(strings));
+            bytes += assignment_bytes(member.current.owned(), image);
+            bytes += assignment_bytes(member.target.iter(), image);
+        }
+        bytes
     }
 
     /// Returns the topics that the members subscribe to, including topics that do not exist.
@@ -75,6 +106,21 @@ fn describe_member(id: &Text, member: &ConsumerMember, image: &Image) -> Describ
         member_type: i8::from(info.classic.is_none()),
         ..Described::default()
     }
+}
+
+/// Returns an upper bound on the size of the assignment that lists `partitions`.
+fn assignment_bytes<'a>(partitions: impl Iterator<Item = &'a TopicIdPartition>, image: &Image) -> usize {
+    let mut bytes = 0;
+    let mut previous_topic = None;
+    for partition in partitions {
+        if previous_topic != Some(partition.topic) {
+            let name_bytes = image.topics().get(partition.topic).map_or(0, |topic| topic.name.len());
+            bytes += entry_bytes::<TopicPartitions>(name_bytes);
+            previous_topic = Some(partition.topic);
+        }
+        bytes += size_of::<i32>();
+    }
+    bytes
 }
 
 /// Builds an assignment that includes topic names. Partitions of deleted topics are omitted.

@@ -12,6 +12,7 @@ use crate::coordinator::group::*;
 use crate::coordinator::tests::fixtures::{LogEntry, Origin, TestLog};
 use crate::coordinator::totals::Totals;
 use crate::coordinator::{AppendError, RequestId};
+use crate::kafka_wire::budget::ResponseBudget;
 use crate::kafka_wire::messages::consumer_group_heartbeat::*;
 use crate::kafka_wire::messages::heartbeat::*;
 use crate::kafka_wire::messages::join_group::*;
@@ -314,7 +315,7 @@ impl TestShard {
     }
 
     pub fn state(&mut self) -> String {
-        self.groups.describe(&"g".into(), 6).response.group_state.to_string()
+        self.groups.describe(&"g".into(), 6, &ResponseBudget::default()).response.group_state.to_string()
     }
 }
 

@@ -6,14 +6,17 @@
 //! Errors (per group):
 //! - GROUP_ID_NOT_FOUND if the group does not exist, or ConsumerGroupDescribe names a classic group. Before version 6,
 //!   DescribeGroups reports an unknown group as being in the `Dead` state instead.
+//! - MESSAGE_TOO_LARGE if the group does not fit in the budget that all groups of the request share.
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
 //! - GROUP_AUTHORIZATION_FAILED; TOPIC_AUTHORIZATION_FAILED if a KIP-848 group is assigned a topic that is hidden.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
+use crate::kafka_wire::budget::ResponseBudget;
 use crate::kafka_wire::messages::consumer_group_describe::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup as ConsumerGroup,
 };
@@ -63,10 +66,12 @@ fn describe_all<G, F: Future<Output = G>>(
     context: Rc<RequestContext>,
     group_ids: Vec<Text>,
     include_operations: bool,
-    describe: fn(&Rc<RequestContext>, Text) -> F,
+    describe: fn(&Rc<RequestContext>, Text, Arc<ResponseBudget>) -> F,
     fields: Fields<G>,
 ) -> impl Future<Output = Vec<G>> {
-    let described: Vec<_> = dedup(group_ids, Text::clone).map(|group| describe(&context, group)).collect();
+    let budget = Arc::new(ResponseBudget::default());
+    let described: Vec<_> =
+        dedup(group_ids, Text::clone).map(|group| describe(&context, group, Arc::clone(&budget))).collect();
     async move {
         let mut groups = join_all(described).await;
         if include_operations {
@@ -79,17 +84,26 @@ fn describe_all<G, F: Future<Output = G>>(
     }
 }
 
-fn describe_classic(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = DescribedGroup> + use<> {
+fn describe_classic(
+    context: &Rc<RequestContext>,
+    group_id: Text,
+    budget: Arc<ResponseBudget>,
+) -> impl Future<Output = DescribedGroup> + use<> {
     let group = group_id.clone();
     let version = context.version();
-    let described = context.call_group(&group_id, move |groups, _| groups.describe(&group, version));
+    let described = context.call_group(&group_id, move |groups, _| groups.describe(&group, version, &budget));
     let on_error = |error_code| DescribedGroup { error_code, group_id, ..Default::default() };
     async move { described.await.unwrap_or_else(on_error) }
 }
 
-fn describe_consumer(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = ConsumerGroup> + use<> {
+fn describe_consumer(
+    context: &Rc<RequestContext>,
+    group_id: Text,
+    budget: Arc<ResponseBudget>,
+) -> impl Future<Output = ConsumerGroup> + use<> {
     let group = group_id.clone();
-    let described = context.call_group(&group_id, move |groups, env| groups.describe_consumer_group(env, &group));
+    let described =
+        context.call_group(&group_id, move |groups, env| groups.describe_consumer_group(env, &group, &budget));
     let on_error = |error_code| ConsumerGroup { error_code, group_id, ..Default::default() };
     let context = Rc::clone(context);
     let authorize = move |group: ConsumerGroup| {
@@ -100,9 +114,13 @@ fn describe_consumer(context: &Rc<RequestContext>, group_id: Text) -> impl Futur
     async move { described.await.and_then(authorize).unwrap_or_else(on_error) }
 }
 
-fn describe_share(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = ShareGroup> + use<> {
+fn describe_share(
+    context: &Rc<RequestContext>,
+    group_id: Text,
+    budget: Arc<ResponseBudget>,
+) -> impl Future<Output = ShareGroup> + use<> {
     let group = group_id.clone();
-    let described = context.call_group(&group_id, move |groups, env| groups.describe_share_group(env, &group));
+    let described = context.call_group(&group_id, move |groups, env| groups.describe_share_group(env, &group, &budget));
     let on_error = |error_code| ShareGroup { error_code, group_id, ..Default::default() };
     let context = Rc::clone(context);
     let authorize = move |group: ShareGroup| {

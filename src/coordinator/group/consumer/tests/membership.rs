@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::coordinator::group::consumer::topics::{MAX_GROUP_PATTERN_BYTES, MAX_GROUP_PATTERNS};
+use crate::kafka_wire::budget::ResponseBudget;
 use crate::kafka_wire::messages::consumer_group_describe::Assignment;
 
 #[test]
@@ -224,7 +225,7 @@ fn describe_shows_current_and_target_assignments() {
     let mut ada = Consumer::new("ada", &["crows"]);
     ada.heartbeat(&mut world);
     Consumer::new("bob", &["crows"]).heartbeat(&mut world);
-    let group = world.step(|group, env| group.describe(env)).response;
+    let group = world.step(|group, env| group.describe(env, &ResponseBudget::default())).response;
     let partitions = |assignment: &Assignment| assignment.topic_partitions.iter().map(|it| it.partitions.len()).sum();
     let counts = group.members.iter().map(|it| (partitions(&it.assignment), partitions(&it.target_assignment)));
     assert_eq!(counts.collect::<Vec<(usize, usize)>>(), [(2, 1), (0, 1)]);
