@@ -24,6 +24,7 @@ use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbea
 use dohle::kafka_wire::messages::create_acls::{AclCreation, CreateAclsRequest};
 use dohle::kafka_wire::messages::delete_acls::{DeleteAclsFilter, DeleteAclsRequest};
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::messages::list_transactions::ListTransactionsRequest;
 use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -145,6 +146,38 @@ fn regex_subscription_does_not_grant_topic_access() {
     let assigned = |port: &str| WireClient::connect(port).call(1, &join).assignment.map(|it| it.topic_partitions.len());
     poll_until("the pattern matches", || assigned(&open), |topics| *topics == Some(1));
     assert_eq!([assigned(&closed), assigned(&open)], [Some(0), Some(1)]);
+}
+
+#[test]
+fn transaction_pattern_is_matched_only_against_visible_ids_and_within_a_limit() {
+    let (_running, [open, closed]) = node_with_secrets(&[ResourceType::Group]);
+    let init = InitProducerIdRequest {
+        transactional_id: Some("b".repeat(32_000).into()),
+        transaction_timeout_ms: 60_000,
+        producer_id: -1,
+        producer_epoch: -1,
+        ..Default::default()
+    };
+    let create_id = || WireClient::connect(&open).call(2, &init).error_code;
+    poll_until("the long id exists", create_id, |error| *error == ErrorCode::None);
+
+    let list = |port: &str, pattern: &str| {
+        let request = ListTransactionsRequest {
+            transactional_id_pattern: Some(pattern.into()),
+            duration_filter: -1,
+            ..Default::default()
+        };
+        let response = WireClient::connect(port).call(2, &request);
+        (response.error_code, response.transaction_states.len())
+    };
+    poll_until("a small pattern matches the long id", || list(&open, "b+"), |listed| *listed == (ErrorCode::None, 1));
+    assert_eq!(list(&open, "secre"), (ErrorCode::None, 0));
+    assert_eq!(list(&open, ""), (ErrorCode::None, 2));
+    assert_eq!(list(&open, "a)(b"), (ErrorCode::InvalidRegularExpression, 0));
+
+    let large = ".*a[ab]{1000}c|secret";
+    assert_eq!(list(&open, large), (ErrorCode::InvalidRegularExpression, 0));
+    assert_eq!(list(&closed, large), (ErrorCode::None, 0), "an id that the client may not see costs nothing");
 }
 
 /// Starts a node that has a topic, a group and a transactional id named `SECRET`. Returns a guard that keeps the node
