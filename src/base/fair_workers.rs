@@ -1,5 +1,6 @@
 //! Worker threads at which principals take turns, for work whose cost a client chooses.
 
+use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -56,6 +57,26 @@ impl FairWorkers {
         self.next_worker().compute(job).await.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
+    /// Calls `step` until it returns a result. Each call is a job of its own, so other principals get their turns in
+    /// between, and the work stops if the caller is cancelled.
+    pub(crate) async fn compute_in_steps<S: Send + 'static, T: Send + 'static>(
+        &self,
+        owner: &Owner,
+        mut state: S,
+        step: fn(&mut S) -> Option<T>,
+    ) -> T {
+        loop {
+            let job = move || match step(&mut state) {
+                Some(result) => ControlFlow::Break(result),
+                None => ControlFlow::Continue(state),
+            };
+            state = match self.compute(owner, job).await {
+                ControlFlow::Break(result) => return result,
+                ControlFlow::Continue(unfinished) => unfinished,
+            };
+        }
+    }
+
     async fn wait_for_turn(&self, owner: &Owner) -> Option<Turn> {
         if owner.is_cluster() { None } else { Some(self.turns.wait_for_turn(owner).await) }
     }
@@ -101,6 +122,29 @@ mod tests {
         }
         submit("User:eve");
         assert_eq!(worker.0.lock().len(), 1);
+    }
+
+    #[test]
+    fn each_step_is_a_job_and_none_runs_after_the_caller_is_dropped() {
+        fn count(steps: &mut Arc<AtomicUsize>) -> Option<()> {
+            steps.fetch_add(1, Ordering::Relaxed);
+            None
+        }
+        let worker = Arc::new(QueuedJobs::default());
+        let workers = FairWorkers::new(vec![Arc::clone(&worker) as Arc<dyn Worker>]);
+        let run_job = || {
+            let job = worker.0.lock().pop().expect("a step should be queued");
+            job();
+        };
+        let eve = Owner::new("User:eve");
+        let steps = Arc::new(AtomicUsize::new(0));
+        let mut caller = Box::pin(workers.compute_in_steps(&eve, Arc::clone(&steps), count));
+        assert!(caller.as_mut().now_or_never().is_none());
+        run_job();
+        assert!(caller.as_mut().now_or_never().is_none());
+        drop(caller);
+        run_job();
+        assert_eq!(steps.load(Ordering::Relaxed), 1);
     }
 
     #[test]

@@ -15,6 +15,7 @@
 //! time, the metadata, the log and random IDs, so this module never reads a clock, draws a random number or blocks.
 
 pub mod group;
+pub(crate) mod pattern;
 pub mod registry;
 pub mod share;
 pub mod share_window;
@@ -22,7 +23,6 @@ pub mod totals;
 pub mod transaction;
 
 mod log;
-mod pattern;
 
 #[cfg(test)]
 mod tests;

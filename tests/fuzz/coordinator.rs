@@ -245,7 +245,7 @@ fn replay_transactions(log: &TestLog) -> TxnCoordinatorShard {
 }
 
 fn describe_transactions(transactions: &TxnCoordinatorShard) -> Vec<TransactionState> {
-    let all = transactions.list(START, &TransactionFilter::new(&Default::default()).unwrap());
+    let all = transactions.list(START, &TransactionFilter::new(&Default::default()));
     all.iter().map(|listed| transactions.describe(&listed.transactional_id).response).collect()
 }
 

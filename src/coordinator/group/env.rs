@@ -57,10 +57,12 @@ pub struct ClientInfo<'a> {
     pub matches: Option<&'a PatternMatches>,
 }
 
-/// The result of matching subscription patterns against all topics, regardless of ACLs.
+/// The result of matching subscription patterns against the topics that one member may describe.
 pub struct PatternMatches {
     /// The version of the metadata that was scanned.
     pub(super) version: MetadataIndex,
+    /// That member's permissions. `None` allows all topics.
+    pub(super) topic_filter: Option<TopicFilter>,
     /// The topics that match each pattern, or the reason why the pattern is invalid.
     pub(super) by_pattern: BTreeMap<Text, Result<Vec<Text>, HintedError>>,
 }

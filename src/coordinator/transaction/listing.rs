@@ -2,54 +2,45 @@
 
 use std::collections::BTreeSet;
 
-use regex::bytes::Regex;
-
 use super::metadata::{TxnMetadata, TxnPartition, TxnState};
 use super::shard::TxnCoordinatorShard;
 use crate::base::clock::WallMillis;
 use crate::coordinator::Reply;
-use crate::coordinator::pattern::compile;
 use crate::kafka_wire::messages::describe_transactions::{self, TopicData};
 use crate::kafka_wire::messages::list_transactions::{self, ListTransactionsRequest};
 use crate::kafka_wire::{ErrorCode, Text};
 
-/// The filters of a ListTransactions request.
+/// The filters of a ListTransactions request, except its pattern, which is too slow to match under the lock.
 pub struct TransactionFilter {
     states: BTreeSet<Text>,
     /// Whether the request has a state filter. This is true even if the filter names only unknown states.
     filters_by_state: bool,
     producer_ids: BTreeSet<i64>,
     longer_than_ms: Option<i64>,
-    pattern: Option<Regex>,
     /// The requested state names that Kafka does not define, which are reported in the response.
     pub unknown_states: Vec<Text>,
 }
 
 impl TransactionFilter {
-    /// Parses the filters of a request. Fails if the pattern is not a valid regular expression.
-    pub fn new(request: &ListTransactionsRequest) -> Result<Self, ErrorCode> {
-        let pattern = request.transactional_id_pattern.as_ref().filter(|pattern| !pattern.is_empty());
-        let pattern =
-            pattern.map(|pattern| compile(pattern)).transpose().map_err(|_| ErrorCode::InvalidRegularExpression)?;
+    /// Parses the filters of a request.
+    pub fn new(request: &ListTransactionsRequest) -> Self {
         let (states, unknown_states): (Vec<_>, Vec<_>) =
             request.state_filters.iter().cloned().partition(|name| TxnState::is_valid_name(name));
-        Ok(Self {
+        Self {
             states: states.into_iter().collect(),
             filters_by_state: !request.state_filters.is_empty(),
             producer_ids: request.producer_id_filters.iter().copied().collect(),
             longer_than_ms: Some(request.duration_filter).filter(|duration_ms| *duration_ms >= 0),
-            pattern,
             unknown_states,
-        })
+        }
     }
 
     /// Returns whether a transaction passes all filters. One without a start time passes the duration filter.
-    fn matches(&self, id: &str, txn: &TxnMetadata, now: WallMillis) -> bool {
+    fn matches(&self, txn: &TxnMetadata, now: WallMillis) -> bool {
         let duration_ms = now.0.saturating_sub(txn.started.map_or(-1, |at| at.0));
         (!self.filters_by_state || self.states.contains(txn.state.name()))
             && (self.producer_ids.is_empty() || self.producer_ids.contains(&txn.producer.id.0))
             && self.longer_than_ms.is_none_or(|longer_than_ms| duration_ms > longer_than_ms)
-            && self.pattern.as_ref().is_none_or(|pattern| pattern.is_match(id.as_bytes()))
     }
 }
 
@@ -57,7 +48,7 @@ impl TxnCoordinatorShard {
     /// Lists the transactions that match `filter`.
     pub fn list(&self, now: WallMillis, filter: &TransactionFilter) -> Vec<list_transactions::TransactionState> {
         let all = self.by_id.iter().map(|(id, entry)| (id, &entry.transaction));
-        let matching = all.filter(|(id, transaction)| filter.matches(id, transaction, now));
+        let matching = all.filter(|(_, transaction)| filter.matches(transaction, now));
         let listed = matching.map(|(id, txn)| list_transactions::TransactionState {
             transactional_id: id.clone(),
             producer_id: txn.producer.id.0,

@@ -152,7 +152,10 @@ impl ConsumerGroup {
         let known = self.state.patterns.get(pattern).filter(|_| matches.version != env.image.applied());
         let names = scanned.iter().chain(known.into_iter().flat_map(|known| &known.topics));
         let names = names.filter(|name| env.image.topics().named(name).is_some());
-        let filter = self.topic_filter.as_ref().map(|(filter, _)| filter);
+        // Another member may have sent a heartbeat during the scan. Applying its permissions as well would leave only
+        // the topics that both members may describe.
+        let latest_filter = self.topic_filter.as_ref().map(|(filter, _)| filter);
+        let filter = matches.topic_filter.as_ref().or(latest_filter);
         let topics =
             names.filter(|name| filter.is_none_or(|allows| allows(env.image, name.as_str()))).cloned().collect();
         Some(ResolvedRegex { topics, version: matches.version.0 as i64, timestamp: env.wall })

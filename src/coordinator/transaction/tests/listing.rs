@@ -25,7 +25,7 @@ fn shard_with_three_ids() -> TestShard {
 fn transactions_are_listed_by_filters() {
     let shard = shard_with_three_ids();
     let listed = |request: ListTransactionsRequest| {
-        let filter = TransactionFilter::new(&request).unwrap();
+        let filter = TransactionFilter::new(&request);
         let listed = shard.transactions.list(shard.wall(), &filter);
         let ids: Vec<String> = listed.iter().map(|it| it.transactional_id.to_string()).collect();
         (ids.join(" "), filter.unknown_states.len())
@@ -35,7 +35,6 @@ fn transactions_are_listed_by_filters() {
         let state_filters = names.iter().map(|name| (*name).into()).collect();
         ListTransactionsRequest { state_filters, ..any() }
     };
-    let pattern = |pattern: &str| ListTransactionsRequest { transactional_id_pattern: Some(pattern.into()), ..any() };
     for (request, ids, unknown) in [
         (any(), "idle new old", 0),
         (states(&["Ongoing"]), "new old", 0),
@@ -43,13 +42,9 @@ fn transactions_are_listed_by_filters() {
         (states(&["Gone"]), "", 1),
         (ListTransactionsRequest { producer_id_filters: vec![1_001], ..any() }, "old", 0),
         (ListTransactionsRequest { duration_filter: 30_000, ..any() }, "idle old", 0),
-        (pattern("ol."), "old", 0),
-        (pattern("l"), "", 0),
-        (pattern(""), "idle new old", 0),
     ] {
         assert_eq!(listed(request.clone()), (ids.to_owned(), unknown), "{request:?}");
     }
-    assert_eq!(TransactionFilter::new(&pattern("a)(b")).err(), Some(ErrorCode::InvalidRegularExpression));
 }
 
 #[test]

@@ -1,32 +1,66 @@
 //! ListTransactions (66), versions 0-2. Lists the transactional ids that this broker coordinates, optionally filtered
 //! by state, producer id, transaction duration (v1+) or id pattern (v2+).
 //!
-//! Errors: INVALID_REGULAR_EXPRESSION; COORDINATOR_LOAD_IN_PROGRESS while some of the ids are still loading.
+//! Errors:
+//! - INVALID_REGULAR_EXPRESSION if the pattern is invalid, or too expensive to match against the visible ids.
+//! - COORDINATOR_LOAD_IN_PROGRESS while some of the ids are still loading.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::broker::Shard;
 use crate::coordinator::Reply;
+use crate::coordinator::pattern::{Pattern, RequestWork, Search, TooExpensive, compile};
 use crate::coordinator::transaction::{TransactionFilter, TxnCoordinatorShard};
-use crate::kafka_wire::messages::list_transactions::{ListTransactionsRequest, ListTransactionsResponse};
+use crate::kafka_wire::messages::list_transactions::{
+    ListTransactionsRequest, ListTransactionsResponse, TransactionState,
+};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource, ResourceType};
 use crate::server::kafka::request::context::RequestContext;
 
 pub(crate) const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: ListTransactionsRequest) -> ListTransactionsResponse {
-    let compile = move || TransactionFilter::new(&request);
-    let filter = match context.listener_context().regex_worker.call(context.client.owner(), compile).await {
-        Ok(filter) => Arc::new(filter),
-        Err(error_code) => return ListTransactionsResponse { error_code, ..Default::default() },
+    let parse = move || {
+        let pattern = request.transactional_id_pattern.as_ref().filter(|pattern| !pattern.is_empty());
+        let pattern = pattern.map(|pattern| compile(pattern)).transpose();
+        (Arc::new(TransactionFilter::new(&request)), pattern)
     };
+    let (filter, pattern) = context.listener_context().regex_worker.compute(context.client.owner(), parse).await;
+    let Ok(pattern) = pattern else { return reject_pattern() };
+
     let unknown_state_filters = filter.unknown_states.clone();
     let list = |shard: Arc<Shard<TxnCoordinatorShard>>| {
         let filter = Arc::clone(&filter);
         shard.submit(move |transactions, env| Reply::now(transactions.list(env.wall, &filter)))
     };
     let is_visible = |id: &str| context.access().allows(Operation::Describe, Resource::TransactionalId(id));
-    let (transaction_states, error_code) = context.list_coordinators(list, |it| is_visible(&it.transactional_id)).await;
+    let (visible, error_code) = context.list_coordinators(list, |it| is_visible(&it.transactional_id)).await;
+
+    // The pattern is matched last, so that ids which the client may not see neither cost work nor cause an error.
+    let matching = match pattern {
+        Some(pattern) => select_matching(&context, pattern, visible).await,
+        None => Ok(visible),
+    };
+    let Ok(transaction_states) = matching else { return reject_pattern() };
     ListTransactionsResponse { transaction_states, error_code, unknown_state_filters, ..Default::default() }
+}
+
+/// Returns the transactions whose ids match `pattern`. The matching runs on the regex worker.
+async fn select_matching(
+    context: &RequestContext,
+    pattern: Pattern,
+    transactions: Vec<TransactionState>,
+) -> Result<Vec<TransactionState>, TooExpensive> {
+    let ids: Arc<[Text]> = transactions.iter().map(|it| it.transactional_id.clone()).collect();
+    let search = Search::new(pattern, ids, &mut RequestWork::default())?;
+    let worker = &context.listener_context().regex_worker;
+    let results = worker.compute_in_steps(context.client.owner(), search, Search::step).await;
+    let matching = transactions.into_iter().zip(results).filter(|(_, is_match)| *is_match);
+    Ok(matching.map(|(transaction, _)| transaction).collect())
+}
+
+fn reject_pattern() -> ListTransactionsResponse {
+    ListTransactionsResponse { error_code: ErrorCode::InvalidRegularExpression, ..Default::default() }
 }

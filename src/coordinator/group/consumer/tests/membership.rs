@@ -1,6 +1,7 @@
 //! Tests consumer group membership, subscriptions and offset commit validation.
 
 use super::*;
+use crate::coordinator::group::TopicFilter;
 use crate::coordinator::group::consumer::topics::{MAX_GROUP_PATTERN_BYTES, MAX_GROUP_PATTERNS};
 use crate::kafka_wire::budget::ResponseBudget;
 use crate::kafka_wire::messages::consumer_group_describe::Assignment;
@@ -109,7 +110,7 @@ fn patterns_are_matched_only_by_a_scan() {
     assert_eq!(world.heartbeat_with(&request, None).response.error_code, ErrorCode::None);
     assert_eq!(count_topics(&world), 1, "the state machine must not match patterns itself");
 
-    let outdated = world.plan_scan(&request).unwrap().run();
+    let outdated = run_scan(world.plan_scan(&request).unwrap());
     world.create_topic("crombecs", 1);
     world.heartbeat_with(&request, Some(&outdated));
     assert_eq!(count_topics(&world), 2);
@@ -119,6 +120,17 @@ fn patterns_are_matched_only_by_a_scan() {
     world.create_topic("magpies", 1);
     world.heartbeat_with(&ada.request(), Some(&outdated));
     assert_eq!(count_topics(&world), 3, "an outdated scan removes no topic");
+}
+
+#[test]
+fn scan_matches_only_topics_that_the_member_may_describe() {
+    let mut world = World::with_topics(&[("crows", 1), ("crossbills", 1)]);
+    let request = Consumer::with_pattern("ada", "cro.*").request();
+    let filter: TopicFilter = std::sync::Arc::new(|_: &Image, topic: &str| topic == "crows");
+    let client = ClientInfo { topic_filter: Some(&filter), ..CLIENT };
+    let scan = world.step(|group, env| PatternScan::plan(Some(&*group), env, client, &request));
+    let matches = run_scan(scan.unwrap());
+    assert_eq!(matches.by_pattern.get("cro.*"), Some(&Ok(vec![Text::from("crows")])));
 }
 
 #[test]

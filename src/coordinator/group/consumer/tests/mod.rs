@@ -30,6 +30,15 @@ use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::{Image, MetadataRecord};
 
+/// Runs all steps of a scan.
+fn run_scan(mut scan: PatternScan) -> PatternMatches {
+    loop {
+        if let Some(result) = scan.step() {
+            return result.unwrap();
+        }
+    }
+}
+
 /// One consumer group with its log, clock, metadata image and settings.
 pub(crate) struct World {
     pub group: ConsumerGroup,
@@ -109,7 +118,7 @@ impl World {
     }
 
     pub fn heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> Reply<ConsumerGroupHeartbeatResponse> {
-        let matches = self.plan_scan(request).map(PatternScan::run);
+        let matches = self.plan_scan(request).map(run_scan);
         self.heartbeat_with(request, matches.as_ref())
     }
 
