@@ -131,6 +131,10 @@ impl Coordinator {
                     let (first, second) = ids.split_at(ids.len() / 2);
                     pending.extend([second, first]);
                 }
+                // One user's group must not keep the operator from listing the others.
+                Err(error) if error.code() == Some(ErrorCode::MessageTooLarge) => {
+                    groups.push(GroupView::too_large(ids[0].clone(), self.address()));
+                }
                 described => groups.extend(described?),
             }
         }

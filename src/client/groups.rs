@@ -45,6 +45,20 @@ impl GroupView {
         self.group_type == "share"
     }
 
+    /// Returns the entry in a list for a group whose description exceeds the coordinator's size limit.
+    pub(super) fn too_large(id: Text, coordinator: &str) -> Self {
+        Self {
+            id,
+            group_type: "unknown",
+            state: Text::from_static("TooLargeToDescribe"),
+            assignor: Text::default(),
+            coordinator: coordinator.to_owned(),
+            members: Vec::new(),
+            committed: BTreeMap::new(),
+            unfinished: BTreeMap::new(),
+        }
+    }
+
     /// Converts a DescribeGroups entry. Partitions are decoded only for groups of consumers, not for Kafka Connect.
     /// Members choose the bytes of an assignment, so one that is malformed, or exceeds what is left of the group's
     /// `budget_bytes`, counts as empty.
