@@ -161,4 +161,22 @@ mod tests {
         }
         assert_eq!(runs.load(Ordering::Relaxed), 0);
     }
+
+    #[test]
+    fn a_job_does_not_wait_behind_a_slow_one_while_a_worker_is_idle() {
+        let slow = Arc::new(QueuedJobs::default());
+        let idle = Arc::new(QueuedJobs::default());
+        let workers =
+            FairWorkers::new(vec![Arc::clone(&slow) as Arc<dyn Worker>, Arc::clone(&idle) as Arc<dyn Worker>]);
+        let eve = Owner::new("User:eve");
+        assert!(workers.call(&eve, || ()).now_or_never().is_none());
+
+        // These jobs are abandoned and skipped, which must also reduce their worker's load.
+        for _ in 0..10 {
+            assert!(workers.compute(&eve, || ()).now_or_never().is_none());
+            let job = idle.0.lock().pop().expect("the idle worker should get the job");
+            job();
+        }
+        assert_eq!(slow.0.lock().len(), 1);
+    }
 }

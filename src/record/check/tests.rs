@@ -427,9 +427,35 @@ fn lz4_setup_cost_grows_with_the_declared_block_size() {
 }
 
 #[test]
-fn even_a_small_batch_is_not_recompressed_inline() {
+fn even_a_small_batch_is_not_compressed_inline_at_a_high_level() {
     let rules = BatchRules { compression: Some(Compression { codec: Codec::Zstd, level: 22 }), ..RULES };
     for codec in [Codec::None, Codec::Gzip] {
         assert_eq!(count_inline(&compressed(&valid().build(), codec), &rules), 0, "{codec:?}");
+    }
+}
+
+#[test]
+fn small_uncompressed_batches_are_compressed_inline_within_the_budget() {
+    for codec in CODECS {
+        let rules = BatchRules { compression: Some(Compression::new(codec)), ..RULES };
+        let count = |size: usize| count_inline(&bytes(&with_value_bytes(size)).into(), &rules);
+        assert!((16..=128).contains(&count(1)), "{codec:?}: setting up an encoder is work");
+        assert!((1..=20).contains(&count(16 << 10)), "{codec:?}: compression costs more than validation");
+        assert_eq!(count(MAX_INLINE_BYTES), 0, "{codec:?}: a large batch goes to a worker");
+    }
+}
+
+#[test]
+fn a_batch_grows_little_on_the_calling_thread() {
+    let plain = with_value_bytes(1);
+    for codec in CODECS {
+        let rules = BatchRules { compression: Some(Compression::new(codec)), ..RULES };
+        let checked = validate_inline(bytes(&plain).into(), &rules);
+        let Ok(Validation::Done(batch, _)) = checked else { panic!("{codec:?}: {checked:?}") };
+        assert_eq!(batch.header().attributes.codec(), Ok(codec));
+        assert!(batch.size() < plain.size() + 64, "{codec:?}: {} bytes", batch.size());
+
+        let expanding = BatchRules { compression: Some(Compression::new(Codec::None)), ..RULES };
+        assert_eq!(count_inline(&compressed(&plain, codec), &expanding), 0, "{codec:?}: this could grow greatly");
     }
 }
