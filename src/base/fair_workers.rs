@@ -3,13 +3,13 @@
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tokio::sync::Semaphore;
 
 use super::executor::Worker;
 use super::fair_queue::{FairQueue, Turn};
 use super::ledger::Owner;
+use super::sync::Mutex;
 
 /// Jobs that one principal may have running or queued for each shared worker. The second keeps the worker busy.
 const JOBS_PER_WORKER: usize = 2;
@@ -18,27 +18,43 @@ const JOBS_PER_WORKER: usize = 2;
 /// therefore does not wait for its backlog.
 pub struct FairWorkers {
     workers: Vec<Arc<dyn Worker>>,
-    /// The counter that assigns jobs to workers round-robin.
-    next: AtomicUsize,
+    /// The number of running and queued jobs of each worker.
+    loads: Arc<Mutex<Vec<usize>>>,
     turns: FairQueue<Owner>,
+}
+
+/// A job's place at a worker. It counts towards the worker's load and the principal's share until it is dropped.
+struct Assignment {
+    worker: usize,
+    loads: Arc<Mutex<Vec<usize>>>,
+    _turn: Option<Turn>,
+}
+
+impl Drop for Assignment {
+    fn drop(&mut self) {
+        self.loads.lock()[self.worker] -= 1;
+    }
 }
 
 impl FairWorkers {
     pub(crate) fn new(workers: Vec<Arc<dyn Worker>>) -> Self {
         let turns = FairQueue::with_share(Semaphore::MAX_PERMITS, JOBS_PER_WORKER * workers.len());
-        Self { workers, next: AtomicUsize::new(0), turns }
+        let loads = Arc::new(Mutex::new(vec![0; workers.len()]));
+        Self { workers, loads, turns }
     }
 
     /// Runs `job` on a worker and returns its result.
     pub async fn call<T: Send + 'static>(&self, owner: &Owner, job: impl FnOnce() -> T + Send + 'static) -> T {
-        let turn = self.wait_for_turn(owner).await;
-        // The job holds the turn, because it stays queued if its connection closes.
+        let assignment = self.assign(owner).await;
+        let worker = &self.workers[assignment.worker];
+
+        // The job holds the assignment, because it stays queued if its connection closes.
         let job = move || {
             let result = job();
-            drop(turn);
+            drop(assignment);
             result
         };
-        self.next_worker().call(job).await
+        worker.call(job).await
     }
 
     /// Like `call`, but skips the job if the caller is cancelled before it starts. Use it for a job without effects.
@@ -47,14 +63,16 @@ impl FairWorkers {
         owner: &Owner,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        let turn = self.wait_for_turn(owner).await;
+        let assignment = self.assign(owner).await;
+        let worker = &self.workers[assignment.worker];
+
         // A panic on the worker would stop the node. It is rethrown in the caller, which may be only a connection.
         let job = move || {
             let result = catch_unwind(AssertUnwindSafe(job));
-            drop(turn);
+            drop(assignment);
             result
         };
-        self.next_worker().compute(job).await.unwrap_or_else(|panic| resume_unwind(panic))
+        worker.compute(job).await.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
     /// Calls `step` until it returns a result. Each call is a job of its own, so other principals get their turns in
@@ -77,23 +95,27 @@ impl FairWorkers {
         }
     }
 
-    async fn wait_for_turn(&self, owner: &Owner) -> Option<Turn> {
-        if owner.is_cluster() { None } else { Some(self.turns.wait_for_turn(owner).await) }
-    }
+    /// Waits for a turn, and then chooses the worker with the fewest jobs, because one job can take very long.
+    async fn assign(&self, owner: &Owner) -> Assignment {
+        let turn = if owner.is_cluster() { None } else { Some(self.turns.wait_for_turn(owner).await) };
 
-    fn next_worker(&self) -> &Arc<dyn Worker> {
-        &self.workers[self.next.fetch_add(1, Ordering::Relaxed) % self.workers.len()]
+        let mut loads = self.loads.lock();
+        let least_loaded = loads.iter().enumerate().min_by_key(|(_, load)| **load);
+        let (worker, _) = least_loaded.expect("there should be at least one worker");
+        loads[worker] += 1;
+        Assignment { worker, loads: Arc::clone(&self.loads), _turn: turn }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
     use futures_util::FutureExt;
     use futures_util::future::BoxFuture;
 
     use super::*;
     use crate::base::executor::Job;
-    use crate::base::sync::Mutex;
 
     #[derive(Default)]
     struct QueuedJobs(Mutex<Vec<Job>>);
