@@ -1,8 +1,8 @@
 //! Validates the batches that a leader receives from clients or that a follower receives from its leader.
 //!
 //! Consumers can decode every accepted batch, unless the topic disables the validation of compressed batches. CPU time
-//! and memory are bounded by the input size and the decompression limit. Recompression, and decompression that exceeds
-//! the caller's [`InlineBudget`], are returned as a [`DeferredBatch`] for the caller to run on a worker thread.
+//! and memory are bounded by the input size and the decompression limit. Decompression and compression that do not fit
+//! the caller's [`InlineBudget`] are returned as a [`DeferredBatch`] for the caller to run on a worker thread.
 //!
 //! Producer sequence numbers and epochs are checked by the replica. Schema ids are only collected here, and the Produce
 //! handler looks them up in the schema registry.
@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::batch::{Batch, BatchHeader, Codec, NO_TIMESTAMP};
-use super::compression::{Compression, setup_cost};
+use super::compression::{Compression, compression_cost, setup_cost};
 use super::error::{MAX_BATCH_SCHEMA_IDS, RecordError, RejectReason, RejectedRecord, SchemaViolation};
 use super::records::RawRecord;
 use crate::base::clock::WallMillis;
@@ -28,11 +28,12 @@ pub const MAX_EXPANDED_BYTES: usize = 128 << 20;
 pub const MAX_STORED_EXPANDED_BYTES: usize = MAX_EXPANDED_BYTES / 7 * 16 + 16;
 
 /// The size limits, before and after decompression, for validating a batch on the calling thread (up to about 100 µs).
-/// Larger batches go to a worker thread if they need to be decompressed.
+/// Larger batches go to a worker thread if they need to be decompressed or compressed.
 const MAX_INLINE_BYTES: usize = 32 << 10;
 const MAX_INLINE_EXPANDED_BYTES: usize = 128 << 10;
 
-/// The size of an [`InlineBudget`]. It takes about a millisecond, and fits a few dozen batches of the usual 16 KiB.
+/// The size of an [`InlineBudget`]. It takes about a millisecond. The decompressed size counts as well as the input, so
+/// it fits about a dozen batches of 16 KiB that expand fourfold. Workers validate the rest of a larger request.
 pub const INLINE_BUDGET_BYTES: usize = 1 << 20;
 
 /// The maximum number of rejected records to report per batch. It matches librdkafka's limit on records per batch.
@@ -112,7 +113,7 @@ pub struct DeferredBatch {
     rules: BatchRules,
 }
 
-/// The decompression work that a series of batches may cause on the calling thread, measured in decompressed bytes.
+/// The codec work that a series of batches may cause on the calling thread, measured in decompressed bytes.
 ///
 /// A limit for each batch is not enough, because one request can list many thousands of batches. The last batch may
 /// exceed the budget, because its cost is only known afterwards.
@@ -143,6 +144,23 @@ impl InlineBudget {
             Err(RecordError::Expansion { .. }) => Ok(None),
             other => other.map(Some),
         }
+    }
+
+    /// Charges for converting a batch from `codec` to `wanted`, or returns `false` if that is left to a worker thread.
+    fn try_charge_compression(&mut self, batch: &Batch, codec: Codec, wanted: Compression) -> bool {
+        // Nothing reserves memory for an inline result. An uncompressed batch grows by at most an eighth and the
+        // codec's framing, but a compressed one could grow a thousandfold. A high level is slow even for a small batch.
+        if codec != Codec::None || wanted.has_high_level() || batch.size() > MAX_INLINE_BYTES {
+            return false;
+        }
+
+        // The records are validated first. This cost is known in advance, so it never has to exceed the budget.
+        let cost = batch.size() + compression_cost(wanted.codec, batch.size());
+        if self.spent + cost > INLINE_BUDGET_BYTES {
+            return false;
+        }
+        self.spent += cost;
+        true
     }
 }
 
@@ -199,8 +217,11 @@ pub fn from_client(
     let is_count_plausible = batch.header().count as usize <= batch.size();
     let summary = if is_count_plausible && !rules.needs_decoding(codec) {
         Some(Summary { max_timestamp: batch.header().max_timestamp, schema_ids: SchemaIds::new(), expanded_bytes: 0 })
-    } else if rules.recompress(codec).is_some() {
-        // The topic's owner chooses the compression level, and a high level is slow even for a small batch.
+    } else if let Some(wanted) = rules.recompress(codec) {
+        if budget.try_charge_compression(&batch, codec, wanted) {
+            let (batch, summary) = validate_and_recompress(&batch, rules, wanted)?;
+            return Ok(Validation::Done(apply_timestamps(batch, summary.max_timestamp, rules)?, summary.schema_ids));
+        }
         None
     } else if codec == Codec::None {
         Some(validate_records(&batch, rules, MAX_EXPANDED_BYTES)?)

@@ -86,6 +86,20 @@ pub(super) fn setup_cost(codec: Codec, bytes: &[u8]) -> usize {
     MIN_COST.max(zeroed_bytes / ZEROING_SPEEDUP)
 }
 
+/// Estimates the work of compressing `bytes` bytes at up to the default level, in the same unit as `setup_cost`.
+///
+/// Validation handles about 1 GB/s. The weights assume 500 MB/s for snappy and LZ4, 250 MB/s for zstd and 30 MB/s for
+/// gzip. Each batch also needs a new encoder, whose tables take from tens of kilobytes to hundreds for gzip.
+pub(super) fn compression_cost(codec: Codec, bytes: usize) -> usize {
+    let (setup, weight) = match codec {
+        Codec::None => (0, 0),
+        Codec::Snappy | Codec::Lz4 => (8 << 10, 2),
+        Codec::Zstd => (16 << 10, 4),
+        Codec::Gzip => (32 << 10, 32),
+    };
+    setup + weight * bytes
+}
+
 /// Decompresses the records of a batch. Fails if they expand beyond `max_bytes`.
 ///
 /// Unusually large records are decompressed twice: once to find their size, and once into a buffer of that size. A

@@ -68,8 +68,8 @@ pub(crate) struct ProduceGroup {
 }
 
 impl ProduceGroup {
-    /// Validates the requests, or returns `None` if there are none. Compressed batches that exceed `budget`,
-    /// recompression, unverified transactions and schema ids are left for `prepare`.
+    /// Validates the requests, or returns `None` if there are none. Codec work that does not fit `budget`,
+    /// unverified transactions and schema ids are left for `prepare`.
     pub fn validate(requests: Vec<(RequestContext, ProduceRequest)>, budget: &mut InlineBudget) -> Option<Self> {
         let (context, _) = requests.first()?;
         let view = context.view();
