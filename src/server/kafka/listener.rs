@@ -44,6 +44,7 @@ use super::transport::disconnect::DisconnectReason;
 use super::transport::handshake_slots::{HandshakeSlot, HandshakeSlots};
 use super::transport::memory::MemoryBudget;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Task};
+use crate::base::ledger::SharedLedger;
 use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, DetachedStream, Listener};
 use crate::broker::Broker;
@@ -110,6 +111,7 @@ impl KafkaPort {
             relayed_connections: relayed::create_quotas(),
             fetch_sessions: SessionCache::new(u64::try_from(session_slots).unwrap_or(0), MAX_FETCH_SESSION_PARTITIONS),
             memory: MemoryBudget::new(MAX_REQUEST_MEMORY_BYTES),
+            batch_growth: SharedLedger::new("batch_growth_bytes"),
             handshakes: HandshakeCounts::default(),
             handshake_slots: HandshakeSlots::default(),
             tls: listeners.iter().filter_map(|bound| Some((bound.name.clone(), bound.tls.clone()?))).collect(),

@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
+use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 
 use super::fetch::SessionCache;
@@ -12,7 +13,7 @@ use crate::base::World;
 use crate::base::executor::Worker;
 use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::NodeId;
-use crate::base::ledger::{Charge, Owner, SharedLedger};
+use crate::base::ledger::{Charge, LimitExceeded, Owner, SharedLedger};
 use crate::broker::Broker;
 use crate::config::{RACK_AWARE_SELECTOR, ResolvedConfig, key};
 use crate::kafka_wire::Text;
@@ -27,7 +28,10 @@ const HIGH_LEVEL_THREADS: usize = 4;
 /// The total by which the results of a [`DecompressionPool`] may exceed the size of their requests. A batch of 100
 /// bytes can grow to `max.message.bytes` if its topic uses another codec, and is held until its whole group is ready.
 /// The total fits the largest batch, so a retry succeeds once the other results have been appended.
-const MAX_BATCH_GROWTH_BYTES: u64 = 256 << 20;
+pub(super) const MAX_BATCH_GROWTH_BYTES: u64 = 256 << 20;
+
+/// The number of one connection's batches that are at the workers together. It is enough to use all threads of a pool.
+const MAX_OVERLAPPING_BATCHES: usize = 4;
 
 /// Size of the memory pool for requests. A Kafka connection draws on it once the connection buffers more than
 /// `REQUEST_ALLOWANCE_BYTES`, and waits if the pool is empty.
@@ -81,7 +85,7 @@ impl ListenerContext {
             is_address_guessed: false,
             is_relayed: false,
             cold_reads: executor.worker("cold-read"),
-            decompression: Arc::new(DecompressionPool::new(&broker)),
+            decompression: Arc::new(DecompressionPool::new(&broker, metrics.batch_growth.clone())),
             regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),
             sessions: metrics.fetch_sessions.clone(),
             metrics,
@@ -123,7 +127,7 @@ impl ListenerContext {
 /// Worker threads that decompress, validate and recompress large batches. Doing this work on a reactor would stall all
 /// of the reactor's clients.
 ///
-/// The pool does not preserve order. A connection waits for all its batches before it appends any (`dispatch.rs`).
+/// The workers finish in any order. A connection waits for all its batches before it appends any (`dispatch.rs`).
 pub struct DecompressionPool {
     ordinary: Arc<FairWorkers>,
     /// The workers that compress at a high level. One such batch can take minutes, so other work never waits for it.
@@ -131,38 +135,139 @@ pub struct DecompressionPool {
     growth: SharedLedger,
 }
 
+/// The result of validating a batch on a worker.
+pub(crate) struct Decompressed {
+    pub result: Result<(Batch, SchemaIds), RecordError>,
+    /// The memory reserved for the result, if it is larger than the batch that the client sent.
+    pub growth: Option<Charge>,
+}
+
 impl DecompressionPool {
-    fn new(broker: &Broker) -> Self {
+    fn new(broker: &Broker, growth: SharedLedger) -> Self {
         let workers = (0..HIGH_LEVEL_THREADS).map(|_| broker.world().executor.worker("decompression"));
-        Self {
-            ordinary: Arc::clone(broker.decompression()),
-            high_level: FairWorkers::new(workers.collect()),
-            growth: SharedLedger::new("batch_growth_bytes"),
-        }
+        Self { ordinary: Arc::clone(broker.decompression()), high_level: FairWorkers::new(workers.collect()), growth }
     }
 
     /// Reserves memory for a result that is `bytes` larger than its input, if it fits into the share of `owner`.
-    pub(crate) fn reserve_growth(&self, owner: &Owner, bytes: usize) -> Option<Charge> {
-        self.growth.try_charge(owner, bytes as u64, MAX_BATCH_GROWTH_BYTES).ok()
+    fn reserve_growth(&self, owner: &Owner, bytes: usize) -> Result<Charge, LimitExceeded> {
+        self.growth.try_charge(owner, bytes as u64, MAX_BATCH_GROWTH_BYTES)
     }
 
-    pub(crate) async fn decompress(
+    /// Validates the batches a few at a time, so that other connections can use the workers too. Returns the results in
+    /// the order of the batches. A result is replaced by an error if `owner` has no memory left for it.
+    pub(crate) async fn decompress_all(
         &self,
         owner: &Owner,
-        batch: DeferredBatch,
-    ) -> Result<(Batch, SchemaIds), RecordError> {
+        batches: Vec<DeferredBatch>,
+    ) -> Vec<Result<Decompressed, LimitExceeded>> {
+        let jobs = stream::iter(batches).map(|batch| self.decompress(owner, batch));
+        jobs.buffered(MAX_OVERLAPPING_BATCHES).collect().await
+    }
+
+    async fn decompress(&self, owner: &Owner, batch: DeferredBatch) -> Result<Decompressed, LimitExceeded> {
+        let sent_bytes = batch.size();
         let has_high_level = batch.recompression().is_some_and(|compression| compression.has_high_level());
         let workers = if has_high_level { &self.high_level } else { &*self.ordinary };
 
         // A panic on the worker would stop the node. Rethrow it here, so that it closes only the batch's connection.
         let job = move || catch_unwind(AssertUnwindSafe(|| batch.validate()));
-        workers.call(owner, job).await.unwrap_or_else(|panic| resume_unwind(panic))
+        let result = workers.call(owner, job).await.unwrap_or_else(|panic| resume_unwind(panic));
+
+        // The memory for requests only covers the bytes that the client sent. The rest is reserved at once, because the
+        // result may wait a long time for an earlier batch.
+        let result_bytes = match &result {
+            Ok((batch, _)) => batch.size(),
+            Err(RecordError::Rejected(records)) => size_of_val(records.as_slice()),
+            Err(_) => 0,
+        };
+        let growth =
+            if result_bytes > sent_bytes { Some(self.reserve_growth(owner, result_bytes - sent_bytes)?) } else { None };
+        Ok(Decompressed { result, growth })
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::executor::{BoxFuture, Job};
+    use crate::base::sync::Mutex;
+    use crate::record::check::{BatchRules, InlineBudget, TimestampType, Validation, from_client};
+    use crate::record::compression::Compression;
+    use crate::record::{BatchBuilder, Codec};
+
+    #[derive(Default)]
+    struct QueuedJobs(Mutex<Vec<Job>>);
+
+    impl Worker for QueuedJobs {
+        fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
+            self.0.lock().push(job);
+            Box::pin(async {})
+        }
+    }
+
+    /// Returns a compressed batch of `count` records for a topic that stores them uncompressed.
+    fn growing_batch(count: i32) -> DeferredBatch {
+        let now = WallMillis(1_000);
+        let value = vec![b'v'; 1_000];
+        let mut builder = BatchBuilder::new();
+        for _ in 0..count {
+            builder = builder.record(now, None, Some(&value), &[]);
+        }
+        let batch = builder.build().recompress(Compression::new(Codec::Zstd), 1 << 20).unwrap();
+        let sent: Vec<u8> = batch.parts().map(|part| &part[..]).concat();
+        let rules = BatchRules {
+            max_bytes: 1 << 20,
+            keys_required: false,
+            timestamps: TimestampType::Append,
+            compression: Some(Compression::new(Codec::None)),
+            check_compressed: true,
+            schema_fields: &[],
+            now,
+        };
+        match from_client(sent.into(), &rules, &mut InlineBudget::default()) {
+            Ok(Validation::Deferred(batch)) => batch,
+            other => panic!("the batch should be deferred: {other:?}"),
+        }
+    }
+
+    #[test]
+    fn batches_overlap_but_keep_their_order_and_reserve_memory_at_once() {
+        let queue = Arc::new(QueuedJobs::default());
+        let worker = Arc::clone(&queue) as Arc<dyn Worker>;
+        let pool = DecompressionPool {
+            ordinary: Arc::new(FairWorkers::new(vec![worker; 4])),
+            high_level: FairWorkers::new(Vec::new()),
+            growth: SharedLedger::new("test"),
+        };
+        let eve = Owner::new("User:eve");
+        let mut all = Box::pin(pool.decompress_all(&eve, (1..=5).map(growing_batch).collect()));
+        let run_newest_job = || {
+            let job = queue.0.lock().pop().expect("a job should be queued");
+            job();
+        };
+
+        // A `FuturesUnordered` may return before it has polled all of its futures.
+        let mut poll = || (0..10).find_map(|_| all.as_mut().now_or_never());
+        assert!(poll().is_none());
+        assert_eq!(queue.0.lock().len(), MAX_OVERLAPPING_BATCHES);
+
+        run_newest_job();
+        assert!(poll().is_none());
+        assert!(pool.growth.used() > 0, "a result that waits for earlier batches should be charged");
+
+        for _ in 0..3 {
+            run_newest_job();
+            assert!(poll().is_none());
+        }
+        run_newest_job();
+        let results = poll().expect("all batches should be done");
+        let counts: Vec<i32> = results.into_iter().map(|it| it.unwrap().result.unwrap().0.header().count).collect();
+        assert_eq!(counts, [1, 2, 3, 4, 5]);
+        assert_eq!(pool.growth.used(), 0);
+    }
 
     #[test]
     fn a_principal_holds_only_its_share_of_grown_batches() {
@@ -173,11 +278,11 @@ mod tests {
             growth: SharedLedger::new("test"),
         };
         let eve = Owner::new("User:eve");
-        let held: Vec<_> = (0..1_000).map_while(|_| pool.reserve_growth(&eve, 1 << 20)).collect();
+        let held: Vec<_> = (0..1_000).map_while(|_| pool.reserve_growth(&eve, 1 << 20).ok()).collect();
         assert!((1..256).contains(&held.len()), "{} MiB are held", held.len());
-        assert!(pool.reserve_growth(&Owner::new("User:bob"), 1 << 20).is_some(), "others should have room");
+        assert!(pool.reserve_growth(&Owner::new("User:bob"), 1 << 20).is_ok(), "others should have room");
 
         drop(held);
-        assert!(pool.reserve_growth(&eve, 128 << 20).is_some(), "the largest batch should fit");
+        assert!(pool.reserve_growth(&eve, 128 << 20).is_ok(), "the largest batch should fit");
     }
 }

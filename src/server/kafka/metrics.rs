@@ -10,13 +10,14 @@ use tokio::time::Instant;
 use super::client_traffic::ClientTable;
 use super::fetch::SessionCache;
 use super::handshake_counts::HandshakeCounts;
+use super::listener_context::MAX_BATCH_GROWTH_BYTES;
 use super::plaintext::{PlaintextClient, PlaintextClients};
 use super::quotas::ClientQuotas;
 use super::transport::connection_quotas::ConnectionQuotas;
 use super::transport::handshake_slots::HandshakeSlots;
 use super::transport::memory::MemoryBudget;
 use super::transport::response_queue::CompletedRequest;
-use crate::base::ledger::Usage;
+use crate::base::ledger::{SharedLedger, Usage};
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::kafka_wire::{ApiKey, ErrorCode};
@@ -39,6 +40,8 @@ pub struct PortMetrics {
     pub(super) relayed_connections: ConnectionQuotas,
     pub(super) fetch_sessions: SessionCache,
     pub(super) memory: MemoryBudget,
+    /// The memory for produced batches that have grown on a worker.
+    pub(super) batch_growth: SharedLedger,
     pub client_quotas: ClientQuotas,
     pub(crate) handshakes: HandshakeCounts,
     pub(crate) handshake_slots: HandshakeSlots,
@@ -70,6 +73,7 @@ impl PortMetrics {
         usage.extend(self.relayed_connections.usage());
         usage.extend(self.fetch_sessions.usage());
         usage.extend(self.memory.usage());
+        usage.extend(self.batch_growth.usage(MAX_BATCH_GROWTH_BYTES));
         usage.extend(broker.share_groups().usage());
         usage.extend(broker.coordinator_usage());
         usage.extend(broker.producer_usage());

@@ -21,7 +21,7 @@ use crate::record::{Batch, BatchHeader, RecordError};
 use crate::replication_rules::leader::Acks;
 use crate::server::kafka::auth::TopicRef;
 use crate::server::kafka::limits::MAX_PARKED;
-use crate::server::kafka::listener_context::{DecompressionPool, ListenerContext};
+use crate::server::kafka::listener_context::{Decompressed, DecompressionPool, ListenerContext};
 use crate::server::kafka::produce::schema_validation::SchemaValidator;
 use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
 
@@ -116,27 +116,22 @@ impl Appends {
         !self.compressed.is_empty() || !self.schema_ids.is_empty()
     }
 
-    /// Decompresses and validates the batches on `pool`, one at a time so that other connections can use it too.
+    /// Decompresses and validates the deferred batches on `pool`.
     pub async fn decompress(&mut self, pool: &DecompressionPool, owner: &Owner) {
-        for (index, compressed) in std::mem::take(&mut self.compressed) {
-            let sent_bytes = compressed.size();
-            let result = pool.decompress(owner, compressed).await;
-
-            // The memory for requests only covers the bytes that the client sent.
-            let result_bytes = match &result {
-                Ok((batch, _)) => batch.size(),
-                Err(RecordError::Rejected(records)) => size_of_val(records.as_slice()),
-                Err(_) => 0,
+        if self.compressed.is_empty() {
+            return;
+        }
+        let (indexes, batches): (Vec<usize>, Vec<DeferredBatch>) =
+            std::mem::take(&mut self.compressed).into_iter().unzip();
+        let outcomes = pool.decompress_all(owner, batches).await;
+        for (index, outcome) in indexes.into_iter().zip(outcomes) {
+            let Ok(Decompressed { result, growth }) = outcome else {
+                // A client that waits for a response retries after this error, and knows that nothing was written. With
+                // acks=0 the batch is lost, and the connection is closed as after any other error.
+                self.reject(index, ErrorCode::NotEnoughReplicas);
+                continue;
             };
-            if result_bytes > sent_bytes {
-                let Some(charge) = pool.reserve_growth(owner, result_bytes - sent_bytes) else {
-                    // Every client retries after this error, and knows that nothing was written.
-                    self.reject(index, ErrorCode::NotEnoughReplicas);
-                    continue;
-                };
-                self.growth.push(charge);
-            }
-
+            self.growth.extend(growth);
             self.appends[index].batch = match result {
                 Ok((batch, ids)) => {
                     self.add_schema_ids(index, ids);
