@@ -5,7 +5,6 @@
 //! be enough. A log whose compaction failed is not retried until it has changed.
 
 use std::fmt::Display;
-use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -23,16 +22,19 @@ use crate::log::{Compaction, CompactionStep, DeletedFiles};
 use crate::metadata::configs::ConfigScope;
 use crate::partition::Partition;
 
-/// The files that a pass has replaced, each with the delay before it may be deleted.
-type ObsoleteFiles = Vec<(DeletedFiles, Duration)>;
-
-/// What a step leaves: the rest of its pass, or the obsolete files if the pass has ended.
-type AfterStep = ControlFlow<ObsoleteFiles, Job>;
+/// What a step leaves. The default is a pass that has ended.
+#[derive(Default)]
+struct AfterStep {
+    /// The rest of the pass.
+    job: Option<Job>,
+    /// The files that the step has replaced, with the delay before they may be deleted.
+    obsolete: Option<(DeletedFiles, Duration)>,
+}
 
 /// The compaction of one log, between two steps.
 enum Job {
     Queued(Weak<Partition>),
-    Started { partition: Arc<Partition>, pass: Box<Compaction>, obsolete: ObsoleteFiles },
+    Started { partition: Arc<Partition>, pass: Box<Compaction> },
 }
 
 /// The queue of logs to compact, and the compaction passes in progress.
@@ -58,18 +60,18 @@ impl CompactionQueue {
         self.schedule.enqueue(owner, log, dirty_ppm, Job::Queued(Arc::downgrade(partition)));
     }
 
-    /// Runs steps until a pass ends. Returns its obsolete files, each with the delay before it may be deleted.
+    /// Runs steps until one replaces segments. Returns their files, with the delay before they may be deleted.
+    ///
+    /// The files do not wait for the end of their pass, because several long passes could fill the disk with them. They
+    /// are not needed after a crash: the `.swap` segment was durable before they were renamed (`swap.rs`).
     pub(crate) async fn next(&mut self) -> Vec<(DeletedFiles, Duration)> {
         loop {
             if let Some(current_step) = &mut self.current_step {
                 let (turn, elapsed, after) = current_step.await;
                 self.current_step = None;
-                match after {
-                    ControlFlow::Continue(job) => self.schedule.end_step(turn, elapsed, Some(job)),
-                    ControlFlow::Break(obsolete) => {
-                        self.schedule.end_step(turn, elapsed, None);
-                        return obsolete;
-                    }
+                self.schedule.end_step(turn, elapsed, after.job);
+                if let Some(obsolete) = after.obsolete {
+                    return vec![obsolete];
                 }
             }
             let Some((turn, job)) = self.schedule.begin_step() else { return std::future::pending().await };
@@ -97,9 +99,7 @@ async fn take_turn(
     let started_at = Instant::now();
     let after = match job {
         Job::Queued(partition) => begin_pass(broker.clone(), disk, worker, partition, key_bytes).await,
-        Job::Started { partition, pass, obsolete } => {
-            continue_pass(worker, partition, pass, obsolete, bytes_per_second).await
-        }
+        Job::Started { partition, pass } => continue_pass(worker, partition, pass, bytes_per_second).await,
     };
     (turn, started_at.elapsed(), after)
 }
@@ -112,7 +112,7 @@ async fn begin_pass(
     key_bytes: usize,
 ) -> AfterStep {
     let Some(partition) = partition.upgrade().filter(|it| broker.has_partition(it)) else {
-        return ControlFlow::Break(Vec::new());
+        return AfterStep::default();
     };
     let started = {
         let partition = Arc::clone(&partition);
@@ -127,11 +127,11 @@ async fn begin_pass(
         worker.call(begin).await
     };
     match started {
-        Ok(Some(pass)) => ControlFlow::Continue(Job::Started { partition, pass: Box::new(pass), obsolete: Vec::new() }),
-        Ok(None) => ControlFlow::Break(Vec::new()),
+        Ok(Some(pass)) => AfterStep { job: Some(Job::Started { partition, pass: Box::new(pass) }), obsolete: None },
+        Ok(None) => AfterStep::default(),
         Err(error) => {
             log_failure(&partition, &error);
-            ControlFlow::Break(Vec::new())
+            AfterStep::default()
         }
     }
 }
@@ -140,16 +140,16 @@ async fn continue_pass(
     worker: Arc<dyn Worker>,
     partition: Arc<Partition>,
     pass: Box<Compaction>,
-    mut obsolete: ObsoleteFiles,
     bytes_per_second: f64,
 ) -> AfterStep {
     let (next_pass, outcome) = {
         let partition = Arc::clone(&partition);
         worker.call(move || step(&partition, pass)).await
     };
+    let mut obsolete = None;
     match outcome {
         Ok(StepOutcome::Progress { bytes, replaced }) => {
-            obsolete.extend(replaced.map(|replaced| (replaced, partition.delete_delay())));
+            obsolete = replaced.map(|replaced| (replaced, partition.delete_delay()));
             sleep(Duration::from_secs_f64((bytes as f64 / bytes_per_second).min(MAX_PAUSE_SECONDS))).await;
         }
         Ok(StepOutcome::Finished) => {
@@ -159,10 +159,8 @@ async fn continue_pass(
         }
         Err(error) => log_failure(&partition, &error),
     }
-    match next_pass {
-        Some(pass) => ControlFlow::Continue(Job::Started { partition, pass, obsolete }),
-        None => ControlFlow::Break(obsolete),
-    }
+    let job = next_pass.map(|pass| Job::Started { partition, pass });
+    AfterStep { job, obsolete }
 }
 
 fn log_failure(partition: &Partition, error: &dyn Display) {
