@@ -417,7 +417,7 @@ impl BatchWriter {
     /// Builds a batch for a non-empty prefix of the dead letters.
     async fn build(self, broker: &Broker, owner: &Owner, copies_records: bool) -> Result<Batch, PartitionError> {
         let source = Arc::clone(&self.source);
-        let _turn = source.wait_for_decoding_turn(owner).await;
+        let _turn = source.decoding_turns().wait_for_turn(owner).await;
         let reader = source.reader();
         let mut writer = reader.compute(move || self.read(copies_records)).await?;
         while !writer.letters.is_empty() {

@@ -288,10 +288,12 @@ impl Partition {
         owner: &Owner,
     ) -> Result<Option<TimestampMatch>, PartitionError> {
         let version = search.version;
-        // The search has open files, which stay on this disk even if the log moves.
+        // The search has open files, which stay on this disk even if the log moves. Its turns must come from the same
+        // disk, or a disk that hangs could use up the turns of a healthy one.
         let reader = self.reader();
+        let turns = self.decoding_turns();
         loop {
-            let _turn = self.wait_for_decoding_turn(owner).await;
+            let _turn = turns.wait_for_turn(owner).await;
             let partition = self.to_arc();
             let read = move || match search.step() {
                 Ok(step) => Ok((search, step)),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::workers::ReadKind;
 use crate::base::executor::Worker;
-use crate::base::fair_queue::Turn;
+use crate::base::fair_queue::FairQueue;
 use crate::base::ledger::Owner;
 use crate::partition::Partition;
 
@@ -18,10 +18,9 @@ impl Partition {
         self.read_worker(ReadKind::Client)
     }
 
-    /// Waits until `owner` may read batches in order to decompress them. Hold the turn as long as the batches.
-    pub(crate) async fn wait_for_decoding_turn(&self, owner: &Owner) -> Turn {
-        let turns = self.context.read_workers.decoding_turns(&self.log_dir());
-        turns.wait_for_turn(owner).await
+    /// Returns the disk's queue for reading batches in order to decompress them. Hold a turn as long as the batches.
+    pub(crate) fn decoding_turns(&self) -> Arc<FairQueue<Owner>> {
+        self.context.read_workers.decoding_turns(&self.log_dir())
     }
 
     /// Returns the worker that runs blocking reads of this partition for its followers.
