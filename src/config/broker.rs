@@ -219,9 +219,10 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         long("log.cleaner.delete.retention.ms", DAY)
             .at_least(0)
             .doc("Time that a compacted topic keeps tombstones, so that slow consumers see the deletions."),
-        long("log.cleaner.dedupe.buffer.size", 128 * MIB)
-            .at_least(KIB)
-            .doc("Memory that compaction uses for its map of record keys."),
+        long("log.cleaner.dedupe.buffer.size", 128 * MIB).at_least(KIB).doc(
+            "Memory that compaction uses for its maps of record keys. The topics of several owners can together \
+             use twice this size.",
+        ),
         double("log.cleaner.io.max.bytes.per.second", f64::MAX)
             .doc("Maximum bytes per second that compaction reads and writes."),
         long("log.cleaner.backoff.ms", 15 * SECOND)
