@@ -75,24 +75,10 @@ impl FairWorkers {
         worker.compute(job).await.unwrap_or_else(|panic| resume_unwind(panic))
     }
 
-    /// Calls `step` until it returns a result. Each call is a job of its own, so other principals get their turns in
-    /// between, and the work stops if the caller is cancelled.
-    pub(crate) async fn compute_in_steps<S: Send + 'static, T: Send + 'static>(
-        &self,
-        owner: &Owner,
-        mut state: S,
-        step: fn(&mut S) -> Option<T>,
-    ) -> T {
-        loop {
-            let job = move || match step(&mut state) {
-                Some(result) => ControlFlow::Break(result),
-                None => ControlFlow::Continue(state),
-            };
-            state = match self.compute(owner, job).await {
-                ControlFlow::Break(result) => return result,
-                ControlFlow::Continue(unfinished) => unfinished,
-            };
-        }
+    /// Waits for a turn that lasts for a whole computation. Only a few computations of each owner, including the
+    /// cluster, therefore hold their state in memory at once.
+    pub(crate) async fn begin_computation(&self, owner: &Owner) -> Computation<'_> {
+        Computation { workers: self, _turn: self.turns.wait_for_turn(owner).await }
     }
 
     /// Waits for a turn, and then chooses the worker with the fewest jobs, because one job can take very long.
@@ -104,6 +90,35 @@ impl FairWorkers {
         let (worker, _) = least_loaded.expect("there should be at least one worker");
         loads[worker] += 1;
         Assignment { worker, loads: Arc::clone(&self.loads), _turn: turn }
+    }
+}
+
+/// The permission to run one long computation at [`FairWorkers`].
+pub(crate) struct Computation<'a> {
+    workers: &'a FairWorkers,
+    _turn: Turn,
+}
+
+impl Computation<'_> {
+    /// Calls `step` until it returns a result. Each call is a job of its own, so the jobs of other principals run in
+    /// between, and the work stops if the caller is cancelled.
+    pub(crate) async fn run<S: Send + 'static, T: Send + 'static>(
+        self,
+        mut state: S,
+        step: fn(&mut S) -> Option<T>,
+    ) -> T {
+        loop {
+            let job = move || match step(&mut state) {
+                Some(result) => ControlFlow::Break(result),
+                None => ControlFlow::Continue(state),
+            };
+
+            // The computation already has its turn, and the cluster's jobs need none.
+            state = match self.workers.compute(&Owner::CLUSTER, job).await {
+                ControlFlow::Break(result) => return result,
+                ControlFlow::Continue(unfinished) => unfinished,
+            };
+        }
     }
 }
 
@@ -160,13 +175,24 @@ mod tests {
         };
         let eve = Owner::new("User:eve");
         let steps = Arc::new(AtomicUsize::new(0));
-        let mut caller = Box::pin(workers.compute_in_steps(&eve, Arc::clone(&steps), count));
+        let computation = workers.begin_computation(&eve).now_or_never().unwrap();
+        let mut caller = Box::pin(computation.run(Arc::clone(&steps), count));
         assert!(caller.as_mut().now_or_never().is_none());
         run_job();
         assert!(caller.as_mut().now_or_never().is_none());
         drop(caller);
         run_job();
         assert_eq!(steps.load(Ordering::Relaxed), 1);
+    }
+
+    #[test]
+    fn only_a_few_computations_of_an_owner_are_in_progress() {
+        let workers = FairWorkers::new(vec![Arc::new(QueuedJobs::default()) as Arc<dyn Worker>]);
+        let mut begun = Vec::new();
+        for owner in [Owner::new("User:eve"), Owner::CLUSTER] {
+            begun.extend((0..10).filter_map(|_| workers.begin_computation(&owner).now_or_never()));
+        }
+        assert_eq!(begun.len(), 2 * JOBS_PER_WORKER);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Compiles clients' regular expressions, and matches them against topic names and transactional ids.
 //!
 //! In the worst case, a match visits the whole compiled pattern for each byte of the text. The work of a match is
-//! therefore counted as the product of the two sizes. A pattern can be matched only through a [`Search`], which limits
-//! that work and divides it into steps. Callers pass it only the names that the client may see, and run each step as a
+//! therefore counted as the product of the two sizes. A pattern can be matched only through a [`Search`], which
+//! divides that work into limited steps. Callers pass it only the names that the client may see, and run each step as a
 //! job on the regex worker.
 //!
 //! Kafka's RE2 syntax is translated into that of the `regex` crate. Topic names contain only ASCII letters, digits,
@@ -34,9 +34,6 @@ const MAX_CAPTURE_TABLE_BYTES: usize = 64 * 1024 * 1024;
 /// The maximum work of one step, and so of one match. The largest pattern can still match the longest topic name.
 const MAX_STEP_WORK: u64 = 600_000_000;
 
-/// The maximum work of one request. A simple pattern can still match millions of names of a usual length.
-const MAX_REQUEST_WORK: u64 = 1_000 * MAX_STEP_WORK;
-
 /// A client's compiled regular expression.
 pub(crate) struct Pattern {
     regex: Regex,
@@ -51,11 +48,7 @@ impl Pattern {
     }
 }
 
-/// The work to which the searches of one request have committed.
-#[derive(Default)]
-pub(crate) struct RequestWork(u64);
-
-/// One match, or all matches of a request together, could take too long.
+/// One match could take too long.
 #[derive(Debug)]
 pub(crate) struct TooExpensive;
 
@@ -68,14 +61,10 @@ pub(crate) struct Search {
 }
 
 impl Search {
-    /// Prepares a search, and adds its work to `total`. The limits are checked before any name is matched.
-    pub(crate) fn new(pattern: Pattern, names: Arc<[Text]>, total: &mut RequestWork) -> Result<Self, TooExpensive> {
-        for name in names.iter() {
-            let work = pattern.estimate_work(name);
-            total.0 += work;
-            if work > MAX_STEP_WORK || total.0 > MAX_REQUEST_WORK {
-                return Err(TooExpensive);
-            }
+    /// Prepares a search. Its total work has no limit, because a group must keep working when topics are added.
+    pub(crate) fn new(pattern: Pattern, names: Arc<[Text]>) -> Result<Self, TooExpensive> {
+        if names.iter().any(|name| pattern.estimate_work(name) > MAX_STEP_WORK) {
+            return Err(TooExpensive);
         }
         Ok(Self { pattern, names, results: Vec::new() })
     }
@@ -191,26 +180,23 @@ mod tests {
     use super::*;
 
     /// Prepares a search with a large pattern, in `count` names of `length` bytes that all match.
-    fn prepare(count: usize, length: usize, total: &mut RequestWork) -> Result<Search, TooExpensive> {
+    fn prepare(count: usize, length: usize) -> Result<Search, TooExpensive> {
         let names = vec![Text::from("b".repeat(length)); count];
-        Search::new(compile("b+|a[ab]{1000}c").unwrap(), names.into(), total)
+        Search::new(compile("b+|a[ab]{1000}c").unwrap(), names.into())
     }
 
     #[test]
     fn a_long_search_takes_several_steps_and_covers_every_name() {
-        let mut search = prepare(500, 200, &mut RequestWork::default()).unwrap();
+        let mut search = prepare(500, 200).unwrap();
         assert_eq!(search.step(), None);
         assert!((1..100).contains(&search.results.len()));
         assert_eq!((0..500).find_map(|_| search.step()), Some(vec![true; 500]));
     }
 
     #[test]
-    fn one_match_and_the_total_of_a_request_are_limited() {
-        assert!(prepare(1, 32_000, &mut RequestWork::default()).is_err());
-
-        let mut total = RequestWork::default();
-        assert!(prepare(10_000, 200, &mut total).is_ok());
-        assert!((0..10).any(|_| prepare(10_000, 200, &mut total).is_err()));
+    fn one_match_is_limited_but_their_number_is_not() {
+        assert!(prepare(1, 32_000).is_err());
+        assert!(prepare(200_000, 200).is_ok());
     }
 
     #[test]

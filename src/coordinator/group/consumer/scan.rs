@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::ConsumerGroup;
-use super::validation::{GroupError, JOIN_EPOCH};
+use super::validation::JOIN_EPOCH;
 use crate::base::error::HintedError;
 use crate::coordinator::group::{ClientInfo, Env, PatternMatches, TopicFilter};
-use crate::coordinator::pattern::{RequestWork, Search, compile};
+use crate::coordinator::pattern::{Search, compile};
+use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
-use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 
 /// The number of topics whose ACLs one step checks.
@@ -28,7 +28,6 @@ pub(crate) struct PatternScan {
     stage: Stage,
     /// The topics that `topic_filter` allows, once all have been checked.
     topics: Arc<[Text]>,
-    work: RequestWork,
     by_pattern: BTreeMap<Text, Result<Vec<Text>, HintedError>>,
 }
 
@@ -74,13 +73,12 @@ impl PatternScan {
             topic_filter: topic_filter.cloned(),
             stage: Stage::ListTopics,
             topics: Vec::new().into(),
-            work: RequestWork::default(),
             by_pattern: BTreeMap::new(),
         })
     }
 
     /// Does a bounded part of the scan, and returns the result after the last part. It must not run on a reactor.
-    pub(crate) fn step(&mut self) -> Option<Result<PatternMatches, GroupError>> {
+    pub(crate) fn step(&mut self) -> Option<PatternMatches> {
         match &mut self.stage {
             Stage::ListTopics => {
                 let names: Vec<Text> = self.image.topics().iter_by_name().map(|it| Text::from(&*it.name)).collect();
@@ -97,10 +95,8 @@ impl PatternScan {
                 }
             }
             Stage::Compile => {
-                let Some(pattern) = self.patterns.pop_first() else { return Some(Ok(self.take_matches())) };
-                if let Err(error) = self.start_search(pattern) {
-                    return Some(Err(error));
-                }
+                let Some(pattern) = self.patterns.pop_first() else { return Some(self.take_matches()) };
+                self.start_search(pattern);
             }
             Stage::Match { pattern, search } => {
                 let results = search.step()?;
@@ -113,23 +109,15 @@ impl PatternScan {
     }
 
     /// Compiles a pattern and prepares to match it. An invalid pattern is recorded, and does not fail the scan.
-    fn start_search(&mut self, pattern: Text) -> Result<(), GroupError> {
-        let compiled = match compile(&pattern) {
-            Ok(compiled) => compiled,
-            Err(error) => {
-                self.by_pattern.insert(pattern, Err(error));
-                return Ok(());
-            }
-        };
-        let Ok(search) = Search::new(compiled, Arc::clone(&self.topics), &mut self.work) else {
-            let message = String::from(
-                "The regular expressions of the group are too expensive to match against this many topics. Use fewer \
-                 or simpler expressions, or subscribe to topics by name.",
-            );
-            return Err(GroupError::new(ErrorCode::InvalidRegularExpression, message));
-        };
-        self.stage = Stage::Match { pattern, search };
-        Ok(())
+    fn start_search(&mut self, pattern: Text) {
+        let search = compile(&pattern).and_then(|compiled| {
+            let search = Search::new(compiled, Arc::clone(&self.topics));
+            search.map_err(|_| HintedError::new("the regular expression is too expensive to match"))
+        });
+        match search {
+            Ok(search) => self.stage = Stage::Match { pattern, search },
+            Err(error) => drop(self.by_pattern.insert(pattern, Err(error))),
+        }
     }
 
     fn take_matches(&mut self) -> PatternMatches {

@@ -3,7 +3,7 @@
 //!
 //! Errors (see `coordinator/group/consumer` for all of the coordinator's errors, which include a message):
 //! - UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR.
-//! - INVALID_REGULAR_EXPRESSION if the pattern is invalid, or the group's patterns are too expensive to match.
+//! - INVALID_REGULAR_EXPRESSION if the pattern is invalid or too large.
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
 //! - UNSUPPORTED_VERSION if the operator has disabled the consumer group protocol.
 //! - GROUP_AUTHORIZATION_FAILED; TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it names.
@@ -92,11 +92,8 @@ async fn scan_and_apply(
     heartbeat: Heartbeat,
     scan: PatternScan,
 ) -> Result<ConsumerGroupHeartbeatResponse, ErrorCode> {
-    let worker = &context.listener_context().regex_worker;
-    let matches = match worker.compute_in_steps(context.client.owner(), scan, PatternScan::step).await {
-        Ok(matches) => matches,
-        Err(error) => return Ok(error.into()),
-    };
+    let computation = context.listener_context().regex_worker.begin_computation(context.client.owner()).await;
+    let matches = computation.run(scan, PatternScan::step).await;
     let group = heartbeat.request.group_id.clone();
     let act = move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| heartbeat.apply(groups, env, Some(&matches));
     context.call_group(&group, act).await

@@ -8,9 +8,10 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use crate::base::fair_workers::Computation;
 use crate::broker::Shard;
 use crate::coordinator::Reply;
-use crate::coordinator::pattern::{Pattern, RequestWork, Search, TooExpensive, compile};
+use crate::coordinator::pattern::{Pattern, Search, TooExpensive, compile};
 use crate::coordinator::transaction::{TransactionFilter, TxnCoordinatorShard};
 use crate::kafka_wire::messages::list_transactions::{
     ListTransactionsRequest, ListTransactionsResponse, TransactionState,
@@ -27,9 +28,15 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ListTransaction
         let pattern = pattern.map(|pattern| compile(pattern)).transpose();
         (Arc::new(TransactionFilter::new(&request)), pattern)
     };
-    let (filter, pattern) = context.listener_context().regex_worker.compute(context.client.owner(), parse).await;
+    let (worker, owner) = (&context.listener_context().regex_worker, context.client.owner());
+    let (filter, pattern) = worker.compute(owner, parse).await;
     let Ok(pattern) = pattern else { return reject_pattern() };
 
+    // The turn comes before the list, so that the requests which wait for the worker do not each hold a long list.
+    let matcher = match pattern {
+        Some(pattern) => Some((worker.begin_computation(owner).await, pattern)),
+        None => None,
+    };
     let unknown_state_filters = filter.unknown_states.clone();
     let list = |shard: Arc<Shard<TxnCoordinatorShard>>| {
         let filter = Arc::clone(&filter);
@@ -39,8 +46,8 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ListTransaction
     let (visible, error_code) = context.list_coordinators(list, |it| is_visible(&it.transactional_id)).await;
 
     // The pattern is matched last, so that ids which the client may not see neither cost work nor cause an error.
-    let matching = match pattern {
-        Some(pattern) => select_matching(&context, pattern, visible).await,
+    let matching = match matcher {
+        Some((computation, pattern)) => select_matching(computation, pattern, visible).await,
         None => Ok(visible),
     };
     let Ok(transaction_states) = matching else { return reject_pattern() };
@@ -49,14 +56,12 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ListTransaction
 
 /// Returns the transactions whose ids match `pattern`. The matching runs on the regex worker.
 async fn select_matching(
-    context: &RequestContext,
+    computation: Computation<'_>,
     pattern: Pattern,
     transactions: Vec<TransactionState>,
 ) -> Result<Vec<TransactionState>, TooExpensive> {
     let ids: Arc<[Text]> = transactions.iter().map(|it| it.transactional_id.clone()).collect();
-    let search = Search::new(pattern, ids, &mut RequestWork::default())?;
-    let worker = &context.listener_context().regex_worker;
-    let results = worker.compute_in_steps(context.client.owner(), search, Search::step).await;
+    let results = computation.run(Search::new(pattern, ids)?, Search::step).await;
     let matching = transactions.into_iter().zip(results).filter(|(_, is_match)| *is_match);
     Ok(matching.map(|(transaction, _)| transaction).collect())
 }

@@ -33,8 +33,8 @@ use crate::metadata::{Image, MetadataRecord};
 /// Runs all steps of a scan.
 fn run_scan(mut scan: PatternScan) -> PatternMatches {
     loop {
-        if let Some(result) = scan.step() {
-            return result.unwrap();
+        if let Some(matches) = scan.step() {
+            return matches;
         }
     }
 }
