@@ -112,6 +112,20 @@ mod tests {
     }
 
     #[test]
+    fn empty_headers_count_towards_the_limit_on_bytes() {
+        let headers = vec![("", None); 1000];
+        let batch = BatchBuilder::new().record(WallMillis(0), None, None, &headers).build();
+        let record = batch.records().unwrap().next().unwrap().unwrap();
+        let consumed = || ConsumedRecord { record: record.clone(), has_append_time: false };
+        let search = Some(RecordSearch { text: "ai".into(), ..Default::default() });
+        let request = ConsumeRecordsRequest { search, ..Default::default() };
+        let mut search = Search::from_request(&request).unwrap().unwrap();
+        search.progress.scanned_bytes = MAX_SEARCH_BYTES - 10_000;
+        assert!(search.filter(vec![consumed(), consumed()]).is_empty());
+        assert_eq!((search.progress.scanned_records, search.progress.is_limit_reached), (1, true));
+    }
+
+    #[test]
     fn only_a_search_that_does_not_follow_has_limits() {
         for (follow, expected_matches) in [(false, 2), (true, 3)] {
             let search = Some(RecordSearch { text: "ai".into(), ..Default::default() });
