@@ -6,8 +6,9 @@
 //!                    └────────────── Commit(token) ───────────┘        (only with a group)
 //! ```
 //!
-//! The client's tasks run on a reactor of their own, because they checksum and decompress batches, and all callers
-//! share the admin port's thread. The reactor starts with the first request.
+//! The client's tasks run on a reactor of their own, because they checksum batches, and all callers share the admin
+//! port's thread. The reactor starts with the first request. All callers share it too, so readers decompress, search
+//! and convert records on workers at which principals take turns.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -32,13 +33,14 @@ use super::topics::find_topic;
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::entropy::Entropy;
+use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::ledger::Charge;
 use crate::base::sync::Mutex;
 use crate::client::limits::{MAX_READER_BATCH_BYTES, MAX_READER_CHUNK_BYTES};
 use crate::client::{
-    ClientError, ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions, RecordChunk,
-    RecordWriter, ShareMember, ShareReader, StartPosition, TopicReader, WriteSettings,
+    ClientError, ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions,
+    ReaderWorkers, RecordChunk, RecordWriter, ShareMember, ShareReader, StartPosition, TopicReader, WriteSettings,
 };
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::consume_records_request::Start;
@@ -59,6 +61,9 @@ use crate::server::lazy_reactor::LazyReactor;
 
 /// `Consume` calls on one node. Each holds a decompressed batch, and a fetch response from each broker.
 const MAX_RECORD_READERS: usize = 16;
+
+/// The workers of all readers. With two, a single reader of large batches does not delay the others.
+const READER_THREADS: usize = 2;
 
 /// `Produce` calls in progress on one node. Each holds its records in memory. The total also limits the producers that
 /// the node keeps for further calls.
@@ -98,6 +103,7 @@ pub(super) struct RecordsService {
     relay: Arc<Relay>,
     registry: Arc<RegistryClientFactory>,
     reactor: Arc<LazyReactor>,
+    reader_workers: Arc<FairWorkers>,
     readers: Limiter,
     produce_calls: Limiter,
     /// The writers of recent callers. A writer is reused because partitions remember every producer id for a day.
@@ -185,6 +191,7 @@ impl Records for RecordsService {
             chunks,
             registry,
             is_share_group,
+            workers: ReaderWorkers::Shared(Arc::clone(&self.reader_workers), caller.owner()),
             principal: caller.principal,
             commits: Arc::clone(&self.commits),
             entropy: Arc::clone(&self.node.state()?.world.entropy),
@@ -219,11 +226,13 @@ impl Records for RecordsService {
 
 impl RecordsService {
     pub fn new(world: &World, node: NodeHandle, relay: Arc<Relay>, registry: Arc<RegistryClientFactory>) -> Self {
+        let reader_workers = (0..READER_THREADS).map(|_| world.executor.worker("admin-readers"));
         Self {
             node,
             relay,
             registry,
             reactor: Arc::new(LazyReactor::new(world, "admin-records")),
+            reader_workers: Arc::new(FairWorkers::new(reader_workers.collect())),
             readers: Limiter::new("record_readers", MAX_RECORD_READERS),
             produce_calls: Limiter::new("concurrent_produce_calls", MAX_ADMIN_PRODUCE_CALLS),
             writers: Arc::default(),
@@ -377,6 +386,7 @@ struct ReaderTask {
     /// Set if the caller wants decoded records.
     registry: Option<RegistryClient>,
     is_share_group: bool,
+    workers: ReaderWorkers,
     principal: Principal,
     commits: Arc<Mutex<PendingCommits>>,
     entropy: Arc<dyn Entropy>,
@@ -410,11 +420,12 @@ impl ReaderTask {
     }
 
     async fn open(&self, cluster: &KafkaCluster, options: ReadOptions) -> Result<Reader, ClientError> {
+        let workers = self.workers.clone();
         Ok(match options.group.clone().filter(|_| self.is_share_group) {
-            None => Reader::Topic(Box::new(TopicReader::open(cluster, options).await?)),
+            None => Reader::Topic(Box::new(TopicReader::open(cluster, options).await?.with_workers(workers))),
             Some(group) => {
                 let member = ShareMember::new(cluster, group, options.topic, self.entropy.uuid().to_string().into());
-                Reader::Share(Box::new(ShareReader::new(member, options.follow, options.max_records)))
+                Reader::Share(Box::new(ShareReader::new(member, workers, options.follow, options.max_records)))
             }
         })
     }
@@ -422,8 +433,8 @@ impl ReaderTask {
     async fn read(&self, reader: &mut Reader, has_group: bool) -> Result<(), Status> {
         let mut decoder = self.registry.clone().map(RecordDecoder::new);
         while let Some(chunk) = Box::pin(reader.next()).await? {
-            let records = chunk.records.into_iter().map(|record| to_message(chunk.partition, record));
-            let mut message = ConsumedRecords { records: records.collect::<Result<_, _>>()?, ..Default::default() };
+            let records = self.workers.compute(move || to_messages(chunk.partition, chunk.records)).await?;
+            let mut message = ConsumedRecords { records, ..Default::default() };
             self.decode(&mut message, decoder.as_mut()).await?;
             let (sender, commit) = oneshot::channel();
             if has_group {
@@ -463,8 +474,13 @@ impl ReaderTask {
                 }
             };
             let Some(chunk) = chunk else { break };
-            let matches = search.filter(chunk.records).into_iter().map(|record| to_message(chunk.partition, record));
-            let records: Vec<_> = matches.collect::<Result<_, _>>()?;
+            let filter = move || {
+                let matches = to_messages(chunk.partition, search.filter(chunk.records));
+                (search, matches)
+            };
+            let (advanced, matches) = self.workers.compute(filter).await;
+            search = advanced;
+            let records = matches?;
             if !records.is_empty() {
                 let mut message = report(records, SearchProgress { is_limit_reached: false, ..search.progress });
                 self.decode(&mut message, decoder.as_mut()).await?;
@@ -506,6 +522,10 @@ async fn wait_for_commit<T>(commit: oneshot::Receiver<T>) -> Result<T, Status> {
     let timed_out = |_| Status::deadline_exceeded(format!("the records were not committed within {seconds}s"));
     let result = timeout(ADMIN_STALL_TIMEOUT, commit).await.map_err(timed_out)?;
     result.map_err(|_| Status::cancelled("the caller has disconnected"))
+}
+
+fn to_messages(partition: PartitionIndex, records: Vec<ConsumedRecord>) -> Result<Vec<TopicRecord>, Status> {
+    records.into_iter().map(|record| to_message(partition, record)).collect()
 }
 
 fn to_message(partition: PartitionIndex, consumed: ConsumedRecord) -> Result<TopicRecord, Status> {

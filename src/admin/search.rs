@@ -67,7 +67,9 @@ impl Search {
             if self.progress.is_limit_reached {
                 break;
             }
-            if self.scan(&consumed.record) {
+            self.progress.scanned_records += 1;
+            self.progress.scanned_bytes += consumed.size() as u64;
+            if self.is_match(&consumed.record) {
                 matches.push(consumed);
                 self.remaining_matches -= 1;
                 if self.remaining_matches == 0 {
@@ -78,22 +80,12 @@ impl Search {
         matches
     }
 
-    /// Counts a record, and returns whether it matches.
-    fn scan(&mut self, record: &Record) -> bool {
-        self.progress.scanned_records += 1;
-        let mut is_match = false;
-        let mut scan_field = |is_searched: bool, field: Option<&[u8]>| {
-            let field = field.unwrap_or_default();
-            self.progress.scanned_bytes += field.len() as u64;
-            is_match = is_match || (is_searched && self.finder.find(field).is_some());
-        };
-        scan_field(self.in_keys, record.key.as_deref());
-        scan_field(self.in_values, record.value.as_deref());
-        for header in record.headers.clone() {
-            scan_field(self.in_headers, Some(&header.key[..]));
-            scan_field(self.in_headers, header.value.as_deref());
-        }
-        is_match
+    fn is_match(&self, record: &Record) -> bool {
+        let contains = |field: Option<&[u8]>| field.is_some_and(|field| self.finder.find(field).is_some());
+        let mut headers = record.headers.clone();
+        (self.in_keys && contains(record.key.as_deref()))
+            || (self.in_values && contains(record.value.as_deref()))
+            || (self.in_headers && headers.any(|it| contains(Some(&it.key[..])) || contains(it.value.as_deref())))
     }
 }
 
@@ -131,7 +123,7 @@ mod tests {
             let search = Some(RecordSearch { text: "ai".into(), ..Default::default() });
             let request = ConsumeRecordsRequest { search, follow, ..Default::default() };
             let mut search = Search::from_request(&request).unwrap().unwrap();
-            search.progress.scanned_bytes = MAX_SEARCH_BYTES - 5;
+            search.progress.scanned_bytes = MAX_SEARCH_BYTES - record().size() as u64 - 1;
             assert_eq!(search.filter(vec![record(), record(), record()]).len(), expected_matches);
             assert_eq!([search.progress.is_limit_reached, search.deadline.is_some()], [!follow; 2]);
         }

@@ -3,11 +3,14 @@
 //! Control batches are dropped. So are the batches of the aborted transactions that a `read_committed` response lists.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use super::consumer::{Fetched, next_batch};
 use super::limits::MAX_READER_BATCH_BYTES;
 use super::{ClientError, TopicPartition};
+use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::Offset;
+use crate::base::ledger::Owner;
 use crate::kafka_wire::Records;
 use crate::kafka_wire::messages::fetch::PartitionData;
 use crate::record::{Batch, EndTxnMarker, Record, RecordIter, TxnOutcome};
@@ -24,8 +27,27 @@ impl ConsumedRecord {
     pub(crate) fn size(&self) -> usize {
         const OVERHEAD: usize = 64;
         let length = |bytes: &Option<bytes::Bytes>| bytes.as_ref().map_or(0, |bytes| bytes.len());
-        let headers = self.record.headers.clone().map(|header| OVERHEAD + header.key.len() + length(&header.value));
-        OVERHEAD + length(&self.record.key) + length(&self.record.value) + headers.sum::<usize>()
+        let headers = OVERHEAD * self.record.headers.remaining() + self.record.headers.encoded_bytes();
+        OVERHEAD + length(&self.record.key) + length(&self.record.value) + headers
+    }
+}
+
+/// Where a reader decompresses and parses batches, whose cost their producer chooses.
+#[derive(Clone)]
+pub(crate) enum ReaderWorkers {
+    /// On the reader's own thread. This suits a command, which serves only one user.
+    Inline,
+    /// On workers at which the reader's owner takes turns with other principals.
+    Shared(Arc<FairWorkers>, Owner),
+}
+
+impl ReaderWorkers {
+    /// Runs a job without effects, and returns its result.
+    pub(crate) async fn compute<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
+        match self {
+            Self::Inline => job(),
+            Self::Shared(workers, owner) => Box::pin(workers.compute(owner, job)).await,
+        }
     }
 }
 

@@ -55,6 +55,7 @@ pub use consumer::{Consumer, FetchedRecords};
 
 mod batches;
 pub use batches::ConsumedRecord;
+pub(crate) use batches::ReaderWorkers;
 
 mod membership;
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use super::batches::{ConsumedRecord, FetchedBatches};
+use super::batches::{ConsumedRecord, FetchedBatches, ReaderWorkers};
 use super::consumer::Fetched;
 use super::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
 use super::membership::{Membership, PartitionOffsets};
@@ -59,6 +59,7 @@ pub(crate) struct RecordChunk {
 pub(crate) struct TopicReader {
     cluster: KafkaCluster,
     options: ReadOptions,
+    workers: ReaderWorkers,
     membership: Option<Membership>,
     topic_id: TopicId,
     /// The number of partitions when the reader was opened. Later partitions are read from their beginning.
@@ -87,6 +88,7 @@ impl TopicReader {
         }
         Ok(Self {
             cluster: cluster.clone(),
+            workers: ReaderWorkers::Inline,
             membership: options.group.clone().map(|group| Membership::new(cluster, group, options.topic.clone())),
             topic_id: topic.id,
             initial_partitions: topic.partitions.len(),
@@ -103,6 +105,10 @@ impl TopicReader {
         })
     }
 
+    pub(crate) fn with_workers(self, workers: ReaderWorkers) -> Self {
+        Self { workers, ..self }
+    }
+
     /// Returns the next records, or `None` at the end. The call may commit the records that earlier calls returned.
     /// If the call is cancelled, the caller may only close the reader.
     pub(crate) async fn next(&mut self) -> Result<Option<RecordChunk>, ClientError> {
@@ -115,8 +121,11 @@ impl TopicReader {
                 Box::pin(self.assign()).await?;
                 last_progress = Instant::now();
             }
-            if let Some(chunk) = self.take_chunk()? {
-                return Ok(Some(chunk));
+            if let Some(fetched) = self.fetched.take() {
+                if let Some(chunk) = self.take_chunk(fetched).await? {
+                    return Ok(Some(chunk));
+                }
+                last_progress = Instant::now(); // the wait for a worker is not the leader's fault
             }
             self.commit().await?; // the position may have moved past transaction markers
             let Some((unfinished, _)) = self.ends.first_key_value() else {
@@ -233,27 +242,28 @@ impl TopicReader {
     }
 
     /// Decodes records from the current fetch, and advances the position. Returns `None` if the fetch has no more.
-    fn take_chunk(&mut self) -> Result<Option<RecordChunk>, ClientError> {
-        let Some(fetched) = &mut self.fetched else { return Ok(None) };
+    async fn take_chunk(&mut self, mut fetched: FetchedBatches) -> Result<Option<RecordChunk>, ClientError> {
         let partition = fetched.partition.index;
         let end = self.ends[&partition];
         let mut position = self.positions[&partition];
         let max_records = self.remaining_records.min(MAX_READER_CHUNK_RECORDS as u64) as usize;
-        let mut records = Vec::new();
-        let mut bytes = 0;
-        let mut is_exhausted = false;
-        while records.len() < max_records && bytes < MAX_READER_CHUNK_BYTES {
-            let Some(consumed) = fetched.next_record()?.filter(|consumed| consumed.record.offset < end) else {
-                (position, is_exhausted) = (fetched.next_offset().min(end), true);
-                break;
-            };
-            position = consumed.record.offset.plus(1);
-            bytes += consumed.size();
-            records.push(consumed);
-        }
-        if is_exhausted || position >= end {
-            self.fetched = None;
-        }
+
+        // The limits of a chunk also keep the job short, because it stops before it reaches a further large batch.
+        let decode = move || -> Result<_, ClientError> {
+            let mut records = Vec::new();
+            let mut bytes = 0;
+            while records.len() < max_records && bytes < MAX_READER_CHUNK_BYTES {
+                let Some(consumed) = fetched.next_record()?.filter(|consumed| consumed.record.offset < end) else {
+                    return Ok((records, fetched.next_offset().min(end), None));
+                };
+                position = consumed.record.offset.plus(1);
+                bytes += consumed.size();
+                records.push(consumed);
+            }
+            Ok((records, position, (position < end).then_some(fetched)))
+        };
+        let (records, position, unread) = self.workers.compute(decode).await?;
+        self.fetched = unread;
         if position >= end {
             self.ends.remove(&partition);
         }

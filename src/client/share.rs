@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::batches::{ConsumedRecord, FetchedBatches};
+use super::batches::{ConsumedRecord, FetchedBatches, ReaderWorkers};
 use super::consumer::Fetched;
 use super::coordinator::check_code;
 use super::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
@@ -62,11 +62,33 @@ impl ShareDelivery {
     /// Returns the next locked record.
     pub fn next_record(&mut self) -> Result<Option<ConsumedRecord>, ClientError> {
         while let Some(consumed) = self.batches.next_record()? {
-            if self.ranges.iter().any(|it| (it.first_offset..=it.last_offset).contains(&consumed.record.offset.0)) {
+            if self.is_locked(consumed.record.offset) {
                 return Ok(Some(consumed));
             }
         }
         Ok(None)
+    }
+
+    fn is_locked(&self, offset: Offset) -> bool {
+        self.ranges.iter().any(|it| (it.first_offset..=it.last_offset).contains(&offset.0))
+    }
+
+    /// Returns the locked records of the next chunk, and the last offset that the chunk covers. Other records also
+    /// count towards its size, so that one call cannot decompress many large batches.
+    fn next_chunk(&mut self) -> Result<(Vec<ConsumedRecord>, i64), ClientError> {
+        let mut records = Vec::new();
+        let mut bytes = 0;
+        while let Some(consumed) = self.batches.next_record()? {
+            let offset = consumed.record.offset;
+            bytes += consumed.size();
+            if self.is_locked(offset) {
+                records.push(consumed);
+            }
+            if bytes >= MAX_READER_CHUNK_BYTES {
+                return Ok((records, offset.0));
+            }
+        }
+        Ok((records, i64::MAX))
     }
 }
 
@@ -256,6 +278,7 @@ impl ShareMember {
 /// Reads a topic as a member of a share group. It is used like a `TopicReader`, and a commit accepts the records.
 pub(crate) struct ShareReader {
     member: ShareMember,
+    workers: ReaderWorkers,
     follow: bool,
     remaining_records: u64,
     /// The brokers that the current round has not fetched from yet.
@@ -266,10 +289,11 @@ pub(crate) struct ShareReader {
 }
 
 impl ShareReader {
-    pub(crate) fn new(member: ShareMember, follow: bool, max_records: Option<u64>) -> Self {
+    pub(crate) fn new(member: ShareMember, workers: ReaderWorkers, follow: bool, max_records: Option<u64>) -> Self {
         let remaining_records = max_records.unwrap_or(u64::MAX);
         Self {
             member,
+            workers,
             follow,
             remaining_records,
             round: BTreeSet::new(),
@@ -285,10 +309,11 @@ impl ShareReader {
         let mut failures = 0;
         while self.remaining_records > 0 {
             if !self.deliveries.is_empty() {
-                match self.take_chunk()? {
-                    chunk if chunk.records.is_empty() => drop(self.commit().await?),
-                    chunk => return Ok(Some(chunk)),
+                let chunk = self.take_chunk().await?;
+                if !chunk.records.is_empty() {
+                    return Ok(Some(chunk));
                 }
+                self.commit().await?;
                 continue;
             }
             match self.fetch(idle_since).await {
@@ -336,24 +361,19 @@ impl ShareReader {
     }
 
     /// Decodes records of the oldest delivery, and marks their offsets for the next commit.
-    fn take_chunk(&mut self) -> Result<RecordChunk, ClientError> {
+    async fn take_chunk(&mut self) -> Result<RecordChunk, ClientError> {
         let mut delivery = self.deliveries.pop_front().ok_or(ClientError::Closed)?;
-        let mut records = Vec::new();
-        let mut bytes = 0;
-        let mut last = i64::MAX;
-        while let Some(consumed) = delivery.next_record()? {
-            let offset = consumed.record.offset.0;
-            bytes += consumed.size();
-            records.push(consumed);
-            if bytes >= MAX_READER_CHUNK_BYTES {
-                last = offset;
-                break;
-            }
-        }
+        let decode = move || {
+            let chunk = delivery.next_chunk();
+            (delivery, chunk)
+        };
+        let (mut delivery, chunk) = self.workers.compute(decode).await;
+        let (records, last) = chunk?;
         let read = delivery.ranges.iter().filter(|range| range.first_offset <= last);
         let accepted = read.map(|range| (range.first_offset, range.last_offset.min(last), Acknowledgement::Accept));
         let partition = delivery.partition;
-        self.uncommitted = Some(((delivery.node, partition), accepted.collect()));
+        let accepted: Vec<_> = accepted.collect();
+        self.uncommitted = (!accepted.is_empty()).then_some(((delivery.node, partition), accepted));
         delivery.ranges.retain(|range| range.last_offset > last);
         if let Some(range) = delivery.ranges.first_mut() {
             range.first_offset = range.first_offset.max(last + 1);

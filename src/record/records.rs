@@ -87,6 +87,18 @@ impl Iterator for RecordIter {
     }
 }
 
+impl Headers {
+    /// Returns the number of remaining headers, without decoding them.
+    pub(crate) fn remaining(&self) -> usize {
+        self.count as usize
+    }
+
+    /// Returns the encoded size of the remaining headers.
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        self.rest.len()
+    }
+}
+
 impl Iterator for Headers {
     type Item = Header;
 

@@ -51,7 +51,7 @@ async fn a_search_returns_only_matches_and_reports_its_progress() {
         }
         Ok::<_, tonic::Status>((offsets, last.unwrap()))
     };
-    let complete = SearchProgress { scanned_records: 5, scanned_bytes: 36, is_limit_reached: false };
+    let complete = SearchProgress { scanned_records: 5, scanned_bytes: 686, is_limit_reached: false };
     assert_eq!(search(request("cat", [false; 3])).await.unwrap(), (vec![0, 1, 2, 3], complete));
     assert_eq!(search(request("Cat", [false; 3])).await.unwrap(), (vec![], complete));
     assert_eq!(search(request("cat", [true, false, false])).await.unwrap().0, [0]);
