@@ -14,7 +14,8 @@ use tonic::{Code, Status};
 use tracing::info;
 
 use super::registry_client::RegistryClient;
-use crate::base::executor::Worker;
+use crate::base::fair_workers::FairWorkers;
+use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::coordinator::registry::SchemaMessage;
 use crate::grpc::admin::{DecodedData, SchemaDependency};
@@ -54,7 +55,7 @@ struct SchemaCache {
     parsed_bytes: usize,
     /// The count for each [`Part`], so that binary keys cannot use up the lookups for values.
     failed_lookups: [usize; 2],
-    /// Pays for parsing until the cache expires. The worker holds the lock while it parses.
+    /// Pays for parsing and decoding until the cache expires. The worker holds the lock during a job.
     budget: Arc<Mutex<Budget>>,
     /// Set after the first lookup.
     expires_at: Option<Instant>,
@@ -81,7 +82,11 @@ impl RecordDecoder {
         let (schema_id, payload) = split_schema_id(data?)?;
         let schema = self.find(part, schema_id).await?;
         let payload = data?.slice_ref(payload);
-        let json = call_catching_panic(&self.client.worker, move || schema.decode(&payload)).await.ok()?;
+        self.wait_for_budget().await;
+
+        let budget = Arc::clone(&self.cache.budget);
+        let decode = move || schema.decode(&payload, &mut budget.lock());
+        let json = call_catching_panic(&self.client.worker, &self.client.caller.owner(), decode).await.ok()?;
         Some(DecodedData { schema_id, json })
     }
 
@@ -112,7 +117,7 @@ impl RecordDecoder {
         schema
     }
 
-    /// Waits for the next period if this one's budget may be too small for another schema. Parsing without enough
+    /// Waits for the next period if this one's budget may be too small for another schema or record. Running out of
     /// budget would make a valid record look as if it had no schema.
     async fn wait_for_budget(&mut self) {
         let can_afford_schema = self.cache.budget.lock().can_afford_parse();
@@ -136,22 +141,24 @@ async fn load(client: &RegistryClient, id: i32, budget: Arc<Mutex<Budget>>) -> R
             dependencies.iter().map(|SchemaDependency { name, text }| Dependency { name, text }).collect();
         Schema::parse(message.schema_type, &message.schema, &list, &mut budget.lock()).map(Arc::new)
     };
-    call_catching_panic(&client.worker, parse).await.map_err(|error| Status::invalid_argument(error.0))
+    let owner = client.caller.owner();
+    call_catching_panic(&client.worker, &owner, parse).await.map_err(|error| Status::invalid_argument(error.0))
 }
 
 /// Runs `job` on the worker, and turns a panic into an error, so that a schema or a record cannot stop the node.
 async fn call_catching_panic<T: Send + 'static>(
-    worker: &Arc<dyn Worker>,
+    worker: &FairWorkers,
+    owner: &Owner,
     job: impl FnOnce() -> Result<T, SchemaError> + Send + 'static,
 ) -> Result<T, SchemaError> {
-    let result = worker.call(move || catch_panic(async { job() }).now_or_never()?.ok()).await;
+    let result = worker.compute(owner, move || catch_panic(async { job() }).now_or_never()?.ok()).await;
     result.ok_or_else(|| SchemaError("the decoder panicked".to_owned()))?
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::executor::{BoxFuture, Job};
+    use crate::base::executor::{BoxFuture, Job, Worker};
 
     struct InlineWorker;
 
@@ -164,7 +171,10 @@ mod tests {
     #[test]
     fn a_panic_in_a_decoder_does_not_reach_the_worker() {
         let worker: Arc<dyn Worker> = Arc::new(InlineWorker);
-        let call = |job: fn() -> Result<i32, SchemaError>| call_catching_panic(&worker, job).now_or_never().unwrap();
+        let worker = FairWorkers::new(vec![worker]);
+        let owner = Owner::new("User:eve");
+        let call =
+            |job: fn() -> Result<i32, SchemaError>| call_catching_panic(&worker, &owner, job).now_or_never().unwrap();
         assert!(call(|| panic!("a bug in a decoder")).is_err());
         assert_eq!(call(|| Ok(1)), Ok(1));
     }

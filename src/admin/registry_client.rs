@@ -9,7 +9,7 @@ use serde_json::Value;
 use tonic::{Code, Status};
 
 use super::handle::NodeHandle;
-use crate::base::executor::Worker;
+use crate::base::fair_workers::FairWorkers;
 use crate::coordinator::registry::{ErrorMessage, SchemaMessage, encode_path_segment};
 use crate::grpc::admin::SchemaDependency;
 use crate::grpc::join_hints;
@@ -22,15 +22,15 @@ use crate::server::registry::SchemaRegistry;
 pub(super) struct RegistryClient {
     registry: SchemaRegistry,
     pub caller: Caller,
-    /// The thread that converts JSON, parses schemas and decodes records.
-    pub worker: Arc<dyn Worker>,
+    /// The thread that converts JSON, parses schemas and decodes records. Principals take turns at it.
+    pub worker: Arc<FairWorkers>,
 }
 
 /// Creates the clients of the `Schemas` and `Records` services, which share one worker.
 pub(super) struct RegistryClientFactory {
     node: NodeHandle,
     /// The worker starts with the first request that needs it.
-    worker: OnceLock<Arc<dyn Worker>>,
+    worker: OnceLock<Arc<FairWorkers>>,
 }
 
 impl RegistryClientFactory {
@@ -40,7 +40,8 @@ impl RegistryClientFactory {
 
     pub fn client(&self, caller: Caller) -> Result<RegistryClient, Status> {
         let state = self.node.state()?;
-        let worker = Arc::clone(self.worker.get_or_init(|| state.world.executor.worker("admin-schemas")));
+        let start_worker = || Arc::new(FairWorkers::new(vec![state.world.executor.worker("admin-schemas")]));
+        let worker = Arc::clone(self.worker.get_or_init(start_worker));
         Ok(RegistryClient { registry: state.services.schema_registry.clone(), caller, worker })
     }
 }
@@ -57,8 +58,9 @@ impl RegistryClient {
         target: &str,
         body: Option<Value>,
     ) -> Result<T, Status> {
+        let owner = self.caller.owner();
         let body = match body {
-            Some(body) => self.worker.call(move || body.to_string()).await,
+            Some(body) => self.worker.call(&owner, move || body.to_string()).await,
             None => String::new(),
         };
         let response = Box::pin(self.registry.call(method.as_str(), target, body.into(), &self.caller)).await;
@@ -69,7 +71,7 @@ impl RegistryClient {
                 status => Err(to_status(&method, status, serde_json::from_slice(&response.body).map_err(invalid)?)),
             }
         };
-        self.worker.call(parse).await
+        self.worker.call(&owner, parse).await
     }
 
     /// Fetches all schemas that `schema` references, directly or not. Each is listed after those that it needs.

@@ -56,6 +56,17 @@ impl Budget {
         self.check()
     }
 
+    /// Charges the request for the JSON text of a record, which can be large even if it took few steps. The text has a
+    /// size limit of its own, so it does not count towards the operation.
+    pub(super) fn spend_on_output(&mut self, bytes: usize) {
+        self.request_steps = self.request_steps.saturating_sub(bytes / BYTES_PER_STEP);
+    }
+
+    /// Returns whether the current operation can pay for `steps`.
+    pub(super) fn can_afford(&self, steps: u64) -> bool {
+        steps < self.operation_steps as u64
+    }
+
     /// Fails if the budget has run out. The last operation's error then says nothing about the validity of its input.
     pub(crate) fn check(&self) -> Result<(), SchemaError> {
         self.check_request()?;

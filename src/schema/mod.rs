@@ -133,12 +133,16 @@ impl Schema {
         }
     }
 
-    /// Converts the bytes that follow a record's schema id to one line of JSON. Each record has its own budget.
-    pub fn decode(&self, payload: &[u8]) -> Result<String, SchemaError> {
+    /// Converts the bytes that follow a record's schema id to one line of JSON, as one operation of `budget`.
+    pub fn decode(&self, payload: &[u8], budget: &mut Budget) -> Result<String, SchemaError> {
+        budget.start_operation();
         match &self.format {
-            Format::Avro(schema) => schema.decode(payload),
-            Format::Json(_) => JsonSchema::decode(payload),
-            Format::Protobuf(schema) => schema.decode(payload),
+            Format::Avro(schema) => schema.decode(payload, budget),
+            Format::Json(_) => {
+                budget.spend_on_output(payload.len());
+                JsonSchema::decode(payload)
+            }
+            Format::Protobuf(schema) => schema.decode(payload, budget),
         }
     }
 

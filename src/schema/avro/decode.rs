@@ -6,19 +6,14 @@ use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
 use crate::schema::{Budget, SchemaError};
 
 impl AvroSchema {
-    pub(in crate::schema) fn decode(&self, payload: &[u8]) -> Result<String, SchemaError> {
-        let mut decoder = Decoder {
-            schema: self,
-            input: payload,
-            output: String::new(),
-            budget: Budget::default(),
-            path: Vec::new(),
-        };
+    pub(in crate::schema) fn decode(&self, payload: &[u8], budget: &mut Budget) -> Result<String, SchemaError> {
+        let mut decoder = Decoder { schema: self, input: payload, output: String::new(), budget, path: Vec::new() };
         let result = match self.types[self.root].kind {
             // Confluent's serializers write no length if the entire schema is `bytes`.
             Kind::Bytes => decoder.decode_bytes(payload.len()),
             _ => decoder.decode_value(self.root, 0),
         };
+        decoder.budget.spend_on_output(decoder.output.len());
         result.map_err(|error| SchemaError(format!("at {}, {error}", describe_path(&decoder.path))))?;
         if !decoder.input.is_empty() {
             return Err(SchemaError(format!("{} bytes remain after the end of the value", decoder.input.len())));
@@ -31,7 +26,7 @@ struct Decoder<'a> {
     schema: &'a AvroSchema,
     input: &'a [u8],
     output: String,
-    budget: Budget,
+    budget: &'a mut Budget,
     /// The names of the enclosing fields. After an error, they lead to the value that caused it.
     path: Vec<&'a str>,
 }
@@ -110,6 +105,10 @@ impl<'a> Decoder<'a> {
             if count < 0 {
                 // A negative count is followed by the size of the block, which only helps to skip it.
                 self.read_length()?;
+            }
+            // An item can take no bytes, so the end of the data would not stop a count that is far too large.
+            if !self.budget.can_afford(count.unsigned_abs()) {
+                return Err(SchemaError(format!("a block of {} items exceeds the limit", count.unsigned_abs())));
             }
             for _ in 0..count.unsigned_abs() {
                 write_separator(&mut self.output);

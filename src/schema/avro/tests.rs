@@ -161,9 +161,12 @@ fn values_have_the_encoding_of_the_specification() {
         (&defaults, "{'b':''}", &[0, 2, 0], "{'a':{'int':1},'b':''}"),
     ] {
         assert_eq!(encode(&parse(schema), input).unwrap(), bytes, "{schema}");
-        assert_eq!(parse(schema).decode(bytes).unwrap(), json(output));
+        assert_eq!(parse(schema).decode(bytes, &mut Budget::default()).unwrap(), json(output));
     }
-    assert_eq!(parse("{'type':'array','items':'int'}").decode(&[1, 2, 2, 2, 4, 0]).unwrap(), "[1,2]");
+    assert_eq!(
+        parse("{'type':'array','items':'int'}").decode(&[1, 2, 2, 2, 4, 0], &mut Budget::default()).unwrap(),
+        "[1,2]"
+    );
 }
 
 #[test]
@@ -178,9 +181,9 @@ fn invalid_values_are_rejected_with_their_field() {
     ] {
         assert_fails(encode(&schema, value), expected);
     }
-    assert_fails(schema.decode(&[2]), "at field 'a.a', the data ends too early");
-    assert_fails(schema.decode(&[8]), "no union branch with index 4");
-    assert_fails(schema.decode(&[0, 0]), "1 bytes remain");
+    assert_fails(schema.decode(&[2], &mut Budget::default()), "at field 'a.a', the data ends too early");
+    assert_fails(schema.decode(&[8], &mut Budget::default()), "no union branch with index 4");
+    assert_fails(schema.decode(&[0, 0], &mut Budget::default()), "1 bytes remain");
 }
 
 /// Returns a value of the schema [`EVERYTHING`], in the form that decoding produces.
@@ -206,10 +209,10 @@ fn random_values_survive_a_round_trip_and_corrupt_ones_decode_to_json_or_fail() 
     for _ in 0..1_000 {
         let value = random_value(&mut rng, 0);
         let mut bytes = encode(&schema, &value).unwrap();
-        assert_eq!(schema.decode(&bytes).unwrap(), json(&value));
+        assert_eq!(schema.decode(&bytes, &mut Budget::default()).unwrap(), json(&value));
         let position = rng.below(bytes.len());
         bytes[position] = rng.next_u64() as u8;
-        if let Ok(text) = schema.decode(&bytes) {
+        if let Ok(text) = schema.decode(&bytes, &mut Budget::default()) {
             schema.encode(&text, &mut Vec::new()).expect(&text);
         }
     }
@@ -246,7 +249,7 @@ fn deep_schemas_and_values_reach_the_nesting_limit() {
         AvroSchema::parse("\"R499\"", &[Dependency { name: "chain", text: &json(&chain) }], &mut Budget::default())
             .unwrap();
     assert_fails(last.check_reads(&last, &mut Budget::default()), "nesting");
-    assert_fails(last.decode(&[]), "nesting");
+    assert_fails(last.decode(&[], &mut Budget::default()), "nesting");
     assert_fails(encode(&parse(&record("R", "{'name':'a','type':['R'],'default':{}}")), "{}"), "nesting");
 }
 
@@ -268,8 +271,28 @@ fn small_inputs_cannot_produce_huge_outputs() {
     let fields = list(1_000, |index| format!("{{'name':'f{index}','type':'map'}}"));
     assert_fails(try_parse(&record(&format!("{}.map", "n".repeat(10_000)), &fields)), "printed schema exceeds");
     let huge_count = [0xfe, 0xff, 0xff, 0xff, 0xff, 0x7f];
-    assert_fails(parse("{'type':'array','items':'null'}").decode(&huge_count), "exceeds the limit");
+    assert_fails(
+        parse("{'type':'array','items':'null'}").decode(&huge_count, &mut Budget::default()),
+        "exceeds the limit",
+    );
     let item = record("R", &format!("{{'name':'a','type':'string','default':'{}'}}", "x".repeat(10_000)));
     let value = format!("[{}]", list(1_000, |_| "{}".to_owned()));
     assert_fails(encode(&parse(&format!("{{'type':'array','items':{item}}}")), &value), "record exceeds");
+}
+
+#[test]
+fn decoding_adds_up_over_the_records_of_a_reader() {
+    let schema = parse("{'type':'array','items':'null'}");
+    let sixty_nulls = [120, 0];
+    let mut budget = Budget::with_steps(100);
+    schema.decode(&sixty_nulls, &mut budget).unwrap();
+    assert_fails(schema.decode(&sixty_nulls, &mut budget), "the request exceeds");
+}
+
+#[test]
+fn an_impossible_item_count_is_rejected_before_any_item_is_decoded() {
+    let huge_count = [0xfe, 0xff, 0xff, 0xff, 0xff, 0x7f];
+    let mut budget = Budget::with_steps(10);
+    assert_fails(parse("{'type':'array','items':'null'}").decode(&huge_count, &mut budget), "items exceeds");
+    assert_eq!(budget.check(), Ok(()));
 }

@@ -84,8 +84,8 @@ impl ProtobufSchema {
         compatibility::check_reads(&self.file, &writer.file, budget)
     }
 
-    pub(super) fn decode(&self, payload: &[u8]) -> Result<String> {
-        records::decode(&self.file, payload)
+    pub(super) fn decode(&self, payload: &[u8], budget: &mut Budget) -> Result<String> {
+        records::decode(&self.file, payload, budget)
     }
 
     pub(super) fn encode(&self, json: &str, message: Option<&str>, output: &mut Vec<u8>) -> Result<()> {

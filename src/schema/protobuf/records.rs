@@ -14,11 +14,13 @@ use super::compatibility::local_name;
 use super::{Budget, Result, bounds, ensure, invalid};
 use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
 
-pub(super) fn decode(file: &FileDescriptor, mut payload: &[u8]) -> Result<String> {
+pub(super) fn decode(file: &FileDescriptor, mut payload: &[u8], budget: &mut Budget) -> Result<String> {
     let message = read_path(file, &mut payload).ok_or_else(|| invalid("the record's message index is invalid"))?;
-    let message = decode_message(message, payload, 0, &mut Budget::default())?;
+    let message = decode_message(message, payload, 0, budget)?;
     let mut output = BoundedOutput(Vec::new());
-    serde_json::to_writer(&mut output, &message).map_err(invalid)?;
+    let written = serde_json::to_writer(&mut output, &message);
+    budget.spend_on_output(output.0.len());
+    written.map_err(invalid)?;
     String::from_utf8(output.0).map_err(invalid)
 }
 

@@ -228,9 +228,9 @@ fn records_round_trip_with_their_message_index() {
     {
         let mut record = Vec::new();
         schema.encode(json, name, &mut record).unwrap();
-        assert_eq!((&record[..], schema.decode(&record).unwrap().as_str()), (expected, json));
+        assert_eq!((&record[..], schema.decode(&record, &mut Budget::default()).unwrap().as_str()), (expected, json));
     }
-    assert!(schema.decode(&[2, 4]).is_err());
+    assert!(schema.decode(&[2, 4], &mut Budget::default()).is_err());
     assert!(parse("message A { required int32 a = 1; }").encode("{}", None, &mut Vec::new()).is_err());
 }
 
@@ -246,11 +246,17 @@ fn decoding_is_bounded() {
     let nest = |levels, is_any| {
         let wrap_any = |data| wrap(18, [wrap(10, b"type.googleapis.com/A".to_vec()), wrap(18, data)].concat());
         let data = (0..levels).fold(vec![10, 0], |data, _| if is_any { wrap_any(data) } else { wrap(10, data) });
-        schema.decode(&[vec![0], data].concat())
+        schema.decode(&[vec![0], data].concat(), &mut Budget::default())
     };
     assert_eq!((nest(98, false).err(), nest(49, true).err()), (None, None));
     assert!(nest(200, false).unwrap_err().0.contains("nesting") && nest(200, true).unwrap_err().0.contains("nesting"));
-    assert!(schema.decode(&[vec![0], [10, 2, 10, 0].repeat(250_000)].concat()).unwrap_err().0.contains("steps"));
+    assert!(
+        schema
+            .decode(&[vec![0], [10, 2, 10, 0].repeat(250_000)].concat(), &mut Budget::default())
+            .unwrap_err()
+            .0
+            .contains("steps")
+    );
     let json = format!("{}{{}}{}", r#"{"b":{"@type":"type.googleapis.com/A","a":["#.repeat(41), "]}}".repeat(41));
     schema.encode(&json, None, &mut Vec::new()).unwrap();
 }
@@ -261,8 +267,12 @@ fn a_redefined_any_cannot_hide_nested_values() {
     let any = |name: &str, data| [wrap(10, format!("a/{name}").into_bytes()), wrap(18, data)].concat();
     let empty = wrap(10, b"a/google.protobuf.E".to_vec());
     let nested = (0..3000).fold(empty.clone(), |data, _| any("google.protobuf.Any", data));
-    let decode =
-        |name| schema.decode(&[vec![0], any(name, [empty.clone(), wrap(26, nested.clone())].concat())].concat());
+    let decode = |name| {
+        schema.decode(
+            &[vec![0], any(name, [empty.clone(), wrap(26, nested.clone())].concat())].concat(),
+            &mut Budget::default(),
+        )
+    };
     assert!(decode(".google.protobuf.Any").unwrap_err().0.contains("does not define"));
     assert_eq!(
         decode("google.protobuf.Any").unwrap(),
@@ -272,8 +282,9 @@ fn a_redefined_any_cannot_hide_nested_values() {
 
 #[test]
 fn a_redefined_struct_cannot_hide_values_in_bytes() {
-    let decode =
-        |body: &str, data| proto3(&format!("package google.protobuf; {body}")).decode(&[vec![0], data].concat());
+    let decode = |body: &str, data| {
+        proto3(&format!("package google.protobuf; {body}")).decode(&[vec![0], data].concat(), &mut Budget::default())
+    };
     let list = |length| wrap(50, [10, 2, 8, 0].repeat(length));
     let value = "message Value { bytes list = 6; }";
     assert_eq!(decode(value, list(2)).unwrap(), "[null,null]");
@@ -291,8 +302,11 @@ fn map_fields_must_be_length_delimited() {
     let schema = parse("message A { map<int32, A> m = 1; optional group G = 2 { map<int32, A> m = 2; } }");
     // `prost-reflect` would read each of these as an entry with the key 1, whatever the wire type.
     for record in [&[0, 8, 2, 8, 1][..], &[0, 11, 8, 8, 1, 8, 1, 8, 1, 8, 1], &[0, 12, 2, 8, 1], &[0, 13, 2, 8, 1]] {
-        assert!(schema.decode(record).unwrap_err().0.contains("length-delimited"), "{record:?}");
+        assert!(
+            schema.decode(record, &mut Budget::default()).unwrap_err().0.contains("length-delimited"),
+            "{record:?}"
+        );
     }
     // The end of a group can have the number of a map in that group.
-    assert_eq!(schema.decode(&[0, 19, 18, 2, 8, 1, 20]).unwrap(), r#"{"g":{"m":{"1":{}}}}"#);
+    assert_eq!(schema.decode(&[0, 19, 18, 2, 8, 1, 20], &mut Budget::default()).unwrap(), r#"{"g":{"m":{"1":{}}}}"#);
 }
