@@ -202,6 +202,20 @@ fn charges_for_each_copy_of_a_constant() {
 }
 
 #[test]
+fn charges_for_decimal_division_and_for_each_element_of_a_copied_value() {
+    let numbers = format!("{{'enum':[{}]}}", list(100, |it| format!("{}e200", 1001 + it)));
+    let divisors = format!("{{'allOf':[{}]}}", list(20, |it| format!("{{'multipleOf':1e-{}}}", it + 1)));
+    let array = format!("{{'const':[{}]}}", list(1000, |_| "0".to_owned()));
+    let exclusions = format!("{{'allOf':[{}]}}", list(40, |it| format!("{{'not':{{'const':[{it}]}}}}")));
+    for (reader, writer) in [(divisors, numbers), (exclusions, array)] {
+        let reader = parse(&reader).unwrap();
+        let writer = parse(&writer).unwrap();
+        assert_eq!(rules(&reader, &writer), "");
+        assert!(reader.check_reads(&writer, &mut Budget::with_steps(50_000)).is_err());
+    }
+}
+
+#[test]
 fn survives_mutated_text() {
     let (mut rng, mut parsed) = (Rng::new(1), 0);
     let texts: Vec<_> = rows(WIDENINGS).flat_map(|[narrow, wide, _]| [narrow, wide]).collect();
