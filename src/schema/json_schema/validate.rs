@@ -6,7 +6,9 @@ use serde_json::Number;
 
 use super::model::{Argument, Kind, Subschema};
 use super::pattern::Patterns;
-use super::value::{Segment, canonical, compare_numbers, format_path, is_multiple, shorten, text_cost, type_of};
+use super::value::{
+    Segment, canonical, compare_numbers, copy_cost, format_path, is_multiple, shorten, text_cost, type_of,
+};
 use crate::schema::json::Json;
 use crate::schema::limits::MAX_SCHEMA_DEPTH;
 use crate::schema::{Budget, SchemaError};
@@ -174,7 +176,7 @@ impl<'a: 'v, 'v> Validator<'a> {
         match value {
             _ if schema.node().keywords.is_empty() => Ok(()),
             Json::Null | Json::Bool(_) => Ok(()),
-            Json::Number(number) => check_number(schema, number),
+            Json::Number(number) => check_number(schema, number, self.budget),
             Json::String(text) => {
                 self.budget.spend(text_cost(text))?;
                 check_count(schema, text.chars().count(), "minLength", "maxLength")?;
@@ -266,11 +268,11 @@ impl<'a: 'v, 'v> Validator<'a> {
 
     fn canonical_text(&mut self, value: &Json) -> Result<String, SchemaError> {
         let text = canonical(value).to_string();
-        self.budget.spend(1 + text.len() / 4).map(|()| text)
+        self.budget.spend(copy_cost(value) + text.len() / 4).map(|()| text)
     }
 }
 
-fn check_number<'a>(schema: Subschema<'_>, number: &Number) -> Result<(), Failure<'a>> {
+fn check_number<'a>(schema: Subschema<'_>, number: &Number, budget: &mut Budget) -> Result<(), Failure<'a>> {
     schema.node().keywords.iter().try_for_each(|(keyword, argument)| {
         let Argument::Number(limit) = argument else { return Ok(()) };
         let order = compare_numbers(number, limit);
@@ -279,7 +281,7 @@ fn check_number<'a>(schema: Subschema<'_>, number: &Number) -> Result<(), Failur
             "minimum" => order.is_ge(),
             "exclusiveMaximum" => order.is_lt(),
             "exclusiveMinimum" => order.is_gt(),
-            "multipleOf" => is_multiple(number, limit),
+            "multipleOf" => is_multiple(number, limit, budget)?,
             _ => true,
         };
         ensure(is_valid, keyword)

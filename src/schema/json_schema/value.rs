@@ -6,6 +6,13 @@ use serde_json::Number;
 
 use super::model::{ARRAY, BOOLEAN, FRACTION, INTEGER, NULL, OBJECT, STRING, Types};
 use crate::schema::json::Json;
+use crate::schema::{Budget, SchemaError};
+
+/// The cost of [`is_multiple`], which formats two numbers and divides 128-bit integers up to 65 times.
+const DIVISION_STEPS: usize = 50;
+
+/// The cost of copying and printing one value, apart from the length of its text.
+const COPY_STEPS: usize = 2;
 
 pub(super) fn type_of(value: &Json) -> Types {
     match value {
@@ -37,12 +44,13 @@ pub(super) fn compare_numbers(left: &Number, right: &Number) -> Ordering {
 }
 
 /// Divides in decimal, so that 0.3 is a multiple of 0.1. `divisor` must be positive.
-pub(super) fn is_multiple(number: &Number, divisor: &Number) -> bool {
+pub(super) fn is_multiple(number: &Number, divisor: &Number, budget: &mut Budget) -> Result<bool, SchemaError> {
+    budget.spend(DIVISION_STEPS)?;
     let (digits, exponent) = to_decimal(number);
     let (divisor, divisor_exponent) = to_decimal(divisor);
     // The divisor has at most 64 bits, so further powers of ten add no factor that it contains.
     let shift = (exponent - divisor_exponent).min(64);
-    digits == 0 || (shift >= 0 && (0..shift).fold(digits % divisor, |rest, _| rest * 10 % divisor) == 0)
+    Ok(digits == 0 || (shift >= 0 && (0..shift).fold(digits % divisor, |rest, _| rest * 10 % divisor) == 0))
 }
 
 /// Returns a number's digits without trailing zeros, and the power of ten that they are multiplied by.
@@ -65,6 +73,16 @@ pub(super) fn canonical(value: &Json) -> Json {
         }
         _ => value.clone(),
     }
+}
+
+/// Returns the steps to charge for copying and printing a value and all values in it, apart from their text.
+pub(super) fn copy_cost(value: &Json) -> usize {
+    let nested: usize = match value {
+        Json::Array(items) => items.iter().map(copy_cost).sum(),
+        Json::Object(members) => members.iter().map(|(_, member)| COPY_STEPS + copy_cost(member)).sum(),
+        _ => 0,
+    };
+    COPY_STEPS + nested
 }
 
 /// Returns the steps to charge for looking up, comparing or scanning a text.

@@ -69,7 +69,7 @@ impl<'a> Checker<'a> {
     }
 
     pub(super) fn compare_keywords(&mut self, reader: Subschema<'a>, writer: Subschema<'a>, types: Types) -> Result {
-        self.compare_assertions(reader, writer, types);
+        self.compare_assertions(reader, writer, types)?;
         let types = types & reader.node().types;
         if types & ARRAY != 0 {
             self.compare_items(reader, writer)?;
@@ -83,13 +83,14 @@ impl<'a> Checker<'a> {
     }
 
     /// Compares the keywords that have no subschemas.
-    fn compare_assertions(&mut self, reader: Subschema<'a>, writer: Subschema<'a>, types: Types) {
+    fn compare_assertions(&mut self, reader: Subschema<'a>, writer: Subschema<'a>, types: Types) -> Result {
         let lost = types & !reader.node().types;
         let types = types & reader.node().types;
         if let Some(values) = reader.values()
             && writer.values().is_none_or(|written| written.keys().any(|text| !values.contains_key(text)))
         {
-            return self.report("ENUM_ARRAY_NARROWED", format_args!("allows fewer values in the reader"));
+            self.report("ENUM_ARRAY_NARROWED", format_args!("allows fewer values in the reader"));
+            return Ok(());
         }
         if let Some((name, _)) = TYPE_NAMES.iter().find(|(_, named)| named & lost == *named || named & lost == FRACTION)
         {
@@ -114,8 +115,8 @@ impl<'a> Checker<'a> {
         }
         if let Some(divisor) = reader.number("multipleOf").filter(|_| types & NUMBER != 0) {
             let rule = match writer.number("multipleOf") {
-                Some(written) if is_multiple(written, divisor) => None,
-                Some(written) if is_multiple(divisor, written) => Some("MULTIPLE_OF_EXPANDED"),
+                Some(written) if is_multiple(written, divisor, self.validator.budget)? => None,
+                Some(written) if is_multiple(divisor, written, self.validator.budget)? => Some("MULTIPLE_OF_EXPANDED"),
                 Some(_) => Some("MULTIPLE_OF_CHANGED"),
                 None => Some("MULTIPLE_OF_ADDED"),
             };
@@ -130,6 +131,7 @@ impl<'a> Checker<'a> {
         if types & ARRAY != 0 && reader.get("uniqueItems").is_some() && writer.get("uniqueItems").is_none() {
             self.report("UNIQUE_ITEMS_ADDED", format_args!("requires unique items only in the reader"));
         }
+        Ok(())
     }
 
     fn compare_items(&mut self, reader: Subschema<'a>, writer: Subschema<'a>) -> Result {
