@@ -4,6 +4,7 @@
 //! disconnects, and its records then become available at once.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -396,14 +397,16 @@ impl Confirmation {
 
 /// Splits the result of a read into batches, and marks those that must not be delivered.
 fn split_batches(parts: &[Bytes], aborted: &[AbortedTransaction]) -> Vec<(BatchSpan, Bytes)> {
+    // `aborted` is sorted by marker offset, and a producer has one transaction at a time. Each producer's ranges are
+    // therefore sorted and disjoint.
     let mut by_producer = BTreeMap::<_, Vec<_>>::new();
     aborted.iter().for_each(|it| by_producer.entry(it.producer).or_default().push(it.first..=it.last));
     let mut batches = Vec::new();
     for part in parts {
         let mut rest = part.clone();
         while let Some(header) = BatchHeader::parse(&rest).ok().filter(|header| header.size() <= rest.len()) {
-            let mut aborted = by_producer.get(&header.producer_id).into_iter().flatten();
-            let is_aborted = header.attributes.is_transactional() && aborted.any(|it| it.contains(&header.base_offset));
+            let is_aborted = header.attributes.is_transactional()
+                && by_producer.get(&header.producer_id).is_some_and(|ranges| contains(ranges, header.base_offset));
             // As in Kafka, transaction markers are delivered, and the client acknowledges them as gaps.
             let is_deliverable = header.count > 0 && (header.attributes.is_control() || !is_aborted);
             let span = BatchSpan { first: header.base_offset.0, end: header.next_offset().0, is_deliverable };
@@ -411,6 +414,12 @@ fn split_batches(parts: &[Bytes], aborted: &[AbortedTransaction]) -> Vec<(BatchS
         }
     }
     batches
+}
+
+/// Returns whether one of the sorted, disjoint `ranges` contains `offset`.
+fn contains(ranges: &[RangeInclusive<Offset>], offset: Offset) -> bool {
+    let next = ranges.get(ranges.partition_point(|range| *range.end() < offset));
+    next.is_some_and(|range| range.contains(&offset))
 }
 
 /// Concatenates the batches that contain acquired records.
@@ -425,4 +434,16 @@ fn join_acquired(mut batches: Vec<(BatchSpan, Bytes)>, ranges: &[AcquiredRecords
     let mut joined = BytesMut::with_capacity(batches.iter().map(|(_, bytes)| bytes.len()).sum());
     batches.iter().for_each(|(_, bytes)| joined.extend_from_slice(bytes));
     joined.freeze()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_exactly_the_offsets_of_aborted_ranges() {
+        let ranges = [Offset(1)..=Offset(2), Offset(3)..=Offset(4), Offset(7)..=Offset(9)];
+        let found: Vec<i64> = (0..12).filter(|offset| contains(&ranges, Offset(*offset))).collect();
+        assert_eq!(found, [1, 2, 3, 4, 7, 8, 9]);
+    }
 }
