@@ -26,7 +26,7 @@ use crate::coordinator::share::PartitionKey;
 use crate::coordinator::share_window::{BatchSpan, Demand, Lock, RENEW};
 use crate::kafka_wire::messages::share_fetch::{AcknowledgementBatch, AcquiredRecords};
 use crate::kafka_wire::{ErrorCode, Text};
-use crate::partition::{FetchSpec, NotLeaderReason, Partition, PartitionError, TrafficKind, Watch};
+use crate::partition::{FetchResult, FetchSpec, NotLeaderReason, Partition, PartitionError, TrafficKind, Watch};
 use crate::record::{AbortedTransaction, BatchHeader};
 use crate::security::Principal;
 
@@ -36,6 +36,9 @@ const MIN_SHARE_READ_BYTES: usize = 64 * 1024;
 
 /// The most that one log read asks for, because batches that are read but not acquired are wasted work.
 pub(super) const MAX_SHARE_READ_BYTES: usize = 4 * 1024 * 1024;
+
+/// The parameters of a read, the watch that it arms, and the principal whose turn it takes.
+type PlannedRead = (FetchSpec, Arc<Watch>, Owner);
 
 /// A handle to a session. Its methods do nothing once the session has ended.
 #[derive(Clone)]
@@ -278,13 +281,15 @@ impl ShareSession {
         demand: Demand,
         (max_bytes, at_least_one): (usize, bool),
     ) -> Result<Option<Acquisition>, PartitionError> {
-        let Some((spec, watch)) = self.plan_read(replica, demand, (max_bytes, at_least_one))? else { return Ok(None) };
+        let Some((spec, watch, owner)) = self.plan_read(replica, demand, (max_bytes, at_least_one))? else {
+            return Ok(None);
+        };
         let key = (replica.topic.0, replica.index.0);
         let from = spec.offset.0;
         let (batches, gap_end) = match replica.fetch(&spec, Some(&watch)) {
             Ok(mut fetched) => {
                 if !fetched.try_load() {
-                    fetched = replica.reader().call(move || fetched.load()).await?;
+                    fetched = fetched.run_on_reader(&owner, FetchResult::load).await?;
                 }
                 let (parts, next) = fetched.loaded();
                 let gap_end = if parts.is_empty() { next.min(fetched.readable_end(spec.isolation)).0 } else { from };
@@ -329,7 +334,7 @@ impl ShareSession {
         replica: &Arc<Partition>,
         demand: Demand,
         (max_bytes, at_least_one): (usize, bool),
-    ) -> Result<Option<(FetchSpec, Arc<Watch>)>, PartitionError> {
+    ) -> Result<Option<PlannedRead>, PartitionError> {
         let key = (replica.topic.0, replica.index.0);
         let leader_epoch = replica.require_leader()?;
         let now = self.broker.now();
@@ -355,7 +360,7 @@ impl ShareSession {
         let offset = Offset(offset);
         let leader_epoch = Some(partition.leader_epoch);
         let spec = FetchSpec { offset, max_bytes, at_least_one, leader_epoch, last_fetched_epoch: None, isolation };
-        Ok(Some((spec, log_watch)))
+        Ok(Some((spec, log_watch, owner)))
     }
 
     /// Completes an acquisition, and returns whether its records may be sent now. Otherwise they become available.

@@ -108,6 +108,26 @@ impl FetchResult {
         Ok(self)
     }
 
+    /// Runs `read`, such as [`Self::complete`], on the worker of the partition's disk, on behalf of `owner`.
+    ///
+    /// A long transaction can make a search for aborted transactions scan the rest of the log's transaction indexes.
+    /// Principals therefore take turns at reads that include a search. Other reads are short, and need no turn.
+    pub async fn run_on_reader(
+        self,
+        owner: &Owner,
+        read: impl FnOnce(Self) -> Result<Self, PartitionError> + Send + 'static,
+    ) -> Result<Self, PartitionError> {
+        let reader = self.partition.reader();
+        let _turn = if self.search.is_empty() {
+            None
+        } else {
+            let turns = self.partition.aborted_search_turns();
+            Some(turns.wait_for_turn(owner).await)
+        };
+        // A cancelled caller releases its turn, so its job must not run either.
+        reader.compute(move || read(self)).await
+    }
+
     /// Replaces the records with the advice to fetch `offset` from `follower`.
     pub(crate) fn redirect(&mut self, offset: Offset, follower: NodeId) {
         self.clear_records(offset);

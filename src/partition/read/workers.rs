@@ -2,6 +2,7 @@
 //!
 //! All clients of a disk share one worker. Its jobs therefore read a bounded amount and never decompress, because a
 //! small batch can take a second to expand. That work belongs on `BrokerContext::decompression`.
+//! Only a search for aborted transactions has no bound, so principals take turns at those.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,6 +19,10 @@ use crate::base::sync::Mutex;
 /// bounds their memory, and is enough to use all decompression threads.
 const DECODING_TURNS: usize = 4;
 
+/// The number of searches for aborted transactions that one principal may have queued on one disk. Another principal's
+/// read waits for at most that many. These turns are separate, so that a fetch never waits for decompression.
+const ABORTED_SEARCH_TURNS: usize = 4;
+
 /// The purpose of a read. Each has its own worker, so that consumers with a backlog delay neither commits nor failover.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ReadKind {
@@ -31,12 +36,14 @@ pub(super) enum ReadKind {
 struct DirWorkers {
     by_kind: BTreeMap<ReadKind, Arc<dyn Worker>>,
     decoding_turns: Arc<FairQueue<Owner>>,
+    aborted_search_turns: Arc<FairQueue<Owner>>,
 }
 
 impl Default for DirWorkers {
     fn default() -> Self {
         let decoding_turns = Arc::new(FairQueue::with_share(Semaphore::MAX_PERMITS, DECODING_TURNS));
-        Self { by_kind: BTreeMap::new(), decoding_turns }
+        let aborted_search_turns = Arc::new(FairQueue::with_share(Semaphore::MAX_PERMITS, ABORTED_SEARCH_TURNS));
+        Self { by_kind: BTreeMap::new(), decoding_turns, aborted_search_turns }
     }
 }
 
@@ -60,5 +67,10 @@ impl ReadWorkers {
     pub(super) fn decoding_turns(&self, dir: &Arc<Path>) -> Arc<FairQueue<Owner>> {
         let mut dirs = self.0.lock();
         Arc::clone(&dirs.entry(Arc::clone(dir)).or_default().decoding_turns)
+    }
+
+    pub(super) fn aborted_search_turns(&self, dir: &Arc<Path>) -> Arc<FairQueue<Owner>> {
+        let mut dirs = self.0.lock();
+        Arc::clone(&dirs.entry(Arc::clone(dir)).or_default().aborted_search_turns)
     }
 }

@@ -1,16 +1,19 @@
 //! Tests of transactions within a partition: verification, markers and `read_committed` fetches, across leader changes.
 
-use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, mpsc};
 
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
+use dohle::base::ledger::Owner;
 use dohle::log::{CleanerConfig, ReadLocation};
-use dohle::partition::{FetchSpec, Isolation, Partition, PartitionError, TargetRole, Watch, WatchQueue};
+use dohle::partition::{FetchResult, FetchSpec, Isolation, Partition, PartitionError, TargetRole, Watch, WatchQueue};
 use dohle::record::{Batch, BatchBuilder, TransactionMarker};
 use dohle::replication_rules::leader::Acks;
 use dohle::replication_rules::producers::Sequence;
+use futures_util::FutureExt;
 
-use super::cluster::{Cluster, batch, wait_until};
+use super::cluster::{Cluster, batch, block_on, wait_until};
 use super::node::sole_leader;
 
 const ONE: ProducerId = ProducerId(1);
@@ -117,6 +120,46 @@ fn read_committed_stops_at_the_first_open_transaction_and_lists_aborted_ones() {
     cluster.elect(0, 3, 2);
     cluster.broker(3).produce_committed(0, 1, 10);
     assert_eq!(read_committed(&cluster.broker(3).partition(0), 0), (14, vec![(2, 3, 7), (1, 9, 12)]));
+}
+
+#[test]
+fn a_search_for_aborted_transactions_overtakes_the_backlog_of_another_principal() {
+    let cluster = Cluster::new(3);
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    let leader = cluster.broker(1).partition(0);
+    assert_eq!(append(&leader, ONE, 0), Ok(Offset(0)));
+    end_txn(&cluster, 1, &marker(ONE, false));
+    cluster.converge(0, 1);
+    let fetch = || leader.fetch(&fetch_from(0, Isolation::ReadCommitted), None).unwrap();
+    let [eve, bob] = ["User:eve", "User:bob"].map(Owner::new);
+    let finished = Arc::new(AtomicUsize::new(0));
+
+    block_on(async {
+        // Each of these searches occupies the disk's worker until its sender is dropped.
+        let mut senders = Vec::new();
+        let mut backlog = Vec::new();
+        for _ in 0..10 {
+            let (sender, receiver) = mpsc::sync_channel::<()>(1);
+            let finished = Arc::clone(&finished);
+            let mut search = Box::pin(fetch().run_on_reader(&eve, move |fetched: FetchResult| {
+                receiver.recv().ok();
+                finished.fetch_add(1, Ordering::SeqCst);
+                fetched.complete()
+            }));
+            assert!(search.as_mut().now_or_never().is_none());
+            senders.push(sender);
+            backlog.push(search);
+        }
+
+        drop(senders);
+        let other = fetch().run_on_reader(&bob, FetchResult::complete).await.unwrap();
+        assert_eq!(other.aborted.len(), 1);
+        assert_eq!(finished.load(Ordering::SeqCst), 4, "only a principal's share should be queued on the disk");
+        for search in backlog {
+            assert_eq!(search.await.unwrap().aborted, other.aborted);
+        }
+    });
 }
 
 #[test]

@@ -89,7 +89,7 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
             pass = fetch.confirm_out_of_range(&context).await;
         }
         pass.select_records();
-        complete_reads(&mut pass).await;
+        complete_reads(&context, &mut pass).await;
         drop(waiting);
         fetch.respond(&context, pass)
     })))
@@ -333,12 +333,11 @@ fn topic_entry<'a>(
 }
 
 /// Finishes the reads that need disk I/O, each on a worker of its disk.
-async fn complete_reads(pass: &mut FetchPass) {
+async fn complete_reads(context: &RequestContext, pass: &mut FetchPass) {
     for (tag, outcome) in std::mem::take(&mut pass.outcomes) {
         let outcome = match outcome {
             Ok(fetched) if fetched.is_incomplete() => {
-                let reader = fetched.partition.reader();
-                reader.call(move || fetched.complete()).await
+                fetched.run_on_reader(context.client.owner(), FetchResult::complete).await
             }
             outcome => outcome,
         };
