@@ -125,7 +125,7 @@ impl RecordDecoder {
         info!(
             event = "admin.decoding_paused",
             principal = %self.client.caller.principal,
-            "paused a reader that has used up its budget for parsing schemas"
+            "paused a reader that has used up its budget for schemas and records"
         );
         self.cache = SchemaCache::default();
         sleep_until(expires_at).await;

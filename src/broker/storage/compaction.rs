@@ -22,7 +22,7 @@ use crate::log::{Compaction, CompactionStep, DeletedFiles};
 use crate::metadata::configs::ConfigScope;
 use crate::partition::Partition;
 
-/// What a step leaves. The default is a pass that has ended.
+/// The result of a step. The default is a pass that has ended.
 #[derive(Default)]
 struct AfterStep {
     /// The rest of the pass.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::copies::PartitionKey;
 use crate::base::ledger::Owner;
 
-/// The number of passes that may be in progress beside the one with the full map. Further owners wait in order.
+/// The number of passes that may be in progress apart from the one with the full map. Further owners wait in order.
 const MAX_EXTRA_PASSES: usize = 8;
 
 /// The least time that a step is charged, so that the passes take turns even if the clock does not advance.

@@ -8,8 +8,8 @@ use super::model::{ARRAY, BOOLEAN, FRACTION, INTEGER, NULL, OBJECT, STRING, Type
 use crate::schema::json::Json;
 use crate::schema::{Budget, SchemaError};
 
-/// The cost of [`is_multiple`], which formats two numbers and divides 128-bit integers up to 65 times.
-const DIVISION_STEPS: usize = 50;
+/// The cost of formatting the two numbers in [`is_multiple`].
+const FORMAT_STEPS: usize = 8;
 
 /// The cost of copying and printing one value, apart from the length of its text.
 const COPY_STEPS: usize = 2;
@@ -45,11 +45,13 @@ pub(super) fn compare_numbers(left: &Number, right: &Number) -> Ordering {
 
 /// Divides in decimal, so that 0.3 is a multiple of 0.1. `divisor` must be positive.
 pub(super) fn is_multiple(number: &Number, divisor: &Number, budget: &mut Budget) -> Result<bool, SchemaError> {
-    budget.spend(DIVISION_STEPS)?;
     let (digits, exponent) = to_decimal(number);
     let (divisor, divisor_exponent) = to_decimal(divisor);
     // The divisor has at most 64 bits, so further powers of ten add no factor that it contains.
     let shift = (exponent - divisor_exponent).min(64);
+
+    // Each power of ten takes a 128-bit division, and three of those take about two steps.
+    budget.spend(FORMAT_STEPS + shift.max(0) as usize * 2 / 3)?;
     Ok(digits == 0 || (shift >= 0 && (0..shift).fold(digits % divisor, |rest, _| rest * 10 % divisor) == 0))
 }
 

@@ -31,7 +31,7 @@ pub(crate) struct PatternScan {
     by_pattern: BTreeMap<Text, Result<Vec<Text>, HintedError>>,
 }
 
-/// What the next step of a scan does.
+/// The work that the next step of a scan does.
 enum Stage {
     ListTopics,
     CheckAcls { unchecked: std::vec::IntoIter<Text>, allowed: Vec<Text> },
