@@ -457,26 +457,33 @@ fn give_up(origin: &RecordOrigin, reason: &HintedError) -> SubmitError {
 struct Retries {
     deadline: Instant,
     /// The reason that the last attempt failed.
-    last_error: String,
+    last_error: Option<String>,
 }
 
 impl Retries {
     fn new(timeout: Duration) -> Self {
-        Self { deadline: Instant::now() + timeout, last_error: "no controller is reachable".to_owned() }
+        Self { deadline: Instant::now() + timeout, last_error: None }
     }
 
     /// Returns the time until the deadline, or an error if it has passed.
     fn remaining(&self) -> Result<Duration, SubmitError> {
         let remaining = self.deadline.saturating_duration_since(Instant::now());
         if remaining.is_zero() {
-            return Err(SubmitError::NotReady(self.last_error.clone()));
+            let reason = self.last_error.as_deref().unwrap_or("no controller is reachable");
+            return Err(SubmitError::NotReady(reason.to_owned()));
         }
         Ok(remaining)
     }
 
     async fn back_off(&mut self, reason: HintedError) {
-        self.last_error = reason.to_string();
         let remaining = self.deadline.saturating_duration_since(Instant::now());
+
+        // An attempt that the deadline has cut short may have had only milliseconds. Its timeout must not hide the
+        // reason for which the controller rejected the earlier attempts.
+        self.last_error = Some(match self.last_error.take() {
+            Some(earlier) if remaining.is_zero() => format!("{reason}; before that: {earlier}"),
+            _ => reason.to_string(),
+        });
         sleep(CONTROLLER_RETRY.min(remaining)).await;
     }
 }
@@ -565,6 +572,16 @@ mod tests {
         }
         let (epoch, registration) = (BrokerEpoch(2), Box::new(registration));
         image.apply(MetadataIndex(2), &MetadataRecord::NodeRegistered { node, epoch, at: WallMillis(0), registration });
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_attempt_that_the_deadline_cuts_short_keeps_the_earlier_reason() {
+        let mut retries = Retries::new(Duration::from_secs(10));
+        retries.back_off(HintedError::new("a disk has failed")).await;
+        sleep(retries.remaining().unwrap()).await;
+        retries.back_off(HintedError::new("no response")).await;
+        let error = retries.remaining().unwrap_err().to_string();
+        assert!(error.ends_with("no response; before that: a disk has failed"), "{error}");
     }
 
     #[test]
