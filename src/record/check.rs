@@ -232,7 +232,7 @@ pub fn from_client(
     Ok(Validation::Done(apply_timestamps(batch, summary.max_timestamp, rules)?, summary.schema_ids))
 }
 
-/// The facts that validation collects about the records of a valid batch.
+/// The information that validation collects about the records of a valid batch.
 struct Summary {
     max_timestamp: WallMillis,
     schema_ids: SchemaIds,
