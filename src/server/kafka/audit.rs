@@ -231,12 +231,12 @@ pub(super) fn run_recorded<R: Audited, F: Future<Output = R::Response> + 'static
     request_bytes: u64,
     handle: impl FnOnce(Rc<RequestContext>, R) -> F + 'static,
 ) -> LocalBoxFuture<'static, R::Response> {
-    context.client.awaits_audit_log.set(true);
+    context.client.has_unstarted_request.set(true);
     Box::pin(async move {
         let log = context.listener_context().security.audit.clone();
         let principal = context.client.principal().clone();
         let admission = log.admit(&principal, request_bytes).await;
-        context.client.awaits_audit_log.set(false);
+        context.client.has_unstarted_request.set(false);
 
         // Some handlers start their change before they are polled, so the record must begin first.
         let mut pending = PendingChange {

@@ -36,7 +36,8 @@ use crate::record::check::{INLINE_BUDGET_BYTES, InlineBudget};
 
 /// Declares the handlers. An `immediate` handler returns its response, a `deferred` one returns a future, and a
 /// `custom` one chooses between the two. A `change` handler is a deferred one that the audit log records. A `command`
-/// handler is one of those that changes metadata, and may be run more than once.
+/// handler is one of those that changes metadata, and may be run more than once. A `query` handler is a deferred one
+/// whose response can be far larger than its request.
 ///
 /// Produce requests that arrive together are `grouped`, see [`Dispatcher`].
 macro_rules! apis {
@@ -65,13 +66,13 @@ apis! {
     ListOffsets => deferred list_offsets;
     Metadata => deferred metadata;
     OffsetCommit => change offset_commit;
-    OffsetFetch => deferred offset_fetch;
+    OffsetFetch => query offset_fetch;
     FindCoordinator => deferred find_coordinator;
     JoinGroup => deferred join_group;
     Heartbeat => deferred heartbeat;
     LeaveGroup => change leave_group;
     SyncGroup => deferred sync_group;
-    DescribeGroups => deferred describe_groups;
+    DescribeGroups => query describe_groups;
     ListGroups => deferred list_groups;
     SaslHandshake => deferred sasl_handshake;
     ApiVersions => immediate api_versions;
@@ -109,14 +110,14 @@ apis! {
     DescribeCluster => immediate describe_cluster;
     DescribeProducers => immediate describe_producers;
     UnregisterBroker => command unregister_broker;
-    DescribeTransactions => deferred describe_transactions;
+    DescribeTransactions => query describe_transactions;
     ListTransactions => deferred list_transactions;
     ConsumerGroupHeartbeat => deferred consumer_group_heartbeat;
-    ConsumerGroupDescribe => deferred consumer_group_describe;
+    ConsumerGroupDescribe => query consumer_group_describe;
     ListConfigResources => immediate list_config_resources;
     DescribeTopicPartitions => immediate describe_topic_partitions;
     ShareGroupHeartbeat => deferred share_group_heartbeat;
-    ShareGroupDescribe => deferred share_group_describe;
+    ShareGroupDescribe => query share_group_describe;
     ShareFetch => deferred share_fetch;
     ShareAcknowledge => deferred share_acknowledge;
     AddRaftVoter => command add_raft_voter;
@@ -265,7 +266,7 @@ impl RequestHandler for Dispatcher {
 
     fn is_busy(&self) -> bool {
         self.preparing.is_some()
-            || self.client.awaits_audit_log.get()
+            || self.client.has_unstarted_request.get()
             || self.client.sasl.as_ref().is_some_and(SaslSession::has_failed)
     }
 
@@ -320,6 +321,22 @@ fn deferred<R: Request, F: Future<Output = R::Response> + 'static>(
     let context = Rc::new(context);
     let response = handle(context.clone(), request);
     Ok(ApiResponse::Deferred(Box::pin(async move { context.encode(&response.await) })))
+}
+
+/// Runs a handler only after all earlier requests of its connection have ended. A response is charged to its principal
+/// once it is encoded, so results that were built early could pile up without limit behind a fetch that waits.
+fn query<R: Request + 'static, F: Future<Output = R::Response> + 'static>(
+    context: RequestContext,
+    body: Bytes,
+    handle: impl FnOnce(Rc<RequestContext>, R) -> F + 'static,
+) -> Result<ApiResponse, DisconnectReason> {
+    deferred(context, body, |context, request: R| {
+        context.client.has_unstarted_request.set(true);
+        async move {
+            context.client.has_unstarted_request.set(false);
+            handle(context, request).await
+        }
+    })
 }
 
 fn change<R: Audited, F: Future<Output = R::Response> + 'static>(

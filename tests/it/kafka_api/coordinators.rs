@@ -11,6 +11,7 @@ use dohle::kafka_wire::messages::describe_groups::DescribeGroupsRequest;
 use dohle::kafka_wire::messages::describe_transactions::DescribeTransactionsRequest;
 use dohle::kafka_wire::messages::elect_leaders::ElectLeadersRequest;
 use dohle::kafka_wire::messages::end_txn::EndTxnRequest;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::kafka_wire::messages::heartbeat::HeartbeatRequest;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
@@ -171,6 +172,33 @@ fn leave_after_a_pending_join_takes_effect_if_the_client_disconnects() {
     wire.send(2, &LeaveGroupRequest { group_id: GROUP.into(), member_id: join.member_id, ..Default::default() });
     drop(wire);
     cluster.wait_until("the member has left", || members() == 0);
+}
+
+#[test]
+fn a_query_behind_a_waiting_fetch_builds_no_result_yet_and_is_not_overtaken() {
+    let cluster = Cluster::start(1, &[]);
+    group_coordinator(cluster.kafka(1), GROUP);
+    let mut other = WireClient::connect(cluster.kafka(1));
+    create(&mut other, vec![topic(TOPIC, 1, 1)], false);
+    let topic_id = other.topic_id(TOPIC);
+
+    let partitions = vec![FetchPartition { partition_max_bytes: 1024, ..Default::default() }];
+    let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
+    let mut waiting = WireClient::connect(cluster.kafka(1));
+    waiting.send(17, &FetchRequest { max_wait_ms: 600_000, min_bytes: 1, topics, ..Default::default() });
+    waiting.send(7, &OffsetFetchRequest { group_id: GROUP.into(), topics: None, ..Default::default() });
+    waiting.send(8, &commit(100));
+
+    // No response shows when the node has read those requests, so one commit would not be enough.
+    for offset in 1..=10 {
+        assert_eq!(other.call(8, &commit(offset)).topics[0].partitions[0].error_code, ErrorCode::None);
+    }
+    other.produce(topic_id, 0, b"ends the wait");
+    waiting.read_response_to::<FetchRequest>(17, 1);
+    let offsets = waiting.read_response_to::<OffsetFetchRequest>(7, 2);
+    assert_eq!(offsets.topics[0].partitions[0].committed_offset, 10);
+    waiting.read_response::<OffsetCommitRequest>(8);
+    assert_eq!(fetch(&mut other), 100);
 }
 
 #[test]

@@ -56,8 +56,8 @@ pub struct Client {
     pub(crate) share_sessions: RefCell<Vec<SessionGuard>>,
     /// The last group whose offsets this client has committed from outside, as the audit log has recorded.
     pub(crate) audited_group: RefCell<Option<Text>>,
-    /// Whether a change waits for the audit log. No later request of the connection may overtake it.
-    pub(crate) awaits_audit_log: Cell<bool>,
+    /// Whether a request waits for the earlier ones, or for the audit log. No later request may overtake it.
+    pub(crate) has_unstarted_request: Cell<bool>,
     writer: RefCell<Writer>,
 }
 
@@ -124,7 +124,7 @@ impl Client {
             txn_response_at,
             share_sessions: RefCell::default(),
             audited_group: RefCell::default(),
-            awaits_audit_log: Cell::new(false),
+            has_unstarted_request: Cell::new(false),
             writer,
         }
     }
