@@ -11,8 +11,8 @@ use super::fair_queue::{FairQueue, Turn};
 use super::ledger::Owner;
 use super::sync::Mutex;
 
-/// Jobs that one principal may have running or queued for each shared worker. The second keeps the worker busy.
-const JOBS_PER_WORKER: usize = 2;
+/// Jobs that one principal may have running or queued at a pool of one worker. The second keeps the worker busy.
+const JOBS_AT_SOLE_WORKER: usize = 2;
 
 /// Workers at which each principal can queue only a few jobs, however many connections it has. Another principal's job
 /// therefore does not wait for its backlog.
@@ -38,7 +38,9 @@ impl Drop for Assignment {
 
 impl FairWorkers {
     pub(crate) fn new(workers: Vec<Arc<dyn Worker>>) -> Self {
-        let turns = FairQueue::with_share(Semaphore::MAX_PERMITS, JOBS_PER_WORKER * workers.len());
+        // A running job cannot be interrupted, so one principal must leave a worker free for the others.
+        let share = if workers.len() > 1 { workers.len() - 1 } else { JOBS_AT_SOLE_WORKER };
+        let turns = FairQueue::with_share(Semaphore::MAX_PERMITS, share);
         let loads = Arc::new(Mutex::new(vec![0; workers.len()]));
         Self { workers, loads, turns }
     }
@@ -152,7 +154,7 @@ mod tests {
         }
         submit("User:bob");
         let jobs = std::mem::take(&mut *worker.0.lock());
-        assert_eq!(jobs.len(), JOBS_PER_WORKER + 1);
+        assert_eq!(jobs.len(), JOBS_AT_SOLE_WORKER + 1);
 
         for job in jobs {
             job();
@@ -192,7 +194,7 @@ mod tests {
         for owner in [Owner::new("User:eve"), Owner::CLUSTER] {
             begun.extend((0..10).filter_map(|_| workers.begin_computation(&owner).now_or_never()));
         }
-        assert_eq!(begun.len(), 2 * JOBS_PER_WORKER);
+        assert_eq!(begun.len(), 2 * JOBS_AT_SOLE_WORKER);
     }
 
     #[test]
@@ -201,7 +203,7 @@ mod tests {
         let workers = FairWorkers::new(vec![Arc::clone(&worker) as Arc<dyn Worker>]);
         let eve = Owner::new("User:eve");
         let runs = Arc::new(AtomicUsize::new(0));
-        for _ in 0..=JOBS_PER_WORKER {
+        for _ in 0..=JOBS_AT_SOLE_WORKER {
             let runs = Arc::clone(&runs);
             assert!(workers.compute(&eve, move || runs.fetch_add(1, Ordering::Relaxed)).now_or_never().is_none());
             let job = worker.0.lock().pop().expect("the principal should have a free turn");
@@ -217,11 +219,14 @@ mod tests {
         let workers =
             FairWorkers::new(vec![Arc::clone(&slow) as Arc<dyn Worker>, Arc::clone(&idle) as Arc<dyn Worker>]);
         let eve = Owner::new("User:eve");
-        assert!(workers.call(&eve, || ()).now_or_never().is_none());
+        for _ in 0..10 {
+            assert!(workers.call(&eve, || ()).now_or_never().is_none());
+        }
+        assert!(idle.0.lock().is_empty(), "one principal should not occupy all workers");
 
         // These jobs are abandoned and skipped, which must also reduce their worker's load.
         for _ in 0..10 {
-            assert!(workers.compute(&eve, || ()).now_or_never().is_none());
+            assert!(workers.compute(&Owner::new("User:bob"), || ()).now_or_never().is_none());
             let job = idle.0.lock().pop().expect("the idle worker should get the job");
             job();
         }

@@ -520,7 +520,9 @@ async fn append(broker: &Broker, topic: TopicId, data: PartitionProduceData) -> 
     let bytes = data.records.map(|records| records.bytes().clone()).unwrap_or_default();
     // The timestamps come from the sender's clock, which must not make the batch invalid.
     let now = Batch::split_from(&mut bytes.clone())?.header().max_timestamp;
-    let rules = BatchRules { schema_fields: &[], ..partition.settings().rules(now) };
+
+    // The topic's owner could choose a compression that takes many seconds, and all groups share this worker.
+    let rules = BatchRules { schema_fields: &[], compression: None, ..partition.settings().rules(now) };
     let validate = move || match check::from_client(bytes, &rules, &mut check::InlineBudget::default())? {
         Validation::Done(batch, _) => Ok(batch),
         Validation::Deferred(batch) => batch.validate().map(|(batch, _)| batch),

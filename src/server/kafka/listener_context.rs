@@ -22,8 +22,8 @@ use crate::record::{Batch, RecordError};
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 
-/// Threads that compress at a high level. Each may hold one decompressed batch in memory.
-const HIGH_LEVEL_THREADS: usize = 4;
+/// Threads that recompress batches. Each may hold one decompressed batch in memory.
+const RECOMPRESSION_THREADS: usize = 4;
 
 /// The total by which the results of a [`DecompressionPool`] may exceed the size of their requests. A batch of 100
 /// bytes can grow to `max.message.bytes` if its topic uses another codec, and is held until its whole group is ready.
@@ -130,8 +130,8 @@ impl ListenerContext {
 /// The workers finish in any order. A connection waits for all its batches before it appends any (`dispatch.rs`).
 pub struct DecompressionPool {
     ordinary: Arc<FairWorkers>,
-    /// The workers that compress at a high level. One such batch can take minutes, so other work never waits for it.
-    high_level: FairWorkers,
+    /// The workers that recompress. One batch can take minutes, so mere decompression never waits for it.
+    recompression: FairWorkers,
     growth: SharedLedger,
 }
 
@@ -144,8 +144,12 @@ pub(crate) struct Decompressed {
 
 impl DecompressionPool {
     fn new(broker: &Broker, growth: SharedLedger) -> Self {
-        let workers = (0..HIGH_LEVEL_THREADS).map(|_| broker.world().executor.worker("decompression"));
-        Self { ordinary: Arc::clone(broker.decompression()), high_level: FairWorkers::new(workers.collect()), growth }
+        let workers = (0..RECOMPRESSION_THREADS).map(|_| broker.world().executor.worker("decompression"));
+        Self {
+            ordinary: Arc::clone(broker.decompression()),
+            recompression: FairWorkers::new(workers.collect()),
+            growth,
+        }
     }
 
     /// Reserves memory for a result that is `bytes` larger than its input, if it fits into the share of `owner`.
@@ -166,8 +170,7 @@ impl DecompressionPool {
 
     async fn decompress(&self, owner: &Owner, batch: DeferredBatch) -> Result<Decompressed, LimitExceeded> {
         let sent_bytes = batch.size();
-        let has_high_level = batch.recompression().is_some_and(|compression| compression.has_high_level());
-        let workers = if has_high_level { &self.high_level } else { &*self.ordinary };
+        let workers = if batch.recompression().is_some() { &self.recompression } else { &*self.ordinary };
 
         // A panic on the worker would stop the node. Rethrow it here, so that it closes only the batch's connection.
         let job = move || catch_unwind(AssertUnwindSafe(|| batch.validate()));
@@ -238,8 +241,8 @@ mod tests {
         let queue = Arc::new(QueuedJobs::default());
         let worker = Arc::clone(&queue) as Arc<dyn Worker>;
         let pool = DecompressionPool {
-            ordinary: Arc::new(FairWorkers::new(vec![worker; 4])),
-            high_level: FairWorkers::new(Vec::new()),
+            ordinary: Arc::new(FairWorkers::new(Vec::new())),
+            recompression: FairWorkers::new(vec![worker; MAX_OVERLAPPING_BATCHES + 1]),
             growth: SharedLedger::new("test"),
         };
         let eve = Owner::new("User:eve");
@@ -274,7 +277,7 @@ mod tests {
         let workers = || FairWorkers::new(Vec::new());
         let pool = DecompressionPool {
             ordinary: Arc::new(workers()),
-            high_level: workers(),
+            recompression: workers(),
             growth: SharedLedger::new("test"),
         };
         let eve = Owner::new("User:eve");
