@@ -578,7 +578,7 @@ mod tests {
     async fn an_attempt_that_the_deadline_cuts_short_keeps_the_earlier_reason() {
         let mut retries = Retries::new(Duration::from_secs(10));
         retries.back_off(HintedError::new("a disk has failed")).await;
-        sleep(retries.remaining().unwrap()).await;
+        tokio::time::advance(retries.remaining().unwrap()).await;
         retries.back_off(HintedError::new("no response")).await;
         let error = retries.remaining().unwrap_err().to_string();
         assert!(error.ends_with("no response; before that: a disk has failed"), "{error}");
