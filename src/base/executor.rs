@@ -188,7 +188,7 @@ impl dyn Worker {
 }
 
 #[cfg(test)]
-mod tests {
+pub(crate) mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
     use super::*;
@@ -196,7 +196,7 @@ mod tests {
 
     /// A worker whose jobs wait until the test runs them.
     #[derive(Default)]
-    struct QueuedJobs(Mutex<Vec<Job>>);
+    pub(crate) struct QueuedJobs(pub Mutex<Vec<Job>>);
 
     impl Worker for QueuedJobs {
         fn submit(&self, job: Job) -> BoxFuture<'_, ()> {

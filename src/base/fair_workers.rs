@@ -129,20 +129,9 @@ mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use futures_util::FutureExt;
-    use futures_util::future::BoxFuture;
 
     use super::*;
-    use crate::base::executor::Job;
-
-    #[derive(Default)]
-    struct QueuedJobs(Mutex<Vec<Job>>);
-
-    impl Worker for QueuedJobs {
-        fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
-            self.0.lock().push(job);
-            Box::pin(async {})
-        }
-    }
+    use crate::base::executor::tests::QueuedJobs;
 
     #[test]
     fn a_principal_queues_only_a_few_jobs_even_if_it_abandons_them() {

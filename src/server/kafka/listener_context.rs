@@ -195,21 +195,10 @@ mod tests {
 
     use super::*;
     use crate::base::clock::WallMillis;
-    use crate::base::executor::{BoxFuture, Job};
-    use crate::base::sync::Mutex;
+    use crate::base::executor::tests::QueuedJobs;
     use crate::record::check::{BatchRules, InlineBudget, TimestampType, Validation, from_client};
     use crate::record::compression::Compression;
     use crate::record::{BatchBuilder, Codec};
-
-    #[derive(Default)]
-    struct QueuedJobs(Mutex<Vec<Job>>);
-
-    impl Worker for QueuedJobs {
-        fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
-            self.0.lock().push(job);
-            Box::pin(async {})
-        }
-    }
 
     /// Returns a compressed batch of `count` records for a topic that stores them uncompressed.
     fn growing_batch(count: i32) -> DeferredBatch {
