@@ -126,7 +126,8 @@ pub struct ReplicaState {
     /// Whether the ISR was large enough to commit records, according to this node's metadata or the newest metadata.
     may_commit: bool,
     /// Whether this replica may discard its log and copy the leader's from the start. This is allowed only if a
-    /// reassignment is adding the replica, and its log is unchanged since the process started.
+    /// reassignment is adding the replica, and its log has not grown since the process started. It may first truncate
+    /// a tail that has diverged.
     may_start_over: bool,
 }
 
@@ -418,7 +419,7 @@ impl Monitor {
         let now = ReplicaState {
             may_start_over: self.is_compacted
                 && is_being_added
-                && last.is_none_or(|last| last.may_start_over && last.end == ends.end),
+                && last.is_none_or(|last| last.may_start_over && ends.end <= last.end),
             incarnation: node.incarnation,
             seen_at: self.now,
             end: ends.end,

@@ -72,7 +72,10 @@ pub struct CommitOrder {
     prepared: BTreeMap<Text, Prepared>,
     /// The markers of commits that a recovery interrupted, which the operator must write (`operator.rs`).
     left_to_operator: BTreeSet<(Decision, TopicPartition)>,
-    /// The producers of such commits that the operator has not been given yet.
+    /// For each transactional id, the producers whose commits in the older protocol have deferred markers, and the
+    /// leader epoch of the record that lists them.
+    deferred_commits: BTreeMap<Text, (Vec<ProducerId>, LeaderEpoch)>,
+    /// The producers of interrupted commits that the operator has not been given yet.
     pub newly_interrupted: Vec<ProducerId>,
     /// A node that was sent a transaction marker by another node in the last simulation step.
     pub marker_recipient: Option<usize>,
@@ -99,7 +102,9 @@ impl CommitOrder {
                 if decision_in(&value) != prepared {
                     violations.extend(self.check_completion(&id, unclean_epoch));
                 }
-                self.record_decision(image, &partition, batch.header().leader_epoch, id, &value);
+                let epoch = batch.header().leader_epoch;
+                self.record_deferred_commits(&id, &value, epoch, unclean_epoch);
+                self.record_decision(image, &partition, epoch, id, &value);
             }
         }
 
@@ -136,6 +141,24 @@ impl CommitOrder {
                 && !self.markers.contains(&(decision, partition.clone()))
         })?;
         Some(format!("the transaction of {id} completed before {topic}-{index} committed its marker: {decision:?}"))
+    }
+
+    /// Notices commits that a recovery has interrupted while their markers were waiting for an absent topic.
+    fn record_deferred_commits(
+        &mut self,
+        id: &Text,
+        value: &TransactionLogValue,
+        epoch: LeaderEpoch,
+        unclean_epoch: Option<LeaderEpoch>,
+    ) {
+        if let Some((producers, deferred_in)) = self.deferred_commits.remove(id)
+            && Some(deferred_in) < unclean_epoch
+        {
+            self.newly_interrupted.extend(producers);
+        }
+        let commits = value.deferred_markers.iter().filter(|it| it.is_commit && it.transaction_version < 2);
+        let producers = commits.map(|it| ProducerId(it.producer_id)).collect();
+        self.deferred_commits.insert(id.clone(), (producers, epoch));
     }
 
     /// Stores the commit or abort decision of a Prepare record. Ignores other records of the transaction log.
