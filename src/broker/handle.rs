@@ -221,9 +221,8 @@ impl Broker {
         let applied = async {
             self.wait_for_index(index).await;
             // A client that has created partitions should find them ready.
-            if matches!(command, Command::CreateTopics(_) | Command::CreatePartitions(_) | Command::AdoptStrays(_)) {
-                self.0.partitions.wait_for_opens().await;
-            }
+            let topics = topics_with_new_partitions(command, &self.image());
+            self.0.partitions.wait_for_opens(&topics).await;
         };
         drop(timeout(max_wait, applied).await);
         Ok(reply)
@@ -445,5 +444,18 @@ impl Broker {
 
     pub(crate) fn damaged_replicas(&self) -> usize {
         self.0.partitions.damaged_count()
+    }
+}
+
+/// Returns the topics in which `command` creates partitions. `image` must include the command's result.
+///
+/// A topic that already existed counts too, because the client that loses a race to create it is about to use it.
+fn topics_with_new_partitions(command: &Command, image: &Image) -> Vec<TopicId> {
+    let id_of = |name: &str| image.topics().named(name).map(|topic| topic.id);
+    match command {
+        Command::CreateTopics(request) => request.topics.iter().filter_map(|topic| id_of(&topic.name)).collect(),
+        Command::CreatePartitions(request) => request.topics.iter().filter_map(|topic| id_of(&topic.name)).collect(),
+        Command::AdoptStrays(request) => vec![request.topic],
+        _ => Vec::new(),
     }
 }

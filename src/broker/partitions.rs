@@ -155,13 +155,13 @@ impl Partitions {
         self.queues.iter().enumerate().filter(|(disk, _)| !self.log_dirs.is_stalled(*disk)).map(|(_, queue)| queue)
     }
 
-    /// Waits until the disks that respond have opened all logs in their queues.
-    pub(super) async fn wait_for_opens(&self) {
+    /// Waits until the disks that respond have opened the queued logs of `topics`.
+    pub(super) async fn wait_for_opens(&self, topics: &[TopicId]) {
         let mut stalled = self.log_dirs.watch_stalled();
         loop {
             tokio::select! {
                 biased;
-                _ = join_all(self.responsive_queues().map(DirectoryQueue::wait_for_opens)) => return,
+                _ = join_all(self.responsive_queues().map(|queue| queue.wait_for_opens(topics))) => return,
                 _ = stalled.changed() => {}
             }
         }

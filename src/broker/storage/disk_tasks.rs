@@ -64,7 +64,7 @@ async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
         queue.wait_for_work().await;
         let (image, work) = {
             let applied = broker.0.applied.lock().await;
-            (Arc::clone(&applied), queue.start_batch())
+            (Arc::clone(&applied), queue.start_batch(&applied))
         };
         let handle = broker.clone();
         let run_batch = move || {

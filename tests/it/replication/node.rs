@@ -123,7 +123,7 @@ impl Node {
             for disk in busy {
                 let queue = self.partitions.queue(disk);
                 let fail_disk = |disk: usize, cause: &str| self.fail_disk(disk, cause);
-                let batch = self.partitions.run_batch(disk, &self.image, queue.start_batch(), fail_disk);
+                let batch = self.partitions.run_batch(disk, &self.image, queue.start_batch(&self.image), fail_disk);
                 self.partitions.install(&self.image, batch);
                 queue.finish_batch();
             }

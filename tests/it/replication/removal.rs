@@ -296,7 +296,7 @@ fn a_purge_during_a_batch_of_the_directory_queue_erases_the_log() {
 
     // The batch that sets the log aside starts before the purge, and finishes after the broker has applied the purge.
     let before_purge = node.image.clone();
-    let work = node.partitions.queue(0).start_batch();
+    let work = node.partitions.queue(0).start_batch(&before_purge);
     node.apply_without_queues(&[MetadataRecord::TopicPurged { topic: OLD }]);
     let batch = node.partitions.run_batch(0, &before_purge, work, |_, cause| panic!("{cause}"));
     assert_eq!(copies(&machine), [stray_path(OLD)]);
@@ -306,6 +306,24 @@ fn a_purge_during_a_batch_of_the_directory_queue_erases_the_log() {
     node.run_queues();
     node.remove_discarded();
     assert_eq!(copies(&machine), Vec::<String>::new());
+}
+
+#[test]
+fn a_recreated_topic_opens_before_the_large_topic_with_its_name_is_fully_removed() {
+    let (_machine, mut node) = start_empty();
+    node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0); 300]));
+    node.apply_without_queues(&[MetadataRecord::TopicDeleted { topic: OLD }]);
+    node.apply_without_queues(&topic_records(NEW, NAME, vec![led_by_first(&[ME], 0)]));
+
+    let work = node.partitions.queue(0).start_batch(&node.image);
+    let batch = node.partitions.run_batch(0, &node.image, work, |_, cause| panic!("{cause}"));
+    node.partitions.install(&node.image, batch);
+    node.partitions.queue(0).finish_batch();
+    assert!(node.replica(NEW).epoch_if_leader().is_some(), "the new topic should be ready");
+    assert!(!node.log_dirs.keys(Some(OLD)).is_empty(), "the removal should take more than one batch");
+
+    node.run_queues();
+    assert!(node.log_dirs.keys(Some(OLD)).is_empty(), "the removal should finish");
 }
 
 #[test]
