@@ -16,7 +16,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 
 use super::admin::{SET, TOPIC, alter, change};
-use super::wire::{WireClient, batch, produce_request};
+use super::wire::{WireClient, batch, now, produce_request};
 use crate::cluster::Cluster;
 use crate::process::poll_until;
 use crate::wire_frames::{mutate, recorded_requests};
@@ -238,6 +238,38 @@ fn recompressing_a_decompression_bomb_is_rejected() {
     );
     assert!(peak <= MAX_PEAK_BYTES && end <= 64 * MIB, "{} MiB at peak, {} MiB afterwards", peak / MIB, end / MIB);
     wire.produce(topic_id, 0, b"and goes on");
+}
+
+/// The batches together grow by more than the 256 MiB of `batch_growth_bytes`, so they cannot all be held at once.
+#[test]
+fn a_request_that_grows_beyond_the_memory_limit_is_appended_in_order() {
+    const GROWING_BATCHES: usize = 280;
+    let cluster = Cluster::start(1, &["compression.type=uncompressed"]);
+    create(&cluster, "grown", 1);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let topic_id = wire.topic_id("grown");
+    wire.produce(topic_id, 0, b"offset 0");
+
+    let value = vec![0; 1_000_000];
+    let plain = BatchBuilder::new().record(now(), None, Some(&value), &[]).build();
+    let growing = plain.recompress(compression::Compression::new(Codec::Zstd), MIB).unwrap();
+    let growing: Bytes = growing.parts().map(|part| &part[..]).concat().into();
+
+    // The small batches need no worker, but must not overtake the batches that wait for memory.
+    let pair = [growing, batch(b"small")].map(|records| PartitionProduceData {
+        index: 0,
+        records: Some(records.into()),
+        ..Default::default()
+    });
+    let mut request = produce_request(topic_id, 0, Bytes::new());
+    request.topic_data[0].partition_data = pair.iter().cycle().take(2 * GROWING_BATCHES).cloned().collect();
+
+    let response = wire.call_latest(&request);
+    let results = &response.responses[0].partition_responses;
+    assert_eq!(results.len(), 2 * GROWING_BATCHES);
+    for (offset, result) in (1_i64..).zip(results) {
+        assert_eq!((result.error_code, result.base_offset), (ErrorCode::None, offset));
+    }
 }
 
 #[test]
