@@ -1,6 +1,6 @@
 //! The state shared by the handlers of one listener: the broker, and workers for tasks that would block a reactor.
 
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
@@ -8,12 +8,13 @@ use tokio::sync::watch;
 
 use super::fetch::SessionCache;
 use super::metrics::PortMetrics;
+use super::produce::growth::{GrowthMemory, GrowthReservation};
 use super::produce::schema_validation::SchemaIdCache;
 use crate::base::World;
 use crate::base::executor::Worker;
 use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::NodeId;
-use crate::base::ledger::{Charge, LimitExceeded, Owner, SharedLedger};
+use crate::base::ledger::{Owner, SharedLedger};
 use crate::broker::Broker;
 use crate::config::{RACK_AWARE_SELECTOR, ResolvedConfig, key};
 use crate::kafka_wire::Text;
@@ -26,8 +27,8 @@ use crate::server::security::NodeSecurity;
 const RECOMPRESSION_THREADS: usize = 4;
 
 /// The total by which the results of a [`DecompressionPool`] may exceed the size of their requests. A batch of 100
-/// bytes can grow to `max.message.bytes` if its topic uses another codec, and is held until its whole group is ready.
-/// The total fits the largest batch, so a retry succeeds once the other results have been appended.
+/// bytes can grow to `max.message.bytes` if its topic uses another codec, and is held until it is appended.
+/// A principal's share must fit the largest batch (`MAX_EXPANDED_BYTES`), or that batch would wait forever.
 pub(super) const MAX_BATCH_GROWTH_BYTES: u64 = 256 << 20;
 
 /// The number of one connection's batches that are at the workers together. It is enough to use all threads of a pool.
@@ -127,19 +128,36 @@ impl ListenerContext {
 /// Worker threads that decompress, validate and recompress large batches. Doing this work on a reactor would stall all
 /// of the reactor's clients.
 ///
-/// The workers finish in any order. A connection waits for all its batches before it appends any (`dispatch.rs`).
+/// The workers finish in any order. A connection appends its batches in request order (`produce/append.rs`).
 pub struct DecompressionPool {
     ordinary: Arc<FairWorkers>,
     /// The workers that recompress. One batch can take minutes, so mere decompression never waits for it.
     recompression: FairWorkers,
-    growth: SharedLedger,
+    growth: GrowthMemory,
+}
+
+/// A batch that a worker has yet to validate.
+pub(crate) struct QueuedBatch {
+    /// The batch's index among the appends of its group.
+    pub index: usize,
+    batch: DeferredBatch,
+    /// The memory that an earlier attempt needed and did not get, or zero.
+    missing_bytes: usize,
+}
+
+impl QueuedBatch {
+    pub fn new(index: usize, batch: DeferredBatch) -> Self {
+        Self { index, batch, missing_bytes: 0 }
+    }
 }
 
 /// The result of validating a batch on a worker.
 pub(crate) struct Decompressed {
+    /// See [`QueuedBatch::index`].
+    pub index: usize,
     pub result: Result<(Batch, SchemaIds), RecordError>,
     /// The memory reserved for the result, if it is larger than the batch that the client sent.
-    pub growth: Option<Charge>,
+    pub growth: Option<GrowthReservation>,
 }
 
 impl DecompressionPool {
@@ -148,33 +166,57 @@ impl DecompressionPool {
         Self {
             ordinary: Arc::clone(broker.decompression()),
             recompression: FairWorkers::new(workers.collect()),
-            growth,
+            growth: GrowthMemory::new(growth, MAX_BATCH_GROWTH_BYTES),
         }
     }
 
-    /// Reserves memory for a result that is `bytes` larger than its input, if it fits into the share of `owner`.
-    fn reserve_growth(&self, owner: &Owner, bytes: usize) -> Result<Charge, LimitExceeded> {
-        self.growth.try_charge(owner, bytes as u64, MAX_BATCH_GROWTH_BYTES)
-    }
-
-    /// Validates the batches a few at a time, so that other connections can use the workers too. Returns the results in
-    /// the order of the batches. A result is replaced by an error if `owner` has no memory left for it.
-    pub(crate) async fn decompress_all(
+    /// Validates the batches a few at a time, so that other connections can use the workers too. Removes them from
+    /// `queue` and returns their results in order, up to the first result for which `owner` has no memory.
+    ///
+    /// The next call waits for that memory, and so returns at least one result. The caller must release all earlier
+    /// results first, because connections that wait while they hold memory could deadlock.
+    pub(crate) async fn decompress_while_memory_lasts(
         &self,
         owner: &Owner,
-        batches: Vec<DeferredBatch>,
-    ) -> Vec<Result<Decompressed, LimitExceeded>> {
-        let jobs = stream::iter(batches).map(|batch| self.decompress(owner, batch));
-        jobs.buffered(MAX_OVERLAPPING_BATCHES).collect().await
+        queue: &mut VecDeque<QueuedBatch>,
+    ) -> Vec<Decompressed> {
+        let mut reserved = match queue.front().map_or(0, |first| first.missing_bytes) {
+            0 => None,
+            bytes => Some(self.growth.reserve(owner, bytes).await),
+        };
+
+        let jobs = stream::iter(queue.iter()).map(|queued| self.decompress(owner, queued, reserved.take()));
+        let mut jobs = jobs.buffered(MAX_OVERLAPPING_BATCHES);
+        let mut results = Vec::new();
+        let missing_bytes = loop {
+            match jobs.next().await {
+                Some(Ok(result)) => results.push(result),
+                Some(Err(bytes)) => break bytes,
+                None => break 0,
+            }
+        };
+
+        // The results of later batches cannot be appended yet, so they are dropped to release their memory.
+        drop(jobs);
+        queue.drain(..results.len());
+        if let Some(first) = queue.front_mut() {
+            first.missing_bytes = missing_bytes;
+        }
+        results
     }
 
-    async fn decompress(&self, owner: &Owner, batch: DeferredBatch) -> Result<Decompressed, LimitExceeded> {
+    /// Validates one batch. If there is no memory for the result, drops it and returns the number of bytes it needs.
+    /// Validation is deterministic, so the next attempt needs exactly that many, and passes them as `reserved`.
+    async fn decompress(
+        &self,
+        owner: &Owner,
+        queued: &QueuedBatch,
+        reserved: Option<GrowthReservation>,
+    ) -> Result<Decompressed, usize> {
+        let batch = queued.batch.clone(); // shares the request's bytes
         let sent_bytes = batch.size();
         let workers = if batch.recompression().is_some() { &self.recompression } else { &*self.ordinary };
-
-        // A panic on the worker would stop the node. Rethrow it here, so that it closes only the batch's connection.
-        let job = move || catch_unwind(AssertUnwindSafe(|| batch.validate()));
-        let result = workers.call(owner, job).await.unwrap_or_else(|panic| resume_unwind(panic));
+        let result = workers.compute(owner, move || batch.validate()).await;
 
         // The memory for requests only covers the bytes that the client sent. The rest is reserved at once, because the
         // result may wait a long time for an earlier batch.
@@ -183,9 +225,13 @@ impl DecompressionPool {
             Err(RecordError::Rejected(records)) => size_of_val(records.as_slice()),
             Err(_) => 0,
         };
-        let growth =
-            if result_bytes > sent_bytes { Some(self.reserve_growth(owner, result_bytes - sent_bytes)?) } else { None };
-        Ok(Decompressed { result, growth })
+        let growth_bytes = result_bytes.saturating_sub(sent_bytes);
+        let growth = if growth_bytes > 0 && reserved.is_none() {
+            Some(self.growth.try_reserve(owner, growth_bytes).ok_or(growth_bytes)?)
+        } else {
+            reserved
+        };
+        Ok(Decompressed { index: queued.index, result, growth })
     }
 }
 
@@ -196,7 +242,7 @@ mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
     use crate::base::executor::tests::QueuedJobs;
-    use crate::record::check::{BatchRules, InlineBudget, TimestampType, Validation, from_client};
+    use crate::record::check::{BatchRules, InlineBudget, MAX_EXPANDED_BYTES, TimestampType, Validation, from_client};
     use crate::record::compression::Compression;
     use crate::record::{BatchBuilder, Codec};
 
@@ -225,17 +271,38 @@ mod tests {
         }
     }
 
+    fn queue_of(counts: &[i32]) -> VecDeque<QueuedBatch> {
+        counts.iter().enumerate().map(|(index, count)| QueuedBatch::new(index, growing_batch(*count))).collect()
+    }
+
+    fn pool_with(jobs: &Arc<QueuedJobs>, ledger: &SharedLedger, total_bytes: u64) -> DecompressionPool {
+        let worker = Arc::clone(jobs) as Arc<dyn Worker>;
+        DecompressionPool {
+            ordinary: Arc::new(FairWorkers::new(Vec::new())),
+            recompression: FairWorkers::new(vec![worker; MAX_OVERLAPPING_BATCHES + 1]),
+            growth: GrowthMemory::new(ledger.clone(), total_bytes),
+        }
+    }
+
+    /// Polls `future` and runs its jobs, newest first. Returns `None` if it still waits after that.
+    fn run<F: Future + Unpin>(jobs: &QueuedJobs, future: &mut F) -> Option<F::Output> {
+        (0..100).find_map(|_| {
+            let job = jobs.0.lock().pop();
+            if let Some(job) = job {
+                job();
+            }
+            (&mut *future).now_or_never()
+        })
+    }
+
     #[test]
     fn batches_overlap_but_keep_their_order_and_reserve_memory_at_once() {
         let queue = Arc::new(QueuedJobs::default());
-        let worker = Arc::clone(&queue) as Arc<dyn Worker>;
-        let pool = DecompressionPool {
-            ordinary: Arc::new(FairWorkers::new(Vec::new())),
-            recompression: FairWorkers::new(vec![worker; MAX_OVERLAPPING_BATCHES + 1]),
-            growth: SharedLedger::new("test"),
-        };
+        let ledger = SharedLedger::new("test");
+        let pool = pool_with(&queue, &ledger, MAX_BATCH_GROWTH_BYTES);
         let eve = Owner::new("User:eve");
-        let mut all = Box::pin(pool.decompress_all(&eve, (1..=5).map(growing_batch).collect()));
+        let mut batches = queue_of(&[1, 2, 3, 4, 5]);
+        let mut all = Box::pin(pool.decompress_while_memory_lasts(&eve, &mut batches));
         let run_newest_job = || {
             let job = queue.0.lock().pop().expect("a job should be queued");
             job();
@@ -248,7 +315,7 @@ mod tests {
 
         run_newest_job();
         assert!(poll().is_none());
-        assert!(pool.growth.used() > 0, "a result that waits for earlier batches should be charged");
+        assert!(ledger.used() > 0, "a result that waits for earlier batches should be charged");
 
         for _ in 0..3 {
             run_newest_job();
@@ -256,25 +323,38 @@ mod tests {
         }
         run_newest_job();
         let results = poll().expect("all batches should be done");
-        let counts: Vec<i32> = results.into_iter().map(|it| it.unwrap().result.unwrap().0.header().count).collect();
+        let counts: Vec<i32> = results.into_iter().map(|it| it.result.unwrap().0.header().count).collect();
         assert_eq!(counts, [1, 2, 3, 4, 5]);
-        assert_eq!(pool.growth.used(), 0);
+        assert_eq!(ledger.used(), 0);
     }
 
     #[test]
-    fn a_principal_holds_only_its_share_of_grown_batches() {
-        let workers = || FairWorkers::new(Vec::new());
-        let pool = DecompressionPool {
-            ordinary: Arc::new(workers()),
-            recompression: workers(),
-            growth: SharedLedger::new("test"),
-        };
+    fn a_batch_without_memory_waits_and_holds_none_meanwhile() {
+        let jobs = Arc::new(QueuedJobs::default());
+        let ledger = SharedLedger::new("test");
+        let pool = pool_with(&jobs, &ledger, 10_000);
         let eve = Owner::new("User:eve");
-        let held: Vec<_> = (0..1_000).map_while(|_| pool.reserve_growth(&eve, 1 << 20).ok()).collect();
-        assert!((1..256).contains(&held.len()), "{} MiB are held", held.len());
-        assert!(pool.reserve_growth(&Owner::new("User:bob"), 1 << 20).is_ok(), "others should have room");
+        let other_connection = pool.growth.try_reserve(&eve, 5_000).unwrap();
+        let indexes = |results: Vec<Decompressed>| results.iter().map(|it| it.index).collect::<Vec<_>>();
 
-        drop(held);
-        assert!(pool.reserve_growth(&eve, 128 << 20).is_ok(), "the largest batch should fit");
+        // Each record takes about 1,000 bytes, so only the second batch does not fit.
+        let mut batches = queue_of(&[1, 6, 1]);
+        let results = run(&jobs, &mut Box::pin(pool.decompress_while_memory_lasts(&eve, &mut batches)));
+        assert_eq!(indexes(results.unwrap()), [0]);
+
+        let mut rest = Box::pin(pool.decompress_while_memory_lasts(&eve, &mut batches));
+        assert!(run(&jobs, &mut rest).is_none());
+        assert_eq!(ledger.used(), 5_000, "a connection that waits should hold no memory");
+
+        drop(other_connection);
+        assert_eq!(indexes(run(&jobs, &mut rest).unwrap()), [1, 2]);
+        assert_eq!(ledger.used(), 0);
+    }
+
+    #[test]
+    fn the_largest_batch_fits_into_a_share() {
+        // No codec makes its input a quarter larger.
+        let largest = MAX_EXPANDED_BYTES + MAX_EXPANDED_BYTES / 4;
+        assert!(Owner::new("User:eve").allowance(MAX_BATCH_GROWTH_BYTES, 0) >= largest as u64);
     }
 }

@@ -16,7 +16,6 @@
 //!   that leader may have just died (`partition/write/produce.rs`).
 //! - Validation errors (`record/check.rs`), with the invalid records (v8+); sequence errors; NOT_ENOUGH_REPLICAS.
 //! - INVALID_RECORD if schema validation fails; NOT_ENOUGH_REPLICAS if it needs a registry that is unavailable.
-//! - NOT_ENOUGH_REPLICAS if the principal has used up its share of the memory for recompressed batches.
 //! - The transaction coordinator's errors, mapped to codes that the request version supports.
 //! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED for a transactional batch whose transactional id is missing or not
 //!   authorized. With an authorizer, this fails all partitions of the request. An authorizer also returns this error
@@ -88,15 +87,24 @@ impl ProduceGroup {
         self.appends.needs_validation() || !self.unverified.is_empty()
     }
 
-    /// Validates the deferred batches on workers, verifies new transactions, and looks up schema ids.
+    /// Validates the deferred batches on workers, verifies new transactions, and looks up schema ids. If a batch has
+    /// to wait for memory, this also appends the batches before it.
     pub async fn prepare(mut self) -> Self {
         let Some(request) = self.requests.first() else { return self };
         let listener = request.context.listener_context();
         let verify = std::mem::take(&mut self.unverified).verify(&request.context);
-        let decompress = self.appends.decompress(&listener.decompression, request.context.client.owner());
+        let client = &request.context.client;
+        let decompress = self.appends.decompress(&listener.decompression, client.owner());
         let ((), rejected) = tokio::join!(decompress, verify);
         rejected.into_iter().for_each(|(slot, code)| self.appends.reject(slot, code));
         self.appends.validate_schemas(listener).await;
+
+        // Batches remain only if there was no memory for one of them. Each round validates at least one more.
+        while self.appends.needs_validation() {
+            self.appends.append_validated(client.owner(), &mut client.sequence_gaps.borrow_mut());
+            self.appends.decompress(&listener.decompression, client.owner()).await;
+            self.appends.validate_schemas(listener).await;
+        }
         self
     }
 

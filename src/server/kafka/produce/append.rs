@@ -6,37 +6,46 @@
 //! A partition's batches are appended in the order in which they were pushed, even if a worker has to decompress some
 //! of them first. Each append has the outcome that it would have had alone, unless it would overtake a rejected batch
 //! (`sequence_gaps.rs`).
+//!
+//! If there is no memory for a batch that grows (`growth.rs`), the batches before it are appended early. That releases
+//! all memory that the connection holds, so it can safely wait for more.
 
+use std::collections::VecDeque;
+use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::base::ledger::{Charge, Owner};
+use crate::base::ledger::Owner;
 use crate::kafka_wire::ErrorCode;
 use crate::partition::{AppendResult, NotLeaderReason, ParkedAppend, Partition, PartitionError};
-use crate::record::check::{DeferredBatch, SchemaIds, Validation};
+use crate::record::check::{SchemaIds, Validation};
 use crate::record::{Batch, BatchHeader, RecordError};
 use crate::replication_rules::leader::Acks;
 use crate::server::kafka::auth::TopicRef;
 use crate::server::kafka::limits::MAX_PARKED;
-use crate::server::kafka::listener_context::{Decompressed, DecompressionPool, ListenerContext};
+use crate::server::kafka::listener_context::{Decompressed, DecompressionPool, ListenerContext, QueuedBatch};
+use crate::server::kafka::produce::growth::GrowthReservation;
 use crate::server::kafka::produce::schema_validation::SchemaValidator;
 use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
 
 /// Maximum number of appends batched under one partition lock. This exceeds what clients usually have in flight.
 const MAX_BATCHED_APPENDS: usize = 64;
 
-/// Batches to be appended to partitions.
+/// Batches to be appended to partitions. The index of an append counts all that were pushed before it.
 pub(crate) struct Appends {
-    appends: Vec<Append>,
-    /// The batches that still have to be decompressed and validated, each with its index in `appends`.
-    compressed: Vec<(usize, DeferredBatch)>,
-    /// The schema ids that still have to be validated, each with its batch's index in `appends`.
+    /// The outcomes of the first appends, if `append_validated` has already made them.
+    early_outcomes: Vec<Result<AppendOutcome, ProduceError>>,
+    /// The remaining appends.
+    appends: VecDeque<Append>,
+    /// The batches that still have to be decompressed and validated.
+    compressed: VecDeque<QueuedBatch>,
+    /// The schema ids that still have to be validated, each with the index of its append.
     schema_ids: Vec<(usize, SchemaIds)>,
     /// The memory reserved for results of `decompress` that are larger than the batches that the client sent.
-    growth: Vec<Charge>,
+    growth: Vec<GrowthReservation>,
 }
 
 struct Append {
@@ -78,8 +87,9 @@ impl From<RecordError> for ProduceError {
 impl Appends {
     pub fn with_capacity(appends: usize) -> Self {
         Self {
-            appends: Vec::with_capacity(appends),
-            compressed: Vec::new(),
+            early_outcomes: Vec::new(),
+            appends: VecDeque::with_capacity(appends),
+            compressed: VecDeque::new(),
             schema_ids: Vec::new(),
             growth: Vec::new(),
         }
@@ -87,22 +97,26 @@ impl Appends {
 
     /// Returns the index that the next pushed append will have.
     pub fn next_index(&self) -> usize {
-        self.appends.len()
+        self.early_outcomes.len() + self.appends.len()
+    }
+
+    fn append_mut(&mut self, index: usize) -> &mut Append {
+        &mut self.appends[index - self.early_outcomes.len()]
     }
 
     pub fn push(&mut self, partition: Arc<Partition>, batch: Validation, acks: Acks) {
         let header = *batch.header();
         let batch = match batch {
             Validation::Done(batch, ids) => {
-                self.add_schema_ids(self.appends.len(), ids);
+                self.add_schema_ids(self.next_index(), ids);
                 Ok(batch)
             }
             Validation::Deferred(compressed) => {
-                self.compressed.push((self.appends.len(), compressed));
+                self.compressed.push_back(QueuedBatch::new(self.next_index(), compressed));
                 Err(RecordError::Compressed.into()) // a placeholder until the batch is decompressed
             }
         };
-        self.appends.push(Append { partition, header, batch, acks });
+        self.appends.push_back(Append { partition, header, batch, acks });
     }
 
     fn add_schema_ids(&mut self, index: usize, ids: SchemaIds) {
@@ -116,23 +130,20 @@ impl Appends {
         !self.compressed.is_empty() || !self.schema_ids.is_empty()
     }
 
-    /// Decompresses and validates the deferred batches on `pool`.
+    /// Decompresses and validates the deferred batches on `pool`, up to the first for which there is no memory. If any
+    /// remain, call `append_validated` before calling this again.
     pub async fn decompress(&mut self, pool: &DecompressionPool, owner: &Owner) {
         if self.compressed.is_empty() {
             return;
         }
-        let (indexes, batches): (Vec<usize>, Vec<DeferredBatch>) =
-            std::mem::take(&mut self.compressed).into_iter().unzip();
-        let outcomes = pool.decompress_all(owner, batches).await;
-        for (index, outcome) in indexes.into_iter().zip(outcomes) {
-            let Ok(Decompressed { result, growth }) = outcome else {
-                // A client that waits for a response retries after this error, and knows that nothing was written. With
-                // acks=0 the batch is lost, and the connection is closed as after any other error.
-                self.reject(index, ErrorCode::NotEnoughReplicas);
+        let results = pool.decompress_while_memory_lasts(owner, &mut self.compressed).await;
+        for Decompressed { index, result, growth } in results {
+            // A batch stays rejected if `reject` was called while it waited for memory.
+            if matches!(self.append_mut(index).batch, Err(ProduceError::Code(_))) {
                 continue;
-            };
+            }
             self.growth.extend(growth);
-            self.appends[index].batch = match result {
+            self.append_mut(index).batch = match result {
                 Ok((batch, ids)) => {
                     self.add_schema_ids(index, ids);
                     Ok(batch)
@@ -146,7 +157,7 @@ impl Appends {
     pub async fn validate_schemas(&mut self, listener: &ListenerContext) {
         let mut validator = None;
         for (index, ids) in std::mem::take(&mut self.schema_ids) {
-            let append = &mut self.appends[index];
+            let append = self.append_mut(index);
             let validator = validator.get_or_insert_with(|| SchemaValidator::new(listener));
             if append.batch.is_ok()
                 && let Err(error) = validator.validate(&append.partition, ids).await
@@ -158,8 +169,39 @@ impl Appends {
 
     /// Fails the append at this index with `code`.
     pub fn reject(&mut self, index: usize, code: ErrorCode) {
-        self.appends[index].batch = Err(ProduceError::Code(code));
+        self.append_mut(index).batch = Err(ProduceError::Code(code));
     }
+
+    /// Appends the batches before the first one that still needs `decompress`, and releases all reserved memory.
+    /// Their transactions and schema ids must have been checked.
+    pub fn append_validated(&mut self, writer: &Owner, gaps: &mut SequenceGaps) {
+        let end = self.compressed.front().map_or(self.next_index(), |queued| queued.index);
+        let count = end - self.early_outcomes.len();
+        let validated = self.appends.drain(..count).collect();
+        for mut outcome in append_by_partition(validated, writer, gaps) {
+            if let Err(error) = &mut outcome {
+                shorten_record_errors(error);
+            }
+            self.early_outcomes.push(outcome);
+        }
+        self.growth.clear();
+    }
+}
+
+/// Keeps only the first invalid record of each kind, which preserves the error code. The full list can be far larger
+/// than its batch, so it must not outlive the memory that was reserved for it.
+fn shorten_record_errors(error: &mut ProduceError) {
+    let ProduceError::Partition(PartitionError::Record(RecordError::Rejected(records))) = error else { return };
+    let mut kinds = Vec::new();
+    records.retain(|record| {
+        let kind = discriminant(&record.reason);
+        let is_first = !kinds.contains(&kind);
+        if is_first {
+            kinds.push(kind);
+        }
+        is_first
+    });
+    records.shrink_to_fit();
 }
 
 /// The immediate outcome of an append.
@@ -192,9 +234,20 @@ impl ProduceDeadlines {
     }
 }
 
-/// Appends all batches, grouped by partition. Returns the outcomes in the order in which the batches were pushed.
+/// Appends the remaining batches. Returns the outcomes of all batches, in the order in which they were pushed.
 pub(crate) fn append_all(
-    Appends { appends, .. }: Appends,
+    Appends { early_outcomes, appends, growth, .. }: Appends,
+    writer: &Owner,
+    gaps: &mut SequenceGaps,
+) -> impl Iterator<Item = Result<AppendOutcome, ProduceError>> + use<> {
+    let outcomes = append_by_partition(appends.into(), writer, gaps);
+    drop(growth);
+    early_outcomes.into_iter().chain(outcomes)
+}
+
+/// Appends the batches, grouped by partition. Returns the outcomes in the order of `appends`.
+fn append_by_partition(
+    appends: Vec<Append>,
     writer: &Owner,
     gaps: &mut SequenceGaps,
 ) -> impl Iterator<Item = Result<AppendOutcome, ProduceError>> + use<> {

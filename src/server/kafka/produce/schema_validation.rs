@@ -60,7 +60,8 @@ impl SchemaIdCache {
     }
 }
 
-/// The validator of one group of produce requests. Its batches share a deadline and a limit on lookups.
+/// The validator of one group of produce requests. Its batches share a deadline and a limit on lookups. A group
+/// gets a new validator after it has waited for memory, so that the wait does not use up the deadline.
 pub(crate) struct SchemaValidator<'a> {
     listener: &'a ListenerContext,
     deadline: Instant,
