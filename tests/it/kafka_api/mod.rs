@@ -6,6 +6,7 @@
 //! - `startup.rs`, `coordinators.rs`, `pipelining.rs`: requests at startup, during coordinator failover, and pipelined.
 //! - `limits.rs`, `amplification.rs`, `connection_limits.rs`, `access.rs`: abusive clients, connection limits and
 //!   authorization.
+//! - `background.rs`: which requests leave the data reactors, and their order.
 //! - `share_groups.rs`: locks, acknowledgements and failover of share groups.
 //! - `explain.rs`: group events, and the diagnosis of a group that is stuck.
 //! - `disk_failures.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
@@ -13,6 +14,7 @@
 mod access;
 pub mod admin;
 mod amplification;
+mod background;
 mod configs;
 mod connection_limits;
 pub mod coordinators;
