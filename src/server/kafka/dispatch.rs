@@ -21,6 +21,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::api;
 use super::api::produce::ProduceGroup;
 use super::audit::{Audited, is_recorded, run_recorded};
+use super::background::{self, Placement};
 use super::client_traffic::TrafficMeter;
 use super::metrics::ReactorTimes;
 use super::plaintext::PlaintextConnection;
@@ -39,17 +40,31 @@ use crate::record::check::{INLINE_BUDGET_BYTES, InlineBudget};
 /// handler is one of those that changes metadata, and may be run more than once. A `query` handler is a deferred one
 /// whose response can be far larger than its request.
 ///
+/// The last column is the API's [`Placement`], which chooses the thread that runs the handler.
+///
 /// Produce requests that arrive together are `grouped`, see [`Dispatcher`].
 macro_rules! apis {
-    (Produce => grouped; $($api:ident => $how:ident $module:ident;)*) => {
+    (Produce => grouped; $($api:ident => $how:ident $module:ident, $placement:ident;)*) => {
         /// The supported APIs, ordered by API key.
         pub const SERVED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$api,)*];
 
         #[cfg(test)]
-        const HANDLER_KINDS: &[(&str, &str)] = &[$((stringify!($api), stringify!($how)),)*];
+        const HANDLER_KINDS: &[(&str, &str, Placement)] =
+            &[$((stringify!($api), stringify!($how), Placement::$placement),)*];
+
+        fn find_placement(api: ApiKey) -> Placement {
+            match api {
+                $(ApiKey::$api => Placement::$placement,)*
+                _ => Placement::Connection,
+            }
+        }
 
         /// Routes any request other than Produce to its handler.
-        fn route(client: Rc<Client>, header: RequestHeader, body: Bytes) -> Result<ApiResponse, DisconnectReason> {
+        pub(super) fn route(
+            client: Rc<Client>,
+            header: RequestHeader,
+            body: Bytes,
+        ) -> Result<ApiResponse, DisconnectReason> {
             match header.api {
                 $(ApiKey::$api => {
                     $how(RequestContext::new(client, header, api::$module::NEEDS), body, api::$module::handle)
@@ -62,69 +77,69 @@ macro_rules! apis {
 
 apis! {
     Produce => grouped;
-    Fetch => custom fetch;
-    ListOffsets => deferred list_offsets;
-    Metadata => deferred metadata;
-    OffsetCommit => change offset_commit;
-    OffsetFetch => query offset_fetch;
-    FindCoordinator => deferred find_coordinator;
-    JoinGroup => deferred join_group;
-    Heartbeat => deferred heartbeat;
-    LeaveGroup => change leave_group;
-    SyncGroup => deferred sync_group;
-    DescribeGroups => query describe_groups;
-    ListGroups => deferred list_groups;
-    SaslHandshake => deferred sasl_handshake;
-    ApiVersions => immediate api_versions;
-    CreateTopics => command create_topics;
-    DeleteTopics => command delete_topics;
-    DeleteRecords => change delete_records;
-    InitProducerId => deferred init_producer_id;
-    OffsetForLeaderEpoch => deferred offset_for_leader_epoch;
-    AddPartitionsToTxn => deferred add_partitions_to_txn;
-    AddOffsetsToTxn => deferred add_offsets_to_txn;
-    EndTxn => deferred end_txn;
-    WriteTxnMarkers => change write_txn_markers;
-    TxnOffsetCommit => deferred txn_offset_commit;
-    DescribeAcls => immediate describe_acls;
-    CreateAcls => command create_acls;
-    DeleteAcls => command delete_acls;
-    DescribeConfigs => immediate describe_configs;
-    AlterConfigs => command alter_configs;
-    AlterReplicaLogDirs => change alter_replica_log_dirs;
-    DescribeLogDirs => deferred describe_log_dirs;
-    SaslAuthenticate => deferred sasl_authenticate;
-    CreatePartitions => command create_partitions;
-    DeleteGroups => change delete_groups;
-    ElectLeaders => command elect_leaders;
-    IncrementalAlterConfigs => command incremental_alter_configs;
-    AlterPartitionReassignments => command alter_partition_reassignments;
-    ListPartitionReassignments => immediate list_partition_reassignments;
-    OffsetDelete => change offset_delete;
-    DescribeClientQuotas => immediate describe_client_quotas;
-    AlterClientQuotas => command alter_client_quotas;
-    DescribeUserScramCredentials => immediate describe_user_scram_credentials;
-    AlterUserScramCredentials => command alter_user_scram_credentials;
-    DescribeQuorum => deferred describe_quorum;
-    UpdateFeatures => command update_features;
-    DescribeCluster => immediate describe_cluster;
-    DescribeProducers => immediate describe_producers;
-    UnregisterBroker => command unregister_broker;
-    DescribeTransactions => query describe_transactions;
-    ListTransactions => deferred list_transactions;
-    ConsumerGroupHeartbeat => deferred consumer_group_heartbeat;
-    ConsumerGroupDescribe => query consumer_group_describe;
-    ListConfigResources => immediate list_config_resources;
-    DescribeTopicPartitions => immediate describe_topic_partitions;
-    ShareGroupHeartbeat => deferred share_group_heartbeat;
-    ShareGroupDescribe => query share_group_describe;
-    ShareFetch => deferred share_fetch;
-    ShareAcknowledge => deferred share_acknowledge;
-    AddRaftVoter => command add_raft_voter;
-    RemoveRaftVoter => command remove_raft_voter;
-    DescribeShareGroupOffsets => deferred describe_share_group_offsets;
-    AlterShareGroupOffsets => change alter_share_group_offsets;
-    DeleteShareGroupOffsets => change delete_share_group_offsets;
+    Fetch => custom fetch, Connection;
+    ListOffsets => deferred list_offsets, BySize;
+    Metadata => deferred metadata, BySize;
+    OffsetCommit => change offset_commit, Connection;
+    OffsetFetch => query offset_fetch, BySize;
+    FindCoordinator => deferred find_coordinator, BySize;
+    JoinGroup => deferred join_group, Connection;
+    Heartbeat => deferred heartbeat, Connection;
+    LeaveGroup => change leave_group, Connection;
+    SyncGroup => deferred sync_group, Connection;
+    DescribeGroups => query describe_groups, Background;
+    ListGroups => deferred list_groups, Background;
+    SaslHandshake => deferred sasl_handshake, Connection;
+    ApiVersions => immediate api_versions, Connection;
+    CreateTopics => command create_topics, Background;
+    DeleteTopics => command delete_topics, Background;
+    DeleteRecords => change delete_records, BySize;
+    InitProducerId => deferred init_producer_id, Connection;
+    OffsetForLeaderEpoch => deferred offset_for_leader_epoch, BySize;
+    AddPartitionsToTxn => deferred add_partitions_to_txn, Connection;
+    AddOffsetsToTxn => deferred add_offsets_to_txn, Connection;
+    EndTxn => deferred end_txn, Connection;
+    WriteTxnMarkers => change write_txn_markers, Connection;
+    TxnOffsetCommit => deferred txn_offset_commit, Connection;
+    DescribeAcls => immediate describe_acls, Background;
+    CreateAcls => command create_acls, Background;
+    DeleteAcls => command delete_acls, Background;
+    DescribeConfigs => immediate describe_configs, Background;
+    AlterConfigs => command alter_configs, Background;
+    AlterReplicaLogDirs => change alter_replica_log_dirs, BySize;
+    DescribeLogDirs => deferred describe_log_dirs, Background;
+    SaslAuthenticate => deferred sasl_authenticate, Connection;
+    CreatePartitions => command create_partitions, Background;
+    DeleteGroups => change delete_groups, BySize;
+    ElectLeaders => command elect_leaders, Background;
+    IncrementalAlterConfigs => command incremental_alter_configs, Background;
+    AlterPartitionReassignments => command alter_partition_reassignments, Background;
+    ListPartitionReassignments => immediate list_partition_reassignments, Background;
+    OffsetDelete => change offset_delete, BySize;
+    DescribeClientQuotas => immediate describe_client_quotas, Background;
+    AlterClientQuotas => command alter_client_quotas, Background;
+    DescribeUserScramCredentials => immediate describe_user_scram_credentials, Background;
+    AlterUserScramCredentials => command alter_user_scram_credentials, Background;
+    DescribeQuorum => deferred describe_quorum, Background;
+    UpdateFeatures => command update_features, Background;
+    DescribeCluster => immediate describe_cluster, Background;
+    DescribeProducers => immediate describe_producers, Background;
+    UnregisterBroker => command unregister_broker, Background;
+    DescribeTransactions => query describe_transactions, Background;
+    ListTransactions => deferred list_transactions, Background;
+    ConsumerGroupHeartbeat => deferred consumer_group_heartbeat, Connection;
+    ConsumerGroupDescribe => query consumer_group_describe, Background;
+    ListConfigResources => immediate list_config_resources, Background;
+    DescribeTopicPartitions => immediate describe_topic_partitions, Background;
+    ShareGroupHeartbeat => deferred share_group_heartbeat, Connection;
+    ShareGroupDescribe => query share_group_describe, Background;
+    ShareFetch => deferred share_fetch, Connection;
+    ShareAcknowledge => deferred share_acknowledge, Connection;
+    AddRaftVoter => command add_raft_voter, Background;
+    RemoveRaftVoter => command remove_raft_voter, Background;
+    DescribeShareGroupOffsets => deferred describe_share_group_offsets, Background;
+    AlterShareGroupOffsets => change alter_share_group_offsets, BySize;
+    DeleteShareGroupOffsets => change delete_share_group_offsets, BySize;
 }
 
 /// The request handler of one client connection.
@@ -194,7 +209,11 @@ impl Dispatcher {
                 self.client
                     .coordinator_lookups
                     .update(|count| count + u64::from(header.api == ApiKey::FindCoordinator));
-                route(self.client.clone(), header, body)
+                if find_placement(header.api).is_background(&self.client, &header, &body) {
+                    Ok(background::defer(self.client.clone(), header, body))
+                } else {
+                    route(self.client.clone(), header, body)
+                }
             }
             Err(DisconnectReason::Header(HeaderError::UnsupportedVersion {
                 api: ApiKey::ApiVersions,
@@ -268,6 +287,10 @@ impl RequestHandler for Dispatcher {
         self.preparing.is_some()
             || self.client.has_unstarted_request.get()
             || self.client.sasl.as_ref().is_some_and(SaslSession::has_failed)
+    }
+
+    fn has_exclusive_request(&self) -> bool {
+        self.client.has_background_request.get()
     }
 
     fn admit(&mut self, frame: &Bytes) -> Result<bool, DisconnectReason> {
@@ -428,10 +451,36 @@ mod tests {
 
     #[test]
     fn every_api_is_audited_or_known_to_make_no_administrative_change() {
-        for (api, kind) in HANDLER_KINDS {
+        for (api, kind, _) in HANDLER_KINDS {
             let only_describes = api.starts_with("List") || api.contains("Describe");
             let is_exempt = only_describes || ORDINARY.split(' ').any(|name| name == *api);
             assert_eq!(["change", "command"].contains(kind), !is_exempt, "{api} has a handler of the kind {kind}");
+        }
+    }
+
+    /// The APIs that use the state of their connection, or on whose speed applications depend.
+    const NEVER_MOVED: &str = "Fetch OffsetCommit JoinGroup Heartbeat LeaveGroup SyncGroup SaslHandshake ApiVersions \
+        InitProducerId AddPartitionsToTxn AddOffsetsToTxn EndTxn WriteTxnMarkers TxnOffsetCommit SaslAuthenticate \
+        ConsumerGroupHeartbeat ShareGroupHeartbeat ShareFetch ShareAcknowledge";
+
+    /// The APIs whose cost is usually small, and that do not use the state of their connection.
+    const MOVED_IF_LARGE: &str = "ListOffsets Metadata OffsetFetch FindCoordinator DeleteRecords OffsetForLeaderEpoch \
+        AlterReplicaLogDirs DeleteGroups OffsetDelete AlterShareGroupOffsets DeleteShareGroupOffsets";
+
+    #[test]
+    fn every_api_runs_in_the_background_or_is_known_to_need_a_data_reactor() {
+        for (api, kind, placement) in HANDLER_KINDS {
+            let is_in = |names: &str| names.split(' ').any(|name| name == *api);
+            let expected = if is_in(NEVER_MOVED) {
+                Placement::Connection
+            } else if is_in(MOVED_IF_LARGE) {
+                Placement::BySize
+            } else {
+                let is_for_tools = *kind == "command" || api.starts_with("List") || api.contains("Describe");
+                assert!(is_for_tools, "{api} has not been classified");
+                Placement::Background
+            };
+            assert_eq!(*placement, expected, "{api}");
         }
     }
 }

@@ -347,7 +347,7 @@ fn detach(stream: Connection) -> io::Result<Accepted> {
 
 /// Runs a connection's future and catches its panics, so that a client cannot crash one broker after another by
 /// retrying a bad request. A panic during a partition update still stops the node (`partition/state.rs`).
-async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
+pub(super) async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
     if AssertUnwindSafe(connection).catch_unwind().await.is_err() {
         error!(event = "kafka.panicked", %from, "closed a connection after its handler panicked; this is a bug");
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 
+use super::background::BackgroundReactor;
 use super::fetch::SessionCache;
 use super::metrics::PortMetrics;
 use super::produce::growth::{GrowthMemory, GrowthReservation};
@@ -56,6 +57,8 @@ pub struct ListenerContext {
     pub decompression: Arc<DecompressionPool>,
     /// The worker that compiles clients' regular expressions, which can take tens of milliseconds.
     pub regex_worker: Arc<FairWorkers>,
+    /// The reactor for requests that may be costly.
+    pub(super) background: Arc<BackgroundReactor>,
     /// The fetch sessions, shared by all listeners because a client may continue its session on another one.
     pub sessions: SessionCache,
     pub metrics: PortMetrics,
@@ -88,6 +91,7 @@ impl ListenerContext {
             cold_reads: executor.worker("cold-read"),
             decompression: Arc::new(DecompressionPool::new(&broker, metrics.batch_growth.clone())),
             regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),
+            background: Arc::new(BackgroundReactor::new(broker.world())),
             sessions: metrics.fetch_sessions.clone(),
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),

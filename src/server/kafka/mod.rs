@@ -13,9 +13,12 @@
 //! Only appends are postponed, until no more complete requests are buffered, so that they can be batched
 //! (`append.rs`). If they include a large compressed batch, the client's later requests wait until a worker has
 //! validated it.
+//!
+//! Requests that may be costly run the same handlers on a low-priority reactor instead (`background.rs`).
 
 mod audit;
 mod auth;
+mod background;
 mod client_traffic;
 mod configs;
 mod coordinator;

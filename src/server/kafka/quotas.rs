@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `producer_byte_rate` | each Produce request's size, on arrival | muted |
 //! | `consumer_byte_rate` | each Fetch response's size | the next fetch returns no data; muted |
-//! | `request_percentage` | the reactor time that the connection uses | muted |
+//! | `request_percentage` | the time that the connection uses on any reactor | muted |
 //! | `controller_mutation_rate` | partitions created or deleted | THROTTLING_QUOTA_EXCEEDED (KIP-599); muted |
 //!
 //! A client could escape muting by sending each request on a new connection. The first request that a connection
@@ -323,6 +323,30 @@ impl Throttle {
         });
     }
 
+    /// Returns what a throttle on another thread needs to continue from this one, or `None` if there are no quotas.
+    pub fn state(&self) -> Option<ThrottleState> {
+        self.with_meter(|meter| ThrottleState {
+            principal: meter.principal.clone(),
+            client_id: meter.client_id.clone(),
+            limits: meter.limits(),
+            muted_until: meter.muted_until,
+        })
+    }
+
+    /// Continues from the throttle of a connection, in order to charge a request that the connection has admitted.
+    pub fn restore(&self, state: ThrottleState) {
+        let mut meter = Meter::new(self.quotas.clone(), state.principal.clone());
+        meter.client_id.clone_from(&state.client_id);
+        meter.open_accounts();
+        meter.merge(&state);
+        *self.meter.borrow_mut() = Some(Box::new(meter));
+    }
+
+    /// Mutes the connection for as long as the throttle that has charged its request on another thread.
+    pub fn merge(&self, state: &ThrottleState) {
+        self.with_meter(|meter| meter.merge(state));
+    }
+
     #[inline]
     fn with_meter<R>(&self, act: impl FnOnce(&mut Meter) -> R) -> Option<R> {
         let mut meter = self.meter.borrow_mut();
@@ -330,6 +354,15 @@ impl Throttle {
         meter.apply_changes();
         Some(act(meter))
     }
+}
+
+/// The part of a [`Throttle`] that accompanies a request to another thread and back. The balances are shared already.
+pub(crate) struct ThrottleState {
+    principal: Principal,
+    client_id: Option<Text>,
+    /// The limits from which `muted_until` was calculated.
+    limits: Vec<(QuotaKind, Limit)>,
+    muted_until: Option<Instant>,
 }
 
 /// The partition creations or deletions that one request has charged to the `controller_mutation_rate` quota. They are
@@ -466,11 +499,22 @@ impl Meter {
         if !self.changes.has_changed().unwrap_or(false) {
             return;
         }
-        let limits = |meter: &Self| meter.accounts.iter().map(|it| (it.kind, it.limit)).collect::<Vec<_>>();
-        let before = limits(self);
+        let before = self.limits();
         self.open_accounts();
-        if limits(self) != before {
+        if self.limits() != before {
             self.muted_until = None;
+        }
+    }
+
+    fn limits(&self) -> Vec<(QuotaKind, Limit)> {
+        self.accounts.iter().map(|account| (account.kind, account.limit)).collect()
+    }
+
+    /// Takes over the throttling of another meter, unless it has ended or was calculated from other limits.
+    fn merge(&mut self, state: &ThrottleState) {
+        if self.limits() == state.limits {
+            let remaining = state.muted_until.filter(|until| *until > Instant::now());
+            self.muted_until = self.muted_until.max(remaining);
         }
     }
 

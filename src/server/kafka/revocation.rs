@@ -20,6 +20,7 @@ use crate::metadata::Image;
 use crate::security::login::{Login, Revocation};
 
 /// The login with which a connection began. A re-authentication does not replace it, so it cannot undo a revocation.
+#[derive(Clone)]
 pub(crate) struct WatchedLogin {
     login: Login,
     images: RefCell<watch::Receiver<Arc<Image>>>,

@@ -174,3 +174,24 @@ async fn mutations_are_refunded_unless_they_may_have_been_applied() {
         assert_eq!(throttle.throttle_time_ms(), throttle_ms);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn time_on_another_thread_mutes_the_connection_unless_its_quota_has_changed() {
+    for has_changed in [false, true] {
+        let quotas = with_quota(RequestPercentage, 10.0);
+        let connection = connect(&quotas, &request(&header(ApiKey::Metadata, 12), 100)).await;
+        unmuted(&connection).await; // stops the connection's own clock
+
+        let background = Throttle::new(quotas.clone());
+        background.restore(connection.state().unwrap());
+        advance(SECOND / 2).await;
+        assert_eq!(background.throttle_time_ms(), 3_500);
+        let state = background.state().unwrap();
+
+        if has_changed {
+            set(&quotas, &[("alice", RequestPercentage, 90.0)]);
+        }
+        connection.merge(&state);
+        assert_eq!(connection.is_muted(), !has_changed);
+    }
+}

@@ -22,7 +22,7 @@ use crate::server::kafka::auth::{Authorized, ClientAccess, MetadataView, Operati
 use crate::server::kafka::configs::lookup::ConfigLookup;
 use crate::server::kafka::listener_context::ListenerContext;
 use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
-use crate::server::kafka::quotas::{Mutations, Throttle};
+use crate::server::kafka::quotas::{Mutations, Throttle, ThrottleState};
 use crate::server::kafka::revocation::WatchedLogin;
 use crate::server::kafka::sasl::session::SaslSession;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
@@ -58,7 +58,31 @@ pub struct Client {
     pub(crate) audited_group: RefCell<Option<Text>>,
     /// Whether a request waits for the earlier ones, or for the audit log. No later request may overtake it.
     pub(crate) has_unstarted_request: Cell<bool>,
+    /// Whether a request for the background reactor is in flight. No later request may start until it has ended.
+    pub(crate) has_background_request: Cell<bool>,
     writer: RefCell<Writer>,
+}
+
+/// The parts of a [`Client`] that another thread needs to handle one of its requests.
+pub(crate) struct DetachedClient {
+    listener_context: Arc<ListenerContext>,
+    address: SocketAddr,
+    local_addr: SocketAddr,
+    principal: Principal,
+    login: Option<WatchedLogin>,
+    throttle: Option<ThrottleState>,
+}
+
+impl DetachedClient {
+    /// Builds a client on the current thread. It has none of the connection's sessions or producer state.
+    pub(crate) fn attach(self) -> Client {
+        let mut client = Client::new(self.listener_context, self.address, self.local_addr, self.principal);
+        client.login = self.login;
+        if let Some(state) = self.throttle {
+            client.throttle.restore(state);
+        }
+        client
+    }
 }
 
 /// The context of one request: its client and its header.
@@ -125,7 +149,20 @@ impl Client {
             share_sessions: RefCell::default(),
             audited_group: RefCell::default(),
             has_unstarted_request: Cell::new(false),
+            has_background_request: Cell::new(false),
             writer,
+        }
+    }
+
+    /// Returns a copy of the client's identity and throttling that can be sent to another thread.
+    pub(crate) fn detach(&self) -> DetachedClient {
+        DetachedClient {
+            listener_context: Arc::clone(&self.listener_context),
+            address: self.address,
+            local_addr: self.local_addr,
+            principal: self.principal().clone(),
+            login: self.login.clone(),
+            throttle: self.throttle.state(),
         }
     }
 

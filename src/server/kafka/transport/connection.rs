@@ -65,6 +65,12 @@ pub(crate) trait RequestHandler {
         false
     }
 
+    /// Returns whether a request is in flight that must end before the next one is handled. Unlike with `is_busy`, the
+    /// connection reads on until it has the next request, so that it notices if the client leaves.
+    fn has_exclusive_request(&self) -> bool {
+        false
+    }
+
     /// Returns whether quotas allow handling this request now. If not, it is offered again once `is_muted` is false.
     fn admit(&mut self, _frame: &Bytes) -> Result<bool, DisconnectReason> {
         Ok(true)
@@ -250,7 +256,8 @@ impl<A: RequestHandler> ClientConnection<A> {
     }
 
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Result<Poll<()>, DisconnectReason> {
-        if !self.can_handle() {
+        // A request that has arrived is handled before the next read, which could report the end of the stream.
+        if self.read_buffer.has_next() || !self.can_read() {
             return Ok(Poll::Pending); // the task is woken when a write, a response or a flush completes
         }
         let size = self.read_buffer.direct_read_size(MIN_DIRECT_READ_BYTES);
@@ -297,8 +304,13 @@ impl<A: RequestHandler> ClientConnection<A> {
         self.read_buffer.memory_bytes() + self.responses.request_bytes()
     }
 
-    /// Returns whether the in-flight limits and the handler allow another request.
+    /// Returns whether another request may start.
     fn can_handle(&self) -> bool {
+        self.can_read() && !self.handler.has_exclusive_request()
+    }
+
+    /// Returns whether the in-flight limits and the handler allow receiving another request.
+    fn can_read(&self) -> bool {
         let bytes = self.responses.request_bytes() + self.responses.ready_bytes() + self.write_buffer.bytes;
         self.responses.len() < MAX_IN_FLIGHT_REQUESTS
             && bytes < MAX_IN_FLIGHT_BYTES

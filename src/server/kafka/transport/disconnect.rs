@@ -67,6 +67,8 @@ pub enum DisconnectReason {
     UnsupportedApi { api: ApiKey },
     #[error("a produce request with acks=0 failed, which can only be reported by disconnecting: {reason}")]
     UnacknowledgedFailure { reason: String },
+    #[error("the request ended without a response, because its handler panicked or this broker is shutting down")]
+    RequestAborted,
     #[error("failed to encode the response: {0}")]
     Encode(#[from] EncodeError),
     #[error(transparent)]
@@ -81,6 +83,7 @@ impl DisconnectReason {
             | Self::TruncatedRequest { .. }
             | Self::NoMetadata
             | Self::Stopping
+            | Self::RequestAborted
             | Self::StalledProducer
             | Self::Idle(_)
             | Self::Evicted

@@ -1,0 +1,174 @@
+//! Runs the requests that may be costly on one low-priority reactor, so that data reactors only pass their bytes.
+//!
+//! The table in `dispatch.rs` gives each API a [`Placement`]. A request that moves is decoded, handled and encoded on
+//! the background reactor, by the usual handler and with a copy of its [`Client`].
+//!
+//! 1. It starts after all earlier requests of its connection have ended, and no later one starts before it has ended.
+//!    Its response is therefore charged to the principal's memory as soon as the connection wakes up.
+//! 2. It is charged to the quotas of its connection, and that connection is muted if it exceeds one.
+//! 3. It is dropped when its connection closes, and a panic closes only that connection.
+//! 4. Principals take turns at the thread, and a request that waits does not occupy it.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+
+use super::dispatch::route;
+use super::listener::catch_panic;
+use super::quotas::ThrottleState;
+use super::request::context::{Client, DetachedClient};
+use super::transport::disconnect::DisconnectReason;
+use super::transport::response_queue::ApiResponse;
+use crate::base::World;
+use crate::base::ids::TopicId;
+use crate::base::turns::Turns;
+use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use crate::kafka_wire::{ApiKey, Frame, Message, RequestHeader};
+use crate::metadata::topics::{Topic, Topics};
+use crate::server::lazy_reactor::LazyReactor;
+
+/// The size up to which a request counts as small. It fits the usual requests of producers and consumers.
+const MAX_SMALL_REQUEST_BYTES: usize = 4 * 1024;
+
+/// The number of partitions that a Metadata request may describe on a data reactor.
+const MAX_SMALL_METADATA_PARTITIONS: usize = 1_000;
+
+/// The thread that handles the requests of an API.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Placement {
+    /// The connection's reactor, because the handler uses the connection's state, or applications depend on its speed.
+    Connection,
+    /// The background reactor for a large request. A small one stays, because the time of a failover depends on it.
+    BySize,
+    /// The background reactor, because only admin tools use the API, and even a small request can be costly.
+    Background,
+}
+
+impl Placement {
+    /// Returns whether this request runs on the background reactor.
+    pub(super) fn is_background(self, client: &Client, header: &RequestHeader, body: &Bytes) -> bool {
+        match self {
+            Self::Connection => false,
+            Self::Background => true,
+            Self::BySize if body.len() > MAX_SMALL_REQUEST_BYTES => true,
+            Self::BySize if header.api == ApiKey::Metadata => {
+                // The usual route reports a request that is malformed.
+                let Ok(request) = MetadataRequest::decode(header.version, body.clone()) else { return false };
+                let image = client.listener_context.raw_broker().image();
+                describes_many_partitions(image.topics(), header.version, &request)
+            }
+            Self::BySize => false,
+        }
+    }
+}
+
+/// Returns whether a Metadata request covers too many partitions for a data reactor. This ignores the ACLs, because
+/// checking them is a large part of the cost.
+fn describes_many_partitions(topics: &Topics, version: i16, request: &MetadataRequest) -> bool {
+    let find = |requested: &MetadataRequestTopic| {
+        if requested.topic_id.is_zero() {
+            topics.named(requested.name.as_deref()?)
+        } else {
+            topics.get(TopicId(requested.topic_id))
+        }
+    };
+    match &request.topics {
+        Some(requested) if version > 0 || !requested.is_empty() => {
+            has_many_partitions(requested.iter().filter_map(find))
+        }
+        _ => has_many_partitions(topics.iter()),
+    }
+}
+
+/// Stops counting at the limit, so that the cost does not depend on the size of the cluster.
+fn has_many_partitions<'a>(mut topics: impl Iterator<Item = &'a Topic>) -> bool {
+    let mut partitions = 0;
+    topics.any(|topic| {
+        partitions += topic.partition_count();
+        partitions > MAX_SMALL_METADATA_PARTITIONS
+    })
+}
+
+/// A node's low-priority reactor for Kafka requests.
+pub(super) struct BackgroundReactor {
+    reactor: LazyReactor,
+    turns: Turns,
+}
+
+impl BackgroundReactor {
+    pub(super) fn new(world: &World) -> Self {
+        Self { reactor: LazyReactor::background(world, "kafka-admin"), turns: Turns::default() }
+    }
+}
+
+/// What the background reactor returns to a connection.
+struct Outcome {
+    response: Result<Frame, DisconnectReason>,
+    throttle: Option<ThrottleState>,
+}
+
+/// Returns a response that runs the request on the background reactor once it is first in its connection's queue.
+pub(super) fn defer(client: Rc<Client>, header: RequestHeader, body: Bytes) -> ApiResponse {
+    client.has_background_request.set(true);
+    ApiResponse::Deferred(Box::pin(async move {
+        let outcome = submit(&client, header, body).await?;
+        if let Some(state) = &outcome.throttle {
+            client.throttle.merge(state);
+        }
+        client.has_background_request.set(false);
+        outcome.response
+    }))
+}
+
+/// Passes a request to the background reactor, and waits for its outcome. Dropping the future cancels the request.
+async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<Outcome, DisconnectReason> {
+    let background = Arc::clone(&client.listener_context.background);
+    let turns = background.turns.clone();
+    let owner = client.owner().clone();
+    let from = client.address;
+    let detached = client.detach();
+    let (mut sender, receiver) = oneshot::channel();
+
+    // Cancelling a change runs the code that audits it, so panics are caught around the cancellation too.
+    let make_task = move || {
+        catch_panic(from, async move {
+            let request = turns.run(&owner, Box::pin(run_metered(detached, header, body)));
+            let outcome = tokio::select! {
+                biased;
+                () = sender.closed() => return,
+                outcome = request => outcome,
+            };
+            drop(sender.send(outcome)); // the connection may have closed
+        })
+    };
+    background.reactor.spawn(make_task).await;
+    receiver.await.map_err(|_| DisconnectReason::RequestAborted)
+}
+
+/// Runs a request, and charges the time for which it occupies this thread to the `request_percentage` quota.
+async fn run_metered(detached: DetachedClient, header: RequestHeader, body: Bytes) -> Outcome {
+    let client = Rc::new(detached.attach());
+    let mut request = pin!(respond(Rc::clone(&client), header, body));
+    let response = poll_fn(|cx| {
+        client.throttle.resume();
+        let progress = request.as_mut().poll(cx);
+        client.throttle.suspend(cx);
+        progress
+    })
+    .await;
+    Outcome { response, throttle: client.throttle.state() }
+}
+
+async fn respond(client: Rc<Client>, header: RequestHeader, body: Bytes) -> Result<Frame, DisconnectReason> {
+    // The login may have ended while the request waited for its turn.
+    client.check_login()?;
+    match route(client, header, body)? {
+        ApiResponse::Ready(frame) => Ok(frame),
+        ApiResponse::Deferred(response) => response.await,
+        ApiResponse::Omitted => unreachable!("only a Produce request can have no response"),
+    }
+}
