@@ -28,6 +28,7 @@ pub mod fair_workers;
 pub mod network;
 pub mod read_origin;
 pub mod store;
+pub(crate) mod turns;
 
 pub mod world;
 

@@ -17,7 +17,7 @@ from harness import Client, Cluster, alternate, batch, cpu_seconds, encode, fram
 
 SASL, NODES, ATTACKER, PRODUCER = "SASL_PLAINTEXT", range(3), "mallory", "checkout"
 AUTHORIZATION = "Basic " + base64.b64encode(f"{ATTACKER}:{ATTACKER}".encode()).decode()
-METADATA, FIND_COORDINATOR, JOIN_GROUP, CREATE_TOPICS, DELETE_TOPICS = 3, 10, 11, 19, 20
+PRODUCE, METADATA, FIND_COORDINATOR, JOIN_GROUP, CREATE_TOPICS, DELETE_TOPICS = 0, 3, 10, 11, 19, 20
 INCREMENTAL_ALTER_CONFIGS, ALTER_SHARE_GROUP_OFFSETS = 44, 91
 TOPIC, APPEND = 2, 2
 CONNECTION_ERRORS = (OSError, struct.error, http.client.HTTPException, AssertionError)
@@ -282,9 +282,27 @@ def junk_denials():
     return lambda: kafka_calls([request])
 
 
+def denied_writes():
+    """Keeps a Produce request with 4,200 denied topics in flight on each of 100 connections."""
+    topics = [encode("sa", f"junk-{n}", [encode("iy", 0, b"")]) for n in range(4200)]
+    request = frame(PRODUCE, 3, encode("hhia", -1, 1, 30000, topics))
+
+    def attack():
+        clients = [Client(cluster, SASL, 0, ATTACKER) for _ in range(100)]
+        for client in clients:
+            client.socket.sendall(request)
+        # Each call sends another request, and reads the response to the previous one.
+        for client in itertools.cycle(clients):
+            yield client.call(request)
+
+    return attack
+
+
 ATTACKS = [large_settings, long_list_setting, admin_mutations, anonymous_requests, denied_requests, unread_denials]
 ATTACKS += [misspelled_settings, decoded_reads, slow_schemas, large_schemas, large_members, empty_share_groups]
 ATTACKS += [deleted_topics, junk_denials]
+DEFAULT_ATTACKS = [attack.__name__ for attack in ATTACKS]
+ATTACKS += [denied_writes]  # runs only with --attack
 ATTACKS = {attack.__name__: attack for attack in ATTACKS}
 
 
@@ -396,7 +414,7 @@ args = parser.parse_args()
 with tempfile.TemporaryDirectory() as work, LockedCluster(args.dohle, f"{work}/cluster.secret") as cluster:
     create_users()
     producer = Producer()
-    attacks = {name: ATTACKS[name]() for name in args.attack or ATTACKS}
+    attacks = {name: ATTACKS[name]() for name in args.attack or DEFAULT_ATTACKS}
     steps, interruptions = ({name: forks.RawValue("q") for name in attacks} for _ in range(2))
     controller = cluster.quorum()["leader"] - 1
     results = [compare(name, [name]) for name in attacks if args.each]

@@ -11,6 +11,7 @@ use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -47,6 +48,7 @@ use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Task};
 use crate::base::ledger::SharedLedger;
 use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, DetachedStream, Listener};
+use crate::base::turns::Turns;
 use crate::broker::Broker;
 use crate::config::listener::Protocol;
 use crate::config::{ResolvedConfig, key};
@@ -125,20 +127,23 @@ impl KafkaPort {
         let shared = ListenerContext::new(broker.clone(), metrics.clone(), security);
         let config = connection_config(settings);
         let handshake_reactor = Arc::new(OnceLock::new());
+        let turns: Arc<[Turns]> = reactors.iter().map(|_| Turns::default()).collect();
         let acceptors =
             listeners.into_iter().map(|BoundListener { name, is_address_guessed, protocol, tls, listener }| {
                 let quota = metrics.connection_quotas.for_listener(&name);
                 let context = Arc::new(shared.for_listener(name, is_address_guessed));
                 let reactors = reactors.to_vec();
+                let turns = Arc::clone(&turns);
                 let next = AtomicUsize::new(1);
                 let closing = closing.clone();
-                let acceptor = Arc::new(Acceptor { protocol, tls, reactors, next, quota, context, config, closing });
+                let acceptor =
+                    Arc::new(Acceptor { protocol, tls, reactors, turns, next, quota, context, config, closing });
                 world
                     .executor
                     .spawn_essential("kafka.accept", Box::pin(acceptor.run(listener, handshake_reactor.clone())))
             });
         let acceptors = acceptors.collect();
-        let relay = Arc::new(RelayAcceptor::new(&shared, reactors, config, closing));
+        let relay = Arc::new(RelayAcceptor::new(&shared, reactors, turns, config, closing));
         let schema_registry = shared.schema_registry.clone();
         let peer_handler = create_peer_handler(broker, &relay, &metrics).with_schema_registry(schema_registry.clone());
         let limits_task = watch_limits(broker.clone(), metrics.clone(), names);
@@ -224,6 +229,8 @@ struct Acceptor {
     protocol: Protocol,
     tls: Option<ServerTls>,
     reactors: Vec<Arc<dyn Reactor>>,
+    /// The turns of each reactor, which all listeners share.
+    turns: Arc<[Turns]>,
     next: AtomicUsize,
     quota: ListenerQuota,
     context: Arc<ListenerContext>,
@@ -333,8 +340,10 @@ impl Acceptor {
         let closing = self.closing.clone();
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.reactors.len();
         let times = self.context.metrics.times.for_reactor(next);
+        let turns = self.turns[next].clone();
         let make_task = move || -> LocalFuture {
-            Box::pin(catch_panic(from, serve_client(accepted, identity, context, config, closing, slot, times)))
+            let serve = serve_client(accepted, identity, context, config, closing, slot, (times, turns));
+            Box::pin(catch_panic(from, serve))
         };
         self.reactors[next].run(Box::new(make_task)).await;
     }
@@ -384,7 +393,7 @@ async fn serve_client(
     config: ConnectionConfig,
     mut closing: watch::Receiver<()>,
     slot: ConnectionSlot,
-    times: ReactorTimes,
+    (times, turns): (ReactorTimes, Turns),
 ) {
     let (stream, local_addr) = match stream.attach().and_then(|stream| Ok((stream.local_addr()?, stream))) {
         Ok((local_addr, stream)) => (stream, local_addr),
@@ -393,6 +402,7 @@ async fn serve_client(
     let is_plaintext = matches!(identity, Identity::Plaintext);
     let client = create_client(Arc::clone(&context), from, local_addr, identity);
     let memory = client.memory.reservation();
+    let owner = client.owner().clone();
     let login_changes = client.login.is_some().then(|| context.login_changes.subscribe());
     let mut dispatcher = Dispatcher::new(Rc::new(client), times, closing.clone());
     if is_plaintext {
@@ -403,7 +413,11 @@ async fn serve_client(
     let connection = async {
         match wait_for_metadata(&context).await {
             Ok(()) if lacks_tls() => DisconnectReason::TlsRequired,
-            Ok(()) => serve(stream, dispatcher, memory, config, slot.last_use()).await,
+            Ok(()) => {
+                // Only the requests wait for their principal's turn, so an eviction still frees the slot at once.
+                let requests = pin!(serve(stream, dispatcher, memory, config, slot.last_use()));
+                if owner.is_cluster() { requests.await } else { turns.run(&owner, requests).await }
+            }
             Err(reason) => reason,
         }
     };

@@ -20,6 +20,7 @@ use super::{catch_panic, serve_client};
 use crate::base::error::HintedError;
 use crate::base::executor::{LocalFuture, Reactor};
 use crate::base::network::Connection;
+use crate::base::turns::Turns;
 use crate::grpc::peer::{RelayAccess, RelayHeader};
 use crate::peer_transport::limits::LANE_HANDSHAKE_TIMEOUT;
 use crate::security::Principal;
@@ -54,6 +55,7 @@ pub(super) fn create_quotas() -> ConnectionQuotas {
 /// Passes relayed connections from the peer port to the reactors.
 pub(super) struct RelayAcceptor {
     reactors: Vec<Arc<dyn Reactor>>,
+    turns: Arc<[Turns]>,
     next: AtomicUsize,
     quota: ListenerQuota,
     context: ListenerContext,
@@ -74,13 +76,14 @@ impl RelayAcceptor {
     pub fn new(
         shared: &ListenerContext,
         reactors: &[Arc<dyn Reactor>],
+        turns: Arc<[Turns]>,
         config: ConnectionConfig,
         closing: watch::Receiver<()>,
     ) -> Self {
         let quota = shared.metrics.relayed_connections.for_listener(LISTENER);
         let mut context = shared.for_listener(LISTENER.to_owned(), false);
         context.is_relayed = true;
-        Self { reactors: reactors.to_vec(), next: AtomicUsize::new(0), quota, context, config, closing }
+        Self { reactors: reactors.to_vec(), turns, next: AtomicUsize::new(0), quota, context, config, closing }
     }
 
     /// Runs the handshake of a relayed connection, and starts serving it on a reactor.
@@ -94,12 +97,13 @@ impl RelayAcceptor {
         let mut lock = context.security.watch_admin_lock();
         let next = self.next.fetch_add(1, Ordering::Relaxed) % self.reactors.len();
         let times = context.metrics.times.for_reactor(next);
+        let turns = self.turns[next].clone();
         let accepted = (address, connection.detach()?);
         let config = self.config;
         let closing = self.closing.clone();
         let make_task = move || -> LocalFuture {
             let identity = Identity::Relayed(principal);
-            let serve = serve_client(accepted, identity, Arc::new(context), config, closing, slot, times);
+            let serve = serve_client(accepted, identity, Arc::new(context), config, closing, slot, (times, turns));
             Box::pin(catch_panic(address, async move {
                 tokio::select! {
                     biased;

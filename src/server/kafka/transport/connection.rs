@@ -11,6 +11,7 @@
 //! - Buffers grow with the bytes received, never with the size that a frame declares. Beyond a small allowance, they
 //!   grow only within the shared budget (`memory.rs`).
 //! - The number and size of in-flight requests are limited. At the limit, reading stops and TCP applies backpressure.
+//! - A poll starts no further request once it has run for a time slice, so that other connections get a turn.
 //! - A misbehaving client loses its own connection and affects no other.
 //!
 //! Requests are decoded and routed in `dispatch.rs`.
@@ -24,6 +25,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
+use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::disconnect::DisconnectReason;
@@ -33,6 +35,8 @@ use super::response_queue::{CompletedRequest, ResponseQueue};
 use super::timeouts::{ConnectionState, ConnectionTimeouts, LastUse};
 use super::write_buffer::WriteBuffer;
 use crate::base::network::Connection;
+use crate::base::turns::SLICE;
+use crate::kafka_wire::ApiKey;
 
 #[cfg(test)]
 pub mod tests;
@@ -119,9 +123,35 @@ pub(crate) async fn serve(
     last_use: LastUse,
 ) -> DisconnectReason {
     let mut connection = ClientConnection::new(stream, handler, memory, config, last_use);
-    match poll_fn(|cx| connection.poll(cx)).await {
-        Ok(never) => match never {},
-        Err(reason) => reason,
+    loop {
+        let run_until_spent = poll_fn(|cx| match connection.poll(cx) {
+            Poll::Ready(Ok(never)) => match never {},
+            Poll::Ready(Err(reason)) => Poll::Ready(Some(reason)),
+            Poll::Pending if connection.slice.is_spent => Poll::Ready(None),
+            Poll::Pending => Poll::Pending,
+        });
+        if let Some(reason) = run_until_spent.await {
+            return reason;
+        }
+        yield_now().await;
+    }
+}
+
+/// The time that one poll of a connection has used. The callers pass in the time, because most have read it anyway.
+#[derive(Default)]
+struct PollSlice {
+    started: Option<Instant>,
+    is_spent: bool,
+}
+
+impl PollSlice {
+    /// Starts the slice unless it has started already, and returns its start.
+    fn start(&mut self, now: Instant) -> Instant {
+        *self.started.get_or_insert(now)
+    }
+
+    fn update(&mut self, now: Instant) {
+        self.is_spent = now - self.start(now) >= SLICE;
     }
 }
 
@@ -138,6 +168,7 @@ struct ClientConnection<A> {
     read_buffer: ReadBuffer,
     responses: ResponseQueue,
     write_buffer: WriteBuffer,
+    slice: PollSlice,
 }
 
 /// A connection can also end by being dropped, so this is the one place that sees every close.
@@ -164,10 +195,12 @@ impl<A: RequestHandler> ClientConnection<A> {
             read_buffer: ReadBuffer::default(),
             responses: ResponseQueue::default(),
             write_buffer: WriteBuffer::default(),
+            slice: PollSlice::default(),
         }
     }
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Never, DisconnectReason>> {
+        self.slice = PollSlice::default();
         self.handler.on_resume();
         let outcome = self.poll_requests(cx);
         self.handler.on_suspend(cx);
@@ -216,7 +249,7 @@ impl<A: RequestHandler> ClientConnection<A> {
         unreachable!("polling the timeouts should either stay pending or return an error")
     }
 
-    /// Passes complete requests to the handler until an in-flight limit is reached.
+    /// Passes complete requests to the handler until an in-flight limit is reached or the slice is spent.
     fn handle_requests(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
         let mut now = None;
         while self.can_handle() {
@@ -228,9 +261,17 @@ impl<A: RequestHandler> ClientConnection<A> {
             self.timeouts.on_request();
             // The first two bytes of a request are its API key.
             let api = frame.first_chunk().map_or(-1, |number| i16::from_be_bytes(*number));
-            self.responses.add_request(api, frame.len(), *now.get_or_insert_with(Instant::now));
+            let arrived_at = *now.get_or_insert_with(Instant::now);
+            self.slice.start(arrived_at);
+            self.responses.add_request(api, frame.len(), arrived_at);
             self.handler.handle(frame, &mut self.responses)?;
             self.update_response_bytes(); // the next `can_handle` call needs the new total
+
+            // Produce requests are only collected here, and must stay in one group. The group comes from one read, so
+            // it costs about as much as a single request can. `collect_responses` accounts for its time.
+            if api != ApiKey::Produce.number() && self.read_buffer.has_next() {
+                self.slice.update(Instant::now());
+            }
         }
         self.handler.flush(&mut self.responses, cx)?;
         self.update_response_bytes();
@@ -245,10 +286,21 @@ impl<A: RequestHandler> ClientConnection<A> {
     /// Moves ready responses to the write buffer, in request order.
     fn collect_responses(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
         let unsent_before = self.write_buffer.bytes;
+        // Deferred responses do their work here. The first one is always polled, so that each poll makes progress.
+        if self.responses.len() > 1 && self.responses.may_next_be_slow() {
+            self.slice.start(Instant::now());
+        }
         while let Some(frame) = self.responses.poll_next(cx)? {
             self.write_buffer.push(&frame);
+            if self.responses.may_next_be_slow() {
+                self.slice.update(Instant::now());
+                if self.slice.is_spent {
+                    break;
+                }
+            }
         }
         if let Some(now) = self.responses.end_local_time() {
+            self.slice.update(now);
             self.handler.on_responses(self.responses.drain_completed(), self.write_buffer.bytes - unsent_before, now);
         }
         self.memory.shrink_to(self.request_memory());
@@ -258,7 +310,7 @@ impl<A: RequestHandler> ClientConnection<A> {
     fn poll_read(&mut self, cx: &mut Context<'_>) -> Result<Poll<()>, DisconnectReason> {
         // A request that has arrived is handled before the next read, which could report the end of the stream.
         if self.read_buffer.has_next() || !self.can_read() {
-            return Ok(Poll::Pending); // the task is woken when a write, a response or a flush completes
+            return Ok(Poll::Pending); // the task is woken when a write, a response, a flush or a yield completes
         }
         let size = self.read_buffer.direct_read_size(MIN_DIRECT_READ_BYTES);
         let buffer = self.read_buffer.memory_bytes() + size.unwrap_or(CHUNK_BYTES);
@@ -309,11 +361,12 @@ impl<A: RequestHandler> ClientConnection<A> {
         self.can_read() && !self.handler.has_exclusive_request()
     }
 
-    /// Returns whether the in-flight limits and the handler allow receiving another request.
+    /// Returns whether the in-flight limits, the slice and the handler allow receiving another request.
     fn can_read(&self) -> bool {
         let bytes = self.responses.request_bytes() + self.responses.ready_bytes() + self.write_buffer.bytes;
         self.responses.len() < MAX_IN_FLIGHT_REQUESTS
             && bytes < MAX_IN_FLIGHT_BYTES
+            && !self.slice.is_spent
             && self.memory.can_respond()
             && !self.handler.is_busy()
             && !self.handler.is_muted()

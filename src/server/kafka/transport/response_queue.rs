@@ -13,7 +13,10 @@ use futures_util::future::LocalBoxFuture;
 use tokio::time::Instant;
 
 use super::disconnect::DisconnectReason;
-use crate::kafka_wire::Frame;
+use crate::kafka_wire::{ApiKey, Frame};
+
+/// The size up to which a produce request's response is quick to build. It covers a producer's default batch.
+const MAX_SMALL_PRODUCE_BYTES: usize = 32 * 1024;
 
 /// The response that a handler returns, which may not be ready yet.
 pub enum ApiResponse {
@@ -109,6 +112,12 @@ impl ResponseQueue {
             }
         }
         Ok(None)
+    }
+
+    /// Returns whether the next response is yet to be built, and that may take long.
+    pub(crate) fn may_next_be_slow(&self) -> bool {
+        let Some((ApiResponse::Deferred(_), request)) = self.queued.front() else { return false };
+        request.api != ApiKey::Produce.number() || request.bytes > MAX_SMALL_PRODUCE_BYTES
     }
 
     /// Removes the first response and updates the byte counts. Returns the frame of an `ApiResponse::Ready`.

@@ -11,6 +11,7 @@ use tokio::time::{Instant, advance, timeout};
 
 use super::*;
 use crate::base::network::{ByteStream, DetachedStream};
+use crate::base::turns::tests::spend_slice;
 use crate::kafka_wire::limits::MAX_KAFKA_MESSAGE_BYTES;
 use crate::kafka_wire::messages::api_versions::ApiVersionsResponse;
 use crate::kafka_wire::{ApiKey, Frame, RequestHeader, Writer};
@@ -235,6 +236,60 @@ async fn pipelined_responses_share_one_write_even_after_client_shutdown() {
     }
 }
 
+/// A handler that spends a whole slice on each request, either at once or in a deferred response.
+struct CostlyHandler {
+    is_deferred: bool,
+    executed: Arc<AtomicUsize>,
+}
+
+impl RequestHandler for CostlyHandler {
+    fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        let executed = Arc::clone(&self.executed);
+        let execute = move || {
+            spend_slice();
+            executed.fetch_add(1, Ordering::Relaxed);
+            numbered_response(frame[0])
+        };
+        responses.push(match self.is_deferred {
+            true => ApiResponse::Deferred(Box::pin(async move { Ok(execute()) })),
+            false => ApiResponse::Ready(execute()),
+        });
+        Ok(())
+    }
+
+    fn flush(&mut self, _: &mut ResponseQueue, _: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn one_poll_executes_one_of_many_costly_requests() {
+    const REQUESTS: u8 = 8;
+    for is_deferred in [false, true] {
+        let (mut client, server) = duplex(1 << 20);
+        for number in 0..REQUESTS {
+            client.write_all(&request(number)).await.unwrap();
+        }
+        client.shutdown().await.unwrap();
+        let executed = Arc::new(AtomicUsize::new(0));
+        let handler = CostlyHandler { is_deferred, executed: Arc::clone(&executed) };
+        let share = MemoryBudget::new(1 << 20).reservation();
+        let mut serving = pin!(serve(Box::new(Pipe(server)), handler, share, CONFIG, LastUse::now()));
+
+        let count_each_poll = poll_fn(|cx| {
+            let outcome = serving.as_mut().poll(cx);
+            let count = executed.swap(0, Ordering::Relaxed);
+            assert!(count <= 1, "one poll executed {count} requests; deferred: {is_deferred}");
+            outcome
+        });
+        let reason = timeout(Duration::from_secs(20), count_each_poll).await.unwrap();
+        assert!(matches!(reason, DisconnectReason::ClosedByClient), "{reason}");
+        for number in 0..REQUESTS {
+            assert_eq!(read_number(&mut client).await, number);
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn responses_are_sent_in_request_order() {
     let ((release_first, first), (release_second, second)) = (oneshot::channel(), oneshot::channel());
@@ -397,7 +452,7 @@ async fn reading_stops_at_the_in_flight_limit() {
         let (stream, handler) = (Box::new(Pipe(server)), DelayedHandler(released));
         ClientConnection::new(stream, handler, share, CONFIG, LastUse::now())
     };
-    tokio::task::yield_now().await; // reset tokio's cooperative budget, which the writes used up
+    yield_now().await; // reset tokio's cooperative budget, which the writes used up
     assert!(poll_fn(|cx| Poll::Ready(connection.poll(cx))).await.is_pending());
     assert_eq!(connection.responses.len(), MAX_IN_FLIGHT_REQUESTS);
     drop(release);

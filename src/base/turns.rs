@@ -1,0 +1,205 @@
+//! Makes principals take turns at a reactor.
+//!
+//! A runtime polls its ready tasks in order, and looks for I/O only after dozens of them. A principal with hundreds of
+//! costly tasks would therefore delay everyone else by hundreds of polls.
+//!
+//! [`Turns`] adds up the time that each owner spends in polls. Once that reaches [`SLICE`], the owner's futures wait in
+//! a line, and only the first one is scheduled. It yields, so that the runtime looks for I/O and runs the other ready
+//! tasks, and then starts a new slice. An owner thus delays the others by one slice and one poll at a time.
+//!
+//! In the simulator, no time passes during a poll, so no future ever waits here.
+
+use std::collections::BTreeMap;
+use std::future::{Future, poll_fn};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::Poll;
+use std::time::Duration;
+
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+use super::ledger::Owner;
+use super::sync::Mutex;
+
+/// How long an owner may run before it yields. A yield costs a system call, which is negligible in comparison.
+pub(crate) const SLICE: Duration = Duration::from_millis(1);
+
+/// The owners that have futures on one reactor. Clones share them.
+#[derive(Clone, Default)]
+pub(crate) struct Turns(Arc<Mutex<BTreeMap<Owner, Entry>>>);
+
+#[derive(Default)]
+struct Entry {
+    /// The number of the owner's futures. The entry is removed with the last one.
+    futures: usize,
+    slice: Arc<OwnerSlice>,
+}
+
+/// The state that the futures of one owner share.
+#[derive(Default)]
+struct OwnerSlice {
+    /// The time spent in polls since the owner last yielded. Only the reactor's thread uses it.
+    spent_nanos: AtomicU64,
+    /// The line of futures that wait for a new slice. Tokio grants this lock in the order of arrival.
+    line: tokio::sync::Mutex<()>,
+}
+
+/// Keeps an owner's entry alive for one future.
+struct Member {
+    turns: Turns,
+    owner: Owner,
+    slice: Arc<OwnerSlice>,
+}
+
+impl Turns {
+    /// Runs `future` in the turns of `owner`. The caller must poll the result whenever it is woken, or drop it, because
+    /// the owner's other futures may be waiting behind it.
+    pub(crate) fn run<F: Future>(&self, owner: &Owner, future: F) -> impl Future<Output = F::Output> + use<F> {
+        let member = self.join(owner);
+        // An async block that pinned the future itself would reserve room for it twice.
+        let mut future = Box::pin(future);
+        async move {
+            let slice = &member.slice;
+            let output = loop {
+                let run_until_spent = poll_fn(|cx| {
+                    if slice.is_spent() {
+                        return Poll::Ready(None);
+                    }
+                    let started = Instant::now();
+                    let outcome = future.as_mut().poll(cx);
+                    slice.charge(started.elapsed());
+                    outcome.map(Some)
+                });
+                if let Some(output) = run_until_spent.await {
+                    break output;
+                }
+                slice.wait_for_next().await;
+            };
+
+            // The entry must outlast the tasks that are ready now. Otherwise each of many futures that end in their
+            // first poll would find a new entry, with a full slice.
+            if slice.is_spent() {
+                yield_now().await;
+            }
+            drop(member);
+            output
+        }
+    }
+
+    fn join(&self, owner: &Owner) -> Member {
+        let mut entries = self.0.lock();
+        let entry = entries.entry(owner.clone()).or_default();
+        entry.futures += 1;
+        Member { turns: self.clone(), owner: owner.clone(), slice: Arc::clone(&entry.slice) }
+    }
+}
+
+impl OwnerSlice {
+    fn is_spent(&self) -> bool {
+        Duration::from_nanos(self.spent_nanos.load(Ordering::Relaxed)) >= SLICE
+    }
+
+    fn charge(&self, time: Duration) {
+        self.spent_nanos.fetch_add(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// Waits in line until the owner has time left.
+    async fn wait_for_next(&self) {
+        let _first_in_line = self.line.lock().await;
+        // An earlier future may have started a slice and left some of it. If each future yielded, an owner with many
+        // cheap ones would get a single poll for each costly poll of another owner.
+        if self.is_spent() {
+            yield_now().await;
+            self.spent_nanos.store(0, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Drop for Member {
+    fn drop(&mut self) {
+        let mut entries = self.turns.0.lock();
+        let entry = entries.get_mut(&self.owner).expect("an entry should exist while it has members");
+        entry.futures -= 1;
+        if entry.futures == 0 {
+            entries.remove(&self.owner);
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::future::pending;
+    use std::sync::atomic::AtomicUsize;
+
+    use tokio::task::JoinSet;
+
+    use super::*;
+
+    /// Keeps the thread busy for one slice. The clock must not be paused.
+    pub(crate) fn spend_slice() {
+        let started = Instant::now();
+        while started.elapsed() < SLICE {
+            std::hint::spin_loop();
+        }
+    }
+
+    #[tokio::test]
+    async fn many_ready_futures_delay_another_owner_by_one_poll() {
+        const FUTURES: usize = 100;
+        let turns = Turns::default();
+        let costly_polls = Arc::new(AtomicUsize::new(0));
+        let mut attack = JoinSet::new();
+        for _ in 0..FUTURES {
+            let turns = turns.clone();
+            let costly_polls = Arc::clone(&costly_polls);
+            let costly = async move {
+                spend_slice();
+                costly_polls.fetch_add(1, Ordering::Relaxed);
+            };
+            // Each future joins only when its task starts, and ends in its first poll.
+            attack.spawn(async move { turns.run(&Owner::new("User:mallory"), costly).await });
+        }
+
+        // A task that yields is woken together with those that wait for I/O, so it measures their delay.
+        let count_longest_delay = async move {
+            let mut seen = 0;
+            let mut longest: usize = 0;
+            while seen < FUTURES {
+                let polls = costly_polls.load(Ordering::Relaxed);
+                longest = longest.max(polls - seen);
+                seen = polls;
+                yield_now().await;
+            }
+            longest
+        };
+        let mut victim = JoinSet::new();
+        victim.spawn(turns.run(&Owner::new("User:ada"), count_longest_delay));
+
+        // The victim's own slice can end too, which costs it a further turn.
+        let longest = victim.join_next().await.unwrap().unwrap();
+        assert!(longest <= 3, "the victim waited for {longest} polls");
+        attack.join_all().await;
+        assert!(turns.0.lock().is_empty(), "the entries should end with their futures");
+    }
+
+    #[tokio::test]
+    async fn a_dropped_future_leaves_the_line() {
+        let turns = Turns::default();
+        let owner = Owner::new("User:ada");
+        let mut first = Box::pin(turns.run(&owner, async {
+            spend_slice();
+            pending::<()>().await;
+        }));
+        // The first poll spends the slice, and the second one takes the front of the line.
+        for _ in 0..2 {
+            assert!(poll_fn(|cx| Poll::Ready(first.as_mut().poll(cx))).await.is_pending());
+        }
+        let mut second = Box::pin(turns.run(&owner, async { 7 }));
+        assert!(poll_fn(|cx| Poll::Ready(second.as_mut().poll(cx))).await.is_pending());
+
+        drop(first);
+        assert_eq!(second.await, 7);
+        assert!(turns.0.lock().is_empty());
+    }
+}
