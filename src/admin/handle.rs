@@ -84,7 +84,7 @@ impl NodeHandle {
     /// # Panics
     /// Panics if called twice.
     pub fn attach(&self, world: &World, services: NodeServices) {
-        let worker = world.executor.worker("admin");
+        let worker = world.executor.background_worker("admin");
         let is_first = self.0.set(JoinedNode { services, world: world.clone(), worker }).is_ok();
         assert!(is_first, "the admin services must be attached only once");
     }

@@ -96,7 +96,7 @@ struct Scrape {
 }
 
 pub(super) fn routes(node: NodeHandle, changes: ChangeCounter, gate: Arc<AdminGate>, world: &World) -> Router {
-    let worker = world.executor.worker("metrics");
+    let worker = world.executor.background_worker("metrics");
     let sources = MetricSources { node, changes, gate, disk: Arc::clone(&world.disk), worker, scrapes: Arc::default() };
     Router::new().route("/metrics", get(scrape)).with_state(sources)
 }

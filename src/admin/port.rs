@@ -55,7 +55,7 @@ struct ServerThread {
 impl ServerThread {
     /// Starts to run `server`, which must never finish.
     async fn start(world: &World, server: BoxFuture<'static, ()>) -> Self {
-        let reactor = world.executor.reactor("admin-port");
+        let reactor = world.executor.background_reactor("admin-port");
         let thread = Self { server: Arc::new(Mutex::new(Some(server))), _reactor: Arc::clone(&reactor) };
         let shared = Arc::clone(&thread.server);
         let run = poll_fn(move |cx| shared.lock().as_mut().map_or(Poll::Ready(()), |server| server.as_mut().poll(cx)));

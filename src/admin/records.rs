@@ -226,12 +226,12 @@ impl Records for RecordsService {
 
 impl RecordsService {
     pub fn new(world: &World, node: NodeHandle, relay: Arc<Relay>, registry: Arc<RegistryClientFactory>) -> Self {
-        let reader_workers = (0..READER_THREADS).map(|_| world.executor.worker("admin-readers"));
+        let reader_workers = (0..READER_THREADS).map(|_| world.executor.background_worker("admin-readers"));
         Self {
             node,
             relay,
             registry,
-            reactor: Arc::new(LazyReactor::new(world, "admin-records")),
+            reactor: Arc::new(LazyReactor::background(world, "admin-records")),
             reader_workers: Arc::new(FairWorkers::new(reader_workers.collect())),
             readers: Limiter::new("record_readers", MAX_RECORD_READERS),
             produce_calls: Limiter::new("concurrent_produce_calls", MAX_ADMIN_PRODUCE_CALLS),

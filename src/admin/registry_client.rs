@@ -40,7 +40,7 @@ impl RegistryClientFactory {
 
     pub fn client(&self, caller: Caller) -> Result<RegistryClient, Status> {
         let state = self.node.state()?;
-        let start_worker = || Arc::new(FairWorkers::new(vec![state.world.executor.worker("admin-schemas")]));
+        let start_worker = || Arc::new(FairWorkers::new(vec![state.world.executor.background_worker("admin-schemas")]));
         let worker = Arc::clone(self.worker.get_or_init(start_worker));
         Ok(RegistryClient { registry: state.services.schema_registry.clone(), caller, worker })
     }

@@ -46,7 +46,7 @@ impl Relay {
     pub fn new(world: &World, node: NodeHandle) -> Self {
         Self {
             node,
-            reactor: LazyReactor::new(world, "admin-relay"),
+            reactor: LazyReactor::background(world, "admin-relay"),
             requests: Limiter::new("requests_to_the_brokers", MAX_RELAYED_REQUESTS),
             running: Limiter::new("running_requests_to_the_brokers", MAX_RELAYED_OPERATIONS),
         }

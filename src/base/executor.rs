@@ -44,6 +44,16 @@ pub trait Executor: Send + Sync + 'static {
         self.worker(name)
     }
 
+    /// Like `worker`, but its threads have a low priority, so that other threads get most of a busy CPU.
+    fn background_worker(&self, name: &'static str) -> Arc<dyn Worker> {
+        self.worker(name)
+    }
+
+    /// Like `disk_worker`, but its threads have a low priority.
+    fn background_disk_worker(&self, name: &'static str, dir: &Path) -> Arc<dyn Worker> {
+        self.disk_worker(name, dir)
+    }
+
     /// Returns how many reactors (threads with their own async runtime) can run in parallel.
     fn cores(&self) -> usize;
 
@@ -53,6 +63,11 @@ pub trait Executor: Send + Sync + 'static {
     /// Starts a reactor whose thread has a low priority, so that other threads get most of a busy CPU.
     fn background_reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
         self.reactor(name)
+    }
+
+    /// Returns whether the calling thread has a low priority. Other threads must not depend on the tasks it spawns.
+    fn is_background_thread(&self) -> bool {
+        false
     }
 
     /// Returns the signal that fires when any task panics, or when a task that the node depends on exits.

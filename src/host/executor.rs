@@ -1,5 +1,6 @@
 //! Implements [`Executor`] on tokio. Each reactor gets a thread, and workers share the threads of `workers.rs`.
 
+use std::path::Path;
 use std::sync::{Arc, OnceLock};
 use std::{io, thread};
 
@@ -8,27 +9,30 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
 use super::limits::MAX_QUEUED_REACTOR_TASKS;
+use super::priority::Priority;
 use super::workers::WorkerPools;
 use crate::base::executor::{BoxFuture, Executor, FailureSignal, LocalTaskFactory, Reactor, Task, Worker};
-
-/// How much a background thread's nice value is raised. It then gets about a tenth of a busy core, so it still makes
-/// progress, and soon releases any lock that it shares with other threads.
-const BACKGROUND_NICE_INCREMENT: i32 = 10;
 
 #[derive(Default)]
 pub(super) struct ThreadExecutor {
     failure: FailureSignal,
-    /// Starts with the first worker, because most commands need none.
+    /// Starts with the first worker or reactor, because most commands need none. No background thread exists before
+    /// that, so the starter and the spare thread have the normal priority.
     pools: OnceLock<WorkerPools>,
 }
 
 impl ThreadExecutor {
-    /// Starts a reactor, whose thread first calls `prepare`.
-    fn start_reactor(&self, name: &'static str, prepare: fn()) -> Arc<dyn Reactor> {
+    fn pools(&self) -> &WorkerPools {
+        // A node creates its first worker or reactor at startup. If it cannot spawn threads then, it cannot run at all.
+        self.pools.get_or_init(|| WorkerPools::start(self.failure.clone()).expect("failed to spawn a thread"))
+    }
+
+    /// Starts a reactor. Its tasks stay queued until its thread runs.
+    fn start_reactor(&self, name: &'static str, priority: Priority) -> Arc<dyn Reactor> {
         let (tasks, mut queue) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
         let failure = self.failure.clone();
         let run = move || {
-            prepare();
+            priority.apply();
             let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
             runtime.expect("failed to build a runtime").block_on(async move {
                 while let Some(make) = queue.recv().await {
@@ -36,16 +40,8 @@ impl ThreadExecutor {
                 }
             });
         };
-        thread::Builder::new().name(name.to_owned()).spawn(run).expect("failed to spawn a thread");
+        self.pools().start_dedicated_thread(name, Box::new(run));
         Arc::new(ReactorHandle { tasks })
-    }
-}
-
-/// Raises the nice value of the calling thread. On systems other than Linux, that would affect the whole process.
-fn lower_thread_priority() {
-    if cfg!(target_os = "linux") {
-        // A sandbox may forbid the call. The thread then works at its normal priority.
-        let _ = rustix::process::nice(BACKGROUND_NICE_INCREMENT);
     }
 }
 
@@ -55,9 +51,15 @@ impl Executor for ThreadExecutor {
     }
 
     fn worker(&self, name: &'static str) -> Arc<dyn Worker> {
-        // A node creates its first worker at startup. If it cannot spawn threads then, it cannot run at all.
-        let start_pools = || WorkerPools::start(self.failure.clone()).expect("failed to spawn a thread");
-        self.pools.get_or_init(start_pools).add_worker(name)
+        self.pools().add_worker(name, Priority::Normal)
+    }
+
+    fn background_worker(&self, name: &'static str) -> Arc<dyn Worker> {
+        self.pools().add_worker(name, Priority::Background)
+    }
+
+    fn background_disk_worker(&self, name: &'static str, _dir: &Path) -> Arc<dyn Worker> {
+        self.background_worker(name)
     }
 
     fn cores(&self) -> usize {
@@ -65,11 +67,15 @@ impl Executor for ThreadExecutor {
     }
 
     fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
-        self.start_reactor(name, || {})
+        self.start_reactor(name, Priority::Normal)
     }
 
     fn background_reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
-        self.start_reactor(name, lower_thread_priority)
+        self.start_reactor(name, Priority::Background)
+    }
+
+    fn is_background_thread(&self) -> bool {
+        Priority::current() == Priority::Background
     }
 
     fn failure(&self) -> &FailureSignal {
@@ -133,15 +139,55 @@ mod tests {
     }
 
     #[cfg(target_os = "linux")]
+    fn nice_value() -> i32 {
+        rustix::process::getpriority_process(None).unwrap()
+    }
+
+    #[cfg(target_os = "linux")]
+    fn lowered(nice_value: i32) -> i32 {
+        (nice_value + crate::host::priority::BACKGROUND_NICE_INCREMENT).min(19)
+    }
+
+    #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn background_reactor_lowers_only_its_own_priority() {
-        let nice_value = || rustix::process::getpriority_process(None).unwrap();
         let before = nice_value();
         let (sender, receiver) = tokio::sync::oneshot::channel();
         let reactor = ThreadExecutor::default().background_reactor("background");
         reactor.run(Box::new(move || Box::pin(async move { sender.send(nice_value()).unwrap() }))).await;
-        assert_eq!(receiver.await.unwrap(), (before + BACKGROUND_NICE_INCREMENT).min(19));
+        assert_eq!(receiver.await.unwrap(), lowered(before));
         assert_eq!(nice_value(), before);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn background_worker_lowers_only_its_own_priority() {
+        let before = nice_value();
+        let threads = Arc::new(ThreadExecutor::default());
+        let probe = || {
+            let threads = Arc::clone(&threads);
+            move || (nice_value(), threads.is_background_thread())
+        };
+        // The two workers must not share a thread, although they have the same name.
+        let background = threads.background_worker("shared");
+        let normal = threads.worker("shared");
+        assert_eq!(background.call(probe()).await, (lowered(before), true));
+        assert_eq!(normal.call(probe()).await, (before, false));
+        assert_eq!(nice_value(), before);
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn threads_do_not_inherit_a_low_priority() {
+        let before = nice_value();
+        let threads = Arc::new(ThreadExecutor::default());
+        let background = threads.background_worker("background");
+        let (reactor, worker) = background.call(move || (threads.reactor("normal"), threads.worker("normal"))).await;
+
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        reactor.run(Box::new(move || Box::pin(async move { sender.send(nice_value()).unwrap() }))).await;
+        assert_eq!(receiver.await.unwrap(), before);
+        assert_eq!(worker.call(nice_value).await, before);
     }
 
     #[tokio::test]

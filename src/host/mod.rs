@@ -10,6 +10,7 @@ mod executor;
 pub mod limits;
 mod links;
 mod network;
+mod priority;
 mod process;
 mod reserve;
 mod screen;

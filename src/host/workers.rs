@@ -1,7 +1,7 @@
 //! Implements [`Worker`] with pools of threads that exist only while they are needed.
 //!
 //! A node has dozens of workers, and most of them are idle most of the time. A worker is therefore only a queue of
-//! jobs. The workers with the same name form a pool, whose threads run the jobs of any of them.
+//! jobs. The workers with the same name and priority form a pool, whose threads run the jobs of any of them.
 //!
 //! 1. A worker runs one job at a time, in submission order. It is in its pool's list of ready workers at most once, and
 //!    never while one of its jobs runs.
@@ -9,8 +9,8 @@
 //!    its own worker, and a pool never needs more threads than it has workers.
 //! 3. A thread exits when it has been idle for [`IDLE_TIMEOUT`], unless it is the last one of a pool that has workers.
 //!    A pool that has had a thread, such as Raft's, therefore keeps working if the operating system refuses new ones.
-//! 4. Only the starter thread starts threads. A reactor must not wait for that, and a thread that a background reactor
-//!    started would inherit its low priority.
+//! 4. Only the starter thread starts threads, including those of reactors. A reactor must not wait for that, and a
+//!    thread that a background thread started would inherit its low priority.
 //! 5. If the operating system refuses a thread, the jobs stay queued. The starter tries again, and the spare thread
 //!    runs them in the meantime. The starter never runs a job, because that job could block for a long time.
 //!
@@ -26,6 +26,7 @@ use std::{io, mem};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::warn;
 
+use super::priority::Priority;
 use crate::base::executor::{BoxFuture, FailureSignal, Job, Worker};
 use crate::base::sync::Mutex;
 
@@ -42,6 +43,7 @@ const START_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// All pools of one executor.
 pub(super) struct WorkerPools {
     pools: PoolList,
+    dedicated: DedicatedThreads,
     wake_starter: SyncSender<()>,
     failure: FailureSignal,
     idle_timeout: Duration,
@@ -68,45 +70,91 @@ impl WorkerPools {
         spawn_thread("worker-spare", Box::new(move || run_spare(&spare_pools, &spare_wakeups)))?;
 
         let starter_pools = pools.clone();
-        let starter = move || run_starter(&starter_pools, &starter_wakeups, &wake_spare, &spawn);
+        let dedicated = DedicatedThreads::default();
+        let starter_dedicated = dedicated.clone();
+        let starter = move || run_starter(&starter_pools, &starter_dedicated, &starter_wakeups, &wake_spare, &spawn);
         spawn_thread("worker-starter", Box::new(starter))?;
 
-        Ok(Self { pools, wake_starter, failure, idle_timeout })
+        Ok(Self { pools, dedicated, wake_starter, failure, idle_timeout })
     }
 
-    /// Adds a worker to the pool with this name.
-    pub fn add_worker(&self, name: &'static str) -> Arc<dyn Worker> {
+    /// Makes the starter start a thread that belongs to no pool, and that ends when `run` returns.
+    pub fn start_dedicated_thread(&self, name: &'static str, run: Job) {
+        self.dedicated.0.lock().push_back(DedicatedThread { name, run: Arc::new(Mutex::new(Some(run))) });
+        // A full channel means that the starter will look at the list anyway.
+        let _ = self.wake_starter.try_send(());
+    }
+
+    /// Adds a worker to the pool with this name and priority.
+    pub fn add_worker(&self, name: &'static str, priority: Priority) -> Arc<dyn Worker> {
         let mut pools = self.pools.0.lock();
-        let existing = pools.get(name).and_then(Weak::upgrade);
+        let existing = pools.get(&(name, priority)).and_then(Weak::upgrade);
         let pool = existing.unwrap_or_else(|| {
             Arc::new(Pool {
                 name,
+                priority,
                 state: Mutex::default(),
                 wake_starter: self.wake_starter.clone(),
                 failure: self.failure.clone(),
                 idle_timeout: self.idle_timeout,
             })
         });
-        pools.insert(name, Arc::downgrade(&pool));
+        pools.insert((name, priority), Arc::downgrade(&pool));
 
         let queue = Queue { pool, room: Semaphore::new(MAX_QUEUED_JOBS), state: Mutex::default() };
         Arc::new(WorkerHandle(Arc::new(queue)))
     }
 }
 
-/// The pools by name. The references are weak, because a pool keeps the starter running.
+type PoolKey = (&'static str, Priority);
+
+/// The pools by name and priority. The references are weak, because a pool keeps the starter running.
 #[derive(Clone, Default)]
-struct PoolList(Arc<Mutex<BTreeMap<&'static str, Weak<Pool>>>>);
+struct PoolList(Arc<Mutex<BTreeMap<PoolKey, Weak<Pool>>>>);
 
 impl PoolList {
     fn all(&self) -> Vec<Arc<Pool>> {
         self.0.lock().values().filter_map(Weak::upgrade).collect()
     }
+
+    /// Tries to start a thread for a pool that lacks one. Returns its name and the result, or `None` if no pool does.
+    fn start_next(&self, spawn: &dyn Fn(&str, Job) -> io::Result<()>) -> Option<(&'static str, io::Result<()>)> {
+        let pool = self.all().into_iter().find(|pool| pool.state.lock().lacks_thread())?;
+        Some((pool.name, pool.start_thread(spawn)))
+    }
 }
 
-/// Starts the threads that the pools lack, each time that one of them asks.
+/// The threads outside the pools that are yet to be started. Only the starter removes them.
+#[derive(Clone, Default)]
+struct DedicatedThreads(Arc<Mutex<VecDeque<DedicatedThread>>>);
+
+#[derive(Clone)]
+struct DedicatedThread {
+    name: &'static str,
+    /// The job is shared with the new thread, so that it survives an attempt that the operating system refuses.
+    run: Arc<Mutex<Option<Job>>>,
+}
+
+impl DedicatedThreads {
+    /// Tries to start the oldest thread. Returns its name and the result, or `None` if there is none.
+    fn start_next(&self, spawn: &dyn Fn(&str, Job) -> io::Result<()>) -> Option<(&'static str, io::Result<()>)> {
+        let DedicatedThread { name, run } = self.0.lock().front().cloned()?;
+        let take_and_run = move || {
+            let job = run.lock().take().expect("a dedicated thread should start only once");
+            job();
+        };
+        let started = spawn(name, Box::new(take_and_run));
+        if started.is_ok() {
+            self.0.lock().pop_front();
+        }
+        Some((name, started))
+    }
+}
+
+/// Starts the dedicated threads and those that the pools lack, each time that it is woken.
 fn run_starter(
     pools: &PoolList,
+    dedicated: &DedicatedThreads,
     wakeups: &Receiver<()>,
     wake_spare: &SyncSender<()>,
     spawn: &dyn Fn(&str, Job) -> io::Result<()>,
@@ -114,14 +162,14 @@ fn run_starter(
     // A shortage is logged once. It ends when a thread starts.
     let mut is_shortage_logged = false;
     while wakeups.recv().is_ok() {
-        while let Some(pool) = pools.all().into_iter().find(|pool| pool.state.lock().lacks_thread()) {
-            match pool.start_thread(spawn) {
+        while let Some((name, started)) = dedicated.start_next(spawn).or_else(|| pools.start_next(spawn)) {
+            match started {
                 Ok(()) => is_shortage_logged = false,
                 Err(error) => {
                     if !mem::replace(&mut is_shortage_logged, true) {
                         warn!(
                             event = "process.thread_refused",
-                            pool = pool.name,
+                            pool = name,
                             %error,
                             "failed to start a thread, so background work is slower; raise the limit on processes"
                         );
@@ -151,6 +199,7 @@ fn run_spare(pools: &PoolList, wakeups: &Receiver<()>) {
 /// The threads that the workers with one name share.
 struct Pool {
     name: &'static str,
+    priority: Priority,
     /// A thread that needs both locks takes this one before that of a [`Queue`].
     state: Mutex<PoolState>,
     wake_starter: SyncSender<()>,
@@ -214,6 +263,7 @@ impl Pool {
 
     /// Runs jobs on the calling thread until it has been idle for too long.
     fn run_thread(self: Arc<Self>) {
+        self.priority.apply();
         let mut state = self.state.lock();
         state.threads += 1;
         loop {

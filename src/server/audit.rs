@@ -137,7 +137,7 @@ impl AuditLog {
     pub(crate) fn start(&self, data_dir: &Path, node: NodeId, health: Health) -> Option<AuditWriter> {
         let Shared { world, configured_dir, limits, source, .. } = &*self.0;
         let dir = configured_dir.clone().unwrap_or_else(|| data_dir.join(DEFAULT_DIR));
-        source.get_or_init(|| (dir.clone(), world.executor.worker("audit-read")));
+        source.get_or_init(|| (dir.clone(), world.executor.background_worker("audit-read")));
         if !self.is_enabled() {
             return None;
         }

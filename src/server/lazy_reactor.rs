@@ -23,7 +23,7 @@ impl LazyReactor {
         Self { name, is_background: false, executor: Arc::clone(&world.executor), reactor: OnceLock::new() }
     }
 
-    /// Like `new`, for long computations. The thread has a low priority.
+    /// Like `new`, but the thread has a low priority.
     pub fn background(world: &World, name: &'static str) -> Self {
         Self { is_background: true, ..Self::new(world, name) }
     }

@@ -41,7 +41,7 @@ pub(in crate::admin) struct AuditScanner {
 
 impl AuditScanner {
     pub fn new(world: &World, node: NodeHandle) -> Self {
-        Self { node, thread: Arc::new(LazyReactor::new(world, "audit-scan")), turn: Arc::default() }
+        Self { node, thread: Arc::new(LazyReactor::background(world, "audit-scan")), turn: Arc::default() }
     }
 
     pub(super) async fn scan_local(&self, request: ScanAuditRequest) -> Result<ScanAuditReply, Status> {

@@ -59,7 +59,7 @@ impl HistoryQueries {
             node,
             history,
             listing_thread: LazyReactor::background(world, "admin-events"),
-            live_thread: LazyReactor::new(world, "admin-live"),
+            live_thread: LazyReactor::background(world, "admin-live"),
             listings: Limiter::new("event_readers", MAX_EVENT_READERS),
             followers: Limiter::new("history_followers", MAX_HISTORY_FOLLOWERS),
         }

@@ -45,7 +45,7 @@ const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a user's command may be sent to a controller without getting a response. One failover costs one attempt.
 const MAX_UNANSWERED_ATTEMPTS: u32 = 3;
 
-/// Selects one of the two connections on which a broker calls a controller.
+/// Selects one of the connections on which a broker calls a controller.
 ///
 /// A connection is driven by the thread that opened it. The broker's own calls must depend neither on a thread that
 /// clients keep busy, such as the admin port's, nor on a connection that is filled with their commands.
@@ -53,6 +53,8 @@ const MAX_UNANSWERED_ATTEMPTS: u32 = 3;
 enum Traffic {
     Broker,
     Clients,
+    /// All calls from threads with a low priority. A fetch that confirms its metadata must not depend on those.
+    Background,
 }
 
 impl Traffic {
@@ -250,6 +252,7 @@ impl ControllerLink {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
+        let traffic = if self.world.executor.is_background_thread() { Traffic::Background } else { traffic };
         let (address, peer) = self.pick(traffic, &[]);
         let is_active = self.state().active.as_ref() == Some(&address);
         let timeout = if is_active { timeout } else { timeout.min(COMMAND_ATTEMPT_TIMEOUT) };
@@ -335,7 +338,7 @@ impl ControllerLink {
         if !is_new {
             return;
         }
-        for traffic in [Traffic::Broker, Traffic::Clients] {
+        for traffic in [Traffic::Broker, Traffic::Clients, Traffic::Background] {
             if let Some(peer) = self.state().peers.get(&(address.to_owned(), traffic)) {
                 peer.disconnect();
             }

@@ -39,7 +39,7 @@ impl DiskWorkers {
             probe: executor.disk_worker("log-checkpoint", dir),
             failures: executor.worker("log-checkpoint"),
             directories: executor.disk_worker("log-directories", dir),
-            remover: executor.disk_worker("log-remove", dir),
+            remover: executor.background_disk_worker("log-remove", dir),
             maintenance: Mutex::default(),
             maintenance_requested: Notify::new(),
         }

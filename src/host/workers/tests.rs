@@ -85,7 +85,7 @@ fn wait_until(condition: impl Fn() -> bool) {
 /// Submits jobs to several workers in turn, and checks that each worker runs all of its jobs in order.
 fn check_order(pools: &WorkerPools, worker_count: usize) {
     const JOBS: usize = 500;
-    let workers: Vec<_> = (0..worker_count).map(|_| pools.add_worker("flush")).collect();
+    let workers: Vec<_> = (0..worker_count).map(|_| pools.add_worker("flush", Priority::Normal)).collect();
     let histories: Vec<_> = workers.iter().map(|_| Arc::new(std::sync::Mutex::new(Vec::new()))).collect();
     for number in 0..JOBS {
         for (worker, history) in workers.iter().zip(&histories) {
@@ -105,7 +105,7 @@ fn check_order(pools: &WorkerPools, worker_count: usize) {
 #[test]
 fn workers_share_an_idle_thread() {
     let (pools, threads) = start_pools(LONG_IDLE_TIMEOUT);
-    let workers: Vec<_> = (0..8).map(|_| pools.add_worker("flush")).collect();
+    let workers: Vec<_> = (0..8).map(|_| pools.add_worker("flush", Priority::Normal)).collect();
     assert_eq!(threads.started(), 0);
 
     let pool = pools.pools.all().remove(0);
@@ -119,7 +119,7 @@ fn workers_share_an_idle_thread() {
 #[test]
 fn blocked_job_delays_only_its_own_worker() {
     let (pools, threads) = start_pools(LONG_IDLE_TIMEOUT);
-    let [first, second, third] = ["flush"; 3].map(|name| pools.add_worker(name));
+    let [first, second, third] = ["flush"; 3].map(|name| pools.add_worker(name, Priority::Normal));
     let first_blocker = block(&*first);
     let _second_blocker = block(&*second);
     let delayed = submit_probe(&*first);
@@ -148,7 +148,7 @@ fn no_job_is_missed_while_threads_exit() {
 #[test]
 fn surplus_thread_exits_and_is_replaced() {
     let (pools, threads) = start_pools(Duration::from_millis(1));
-    let [first, second] = ["flush"; 2].map(|name| pools.add_worker(name));
+    let [first, second] = ["flush"; 2].map(|name| pools.add_worker(name, Priority::Normal));
     drop([block(&*first), block(&*second)]);
     wait_until(|| threads.exited.load(Ordering::SeqCst) >= 1);
 
@@ -160,21 +160,21 @@ fn surplus_thread_exits_and_is_replaced() {
 fn idle_pool_does_not_depend_on_spare_thread() {
     let idle_timeout = Duration::from_millis(1);
     let (pools, threads) = start_pools(idle_timeout);
-    let raft = pools.add_worker("raft-log");
+    let raft = pools.add_worker("raft-log", Priority::Normal);
     run_probe(&*raft);
     // Nothing is sent, so this waits for many idle timeouts.
     let (_sender, never) = sync_channel::<()>(1);
     assert!(never.recv_timeout(200 * idle_timeout).is_err());
 
     threads.is_refusing.store(true, Ordering::SeqCst);
-    let _hung_disk = block(&*pools.add_worker("log-directories"));
+    let _hung_disk = block(&*pools.add_worker("log-directories", Priority::Normal));
     assert_eq!(run_probe(&*raft), "raft-log");
 }
 
 #[tokio::test]
 async fn full_queue_refuses_or_delays_a_job() {
     let (pools, _) = start_pools(LONG_IDLE_TIMEOUT);
-    let worker = pools.add_worker("flush");
+    let worker = pools.add_worker("flush", Priority::Normal);
     let blocker = block(&*worker);
     for _ in 0..MAX_QUEUED_JOBS {
         assert!(worker.try_submit(Box::new(|| {})));
@@ -191,7 +191,7 @@ async fn full_queue_refuses_or_delays_a_job() {
 #[test]
 fn queued_jobs_run_after_all_handles_are_dropped() {
     let (pools, threads) = start_pools(Duration::ZERO);
-    let probe = submit_probe(&*pools.add_worker("flush"));
+    let probe = submit_probe(&*pools.add_worker("flush", Priority::Normal));
     drop(pools);
     probe.recv_timeout(TIMEOUT).unwrap();
 
@@ -202,7 +202,7 @@ fn queued_jobs_run_after_all_handles_are_dropped() {
 #[test]
 fn panic_stops_only_its_own_worker() {
     let (pools, _) = start_pools(LONG_IDLE_TIMEOUT);
-    let [failing, healthy] = ["flush"; 2].map(|name| pools.add_worker(name));
+    let [failing, healthy] = ["flush"; 2].map(|name| pools.add_worker(name, Priority::Normal));
     let blocker = block(&*failing);
     assert!(failing.try_submit(Box::new(|| panic!("full"))));
     let after_panic = submit_probe(&*failing);
@@ -217,7 +217,7 @@ fn panic_stops_only_its_own_worker() {
 fn spare_thread_runs_jobs_while_threads_are_refused() {
     let (pools, threads) = start_pools(LONG_IDLE_TIMEOUT);
     threads.is_refusing.store(true, Ordering::SeqCst);
-    assert_eq!(run_probe(&*pools.add_worker("raft-log")), "worker-spare");
+    assert_eq!(run_probe(&*pools.add_worker("raft-log", Priority::Normal)), "worker-spare");
     check_order(&pools, 4);
     assert_eq!(pools.failure.wait().now_or_never(), None);
 }
@@ -226,10 +226,24 @@ fn spare_thread_runs_jobs_while_threads_are_refused() {
 fn refused_thread_is_requested_again_while_spare_thread_is_blocked() {
     let (pools, threads) = start_pools(LONG_IDLE_TIMEOUT);
     threads.is_refusing.store(true, Ordering::SeqCst);
-    let _blocker = block(&*pools.add_worker("flush"));
-    let waiting = submit_probe(&*pools.add_worker("raft-log"));
+    let _blocker = block(&*pools.add_worker("flush", Priority::Normal));
+    let waiting = submit_probe(&*pools.add_worker("raft-log", Priority::Normal));
     assert!(waiting.recv_timeout(START_RETRY_INTERVAL).is_err());
 
     threads.is_refusing.store(false, Ordering::SeqCst);
     assert_eq!(waiting.recv_timeout(TIMEOUT).unwrap(), "raft-log");
+}
+
+#[test]
+fn a_refused_dedicated_thread_starts_later() {
+    let (pools, threads) = start_pools(LONG_IDLE_TIMEOUT);
+    threads.is_refusing.store(true, Ordering::SeqCst);
+    let (sender, receiver) = sync_channel(1);
+    let run = move || drop(sender.send(thread::current().name().unwrap().to_owned()));
+    pools.start_dedicated_thread("reactor-0", Box::new(run));
+    // The spare thread runs a job only after the starter has failed.
+    assert_eq!(run_probe(&*pools.add_worker("flush", Priority::Normal)), "worker-spare");
+
+    threads.is_refusing.store(false, Ordering::SeqCst);
+    assert_eq!(receiver.recv_timeout(TIMEOUT).unwrap(), "reactor-0");
 }

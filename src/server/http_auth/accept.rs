@@ -65,7 +65,7 @@ struct Server {
 
 /// Serves `routes` until the future is dropped, which closes all connections.
 pub(crate) async fn serve(mut listener: Box<dyn Listener>, gate: Arc<AdminGate>, routes: Router, port: PortKind) {
-    let server = Server { handshakes: LazyReactor::new(&gate.world, "admin-tls"), gate, routes };
+    let server = Server { handshakes: LazyReactor::background(&gate.world, "admin-tls"), gate, routes };
     let mut connections = FuturesUnordered::new();
     let mut on_probation = VecDeque::new();
     let mut anonymous = VecDeque::new();

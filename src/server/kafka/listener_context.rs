@@ -55,7 +55,8 @@ pub struct ListenerContext {
     /// The worker for requests about whole log directories. Reads of a log use `Partition::reader` instead.
     pub cold_reads: Arc<dyn Worker>,
     pub decompression: Arc<DecompressionPool>,
-    /// The worker that compiles clients' regular expressions, which can take tens of milliseconds.
+    /// The worker that compiles clients' regular expressions, which can take tens of milliseconds. It has the normal
+    /// priority, because the heartbeats of consumers that subscribe to a pattern wait for it.
     pub regex_worker: Arc<FairWorkers>,
     /// The reactor for requests that may be costly.
     pub(super) background: Arc<BackgroundReactor>,

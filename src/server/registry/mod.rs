@@ -9,8 +9,9 @@
 //! meaning of the requests is in `coordinator/registry`.
 //!
 //! Requests run on a thread of their own, so they delay neither Kafka clients nor Raft. Schemas are parsed and compared
-//! on low-priority workers, at which principals take turns (`base/fair_queue.rs`). All of these threads start on
-//! first use.
+//! on low-priority workers, at which principals take turns (`base/fair_queue.rs`). The port has a low-priority thread
+//! too. The thread for requests keeps the normal priority, because produce requests wait for it to check schema ids.
+//! All of these threads start on first use.
 
 mod access;
 mod audit;
@@ -104,7 +105,10 @@ impl SchemaRegistry {
     /// Handles a REST request. `target` is the percent-encoded path and query.
     pub(crate) async fn call(&self, method: &str, target: &str, body: Bytes, caller: &Caller) -> Response {
         let rest = RestRequest { method: method.into(), target: target.into(), body };
-        let caller = caller.clone();
+        self.call_rest(rest, caller.clone()).await
+    }
+
+    async fn call_rest(&self, rest: RestRequest, caller: Caller) -> Response {
         let response = self.run(move |registry| async move { registry.handle(rest, caller).await }).await;
         response.unwrap_or_else(|status| Response::error(codes::UNAVAILABLE, status.message()))
     }

@@ -27,6 +27,7 @@ use crate::metadata::Image;
 use crate::schema::limits::MAX_SCHEMA_BYTES;
 use crate::security::Principal;
 use crate::server::http_auth::{self, AdminGate, Limiter, PortKind, RegistryLogin, has_loaded_metadata};
+use crate::server::lazy_reactor::LazyReactor;
 use crate::server::limits::MAX_STARTUP_HOLD;
 
 /// Maximum size of a request's body on the registry port. Escaping can make a schema much longer than its text.
@@ -35,6 +36,7 @@ const MAX_REGISTRY_BODY_BYTES: usize = 4 * MAX_SCHEMA_BYTES;
 /// The open registry port. Dropping it closes the port and its connections.
 pub struct RegistryPort {
     _open: oneshot::Sender<()>,
+    _reactor: LazyReactor,
 }
 
 struct Handler {
@@ -46,7 +48,7 @@ struct Handler {
 }
 
 impl RegistryPort {
-    /// Starts serving on the registry's thread. The port shares `gate` with the admin port.
+    /// Starts serving on a thread with a low priority. The port shares `gate` with the admin port.
     pub async fn open(
         listener: Box<dyn Listener>,
         registry: &SchemaRegistry,
@@ -64,8 +66,9 @@ impl RegistryPort {
                 () = http_auth::serve(listener, gate, routes, PortKind::Registry) => {}
             }
         };
-        registry.0.reactor.spawn(serve).await;
-        Self { _open: open }
+        let reactor = LazyReactor::background(broker.world(), "registry-port");
+        reactor.spawn(serve).await;
+        Self { _open: open, _reactor: reactor }
     }
 }
 
@@ -119,7 +122,7 @@ impl Handler {
                 }
             })?;
         }
-        let handler = Box::pin(self.registry.handle(rest, caller));
+        let handler = Box::pin(self.registry.call_rest(rest, caller));
         let Response { status, body } = login.supervise(handler).await.map_err(from_status)?;
         if let Some(change) = change {
             change.finish(status);
