@@ -349,6 +349,8 @@ impl<A: RequestHandler> ClientConnection<A> {
         let mut buffer = buffer.limit(size);
         let read = ready!(pin!(self.stream.read_buf(&mut buffer)).poll(cx));
         self.read_buffer.finish_frame();
+        // Copying a request of many megabytes takes several slices.
+        self.slice.update(Instant::now());
         Poll::Ready(read)
     }
 
