@@ -296,10 +296,22 @@ fn connect_from(host: u8, address: &str) -> TcpStream {
 
 #[test]
 fn a_login_overtakes_a_flood_of_passwords_from_another_address() {
+    assert_login_overtakes_flood(|_| 9, 8);
+}
+
+#[test]
+fn a_login_from_a_known_address_overtakes_a_flood_from_many_addresses() {
+    assert_login_overtakes_flood(|attempt| 10 + attempt as u8, 1);
+}
+
+/// Sends wrong passwords from the hosts that `flood_host` returns, and then a login from `user_host`. Only host 1 has
+/// logged in before.
+fn assert_login_overtakes_flood(flood_host: fn(usize) -> u8, user_host: u8) {
     const FLOOD: usize = 24;
     let secret = Secret::create();
     let locked = format!("dohle.secret.file={}", secret.path.display());
     let node = Node::start(&[ALL_PASSWORD_MECHANISMS, &locked, "connection.failed.authentication.delay.ms=0"]);
+    assert_eq!(authenticate(&mut node.connect("PLAIN"), plain("alice", PASSWORD)).error_code, ErrorCode::None);
     let over_http = format!("GET /metrics HTTP/1.1\r\nAuthorization: {}\r\n\r\n", basic("alice", "wrong"));
     let over_sasl = framed(1, 2, &message(plain("alice", "wrong")));
     for (address, login) in [(&node.sasl, &over_sasl[..]), (&node.admin, over_http.as_bytes())] {
@@ -315,7 +327,8 @@ fn a_login_overtakes_a_flood_of_passwords_from_another_address() {
         };
         // On a slow machine, an attempt can time out, or the node can work through the flood before the login is sent.
         eventually("a login completes before half of the flood", || {
-            let (flood, user): (Vec<_>, _) = ((0..FLOOD).map(|_| connect(9)).collect(), connect(1));
+            let flood: Vec<_> = (0..FLOOD).map(|attempt| connect(flood_host(attempt))).collect();
+            let user = connect(user_host);
             flood.iter().for_each(|mut stream| stream.write_all(login).unwrap());
             flood[0].peek(&mut [0]).unwrap(); // gives the node time to queue the rest of the flood
             (&user).write_all(login).unwrap();
