@@ -2,21 +2,29 @@
 //!
 //! Hashing a password takes milliseconds, so it runs on a worker. A check does the same work whether or not the user
 //! exists. The keys that verify tokens are kept up to date by `login/key_cache.rs`.
+//!
+//! Password checks take turns at two levels. Each address belongs to a group: that of a user who has logged in from it,
+//! or that of all unknown addresses. Groups take turns at the worker, and addresses take turns within their group. A
+//! flood therefore gets one group's share of the worker, however many unknown addresses it comes from.
 
 mod key_cache;
+mod known_addresses;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::key_cache::KeyCache;
+use self::known_addresses::KnownAddresses;
 use super::login::key_cache::KEY_SET_TIMEOUT;
 use crate::base::World;
 use crate::base::executor::Worker;
 use crate::base::fair_queue::FairQueue;
 use crate::base::network::client_network;
+use crate::base::sync::Mutex;
 use crate::config::ResolvedConfig;
 use crate::config::sasl::{KeySource, SaslConfig, listener_names};
 use crate::metadata::Image;
@@ -35,6 +43,9 @@ const MAX_QUEUED_PASSWORD_CHECKS: usize = 4;
 /// Password checks of one client address that may be ahead of another address's check. Two keep the worker busy.
 const MAX_PASSWORD_CHECKS_PER_ADDRESS: usize = 2;
 
+/// Password checks of one group of addresses that may be ahead of another group's check. Two keep the worker busy.
+const MAX_PASSWORD_CHECKS_PER_GROUP: usize = 2;
+
 /// A node's password and token checks. Clones share them.
 #[derive(Clone)]
 pub struct Logins(Arc<Shared>);
@@ -43,9 +54,13 @@ struct Shared {
     world: World,
     /// The worker that hashes passwords. It starts with the first check.
     worker: OnceLock<Arc<dyn Worker>>,
+    /// Limits how many password checks of one address wait in `group_queue`. It has no limit on their total,
+    /// because a flood could reach that limit.
+    address_queue: FairQueue<IpAddr>,
     /// Limits how many password checks are queued on the hashing thread. Further checks wait for a permit, and can
-    /// still be cancelled while they do.
-    queue: FairQueue<IpAddr>,
+    /// still be cancelled while they do. The key is the group's user, or `None` for the unknown addresses.
+    group_queue: FairQueue<Option<Arc<str>>>,
+    known_addresses: Mutex<KnownAddresses>,
     listeners: BTreeMap<String, Arc<ListenerLogins>>,
 }
 
@@ -83,7 +98,9 @@ impl Logins {
         Self(Arc::new(Shared {
             world: world.clone(),
             worker: OnceLock::new(),
-            queue: FairQueue::with_share(MAX_QUEUED_PASSWORD_CHECKS, MAX_PASSWORD_CHECKS_PER_ADDRESS),
+            address_queue: FairQueue::with_share(Semaphore::MAX_PERMITS, MAX_PASSWORD_CHECKS_PER_ADDRESS),
+            group_queue: FairQueue::with_share(MAX_QUEUED_PASSWORD_CHECKS, MAX_PASSWORD_CHECKS_PER_GROUP),
+            known_addresses: Mutex::default(),
             listeners: listeners.collect(),
         }))
     }
@@ -106,12 +123,17 @@ impl Logins {
             (mechanism, credential.unwrap_or_else(|| scram::decoy_credential(image.users(), mechanism, &[], user)))
         });
 
+        // The group depends only on the address, so the time in the queue reveals nothing about `user`.
+        let address = client_network(from);
+        let address_turn = self.0.address_queue.wait_for_turn(&address).await;
+        let group = self.0.known_addresses.lock().find_user(image.users(), address);
+        let group_turn = self.0.group_queue.wait_for_turn(&group).await;
+
         // The job owns the permits, because it runs even if this future is dropped. Otherwise a client could fill the
         // worker's queue by disconnecting after each attempt.
-        let turn = self.0.queue.wait_for_turn(&client_network(from)).await;
         let password = password.to_owned();
         let check = move || {
-            let _turn = turn;
+            let _turns = (group_turn, address_turn);
             credentials.iter().find_map(|(mechanism, credential)| {
                 scram::verify_password(credential, *mechanism, &password).then_some(*mechanism)
             })
@@ -119,7 +141,9 @@ impl Logins {
 
         let worker = self.0.worker.get_or_init(|| self.0.world.executor.worker("password"));
         let mechanism = worker.call(check).await?;
-        Login::with_password(image, user, mechanism)
+        let login = Login::with_password(image, user, mechanism)?;
+        self.0.known_addresses.lock().record_login(image.users(), user, address);
+        Some(login)
     }
 
     /// Checks an OAuth token for the admin port. Settings that apply to only one Kafka listener are not used.
