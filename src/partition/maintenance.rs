@@ -272,6 +272,8 @@ impl Partition {
         max_key_bytes: usize,
     ) -> Result<Option<Compaction>, PartitionError> {
         let now = self.context.wall();
+        let entropy = &self.context.world.entropy;
+        let map_secret = [entropy.next_u64(), entropy.next_u64()];
         let mut state = self.lock();
         let Some(rules) = state.settings.cleanup.compact.filter(|_| !state.log.is_moving()) else { return Ok(None) };
         let producers = last_batches(&state.producers.export());
@@ -280,7 +282,14 @@ impl Partition {
             Role::Following(follower) => follower.core.is_fully_replicated(),
             Role::Changing => false,
         };
-        let input = CleanerInput { now, max_map_bytes: max_key_bytes, config: rules, producers, is_fully_replicated };
+        let input = CleanerInput {
+            now,
+            max_map_bytes: max_key_bytes,
+            map_secret,
+            config: rules,
+            producers,
+            is_fully_replicated,
+        };
         Ok(Some(state.log.begin_compaction(dirty, input)?))
     }
 

@@ -58,7 +58,7 @@ impl KeyScan {
         Self {
             from: dirty.from,
             until: dirty.until,
-            map: OffsetMap::new(input.max_map_bytes, max_keys),
+            map: OffsetMap::new(input.max_map_bytes, max_keys, input.map_secret),
             aborted: AbortedRanges::default(),
             cursor: ScanCursor { source: first.unwrap_or(reader.sources.len()), position: 0 },
             lookahead: None,

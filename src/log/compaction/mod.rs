@@ -97,6 +97,8 @@ pub(crate) struct CleanerInput {
     pub now: WallMillis,
     /// The memory limit of the offset map (Kafka's `log.cleaner.dedupe.buffer.size`).
     pub max_map_bytes: usize,
+    /// The key of the offset map's hash function. Clients must not be able to predict it.
+    pub map_secret: [u64; 2],
     pub config: CleanerConfig,
     pub producers: BTreeMap<ProducerId, LastBatch>,
     /// Whether every replica has copied the range being compacted. Until then, tombstones and transaction markers must

@@ -102,7 +102,14 @@ impl TestLog {
 
     fn input(&self) -> CleanerInput {
         let Self { now, max_map_bytes, is_fully_replicated, .. } = *self;
-        CleanerInput { now, max_map_bytes, config: CONFIG, producers: self.producers.clone(), is_fully_replicated }
+        CleanerInput {
+            now,
+            max_map_bytes,
+            map_secret: [1, 2],
+            config: CONFIG,
+            producers: self.producers.clone(),
+            is_fully_replicated,
+        }
     }
 
     fn compact(&mut self) -> Result<(), LogError> {

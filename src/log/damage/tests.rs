@@ -57,7 +57,14 @@ fn begin_read(log: &mut Log, from: i64) -> ColdRead {
 fn begin_compaction(log: &mut Log) -> Compaction {
     let dirty = log.dirty_range(&CONFIG, log.log_end(), NOW).unwrap();
     let producers = BTreeMap::new();
-    let input = CleanerInput { now: NOW, max_map_bytes: 1 << 12, config: CONFIG, producers, is_fully_replicated: true };
+    let input = CleanerInput {
+        now: NOW,
+        max_map_bytes: 1 << 12,
+        map_secret: [1, 2],
+        config: CONFIG,
+        producers,
+        is_fully_replicated: true,
+    };
     log.begin_compaction(&dirty, input).unwrap()
 }
 

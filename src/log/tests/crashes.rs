@@ -172,7 +172,14 @@ impl Workload {
         let stable_end = self.owner.first_open().unwrap_or(self.end);
         let (now, producers) = (WallMillis(2_000), BTreeMap::new());
         let dirty = self.log.dirty_range(&config, stable_end, now)?;
-        let input = CleanerInput { now, max_map_bytes: 1 << 12, config, producers, is_fully_replicated: true };
+        let input = CleanerInput {
+            now,
+            max_map_bytes: 1 << 12,
+            map_secret: [1, 2],
+            config,
+            producers,
+            is_fully_replicated: true,
+        };
         // Only committed records are compacted, so the workload must never truncate below this offset.
         self.cleaned_to = self.cleaned_to.max(dirty.until);
         let mut pass = self.log.begin_compaction(&dirty, input)?;

@@ -37,7 +37,14 @@ fn compact(log: &mut Log) {
     log.flush_all().expect("flush failed");
     let dirty = log.dirty_range(&CONFIG, log.log_end(), NOW).expect("dirty_range failed");
     let producers = BTreeMap::new();
-    let input = CleanerInput { now: NOW, max_map_bytes: 1 << 12, config: CONFIG, producers, is_fully_replicated: true };
+    let input = CleanerInput {
+        now: NOW,
+        max_map_bytes: 1 << 12,
+        map_secret: [1, 2],
+        config: CONFIG,
+        producers,
+        is_fully_replicated: true,
+    };
     let mut pass = log.begin_compaction(&dirty, input).expect("compaction failed");
     loop {
         match pass.step().expect("step failed") {
