@@ -196,6 +196,10 @@ pub(super) fn describe_gap(from: Offset, until: Offset) -> String {
     format!("the records from offset {from} up to offset {until} are missing")
 }
 
+/// The most headers that a search may visit without a worker. Index entries are at most about 1,100 batches apart, but
+/// the end of a segment that compaction has grown beyond 4 GiB has none.
+const MAX_CACHED_SEARCH_HEADERS: usize = 4_096;
+
 /// A view of one segment at the time when a read started.
 pub(super) struct SegmentView {
     pub path: PathBuf,
@@ -354,7 +358,12 @@ impl SegmentView {
         let mut end = if entry.is_none() { Some(self.base) } else { None };
         let mut indexed = entry.map(|entry| entry.last_offset);
         let mut found = None;
+        let mut headers = 0;
         self.walk_headers(start..self.size, 0, &mut [0; WINDOW_BYTES], wait, |position, header| {
+            headers += 1;
+            if wait == Wait::No && headers > MAX_CACHED_SEARCH_HEADERS {
+                return Err(LogError::io(&self.path)(io::ErrorKind::WouldBlock.into()));
+            }
             let previous_end = end.unwrap_or(header.base_offset);
             let last = header.last_offset();
             if header.base_offset < previous_end || last < header.base_offset || last >= self.next {

@@ -228,8 +228,13 @@ impl Segment {
         }
         // After a gap left by compaction, an offset can be too far from the base for the index's 32-bit field.
         let fits_index = header.last_offset().0.saturating_sub(self.base.0) <= i64::from(i32::MAX);
-        if fits_index && self.since_entry > options.effective_index_interval() {
-            self.offsets.push(OffsetEntry { last_offset: header.last_offset(), position: self.size as u32 });
+        // Compaction can also grow a segment beyond the 32-bit position. Reads find the batches that have no entry by
+        // scanning from the last one.
+        if fits_index
+            && self.since_entry > options.effective_index_interval()
+            && let Ok(position) = u32::try_from(self.size)
+        {
+            self.offsets.push(OffsetEntry { last_offset: header.last_offset(), position });
             self.index_timestamp();
             self.since_entry = 0;
         }
@@ -450,5 +455,24 @@ impl Segment {
     pub(super) fn retained_bytes(&self) -> usize {
         let file = self.file.as_ref().map_or(0, size_of_val);
         file + self.offsets.retained_bytes() + self.times.retained_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::BatchBuilder;
+
+    #[test]
+    fn positions_beyond_32_bits_are_not_indexed() {
+        let batch = BatchBuilder::new().record(WallMillis(0), None, None, &[]).build();
+        let large = BatchHeader { length: 1 << 30, ..*batch.header() };
+        let mut segment = Segment::empty(Offset(0), WallMillis(0));
+        for offset in 0..6 {
+            segment.track_batch(&BatchHeader { base_offset: Offset(offset), ..large }, &LogOptions::default());
+        }
+        let last = segment.offsets.last().expect("the index is empty");
+        assert_eq!(last.last_offset, Offset(3));
+        assert_eq!(last.position as usize, 3 * large.size());
     }
 }

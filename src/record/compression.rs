@@ -17,7 +17,7 @@ use std::io::{self, Read, Write};
 use flate2::bufread::MultiGzDecoder;
 use flate2::write::GzEncoder;
 use lz4_flex::frame::{BlockMode, BlockSize, FrameDecoder, FrameEncoder, FrameInfo};
-use zstd::zstd_safe::DCtx;
+use zstd::zstd_safe::{CParameter, DCtx};
 
 use super::batch::Codec;
 use super::error::RecordError;
@@ -62,6 +62,8 @@ const CHUNK_BYTES: usize = 64 << 10;
 const MAX_GROWING_BUFFER_BYTES: usize = 7 << 20;
 /// The largest zstd decompression context to keep for reuse. Its size depends on the producer's zstd settings.
 const MAX_ZSTD_CONTEXT_BYTES: usize = 4 << 20;
+/// The base-2 logarithm of the longest window that zstd decoders accept by default, which is 128 MiB.
+const MAX_ZSTD_WINDOW_LOG: u32 = 27;
 
 thread_local! {
     /// A cached zstd context. Creating one takes longer than decompressing a small batch.
@@ -152,6 +154,18 @@ pub(super) fn compress(compression: Compression, bytes: &[u8]) -> Vec<u8> {
         Codec::Zstd => zstd::bulk::compress(bytes, compression.level),
     };
     result.expect("in-memory compression with a validated level should not fail")
+}
+
+/// Compresses with zstd, and finds repetitions at any distance that a producer can have used. The window is never
+/// longer than `bytes`, so a consumer needs at most as much memory again as for the records.
+pub(super) fn compress_with_long_window(bytes: &[u8]) -> Vec<u8> {
+    let run = || -> io::Result<Vec<u8>> {
+        let mut compressor = zstd::bulk::Compressor::new(zstd::DEFAULT_COMPRESSION_LEVEL)?;
+        compressor.set_parameter(CParameter::WindowLog(MAX_ZSTD_WINDOW_LOG))?;
+        compressor.set_parameter(CParameter::EnableLongDistanceMatching(true))?;
+        compressor.compress(bytes)
+    };
+    run().expect("in-memory compression with constant settings should not fail")
 }
 
 fn decode_error(error: &io::Error) -> RecordError {

@@ -2,15 +2,21 @@
 //!
 //! The offsets of the batch and its records, the producer and the sequence numbers stay the same, as if no record had
 //! been removed. Timestamp deltas are rewritten only when a delete horizon replaces the base timestamp.
+//!
+//! A rebuilt batch can be larger than the original, and than `max.message.bytes`, because the producer may have
+//! compressed it better. Code that handles stored batches must therefore accept any size.
 
 use bytes::Bytes;
 
 use super::batch::{Batch, BatchHeader, Codec, NO_TIMESTAMP};
-use super::compression::Compression;
+use super::compression::{Compression, compress_with_long_window};
 use super::records::RawRecord;
 use super::{RecordError, varint};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
+
+/// The window of zstd's default level. A longer window cannot improve the compression of fewer bytes than this.
+const DEFAULT_ZSTD_WINDOW_BYTES: usize = 2 << 20;
 
 /// A batch with its records decompressed, ready for compaction.
 pub struct DecodedBatch {
@@ -70,8 +76,21 @@ impl DecodedBatch {
         if header.attributes.has_append_time() {
             header.max_timestamp = self.header.max_timestamp;
         }
+        self.compress(header, Bytes::from(body))
+    }
+
+    /// Compresses the retained records with the codec of the original batch.
+    fn compress(&self, header: BatchHeader, body: Bytes) -> Result<Batch, RecordError> {
         let codec = header.attributes.codec()?;
-        Ok(Batch::from_uncompressed(header, Bytes::from(body), Compression::new(codec)))
+        let rebuilt = Batch::from_uncompressed(header, body.clone(), Compression::new(codec));
+
+        // A producer that used a longer window can have made the batch a hundred times smaller than the default does.
+        let has_doubled = rebuilt.size() / 2 > self.header.size();
+        if codec != Codec::Zstd || !has_doubled || body.len() <= DEFAULT_ZSTD_WINDOW_BYTES {
+            return Ok(rebuilt);
+        }
+        let retried = Batch::from_parts(header, Bytes::from(compress_with_long_window(&body)));
+        Ok(if retried.size() < rebuilt.size() { retried } else { rebuilt })
     }
 
     fn for_each_raw(&self, mut visit: impl FnMut(&RawRecord<'_>)) -> Result<(), RecordError> {
@@ -110,6 +129,7 @@ fn put_record(body: &mut Vec<u8>, timestamp_delta: i64, after_timestamp: &[u8]) 
 mod tests {
     use super::*;
     use crate::base::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
+    use crate::base::rng::Rng;
     use crate::record::{BatchBuilder, Record};
 
     const LIMIT: usize = 1 << 20;
@@ -147,6 +167,28 @@ mod tests {
                 assert_eq!(is.attributes.codec(), Ok(codec));
             }
         }
+    }
+
+    #[test]
+    fn batch_with_a_long_zstd_window_does_not_grow() {
+        const MAX_BYTES: usize = 16 << 20;
+        let mut rng = Rng::new(1);
+        let block: Vec<u8> = (0..(3 << 20) / 8).flat_map(|_| rng.next_u64().to_le_bytes()).collect();
+        let value = block.repeat(4);
+        let plain = BatchBuilder::new()
+            .record(WallMillis(1_000), Some(b"a"), None, &[])
+            .record(WallMillis(1_000), Some(b"a"), Some(value.as_slice()), &[])
+            .build();
+        let header = BatchHeader { attributes: plain.header().attributes.with_codec(Codec::Zstd), ..*plain.header() };
+        let original = Batch::from_parts(header, Bytes::from(compress_with_long_window(plain.parts()[1])));
+        assert!(original.size() < 4 << 20);
+
+        let decoded = DecodedBatch::new(&original, MAX_BYTES).expect("valid batch");
+        let kept = decoded.retain(None, |record| record.has_value).expect("valid records");
+        kept.verify().expect("valid CRC");
+        assert!(kept.size() < 4 << 20, "the batch has grown to {} bytes", kept.size());
+        let record = kept.decode_records(MAX_BYTES).expect("valid batch").next().expect("no record");
+        assert!(record.expect("valid record").value.is_some_and(|kept| kept == value));
     }
 
     #[test]
