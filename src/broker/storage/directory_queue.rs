@@ -292,25 +292,20 @@ mod tests {
     }
 
     #[test]
-    fn a_large_removal_is_split_but_frees_each_name_before_it_is_reused() {
+    fn a_batch_takes_all_settles_and_a_limited_number_of_opens() {
         let queue = DirectoryQueue::default();
         keys(LARGE, 10_000).for_each(|key| queue.push_settle(key));
-        let last = PartitionIndex(9_999);
-        queue.push_open((SMALL, last));
+        keys(SMALL, 300).for_each(|key| queue.push_open(key));
 
-        let batch = queue.start_batch(&Image::default());
-        assert!(batch.opens.contains(&(SMALL, last)));
-        assert!(batch.settles.contains(&(LARGE, last)), "the two topics may have the same name");
-        assert!(batch.settles.len() <= BATCH_SIZE);
+        let first = queue.start_batch(&Image::default());
+        assert_eq!(first.settles.len(), 10_000);
+        assert!(first.opens.into_iter().eq(keys(SMALL, 256)));
         queue.finish_batch();
 
-        let mut settled = Vec::from_iter(batch.settles);
-        for _ in 0..10_000 / BATCH_SIZE {
-            settled.extend(queue.start_batch(&Image::default()).settles);
-            queue.finish_batch();
-        }
-        settled.sort();
-        assert!(settled.into_iter().eq(keys(LARGE, 10_000)), "each partition should be settled once");
+        let second = queue.start_batch(&Image::default());
+        assert!(second.settles.is_empty());
+        assert!(second.opens.into_iter().eq(keys(SMALL, 300).skip(256)));
+        queue.finish_batch();
         assert!(queue.is_idle());
     }
 }

@@ -309,7 +309,7 @@ fn a_purge_during_a_batch_of_the_directory_queue_erases_the_log() {
 }
 
 #[test]
-fn a_recreated_topic_opens_before_the_large_topic_with_its_name_is_fully_removed() {
+fn one_batch_removes_a_large_topic_and_opens_a_new_topic_with_its_name() {
     let (_machine, mut node) = start_empty();
     node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0); 300]));
     node.apply_without_queues(&[MetadataRecord::TopicDeleted { topic: OLD }]);
@@ -320,10 +320,7 @@ fn a_recreated_topic_opens_before_the_large_topic_with_its_name_is_fully_removed
     node.partitions.install(&node.image, batch);
     node.partitions.queue(0).finish_batch();
     assert!(node.replica(NEW).epoch_if_leader().is_some(), "the new topic should be ready");
-    assert!(!node.log_dirs.keys(Some(OLD)).is_empty(), "the removal should take more than one batch");
-
-    node.run_queues();
-    assert!(node.log_dirs.keys(Some(OLD)).is_empty(), "the removal should finish");
+    assert!(node.log_dirs.keys(Some(OLD)).is_empty(), "the removal should take only one batch");
 }
 
 #[test]
