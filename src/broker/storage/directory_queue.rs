@@ -7,11 +7,10 @@
 //!
 //! The queue says only which partitions to look at. What happens to them follows from the metadata at that time.
 //!
-//! The owners of topics take turns at filling a batch, and so do the topics of one owner. A large topic therefore
-//! delays another by about one batch. Turns change the order of the work, except for one rule: **a batch that has any
-//! work for a partition index has all waiting closings and settles for that index, of every topic.** A directory is
-//! named after a topic and an index, so this covers the partition itself, and every copy that may hold the name that
-//! it needs. The rule uses no names, because a copy can change its name while it waits.
+//! The owners of topics take turns at the opens of a batch, and so do the topics of one owner. Opening a large topic
+//! therefore delays another by about one batch. Closings and settles are never split. Each batch scans the catalog and
+//! writes the checkpoint, so splitting would make a large removal quadratic. It would also hide space that is about to
+//! be freed from `low_space`, which would then purge more topics than necessary.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -26,15 +25,14 @@ use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use crate::partition::Partition;
 
-/// A batch is full once it has this many settles and opens. Work that arrives later must wait for the running batch,
-/// but each batch also has a fixed cost, such as the checkpoint.
-const BATCH_SIZE: usize = 256;
+/// Maximum number of logs opened per batch, so that a large new topic becomes available gradually.
+const OPENS_PER_BATCH: usize = 256;
 
 /// The queue of one disk.
 #[derive(Default)]
 pub struct DirectoryQueue(watch::Sender<Pending>);
 
-/// The work of one batch.
+/// The work of one batch, or all work that is waiting.
 #[derive(Default)]
 pub struct DirectoryWork {
     /// The replicas that the broker no longer uses.
@@ -47,10 +45,8 @@ pub struct DirectoryWork {
 
 #[derive(Default)]
 struct Pending {
-    /// The partitions that wait to be settled, by index and topic, each with the replicas that must be closed first.
-    settles: BTreeMap<PartitionIndex, BTreeMap<TopicId, Vec<Arc<Partition>>>>,
-    opens: BTreeSet<PartitionKey>,
-    /// Every partition in `settles` or `opens` has a turn. A turn is skipped if its work is already done.
+    waiting: DirectoryWork,
+    /// The order of `waiting.opens`. Each of them has exactly one turn.
     turns: Turns,
     /// The logs that the running batch opens, if a batch is running.
     running: Option<BTreeSet<PartitionKey>>,
@@ -60,7 +56,8 @@ struct Pending {
 
 impl Pending {
     fn has_work(&self) -> bool {
-        !(self.settles.is_empty() && self.opens.is_empty())
+        let DirectoryWork { closings, settles, opens } = &self.waiting;
+        !(closings.is_empty() && settles.is_empty() && opens.is_empty())
     }
 
     fn is_idle(&self) -> bool {
@@ -71,37 +68,14 @@ impl Pending {
     fn is_opening(&self, topic: TopicId) -> bool {
         let keys = (topic, PartitionIndex(0))..=(topic, PartitionIndex(i32::MAX));
         let has_topic = |opens: &BTreeSet<PartitionKey>| opens.range(keys.clone()).next().is_some();
-        has_topic(&self.opens) || self.running.as_ref().is_some_and(has_topic)
-    }
-
-    /// Queues a partition for being settled, after the replica in `closing` has been closed.
-    fn add_settle(&mut self, key @ (topic, index): PartitionKey, closing: Option<Arc<Partition>>) {
-        let topics = self.settles.entry(index).or_default();
-        if !topics.contains_key(&topic) {
-            self.turns.push(key);
-        }
-        topics.entry(topic).or_default().extend(closing);
-    }
-
-    /// Moves the work of one partition to `batch`, along with all closings and settles that may have to precede it.
-    fn take_turn(&mut self, key @ (topic, index): PartitionKey, batch: &mut DirectoryWork) {
-        let needs_settling = self.settles.get(&index).is_some_and(|topics| topics.contains_key(&topic));
-        if self.opens.remove(&key) {
-            batch.opens.insert(key);
-        } else if !needs_settling {
-            return;
-        }
-        for (settled_topic, closings) in self.settles.remove(&index).unwrap_or_default() {
-            batch.settles.insert((settled_topic, index));
-            batch.closings.extend(closings);
-        }
+        has_topic(&self.waiting.opens) || self.running.as_ref().is_some_and(has_topic)
     }
 }
 
-/// The order in which partitions are served: round-robin over the owners, and over the topics of each owner.
+/// The order in which logs are opened: round-robin over the owners, and over the topics of each owner.
 #[derive(Default)]
 struct Turns {
-    /// The partitions of each topic, oldest first, so that opens which are retried often cannot starve other work.
+    /// The partitions of each topic, oldest first, so that opens which are retried often cannot starve the others.
     by_topic: BTreeMap<TopicId, VecDeque<PartitionIndex>>,
     /// Each topic in `by_topic` is either here or in `by_owner`. Its owner is looked up when the next batch starts.
     new_topics: Vec<TopicId>,
@@ -153,7 +127,7 @@ impl Turns {
 impl DirectoryQueue {
     pub fn push_open(&self, key: PartitionKey) {
         self.0.send_if_modified(|pending| {
-            let is_new = pending.opens.insert(key);
+            let is_new = pending.waiting.opens.insert(key);
             if is_new {
                 pending.turns.push(key);
             }
@@ -162,12 +136,11 @@ impl DirectoryQueue {
     }
 
     pub fn push_settle(&self, key: PartitionKey) {
-        self.0.send_modify(|pending| pending.add_settle(key, None));
+        self.0.send_if_modified(|pending| pending.waiting.settles.insert(key));
     }
 
     pub fn push_closing(&self, partition: Arc<Partition>) {
-        let key = (partition.topic, partition.index);
-        self.0.send_modify(|pending| pending.add_settle(key, Some(partition)));
+        self.0.send_modify(|pending| pending.waiting.closings.push(partition));
     }
 
     pub fn delay(&self, keys: Vec<PartitionKey>) {
@@ -177,22 +150,20 @@ impl DirectoryQueue {
     pub fn retry_delayed(&self) {
         self.0.send_if_modified(|pending| {
             let has_delayed = !pending.delayed.is_empty();
-            for key in std::mem::take(&mut pending.delayed) {
-                pending.add_settle(key, None);
-            }
+            pending.waiting.settles.append(&mut pending.delayed);
             has_delayed
         });
     }
 
     /// Returns the number of logs that are waiting to be opened.
     pub fn open_count(&self) -> usize {
-        self.0.borrow().opens.len()
+        self.0.borrow().waiting.opens.len()
     }
 
     /// Returns the logs that are waiting to be opened, or are being opened.
     pub fn pending_opens(&self) -> Vec<PartitionKey> {
         let pending = self.0.borrow();
-        pending.opens.iter().chain(pending.running.iter().flatten()).copied().collect()
+        pending.waiting.opens.iter().chain(pending.running.iter().flatten()).copied().collect()
     }
 
     pub fn is_idle(&self) -> bool {
@@ -219,20 +190,20 @@ impl DirectoryQueue {
         drop(self.0.subscribe().wait_for(condition).await);
     }
 
-    /// Dequeues the next batch. `image` supplies the owners of the topics.
+    /// Dequeues the next batch: all closings and settles, and up to `OPENS_PER_BATCH` opens. `image` supplies the
+    /// owners of the topics.
     pub fn start_batch(&self, image: &Image) -> DirectoryWork {
         let mut batch = DirectoryWork::default();
-        self.0.send_modify(|pending| {
-            pending.turns.assign_owners(image);
-            while batch.settles.len() + batch.opens.len() < BATCH_SIZE
-                && let Some(key) = pending.turns.pop()
-            {
-                pending.take_turn(key, &mut batch);
+        self.0.send_modify(|Pending { waiting, turns, running, .. }| {
+            batch.closings = std::mem::take(&mut waiting.closings);
+            batch.settles = std::mem::take(&mut waiting.settles);
+
+            turns.assign_owners(image);
+            batch.opens = std::iter::from_fn(|| turns.pop()).take(OPENS_PER_BATCH).collect();
+            for key in &batch.opens {
+                waiting.opens.remove(key);
             }
-            if !pending.has_work() {
-                pending.turns = Turns::default();
-            }
-            pending.running = Some(batch.opens.clone());
+            *running = Some(batch.opens.clone());
         });
         batch
     }

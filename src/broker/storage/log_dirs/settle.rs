@@ -337,13 +337,12 @@ impl LogDirs {
             let status = TopicStatus::of(image, topic);
             kept.topics.insert(topic, status);
             for (id, disposition) in self.classify(&mut catalog, key, Assignment::of(image, key, self.me)) {
-                // A purge can take several batches. Its remaining copies must count as space that is about to be
-                // freed, or a disk that is low on space would have more topics purged than necessary.
-                let is_listed = disposition == Disposition::Kept || status == TopicStatus::Purged;
-                let is_kept = |it: &&Entry| is_listed && it.is_free() && self.info_of(it).access == Access::Closed;
+                let is_kept = |it: &&Entry| {
+                    disposition == Disposition::Kept && it.is_free() && self.info_of(it).access == Access::Closed
+                };
                 let Some(entry) = catalog.get(id).filter(is_kept) else { continue };
                 let bytes = entry.bytes.unwrap_or(0);
-                if matches!(status, TopicStatus::Deleted | TopicStatus::Purged) {
+                if status == TopicStatus::Deleted {
                     *kept.sizes.entry((self.dirs[entry.disk].path.to_path_buf(), topic)).or_default() += bytes;
                     continue;
                 }
