@@ -304,6 +304,23 @@ fn metadata_is_part_of_a_schema_and_is_inherited() {
 }
 
 #[test]
+fn a_reservation_identifies_its_schema_by_sha256() {
+    // The hash is that of `["AVRO",[],null,null]"int"`. Id 6 has no such hash, so no schema may have it.
+    TestRegistry::default().run(
+        r#"
+        RECORD {"keytype":"NOOP","subject":"__dohle_reserved_id_5"} -> {"id":5,"sha256":"$HASH"}
+        RECORD {"keytype":"NOOP","subject":"__dohle_reserved_id_6"} -> {"id":6,"fingerprint":1}
+        PUT /mode?force=true {"mode":"IMPORT"} -> {"mode":"IMPORT"}
+        POST /subjects/a/versions {$INT,"id":6} -> !42205 Overwrite
+        POST /subjects/a/versions {$LONG,"id":5} -> !42205 Overwrite
+        POST /subjects/a/versions {$INT,"id":5} -> {"id":5}
+        "#
+        .replace("$HASH", "L9Lm+PqrSKl41mHNytJ+owYQDvBg2AJm27jy5FOpnjg=")
+        .as_str(),
+    );
+}
+
+#[test]
 fn permissions_hide_subjects_and_their_schemas() {
     let mut test = TestRegistry::default();
     test.run(r#"POST /subjects/r/versions {$V1} -> {"id":1}"#);
