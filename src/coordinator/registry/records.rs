@@ -1,5 +1,8 @@
 //! The records of `_schemas`, in the JSON format that Confluent's registry and Karapace also use.
 
+use aws_lc_rs::digest::{self, SHA256, SHA256_OUTPUT_LEN};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -132,12 +135,42 @@ pub(super) struct SubjectDeletion {
 pub(super) struct Reservation {
     pub id: i32,
     /// The [`Content::fingerprint`] of the schema that had the id, if it is known.
-    pub fingerprint: Option<u64>,
+    #[serde(rename = "sha256")]
+    pub fingerprint: Option<Fingerprint>,
 }
 
 impl Reservation {
     pub fn record(&self, owner: &Owner) -> LogRecord {
         Key::new(KeyType::Noop, Some(&format!("{RESERVATION_PREFIX}{}", self.id))).owned_record(self, owner)
+    }
+}
+
+/// The SHA-256 hash of a [`Content`], which records store in Base64.
+///
+/// The hash must resist collisions, because clients choose the content. A client that found a collision could import
+/// another schema under a reserved id.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub(super) struct Fingerprint([u8; SHA256_OUTPUT_LEN]);
+
+impl Fingerprint {
+    pub const MIN: Self = Self([0; SHA256_OUTPUT_LEN]);
+    pub const MAX: Self = Self([u8::MAX; SHA256_OUTPUT_LEN]);
+}
+
+impl From<Fingerprint> for String {
+    fn from(fingerprint: Fingerprint) -> Self {
+        STANDARD.encode(fingerprint.0)
+    }
+}
+
+impl TryFrom<String> for Fingerprint {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        let bytes = STANDARD.decode(text).map_err(|_| "the fingerprint is not valid Base64")?;
+        let hash = <[u8; SHA256_OUTPUT_LEN]>::try_from(bytes).map_err(|_| "the fingerprint has the wrong length")?;
+        Ok(Self(hash))
     }
 }
 
@@ -185,15 +218,16 @@ impl Content {
         self.text.len() + [&self.metadata, &self.rule_set].into_iter().flatten().map(String::len).sum::<usize>()
     }
 
-    /// Returns a 64-bit FNV-1a hash. Reservations store it, so it must never change.
-    pub fn fingerprint(&self) -> u64 {
+    /// Returns the hash of all parts. Reservations store it, so it must never change.
+    pub fn fingerprint(&self) -> Fingerprint {
+        // The header is a complete JSON array, so no part of it can be mistaken for the start of the text.
         let header = to_json(&(self.schema_type, &self.references, &self.metadata, &self.rule_set));
-        let mut hash = 0xcbf2_9ce4_8422_2325_u64;
-        for part in [&header[..], self.text.as_bytes()] {
-            for &byte in part {
-                hash = (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-            }
-        }
-        hash
+        let mut context = digest::Context::new(&SHA256);
+        context.update(&header);
+        context.update(self.text.as_bytes());
+
+        let mut hash = [0; SHA256_OUTPUT_LEN];
+        hash.copy_from_slice(context.finish().as_ref());
+        Fingerprint(hash)
     }
 }

@@ -10,7 +10,8 @@ use serde_json::{Map, Value};
 use super::ledgers::Ledgers;
 use super::messages::SchemaMessage;
 use super::records::{
-    Content, Key, KeyType, OWNER_FIELD, RESERVATION_PREFIX, Reservation, SubjectDeletion, decode_owner, find_id,
+    Content, Fingerprint, Key, KeyType, OWNER_FIELD, RESERVATION_PREFIX, Reservation, SubjectDeletion, decode_owner,
+    find_id,
 };
 use crate::base::ledger::{Owner, Usage};
 use crate::coordinator::LogRecord;
@@ -39,18 +40,18 @@ pub struct Registry {
     subjects: OrdMap<Arc<str>, usize>,
     /// Each schema and its number of versions, by id and fingerprint. An id has several entries only if another
     /// registry gave it to several schemas.
-    contents: OrdMap<(i32, u64), (Arc<Content>, usize)>,
+    contents: OrdMap<(i32, Fingerprint), (Arc<Content>, usize)>,
     /// The number of versions that each owner has of a schema, by id and fingerprint. Each of these owners pays for the
     /// schema once, so that none is charged for it when another deletes its versions.
-    content_owners: OrdMap<(i32, u64, Owner), usize>,
-    ids_by_fingerprint: OrdSet<(u64, i32)>,
+    content_owners: OrdMap<(i32, Fingerprint, Owner), usize>,
+    ids_by_fingerprint: OrdSet<(Fingerprint, i32)>,
     versions_by_id: OrdSet<(i32, VersionKey)>,
     versions_by_guid: OrdSet<(Arc<str>, VersionKey)>,
     /// Pairs of a version and a version that references it.
     references: OrdSet<(VersionKey, VersionKey)>,
     settings: OrdMap<Key, (Arc<Setting>, Owner)>,
     /// The ids of permanently deleted or unreadable versions, with their fingerprints if those are known.
-    reserved_ids: OrdMap<i32, Option<u64>>,
+    reserved_ids: OrdMap<i32, Option<Fingerprint>>,
     /// The owner that pays for each reserved id. A reservation is never removed, so it must count against the owner of
     /// the deleted version, which could otherwise fill the registry by registering and deleting.
     reservation_owners: OrdMap<i32, Owner>,
@@ -75,7 +76,7 @@ pub(super) struct Version {
     /// Only schemas that Confluent's registry wrote have a GUID.
     pub guid: Option<Arc<str>>,
     pub content: Arc<Content>,
-    pub fingerprint: u64,
+    pub fingerprint: Fingerprint,
     pub is_deleted: bool,
     /// The principal that registered the version.
     pub owner: Owner,
@@ -108,7 +109,7 @@ impl Version {
         reservation_bytes(&self.owner) + self.subject.len() + references.sum::<usize>()
     }
 
-    fn content_owner_key(&self) -> (i32, u64, Owner) {
+    fn content_owner_key(&self) -> (i32, Fingerprint, Owner) {
         (self.id, self.fingerprint, self.owner.clone())
     }
 }
@@ -209,7 +210,7 @@ impl Registry {
 
     /// Returns whether another registry gave this id to several schemas.
     pub(super) fn is_ambiguous(&self, id: i32) -> bool {
-        self.contents.range((id, 0)..=(id, u64::MAX)).nth(1).is_some()
+        self.contents.range((id, Fingerprint::MIN)..=(id, Fingerprint::MAX)).nth(1).is_some()
     }
 
     pub(super) fn highest_id(&self) -> i32 {
@@ -300,7 +301,7 @@ impl Registry {
         Ok(())
     }
 
-    fn reserve(&mut self, id: i32, fingerprint: Option<u64>) {
+    fn reserve(&mut self, id: i32, fingerprint: Option<Fingerprint>) {
         let known = self.reserved_ids.entry(id).or_default();
         *known = fingerprint.or(*known);
         self.highest_id = self.highest_id.max(id);
