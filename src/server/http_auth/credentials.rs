@@ -1,35 +1,23 @@
-//! Reads the credentials of an admin request from its headers or TLS certificate, and caches verified passwords.
+//! Reads the credentials of an admin request from its headers or TLS certificate.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use aws_lc_rs::hmac;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, ORIGIN};
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::Instant;
 
 use super::unread::UnwrittenFrames;
-use crate::base::entropy::Entropy;
 use crate::base::ledger::Charge;
 use crate::base::sync::Mutex;
-use crate::metadata::users::{ScramCredential, Users};
 use crate::security::Principal;
 use crate::server::audit::Port;
 
 /// Requests on one admin connection that wait for a password or token check. The checks run one after another.
 const MAX_WAITING_ADMIN_LOGINS: usize = 8;
-
-/// How long the admin port remembers a correct password, so that it need not hash it for every request.
-const ADMIN_PASSWORD_CACHE_TIME: Duration = Duration::from_secs(60);
-
-/// Passwords in that cache. Only correct ones are stored, so an attacker cannot fill it.
-const MAX_CACHED_ADMIN_PASSWORDS: usize = 1_024;
 
 /// One of the ports whose callers the gate authenticates.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -166,49 +154,6 @@ fn parse(header: &str) -> Option<Credentials> {
     Some(Credentials::Password { user: user.to_owned(), password: password.to_owned() })
 }
 
-/// The passwords that were correct in the last minute. It stores keyed hashes, and compares them in constant time.
-pub(super) struct PasswordCache {
-    key: hmac::Key,
-    entries: Mutex<BTreeMap<String, CachedPassword>>,
-}
-
-struct CachedPassword {
-    hash: hmac::Tag,
-    /// The user's SCRAM credentials when the password was verified. The cached password is ignored once they change.
-    credentials: Vec<ScramCredential>,
-    expires_at: Instant,
-}
-
-impl PasswordCache {
-    pub fn new(entropy: &dyn Entropy) -> Self {
-        let mut key = [0; 32];
-        entropy.fill(&mut key);
-        Self { key: hmac::Key::new(hmac::HMAC_SHA256, &key), entries: Mutex::default() }
-    }
-
-    pub fn contains(&self, users: &Users, user: &str, password: &str) -> bool {
-        self.entries.lock().get(user).is_some_and(|entry| {
-            Instant::now() < entry.expires_at
-                && users.credentials(user).map(|(_, credential)| credential).eq(&entry.credentials)
-                && hmac::verify(&self.key, password.as_bytes(), entry.hash.as_ref()).is_ok()
-        })
-    }
-
-    /// Remembers that the password was verified against `users`.
-    pub fn insert(&self, users: &Users, user: &str, password: &str) {
-        let entry = CachedPassword {
-            hash: hmac::sign(&self.key, password.as_bytes()),
-            credentials: users.credentials(user).map(|(_, credential)| credential.clone()).collect(),
-            expires_at: Instant::now() + ADMIN_PASSWORD_CACHE_TIME,
-        };
-        let mut entries = self.entries.lock();
-        if entries.len() >= MAX_CACHED_ADMIN_PASSWORDS {
-            entries.clear();
-        }
-        entries.insert(user.to_owned(), entry);
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -246,19 +191,5 @@ mod tests {
         assert_eq!(with(&[("authorization", "None")]), "certificate User:bob");
         assert_eq!(with(&[("authorization", "Basic !")]), "unusable");
         assert_eq!(with(&[("origin", "https://example.com")]), "unusable");
-    }
-
-    #[tokio::test]
-    async fn cache_holds_only_the_verified_password_and_only_for_a_minute() {
-        struct Zeros;
-        impl Entropy for Zeros {
-            fn fill(&self, _: &mut [u8]) {}
-        }
-        let (cache, users) = (PasswordCache::new(&Zeros), Users::default());
-        cache.insert(&users, "alice", "secret");
-        assert!(cache.contains(&users, "alice", "secret"));
-        assert!(!cache.contains(&users, "alice", "other") && !cache.contains(&users, "bob", "secret"));
-        cache.entries.lock().get_mut("alice").unwrap().expires_at -= ADMIN_PASSWORD_CACHE_TIME;
-        assert!(!cache.contains(&users, "alice", "secret"));
     }
 }

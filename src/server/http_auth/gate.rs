@@ -18,8 +18,9 @@ use tracing::warn;
 
 use super::audit::ResourceResults;
 use super::caller::Caller;
-use super::credentials::{Claim, ConnectionInfo, Credentials, PasswordCache, PortKind, Transport};
+use super::credentials::{Claim, ConnectionInfo, Credentials, PortKind, Transport};
 use super::limiter::Limiter;
+use super::password_cache::PasswordCache;
 use super::permissions::Access;
 use super::registry::restricts_kafka_clients;
 use super::unread::ResponseBudget;
@@ -330,24 +331,24 @@ impl AdminGate {
         user: &str,
         password: &str,
     ) -> Result<Option<Login>, Status> {
-        if !self.passwords.contains(self.image()?.users(), user, password) {
-            let image = self.image()?;
+        let address = from.address.ip();
+        let mut image = self.image()?;
+        if !self.passwords.check(image.users(), address, user, password) {
             let mut check = PasswordCheck { gate: self, from, user, is_finished: false };
-            let verified = self.security.logins.verify_password(&image, from.address.ip(), user, password).await;
+            let verified = self.security.logins.verify_password(&image, address, user, password).await;
             check.is_finished = true;
             if verified.is_none() {
                 return Ok(None);
             }
 
-            // Cache the password with the credentials that it was checked against, not with the current ones. Otherwise
-            // a password that was replaced during the check would stay valid.
-            self.passwords.insert(image.users(), user, password);
-        }
-
-        // The user may have been changed during the check.
-        let image = self.image()?;
-        if !self.passwords.contains(image.users(), user, password) {
-            return Ok(None);
+            // The user may have been changed during the check, and a password that was replaced must not be accepted.
+            // The cache cannot decide this, because another client at this address can remove the entry at any time.
+            let current = self.image()?;
+            if !current.users().credentials(user).eq(image.users().credentials(user)) {
+                return Ok(None);
+            }
+            image = current;
+            self.passwords.insert(image.users(), address, user, password);
         }
 
         // The cache compares all of the user's credentials on every request, so any of them can stand for the login.

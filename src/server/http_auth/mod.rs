@@ -9,6 +9,8 @@
 //! A request can stay open for a long time, either as a stream or because its sender holds back the body. It is
 //! therefore checked again whenever the metadata or the lock changes (`recheck`).
 //!
+//! `password_cache` remembers correct passwords, so that not every request needs the password worker.
+//!
 //! `limiter` gives each user a share of a resource, and `unread` limits the responses that callers have not read.
 //! `audit` records requests in the audit log. `registry` applies the same logins and limits to the schema
 //! registry's port.
@@ -19,6 +21,7 @@ mod caller;
 mod credentials;
 mod gate;
 mod limiter;
+mod password_cache;
 mod permissions;
 mod recheck;
 mod registry;
