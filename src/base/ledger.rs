@@ -47,6 +47,11 @@ impl Owner {
         // The last unit is never reserved, or nobody could use it.
         if self.is_cluster() || available <= 1 { available } else { available - available.div_ceil(RESERVE_DIVISOR) }
     }
+
+    /// Returns how much the other owners must leave, so that this owner may hold `amount`.
+    pub fn room_needed_for(&self, amount: u64) -> u64 {
+        if self.is_cluster() { amount } else { amount + amount.div_ceil(RESERVE_DIVISOR - 1) }
+    }
 }
 
 impl fmt::Display for Owner {
@@ -257,6 +262,14 @@ mod tests {
             let first = take_all(&ledger, &Owner::new("User:a"), total);
             let second = take_all(&ledger, &Owner::new("User:b"), total);
             assert!(!first.is_empty() && !second.is_empty(), "total {total}");
+        }
+    }
+
+    #[test]
+    fn the_room_needed_for_an_amount_allows_that_amount() {
+        let ada = Owner::new("User:ada");
+        for amount in 0..1000 {
+            assert!(ada.allowance(ada.room_needed_for(amount), 0) >= amount, "amount {amount}");
         }
     }
 

@@ -2,9 +2,11 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::background::BackgroundReactor;
 use super::fetch::SessionCache;
@@ -29,7 +31,7 @@ const RECOMPRESSION_THREADS: usize = 4;
 
 /// The total by which the results of a [`DecompressionPool`] may exceed the size of their requests. A batch of 100
 /// bytes can grow to `max.message.bytes` if its topic uses another codec, and is held until it is appended.
-/// A principal's share must fit the largest batch (`MAX_EXPANDED_BYTES`), or that batch would wait forever.
+/// A principal's share must fit the largest batch (`MAX_EXPANDED_BYTES`), or that batch could never be appended.
 pub(super) const MAX_BATCH_GROWTH_BYTES: u64 = 256 << 20;
 
 /// The number of one connection's batches that are at the workers together. It is enough to use all threads of a pool.
@@ -148,11 +150,17 @@ pub(crate) struct QueuedBatch {
     batch: DeferredBatch,
     /// The memory that an earlier attempt needed and did not get, or zero.
     missing_bytes: usize,
+    /// See `growth::max_wait`.
+    max_wait: Option<Duration>,
 }
 
 impl QueuedBatch {
-    pub fn new(index: usize, batch: DeferredBatch) -> Self {
-        Self { index, batch, missing_bytes: 0 }
+    pub fn new(index: usize, batch: DeferredBatch, max_wait: Option<Duration>) -> Self {
+        Self { index, batch, missing_bytes: 0, max_wait }
+    }
+
+    pub fn lacks_memory(&self) -> bool {
+        self.missing_bytes > 0
     }
 }
 
@@ -175,21 +183,34 @@ impl DecompressionPool {
         }
     }
 
+    /// Waits for the memory that `queued` lacks, and adds the time to `waited`, which is the total of its group.
+    /// Returns `None` if the total reaches the batch's limit first.
+    ///
+    /// The caller must release all earlier results first, because connections that wait while they hold memory could
+    /// deadlock.
+    pub(crate) async fn wait_for_memory(
+        &self,
+        owner: &Owner,
+        queued: &QueuedBatch,
+        waited: &mut Duration,
+    ) -> Option<GrowthReservation> {
+        let time_left = queued.max_wait.map(|limit| limit.saturating_sub(*waited));
+        let started = Instant::now();
+        let reserved = self.growth.reserve_within(owner, queued.missing_bytes, time_left).await;
+        *waited += started.elapsed();
+        reserved
+    }
+
     /// Validates the batches a few at a time, so that other connections can use the workers too. Removes them from
     /// `queue` and returns their results in order, up to the first result for which `owner` has no memory.
     ///
-    /// The next call waits for that memory, and so returns at least one result. The caller must release all earlier
-    /// results first, because connections that wait while they hold memory could deadlock.
+    /// `reserved` is the memory that `wait_for_memory` returned for the first batch. With it, there is always a result.
     pub(crate) async fn decompress_while_memory_lasts(
         &self,
         owner: &Owner,
         queue: &mut VecDeque<QueuedBatch>,
+        mut reserved: Option<GrowthReservation>,
     ) -> Vec<Decompressed> {
-        let mut reserved = match queue.front().map_or(0, |first| first.missing_bytes) {
-            0 => None,
-            bytes => Some(self.growth.reserve(owner, bytes).await),
-        };
-
         let jobs = stream::iter(queue.iter()).map(|queued| self.decompress(owner, queued, reserved.take()));
         let mut jobs = jobs.buffered(MAX_OVERLAPPING_BATCHES);
         let mut results = Vec::new();
@@ -277,7 +298,7 @@ mod tests {
     }
 
     fn queue_of(counts: &[i32]) -> VecDeque<QueuedBatch> {
-        counts.iter().enumerate().map(|(index, count)| QueuedBatch::new(index, growing_batch(*count))).collect()
+        counts.iter().enumerate().map(|(index, count)| QueuedBatch::new(index, growing_batch(*count), None)).collect()
     }
 
     fn pool_with(jobs: &Arc<QueuedJobs>, ledger: &SharedLedger, total_bytes: u64) -> DecompressionPool {
@@ -307,7 +328,7 @@ mod tests {
         let pool = pool_with(&queue, &ledger, MAX_BATCH_GROWTH_BYTES);
         let eve = Owner::new("User:eve");
         let mut batches = queue_of(&[1, 2, 3, 4, 5]);
-        let mut all = Box::pin(pool.decompress_while_memory_lasts(&eve, &mut batches));
+        let mut all = Box::pin(pool.decompress_while_memory_lasts(&eve, &mut batches, None));
         let run_newest_job = || {
             let job = queue.0.lock().pop().expect("a job should be queued");
             job();
@@ -344,16 +365,40 @@ mod tests {
 
         // Each record takes about 1,000 bytes, so only the second batch does not fit.
         let mut batches = queue_of(&[1, 6, 1]);
-        let results = run(&jobs, &mut Box::pin(pool.decompress_while_memory_lasts(&eve, &mut batches)));
+        let results = run(&jobs, &mut Box::pin(pool.decompress_while_memory_lasts(&eve, &mut batches, None)));
         assert_eq!(indexes(results.unwrap()), [0]);
 
-        let mut rest = Box::pin(pool.decompress_while_memory_lasts(&eve, &mut batches));
+        let mut rest = Box::pin(async {
+            let mut waited = Duration::ZERO;
+            let reserved = pool.wait_for_memory(&eve, &batches[0], &mut waited).await;
+            pool.decompress_while_memory_lasts(&eve, &mut batches, reserved).await
+        });
         assert!(run(&jobs, &mut rest).is_none());
         assert_eq!(ledger.used(), 5_000, "a connection that waits should hold no memory");
 
         drop(other_connection);
         assert_eq!(indexes(run(&jobs, &mut rest).unwrap()), [1, 2]);
         assert_eq!(ledger.used(), 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_batches_of_a_group_share_one_limit_on_their_wait() {
+        let pool = pool_with(&Arc::new(QueuedJobs::default()), &SharedLedger::new("test"), 10_000);
+        let eve = Owner::new("User:eve");
+        let _other_connection = pool.growth.try_reserve(&eve, 5_000).unwrap();
+        let max_wait = Some(Duration::from_secs(10));
+        let mut queued = QueuedBatch { index: 0, batch: growing_batch(6), missing_bytes: 6_000, max_wait };
+
+        let started = Instant::now();
+        let mut waited = Duration::ZERO;
+        for _ in 0..3 {
+            assert!(pool.wait_for_memory(&eve, &queued, &mut waited).await.is_none());
+        }
+        assert_eq!(started.elapsed().as_secs(), 10);
+
+        queued.missing_bytes = 1_000;
+        let reserved = pool.wait_for_memory(&eve, &queued, &mut waited).await;
+        assert!(reserved.is_some(), "a batch that fits should not fail");
     }
 
     #[test]

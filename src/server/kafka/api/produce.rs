@@ -16,6 +16,7 @@
 //!   that leader may have just died (`partition/write/produce.rs`).
 //! - Validation errors (`record/check.rs`), with the invalid records (v8+); sequence errors; NOT_ENOUGH_REPLICAS.
 //! - INVALID_RECORD if schema validation fails; NOT_ENOUGH_REPLICAS if it needs a registry that is unavailable.
+//! - NOT_ENOUGH_REPLICAS if a batch that grows gets no memory within `timeout_ms`, or within 30 s (`growth.rs`).
 //! - The transaction coordinator's errors, mapped to codes that the request version supports.
 //! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED for a transactional batch whose transactional id is missing or not
 //!   authorized. With an authorizer, this fails all partitions of the request. An authorizer also returns this error
@@ -71,6 +72,7 @@ impl ProduceGroup {
     /// unverified transactions and schema ids are left for `prepare`.
     pub fn validate(requests: Vec<(RequestContext, ProduceRequest)>, budget: &mut InlineBudget) -> Option<Self> {
         let (context, _) = requests.first()?;
+        context.client.sequence_gaps.borrow_mut().sweep();
         let view = context.view();
         let now = context.listener_context().world().clock.now();
         let mut appends = Appends::with_capacity(requests.len());
@@ -99,12 +101,14 @@ impl ProduceGroup {
         rejected.into_iter().for_each(|(slot, code)| self.appends.reject(slot, code));
         self.appends.validate_schemas(listener).await;
 
-        // Batches remain only if there was no memory for one of them. Each round validates at least one more.
+        // Batches remain only if there was no memory for one of them. Each round validates or fails at least one,
+        // or finds the next that lacks memory.
         while self.appends.needs_validation() {
             self.appends.append_validated(client.owner(), &mut client.sequence_gaps.borrow_mut());
             self.appends.decompress(&listener.decompression, client.owner()).await;
             self.appends.validate_schemas(listener).await;
         }
+        client.sequence_gaps.borrow_mut().postpone_expiry(self.appends.waited());
         self
     }
 
@@ -179,7 +183,7 @@ impl PendingProduce {
                         if let Some(id) = id.filter(|_| batch.header().attributes.is_transactional()) {
                             unverified.add(&context, appends.next_index(), &partition, batch.header(), id);
                         }
-                        appends.push(partition, batch, acks);
+                        appends.push(partition, batch, acks, request.timeout_ms);
                         slots.push(slot);
                     }
                     Err(failure) => {

@@ -8,7 +8,8 @@
 //! (`sequence_gaps.rs`).
 //!
 //! If there is no memory for a batch that grows (`growth.rs`), the batches before it are appended early. That releases
-//! all memory that the connection holds, so it can safely wait for more.
+//! all memory that the connection holds, so it can safely wait for more. If the wait reaches its limit, the batch
+//! fails with a retriable error.
 
 use std::collections::VecDeque;
 use std::mem::discriminant;
@@ -27,7 +28,7 @@ use crate::replication_rules::leader::Acks;
 use crate::server::kafka::auth::TopicRef;
 use crate::server::kafka::limits::MAX_PARKED;
 use crate::server::kafka::listener_context::{Decompressed, DecompressionPool, ListenerContext, QueuedBatch};
-use crate::server::kafka::produce::growth::GrowthReservation;
+use crate::server::kafka::produce::growth::{GrowthReservation, max_wait};
 use crate::server::kafka::produce::schema_validation::SchemaValidator;
 use crate::server::kafka::produce::sequence_gaps::SequenceGaps;
 
@@ -46,6 +47,8 @@ pub(crate) struct Appends {
     schema_ids: Vec<(usize, SchemaIds)>,
     /// The memory reserved for results of `decompress` that are larger than the batches that the client sent.
     growth: Vec<GrowthReservation>,
+    /// The total time for which `decompress` has waited for memory.
+    waited: Duration,
 }
 
 struct Append {
@@ -54,6 +57,13 @@ struct Append {
     /// The validated batch, or the reason for rejecting it.
     batch: Result<Batch, ProduceError>,
     acks: Acks,
+}
+
+impl Append {
+    /// Returns whether `Appends::reject` was called for this append.
+    fn is_rejected(&self) -> bool {
+        matches!(self.batch, Err(ProduceError::Code(_)))
+    }
 }
 
 /// The reason why a batch was not appended.
@@ -92,6 +102,7 @@ impl Appends {
             compressed: VecDeque::new(),
             schema_ids: Vec::new(),
             growth: Vec::new(),
+            waited: Duration::ZERO,
         }
     }
 
@@ -104,7 +115,7 @@ impl Appends {
         &mut self.appends[index - self.early_outcomes.len()]
     }
 
-    pub fn push(&mut self, partition: Arc<Partition>, batch: Validation, acks: Acks) {
+    pub fn push(&mut self, partition: Arc<Partition>, batch: Validation, acks: Acks, timeout_ms: i32) {
         let header = *batch.header();
         let batch = match batch {
             Validation::Done(batch, ids) => {
@@ -112,7 +123,8 @@ impl Appends {
                 Ok(batch)
             }
             Validation::Deferred(compressed) => {
-                self.compressed.push_back(QueuedBatch::new(self.next_index(), compressed));
+                let queued = QueuedBatch::new(self.next_index(), compressed, max_wait(acks, timeout_ms));
+                self.compressed.push_back(queued);
                 Err(RecordError::Compressed.into()) // a placeholder until the batch is decompressed
             }
         };
@@ -130,16 +142,28 @@ impl Appends {
         !self.compressed.is_empty() || !self.schema_ids.is_empty()
     }
 
+    /// Returns the total time for which `decompress` has waited for memory.
+    pub fn waited(&self) -> Duration {
+        self.waited
+    }
+
     /// Decompresses and validates the deferred batches on `pool`, up to the first for which there is no memory. If any
-    /// remain, call `append_validated` before calling this again.
+    /// remain, call `append_validated` before calling this again. That call waits for the memory, or fails the batch.
     pub async fn decompress(&mut self, pool: &DecompressionPool, owner: &Owner) {
-        if self.compressed.is_empty() {
-            return;
+        let Some(first) = self.compressed.front() else { return };
+        let mut reserved = None;
+        if first.lacks_memory() {
+            reserved = pool.wait_for_memory(owner, first, &mut self.waited).await;
+            if reserved.is_none() {
+                self.reject_first_queued();
+                return;
+            }
         }
-        let results = pool.decompress_while_memory_lasts(owner, &mut self.compressed).await;
+
+        let results = pool.decompress_while_memory_lasts(owner, &mut self.compressed, reserved).await;
         for Decompressed { index, result, growth } in results {
             // A batch stays rejected if `reject` was called while it waited for memory.
-            if matches!(self.append_mut(index).batch, Err(ProduceError::Code(_))) {
+            if self.append_mut(index).is_rejected() {
                 continue;
             }
             self.growth.extend(growth);
@@ -150,6 +174,16 @@ impl Appends {
                 }
                 Err(error) => Err(error.into()),
             };
+        }
+    }
+
+    /// Fails the first deferred batch for lack of memory, unless it has another error already.
+    fn reject_first_queued(&mut self) {
+        let Some(queued) = self.compressed.pop_front() else { return };
+        if !self.append_mut(queued.index).is_rejected() {
+            // The producer retries after this error, and knows that nothing was written. `track_gap` keeps its later
+            // batches from overtaking this one.
+            self.reject(queued.index, ErrorCode::NotEnoughReplicas);
         }
     }
 

@@ -9,7 +9,8 @@
 //! first as delivered too. A partition that knows it would return OUT_OF_ORDER_SEQUENCE_NUMBER, after which librdkafka
 //! renumbers all unacknowledged batches and writes some twice. So the second batch is rejected like the first.
 //!
-//! Only batches that follow a gap are rejected, and a connection without gaps has no overhead.
+//! Only batches that follow a gap are rejected, and a connection without gaps has no overhead. Gaps expire
+//! only between groups of requests, because a group can take longer than a gap lasts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -63,10 +64,9 @@ impl SequenceGaps {
             TopicRef::Name(name) if check_name(name).is_ok() => TopicKey::Name(name.as_str().into()),
             TopicRef::Name(_) => return,
         };
-        let now = self.sweep();
         if self.gaps.len() < MAX_SEQUENCE_GAPS {
             let first = Sequence(header.base_sequence);
-            let expiry = now + PRODUCER_RETRY_WINDOW;
+            let expiry = Instant::now() + PRODUCER_RETRY_WINDOW;
             let key = (header.producer_id, header.producer_epoch, index, topic);
             let gap = self.gaps.entry(key).or_insert(Gap { first, expiry });
             if !gap.first.is_before(first) {
@@ -80,7 +80,6 @@ impl SequenceGaps {
         if self.gaps.is_empty() {
             return Ok(());
         }
-        self.sweep();
         let header = batch.header();
         let sequence = Sequence(batch.header().base_sequence);
         for topic in [TopicKey::Id(partition.topic.0), TopicKey::Name(Arc::clone(&partition.name))] {
@@ -94,13 +93,71 @@ impl SequenceGaps {
         Ok(())
     }
 
-    /// Removes expired gaps, at most once per `SWEEP_INTERVAL`. Returns the current time.
-    fn sweep(&mut self) -> Instant {
+    /// Makes all gaps last `delay` longer, because the connection read no requests for that long. The batches that
+    /// follow a gap may still be unread, and their producer's retry is behind them.
+    pub fn postpone_expiry(&mut self, delay: Duration) {
+        if delay.is_zero() {
+            return;
+        }
+        for gap in self.gaps.values_mut() {
+            gap.expiry += delay;
+        }
+    }
+
+    /// Removes expired gaps, at most once per `SWEEP_INTERVAL`. Call this only before a group of requests starts.
+    pub fn sweep(&mut self) {
+        if self.gaps.is_empty() {
+            return;
+        }
         let now = Instant::now();
         if self.swept_at.is_none_or(|at| at + SWEEP_INTERVAL <= now) {
             self.gaps.retain(|_, gap| now < gap.expiry);
             self.swept_at = Some(now);
         }
-        now
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::record::BatchBuilder;
+
+    fn record_gap(gaps: &mut SequenceGaps, partition: i32) {
+        let batch = BatchBuilder::new().record(WallMillis(1_000), None, None, &[]).build();
+        let mut header = *batch.header();
+        header.producer_id = ProducerId(1);
+        header.producer_epoch = ProducerEpoch(0);
+        header.base_sequence = 0;
+        gaps.record(TopicRef::Id(Uuid::default()), PartitionIndex(partition), &header);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_gap_expires_only_between_groups() {
+        let mut gaps = SequenceGaps::default();
+        record_gap(&mut gaps, 0);
+        advance(PRODUCER_RETRY_WINDOW * 2).await;
+        record_gap(&mut gaps, 1);
+        assert_eq!(gaps.gaps.len(), 2);
+
+        gaps.sweep();
+        assert_eq!(gaps.gaps.len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_wait_for_memory_does_not_count_towards_the_expiry() {
+        let mut gaps = SequenceGaps::default();
+        record_gap(&mut gaps, 0);
+        let waited = PRODUCER_RETRY_WINDOW * 2;
+        advance(waited).await;
+        gaps.postpone_expiry(waited);
+        gaps.sweep();
+        assert_eq!(gaps.gaps.len(), 1);
+
+        advance(PRODUCER_RETRY_WINDOW).await;
+        gaps.sweep();
+        assert!(gaps.gaps.is_empty());
     }
 }
