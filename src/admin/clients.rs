@@ -5,7 +5,6 @@
 //! could not determine which clients are busy now, and would have to return all of them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -71,7 +70,7 @@ async fn ask_broker(state: &JoinedNode, broker: &Node, duration_ms: u32) -> Opti
     let request = MeasureTrafficRequest { cluster_id: state.services.cluster.encode(), duration_ms };
     let measure = |channel| async move { ClientTrafficClient::new(channel).measure(request).await };
     // The catch-up lane has a thread of its own on the broker, so the request delays neither Raft nor clients.
-    let peer = Peer::new(Arc::clone(&state.world.network), broker.registration.peer_address.as_str(), Lane::CatchUp);
+    let peer = Peer::new(&state.world, broker.registration.peer_address.as_str(), Lane::CatchUp);
     peer.call(Duration::from_millis(duration_ms.into()) + LOG_STATS_TIMEOUT, measure).await.ok()
 }
 

@@ -1,6 +1,5 @@
 //! The `Cluster` service, which reports the cluster's status and traffic, secures it, and finalizes upgrades.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join};
@@ -139,6 +138,6 @@ async fn fetch_traffic(state: &JoinedNode, broker: &Node) -> Option<BrokerTraffi
     let request = BrokerTrafficRequest { cluster_id: state.services.cluster.encode() };
     let describe = |channel| async move { ClientTrafficClient::new(channel).describe(request).await };
     // The catch-up lane has a thread of its own on the broker, so the request delays neither Raft nor clients.
-    let peer = Peer::new(Arc::clone(&state.world.network), broker.registration.peer_address.as_str(), Lane::CatchUp);
+    let peer = Peer::new(&state.world, broker.registration.peer_address.as_str(), Lane::CatchUp);
     peer.call(BROKER_TRAFFIC_TIMEOUT, describe).await.ok()
 }

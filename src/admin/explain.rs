@@ -154,11 +154,10 @@ impl Explain for ExplainService {
         let request = DiagnoseGroupRequest { cluster_id: services.cluster.encode(), group };
         let id = coordinator.id;
         let address = coordinator.registration.peer_address.clone();
-        let network = Arc::clone(&world.network);
+        let peer = Peer::new(world, address, Lane::Control);
         // The handshake runs on the relay's thread, so that it cannot delay other callers.
         let query = move || async move {
             let call = |channel| async move { DiagnosticsClient::new(channel).diagnose_group(request).await };
-            let peer = Peer::new(network, address, Lane::Control);
             peer.call(PEER_REQUEST_TIMEOUT, call).await.map_err(|error| coordinator_error(id, &error))
         };
         self.relay.run_relayed(&caller.principal, query).await.map(respond)

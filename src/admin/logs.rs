@@ -155,7 +155,7 @@ async fn ask_leader(state: &JoinedNode, image: &Image, leader: NodeId, topic_ids
         client.describe(LeaderLogsRequest { cluster_id, topic_ids }).await
     };
     // The catch-up lane has a thread of its own on the broker, so the request delays neither Raft nor clients.
-    let peer = Peer::new(Arc::clone(&state.world.network), node.registration.peer_address.as_str(), Lane::CatchUp);
+    let peer = Peer::new(&state.world, node.registration.peer_address.as_str(), Lane::CatchUp);
     peer.call(LOG_STATS_TIMEOUT, describe).await.map(|reply| reply.logs).unwrap_or_default()
 }
 

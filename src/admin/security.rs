@@ -120,7 +120,7 @@ impl SecurityService {
             let describe = |channel| async move {
                 SecurityClient::new(channel).max_decoding_message_size(MAX_PEER_MESSAGE_BYTES).describe(request).await
             };
-            let peer = Peer::new(Arc::clone(&world.network), address.as_str(), Lane::Control);
+            let peer = Peer::new(world, address.as_str(), Lane::Control);
             let report = match peer.call(SECURITY_SURVEY_TIMEOUT, describe).await {
                 Ok(status) if status.node_id == node.0 => Ok(status),
                 Ok(status) => Err(format!("{address} belongs to node {}", status.node_id)),

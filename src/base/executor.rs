@@ -65,9 +65,9 @@ pub trait Executor: Send + Sync + 'static {
         self.reactor(name)
     }
 
-    /// Returns whether the calling thread has a low priority. Other threads must not depend on the tasks it spawns.
-    fn is_background_thread(&self) -> bool {
-        false
+    /// Returns the name of the calling thread if it has a low priority. Other threads must not depend on its tasks.
+    fn background_thread(&self) -> Option<&'static str> {
+        None
     }
 
     /// Returns the signal that fires when any task panics, or when a task that the node depends on exits.
@@ -208,6 +208,39 @@ pub(crate) mod tests {
 
     use super::*;
     use crate::base::sync::Mutex;
+
+    /// An executor that starts nothing, and lets a test choose which thread the caller appears to run on.
+    #[derive(Default)]
+    pub(crate) struct StubExecutor {
+        pub background_thread: Mutex<Option<&'static str>>,
+        failure: FailureSignal,
+    }
+
+    impl Executor for StubExecutor {
+        fn spawn(&self, name: &'static str, _future: BoxFuture<'static, ()>) -> Task {
+            unreachable!("the test should not start the task {name}")
+        }
+
+        fn worker(&self, name: &'static str) -> Arc<dyn Worker> {
+            unreachable!("the test should not start the worker {name}")
+        }
+
+        fn cores(&self) -> usize {
+            1
+        }
+
+        fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
+            unreachable!("the test should not start the reactor {name}")
+        }
+
+        fn background_thread(&self) -> Option<&'static str> {
+            *self.background_thread.lock()
+        }
+
+        fn failure(&self) -> &FailureSignal {
+            &self.failure
+        }
+    }
 
     /// A worker whose jobs wait until the test runs them.
     #[derive(Default)]

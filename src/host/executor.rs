@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use tokio::task::spawn_local;
 
 use super::limits::MAX_QUEUED_REACTOR_TASKS;
-use super::priority::Priority;
+use super::priority::{Priority, background_thread_name};
 use super::workers::WorkerPools;
 use crate::base::executor::{BoxFuture, Executor, FailureSignal, LocalTaskFactory, Reactor, Task, Worker};
 
@@ -32,7 +32,7 @@ impl ThreadExecutor {
         let (tasks, mut queue) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
         let failure = self.failure.clone();
         let run = move || {
-            priority.apply();
+            priority.apply(name);
             let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
             runtime.expect("failed to build a runtime").block_on(async move {
                 while let Some(make) = queue.recv().await {
@@ -74,8 +74,8 @@ impl Executor for ThreadExecutor {
         self.start_reactor(name, Priority::Background)
     }
 
-    fn is_background_thread(&self) -> bool {
-        Priority::current() == Priority::Background
+    fn background_thread(&self) -> Option<&'static str> {
+        background_thread_name()
     }
 
     fn failure(&self) -> &FailureSignal {
@@ -166,13 +166,13 @@ mod tests {
         let threads = Arc::new(ThreadExecutor::default());
         let probe = || {
             let threads = Arc::clone(&threads);
-            move || (nice_value(), threads.is_background_thread())
+            move || (nice_value(), threads.background_thread())
         };
         // The two workers must not share a thread, although they have the same name.
         let background = threads.background_worker("shared");
         let normal = threads.worker("shared");
-        assert_eq!(background.call(probe()).await, (lowered(before), true));
-        assert_eq!(normal.call(probe()).await, (before, false));
+        assert_eq!(background.call(probe()).await, (lowered(before), Some("shared")));
+        assert_eq!(normal.call(probe()).await, (before, None));
         assert_eq!(nice_value(), before);
     }
 

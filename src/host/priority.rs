@@ -10,7 +10,12 @@ use std::cell::Cell;
 pub(super) const BACKGROUND_NICE_INCREMENT: i32 = 10;
 
 thread_local! {
-    static CURRENT: Cell<Priority> = const { Cell::new(Priority::Normal) };
+    static BACKGROUND_NAME: Cell<Option<&'static str>> = const { Cell::new(None) };
+}
+
+/// Returns the name of the calling thread if it has a low priority.
+pub(super) fn background_thread_name() -> Option<&'static str> {
+    BACKGROUND_NAME.get()
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -20,14 +25,9 @@ pub(super) enum Priority {
 }
 
 impl Priority {
-    /// Returns the priority of the calling thread.
-    pub fn current() -> Self {
-        CURRENT.get()
-    }
-
     /// Gives this priority to the calling thread, which must have just started.
-    pub fn apply(self) {
-        CURRENT.set(self);
+    pub fn apply(self, thread_name: &'static str) {
+        BACKGROUND_NAME.set((self == Self::Background).then_some(thread_name));
         // On systems other than Linux, the nice value belongs to the whole process.
         if self == Self::Background && cfg!(target_os = "linux") {
             // A sandbox may forbid the call. The thread then works at its normal priority.

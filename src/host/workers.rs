@@ -263,7 +263,7 @@ impl Pool {
 
     /// Runs jobs on the calling thread until it has been idle for too long.
     fn run_thread(self: Arc<Self>) {
-        self.priority.apply();
+        self.priority.apply(self.name);
         let mut state = self.state.lock();
         state.threads += 1;
         loop {

@@ -3,7 +3,11 @@
 //! This module does not retry, because the caller knows best when to do so. A failed call drops the connection unless
 //! the peer is merely slow, and the next call reconnects. Otherwise a connection that lost data in a network partition
 //! would stay stuck.
+//!
+//! A connection's HTTP/2 driver runs on the thread that opened it. The threads with a normal priority therefore share
+//! one connection, and each low-priority reactor has its own, so that no other thread waits for it.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::sync::{Arc, MutexGuard};
@@ -18,19 +22,37 @@ use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
 use super::Lane;
+use crate::base::World;
+use crate::base::executor::Executor;
 use crate::base::network::{Connection, Network, forward_stream};
 use crate::base::sync::Mutex;
 
 /// After a call times out, a peer that responded within this period is considered slow rather than dead.
 const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
 
+/// The parts of a [`World`] that a [`Peer`] needs.
+#[derive(Clone)]
+pub(crate) struct Dialer {
+    pub network: Arc<dyn Network>,
+    pub executor: Arc<dyn Executor>,
+}
+
+impl From<&World> for Dialer {
+    fn from(world: &World) -> Self {
+        Self { network: Arc::clone(&world.network), executor: Arc::clone(&world.executor) }
+    }
+}
+
+/// The name of the low-priority thread that uses a connection, or `None` for the one that the other threads share.
+type ThreadKey = Option<&'static str>;
+
 /// A client for another node's peer port, which connects on demand.
 pub(crate) struct Peer {
-    network: Arc<dyn Network>,
+    dialer: Dialer,
     address: String,
     lane: Lane,
     keepalive: Option<Duration>,
-    current: Mutex<Option<PeerConnection>>,
+    connections: Mutex<BTreeMap<ThreadKey, PeerConnection>>,
 }
 
 /// An established gRPC connection, with the state that shows whether it is still alive.
@@ -65,8 +87,8 @@ pub enum PeerError {
 }
 
 impl Peer {
-    pub fn new(network: Arc<dyn Network>, address: impl Into<String>, lane: Lane) -> Self {
-        Self { network, address: address.into(), lane, keepalive: None, current: Mutex::new(None) }
+    pub fn new(dialer: impl Into<Dialer>, address: impl Into<String>, lane: Lane) -> Self {
+        Self { dialer: dialer.into(), address: address.into(), lane, keepalive: None, connections: Mutex::default() }
     }
 
     /// Makes calls fail within twice `interval` if their connection is dead, however long their own timeout is.
@@ -81,36 +103,40 @@ impl Peer {
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
+        let thread = self.dialer.executor.background_thread();
         let attempt = async {
-            let current = self.ensure_connected().await?;
+            let current = self.ensure_connected(thread).await?;
             call(current.channel).await.map(tonic::Response::into_inner).map_err(|status| self.rejected_error(status))
         };
         let result = timeout(time_limit, attempt).await.unwrap_or_else(|_| Err(self.timeout_error(time_limit)));
-        let mut current = self.current();
-        match (&result, current.as_mut()) {
+        let mut connections = self.connections();
+        match (&result, connections.get_mut(&thread)) {
             (Ok(_), Some(current)) => current.last_response = Instant::now(),
             // Keep the connection to a slow peer. Reconnecting adds latency, so every later call would also time out.
             (Err(PeerError::Timeout { .. }), Some(current)) if current.responded_recently() => {}
             (Ok(_), None) => {}
-            (Err(_), _) => *current = None,
+            // A low-priority thread may time out merely because it got no CPU, so the others keep their connections.
+            (Err(_), _) if thread.is_some() => drop(connections.remove(&thread)),
+            (Err(_), _) => connections.clear(),
         }
         result
     }
 
-    /// Makes later calls use a new connection. The current connection closes when its last call finishes.
+    /// Makes later calls from all threads use new connections. A current connection closes when its last call finishes.
     pub fn disconnect(&self) {
-        *self.current() = None;
+        self.connections().clear();
     }
 
-    /// Returns whether a connection is open, without trying to connect.
+    /// Returns whether any thread has an open connection, without trying to connect.
     pub fn is_connected(&self) -> bool {
-        self.current().as_ref().is_some_and(|current| !current.is_closed())
+        self.connections().values().any(|current| !current.is_closed())
     }
 
     /// Connects if necessary, then waits until the connection closes. If the peer process dies for any reason, its
     /// operating system closes the connection, so this call returns.
     pub async fn wait_for_close(&self, time_limit: Duration) -> Result<(), PeerError> {
-        let connected = timeout(time_limit, self.ensure_connected()).await;
+        let thread = self.dialer.executor.background_thread();
+        let connected = timeout(time_limit, self.ensure_connected(thread)).await;
         let PeerConnection { mut open, channel, .. } =
             connected.unwrap_or_else(|_| Err(self.timeout_error(time_limit)))?;
         // Drop this handle, or it would keep the connection open after a failed call has discarded it.
@@ -127,8 +153,8 @@ impl Peer {
         }
     }
 
-    async fn ensure_connected(&self) -> Result<PeerConnection, PeerError> {
-        let cached = self.current().clone();
+    async fn ensure_connected(&self, thread: ThreadKey) -> Result<PeerConnection, PeerError> {
+        let cached = self.connections().get(&thread).cloned();
         if let Some(current) = cached.filter(|current| !current.is_closed()) {
             return Ok(current);
         }
@@ -139,16 +165,16 @@ impl Peer {
         let channel =
             connect(self.endpoint(), connection).await.map_err(|error| unreachable(io::Error::other(error)))?;
         let current = PeerConnection { channel, open, last_response: Instant::now() };
-        *self.current() = Some(current.clone());
+        self.connections().insert(thread, current.clone());
         Ok(current)
     }
 
-    fn current(&self) -> MutexGuard<'_, Option<PeerConnection>> {
-        self.current.lock()
+    fn connections(&self) -> MutexGuard<'_, BTreeMap<ThreadKey, PeerConnection>> {
+        self.connections.lock()
     }
 
     async fn dial(&self) -> io::Result<Connection> {
-        let mut connection = self.network.connect_peer(&self.address).await?;
+        let mut connection = self.dialer.network.connect_peer(&self.address).await?;
         self.lane.send_handshake(&mut connection).await?;
         Ok(connection)
     }
@@ -188,4 +214,114 @@ where
         async move { connection.map(TokioIo::new).ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected)) }
     });
     endpoint.user_agent("dohle")?.connect_with_connector(connector).await
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use tokio::io::{DuplexStream, duplex};
+
+    use super::*;
+    use crate::base::executor::BoxFuture;
+    use crate::base::executor::tests::StubExecutor;
+    use crate::base::network::{ByteStream, DetachedStream, Listener};
+
+    const THREADS: [ThreadKey; 3] = [Some("admin-port"), None, Some("kafka-admin")];
+
+    struct Pipe(DuplexStream);
+
+    forward_stream!(Pipe, 0);
+
+    impl ByteStream for Pipe {
+        fn peer_addr(&self) -> io::Result<SocketAddr> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn local_addr(&self) -> io::Result<SocketAddr> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    /// A network that keeps the remote end of every connection open.
+    #[derive(Default)]
+    struct PipeNetwork(Mutex<Vec<DuplexStream>>);
+
+    impl Network for PipeNetwork {
+        fn listen<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+            unreachable!("a client never listens")
+        }
+
+        fn connect<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
+            let (local, remote) = duplex(64 * 1024);
+            self.0.lock().push(remote);
+            let connection: Connection = Box::new(Pipe(local));
+            Box::pin(async move { Ok(connection) })
+        }
+    }
+
+    struct Fixture {
+        network: Arc<PipeNetwork>,
+        executor: Arc<StubExecutor>,
+        peer: Peer,
+    }
+
+    impl Fixture {
+        fn new() -> Self {
+            let network = Arc::new(PipeNetwork::default());
+            let executor = Arc::new(StubExecutor::default());
+            let dialer = Dialer { network: network.clone(), executor: executor.clone() };
+            Self { network, executor, peer: Peer::new(dialer, "peer:9093", Lane::Control) }
+        }
+
+        /// Makes a call from `thread` that succeeds or fails, and returns whether it has opened a connection.
+        async fn call(&self, thread: ThreadKey, succeeds: bool) -> bool {
+            *self.executor.background_thread.lock() = thread;
+            let before = self.network.0.lock().len();
+            let respond = move |_: Channel| async move {
+                if succeeds { Ok(tonic::Response::new(())) } else { Err(tonic::Status::unavailable("stopping")) }
+            };
+            let result = Box::pin(self.peer.call(Duration::from_secs(20), respond)).await;
+            assert_eq!(result.is_ok(), succeeds, "{result:?}");
+            self.network.0.lock().len() > before
+        }
+
+        /// Makes a call from each thread, and returns the threads that had to connect.
+        async fn call_from_all(&self) -> Vec<ThreadKey> {
+            let mut connected = Vec::new();
+            for thread in THREADS {
+                if self.call(thread, true).await {
+                    connected.push(thread);
+                }
+            }
+            connected
+        }
+    }
+
+    #[tokio::test]
+    async fn each_low_priority_thread_has_its_own_connection() {
+        let fixture = Fixture::new();
+        assert_eq!(fixture.call_from_all().await, THREADS);
+        assert!(fixture.call_from_all().await.is_empty());
+
+        fixture.peer.disconnect();
+        assert!(!fixture.peer.is_connected());
+        assert_eq!(fixture.call_from_all().await, THREADS);
+    }
+
+    #[tokio::test]
+    async fn only_a_failure_on_a_normal_thread_discards_all_connections() {
+        let fixture = Fixture::new();
+        fixture.call_from_all().await;
+
+        fixture.call(Some("admin-port"), false).await;
+        assert_eq!(fixture.call_from_all().await, [Some("admin-port")]);
+
+        fixture.call(None, false).await;
+        assert_eq!(fixture.call_from_all().await, THREADS);
+    }
 }

@@ -13,7 +13,7 @@ mod probe;
 mod serve;
 
 pub use channel::PeerError;
-pub(crate) use channel::{Peer, channel_over};
+pub(crate) use channel::{Dialer, Peer, channel_over};
 pub(crate) use handshakes::Handshakes;
 pub use lane::Lane;
 pub use peer_tls::PeerTls;

@@ -95,7 +95,7 @@ impl AuditService {
         let mut peers = BTreeMap::new();
         for (node, address) in addresses {
             // Only the control lane reaches a node without the broker role.
-            let create = || Arc::new(Peer::new(Arc::clone(&state.world.network), address.as_str(), Lane::Control));
+            let create = || Arc::new(Peer::new(&state.world, address.as_str(), Lane::Control));
             peers.insert(node, Arc::clone(connections.entry(address.clone()).or_insert_with(create)));
         }
         Ok(peers)

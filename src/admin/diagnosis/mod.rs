@@ -179,11 +179,9 @@ impl Diagnoser {
         let cluster_id = state.services.cluster.id.0.0.to_vec().into();
         let topic_id = topic.id.0.0.to_vec().into();
         let request = FollowersRequest { cluster_id, topic_id, partition: index.0 };
-        let network = Arc::clone(&state.world.network);
-        let address = leader.registration.peer_address.clone();
+        let peer = Peer::new(&state.world, leader.registration.peer_address.as_str(), Lane::CatchUp);
         let ask = move || async move {
             let call = |channel| async move { LeaderLogsClient::new(channel).followers(request).await };
-            let peer = Peer::new(network, address, Lane::CatchUp);
             Ok(peer.call(LOG_STATS_TIMEOUT, call).await.ok())
         };
         timeout(EXPLAIN_SEARCH_TIME, self.relay.run_relayed(&caller.principal, ask)).await.ok()?.ok()?

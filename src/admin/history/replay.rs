@@ -180,7 +180,7 @@ impl Reader {
         let state = local.state()?;
         let min_index = local.image()?.applied().0.max(committed.unwrap_or(0));
         let calls = state.services.voters().into_iter().map(|voter| async move {
-            let peer = Peer::new(Arc::clone(&state.world.network), voter.address, Lane::Control);
+            let peer = Peer::new(&state.world, voter.address, Lane::Control);
             let request = proto::ListHistoryRequest { cluster_id: state.services.cluster.encode(), min_index };
             let call = |channel| async move { HistoryStoreClient::new(channel).list(request).await };
             let listing = peer.call(HISTORY_READ_TIMEOUT, call).await;

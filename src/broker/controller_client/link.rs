@@ -48,13 +48,11 @@ const MAX_UNANSWERED_ATTEMPTS: u32 = 3;
 /// Selects one of the connections on which a broker calls a controller.
 ///
 /// A connection is driven by the thread that opened it. The broker's own calls must depend neither on a thread that
-/// clients keep busy, such as the admin port's, nor on a connection that is filled with their commands.
+/// clients keep busy, such as a data reactor, nor on a connection that is filled with their commands.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Traffic {
     Broker,
     Clients,
-    /// All calls from threads with a low priority. A fetch that confirms its metadata must not depend on those.
-    Background,
 }
 
 impl Traffic {
@@ -252,7 +250,6 @@ impl ControllerLink {
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        let traffic = if self.world.executor.is_background_thread() { Traffic::Background } else { traffic };
         let (address, peer) = self.pick(traffic, &[]);
         let is_active = self.state().active.as_ref() == Some(&address);
         let timeout = if is_active { timeout } else { timeout.min(COMMAND_ATTEMPT_TIMEOUT) };
@@ -338,7 +335,7 @@ impl ControllerLink {
         if !is_new {
             return;
         }
-        for traffic in [Traffic::Broker, Traffic::Clients, Traffic::Background] {
+        for traffic in [Traffic::Broker, Traffic::Clients] {
             if let Some(peer) = self.state().peers.get(&(address.to_owned(), traffic)) {
                 peer.disconnect();
             }
@@ -357,7 +354,7 @@ impl ControllerLink {
     }
 
     fn new_peer(&self, address: &str) -> Peer {
-        Peer::new(Arc::clone(&self.world.network), address, Lane::Control)
+        Peer::new(&self.world, address, Lane::Control)
     }
 
     pub(crate) fn addresses(&self) -> Vec<String> {

@@ -18,7 +18,7 @@ pub(in crate::broker) struct PeerState {
 
 impl PeerState {
     pub(super) fn connection(&self, address: &str, world: &World) -> Arc<Peer> {
-        let new = || Arc::new(Peer::new(Arc::clone(&world.network), address, Lane::Live));
+        let new = || Arc::new(Peer::new(world, address, Lane::Live));
         let mut connections = self.connections.lock();
         Arc::clone(connections.entry(address.to_owned()).or_insert_with(new))
     }

@@ -33,7 +33,7 @@ impl Seeds {
     pub fn new(world: &World, addresses: &[String]) -> Self {
         let seed = |address: &String| {
             let network = Arc::clone(&world.network);
-            let peer = Peer::new(Arc::clone(&network), address.clone(), Lane::Control);
+            let peer = Peer::new(world, address.clone(), Lane::Control);
             Seed { address: address.clone(), peer, network }
         };
         Self(addresses.iter().map(seed).collect())

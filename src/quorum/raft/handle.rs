@@ -131,7 +131,7 @@ impl Quorum {
             [tuning.heartbeat_ms, tuning.election_ms, tuning.request_ms].map(Duration::from_millis);
         let timeouts = SharedTimeouts::new(Timeouts::new(heartbeat, election, request, Instant::now()));
         let sender = codec::RequestSender { cluster: cluster.encode(), address: myself.address.clone() };
-        let connections = RaftConnections::new(Arc::clone(&world.network), sender, timeouts);
+        let connections = RaftConnections::new(world.into(), sender, timeouts);
         let me = myself.raft_id();
         let fatal_hints = machine.fatal_hints.clone();
         let raft = Raft::new(me, Arc::new(config), connections.clone(), log.clone(), machine);

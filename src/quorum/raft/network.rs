@@ -34,12 +34,11 @@ use super::counters::RaftCounters;
 use super::timeouts::SharedTimeouts;
 use super::types::{Member, RaftId, Types};
 use crate::base::ids::ClusterIdentity;
-use crate::base::network::Network;
 use crate::base::sync::Mutex;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::raft as proto;
 use crate::metadata::record::FeatureLevel;
-use crate::peer_transport::{Lane, Peer};
+use crate::peer_transport::{Dialer, Lane, Peer};
 use proto::install_part::Part;
 use proto::raft_client::RaftClient;
 
@@ -58,7 +57,7 @@ const MIN_INSTALL_BYTES_PER_SECOND: u64 = 1024 * 1024;
 /// The connections to the other quorum members. Clones share them.
 #[derive(Clone)]
 pub(crate) struct RaftConnections {
-    network: Arc<dyn Network>,
+    dialer: Dialer,
     pub(crate) sender: Arc<codec::RequestSender>,
     pub(crate) timeouts: SharedTimeouts,
     pub(crate) counters: RaftCounters,
@@ -75,9 +74,9 @@ pub(crate) struct RaftConnections {
 type PeerMap = BTreeMap<(RaftId, String), Arc<Peer>>;
 
 impl RaftConnections {
-    pub(crate) fn new(network: Arc<dyn Network>, sender: codec::RequestSender, timeouts: SharedTimeouts) -> Self {
+    pub(crate) fn new(dialer: Dialer, sender: codec::RequestSender, timeouts: SharedTimeouts) -> Self {
         Self {
-            network,
+            dialer,
             sender: Arc::new(sender),
             timeouts,
             counters: RaftCounters::default(),
@@ -166,7 +165,7 @@ impl RaftConnections {
 
     fn get_or_connect(&self, peers: &Mutex<PeerMap>, to: RaftId, address: &str) -> Arc<Peer> {
         let mut peers = peers.lock();
-        let new = || Arc::new(Peer::new(Arc::clone(&self.network), address, Lane::Control));
+        let new = || Arc::new(Peer::new(self.dialer.clone(), address, Lane::Control));
         Arc::clone(peers.entry((to, address.to_owned())).or_insert_with(new))
     }
 }

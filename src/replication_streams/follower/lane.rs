@@ -145,8 +145,7 @@ impl FollowerLane {
         let outgoing = futures_util::stream::unfold(Arc::clone(&outbox), |outbox| async move {
             outbox.next().await.map(|frame| (frame, outbox))
         });
-        let network = Arc::clone(&self.shared.context.world.network);
-        let peer = Peer::new(network, target.address.clone(), lane);
+        let peer = Peer::new(&self.shared.context.world, target.address.clone(), lane);
         let call = peer.call(timeout, |channel| codec::replicate(channel, outgoing).map_ok(tonic::Response::new));
         let mut frames = call.await?;
         let first = tokio::time::timeout(timeout, frames.next()).await;

@@ -16,7 +16,6 @@ use super::leader::{Failure, Leader, Operation};
 use super::limits::REGISTRY_REQUEST_TIMEOUT;
 use crate::base::fair_queue::{FairQueue, Turn};
 use crate::base::ids::{ClusterIdentity, LeaderEpoch, NodeId, PartitionIndex};
-use crate::base::network::Network;
 use crate::base::sync::Mutex;
 use crate::broker::check_schemas_topic;
 use crate::config::internal_topics::SCHEMAS;
@@ -26,7 +25,7 @@ use crate::grpc::peer::registry_leader_client::RegistryLeaderClient;
 use crate::grpc::peer::registry_request::Operation as OperationMessage;
 use crate::grpc::peer::{RegistryReply, RegistryRequest, SubjectId};
 use crate::metadata::Image;
-use crate::peer_transport::{Lane, Peer, PeerError};
+use crate::peer_transport::{Dialer, Lane, Peer, PeerError};
 use crate::security::Principal;
 use crate::server::http_auth::Caller;
 
@@ -39,7 +38,7 @@ const MAX_FORWARDED_REGISTRY_READS: usize = 64;
 const REGISTRY_RETRY_DELAY: std::ops::RangeInclusive<Duration> = Duration::from_millis(5)..=Duration::from_millis(200);
 
 pub(super) struct Forwarder {
-    network: Arc<dyn Network>,
+    dialer: Dialer,
     cluster: ClusterIdentity,
     images: watch::Receiver<Arc<Image>>,
     /// The peer address of the last leader, and the connection to it.
@@ -60,9 +59,9 @@ struct Route {
 }
 
 impl Forwarder {
-    pub fn new(network: Arc<dyn Network>, cluster: ClusterIdentity, images: watch::Receiver<Arc<Image>>) -> Self {
+    pub fn new(dialer: Dialer, cluster: ClusterIdentity, images: watch::Receiver<Arc<Image>>) -> Self {
         Self {
-            network,
+            dialer,
             cluster,
             images,
             peer: Mutex::default(),
@@ -180,7 +179,7 @@ impl Forwarder {
     fn peer(&self, address: &str) -> Arc<Peer> {
         let mut cached = self.peer.lock();
         cached.take_if(|(known, _)| known != address);
-        let new = || (address.to_owned(), Arc::new(Peer::new(Arc::clone(&self.network), address, Lane::Live)));
+        let new = || (address.to_owned(), Arc::new(Peer::new(self.dialer.clone(), address, Lane::Live)));
         Arc::clone(&cached.get_or_insert_with(new).1)
     }
 
@@ -264,7 +263,8 @@ mod tests {
     use futures_util::future::BoxFuture;
 
     use super::*;
-    use crate::base::network::{Connection, Listener};
+    use crate::base::executor::tests::StubExecutor;
+    use crate::base::network::{Connection, Listener, Network};
     use crate::grpc::peer::RestRequest;
 
     /// A network on which no node ever responds.
@@ -289,7 +289,8 @@ mod tests {
     #[tokio::test]
     async fn reads_in_flight_are_limited_separately_for_each_kind() {
         let images = watch::channel(Arc::default()).1;
-        let forwarder = Forwarder::new(Arc::new(SilentNetwork), ClusterIdentity::default(), images);
+        let dialer = Dialer { network: Arc::new(SilentNetwork), executor: Arc::new(StubExecutor::default()) };
+        let forwarder = Forwarder::new(dialer, ClusterIdentity::default(), images);
         let kinds = [
             (get("/schemas"), MAX_FORWARDED_REGISTRY_LISTS),
             (get("/subjects/s/versions/1"), MAX_FORWARDED_REGISTRY_READS),

@@ -98,7 +98,7 @@ impl SchemaRegistry {
     ) -> Self {
         let reactor = Arc::new(LazyReactor::new(world, "registry"));
         let leader = leader(Arc::clone(&reactor));
-        let forwarder = Forwarder::new(Arc::clone(&world.network), cluster, images.clone());
+        let forwarder = Forwarder::new(world.into(), cluster, images.clone());
         Self(Arc::new(Inner { images, leader, forwarder, reactor, counts: Mutex::default() }))
     }
 
