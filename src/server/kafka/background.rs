@@ -4,15 +4,16 @@
 //! the background reactor, by the usual handler and with a copy of its [`Client`].
 //!
 //! 1. It starts after all earlier requests of its connection have ended, and no later one starts before it has ended.
-//!    Its response is therefore charged to the principal's memory as soon as the connection wakes up.
 //! 2. It is charged to the quotas of its connection, and that connection is muted if it exceeds one.
 //! 3. It is dropped when its connection closes, and a panic closes only that connection.
 //! 4. Principals take turns at the thread, and a request that waits does not occupy it.
+//! 5. Its memory stays charged to its principal. A request that has not started is freed with its connection, and a
+//!    response is charged from when it is built, because the principal can delay its connection's next poll.
 
 use std::future::poll_fn;
 use std::pin::pin;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -22,9 +23,11 @@ use super::listener::catch_panic;
 use super::quotas::ThrottleState;
 use super::request::context::{Client, DetachedClient};
 use super::transport::disconnect::DisconnectReason;
+use super::transport::memory::ResponseCharge;
 use super::transport::response_queue::ApiResponse;
 use crate::base::World;
 use crate::base::ids::TopicId;
+use crate::base::sync::Mutex;
 use crate::base::turns::Turns;
 use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use crate::kafka_wire::{ApiKey, Frame, Message, RequestHeader};
@@ -105,9 +108,30 @@ impl BackgroundReactor {
     }
 }
 
+/// A request that has not started. The header belongs here too, because it refers to the same buffer as the body.
+type RequestSlot = Mutex<Option<(RequestHeader, Bytes)>>;
+
+/// The background reactor's reference to a request. The connection owns the slot, because its reservation covers the
+/// request's memory only until it closes, and the reactor may take much longer to notice that.
+struct QueuedRequest(Weak<RequestSlot>);
+
+impl QueuedRequest {
+    fn new(header: RequestHeader, body: Bytes) -> (Arc<RequestSlot>, Self) {
+        let slot = Arc::new(Mutex::new(Some((header, body))));
+        let queued = Self(Arc::downgrade(&slot));
+        (slot, queued)
+    }
+
+    /// Returns the request, or `None` if its connection has closed.
+    fn take(self) -> Option<(RequestHeader, Bytes)> {
+        let slot = self.0.upgrade()?;
+        slot.lock().take()
+    }
+}
+
 /// What the background reactor returns to a connection.
 struct Outcome {
-    response: Result<Frame, DisconnectReason>,
+    response: Result<(Frame, ResponseCharge), DisconnectReason>,
     throttle: Option<ThrottleState>,
 }
 
@@ -120,7 +144,10 @@ pub(super) fn defer(client: Rc<Client>, header: RequestHeader, body: Bytes) -> A
             client.throttle.merge(state);
         }
         client.has_background_request.set(false);
-        outcome.response
+
+        // The connection charges the frame to its own reservation before this poll ends.
+        let (frame, _charge) = outcome.response?;
+        Ok(frame)
     }))
 }
 
@@ -131,12 +158,13 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
     let owner = client.owner().clone();
     let from = client.address;
     let detached = client.detach();
+    let (_slot, queued) = QueuedRequest::new(header, body);
     let (mut sender, receiver) = oneshot::channel();
 
     // Cancelling a change runs the code that audits it, so panics are caught around the cancellation too.
     let make_task = move || {
         catch_panic(from, async move {
-            let request = turns.run(&owner, Box::pin(run_metered(detached, header, body)));
+            let request = turns.run(&owner, Box::pin(run_metered(detached, queued)));
             let outcome = tokio::select! {
                 biased;
                 () = sender.closed() => return,
@@ -150,9 +178,9 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
 }
 
 /// Runs a request, and charges the time for which it occupies this thread to the `request_percentage` quota.
-async fn run_metered(detached: DetachedClient, header: RequestHeader, body: Bytes) -> Outcome {
+async fn run_metered(detached: DetachedClient, queued: QueuedRequest) -> Outcome {
     let client = Rc::new(detached.attach());
-    let mut request = pin!(respond(Rc::clone(&client), header, body));
+    let mut request = pin!(respond(Rc::clone(&client), queued));
     let response = poll_fn(|cx| {
         client.throttle.resume();
         let progress = request.as_mut().poll(cx);
@@ -163,12 +191,38 @@ async fn run_metered(detached: DetachedClient, header: RequestHeader, body: Byte
     Outcome { response, throttle: client.throttle.state() }
 }
 
-async fn respond(client: Rc<Client>, header: RequestHeader, body: Bytes) -> Result<Frame, DisconnectReason> {
+async fn respond(client: Rc<Client>, queued: QueuedRequest) -> Result<(Frame, ResponseCharge), DisconnectReason> {
+    let (header, body) = queued.take().ok_or(DisconnectReason::RequestAborted)?;
+
     // The login may have ended while the request waited for its turn.
     client.check_login()?;
-    match route(client, header, body)? {
-        ApiResponse::Ready(frame) => Ok(frame),
-        ApiResponse::Deferred(response) => response.await,
+    if client.memory.has_too_many_responses() {
+        return Err(DisconnectReason::TooManyUnreadResponses);
+    }
+
+    let frame = match route(Rc::clone(&client), header, body)? {
+        ApiResponse::Ready(frame) => frame,
+        ApiResponse::Deferred(response) => response.await?,
         ApiResponse::Omitted => unreachable!("only a Produce request can have no response"),
+    };
+    let charge = client.memory.charge_response(frame.memory_bytes()).ok_or(DisconnectReason::TooManyUnreadResponses)?;
+    Ok((frame, charge))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_queued_request_is_freed_with_its_connection() {
+        // This is an ApiVersions request with the client id "a" and a body of one byte.
+        let frame = Bytes::from(vec![0, 18, 0, 0, 0, 0, 0, 1, 0, 1, b'a', 0]);
+        let (header, body) = RequestHeader::decode(frame.clone()).unwrap();
+        let (slot, queued) = QueuedRequest::new(header, body);
+        assert!(!frame.is_unique());
+
+        drop(slot);
+        assert!(frame.is_unique(), "neither the header nor the body should keep the buffer");
+        assert!(queued.take().is_none());
     }
 }

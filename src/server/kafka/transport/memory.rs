@@ -93,6 +93,18 @@ impl Drop for WaitingPartitions {
     }
 }
 
+/// The memory of a response that is on its way from another thread to its connection. Dropping this releases it.
+pub(crate) struct ResponseCharge {
+    memory: MemoryBudget,
+    bytes: usize,
+}
+
+impl Drop for ResponseCharge {
+    fn drop(&mut self) {
+        self.memory.change_responses(self.bytes.wrapping_neg());
+    }
+}
+
 impl Account {
     /// Returns the part of `response_bytes` that exceeds the largest possible share.
     fn excess(&self, response_bytes: usize) -> usize {
@@ -225,6 +237,30 @@ impl MemoryBudget {
         (total <= 2 * MAX_WAITING_PARTITIONS).then_some(waiting)
     }
 
+    /// Charges a response that its connection has yet to receive. Returns `None` if a connection that held it would
+    /// have to close.
+    pub(crate) fn charge_response(&self, bytes: usize) -> Option<ResponseCharge> {
+        self.change_responses(bytes);
+        let charge = ResponseCharge { memory: self.clone(), bytes };
+        (!self.exceeds_response_limit(bytes)).then_some(charge)
+    }
+
+    /// Returns whether the principal holds so many unsent responses that it may not keep even a small one.
+    pub(crate) fn has_too_many_responses(&self) -> bool {
+        let is_over = |account: &Account| account.response_bytes.load(Ordering::Relaxed) > MAX_PRINCIPAL_RESPONSE_BYTES;
+        self.account.as_deref().is_some_and(is_over)
+    }
+
+    /// Returns whether a connection must close if it has `bytes` of unsent responses, which are already charged.
+    fn exceeds_response_limit(&self, bytes: usize) -> bool {
+        if bytes > 0 && self.has_too_many_responses() {
+            return true;
+        }
+        bytes > RESPONSE_ALLOWANCE_BYTES
+            && self.responses.load(Ordering::Relaxed) > MAX_RESPONSE_MEMORY_BYTES + MAX_KAFKA_MESSAGE_BYTES
+            && self.response_bytes_left() == 0
+    }
+
     /// Changes the size of the unsent responses. A decrease is passed as a difference that has wrapped around.
     fn change_responses(&self, difference: usize) {
         self.responses.fetch_add(difference, Ordering::Relaxed);
@@ -317,13 +353,7 @@ impl MemoryReservation {
     /// Returns whether to close this connection because its unsent responses are large and memory is exhausted, or
     /// because its principal holds too many small ones.
     pub fn exceeds_response_limit(&self) -> bool {
-        let is_over = |account: &Account| account.response_bytes.load(Ordering::Relaxed) > MAX_PRINCIPAL_RESPONSE_BYTES;
-        if self.response_bytes > 0 && self.memory.account.as_deref().is_some_and(is_over) {
-            return true;
-        }
-        self.response_bytes > RESPONSE_ALLOWANCE_BYTES
-            && self.memory.responses.load(Ordering::Relaxed) > MAX_RESPONSE_MEMORY_BYTES + MAX_KAFKA_MESSAGE_BYTES
-            && self.memory.response_bytes_left() == 0
+        self.memory.exceeds_response_limit(self.response_bytes)
     }
 
     fn reserved(&self) -> usize {
@@ -410,6 +440,21 @@ mod tests {
 
         let _idle = connect("User:eve");
         drop((requests, responses));
+        assert_eq!(memory.usage(), []);
+    }
+
+    #[test]
+    fn responses_on_their_way_to_a_connection_have_a_limited_sum() {
+        let memory = MemoryBudget::new(1);
+        let [eve, bob] = ["User:eve", "User:bob"].map(|name| memory.for_owner(&Owner::new(name)));
+        let large: Vec<_> = (0..100).filter_map(|_| eve.charge_response(MAX_KAFKA_MESSAGE_BYTES)).collect();
+        assert_eq!(large.len(), MAX_RESPONSE_MEMORY_BYTES / MAX_KAFKA_MESSAGE_BYTES + 1);
+        drop(large);
+
+        let small: Vec<_> = (0..5_000).filter_map(|_| eve.charge_response(RESPONSE_ALLOWANCE_BYTES)).collect();
+        assert_eq!(small.len(), MAX_PRINCIPAL_RESPONSE_BYTES / RESPONSE_ALLOWANCE_BYTES);
+        assert!(bob.charge_response(2 * RESPONSE_ALLOWANCE_BYTES).is_some());
+        drop(small);
         assert_eq!(memory.usage(), []);
     }
 
