@@ -26,19 +26,17 @@ use super::transport::disconnect::DisconnectReason;
 use super::transport::memory::ResponseCharge;
 use super::transport::response_queue::ApiResponse;
 use crate::base::World;
-use crate::base::ids::TopicId;
 use crate::base::sync::Mutex;
 use crate::base::turns::Turns;
-use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
-use crate::kafka_wire::{ApiKey, Frame, Message, RequestHeader};
-use crate::metadata::topics::{Topic, Topics};
+use crate::kafka_wire::{Frame, RequestHeader};
 use crate::server::lazy_reactor::LazyReactor;
 
-/// The size up to which a request counts as small. It fits the usual requests of producers and consumers.
-const MAX_SMALL_REQUEST_BYTES: usize = 4 * 1024;
-
-/// The number of partitions that a Metadata request may describe on a data reactor.
-const MAX_SMALL_METADATA_PARTITIONS: usize = 1_000;
+/// The size up to which a request counts as small. It is more than ordinary applications send.
+///
+/// Their lookups must not move, however many partitions they describe. Applications send Metadata on the connection
+/// that also carries Produce, and after a failover thousands of them do so at once. A single low-priority thread would
+/// slow both the failover and the produce requests that wait behind those lookups.
+const MAX_SMALL_REQUEST_BYTES: usize = 16 * 1024;
 
 /// The thread that handles the requests of an API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -52,48 +50,14 @@ pub(super) enum Placement {
 }
 
 impl Placement {
-    /// Returns whether this request runs on the background reactor.
-    pub(super) fn is_background(self, client: &Client, header: &RequestHeader, body: &Bytes) -> bool {
+    /// Returns whether a request with a body of this size runs on the background reactor.
+    pub(super) fn is_background(self, body_bytes: usize) -> bool {
         match self {
             Self::Connection => false,
+            Self::BySize => body_bytes > MAX_SMALL_REQUEST_BYTES,
             Self::Background => true,
-            Self::BySize if body.len() > MAX_SMALL_REQUEST_BYTES => true,
-            Self::BySize if header.api == ApiKey::Metadata => {
-                // The usual route reports a request that is malformed.
-                let Ok(request) = MetadataRequest::decode(header.version, body.clone()) else { return false };
-                let image = client.listener_context.raw_broker().image();
-                describes_many_partitions(image.topics(), header.version, &request)
-            }
-            Self::BySize => false,
         }
     }
-}
-
-/// Returns whether a Metadata request covers too many partitions for a data reactor. This ignores the ACLs, because
-/// checking them is a large part of the cost.
-fn describes_many_partitions(topics: &Topics, version: i16, request: &MetadataRequest) -> bool {
-    let find = |requested: &MetadataRequestTopic| {
-        if requested.topic_id.is_zero() {
-            topics.named(requested.name.as_deref()?)
-        } else {
-            topics.get(TopicId(requested.topic_id))
-        }
-    };
-    match &request.topics {
-        Some(requested) if version > 0 || !requested.is_empty() => {
-            has_many_partitions(requested.iter().filter_map(find))
-        }
-        _ => has_many_partitions(topics.iter()),
-    }
-}
-
-/// Stops counting at the limit, so that the cost does not depend on the size of the cluster.
-fn has_many_partitions<'a>(mut topics: impl Iterator<Item = &'a Topic>) -> bool {
-    let mut partitions = 0;
-    topics.any(|topic| {
-        partitions += topic.partition_count();
-        partitions > MAX_SMALL_METADATA_PARTITIONS
-    })
 }
 
 /// A node's low-priority reactor for Kafka requests.

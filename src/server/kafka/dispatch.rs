@@ -209,7 +209,7 @@ impl Dispatcher {
                 self.client
                     .coordinator_lookups
                     .update(|count| count + u64::from(header.api == ApiKey::FindCoordinator));
-                if find_placement(header.api).is_background(&self.client, &header, &body) {
+                if find_placement(header.api).is_background(body.len()) {
                     Ok(background::defer(self.client.clone(), header, body))
                 } else {
                     route(self.client.clone(), header, body)

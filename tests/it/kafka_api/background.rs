@@ -50,13 +50,15 @@ fn only_costly_requests_run_on_the_background_reactor() {
     let dry_run = CreateTopicsRequest { topics: vec![topic("new", 1, 1)], validate_only: true, ..Default::default() };
     assert!(runs_in_background(&cluster, &dry_run));
     assert!(runs_in_background(&cluster, &ListGroupsRequest::default()));
-    assert!(runs_in_background(&cluster, &metadata_request(&["missing"; 500])));
+
+    // Each name takes 25 bytes, so these requests lie on either side of 16 KiB.
+    assert!(!runs_in_background(&cluster, &metadata_request(&["missing"; 500])));
+    assert!(runs_in_background(&cluster, &metadata_request(&["missing"; 1_000])));
 
     create(&mut wire, vec![topic("wide", 1_001, 1)], false);
     poll_until("the broker knows the topic", || wire.call_latest(&all_topics).topics.len(), |count| *count >= 2);
-    assert!(runs_in_background(&cluster, &all_topics));
-    assert!(runs_in_background(&cluster, &metadata_request(&["wide"])));
-    assert!(!runs_in_background(&cluster, &metadata_request(&["narrow"])));
+    assert!(!runs_in_background(&cluster, &all_topics));
+    assert!(!runs_in_background(&cluster, &metadata_request(&["wide"])));
 }
 
 #[test]
