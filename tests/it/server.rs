@@ -54,6 +54,9 @@ fn an_idle_node_has_few_threads() {
         names.collect::<Vec<_>>()
     };
     poll_until("the node has few threads", list_threads, |names| names.len() <= MAX_IDLE_THREADS);
+
+    // This thread must not wait for the first admin request, because no thread may be available by then.
+    poll_until("kafka-admin has started", list_threads, |names| names.iter().any(|name| name == "kafka-admin\n"));
 }
 
 #[test]

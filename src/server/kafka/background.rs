@@ -26,10 +26,10 @@ use super::transport::disconnect::DisconnectReason;
 use super::transport::memory::ResponseCharge;
 use super::transport::response_queue::ApiResponse;
 use crate::base::World;
+use crate::base::executor::{LocalFuture, Reactor};
 use crate::base::sync::Mutex;
 use crate::base::turns::Turns;
 use crate::kafka_wire::{Frame, RequestHeader};
-use crate::server::lazy_reactor::LazyReactor;
 
 /// The size up to which a request counts as small. It is more than ordinary applications send.
 ///
@@ -62,13 +62,15 @@ impl Placement {
 
 /// A node's low-priority reactor for Kafka requests.
 pub(super) struct BackgroundReactor {
-    reactor: LazyReactor,
+    reactor: Arc<dyn Reactor>,
     turns: Turns,
 }
 
 impl BackgroundReactor {
-    pub(super) fn new(world: &World) -> Self {
-        Self { reactor: LazyReactor::background(world, "kafka-admin"), turns: Turns::default() }
+    /// Starts the thread at once. If it started with the first request, the node might have reached its limit of
+    /// processes by then, and every admin request would hang.
+    pub(super) fn start(world: &World) -> Self {
+        Self { reactor: world.executor.background_reactor("kafka-admin"), turns: Turns::default() }
     }
 }
 
@@ -126,8 +128,8 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
     let (mut sender, receiver) = oneshot::channel();
 
     // Cancelling a change runs the code that audits it, so panics are caught around the cancellation too.
-    let make_task = move || {
-        catch_panic(from, async move {
+    let make_task = move || -> LocalFuture {
+        Box::pin(catch_panic(from, async move {
             let request = turns.run(&owner, Box::pin(run_metered(detached, queued)));
             let outcome = tokio::select! {
                 biased;
@@ -135,9 +137,9 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
                 outcome = request => outcome,
             };
             drop(sender.send(outcome)); // the connection may have closed
-        })
+        }))
     };
-    background.reactor.spawn(make_task).await;
+    background.reactor.run(Box::new(make_task)).await;
     receiver.await.map_err(|_| DisconnectReason::RequestAborted)
 }
 

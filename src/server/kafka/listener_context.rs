@@ -94,7 +94,7 @@ impl ListenerContext {
             cold_reads: executor.worker("cold-read"),
             decompression: Arc::new(DecompressionPool::new(&broker, metrics.batch_growth.clone())),
             regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),
-            background: Arc::new(BackgroundReactor::new(broker.world())),
+            background: Arc::new(BackgroundReactor::start(broker.world())),
             sessions: metrics.fetch_sessions.clone(),
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),
