@@ -9,8 +9,7 @@
 //!
 //! The owners of topics take turns at the opens of a batch, and so do the topics of one owner. Opening a large topic
 //! therefore delays another by about one batch. Closings and settles are never split. Each batch scans the catalog and
-//! writes the checkpoint, so splitting would make a large removal quadratic. It would also hide space that is about to
-//! be freed from `low_space`, which would then purge more topics than necessary.
+//! writes the checkpoint, so splitting would make a large removal quadratic.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;

@@ -309,6 +309,25 @@ fn a_purge_during_a_batch_of_the_directory_queue_erases_the_log() {
 }
 
 #[test]
+fn a_purged_topic_counts_as_space_to_be_freed_until_its_disk_discards_it() {
+    let (_machine, mut node) = start_empty();
+    create(&mut node, OLD, NAME);
+    let deletion =
+        Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
+    node.apply(&[MetadataRecord::TopicSoftDeleted { topic: OLD, deletion }]);
+    let sizes = node.log_dirs.kept_sizes();
+    assert_eq!(sizes.len(), 1);
+
+    // Another disk finishes a batch first, which reviews the copies on all disks.
+    node.apply_without_queues(&[MetadataRecord::TopicPurged { topic: OLD }]);
+    node.log_dirs.review(&node.image);
+    assert_eq!(node.log_dirs.kept_sizes(), sizes);
+
+    node.run_queues();
+    assert!(node.log_dirs.kept_sizes().is_empty());
+}
+
+#[test]
 fn one_batch_removes_a_large_topic_and_opens_a_new_topic_with_its_name() {
     let (_machine, mut node) = start_empty();
     node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0); 300]));

@@ -337,12 +337,13 @@ impl LogDirs {
             let status = TopicStatus::of(image, topic);
             kept.topics.insert(topic, status);
             for (id, disposition) in self.classify(&mut catalog, key, Assignment::of(image, key, self.me)) {
-                let is_kept = |it: &&Entry| {
-                    disposition == Disposition::Kept && it.is_free() && self.info_of(it).access == Access::Closed
-                };
+                // Until its disk has discarded it, the copy of a purged topic must count as space that is about to be
+                // freed, or a disk that is low on space would have more topics purged than necessary.
+                let is_listed = disposition == Disposition::Kept || status == TopicStatus::Purged;
+                let is_kept = |it: &&Entry| is_listed && it.is_free() && self.info_of(it).access == Access::Closed;
                 let Some(entry) = catalog.get(id).filter(is_kept) else { continue };
                 let bytes = entry.bytes.unwrap_or(0);
-                if status == TopicStatus::Deleted {
+                if matches!(status, TopicStatus::Deleted | TopicStatus::Purged) {
                     *kept.sizes.entry((self.dirs[entry.disk].path.to_path_buf(), topic)).or_default() += bytes;
                     continue;
                 }
@@ -389,7 +390,7 @@ impl LogDirs {
         self.kept.lock()
     }
 
-    pub(crate) fn kept_sizes(&self) -> KeptSizes {
+    pub fn kept_sizes(&self) -> KeptSizes {
         self.kept().sizes.clone()
     }
 
