@@ -8,7 +8,7 @@
 //! 2. A wrong password removes the entry, and only a successful check on the worker restores it. A client that shares
 //!    the user's address thus gets at most one guess for each such check, which is no faster than the worker.
 //!
-//! Only correct passwords are stored, and each user has a limit of its own, so nobody can displace another's entries.
+//! Only correct passwords are stored, and each user has its own limit, so no user can displace another's entries.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

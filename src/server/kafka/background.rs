@@ -95,7 +95,7 @@ impl QueuedRequest {
     }
 }
 
-/// What the background reactor returns to a connection.
+/// The result that the background reactor returns to a connection.
 struct Outcome {
     response: Result<(Frame, ResponseCharge), DisconnectReason>,
     throttle: Option<ThrottleState>,

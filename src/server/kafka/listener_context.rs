@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_without_memory_waits_and_holds_none_meanwhile() {
+    fn a_batch_without_memory_waits_and_holds_none_while_it_waits() {
         let jobs = Arc::new(QueuedJobs::default());
         let ledger = SharedLedger::new("test");
         let pool = pool_with(&jobs, &ledger, 10_000);

@@ -1,10 +1,10 @@
 //! The addresses from which each user has most recently logged in with a password.
 //!
-//! Password checks from these addresses do not wait behind those of strangers. Three rules keep that safe:
+//! Password checks from these addresses do not wait behind those from other addresses. Three rules keep that safe:
 //!
-//! 1. Only a correct password adds an address, so a stranger cannot change the lists.
+//! 1. Only a correct password adds an address, so an outsider cannot change the lists.
 //! 2. Each user has a bounded list of its own, so a tenant can displace only its own addresses.
-//! 3. A lookup ignores the name that the client claims. Otherwise a stranger who shares an address with a user could
+//! 3. A lookup ignores the name that the client claims. Otherwise an outsider who shares an address with a user could
 //!    find that user's name by comparing response times.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

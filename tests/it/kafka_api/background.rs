@@ -51,7 +51,7 @@ fn only_costly_requests_run_on_the_background_reactor() {
     assert!(runs_in_background(&cluster, &dry_run));
     assert!(runs_in_background(&cluster, &ListGroupsRequest::default()));
 
-    // Each name takes 25 bytes, so these requests lie on either side of 16 KiB.
+    // Each name takes 25 bytes, so these requests are on either side of 16 KiB.
     assert!(!runs_in_background(&cluster, &metadata_request(&["missing"; 500])));
     assert!(runs_in_background(&cluster, &metadata_request(&["missing"; 1_000])));
 

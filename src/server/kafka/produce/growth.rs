@@ -7,7 +7,7 @@
 //! priority: the others must leave room for its batch, so they cannot take back the memory that they release.
 //!
 //! A principal has priority only once it holds no memory. Its share may be held by a batch that takes minutes, and it
-//! must not deny the rest to the others meanwhile. It gets no new memory while it waits, so its use falls to zero.
+//! must not deny the rest to the others until then. It gets no new memory while it waits, so its use falls to zero.
 
 use std::sync::Arc;
 use std::time::Duration;
