@@ -307,7 +307,8 @@ ATTACKS = {attack.__name__: attack for attack in ATTACKS}
 
 
 def run_attack(name):
-    os.nice(19)
+    # Unlike a process with a high nice value, this one gives up its core as soon as a node or the producer wakes up.
+    os.sched_setscheduler(0, os.SCHED_IDLE, os.sched_param(0))
     while True:
         # The node may close a connection or refuse a login, and the attacker then starts again.
         with contextlib.suppress(*CONNECTION_ERRORS):
