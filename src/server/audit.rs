@@ -38,6 +38,7 @@ use self::backlog::Backlog;
 pub use self::event::AuditEvent;
 pub(crate) use self::event::{Actor, Category, Outcome, Port, describe_setting, resource_name};
 use self::files::{AuditFiles, FileLimits};
+pub(crate) use self::floods::VARIOUS;
 pub(crate) use self::offline::record_offline;
 pub(crate) use self::request::{PartResult, RequestEvents};
 pub(crate) use self::writer::AuditWriter;

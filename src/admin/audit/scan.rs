@@ -16,7 +16,7 @@ use crate::base::World;
 use crate::grpc::admin::{self as proto, AuditFilter};
 use crate::grpc::controller::audit_store_server::AuditStore;
 use crate::grpc::controller::{EncodedAuditPage, ScanAuditReply, ScanAuditRequest};
-use crate::server::audit::{AuditEvent, AuditLog};
+use crate::server::audit::{AuditEvent, AuditLog, VARIOUS};
 use crate::server::lazy_reactor::LazyReactor;
 
 /// The size of one read from the log. A page ends once its events have this size, so it can have up to twice as much.
@@ -110,17 +110,23 @@ async fn read_page(log: AuditLog, request: ScanAuditRequest) -> Result<ScanAudit
     Ok(ScanAuditReply { write_error: status.error, lost_events: status.lost_events, ..reply })
 }
 
+/// Returns whether `filter` selects `event`.
+///
+/// A field in which a summary's events differ matches any filter, because one of those events may have matched. A user
+/// could otherwise hide an event from a search by causing a flood first. Summaries never mix categories, actions or
+/// results.
 fn is_match(filter: &AuditFilter, event: &AuditEvent) -> bool {
     let equals = |wanted: &str, value: &str| wanted.is_empty() || wanted.eq_ignore_ascii_case(value);
     let is_user = event.principal.strip_prefix("User:") == Some(filter.principal.as_str());
+    let principal_matches = filter.principal.is_empty() || filter.principal == event.principal || is_user;
     filter.since_ms.is_none_or(|since| event.time_ms >= since)
         && filter.until_ms.is_none_or(|until| event.time_ms <= until)
-        && (filter.principal.is_empty() || filter.principal == event.principal || is_user)
-        && equals(&filter.address, &event.address)
+        && (event.principal == VARIOUS || principal_matches)
+        && (event.address == VARIOUS || equals(&filter.address, &event.address))
         && equals(&filter.category, &event.category)
         && equals(&filter.result, &event.result)
         && (filter.action.is_empty() || event.action.to_lowercase().contains(&filter.action.to_lowercase()))
-        && event.resource.contains(&filter.resource)
+        && (event.resource == VARIOUS || event.resource.contains(&filter.resource))
 }
 
 fn to_message(event: AuditEvent) -> proto::AuditEvent {
@@ -171,5 +177,35 @@ mod tests {
         assert!(accepts(|it| it.result = "ok".into()) && !accepts(|it| it.result = "denied".into()));
         assert!(accepts(|it| it.since_ms = Some(100)) && !accepts(|it| it.since_ms = Some(101)));
         assert!(accepts(|it| it.until_ms = Some(100)) && !accepts(|it| it.until_ms = Some(99)));
+    }
+
+    #[test]
+    fn a_field_in_which_a_summary_differs_matches_any_filter() {
+        let filter = AuditFilter {
+            principal: "eve".into(),
+            address: "10.0.0.7".into(),
+            resource: "alice-secret".into(),
+            ..Default::default()
+        };
+        let accepts = |principal: &str, address: &str, resource: &str| {
+            let summary = AuditEvent {
+                principal: principal.into(),
+                address: address.into(),
+                resource: resource.into(),
+                ..Default::default()
+            };
+            is_match(&filter, &summary)
+        };
+        assert!(accepts("*", "10.0.0.7", "TOPIC:alice-secret"));
+        assert!(accepts("User:eve", "*", "TOPIC:alice-secret"));
+        assert!(accepts("User:eve", "10.0.0.7", "*"));
+
+        // The summary's other fields must still match.
+        assert!(!accepts("User:bob", "*", "*"));
+        assert!(!accepts("*", "10.0.0.8", "*"));
+        assert!(!accepts("*", "*", "TOPIC:orders"));
+
+        // A client can name a resource `*`, but that does not make its event a summary.
+        assert!(!accepts("User:eve", "10.0.0.7", "TOPIC:*"));
     }
 }

@@ -22,7 +22,7 @@ const MAX_ADDRESSES: usize = 256;
 const MAX_PRINCIPALS: usize = 2_048;
 
 /// The value of a summary's field in which its events differ.
-const VARIOUS: &str = "*";
+pub(crate) const VARIOUS: &str = "*";
 
 /// The counts of the current interval.
 #[derive(Default)]
