@@ -9,6 +9,7 @@
 //! 4. Principals take turns at the thread, and a request that waits does not occupy it.
 //! 5. Its memory stays charged to its principal. A request that has not started is freed with its connection, and a
 //!    response is charged from when it is built, because the principal can delay its connection's next poll.
+//! 6. A response that is built in steps is not charged in between, so a principal builds only one at a time.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -27,9 +28,11 @@ use super::transport::memory::ResponseCharge;
 use super::transport::response_queue::ApiResponse;
 use crate::base::World;
 use crate::base::executor::{LocalFuture, Reactor};
+use crate::base::fair_queue::FairQueue;
+use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::base::turns::Turns;
-use crate::kafka_wire::{Frame, RequestHeader};
+use crate::kafka_wire::{ApiKey, Frame, RequestHeader};
 
 /// The size up to which a request counts as small. It is more than ordinary applications send.
 ///
@@ -37,6 +40,10 @@ use crate::kafka_wire::{Frame, RequestHeader};
 /// that also carries Produce, and after a failover thousands of them do so at once. A single low-priority thread would
 /// slow both the failover and the produce requests that wait behind those lookups.
 const MAX_SMALL_REQUEST_BYTES: usize = 16 * 1024;
+
+/// The number of principals that can build a DescribeConfigs response at once. With the budget of each response, this
+/// bounds their total memory to 1 GiB.
+const MAX_PARTIAL_RESPONSES: usize = 4;
 
 /// The thread that handles the requests of an API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -64,13 +71,19 @@ impl Placement {
 pub(super) struct BackgroundReactor {
     reactor: Arc<dyn Reactor>,
     turns: Turns,
+    /// The requests whose responses are built in steps.
+    partial_responses: FairQueue<Owner>,
 }
 
 impl BackgroundReactor {
     /// Starts the thread at once. If it started with the first request, the node might have reached its limit of
     /// processes by then, and every admin request would hang.
     pub(super) fn start(world: &World) -> Self {
-        Self { reactor: world.executor.background_reactor("kafka-admin"), turns: Turns::default() }
+        Self {
+            reactor: world.executor.background_reactor("kafka-admin"),
+            turns: Turns::default(),
+            partial_responses: FairQueue::with_share(MAX_PARTIAL_RESPONSES, 1),
+        }
     }
 }
 
@@ -123,6 +136,7 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
     let turns = background.turns.clone();
     let owner = client.owner().clone();
     let from = client.address;
+    let api = header.api;
     let detached = client.detach();
     let (_slot, queued) = QueuedRequest::new(header, body);
     let (mut sender, receiver) = oneshot::channel();
@@ -130,7 +144,7 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
     // Cancelling a change runs the code that audits it, so panics are caught around the cancellation too.
     let make_task = move || -> LocalFuture {
         Box::pin(catch_panic(from, async move {
-            let request = turns.run(&owner, Box::pin(run_metered(detached, queued)));
+            let request = turns.run(&owner, Box::pin(run_metered(detached, api, queued)));
             let outcome = tokio::select! {
                 biased;
                 () = sender.closed() => return,
@@ -144,8 +158,16 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
 }
 
 /// Runs a request, and charges the time for which it occupies this thread to the `request_percentage` quota.
-async fn run_metered(detached: DetachedClient, queued: QueuedRequest) -> Outcome {
+async fn run_metered(detached: DetachedClient, api: ApiKey, queued: QueuedRequest) -> Outcome {
     let client = Rc::new(detached.attach());
+
+    // The request waits before it is decoded, because only its bytes are charged to its principal.
+    let partial_responses = &client.listener_context.background.partial_responses;
+    let _turn = match api {
+        ApiKey::DescribeConfigs => Some(partial_responses.wait_for_turn(client.owner()).await),
+        _ => None,
+    };
+
     let mut request = pin!(respond(Rc::clone(&client), queued));
     let response = poll_fn(|cx| {
         client.throttle.resume();

@@ -104,7 +104,7 @@ apis! {
     DescribeAcls => immediate describe_acls, Background;
     CreateAcls => command create_acls, Background;
     DeleteAcls => command delete_acls, Background;
-    DescribeConfigs => immediate describe_configs, Background;
+    DescribeConfigs => deferred describe_configs, Background;
     AlterConfigs => command alter_configs, Background;
     AlterReplicaLogDirs => change alter_replica_log_dirs, BySize;
     DescribeLogDirs => deferred describe_log_dirs, Background;

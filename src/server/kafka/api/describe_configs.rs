@@ -5,17 +5,25 @@
 //! Passwords are hidden. Synonyms list every source of a value, highest precedence first. Client metrics have no keys,
 //! and broker loggers are handled in `loggers.rs`. A duplicate resource is described once.
 //!
+//! A topic takes a few bytes in the request and kilobytes in the response. The response is therefore built in steps,
+//! from one snapshot of the metadata, and has a budget. `background.rs` limits how many are built at once.
+//!
 //! Errors (per resource):
 //! - UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION.
 //! - INVALID_REQUEST for another broker, a missing name, an unknown resource type, or too many groups in one request.
+//! - MESSAGE_TOO_LARGE for the first resource that does not fit in the budget, and for all later ones.
 
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use tokio::task::yield_now;
 
 use crate::base::ids::TopicId;
 use crate::config::key::{Key, Value, ValueType};
 use crate::config::{ignore_reason, table, unsupported_reason};
+use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge, total_length};
 use crate::kafka_wire::messages::describe_configs::{
     DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult, DescribeConfigsResponse,
     DescribeConfigsResult, DescribeConfigsSynonym,
@@ -39,15 +47,99 @@ const LISTENER_PREFIX: &str = "listener.name.";
 const NODE_ID: &str = "node.id";
 const DEFAULT_REPLICATION_FACTOR: &str = "default.replication.factor";
 
+/// The number of resources between two yields. Describing them takes about one of a principal's turns at the reactor.
+const RESOURCES_PER_STEP: usize = 16;
+
+/// The memory of a response before it is encoded. It fits about 40,000 topics without synonyms and documentation,
+/// because `kafka-topics --describe` names all topics in one request.
+const MAX_DESCRIBED_CONFIG_BYTES: usize = 256 * 1024 * 1024;
+
+/// An upper bound on the encoded size of the numbers and length prefixes of a resource, a key or a synonym.
+const ENCODED_FIELD_BYTES: usize = 20;
+
+/// This message is short because a response can repeat it for most of its resources.
+const TOO_LARGE_MESSAGE: &str = "The response is too large. Describe fewer resources at once.";
+
 /// The permission needed to describe a topic's settings. Describing group or broker settings requires the
 /// DescribeConfigs permission on the group or the cluster instead.
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::DescribeConfigs);
 
-pub(crate) fn handle(context: &RequestContext, mut request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+pub(crate) async fn handle(
+    context: Rc<RequestContext>,
+    mut request: DescribeConfigsRequest,
+) -> DescribeConfigsResponse {
     let resources = dedup(std::mem::take(&mut request.resources), |it| (it.resource_type, it.resource_name.clone()));
-    let describer = ConfigDescriber { context, view: context.view(), request: &request, group_count: Cell::new(0) };
-    let results = resources.map(|resource| describer.resource(&resource)).collect();
+    let view = context.view();
+    let describer = ConfigDescriber { context: &context, view, request: &request, group_count: Cell::new(0) };
+    let results = describe_in_steps(resources, |resource| describer.resource(resource)).await;
     DescribeConfigsResponse { results, ..Default::default() }
+}
+
+/// Describes resources until the response is full, and lets other requests run between the steps.
+async fn describe_in_steps(
+    resources: impl Iterator<Item = DescribeConfigsResource>,
+    describe: impl Fn(&DescribeConfigsResource) -> DescribeConfigsResult,
+) -> Vec<DescribeConfigsResult> {
+    // The two sizes have separate budgets, because a key takes several times its encoded size in memory.
+    let memory = ResponseBudget::new(MAX_DESCRIBED_CONFIG_BYTES);
+    let encoded = ResponseBudget::default();
+    let fits = |result: &DescribeConfigsResult| {
+        let size = ResultSize::measure(result);
+        memory.reserve(size.memory_bytes).is_ok() && encoded.reserve(size.encoded_bytes).is_ok()
+    };
+
+    let mut results = Vec::new();
+    let mut is_full = false;
+    for resource in resources {
+        // The size of a result is known only once it is built, so no more are built after one did not fit.
+        let described = if is_full { None } else { Some(describe(&resource)) };
+        match described {
+            Some(result) if fits(&result) => results.push(result),
+            _ => {
+                is_full = true;
+                results.push(reject_as_too_large(resource));
+            }
+        }
+        if results.len().is_multiple_of(RESOURCES_PER_STEP) {
+            yield_now().await;
+        }
+    }
+    results
+}
+
+fn reject_as_too_large(resource: DescribeConfigsResource) -> DescribeConfigsResult {
+    DescribeConfigsResult {
+        error_code: ResponseTooLarge::CODE,
+        error_message: Some(Text::from_static(TOO_LARGE_MESSAGE)),
+        resource_type: resource.resource_type,
+        resource_name: resource.resource_name,
+        ..Default::default()
+    }
+}
+
+/// The size of one resource's result. Static strings count as memory too, which covers the rounding of allocations.
+struct ResultSize {
+    memory_bytes: usize,
+    encoded_bytes: usize,
+}
+
+impl ResultSize {
+    fn measure(result: &DescribeConfigsResult) -> Self {
+        let mut elements = 1 + result.configs.len();
+        let mut text_bytes = result.resource_name.as_bytes().len() + total_length(&result.error_message);
+        let mut struct_bytes = size_of::<DescribeConfigsResult>();
+        struct_bytes += result.configs.capacity() * size_of::<DescribeConfigsResourceResult>();
+        for config in &result.configs {
+            elements += config.synonyms.len();
+            struct_bytes += config.synonyms.capacity() * size_of::<DescribeConfigsSynonym>();
+            text_bytes += config.name.as_bytes().len();
+            text_bytes += total_length(&config.value) + total_length(&config.documentation);
+            for synonym in &config.synonyms {
+                text_bytes += synonym.name.as_bytes().len() + total_length(&synonym.value);
+            }
+        }
+        Self { memory_bytes: struct_bytes + text_bytes, encoded_bytes: elements * ENCODED_FIELD_BYTES + text_bytes }
+    }
 }
 
 /// A configuration key with its values from all sources. `name` may include a listener prefix.
@@ -76,14 +168,15 @@ impl ConfigDescriber<'_> {
         let keys: Option<BTreeSet<&str>> =
             resource.configuration_keys.as_ref().map(|keys| keys.iter().map(Text::as_str).collect());
         let is_requested = |key: &str| keys.as_ref().is_none_or(|keys| keys.contains(key));
-        match self.collect_entries(resource) {
+        match self.collect_entries(resource, &is_requested) {
             Ok(_) if resource.resource_type == BROKER_LOGGER => {
                 let matching = loggers::describe().filter(|logger| is_requested(&logger.name));
                 DescribeConfigsResult { configs: matching.into_iter().collect(), ..result }
             }
-            Ok(entries) => {
-                let matching = entries.iter().filter(|entry| is_requested(&entry.name));
-                DescribeConfigsResult { configs: matching.map(|entry| self.to_result(entry)).collect(), ..result }
+            Ok(mut entries) => {
+                // Filtering first gives the result an exact capacity, which counts towards the budget.
+                entries.retain(|entry| is_requested(&entry.name));
+                DescribeConfigsResult { configs: entries.iter().map(|entry| self.to_result(entry)).collect(), ..result }
             }
             Err(ApiError { code, message }) => {
                 DescribeConfigsResult { error_code: code, error_message: Some(message), ..result }
@@ -91,7 +184,12 @@ impl ConfigDescriber<'_> {
         }
     }
 
-    fn collect_entries(&self, resource: &DescribeConfigsResource) -> Result<Vec<ConfigEntry>, ApiError> {
+    /// Returns a resource's keys. Only topics skip those that are not requested, because only they can be numerous.
+    fn collect_entries(
+        &self,
+        resource: &DescribeConfigsResource,
+        is_requested: &dyn Fn(&str) -> bool,
+    ) -> Result<Vec<ConfigEntry>, ApiError> {
         let name = &resource.resource_name;
         self.context.authorize_one(match resource.resource_type {
             TOPIC => Resource::Topic(name),
@@ -99,7 +197,7 @@ impl ConfigDescriber<'_> {
             _ => Resource::Cluster,
         })?;
         match resource.resource_type {
-            TOPIC => self.topic_entries(name),
+            TOPIC => self.topic_entries(name, is_requested),
             BROKER if name.is_empty() => Ok(self.cluster_entries()),
             BROKER => self.broker_entries(name),
             GROUP | BROKER_LOGGER | CLIENT_METRICS if name.is_empty() => {
@@ -129,7 +227,7 @@ impl ConfigDescriber<'_> {
         }
     }
 
-    fn topic_entries(&self, name: &Text) -> Result<Vec<ConfigEntry>, ApiError> {
+    fn topic_entries(&self, name: &Text, is_requested: &dyn Fn(&str) -> bool) -> Result<Vec<ConfigEntry>, ApiError> {
         let topic = self.view.topic_by_name(name).ok_or_else(|| {
             let unknown =
                 || ApiError::with_reason(ErrorCode::UnknownTopicOrPartition, format!("there is no topic {name}"));
@@ -140,7 +238,8 @@ impl ConfigDescriber<'_> {
         // Replicas that a reassignment is adding do not count towards the default of `min.insync.replicas`.
         let replicas = topic.partitions().next().map_or(0, |(_, partition)| partition.original_replicas().count());
         let values = self.context.config_lookup(&self.view);
-        Ok(self.build_entries(table::topic(), |key| values.for_topic(Some(id), replicas, key)))
+        let keys = table::topic().iter().filter(|key| is_requested(key.name));
+        Ok(self.build_entries(keys, |key| values.for_topic(Some(id), replicas, key)))
     }
 
     fn broker_entries(&self, name: &Text) -> Result<Vec<ConfigEntry>, ApiError> {
@@ -217,8 +316,12 @@ impl ConfigDescriber<'_> {
         let effective = sources.first().expect("every described key should have at least a default value");
         let synonyms = if self.request.include_synonyms { &sources[..] } else { &[] };
         let is_topic_key = table::topic_key(key.name).is_some_and(|topic| std::ptr::eq(topic, *key));
+        let name = match name {
+            Cow::Borrowed(name) => Text::from_static(name),
+            Cow::Owned(name) => Text::from(name.as_str()),
+        };
         DescribeConfigsResourceResult {
-            name: Text::from(&**name),
+            name,
             value: value(key, &effective.value),
             read_only: !is_topic_key && !key.is_dynamic(),
             config_source: effective.source as i8,
@@ -248,7 +351,8 @@ fn documentation(key: &Key) -> Text {
 /// Formats a value for the response. Returns `None` for passwords and unset values.
 fn value(key: &Key, value: &Value) -> Option<Text> {
     let is_visible = key.kind != ValueType::Password && *value != Value::Unset;
-    is_visible.then(|| value.to_string().into())
+    // The copy has no spare capacity, which the budget would not count.
+    is_visible.then(|| Text::from(value.to_string().as_str()))
 }
 
 /// Returns Kafka's numeric code for a configuration type.
@@ -263,5 +367,61 @@ fn config_type(kind: ValueType) -> i8 {
         ValueType::List => 7,
         ValueType::Class => 8,
         ValueType::Password => 9,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::metadata::topics::MAX_NAME_LEN;
+
+    fn resources(count: usize) -> impl Iterator<Item = DescribeConfigsResource> {
+        std::iter::repeat_n(DescribeConfigsResource::default(), count)
+    }
+
+    #[tokio::test]
+    async fn one_poll_describes_only_one_step() {
+        let calls = Cell::new(0_usize);
+        let response = describe_in_steps(resources(1_000), |_| {
+            calls.set(calls.get() + 1);
+            DescribeConfigsResult::default()
+        });
+        assert!(response.now_or_never().is_none());
+        assert_eq!(calls.get(), RESOURCES_PER_STEP);
+    }
+
+    #[tokio::test]
+    async fn resources_beyond_the_budget_fail_without_being_described() {
+        let large_value = Text::from("x".repeat(1024 * 1024));
+        let calls = Cell::new(0_usize);
+        let response = describe_in_steps(resources(300), |_| {
+            calls.set(calls.get() + 1);
+            let config = DescribeConfigsResourceResult { value: Some(large_value.clone()), ..Default::default() };
+            DescribeConfigsResult { configs: vec![config], ..Default::default() }
+        });
+        let results = response.await;
+        assert_eq!(results.len(), 300);
+
+        // An encoded response has at most 100 MiB.
+        let described = results.iter().take_while(|result| !result.error_code.is_error()).count();
+        assert!((1..100).contains(&described), "{described} resources were described");
+        assert!(results[described..].iter().all(|result| result.error_code == ResponseTooLarge::CODE));
+        assert_eq!(calls.get(), described + 1);
+    }
+
+    #[test]
+    fn thirty_thousand_topics_fit_without_synonyms_and_documentation() {
+        let configs = table::topic().iter().map(|key| DescribeConfigsResourceResult {
+            name: Text::from_static(key.name),
+            value: value(key, &key.default()),
+            ..Default::default()
+        });
+        let resource_name = Text::from("t".repeat(MAX_NAME_LEN));
+        let result = DescribeConfigsResult { resource_name, configs: configs.collect(), ..Default::default() };
+        let size = ResultSize::measure(&result);
+        assert!(30_000 * size.memory_bytes <= MAX_DESCRIBED_CONFIG_BYTES);
+        assert_eq!(ResponseBudget::default().reserve(30_000 * size.encoded_bytes), Ok(()));
     }
 }
