@@ -102,7 +102,7 @@ impl Host {
         *self.state() = ProcessState::default();
         let flags = self.flags.lock().expect("lock poisoned").clone();
         if let Some(flags) = flags {
-            let world = self.machine.boot_process();
+            let world = self.machine.boot_node_process();
             let exit_error = self.run_node(&world, &flags).await;
             *self.state() = ProcessState { exit_error: Some(exit_error), ..ProcessState::default() };
         }

@@ -202,8 +202,7 @@ pub async fn run(cluster: Arc<Cluster>, index: usize) -> turmoil::Result {
     };
     let trace = cluster.trace.with_source(host.name);
     trace.event("process started");
-    let world =
-        if cluster.workload.is_secured() { host.machine.boot_tls_process() } else { host.machine.boot_process() };
+    let world = host.machine.boot_node_process();
     let result = Box::pin(run_node(&cluster, index, &world, &stop)).await;
     trace.event(format_args!("process exited: {result:?}"));
     let is_recovered = cluster.replaced_metadata().is_some();

@@ -94,10 +94,10 @@ impl Machine {
         self.boot(None)
     }
 
-    /// Like [`Self::boot_process`], for a node that accepts TLS. Such a node creates reactors at its first handshakes,
-    /// from tasks outside the host's `LocalSet`. This function must be called inside the `LocalSet`.
+    /// Like [`Self::boot_process`], for a whole node. A node creates some of its reactors from tasks outside the host's
+    /// `LocalSet`, for example when its Kafka port opens. This function must be called inside the `LocalSet`.
     #[allow(dead_code, reason = "the integration tests do not use this")]
-    pub fn boot_tls_process(&self) -> World {
+    pub fn boot_node_process(&self) -> World {
         self.boot(Some(process::start_spawner()))
     }
 
