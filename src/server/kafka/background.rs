@@ -20,18 +20,13 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::dispatch::route;
-use super::listener::catch_panic;
 use super::quotas::ThrottleState;
 use super::request::context::{Client, DetachedClient};
-use super::transport::disconnect::DisconnectReason;
+use super::transport::disconnect::{DisconnectReason, catch_panic};
 use super::transport::memory::ResponseCharge;
 use super::transport::response_queue::ApiResponse;
-use crate::base::World;
-use crate::base::executor::{LocalFuture, Reactor};
-use crate::base::fair_queue::FairQueue;
-use crate::base::ledger::Owner;
+use crate::base::executor::LocalFuture;
 use crate::base::sync::Mutex;
-use crate::base::turns::Turns;
 use crate::kafka_wire::{ApiKey, Frame, RequestHeader};
 
 /// The size up to which a request counts as small. It is more than ordinary applications send.
@@ -40,10 +35,6 @@ use crate::kafka_wire::{ApiKey, Frame, RequestHeader};
 /// that also carries Produce, and after a failover thousands of them do so at once. A single low-priority thread would
 /// slow both the failover and the produce requests that wait behind those lookups.
 const MAX_SMALL_REQUEST_BYTES: usize = 16 * 1024;
-
-/// The number of principals that can build a DescribeConfigs response at once. With the budget of each response, this
-/// bounds their total memory to 1 GiB.
-const MAX_PARTIAL_RESPONSES: usize = 4;
 
 /// The thread that handles the requests of an API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,26 +54,6 @@ impl Placement {
             Self::Connection => false,
             Self::BySize => body_bytes > MAX_SMALL_REQUEST_BYTES,
             Self::Background => true,
-        }
-    }
-}
-
-/// A node's low-priority reactor for Kafka requests.
-pub(super) struct BackgroundReactor {
-    reactor: Arc<dyn Reactor>,
-    turns: Turns,
-    /// The requests whose responses are built in steps.
-    partial_responses: FairQueue<Owner>,
-}
-
-impl BackgroundReactor {
-    /// Starts the thread at once. If it started with the first request, the node might have reached its limit of
-    /// processes by then, and every admin request would hang.
-    pub(super) fn start(world: &World) -> Self {
-        Self {
-            reactor: world.executor.background_reactor("kafka-admin"),
-            turns: Turns::default(),
-            partial_responses: FairQueue::with_share(MAX_PARTIAL_RESPONSES, 1),
         }
     }
 }

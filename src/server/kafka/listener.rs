@@ -7,20 +7,17 @@
 
 mod relayed;
 
-use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::panic::AssertUnwindSafe;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{sleep, timeout};
-use tracing::{debug, error, warn};
+use tracing::{debug, warn};
 
 use self::relayed::RelayAcceptor;
 use super::client_traffic::ClientTable;
@@ -41,7 +38,7 @@ use super::transport::connection::{ConnectionConfig, serve};
 use super::transport::connection_quotas::{
     ConnectionLimits, ConnectionQuotas, ConnectionRejection, ConnectionSlot, ListenerQuota,
 };
-use super::transport::disconnect::DisconnectReason;
+use super::transport::disconnect::{DisconnectReason, catch_panic};
 use super::transport::handshake_slots::{HandshakeSlot, HandshakeSlots};
 use super::transport::memory::MemoryBudget;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Task};
@@ -352,14 +349,6 @@ impl Acceptor {
 /// Detaches a connection from the acceptor's runtime, and returns it with the client's address.
 fn detach(stream: Connection) -> io::Result<Accepted> {
     Ok((stream.peer_addr()?, stream.detach()?))
-}
-
-/// Runs a connection's future and catches its panics, so that a client cannot crash one broker after another by
-/// retrying a bad request. A panic during a partition update still stops the node (`partition/state.rs`).
-pub(super) async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
-    if AssertUnwindSafe(connection).catch_unwind().await.is_err() {
-        error!(event = "kafka.panicked", %from, "closed a connection after its handler panicked; this is a bug");
-    }
 }
 
 fn create_client(mut context: Arc<ListenerContext>, from: SocketAddr, local: SocketAddr, identity: Identity) -> Client {

@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::background::BackgroundReactor;
+use super::background_reactor::BackgroundReactor;
 use super::fetch::SessionCache;
 use super::metrics::PortMetrics;
 use super::produce::growth::{GrowthMemory, GrowthReservation};

@@ -19,6 +19,7 @@
 mod audit;
 mod auth;
 mod background;
+mod background_reactor;
 mod client_traffic;
 mod configs;
 mod coordinator;

@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::{catch_panic, serve_client};
+use super::serve_client;
 use crate::base::error::HintedError;
 use crate::base::executor::{LocalFuture, Reactor};
 use crate::base::network::Connection;
@@ -32,6 +32,7 @@ use crate::server::kafka::transport::connection::ConnectionConfig;
 use crate::server::kafka::transport::connection_quotas::{
     ConnectionLimits, ConnectionQuotas, ConnectionSlot, ListenerQuota,
 };
+use crate::server::kafka::transport::disconnect::catch_panic;
 use crate::server::relay;
 
 /// Kafka connections that a broker serves for admin callers, in total and for one caller address. A request uses a few

@@ -2,9 +2,11 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 
-use tracing::{debug, info, warn};
+use futures_util::FutureExt;
+use tracing::{debug, error, info, warn};
 
 use crate::kafka_wire::frame::FrameError;
 use crate::kafka_wire::header::HeaderError;
@@ -112,5 +114,13 @@ impl DisconnectReason {
                 )
             }
         }
+    }
+}
+
+/// Runs a connection's future and catches its panics, so that a client cannot crash one broker after another by
+/// retrying a bad request. A panic during a partition update still stops the node (`partition/state.rs`).
+pub(crate) async fn catch_panic(from: SocketAddr, connection: impl Future<Output = ()>) {
+    if AssertUnwindSafe(connection).catch_unwind().await.is_err() {
+        error!(event = "kafka.panicked", %from, "closed a connection after its handler panicked; this is a bug");
     }
 }
