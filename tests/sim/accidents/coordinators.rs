@@ -38,12 +38,19 @@ pub fn replaced_coordinator_sends_a_marker(cluster: &mut TestCluster<'_>) -> Out
     let topic = topic_id(&cluster.image(), PAYMENTS)?;
     let script = Script::start(cluster, async move |client, pause| {
         let mut producer = TxnProducer::init(client, id, VERSION_1, TIMEOUT_MS).await?;
-        for (value, is_commit) in [("lost", true), ("aborted", false)] {
-            producer.produce(PAYMENTS, PartitionIndex(0), &record(value)).await?;
-            pause.wait().await;
-            producer.end(is_commit).await?;
-            pause.wait().await;
-        }
+
+        // The first transaction writes no batch. Otherwise the gap in the sequence numbers would show the leader that
+        // it has lost something, and it would doubt the marker for that reason alone.
+        producer.add_partition(PAYMENTS, PartitionIndex(0)).await?;
+        pause.wait().await;
+        producer.end(true).await?;
+        pause.wait().await;
+
+        producer.produce(PAYMENTS, PartitionIndex(0), &record("aborted")).await?;
+        pause.wait().await;
+        producer.end(false).await?;
+        pause.wait().await;
+
         producer.produce(PAYMENTS, PartitionIndex(0), &record("committed")).await?;
         producer.end(true).await?;
         read_commits(client, topic, 1).await

@@ -148,9 +148,7 @@ impl<'a> TxnProducer<'a> {
         records: &[(Bytes, Bytes)],
     ) -> Result<(), ClientError> {
         let name = Text::from_static(topic);
-        if self.versions.adds_explicitly && self.added.insert(index) {
-            self.add_partition(name.clone(), index).await?;
-        }
+        self.add_partition(topic, index).await?;
         let next = self.sequences.entry(index).or_default();
         let mut batch = BatchBuilder::transactional(self.producer, self.epoch, *next);
         let now = SimClock { offset_ms: Arc::default() }.now();
@@ -176,7 +174,12 @@ impl<'a> TxnProducer<'a> {
         Ok(())
     }
 
-    async fn add_partition(&mut self, name: Text, index: PartitionIndex) -> Result<(), ClientError> {
+    /// Adds a partition to the transaction, unless it has been added or the protocol adds it with the first batch.
+    pub async fn add_partition(&mut self, topic: &'static str, index: PartitionIndex) -> Result<(), ClientError> {
+        if !self.versions.adds_explicitly || !self.added.insert(index) {
+            return Ok(());
+        }
+        let name = Text::from_static(topic);
         let topic = AddPartitionsToTxnTopic { name, partitions: vec![index.0], ..Default::default() };
         let request = AddPartitionsToTxnRequest {
             v3_and_below_transactional_id: self.id.clone(),
