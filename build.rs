@@ -97,6 +97,7 @@ fn add_admin_json(config: &mut Config) {
         .field_attribute("dead_letter_topic", SKIP_IF_NONE)
         .field_attribute("dead_letter_problem", SKIP_IF_NONE)
         .field_attribute("dead_letter_denial", SKIP_IF_NONE)
+        .field_attribute(".dohle.admin.v1.AuditEvent.first_time_ms", SKIP_IF_NONE)
         .field_attribute(".dohle.admin.v1.GroupDetails.summary", "#[serde(flatten)]")
         .field_attribute(".dohle.admin.v1.TransactionDetails.summary", "#[serde(flatten)]")
         .field_attribute(".dohle.admin.v1.Node.state", NODE_STATE)

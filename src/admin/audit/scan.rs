@@ -89,7 +89,8 @@ async fn read_page(log: AuditLog, request: ScanAuditRequest) -> Result<ScanAudit
             continue;
         }
 
-        // The search does not stop at `until_ms`, because the node's clock may have been set back afterwards.
+        // The search does not stop at `until_ms`, because the node's clock may have been set back afterwards, and
+        // because a summary is written after the events that it counts.
         for event in page.events {
             reply.latest_time_ms = reply.latest_time_ms.max(event.time_ms);
             if event.category == "audit" {
@@ -114,13 +115,13 @@ async fn read_page(log: AuditLog, request: ScanAuditRequest) -> Result<ScanAudit
 ///
 /// A field in which a summary's events differ matches any filter, because one of those events may have matched. A user
 /// could otherwise hide an event from a search by causing a flood first. Summaries never mix categories, actions or
-/// results.
+/// results. For the same reason, a summary matches a period that overlaps any part of its time span.
 fn is_match(filter: &AuditFilter, event: &AuditEvent) -> bool {
     let equals = |wanted: &str, value: &str| wanted.is_empty() || wanted.eq_ignore_ascii_case(value);
     let is_user = event.principal.strip_prefix("User:") == Some(filter.principal.as_str());
     let principal_matches = filter.principal.is_empty() || filter.principal == event.principal || is_user;
     filter.since_ms.is_none_or(|since| event.time_ms >= since)
-        && filter.until_ms.is_none_or(|until| event.time_ms <= until)
+        && filter.until_ms.is_none_or(|until| event.earliest_time_ms() <= until)
         && (event.principal == VARIOUS || principal_matches)
         && (event.address == VARIOUS || equals(&filter.address, &event.address))
         && equals(&filter.category, &event.category)
@@ -143,6 +144,7 @@ fn to_message(event: AuditEvent) -> proto::AuditEvent {
         result: event.result,
         detail: event.detail,
         count: event.count,
+        first_time_ms: event.first_time_ms,
     }
 }
 
@@ -177,6 +179,21 @@ mod tests {
         assert!(accepts(|it| it.result = "ok".into()) && !accepts(|it| it.result = "denied".into()));
         assert!(accepts(|it| it.since_ms = Some(100)) && !accepts(|it| it.since_ms = Some(101)));
         assert!(accepts(|it| it.until_ms = Some(100)) && !accepts(|it| it.until_ms = Some(99)));
+    }
+
+    #[test]
+    fn a_summary_matches_any_period_that_overlaps_its_time_span() {
+        let summary = AuditEvent { first_time_ms: Some(100), time_ms: 200, count: 5, ..Default::default() };
+        let accepts = |since_ms: i64, until_ms: i64| {
+            let filter = AuditFilter { since_ms: Some(since_ms), until_ms: Some(until_ms), ..Default::default() };
+            is_match(&filter, &summary)
+        };
+        assert!(accepts(0, 100));
+        assert!(accepts(140, 160));
+        assert!(accepts(200, 300));
+        assert!(accepts(0, 300));
+        assert!(!accepts(0, 99));
+        assert!(!accepts(201, 300));
     }
 
     #[test]

@@ -23,6 +23,7 @@ const UNAUTHENTICATED: &str = "(unauthenticated)";
 pub struct AuditEvent {
     /// A number that rises on each node, also across restarts.
     pub sequence: u64,
+    /// A summary has the time of its latest event, so a reader can skip whatever has a time before its period.
     pub time_ms: i64,
     pub node: i32,
     /// Empty for the node itself, and for a failed login that named no existing user.
@@ -40,6 +41,9 @@ pub struct AuditEvent {
     pub detail: String,
     /// 1, or the number of events that a summary stands for.
     pub count: u64,
+    /// The time of the earliest event, if this is a summary of several.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_time_ms: Option<i64>,
 }
 
 /// The way in which a request reached the node.
@@ -161,6 +165,11 @@ impl AuditEvent {
     pub(super) fn gap(action: &str, owner: &Owner, count: u64, detail: &str) -> Self {
         let event = Actor::node().event(Category::Audit, action, "", Outcome::Failed, detail);
         Self { principal: owner.as_str().to_owned(), count, ..event }
+    }
+
+    /// Returns the time of the earliest event that this one stands for.
+    pub(crate) fn earliest_time_ms(&self) -> i64 {
+        self.first_time_ms.unwrap_or(self.time_ms)
     }
 
     /// Returns the owner that is charged for the event's space.

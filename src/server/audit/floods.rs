@@ -62,7 +62,7 @@ impl Floods {
         self.by_principal.is_empty() && self.by_address.is_empty()
     }
 
-    /// Returns the summaries of the interval. Each has the time of its last event.
+    /// Returns the summaries of the interval. Each has the time span of the events that it counts.
     pub fn into_summaries(self) -> impl Iterator<Item = AuditEvent> {
         let sources = self.by_principal.into_values().chain(self.by_address.into_values());
         let summaries = sources.flat_map(|source| source.written.into_iter().chain(source.others));
@@ -96,8 +96,16 @@ fn variable_fields(event: &AuditEvent) -> [&String; 4] {
 }
 
 fn add_to_summary(summary: &mut AuditEvent, event: &AuditEvent) {
+    if summary.count == 0 {
+        // So far the summary has the time of the event that was written in full, which it does not count.
+        summary.time_ms = event.time_ms;
+    } else {
+        // Events can arrive out of order, because several threads record them and the clock can be set back.
+        summary.first_time_ms = Some(summary.earliest_time_ms().min(event.time_ms));
+        summary.time_ms = summary.time_ms.max(event.time_ms);
+    }
     summary.count += event.count;
-    summary.time_ms = event.time_ms;
+
     let fields = [&mut summary.principal, &mut summary.address, &mut summary.resource, &mut summary.detail];
     for (field, value) in fields.into_iter().zip(variable_fields(event)) {
         if field.as_str() != value.as_str() {

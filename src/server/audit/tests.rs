@@ -78,6 +78,32 @@ fn denials_are_summarised_for_each_principal_and_changes_never_are() {
 }
 
 #[test]
+fn a_summary_stores_the_time_span_of_the_events_that_it_counts() {
+    let summarise = |events: Vec<AuditEvent>| {
+        let mut backlog = Backlog::new(1 << 20);
+        for event in events {
+            backlog.record(event);
+        }
+        backlog.summarise();
+        let disk = MemoryDisk::default();
+        open(&disk, 1 << 30).append_all(&drain(&mut backlog), 1_000).unwrap();
+        let summary = read_all(&disk, 0, 0).pop().unwrap();
+        (summary.count, summary.first_time_ms, summary.time_ms)
+    };
+    let denied_at = |time_ms: i64, resource: &str| AuditEvent { time_ms, ..denial("eve", resource) };
+    let repetitions = |times: &[i64]| times.iter().map(|time_ms| denied_at(*time_ms, "payroll")).collect::<Vec<_>>();
+
+    // The first event is written in full, so it is not part of the span.
+    assert_eq!(summarise(repetitions(&[10, 20])), (1, None, 20));
+    assert_eq!(summarise(repetitions(&[10, 20, 30, 40])), (3, Some(20), 40));
+    assert_eq!(summarise(repetitions(&[10, 30, 40, 5, 20])), (4, Some(5), 40), "the clock was set back");
+
+    let limit = MAX_DISTINCT_EVENTS as i64;
+    let different = (0..limit + 3).map(|time_ms| denied_at(time_ms, &time_ms.to_string()));
+    assert_eq!(summarise(different.collect()), (3, Some(limit), limit + 2));
+}
+
+#[test]
 fn failed_logins_from_any_number_of_addresses_make_few_events() {
     let mut backlog = Backlog::new(1 << 20);
     for number in 0..10_000_u32 {
