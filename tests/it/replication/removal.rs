@@ -1,6 +1,6 @@
 //! Tests of deleted and unassigned partitions. A stale handle must not affect a new partition with the same name.
 
-use std::io::IoSlice;
+use std::io::{ErrorKind, IoSlice};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -325,6 +325,31 @@ fn a_purged_topic_counts_as_space_to_be_freed_until_its_disk_discards_it() {
 
     node.run_queues();
     assert!(node.log_dirs.kept_sizes().is_empty());
+}
+
+#[test]
+fn a_purged_topic_that_cannot_be_discarded_counts_as_space_to_be_freed_only_while_that_is_retried() {
+    let (machine, mut node) = start_empty();
+    create(&mut node, OLD, NAME);
+    let deletion =
+        Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
+    node.apply(&[MetadataRecord::TopicSoftDeleted { topic: OLD, deletion }]);
+    let sizes = node.log_dirs.kept_sizes();
+    assert_eq!(sizes.len(), 1);
+
+    machine.disk.fail_next_rename(ErrorKind::StorageFull);
+    node.apply(&[MetadataRecord::TopicPurged { topic: OLD }]);
+    assert_eq!(node.log_dirs.kept_sizes(), sizes, "a rename on a full disk is retried");
+
+    machine.disk.fail_next_rename(ErrorKind::PermissionDenied);
+    node.partitions.queue(0).retry_delayed();
+    node.run_queues();
+    assert_eq!(copies(&machine), [stray_path(OLD)]);
+    assert_eq!(node.log_dirs.failed_count(), 0);
+    assert!(node.log_dirs.kept_sizes().is_empty(), "nothing is going to free this space");
+
+    start(&machine, &node.image).remove_discarded();
+    assert_eq!(copies(&machine), Vec::<String>::new(), "a restart should try again");
 }
 
 #[test]

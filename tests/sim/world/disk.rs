@@ -52,6 +52,8 @@ struct State {
     is_overlay: bool,
     /// The kinds of disk operation that will return an injected error the next time they are called.
     failing_ops: BTreeSet<DiskOp>,
+    /// The error that the next rename will return.
+    rename_error: Option<io::ErrorKind>,
     /// A directory whose disk has failed, with the process that was running then. See [`SimDisk::fail_dir`].
     failed_dir: Option<(PathBuf, u64)>,
     /// How many more disk calls the current process may make before it is treated as killed.
@@ -98,6 +100,7 @@ impl SimDisk {
             process: 0,
             capacity: u64::MAX,
             failing_ops: BTreeSet::new(),
+            rename_error: None,
             failed_dir: None,
             calls_left: None,
             names: root.clone(),
@@ -116,6 +119,7 @@ impl SimDisk {
         state.process += 1;
         state.calls_left = None;
         state.failing_ops.clear(); // a fault that never triggered does not carry over to the next process
+        state.rename_error = None;
         state.capacity = u64::MAX;
         Self { state: Arc::clone(&self.state), process: state.process }
     }
@@ -205,6 +209,12 @@ impl SimDisk {
     /// Makes the next call of this operation fail.
     pub fn fail_next(&self, op: DiskOp) {
         self.lock().failing_ops.insert(op);
+    }
+
+    /// Makes the next rename fail with an error of this kind.
+    #[allow(dead_code, reason = "only the integration tests use this")]
+    pub fn fail_next_rename(&self, kind: io::ErrorKind) {
+        self.lock().rename_error = Some(kind);
     }
 
     /// Limits the total size of all files to `capacity` bytes, until the next process starts.
@@ -466,6 +476,9 @@ impl Disk for SimDisk {
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
         let mut state = self.lock_if_alive()?;
+        if let Some(kind) = state.rename_error.take() {
+            return Err(kind.into());
+        }
         match state.names.get(from) {
             None => return Err(not_found(from)),
             Some(Node::Dir) if state.is_overlay => return Err(io::ErrorKind::CrossesDevices.into()),

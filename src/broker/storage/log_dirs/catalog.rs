@@ -37,6 +37,8 @@ pub(super) struct Entry {
     pub is_damaged: bool,
     /// Whether this is the source of a move whose target has been flushed.
     pub is_superseded: bool,
+    /// Whether the last attempt to discard the copy failed with an error for which no retry is scheduled.
+    pub is_undeletable: bool,
     /// The cluster that wrote the log, if its disk has joined another one since.
     pub origin: Option<BootstrapId>,
     /// The end and the size of a log that is not open, if they are known.
@@ -100,6 +102,7 @@ impl Entry {
             may_be_open: false,
             is_damaged: false,
             is_superseded: false,
+            is_undeletable: false,
             origin: None,
             end: None,
             bytes: None,

@@ -128,6 +128,7 @@ impl LogDirs {
         self.catalog().update(id, |entry| {
             (entry.user, entry.shutdown) = (User::Replica(Arc::clone(&partition)), LastShutdown::Crash);
             (entry.is_damaged, entry.is_superseded) = (false, false);
+            entry.is_undeletable = false;
             (entry.end, entry.bytes, entry.unsaved_tail_bytes) = (None, None, None);
             if ends.end < entry.offsets.high_watermark {
                 entry.distrust(LogState::Truncated);

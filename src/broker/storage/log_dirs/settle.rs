@@ -100,6 +100,9 @@ impl LogDirs {
                 Err(_) if self.dirs[disk].files.is_absent(&self.locate(&entry).path) => self.forget_files(id, &step),
                 Err(error) => {
                     settled.delayed.extend(error.is_retriable().then_some(id.0));
+                    if step == Step::Discard {
+                        self.catalog().update(id, |entry| entry.is_undeletable = !error.is_retriable());
+                    }
                     let path = self.locate(&entry).path;
                     let path = path.display();
                     warn!(event = "partition.move_failed", %path, %error, "failed to move or delete a copy of a log");
@@ -338,9 +341,11 @@ impl LogDirs {
             kept.topics.insert(topic, status);
             for (id, disposition) in self.classify(&mut catalog, key, Assignment::of(image, key, self.me)) {
                 // Until its disk has discarded it, the copy of a purged topic must count as space that is about to be
-                // freed, or a disk that is low on space would have more topics purged than necessary.
-                let is_listed = disposition == Disposition::Kept || status == TopicStatus::Purged;
-                let is_kept = |it: &&Entry| is_listed && it.is_free() && self.info_of(it).access == Access::Closed;
+                // freed, or a disk that is low on space would have more topics purged than necessary. One that cannot
+                // be discarded must not count, or it would prevent the purges that do free space.
+                let is_about_to_be_freed = |it: &Entry| status == TopicStatus::Purged && !it.is_undeletable;
+                let is_listed = |it: &Entry| disposition == Disposition::Kept || is_about_to_be_freed(it);
+                let is_kept = |it: &&Entry| is_listed(it) && it.is_free() && self.info_of(it).access == Access::Closed;
                 let Some(entry) = catalog.get(id).filter(is_kept) else { continue };
                 let bytes = entry.bytes.unwrap_or(0);
                 if matches!(status, TopicStatus::Deleted | TopicStatus::Purged) {
