@@ -38,6 +38,11 @@ impl<K: Ord + Clone> FairQueue<K> {
         Self { share, shared: Arc::new(Semaphore::new(capacity)), by_sender: Mutex::default() }
     }
 
+    /// Creates a queue that runs at most `share` requests at once for one sender, however many senders there are.
+    pub fn without_total_limit(share: usize) -> Self {
+        Self::with_share(Semaphore::MAX_PERMITS, share)
+    }
+
     pub async fn wait_for_turn(&self, sender: &K) -> Turn {
         let message = "the semaphores are never closed";
         let own = self.queue_of(sender).acquire_owned().await.expect(message);

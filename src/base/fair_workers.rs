@@ -4,8 +4,6 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
-
 use super::executor::Worker;
 use super::fair_queue::{FairQueue, Turn};
 use super::ledger::Owner;
@@ -40,7 +38,7 @@ impl FairWorkers {
     pub(crate) fn new(workers: Vec<Arc<dyn Worker>>) -> Self {
         // A running job cannot be interrupted, so one principal must leave a worker free for the others.
         let share = if workers.len() > 1 { workers.len() - 1 } else { JOBS_AT_SOLE_WORKER };
-        let turns = FairQueue::with_share(Semaphore::MAX_PERMITS, share);
+        let turns = FairQueue::without_total_limit(share);
         let loads = Arc::new(Mutex::new(vec![0; workers.len()]));
         Self { workers, loads, turns }
     }

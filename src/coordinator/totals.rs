@@ -9,13 +9,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
+use crate::base::cooldown::Cooldown;
 use crate::base::ledger::{Charge, LimitExceeded, Owner, SharedLedger, Usage};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 
 /// The minimum time between two reports that a total is used up. Rejected clients retry quickly.
-const REPORT_INTERVAL_MS: u64 = 60_000;
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The estimated fixed memory cost of a group.
 pub(crate) const GROUP_OVERHEAD_BYTES: usize = 2_048;
@@ -66,7 +68,7 @@ pub struct Total {
 #[derive(Default)]
 struct Report {
     rejection: Option<LimitExceeded>,
-    not_before: Millis,
+    cooldown: Cooldown<Millis>,
 }
 
 impl Total {
@@ -127,9 +129,8 @@ impl Total {
         }
         self.has_rejection.store(false, Ordering::Relaxed);
         let mut report = self.report.lock();
-        let rejection = report.rejection.take().filter(|_| now >= report.not_before)?;
-        report.not_before = now.plus(REPORT_INTERVAL_MS);
-        Some(rejection)
+        let rejection = report.rejection.take()?;
+        report.cooldown.try_start(now, REPORT_INTERVAL).then_some(rejection)
     }
 }
 

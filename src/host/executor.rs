@@ -144,6 +144,13 @@ mod tests {
     }
 
     #[cfg(target_os = "linux")]
+    async fn nice_value_of(reactor: &dyn Reactor) -> i32 {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
+        reactor.run(Box::new(move || Box::pin(async move { sender.send(nice_value()).unwrap() }))).await;
+        receiver.await.unwrap()
+    }
+
+    #[cfg(target_os = "linux")]
     fn lowered(nice_value: i32) -> i32 {
         (nice_value + crate::host::priority::BACKGROUND_NICE_INCREMENT).min(19)
     }
@@ -152,10 +159,8 @@ mod tests {
     #[tokio::test]
     async fn background_reactor_lowers_only_its_own_priority() {
         let before = nice_value();
-        let (sender, receiver) = tokio::sync::oneshot::channel();
         let reactor = ThreadExecutor::default().background_reactor("background");
-        reactor.run(Box::new(move || Box::pin(async move { sender.send(nice_value()).unwrap() }))).await;
-        assert_eq!(receiver.await.unwrap(), lowered(before));
+        assert_eq!(nice_value_of(&*reactor).await, lowered(before));
         assert_eq!(nice_value(), before);
     }
 
@@ -184,9 +189,7 @@ mod tests {
         let background = threads.background_worker("background");
         let (reactor, worker) = background.call(move || (threads.reactor("normal"), threads.worker("normal"))).await;
 
-        let (sender, receiver) = tokio::sync::oneshot::channel();
-        reactor.run(Box::new(move || Box::pin(async move { sender.send(nice_value()).unwrap() }))).await;
-        assert_eq!(receiver.await.unwrap(), before);
+        assert_eq!(nice_value_of(&*reactor).await, before);
         assert_eq!(worker.call(nice_value).await, before);
     }
 

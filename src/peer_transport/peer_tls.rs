@@ -34,6 +34,7 @@ use tracing::warn;
 use super::lane::Lane;
 use super::limits::LANE_HANDSHAKE_TIMEOUT;
 use crate::base::World;
+use crate::base::cooldown::Cooldown;
 use crate::base::executor::BoxFuture;
 use crate::base::network::{Connection, DetachedStream, Listener, Network};
 use crate::base::sync::Mutex;
@@ -72,8 +73,8 @@ struct State {
     /// The open connections to and from other nodes. Each entry holds the fingerprint of the secret that authenticated
     /// the connection (`None` for plaintext), and a sender that closes the connection.
     connections: Vec<(Option<Fingerprint>, oneshot::Sender<()>)>,
-    /// For each kind of authentication failure, how often it has occurred and when it was last logged.
-    failures: [(u64, Option<Instant>); Failure::ALL.len()],
+    /// For each kind of authentication failure, how often it has occurred and when it may be logged again.
+    failures: [(u64, Cooldown<Instant>); Failure::ALL.len()],
 }
 
 /// The reason why two nodes could not authenticate each other.
@@ -261,10 +262,9 @@ impl PeerTls {
     /// Counts a failure to authenticate with another node, logs it at a limited rate, and returns it as an error.
     fn report(&self, reason: Failure, peer: &str) -> io::Error {
         let mut state = self.state();
-        let (count, last_logged) = &mut state.failures[reason as usize];
+        let (count, log_cooldown) = &mut state.failures[reason as usize];
         *count += 1;
-        if last_logged.is_none_or(|logged| logged.elapsed() >= PEER_REJECTION_LOG_INTERVAL) {
-            *last_logged = Some(Instant::now());
+        if log_cooldown.try_start(Instant::now(), PEER_REJECTION_LOG_INTERVAL) {
             drop(state);
             warn!(event = "peer.authentication_failed", peer, %reason, "failed to authenticate with another node");
         }

@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::key_cache::KeyCache;
@@ -98,7 +97,7 @@ impl Logins {
         Self(Arc::new(Shared {
             world: world.clone(),
             worker: OnceLock::new(),
-            address_queue: FairQueue::with_share(Semaphore::MAX_PERMITS, MAX_PASSWORD_CHECKS_PER_ADDRESS),
+            address_queue: FairQueue::without_total_limit(MAX_PASSWORD_CHECKS_PER_ADDRESS),
             group_queue: FairQueue::with_share(MAX_QUEUED_PASSWORD_CHECKS, MAX_PASSWORD_CHECKS_PER_GROUP),
             known_addresses: Mutex::default(),
             listeners: listeners.collect(),

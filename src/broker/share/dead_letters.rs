@@ -26,6 +26,7 @@ use super::policy::DeadLetterPolicy;
 use super::session::MAX_SHARE_READ_BYTES;
 use super::{ShareGroups, task};
 use crate::base::clock::WallMillis;
+use crate::base::cooldown::Cooldown;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::quote::excerpt;
@@ -131,7 +132,7 @@ impl ShareGroups<'_> {
 
 /// Runs for as long as the group's task.
 pub(super) async fn forward_all(broker: &Broker, group: &ShareGroup) {
-    let mut next_log_at = Instant::now();
+    let mut log_cooldown = Cooldown::default();
     loop {
         let key_if_due = |(key, it): (&PartitionKey, &SharePartition)| it.has_dead_letters().then_some(*key);
         let keys: Vec<PartitionKey> = group.lock().partitions.iter().filter_map(key_if_due).collect();
@@ -142,12 +143,12 @@ pub(super) async fn forward_all(broker: &Broker, group: &ShareGroup) {
         for key in keys {
             // Waiting here keeps the partition's turn, and avoids storing its state again for each attempt.
             while let Some((failure, delay)) = find_obstacle(broker, group) {
-                log_failure(group, &failure, &mut next_log_at);
+                log_failure(group, &failure, &mut log_cooldown);
                 sleep(delay.min(DEAD_LETTER_PERMISSION_RETRY)).await;
             }
             let Err(failure) = Box::pin(forward(broker, group, key)).await else { continue };
             must_retry |= matches!(failure, Failure::Temporary(_));
-            log_failure(group, &failure, &mut next_log_at);
+            log_failure(group, &failure, &mut log_cooldown);
         }
         if must_retry {
             sleep(SHARE_LOAD_BACKOFF).await;
@@ -208,11 +209,10 @@ fn find_denial(
     ))
 }
 
-fn log_failure(group: &ShareGroup, failure: &Failure, next_log_at: &mut Instant) {
-    if Instant::now() < *next_log_at {
+fn log_failure(group: &ShareGroup, failure: &Failure, cooldown: &mut Cooldown<Instant>) {
+    if !cooldown.try_start(Instant::now(), SHARE_WARNING_INTERVAL) {
         return;
     }
-    *next_log_at = Instant::now() + SHARE_WARNING_INTERVAL;
     let group = group.id.escape_debug();
     match failure {
         Failure::Temporary(reason) => {

@@ -46,7 +46,7 @@ pub struct DirectoryWork {
 struct Pending {
     waiting: DirectoryWork,
     /// The order of `waiting.opens`. Each of them has exactly one turn.
-    turns: Turns,
+    open_order: OpenOrder,
     /// The logs that the running batch opens, if a batch is running.
     running: Option<BTreeSet<PartitionKey>>,
     /// The partitions that could not be settled, and are tried again after the next checkpoint.
@@ -73,7 +73,7 @@ impl Pending {
 
 /// The order in which logs are opened: round-robin over the owners, and over the topics of each owner.
 #[derive(Default)]
-struct Turns {
+struct OpenOrder {
     /// The partitions of each topic, oldest first, so that opens which are retried often cannot starve the others.
     by_topic: BTreeMap<TopicId, VecDeque<PartitionIndex>>,
     /// Each topic in `by_topic` is either here or in `by_owner`. Its owner is looked up when the next batch starts.
@@ -83,7 +83,7 @@ struct Turns {
     last_owner: Owner,
 }
 
-impl Turns {
+impl OpenOrder {
     fn push(&mut self, (topic, index): PartitionKey) {
         let indexes = self.by_topic.entry(topic).or_default();
         if indexes.is_empty() {
@@ -128,7 +128,7 @@ impl DirectoryQueue {
         self.0.send_if_modified(|pending| {
             let is_new = pending.waiting.opens.insert(key);
             if is_new {
-                pending.turns.push(key);
+                pending.open_order.push(key);
             }
             is_new
         });
@@ -193,12 +193,12 @@ impl DirectoryQueue {
     /// owners of the topics.
     pub fn start_batch(&self, image: &Image) -> DirectoryWork {
         let mut batch = DirectoryWork::default();
-        self.0.send_modify(|Pending { waiting, turns, running, .. }| {
+        self.0.send_modify(|Pending { waiting, open_order, running, .. }| {
             batch.closings = std::mem::take(&mut waiting.closings);
             batch.settles = std::mem::take(&mut waiting.settles);
 
-            turns.assign_owners(image);
-            batch.opens = std::iter::from_fn(|| turns.pop()).take(OPENS_PER_BATCH).collect();
+            open_order.assign_owners(image);
+            batch.opens = std::iter::from_fn(|| open_order.pop()).take(OPENS_PER_BATCH).collect();
             for key in &batch.opens {
                 waiting.opens.remove(key);
             }

@@ -8,8 +8,6 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use tokio::sync::Semaphore;
-
 use crate::base::executor::{Executor, Worker};
 use crate::base::fair_queue::FairQueue;
 use crate::base::ledger::Owner;
@@ -41,8 +39,8 @@ struct DirWorkers {
 
 impl Default for DirWorkers {
     fn default() -> Self {
-        let decoding_turns = Arc::new(FairQueue::with_share(Semaphore::MAX_PERMITS, DECODING_TURNS));
-        let aborted_search_turns = Arc::new(FairQueue::with_share(Semaphore::MAX_PERMITS, ABORTED_SEARCH_TURNS));
+        let decoding_turns = Arc::new(FairQueue::without_total_limit(DECODING_TURNS));
+        let aborted_search_turns = Arc::new(FairQueue::without_total_limit(ABORTED_SEARCH_TURNS));
         Self { by_kind: BTreeMap::new(), decoding_turns, aborted_search_turns }
     }
 }

@@ -11,6 +11,9 @@
 //!
 //! A topic of the cluster counts as its own owner, so that a flood in one such topic does not affect the others.
 
+use std::time::Duration;
+
+use crate::base::cooldown::Cooldown;
 use crate::base::ledger::{Charge, Owner, SharedLedger, Usage};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
@@ -19,21 +22,21 @@ use crate::base::time::Millis;
 pub(super) const PRODUCER_BYTES: u64 = 512;
 
 /// The minimum time between two warnings about rejected producers, which retry quickly.
-const WARNING_INTERVAL_MS: u64 = 10_000;
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The ledgers of a broker's producer state.
 pub struct ProducerMemory {
     pub(super) by_writer: SharedLedger,
     pub(super) by_topic_owner: SharedLedger,
     pub(super) total: u64,
-    next_warning: Mutex<Millis>,
+    warning_cooldown: Mutex<Cooldown<Millis>>,
 }
 
 impl ProducerMemory {
     pub(crate) fn new(total: u64) -> Self {
         let by_writer = SharedLedger::new("producer_state_bytes");
         let by_topic_owner = SharedLedger::new("topic_producer_state_bytes");
-        Self { by_writer, by_topic_owner, total, next_warning: Mutex::default() }
+        Self { by_writer, by_topic_owner, total, warning_cooldown: Mutex::default() }
     }
 
     /// Lists what each principal uses, and the owners of topics that are at least halfway to their limit.
@@ -51,11 +54,6 @@ impl ProducerMemory {
 
     /// Returns whether a warning may be logged at `now`, and if so postpones the next one.
     pub(super) fn take_warning(&self, now: Millis) -> bool {
-        let mut next = self.next_warning.lock();
-        let is_due = now >= *next;
-        if is_due {
-            *next = now.plus(WARNING_INTERVAL_MS);
-        }
-        is_due
+        self.warning_cooldown.lock().try_start(now, WARNING_INTERVAL)
     }
 }

@@ -10,6 +10,7 @@ use super::controller_roster::{Roster, encode_uuid};
 use super::discovery::{Bootstrap, SEED_RETRY};
 use super::seeds::{Seed, Seeds, call};
 use crate::base::World;
+use crate::base::cooldown::Cooldown;
 use crate::base::ids::{ClusterIdentity, DirectoryId, NodeId};
 use crate::grpc::controller as proto;
 use crate::peer_transport::Peer;
@@ -92,14 +93,13 @@ pub(crate) async fn request_join(
 /// A rate limiter for the log message that a node is still waiting for its cluster.
 #[derive(Default)]
 pub(crate) struct WaitLogger {
-    logged_at: Option<Instant>,
+    cooldown: Cooldown<Instant>,
 }
 
 impl WaitLogger {
     pub(crate) fn log(&mut self, missing: &str) {
         debug!(missing, "waiting for the cluster");
-        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= WAIT_LOG_INTERVAL) {
-            self.logged_at = Some(Instant::now());
+        if self.cooldown.try_start(Instant::now(), WAIT_LOG_INTERVAL) {
             info!(event = "bootstrap.waiting", missing, "still waiting for the cluster");
         }
     }

@@ -16,6 +16,7 @@ use super::backlog::QueuedEvent;
 use super::files::AuditFiles;
 use super::floods::SUMMARY_INTERVAL;
 use super::{AuditLog, offline};
+use crate::base::cooldown::Cooldown;
 use crate::base::executor::{Task, Worker};
 use crate::base::sync::Mutex;
 use crate::telemetry::{Condition, Health};
@@ -56,7 +57,7 @@ struct WriterTask {
     job: Arc<Mutex<WriteJob>>,
     /// The number of lost events at the time of the last warning.
     logged_losses: u64,
-    next_loss_warning: Instant,
+    loss_warning_cooldown: Cooldown<Instant>,
 }
 
 struct WriteJob {
@@ -83,7 +84,7 @@ impl AuditWriter {
             has_progressed,
             job: Arc::new(Mutex::new(job)),
             logged_losses: 0,
-            next_loss_warning: Instant::now(),
+            loss_warning_cooldown: Cooldown::default(),
         };
         let (is_stopping, receiver) = watch::channel(false);
         let task = executor.spawn("audit.writer", Box::pin(writer.run(receiver)));
@@ -186,11 +187,10 @@ impl WriterTask {
 
     fn warn_about_losses(&mut self) {
         let lost_events = self.log.status().lost_events;
-        if lost_events > self.logged_losses && Instant::now() >= self.next_loss_warning {
+        if lost_events > self.logged_losses && self.loss_warning_cooldown.try_start(Instant::now(), SUMMARY_INTERVAL) {
             let count = lost_events - self.logged_losses;
             warn!(event = "audit.events_lost", count, "dropped audit events that did not fit in the backlog");
             self.logged_losses = lost_events;
-            self.next_loss_warning = Instant::now() + SUMMARY_INTERVAL;
         }
     }
 }

@@ -25,6 +25,7 @@ use super::permissions::Access;
 use super::registry::restricts_kafka_clients;
 use super::unread::ResponseBudget;
 use crate::base::World;
+use crate::base::cooldown::Cooldown;
 use crate::base::fair_queue::FairQueue;
 use crate::base::ledger::Usage;
 use crate::base::sync::Mutex;
@@ -93,7 +94,7 @@ pub struct AdminGate {
     registry_connections: Limiter,
     pub(super) registry_responses: ResponseBudget,
     failure_delay: Duration,
-    next_failure_log: Mutex<Instant>,
+    failure_log_cooldown: Mutex<Cooldown<Instant>>,
     failed_logins: AtomicU64,
     failed_handshakes: AtomicU64,
     pub(super) dropped_connections: AtomicU64,
@@ -129,7 +130,7 @@ impl AdminGate {
             metadata: OnceLock::new(),
             passwords: PasswordCache::new(&*world.entropy),
             running_token_checks: Semaphore::new(MAX_CONCURRENT_ADMIN_TOKEN_CHECKS),
-            bodies: FairQueue::with_share(Semaphore::MAX_PERMITS, MAX_ADMIN_BODIES_PER_USER),
+            bodies: FairQueue::without_total_limit(MAX_ADMIN_BODIES_PER_USER),
             connections: Limiter::new("admin_connections", world.handshake_capacity(MAX_ADMIN_CONNECTIONS)),
             requests: Limiter::new("admin_request_bytes", MAX_RUNNING_BYTES),
             responses: ResponseBudget::new(),
@@ -141,7 +142,7 @@ impl AdminGate {
             ),
             registry_responses: ResponseBudget::new(),
             failure_delay: Duration::from_millis(u64::try_from(delay_ms).unwrap_or(0)),
-            next_failure_log: Mutex::new(Instant::now()),
+            failure_log_cooldown: Mutex::default(),
             failed_logins: AtomicU64::new(0),
             failed_handshakes: AtomicU64::new(0),
             dropped_connections: AtomicU64::new(0),
@@ -391,13 +392,7 @@ impl AdminGate {
     }
 
     fn may_log_failure(&self) -> bool {
-        let now = Instant::now();
-        let mut next = self.next_failure_log.lock();
-        let is_due = now >= *next;
-        if is_due {
-            *next = now + ADMIN_FAILURE_LOG_INTERVAL;
-        }
-        is_due
+        self.failure_log_cooldown.lock().try_start(Instant::now(), ADMIN_FAILURE_LOG_INTERVAL)
     }
 
     /// Returns what each owner uses of the connections and the memory of the ports.

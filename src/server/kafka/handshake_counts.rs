@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tracing::{debug, warn};
 
 use super::transport::disconnect::DisconnectReason;
+use crate::base::cooldown::Cooldown;
 use crate::base::sync::Mutex;
 
 /// The minimum time between two warnings about failed handshakes, because anyone can cause them.
@@ -21,7 +22,7 @@ pub(crate) struct HandshakeCounts(Arc<Mutex<Counts>>);
 #[derive(Default)]
 struct Counts {
     by_outcome: BTreeMap<(String, &'static str), u64>,
-    last_warning: Option<Instant>,
+    warning_cooldown: Cooldown<Instant>,
 }
 
 impl HandshakeCounts {
@@ -41,9 +42,8 @@ impl HandshakeCounts {
         let is_logged_by_sasl = matches!(reason, DisconnectReason::LoginFailed);
         if outcome != "closed"
             && !is_logged_by_sasl
-            && counts.last_warning.is_none_or(|last| last.elapsed() >= WARNING_INTERVAL)
+            && counts.warning_cooldown.try_start(Instant::now(), WARNING_INTERVAL)
         {
-            counts.last_warning = Some(Instant::now());
             warn!(event = "kafka.handshake_failed", listener, %from, %reason, "a client's handshake failed");
         } else {
             debug!(event = "kafka.connection_ended", %from, %reason, "client connection closed");

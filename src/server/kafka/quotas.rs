@@ -30,6 +30,7 @@ use tracing::info;
 
 use super::request::api_error::ApiError;
 use super::transport::disconnect::DisconnectReason;
+use crate::base::cooldown::Cooldown;
 use crate::base::sync::Mutex;
 use crate::config::{ResolvedConfig, key};
 use crate::kafka_wire::{ApiKey, ErrorCode, RequestHeader, Text};
@@ -74,14 +75,19 @@ pub(crate) struct Throttling {
     pub kind: QuotaKind,
     pub count: u64,
     pub total: Duration,
-    logged_at: Option<Instant>,
+    log_cooldown: Cooldown<Instant>,
 }
 
 impl ClientQuotas {
     pub(crate) fn new(settings: &ResolvedConfig) -> Self {
         let windows =
             |count, seconds| Windows { count: settings.number(count) as f64, seconds: settings.number(seconds) as f64 };
-        let unused = |kind: &QuotaKind| Throttling { kind: *kind, count: 0, total: Duration::ZERO, logged_at: None };
+        let unused = |kind: &QuotaKind| Throttling {
+            kind: *kind,
+            count: 0,
+            total: Duration::ZERO,
+            log_cooldown: Cooldown::default(),
+        };
         Self(Arc::new(Shared {
             is_enabled: AtomicBool::new(false),
             quotas: watch::Sender::new(Arc::default()),
@@ -183,10 +189,9 @@ impl ClientQuotas {
         let Some(throttling) = all.iter_mut().find(|throttling| throttling.kind == kind) else { return };
         throttling.count += 1;
         throttling.total = throttling.total.saturating_add(time);
-        if throttling.logged_at.is_some_and(|logged_at| logged_at.elapsed() < THROTTLE_LOG_INTERVAL) {
+        if !throttling.log_cooldown.try_start(Instant::now(), THROTTLE_LOG_INTERVAL) {
             return;
         }
-        throttling.logged_at = Some(Instant::now());
         drop(all);
         info!(
             event = "kafka.client_throttled",

@@ -12,7 +12,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use crate::base::fair_queue::FairQueue;
@@ -70,7 +70,7 @@ impl GrowthMemory {
             ledger,
             total_bytes,
             waiting: SharedLedger::new("waiting_connections"),
-            turns: FairQueue::with_share(Semaphore::MAX_PERMITS, 1),
+            turns: FairQueue::without_total_limit(1),
             waiters: Mutex::default(),
             released: Arc::new(Notify::new()),
         }

@@ -26,6 +26,7 @@ use tracing::{debug, warn};
 
 use self::address_rates::AddressRates;
 use super::timeouts::LastUse;
+use crate::base::cooldown::Cooldown;
 use crate::base::ledger::{Ledger, LimitExceeded, Owner, Usage};
 use crate::base::sync::Mutex;
 use crate::metadata::quotas::Quotas;
@@ -64,11 +65,11 @@ pub(crate) enum ConnectionRejection {
     Share(LimitExceeded),
 }
 
-/// The number of rejections for one reason, and the time of the last one that was logged.
+/// The number of rejections for one reason, and when the next one may be logged.
 #[derive(Default)]
 struct RejectionCount {
     count: u64,
-    logged_at: Option<Instant>,
+    log_cooldown: Cooldown<Instant>,
 }
 
 struct Shared {
@@ -200,10 +201,9 @@ impl ListenerQuota {
         let mut state = self.quotas.state();
         let rejections = state.rejections.entry(reason).or_default();
         rejections.count += 1;
-        if rejections.logged_at.is_some_and(|at| at.elapsed() < SECOND) {
+        if !rejections.log_cooldown.try_start(Instant::now(), SECOND) {
             return;
         }
-        rejections.logged_at = Some(Instant::now());
         drop(state);
 
         let listener = &self.listener;
