@@ -160,13 +160,15 @@ impl Drop for Task {
 /// A thread with its own async runtime. Tasks never leave the thread, so they share state without locks and wake each
 /// other cheaply. Dropping the last handle to the reactor drops its tasks.
 pub trait Reactor: Send + Sync + 'static {
-    /// Starts a detached task, waiting while the reactor's queue is full.
+    /// Starts a detached task, waiting while the reactor's queue is full. Like [`Worker::submit`], a caller that waits
+    /// delays no other if it is polled late.
     fn run(&self, make: LocalTaskFactory) -> BoxFuture<'_, ()>;
 }
 
 /// Runs blocking jobs in order.
 pub trait Worker: Send + Sync + 'static {
-    /// Queues a job, waiting while the queue is full.
+    /// Queues a job, waiting while the queue is full. A caller that waits delays no other if it is polled late,
+    /// because its job enters the queue without it. The job may therefore run even if the future is dropped early.
     fn submit(&self, job: Job) -> BoxFuture<'_, ()>;
 
     /// Queues a job if that is possible without waiting, and returns whether it did. Otherwise the job is dropped.

@@ -6,10 +6,12 @@ use std::{io, thread};
 
 use tokio::runtime::{Builder, LocalOptions, Runtime};
 use tokio::sync::mpsc;
+use tokio::task::coop::consume_budget;
 use tokio::task::spawn_local;
 
 use super::limits::MAX_QUEUED_REACTOR_TASKS;
 use super::priority::{Priority, background_thread_name};
+use super::queue::BoundedQueue;
 use super::workers::WorkerPools;
 use crate::base::executor::{BoxFuture, Executor, FailureSignal, LocalTaskFactory, Reactor, Task, Worker};
 
@@ -29,19 +31,26 @@ impl ThreadExecutor {
 
     /// Starts a reactor. Its tasks stay queued until its thread runs.
     fn start_reactor(&self, name: &'static str, priority: Priority) -> Arc<dyn Reactor> {
-        let (tasks, mut queue) = mpsc::channel::<LocalTaskFactory>(MAX_QUEUED_REACTOR_TASKS);
+        let tasks = Arc::new(BoundedQueue::<LocalTaskFactory>::new(MAX_QUEUED_REACTOR_TASKS));
+        let queue = Arc::clone(&tasks);
+        // One pending wake-up is enough, because the reactor then empties its queue.
+        let (wake, mut wakeups) = mpsc::channel::<()>(1);
         let failure = self.failure.clone();
         let run = move || {
             priority.apply(name);
             let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
             runtime.expect("failed to build a runtime").block_on(async move {
-                while let Some(make) = queue.recv().await {
-                    spawn_local(failure.catch_panic(name, async move { make().await }));
+                while wakeups.recv().await.is_some() {
+                    while let Some(make) = queue.pop() {
+                        spawn_local(failure.catch_panic(name, async move { make().await }));
+                        // A steady flow of new tasks must not keep the others from running.
+                        consume_budget().await;
+                    }
                 }
             });
         };
         self.pools().start_dedicated_thread(name, Box::new(run));
-        Arc::new(ReactorHandle { tasks })
+        Arc::new(ReactorHandle { tasks, wake })
     }
 }
 
@@ -85,14 +94,19 @@ impl Executor for ThreadExecutor {
 
 /// A handle to a thread that runs async tasks. Dropping the last handle cancels the tasks and ends the thread.
 struct ReactorHandle {
-    tasks: mpsc::Sender<LocalTaskFactory>,
+    tasks: Arc<BoundedQueue<LocalTaskFactory>>,
+    wake: mpsc::Sender<()>,
 }
 
 impl Reactor for ReactorHandle {
     fn run(&self, make: LocalTaskFactory) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let sent = self.tasks.send(make).await;
-            assert!(sent.is_ok(), "the reactor thread exited while still in use");
+            assert!(!self.wake.is_closed(), "the reactor thread exited while still in use");
+            // A task that has to wait starts even if this future is not polled again, because the tasks that filled the
+            // queue have woken the reactor.
+            self.tasks.push(make).await;
+            // A full channel means that the reactor will look at the queue anyway.
+            let _ = self.wake.try_send(());
         })
     }
 }
@@ -107,8 +121,11 @@ pub(crate) fn control_runtime() -> io::Result<Runtime> {
 #[cfg(test)]
 mod tests {
     use std::future::pending;
+    use std::sync::mpsc::sync_channel;
     use std::time::Duration;
 
+    use futures_util::FutureExt;
+    use tokio::sync::oneshot;
     use tokio::time::timeout;
 
     use super::*;
@@ -138,6 +155,38 @@ mod tests {
         assert_eq!(reactor_panic.await, "task reactor-0 panicked: lost");
     }
 
+    #[tokio::test]
+    async fn callers_that_are_not_polled_do_not_keep_a_task_from_its_reactor() {
+        let reactor = ThreadExecutor::default().reactor("reactor-0");
+        let (started, has_started) = oneshot::channel();
+        let (release, released) = sync_channel::<()>(1);
+        let block_thread = async move {
+            started.send(()).unwrap();
+            let _ = released.recv(); // nothing is ever sent
+        };
+        reactor.run(Box::new(move || Box::pin(block_thread))).await;
+        has_started.await.unwrap();
+
+        // Half of the callers fill the queue, and the others wait for room and are not polled again.
+        let mut parked = Vec::new();
+        for _ in 0..2 * MAX_QUEUED_REACTOR_TASKS {
+            tokio::task::yield_now().await; // renews the task's budget, so that only a full queue makes a caller wait
+            let mut caller = reactor.run(Box::new(|| Box::pin(async {})));
+            if caller.as_mut().now_or_never().is_none() {
+                parked.push(caller);
+            }
+        }
+        assert_eq!(parked.len(), MAX_QUEUED_REACTOR_TASKS);
+
+        drop(release);
+        let (done, is_done) = oneshot::channel();
+        let run_another = async {
+            reactor.run(Box::new(move || Box::pin(async move { done.send(()).unwrap() }))).await;
+            is_done.await.unwrap();
+        };
+        timeout(Duration::from_secs(20), run_another).await.expect("the task should have run");
+    }
+
     #[cfg(target_os = "linux")]
     fn nice_value() -> i32 {
         rustix::process::getpriority_process(None).unwrap()
@@ -145,7 +194,7 @@ mod tests {
 
     #[cfg(target_os = "linux")]
     async fn nice_value_of(reactor: &dyn Reactor) -> i32 {
-        let (sender, receiver) = tokio::sync::oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         reactor.run(Box::new(move || Box::pin(async move { sender.send(nice_value()).unwrap() }))).await;
         receiver.await.unwrap()
     }

@@ -12,6 +12,7 @@ mod links;
 mod network;
 mod priority;
 mod process;
+mod queue;
 mod reserve;
 mod screen;
 mod stdin;

@@ -17,16 +17,17 @@
 //! No job runs under a lock of this module, so a panic cannot leave the data of a lock half changed.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::sync::{Arc, MutexGuard, Weak};
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 use std::{io, mem};
 
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tracing::warn;
 
 use super::priority::Priority;
+use super::queue::BoundedQueue;
 use crate::base::executor::{BoxFuture, FailureSignal, Job, Worker};
 use crate::base::sync::Mutex;
 
@@ -101,7 +102,8 @@ impl WorkerPools {
         });
         pools.insert((name, priority), Arc::downgrade(&pool));
 
-        let queue = Queue { pool, room: Semaphore::new(MAX_QUEUED_JOBS), state: Mutex::default() };
+        let jobs = BoundedQueue::new(MAX_QUEUED_JOBS);
+        let queue = Queue { pool, jobs, is_scheduled: Mutex::new(false), has_panicked: AtomicBool::new(false) };
         Arc::new(WorkerHandle(Arc::new(queue)))
     }
 }
@@ -326,50 +328,47 @@ impl Pool {
 /// The jobs of one worker.
 struct Queue {
     pool: Arc<Pool>,
-    /// The semaphore has one permit for each free place in the queue. It is closed when a job panics.
-    room: Semaphore,
-    state: Mutex<QueueState>,
-}
-
-#[derive(Default)]
-struct QueueState {
-    jobs: VecDeque<Job>,
+    jobs: BoundedQueue<Job>,
     /// Whether the worker is ready or is running a job.
-    is_scheduled: bool,
+    is_scheduled: Mutex<bool>,
+    has_panicked: AtomicBool,
 }
 
 impl Queue {
-    fn push(self: &Arc<Self>, job: Job, place: SemaphorePermit<'_>) {
-        // `run_next_job` returns the permit when the job leaves the queue.
-        place.forget();
-        let mut state = self.state.lock();
-        state.jobs.push_back(job);
-        let was_scheduled = mem::replace(&mut state.is_scheduled, true);
-        drop(state);
-
-        if !was_scheduled {
-            self.pool.schedule(Arc::clone(self));
+    /// Makes the worker ready after a job was added, unless it already is.
+    fn ensure_scheduled(self: &Arc<Self>) {
+        let mut is_scheduled = self.is_scheduled.lock();
+        // A thread may already have run the new job.
+        if *is_scheduled || self.jobs.is_empty() {
+            return;
         }
+        *is_scheduled = true;
+        drop(is_scheduled);
+
+        self.pool.schedule(Arc::clone(self));
     }
 
     fn run_next_job(&self) {
-        let job = self.state.lock().jobs.pop_front().expect("a ready worker should have a job");
-        self.room.add_permits(1);
+        let job = self.jobs.pop().expect("a ready worker should have a job");
 
         // A job may depend on the ones before it, so the jobs after a panic are dropped. The panic stops the node.
-        if self.room.is_closed() {
+        if self.has_panicked() {
             return;
         }
         if !self.pool.failure.run_job(self.pool.name, job) {
-            self.room.close();
+            self.has_panicked.store(true, Ordering::SeqCst);
         }
+    }
+
+    fn has_panicked(&self) -> bool {
+        self.has_panicked.load(Ordering::SeqCst)
     }
 
     /// Records that a job has finished. Returns `true` if the worker has more jobs, and so must be made ready again.
     fn end_turn(&self) -> bool {
-        let mut state = self.state.lock();
-        state.is_scheduled = !state.jobs.is_empty();
-        state.is_scheduled
+        let mut is_scheduled = self.is_scheduled.lock();
+        *is_scheduled = !self.jobs.is_empty();
+        *is_scheduled
     }
 }
 
@@ -379,15 +378,20 @@ struct WorkerHandle(Arc<Queue>);
 impl Worker for WorkerHandle {
     fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
         Box::pin(async move {
-            let place = self.0.room.acquire().await.expect("the worker stopped because a job panicked");
-            self.0.push(job, place);
+            assert!(!self.0.has_panicked(), "the worker stopped because a job panicked");
+            // A job that has to wait runs even if this future is not polled again. The queue was full, so the worker is
+            // scheduled, and it stays so until the queue is empty.
+            self.0.jobs.push(job).await;
+            self.0.ensure_scheduled();
         })
     }
 
     fn try_submit(&self, job: Job) -> bool {
-        let Ok(place) = self.0.room.try_acquire() else { return false };
-        self.0.push(job, place);
-        true
+        let is_queued = !self.0.has_panicked() && self.0.jobs.try_push(job);
+        if is_queued {
+            self.0.ensure_scheduled();
+        }
+        is_queued
     }
 }
 

@@ -189,6 +189,19 @@ async fn full_queue_refuses_or_delays_a_job() {
 }
 
 #[test]
+fn submitters_that_are_not_polled_do_not_block_another() {
+    let (pools, _) = start_pools(LONG_IDLE_TIMEOUT);
+    let worker = pools.add_worker("flush", Priority::Normal);
+    let blocker = block(&*worker);
+    while worker.try_submit(Box::new(|| {})) {}
+    let mut parked: Vec<_> = (0..MAX_QUEUED_JOBS).map(|_| worker.submit(Box::new(|| {}))).collect();
+    assert!(parked.iter_mut().all(|submission| submission.now_or_never().is_none()));
+
+    drop(blocker);
+    wait_until(|| worker.try_submit(Box::new(|| {})));
+}
+
+#[test]
 fn queued_jobs_run_after_all_handles_are_dropped() {
     let (pools, threads) = start_pools(Duration::ZERO);
     let probe = submit_probe(&*pools.add_worker("flush", Priority::Normal));
