@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::{pending, ready};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -494,6 +494,35 @@ async fn a_command_is_not_retried_while_the_active_controller_is_only_slow() {
     let world = dohle::host::world();
     let (_port, slow) = listen(&world, &Scripts::default(), &(Arc::new(on_command) as CommandHandler)).await;
     assert_eq!(submit_through_a_redirect(world, slow).await, 0);
+}
+
+#[tokio::test]
+async fn a_users_timeout_does_not_make_the_link_forget_the_active_controller() {
+    let world = dohle::host::world();
+    let is_busy = Arc::new(AtomicBool::new(false));
+    let busy = Arc::clone(&is_busy);
+    let respond = move |_| -> BoxFuture<'static, _> {
+        if busy.load(Ordering::Relaxed) { Box::pin(pending()) } else { Box::pin(ready(Ok(success()))) }
+    };
+    let (_active_port, active) = listen(&world, &Scripts::default(), &(Arc::new(respond) as CommandHandler)).await;
+    let redirects = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&redirects);
+    let redirect = move |_| -> BoxFuture<'static, _> {
+        counted.fetch_add(1, Ordering::Relaxed);
+        Box::pin(ready(Ok(redirect_to(active.clone()))))
+    };
+    let (_standby_port, standby) = listen(&world, &Scripts::default(), &(Arc::new(redirect) as CommandHandler)).await;
+    let link = ControllerLink::new(world, IDENTITY, vec![standby]);
+    let command = create_topics(&["orders"]);
+    let origin = RecordOrigin::default();
+    link.submit(&command, &origin, TIMEOUT).await.unwrap();
+
+    is_busy.store(true, Ordering::Relaxed);
+    assert!(link.submit(&command, &origin, Duration::from_millis(10)).await.is_err());
+    is_busy.store(false, Ordering::Relaxed);
+
+    link.submit(&command, &origin, TIMEOUT).await.unwrap();
+    assert_eq!(redirects.load(Ordering::Relaxed), 1);
 }
 
 #[tokio::test]

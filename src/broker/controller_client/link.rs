@@ -37,7 +37,7 @@ use crate::metadata::Image;
 use crate::metadata::codec::encode_origin;
 use crate::metadata::nodes::Node;
 use crate::metadata::record::RecordOrigin;
-use crate::peer_transport::{Lane, Peer};
+use crate::peer_transport::{Lane, Peer, PeerError};
 
 /// Timeout for one attempt to send a command to a controller that is not known to be the active one.
 const COMMAND_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -61,6 +61,16 @@ impl Traffic {
         let is_sync = matches!(command, Command::AlterPartitions(request) if request.partitions.is_empty());
         if is_sync || command.priority() == Priority::User { Self::Clients } else { Self::Broker }
     }
+}
+
+/// The likely cause if a call to a controller times out.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TimeoutCause {
+    /// The controller may be gone, so the link looks for the active one again.
+    Controller,
+    /// A client may have caused it, with a short timeout, a costly command or a backlog of its own. It must not make
+    /// all other calls search for the active controller. Heartbeats and the metadata feed report a real loss.
+    Client,
 }
 
 /// The broker's client for the controller quorum. It tracks the known controllers and which one is active.
@@ -90,7 +100,7 @@ struct LinkState {
 }
 
 /// The reason that a controller command failed or has an unknown outcome.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub enum SubmitError {
     #[error(transparent)]
     Rejected(#[from] Rejection),
@@ -189,7 +199,7 @@ impl ControllerLink {
     ) -> Result<proto::QuorumState, HintedError> {
         use proto::describe_reply::Result as Described;
         let call = |channel| async move { client(channel).describe(request.clone()).await };
-        let (address, reply) = self.call_controller(Traffic::Clients, timeout, call).await?;
+        let (address, reply) = self.call_controller(Traffic::Clients, timeout, TimeoutCause::Controller, call).await?;
         match reply.result {
             Some(Described::State(state)) => Ok(state),
             Some(Described::NotActive(redirect)) => Err(self.follow_redirect(&address, redirect)),
@@ -221,8 +231,10 @@ impl ControllerLink {
                 response => response.map(|response| response.map(Ok)),
             }
         };
+        let traffic = Traffic::of(command);
+        let cause = if traffic == Traffic::Clients { TimeoutCause::Client } else { TimeoutCause::Controller };
         // Retrying is safe, because every command is either guarded by an epoch or detects that it was already applied.
-        let (address, reply) = self.call_controller(Traffic::of(command), timeout, call).await?;
+        let (address, reply) = self.call_controller(traffic, timeout, cause, call).await?;
         let reply = match reply {
             Ok(reply) => reply,
             Err(status) => return Ok(Err(final_error(&address, &status))),
@@ -245,6 +257,7 @@ impl ControllerLink {
         &self,
         traffic: Traffic,
         timeout: Duration,
+        timeout_cause: TimeoutCause,
         call: impl FnOnce(Channel) -> F,
     ) -> Result<(String, T), HintedError>
     where
@@ -260,8 +273,10 @@ impl ControllerLink {
                 Err(HintedError::new(format!("{address} was replaced, or is not responding")))
             }
         };
+        let is_timeout = matches!(response, Ok(Err(PeerError::Timeout { .. })));
         match response.and_then(|response| response.map_err(|error| HintedError::new(error.to_string()))) {
             Ok(response) => Ok((address, response)),
+            Err(reason) if is_timeout && timeout_cause == TimeoutCause::Client => Err(reason),
             Err(reason) => {
                 self.clear_active(&address);
                 Err(reason)
