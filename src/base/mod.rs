@@ -28,6 +28,7 @@ pub(crate) mod fair_queue;
 pub mod fair_workers;
 pub mod network;
 pub mod read_origin;
+pub(crate) mod shared_work;
 pub mod store;
 pub(crate) mod turns;
 

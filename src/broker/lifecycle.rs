@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::controller_client::link::ControllerLink;
 use super::controller_client::producer_ids::ProducerIds;
 use super::controller_client::{ControllerAccess, metadata_feed, session};
-use super::coordinators::{CoordinatorSet, GroupContext, ShardTable, configure_totals};
+use super::coordinators::{CoordinatorSet, GroupContext, InternalTopic, ShardTable, configure_totals, internal_topics};
 use super::handle::{Broker, Inner};
 use super::partitions::Partitions;
 use super::peers::state::PeerState;
@@ -22,6 +22,7 @@ use super::{coordinators, effects, transactions};
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::{ClusterIdentity, NodeId, PartitionIndex, TopicId};
+use crate::base::shared_work::SharedWork;
 use crate::config::{ResolvedConfig, key};
 use crate::log::{DirMeta, LogError};
 use crate::metadata::Image;
@@ -54,7 +55,7 @@ pub struct BrokerIdentity {
 pub struct RunningBroker {
     pub broker: Broker,
     session: Task,
-    _tasks: [Task; 9],
+    _tasks: [Task; 11],
 }
 
 impl RunningBroker {
@@ -110,7 +111,7 @@ impl RunningBroker {
                 transactions: ShardTable::new(Arc::clone(&context), transactions),
                 schemas: ShardTable::new(Arc::clone(&context), Mutex::default()),
                 share_states: ShardTable::new(Arc::clone(&context), share_states),
-                creating_internal_topics: Mutex::default(),
+                topic_creations: InternalTopic::ALL.map(|topic| (topic.name, SharedWork::default())).into(),
             },
             share_groups: ShareGroupSet::new(node),
             stopping: watch::Sender::new(false),
@@ -122,6 +123,8 @@ impl RunningBroker {
         }));
         let session = world.executor.spawn("broker.session", Box::pin(session::run(broker.clone(), previous_epoch)));
         let essential = |name, task| world.executor.spawn_essential(name, task);
+        let handle = broker.clone();
+        let refill_producer_ids = async move { handle.controller().refill_producer_ids().await };
         let tasks = [
             essential("broker.feed", Box::pin(metadata_feed::follow(broker.clone()))),
             essential("broker.disks", Box::pin(disk_tasks::run(broker.clone()))),
@@ -129,7 +132,9 @@ impl RunningBroker {
             essential("broker.effects", Box::pin(effects::run(broker.clone()))),
             essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
             essential("broker.transactions", Box::pin(transactions::run(broker.clone(), completions))),
-            essential("broker.producer_ids", Box::pin(transactions::refill_producer_ids(broker.clone()))),
+            essential("broker.producer_ids", Box::pin(refill_producer_ids)),
+            essential("broker.shared_syncs", Box::pin(metadata_feed::serve_shared_syncs(broker.clone()))),
+            essential("broker.internal_topics", Box::pin(internal_topics::create_on_demand(broker.clone()))),
             essential("broker.dead_letters", Box::pin(send_reminders(broker.clone(), reminders))),
             essential("broker.share_expiry", Box::pin(expire_groups(broker.clone(), node))),
         ];

@@ -101,11 +101,6 @@ const EXEMPTIONS: &[Exemption] = &[
     Exemption { path: "tests/it/security/rotation.rs", word: "sleep(", reason: "paces a producer" },
     Exemption { path: "tests/it/quorum.rs", word: "sleep(", reason: "the injected fault is a stalled thread" },
     Exemption { path: "tests/it/feed.rs", word: "sleep(", reason: "the injected fault is a slow controller" },
-    Exemption {
-        path: "src/broker/controller_client/metadata_feed.rs",
-        word: "sleep(",
-        reason: "the test's clock is paused, so sleeping takes no real time",
-    },
     Exemption { path: "src/log/tests/model.rs", word: "std::env", reason: "test code; DOHLE_SEED replays one seed" },
 ];
 

@@ -11,7 +11,7 @@
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::StreamExt;
@@ -42,6 +42,10 @@ const METADATA_REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// How long ListOffsets waits for the active controller to confirm that this broker's metadata is current.
 const METADATA_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How long the controller may take to confirm the leaders that check a transaction marker. After that, the marker's
+/// coordinator confirms the marker.
+const SHARED_SYNC_TIMEOUT: Duration = Duration::from_millis(200);
+
 /// Streams metadata from a controller for as long as the broker runs, switching controllers when a stream ends.
 pub(crate) async fn follow(broker: Broker) {
     let (image, snapshot_records, tried) = Default::default();
@@ -71,6 +75,23 @@ pub(crate) async fn follow(broker: Broker) {
         }
         sleep(CONTROLLER_RETRY).await;
     }
+}
+
+/// Sends the commands of [`Broker::sync_metadata_together`] for as long as the broker runs.
+///
+/// This runs on a data reactor, because it may open the connection for clients' commands. Raft's thread must not drive
+/// that connection.
+pub(crate) async fn serve_shared_syncs(broker: Broker) {
+    let handle = broker.clone();
+    let serve = async move { handle.controller().shared_sync.serve(|| Box::pin(sync_briefly(&handle))).await };
+    broker.run_on_reactor(Box::pin(serve)).await;
+    pending().await
+}
+
+/// Each command gets all of the timeout. If it only got what its first caller has left, then after one delay, a steady
+/// stream of callers would each start a command and abandon it at once.
+async fn sync_briefly(broker: &Broker) -> bool {
+    timeout(SHARED_SYNC_TIMEOUT, Box::pin(broker.sync_metadata())).await.unwrap_or(false)
 }
 
 /// The reason that this broker stopped streaming metadata from a controller.
@@ -268,9 +289,9 @@ impl Broker {
         !context.lease.is_expired(context.now()) && self.sync_within(COMMAND_TIMEOUT).await
     }
 
-    /// Like [`Self::sync_metadata`], but concurrent callers share one command, which may take `max_wait`.
-    pub(crate) async fn sync_metadata_together(&self, max_wait: Duration) -> bool {
-        self.controller().shared_sync.run(max_wait, Box::pin(self.sync_metadata())).await
+    /// Like [`Self::sync_metadata`], but concurrent callers share one command, which has a short timeout.
+    pub(crate) async fn sync_metadata_together(&self) -> bool {
+        self.controller().shared_sync.request().await
     }
 
     /// Tries to catch up with the controller's metadata, at most once per `METADATA_REFRESH_INTERVAL`.
@@ -302,60 +323,5 @@ impl Broker {
             true
         };
         timeout(max_wait, sync).await.unwrap_or(false)
-    }
-}
-
-/// Runs one check at a time, and shares its result among all callers that were waiting when it started.
-#[derive(Default)]
-pub(super) struct SharedCheck {
-    /// The number of checks that have started.
-    started: AtomicU64,
-    /// The number of the last check that has ended, and its result. It is locked while a check is in flight.
-    last: tokio::sync::Mutex<(u64, bool)>,
-}
-
-impl SharedCheck {
-    /// Returns the result of a check that started after this call. A caller waits for at most two checks.
-    ///
-    /// Each check gets all of `max_wait`. If it only got what its caller has left, then after one delay, a steady
-    /// stream of callers would each start a check and abandon it at once.
-    async fn run(&self, max_wait: Duration, check: impl Future<Output = bool>) -> bool {
-        // A check that is already in flight may describe a moment before this call.
-        let needed = self.started.load(Ordering::SeqCst) + 1;
-        let mut last = self.last.lock().await;
-        if last.0 < needed {
-            let number = self.started.fetch_add(1, Ordering::SeqCst) + 1;
-            *last = (number, timeout(max_wait, check).await.unwrap_or(false));
-        }
-        last.1
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::Ordering;
-    use std::time::Duration;
-
-    use futures_util::future::join_all;
-    use tokio::time::sleep;
-
-    use super::SharedCheck;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_steady_stream_of_callers_shares_few_checks_and_recovers_from_a_slow_one() {
-        let shared = SharedCheck::default();
-        let call = async |position: u64| {
-            sleep(Duration::from_millis(5 * position)).await;
-            let check = async {
-                sleep(Duration::from_millis(if position == 0 { 1_000 } else { 50 })).await;
-                true
-            };
-            shared.run(Duration::from_millis(200), check).await
-        };
-        let results = join_all((0..100).map(call)).await;
-
-        assert!(!results[0]);
-        assert!(results[1..].iter().all(|is_confirmed| *is_confirmed));
-        assert!(shared.started.load(Ordering::SeqCst) <= 10);
     }
 }

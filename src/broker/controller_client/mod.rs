@@ -11,9 +11,12 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
+use tracing::warn;
 
+use crate::base::cooldown::Cooldown;
 use crate::base::ids::{BrokerEpoch, NodeId, ProducerId};
+use crate::base::shared_work::SharedWork;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::metadata::nodes::{Node, Registration};
 use link::{ControllerLink, SubmitError, broker_origin};
@@ -21,6 +24,9 @@ use producer_ids::ProducerIds;
 
 /// How long a broker waits for its registration, and then for a new block of producer ids.
 const PRODUCER_IDS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How often a failure to fetch producer ids is logged. Any client's request can cause an attempt.
+const PRODUCER_IDS_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A broker's link to the controllers, with its registration and the producer ids that they have assigned to it.
 pub(crate) struct ControllerAccess {
@@ -34,7 +40,7 @@ pub(crate) struct ControllerAccess {
     /// The start time of the last completed `Broker::refresh_metadata`, on the clock of `Broker::now`.
     metadata_refreshed_at: AtomicU64,
     /// The command that concurrent callers of `Broker::sync_metadata_together` share.
-    shared_sync: metadata_feed::SharedCheck,
+    shared_sync: SharedWork<bool>,
 }
 
 impl ControllerAccess {
@@ -52,7 +58,7 @@ impl ControllerAccess {
             epoch,
             producer_ids,
             metadata_refreshed_at: AtomicU64::default(),
-            shared_sync: metadata_feed::SharedCheck::default(),
+            shared_sync: SharedWork::default(),
         }
     }
 
@@ -65,24 +71,27 @@ impl ControllerAccess {
         node.registration.incarnation == self.registration.incarnation
     }
 
-    /// Waits until the transaction coordinator has found no unused producer id.
-    pub(super) async fn wait_until_ids_are_needed(&self) {
-        self.producer_ids.refill_needed.notified().await;
+    /// Allocates the id of an idempotent producer. Returns `None` if none is left and the controller assigns no more.
+    pub(crate) async fn producer_id(&self) -> Option<ProducerId> {
+        self.producer_ids.allocate().await
     }
 
-    /// Allocates a producer id, requesting a new block from the controller if necessary.
-    pub(crate) async fn producer_id(&self) -> Result<ProducerId, SubmitError> {
+    /// Waits for a block of producer ids if none are left, because the transaction coordinator cannot wait for one.
+    pub(crate) async fn ensure_producer_ids(&self) {
+        self.producer_ids.wait_until_available().await;
+    }
+
+    /// Fetches blocks of producer ids on demand, for as long as the broker runs.
+    pub(super) async fn refill_producer_ids(&self) {
+        let mut warnings = Cooldown::<Instant>::default();
         loop {
-            if let Some(id) = self.producer_ids.take() {
-                return Ok(id);
+            let refilled = self.producer_ids.refill(Box::pin(self.allocate_producer_ids())).await;
+            if let Err(error) = refilled
+                && warnings.try_start(Instant::now(), PRODUCER_IDS_WARNING_INTERVAL)
+            {
+                warn!(event = "producer_ids.allocation_failed", %error, "failed to fetch producer ids");
             }
-            self.ensure_producer_ids().await?;
         }
-    }
-
-    /// Fetches a block of producer ids if none are left, so that the transaction coordinator need not wait for one.
-    pub(crate) async fn ensure_producer_ids(&self) -> Result<(), SubmitError> {
-        self.producer_ids.refill(Box::pin(self.allocate_producer_ids())).await
     }
 
     async fn allocate_producer_ids(&self) -> Result<ProducerIdBlock, SubmitError> {

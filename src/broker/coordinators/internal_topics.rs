@@ -7,11 +7,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{join_all, pending};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
 use super::{Coordinators, HostedCoordinator, InternalTopic, Shard};
 use crate::base::ids::{NodeId, PartitionIndex};
+use crate::broker::Broker;
 use crate::broker::controller_client::link::{SubmitError, broker_origin};
 use crate::broker::limits::INTERNAL_TOPIC_TIMEOUT;
 use crate::config::table::topic_key;
@@ -28,21 +30,47 @@ const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long to wait for more brokers to join a new cluster before placing the replicas of an internal topic.
 const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
 
+/// Creates the internal topics that requests ask for, for as long as the broker runs.
+///
+/// This runs on a data reactor, because it may open the connection for clients' commands. Raft's thread must not drive
+/// that connection.
+pub(in crate::broker) async fn create_on_demand(broker: Broker) {
+    let handle = broker.clone();
+    let serve = async move {
+        let mut creators = Vec::new();
+        for topic in InternalTopic::ALL {
+            creators.push(serve_creation(&handle, topic));
+        }
+        join_all(creators).await;
+    };
+    broker.run_on_reactor(Box::pin(serve)).await;
+    pending().await
+}
+
+async fn serve_creation(broker: &Broker, topic: &InternalTopic) {
+    let coordinators = broker.coordinators();
+    let creation = &coordinators.set.topic_creations[topic.name];
+    creation.serve(|| Box::pin(coordinators.create_internal_topic(topic))).await;
+}
+
 impl Coordinators<'_> {
     /// Returns an image that contains the internal topic, creating the topic if necessary.
     pub(crate) async fn ensure_internal_topic(self, topic: &InternalTopic) -> Result<Arc<Image>, SubmitError> {
-        let exists = |image: &Image| image.topics().named(topic.name).is_some();
-        if exists(&self.broker.image()) {
-            return Ok(self.broker.image());
-        }
-        let _guard = self.set.creating_internal_topics.lock().await;
-        if !exists(&self.broker.image()) {
-            self.create_internal_topic(topic).await?;
+        if !self.has_internal_topic(topic) {
+            self.set.topic_creations[topic.name].request().await?;
         }
         Ok(self.broker.image())
     }
 
+    fn has_internal_topic(self, topic: &InternalTopic) -> bool {
+        self.broker.image().topics().named(topic.name).is_some()
+    }
+
     async fn create_internal_topic(self, topic: &InternalTopic) -> Result<(), SubmitError> {
+        // The request may have arrived during an earlier attempt that has succeeded.
+        if self.has_internal_topic(topic) {
+            return Ok(());
+        }
         let replication_factor = self.choose_replication_factor(topic).await?;
         let settings = self.broker.settings();
         let new = NewTopic {

@@ -9,8 +9,10 @@ use super::alarm::Alarm;
 use super::shard::Shard;
 use super::state_machine::{ChangedTopics, ShardStateMachine};
 use crate::base::ids::PartitionIndex;
+use crate::base::shared_work::SharedWork;
 use crate::base::sync::Mutex;
 use crate::broker::Partitions;
+use crate::broker::controller_client::link::SubmitError;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::registry::Registry;
 use crate::coordinator::share::ShareCoordinatorShard;
@@ -24,8 +26,8 @@ pub struct CoordinatorSet {
     pub(in crate::broker) transactions: ShardTable<TxnCoordinatorShard>,
     pub(in crate::broker) schemas: ShardTable<Registry>,
     pub(in crate::broker) share_states: ShardTable<ShareCoordinatorShard>,
-    /// Held while an internal topic is being created, so that concurrent requests wait instead of also creating it.
-    pub(in crate::broker) creating_internal_topics: tokio::sync::Mutex<()>,
+    /// The creation of each internal topic, by name. Concurrent requests share one attempt.
+    pub(in crate::broker) topic_creations: BTreeMap<&'static str, SharedWork<Result<(), SubmitError>>>,
 }
 
 impl CoordinatorSet {

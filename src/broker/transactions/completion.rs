@@ -16,7 +16,6 @@ use futures_util::future::{join_all, pending};
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
-use tracing::warn;
 
 use super::markers::{build_request, coordinator_epoch};
 use super::state_machine::{CompletionQueue, TxnCompletion};
@@ -79,16 +78,6 @@ async fn complete_all(broker: &Broker, completions: &CompletionQueue) {
                 in_flight.extend(completions.take().into_iter().map(|txn| complete(broker, &permits, txn)));
             }
             Some(()) = in_flight.next() => {}
-        }
-    }
-}
-
-/// Fetches producer ids on demand. Ending a transaction needs a new id if the producer's epoch is exhausted.
-pub(in crate::broker) async fn refill_producer_ids(broker: Broker) {
-    loop {
-        broker.controller().wait_until_ids_are_needed().await;
-        if let Err(error) = broker.controller().ensure_producer_ids().await {
-            warn!(event = "producer_ids.allocation_failed", %error, "failed to fetch producer ids for transactions");
         }
     }
 }

@@ -11,7 +11,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -39,9 +38,6 @@ use crate::replication_rules::producers::UnendedTransaction;
 
 /// The API that the log line of a rejected marker names.
 const API: ApiKey = ApiKey::WriteTxnMarkers;
-
-/// How long the controller may take to confirm this leader. After that, a marker's coordinator confirms the marker.
-const LEADER_CHECK_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The result of sending a marker to a leader.
 enum MarkerOutcome {
@@ -214,7 +210,7 @@ impl Transactions<'_> {
             // The coordinator cannot confirm the marker in the controller's place, so wait for a slow controller too.
             Box::pin(self.broker.sync_metadata()).await
         } else {
-            !request.transaction_result || Box::pin(self.broker.sync_metadata_together(LEADER_CHECK_TIMEOUT)).await
+            !request.transaction_result || Box::pin(self.broker.sync_metadata_together()).await
         };
         if is_current { ends } else { BTreeMap::new() }
     }

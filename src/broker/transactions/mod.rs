@@ -21,7 +21,7 @@ mod verification;
 
 use super::Broker;
 
-pub(super) use completion::{refill_producer_ids, run};
+pub(super) use completion::run;
 pub(super) use hanging::{IfUncertain, LocalTransaction};
 pub(super) use state_machine::{CompletionQueue, TransactionContext, transaction_settings};
 pub(crate) use verification::{TransactionClaim, offset_commit_error};

@@ -58,7 +58,7 @@ async fn init_idempotent(
     authorized: Authorized,
 ) -> Result<InitProducerIdResponse, ErrorCode> {
     let id = context.broker(&authorized).controller().producer_id().await;
-    let id = id.map_err(|_| ErrorCode::CoordinatorLoadInProgress)?;
+    let id = id.ok_or(ErrorCode::CoordinatorLoadInProgress)?;
     Ok(InitProducerIdResponse { producer_id: id.0, ..Default::default() })
 }
 
@@ -69,7 +69,7 @@ async fn init_transactional(
     request: InitProducerIdRequest,
 ) -> Result<InitProducerIdResponse, ErrorCode> {
     // A failure to get producer ids can be ignored: the coordinator reports an error only if it needs a new one.
-    drop(context.broker(&authorized).controller().ensure_producer_ids().await);
+    context.broker(&authorized).controller().ensure_producer_ids().await;
     let version = context.version();
     let pending = context.call_txn_coordinator(id, move |transactions, env, reply_to| {
         transactions.init_producer_id(env, version, &request, reply_to);
