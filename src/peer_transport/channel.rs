@@ -30,6 +30,16 @@ use crate::base::sync::Mutex;
 /// After a call times out, a peer that responded within this period is considered slow rather than dead.
 const SLOW_PEER_GRACE: Duration = Duration::from_millis(500);
 
+/// The number of calls that can wait for a connection's driver. Tonic reserves a free place for the first caller that
+/// waits, which may be polled late (`base/turns.rs`), so this limit is meant never to be reached. A lower one would
+/// save no memory, because a caller that waits already holds its request.
+const MAX_QUEUED_CALLS: usize = 1 << 20;
+
+/// The HTTP/2 window for all unread responses on a connection. It is far larger than the window of one call, because
+/// callers that are polled late would otherwise use it up, and hold back the responses of all others. A smaller window
+/// would only keep the same bytes in the other node's memory.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+
 /// The parts of a [`World`] that a [`Peer`] needs.
 #[derive(Clone)]
 pub(crate) struct Dialer {
@@ -147,9 +157,11 @@ impl Peer {
     }
 
     fn endpoint(&self) -> Endpoint {
+        let endpoint = self.lane.endpoint().buffer_size(MAX_QUEUED_CALLS);
+        let endpoint = endpoint.initial_connection_window_size(CONNECTION_WINDOW_BYTES);
         match self.keepalive {
-            Some(interval) => self.lane.endpoint().http2_keep_alive_interval(interval).keep_alive_timeout(interval),
-            None => self.lane.endpoint(),
+            Some(interval) => endpoint.http2_keep_alive_interval(interval).keep_alive_timeout(interval),
+            None => endpoint,
         }
     }
 
@@ -218,9 +230,11 @@ where
 
 #[cfg(test)]
 mod tests {
+    use std::future::poll_fn;
     use std::net::SocketAddr;
 
-    use tokio::io::{DuplexStream, duplex};
+    use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+    use tower::Service;
 
     use super::*;
     use crate::base::executor::BoxFuture;
@@ -311,6 +325,42 @@ mod tests {
         fixture.peer.disconnect();
         assert!(!fixture.peer.is_connected());
         assert_eq!(fixture.call_from_all().await, THREADS);
+    }
+
+    #[tokio::test]
+    async fn callers_that_hold_a_place_in_the_queue_leave_room_for_others() {
+        let fixture = Fixture::new();
+        let connection = Box::pin(fixture.peer.ensure_connected(None)).await.unwrap();
+        let mut callers = vec![connection.channel.clone(); 5_000];
+        for caller in &mut callers {
+            let place = timeout(Duration::from_secs(20), poll_fn(|cx| caller.poll_ready(cx))).await;
+            place.expect("the queue should have room").unwrap();
+        }
+    }
+
+    #[tokio::test]
+    async fn the_window_of_a_connection_has_room_for_many_unread_responses() {
+        const WINDOW_UPDATE: u8 = 8;
+        const CALL_WINDOW_BYTES: u32 = 2 * 1024 * 1024;
+        let fixture = Fixture::new();
+        fixture.call(None, true).await;
+        let mut remote = fixture.network.0.lock().pop().unwrap();
+
+        let read_increment = async {
+            // The lane's byte and the preface of HTTP/2 come before the first frame.
+            remote.read_exact(&mut [0; 1 + 24]).await.unwrap();
+            loop {
+                let mut header = [0; 9];
+                remote.read_exact(&mut header).await.unwrap();
+                let mut payload = vec![0; u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize];
+                remote.read_exact(&mut payload).await.unwrap();
+                if header[3] == WINDOW_UPDATE {
+                    break u32::from_be_bytes(payload.try_into().unwrap());
+                }
+            }
+        };
+        let increment = timeout(Duration::from_secs(20), read_increment).await.unwrap();
+        assert!(increment > 500 * CALL_WINDOW_BYTES, "the window grew by only {increment} bytes");
     }
 
     #[tokio::test]

@@ -5,7 +5,7 @@
 //!
 //! Each class has its own HTTP/2 settings. Replication does its own credit-based flow control, so it uses large frames
 //! and windows that can hold all the credited bytes. The adaptive window is disabled because it overrides both window
-//! sizes. Control traffic uses the defaults.
+//! sizes. Control traffic uses the defaults. A connection for calls then gets a larger window (`channel.rs`).
 
 use std::time::Duration;
 use std::{fmt, io};
