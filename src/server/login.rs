@@ -14,20 +14,21 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use self::key_cache::KeyCache;
 use self::known_addresses::KnownAddresses;
 use super::login::key_cache::KEY_SET_TIMEOUT;
 use crate::base::World;
-use crate::base::executor::Worker;
+use crate::base::executor::{Executor, Worker};
 use crate::base::fair_queue::FairQueue;
 use crate::base::network::client_network;
 use crate::base::sync::Mutex;
 use crate::config::ResolvedConfig;
 use crate::config::sasl::{KeySource, SaslConfig, listener_names};
 use crate::metadata::Image;
-use crate::metadata::users::ScramMechanism;
+use crate::metadata::users::{ScramMechanism, Users};
 use crate::security::login::Login;
 use crate::security::oauth::{TokenError, VerifiedToken};
 use crate::security::{Principal, scram};
@@ -50,7 +51,7 @@ const MAX_PASSWORD_CHECKS_PER_GROUP: usize = 2;
 pub struct Logins(Arc<Shared>);
 
 struct Shared {
-    world: World,
+    executor: Arc<dyn Executor>,
     /// The worker that hashes passwords. It starts with the first check.
     worker: OnceLock<Arc<dyn Worker>>,
     /// Limits how many password checks of one address wait in `group_queue`. It has no limit on their total,
@@ -95,7 +96,7 @@ impl Logins {
             (name, Arc::new(logins))
         });
         Self(Arc::new(Shared {
-            world: world.clone(),
+            executor: Arc::clone(&world.executor),
             worker: OnceLock::new(),
             address_queue: FairQueue::without_total_limit(MAX_PASSWORD_CHECKS_PER_ADDRESS),
             group_queue: FairQueue::with_share(MAX_QUEUED_PASSWORD_CHECKS, MAX_PASSWORD_CHECKS_PER_GROUP),
@@ -116,21 +117,43 @@ impl Logins {
         user: &str,
         password: &str,
     ) -> Option<Login> {
+        // A connection that logs in again runs in its principal's turns, so it must not wait for permits that others
+        // need (`base/turns.rs`). A separate task does that, and is cancelled with this future.
+        let address = client_network(from);
+        let check = self.clone().check_password(image.users().clone(), address, user.to_owned(), password.to_owned());
+        let (sender, outcome) = oneshot::channel();
+        let report = async move {
+            let _ = sender.send(check.await); // the caller may have been cancelled
+        };
+        let _task = self.0.executor.spawn("login.password", Box::pin(report));
+
+        let mechanism = outcome.await.ok().flatten()?;
+        let login = Login::with_password(image, user, mechanism)?;
+        self.0.known_addresses.lock().record_login(image.users(), user, address);
+        Some(login)
+    }
+
+    /// Waits for a turn at the worker, and returns the mechanism whose credential matches the password.
+    async fn check_password(
+        self,
+        users: Users,
+        address: IpAddr,
+        user: String,
+        password: String,
+    ) -> Option<ScramMechanism> {
         let credentials = [ScramMechanism::Sha256, ScramMechanism::Sha512].map(|mechanism| {
-            let credential = image.users().credential(user, mechanism).cloned();
+            let credential = users.credential(&user, mechanism).cloned();
             // The client never sees this salt, so the decoy needs no secret.
-            (mechanism, credential.unwrap_or_else(|| scram::decoy_credential(image.users(), mechanism, &[], user)))
+            (mechanism, credential.unwrap_or_else(|| scram::decoy_credential(&users, mechanism, &[], &user)))
         });
 
         // The group depends only on the address, so the time in the queue reveals nothing about `user`.
-        let address = client_network(from);
         let address_turn = self.0.address_queue.wait_for_turn(&address).await;
-        let group = self.0.known_addresses.lock().find_user(image.users(), address);
+        let group = self.0.known_addresses.lock().find_user(&users, address);
         let group_turn = self.0.group_queue.wait_for_turn(&group).await;
 
         // The job owns the permits, because it runs even if this future is dropped. Otherwise a client could fill the
         // worker's queue by disconnecting after each attempt.
-        let password = password.to_owned();
         let check = move || {
             let _turns = (group_turn, address_turn);
             credentials.iter().find_map(|(mechanism, credential)| {
@@ -138,11 +161,8 @@ impl Logins {
             })
         };
 
-        let worker = self.0.worker.get_or_init(|| self.0.world.executor.worker("password"));
-        let mechanism = worker.call(check).await?;
-        let login = Login::with_password(image, user, mechanism)?;
-        self.0.known_addresses.lock().record_login(image.users(), user, address);
-        Some(login)
+        let worker = self.0.worker.get_or_init(|| self.0.executor.worker("password"));
+        worker.call(check).await
     }
 
     /// Checks an OAuth token for the admin port. Settings that apply to only one Kafka listener are not used.
@@ -165,5 +185,77 @@ impl ListenerLogins {
     /// Returns the reason why nobody can log in, if the listener's settings are invalid.
     pub fn problem(&self) -> Option<&str> {
         self.problem.as_deref()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use futures_util::FutureExt;
+    use tokio::task::yield_now;
+
+    use super::*;
+    use crate::base::executor::tests::QueuedJobs;
+    use crate::base::executor::{BoxFuture, FailureSignal, Reactor, Task};
+
+    /// An executor that spawns tasks on the test's runtime, and whose jobs wait until the test runs them.
+    #[derive(Default)]
+    struct TestExecutor {
+        jobs: Arc<QueuedJobs>,
+        failure: FailureSignal,
+    }
+
+    impl Executor for TestExecutor {
+        #[allow(clippy::disallowed_methods, reason = "this is the test's `Executor` implementation")]
+        fn spawn(&self, _name: &'static str, future: BoxFuture<'static, ()>) -> Task {
+            Task::new(tokio::spawn(future))
+        }
+
+        fn worker(&self, _name: &'static str) -> Arc<dyn Worker> {
+            Arc::clone(&self.jobs) as Arc<dyn Worker>
+        }
+
+        fn cores(&self) -> usize {
+            1
+        }
+
+        fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
+            unreachable!("the test should not start the reactor {name}")
+        }
+
+        fn failure(&self) -> &FailureSignal {
+            &self.failure
+        }
+    }
+
+    #[tokio::test]
+    async fn logins_that_are_not_polled_do_not_block_another_from_the_same_address() {
+        let executor = TestExecutor::default();
+        let jobs = Arc::clone(&executor.jobs);
+        let logins = Logins(Arc::new(Shared {
+            executor: Arc::new(executor),
+            worker: OnceLock::new(),
+            address_queue: FairQueue::without_total_limit(1),
+            group_queue: FairQueue::new(1),
+            known_addresses: Mutex::default(),
+            listeners: BTreeMap::new(),
+        }));
+        let image = Image::default();
+        let from = IpAddr::from([10, 0, 0, 1]);
+        let mut parked = [(); 2].map(|()| Box::pin(logins.verify_password(&image, from, "eve", "wrong")));
+        assert!(parked.iter_mut().all(|login| login.now_or_never().is_none()));
+
+        let mut other = Box::pin(logins.verify_password(&image, from, "bob", "wrong"));
+        let run_jobs = async {
+            while other.as_mut().now_or_never().is_none() {
+                let queued = std::mem::take(&mut *jobs.0.lock());
+                for job in queued {
+                    job();
+                }
+                yield_now().await;
+            }
+        };
+        timeout(Duration::from_secs(20), run_jobs).await.expect("the password should have been checked");
     }
 }

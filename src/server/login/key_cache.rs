@@ -14,7 +14,7 @@ use http::header::{ACCEPT, HOST};
 use http::{Request, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use rustls::pki_types::ServerName;
-use tokio::sync::{Mutex, Notify, watch};
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
@@ -23,6 +23,7 @@ use crate::base::clock::WallClock;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::error::HintedError;
 use crate::base::executor::{Task, Worker};
+use crate::base::sync::Mutex;
 use crate::config::sasl::{KeyLocation, KeySource, TokenRules};
 use crate::security::oauth::{KeySet, TokenError, VerifiedToken};
 use crate::tls;
@@ -38,15 +39,13 @@ const MIN_KEY_SET_INTERVAL: Duration = Duration::from_millis(50);
 const UNKNOWN_KEY_RELOAD_INTERVAL: Duration = Duration::from_secs(60);
 
 type LoadError = Box<dyn Error + Send + Sync>;
+type KeyReceiver = watch::Receiver<Option<Arc<KeySet>>>;
 
 /// The current keys of one token issuer.
 pub(super) struct KeyCache {
     /// The keys, once they have been loaded. Receivers are notified after every attempt, even a failed one.
-    keys: watch::Receiver<Option<Arc<KeySet>>>,
-    reload: Arc<Notify>,
-    /// When a token signed with an unknown key last caused a reload of the keys. The lock is held during the reload, so
-    /// that other logins wait for it.
-    last_early_reload: Mutex<Option<Instant>>,
+    keys: KeyReceiver,
+    early_reloads: EarlyReloads,
     clock: Arc<dyn WallClock>,
     _task: Task,
 }
@@ -57,7 +56,8 @@ impl KeyCache {
         let reload = Arc::new(Notify::new());
         let loader = KeyLoader { world: world.clone(), worker: world.executor.worker("oauth-keys"), source };
         let task = world.executor.spawn_essential("sasl.keys", Box::pin(loader.run(sender, Arc::clone(&reload))));
-        Self { keys, reload, last_early_reload: Mutex::default(), clock: Arc::clone(&world.clock), _task: task }
+        let early_reloads = EarlyReloads { reload, last: Mutex::default() };
+        Self { keys, early_reloads, clock: Arc::clone(&world.clock), _task: task }
     }
 
     /// Checks a token. Waits until the keys have been loaded once, because clients do not retry a rejected login.
@@ -72,15 +72,36 @@ impl KeyCache {
             Err(TokenError::UnknownKey) => {}
             result => return result,
         }
-        let mut last_early_reload = self.last_early_reload.lock().await;
-        if last_early_reload.is_none_or(|last| last.elapsed() >= UNKNOWN_KEY_RELOAD_INTERVAL) {
-            *last_early_reload = Some(Instant::now());
-            receiver.mark_unchanged();
-            self.reload.notify_one();
-            drop(receiver.changed().await);
-        }
-        drop(last_early_reload);
+        self.early_reloads.wait(&self.keys).await;
         verify()
+    }
+}
+
+/// The reloads that tokens with an unknown key cause.
+struct EarlyReloads {
+    /// Wakes the task that loads the keys.
+    reload: Arc<Notify>,
+    /// When the last one was requested, and a receiver whose first change is the end of that reload.
+    last: Mutex<Option<(Instant, KeyReceiver)>>,
+}
+
+impl EarlyReloads {
+    /// Requests a reload unless there was a recent one, and waits until the last one has ended.
+    ///
+    /// Each login waits on its own receiver, and holds no lock, because it may be polled late.
+    async fn wait(&self, keys: &KeyReceiver) {
+        let mut reloaded = {
+            let mut last = self.last.lock();
+            last.take_if(|(requested_at, _)| requested_at.elapsed() >= UNKNOWN_KEY_RELOAD_INTERVAL);
+            let (_, reloaded) = last.get_or_insert_with(|| {
+                let mut reloaded = keys.clone();
+                reloaded.mark_unchanged();
+                self.reload.notify_one();
+                (Instant::now(), reloaded)
+            });
+            reloaded.clone()
+        };
+        drop(reloaded.changed().await);
     }
 }
 
@@ -168,4 +189,27 @@ fn read_file(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, LoadError> {
     let read = file.read_at(&mut document, 0)?;
     document.truncate(read);
     Ok(document)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn logins_share_a_reload_and_one_that_is_not_polled_delays_no_other() {
+        let (loader, keys) = watch::channel(None);
+        let reloads = EarlyReloads { reload: Arc::default(), last: Mutex::default() };
+        let mut logins = [(); 2].map(|()| Box::pin(reloads.wait(&keys)));
+        assert!(logins.iter_mut().all(|login| login.now_or_never().is_none()));
+        assert!(reloads.reload.notified().now_or_never().is_some());
+
+        loader.send_modify(|_| {});
+        let [_parked, other] = logins;
+        assert!(other.now_or_never().is_some());
+
+        assert!(reloads.wait(&keys).now_or_never().is_some());
+        assert!(reloads.reload.notified().now_or_never().is_none(), "a second reload should not follow at once");
+    }
 }
