@@ -7,6 +7,20 @@
 //! a line, and only the first one is scheduled. It yields, so that the runtime looks for I/O and runs the other ready
 //! tasks, and then starts a new slice. An owner thus delays the others by one slice and one poll at a time.
 //!
+//! An owner can keep its own line as long as it likes, so its futures may be polled seconds after they are woken. Hence
+//! the rule for all code that they can reach:
+//!
+//! > A future that runs in a principal's turns never holds, and is never granted while it sleeps, a lock or permit that
+//! > another principal needs, beyond its own fair share.
+//!
+//! Tokio's `Mutex`, `Semaphore`, bounded channels and `notify_one` all hand over to the first waiter, whether or not it
+//! runs. Principals must therefore not share them, and use one of these instead:
+//!
+//! - A queue or a share of their own: a `FairQueue` that limits the share of each principal, or a `Ledger`.
+//! - `Reactor::run` and `Worker::submit`, whose queues take a waiting item without polling its sender.
+//! - A separate task that does the work or holds the permits, while callers only wait for a result, as in `SharedWork`.
+//! - A check that never waits, and is repeated after `notify_waiters` or a change of a `watch`.
+//!
 //! In the simulator, no time passes during a poll, so no future ever waits here.
 
 use std::collections::BTreeMap;
