@@ -29,6 +29,7 @@ pub mod fair_workers;
 pub mod network;
 pub mod read_origin;
 pub(crate) mod shared_work;
+pub(crate) mod steps;
 pub mod store;
 pub(crate) mod turns;
 

@@ -170,6 +170,11 @@ impl Reader {
         Ok(Some(elements))
     }
 
+    /// Reads only the number of elements that an array declares. It is 0 for null.
+    pub(crate) fn array_length(&mut self, field: &'static str) -> Result<usize, DecodeError> {
+        Ok(self.wide_length(field)?.unwrap_or(0))
+    }
+
     /// Deducts the memory cost of `count` array elements from `budget_bytes`.
     #[inline]
     fn charge(&mut self, field: &'static str, count: usize) -> Result<(), DecodeError> {

@@ -22,6 +22,7 @@ mod driver;
 mod group_events;
 mod group_report;
 pub(crate) mod internal_topics;
+mod lookup;
 mod memory;
 mod registry;
 mod requests;

@@ -17,7 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
 
-use super::markers::{build_request, coordinator_epoch};
+use super::markers::{MAX_MARKERS_PER_REQUEST, build_request, coordinator_epoch};
 use super::state_machine::{CompletionQueue, TxnCompletion};
 use crate::base::ids::{LogEnd, NodeId, PartitionIndex};
 use crate::base::mutants::Mutant;
@@ -29,10 +29,6 @@ use crate::metadata::Image;
 
 /// Maximum number of transactions whose markers are written concurrently. Further transactions are queued.
 const MAX_COMPLETING_TRANSACTIONS: usize = 256;
-
-/// Maximum number of partitions in one request to write transaction markers, so that a large transaction cannot exceed
-/// the size limit of a peer message.
-const MAX_MARKERS_PER_REQUEST: usize = 1_000;
 
 /// The first backoff before retrying failed transaction markers, which then doubles. It is short, because
 /// `read_committed` consumers wait for the markers.

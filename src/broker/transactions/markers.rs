@@ -12,12 +12,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::Transactions;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
+use crate::base::steps::run_each;
 use crate::broker::Broker;
 use crate::broker::coordinators::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::broker::limits::COORDINATOR_COMMIT_TIMEOUT;
@@ -38,6 +38,20 @@ use crate::replication_rules::producers::UnendedTransaction;
 
 /// The API that the log line of a rejected marker names.
 const API: ApiKey = ApiKey::WriteTxnMarkers;
+
+/// Maximum number of partitions in a coordinator's request to write markers, so that a large transaction cannot exceed
+/// the size limit of a peer message. A leader writes this many at once, so only an administrator's request has markers
+/// that wait for the commit of others.
+pub(super) const MAX_MARKERS_PER_REQUEST: usize = 1_000;
+
+/// One partition in a request to write markers.
+struct MarkerTarget {
+    /// The position of the marker in the request, and that of the topic in the marker.
+    marker_position: usize,
+    topic_position: usize,
+    index: PartitionIndex,
+    evidence: MarkerEvidence,
+}
 
 /// The result of sending a marker to a leader.
 enum MarkerOutcome {
@@ -112,6 +126,56 @@ fn collect_evidence(topic: &WritableTxnMarkerTopic) -> BTreeMap<i32, MarkerEvide
     evidence
 }
 
+/// Lists the partitions of the marker at `marker_position`. `led` is the result of its leadership check.
+fn list_targets(
+    marker_position: usize,
+    marker: &WritableTxnMarker,
+    led: &BTreeMap<PartitionId, LogEnd>,
+) -> Vec<MarkerTarget> {
+    let mut targets = Vec::new();
+    for (topic_position, topic) in marker.topics.iter().enumerate() {
+        let by_partition = collect_evidence(topic);
+        for index in topic.partition_indexes.iter().copied().map(PartitionIndex) {
+            let evidence = MarkerEvidence {
+                follows_loss: marker.follows_loss,
+                led: led.get(&(TopicId(topic.topic_id), index)).copied(),
+                ..by_partition.get(&index.0).copied().unwrap_or_default()
+            };
+            targets.push(MarkerTarget { marker_position, topic_position, index, evidence });
+        }
+    }
+    targets
+}
+
+fn to_result(index: PartitionIndex, error_code: ErrorCode, end: Option<LogEnd>) -> WritableTxnMarkerPartitionResult {
+    let (marker_epoch, marker_end) = LogEnd::to_fields(end);
+    WritableTxnMarkerPartitionResult {
+        partition_index: index.0,
+        error_code,
+        marker_epoch,
+        marker_end,
+        ..Default::default()
+    }
+}
+
+/// Groups the results of all partitions by marker and topic. They must be in the order of the request.
+fn build_response(
+    request: &WriteTxnMarkersRequest,
+    results: Vec<WritableTxnMarkerPartitionResult>,
+) -> WriteTxnMarkersResponse {
+    let mut results = results.into_iter();
+    let mut markers = Vec::with_capacity(request.markers.len());
+    for marker in &request.markers {
+        let mut topics = Vec::with_capacity(marker.topics.len());
+        for topic in &marker.topics {
+            let partitions = results.by_ref().take(topic.partition_indexes.len()).collect();
+            topics.push(WritableTxnMarkerTopicResult { name: topic.name.clone(), partitions, ..Default::default() });
+        }
+        markers.push(WritableTxnMarkerResult { producer_id: marker.producer_id, topics, ..Default::default() });
+    }
+    WriteTxnMarkersResponse { markers, ..Default::default() }
+}
+
 /// Returns the epoch of a transaction coordinator, which is the leader epoch of its partition of `__transaction_state`.
 pub(super) fn coordinator_epoch(image: &Image, index: PartitionIndex) -> Option<i32> {
     let partition = image.topics().named(TRANSACTION_STATE.name)?.partition(index)?;
@@ -122,11 +186,27 @@ impl Transactions<'_> {
     /// Writes transaction markers to partitions that this broker leads, and waits until each write commits or fails.
     /// `client` identifies the sender when a rejected marker is logged.
     pub(crate) async fn write_markers(self, request: WriteTxnMarkersRequest, client: &str) -> WriteTxnMarkersResponse {
-        let markers = join_all(request.markers.into_iter().map(|marker| self.write_marker(marker, client))).await;
-        WriteTxnMarkersResponse { markers, ..Default::default() }
+        // Only a coordinator's marker can wait for this check, and a coordinator sends one marker in each request.
+        let mut targets = Vec::new();
+        for (position, marker) in request.markers.iter().enumerate() {
+            let led = self.check_leadership(marker).await;
+            targets.extend(list_targets(position, marker, &led));
+        }
+
+        let markers = request.markers.as_slice();
+        let start = move |target: MarkerTarget| self.write_marker(&markers[target.marker_position], target, client);
+        let skip = |target: MarkerTarget| to_result(target.index, ErrorCode::RequestTimedOut, None);
+        let results = run_each(targets.into_iter(), MAX_MARKERS_PER_REQUEST, start, skip).await;
+        build_response(&request, results)
     }
 
-    async fn write_marker(self, request: WritableTxnMarker, client: &str) -> WritableTxnMarkerResult {
+    /// Writes a marker to one of its partitions.
+    async fn write_marker(
+        self,
+        request: &WritableTxnMarker,
+        target: MarkerTarget,
+        client: &str,
+    ) -> WritableTxnMarkerPartitionResult {
         let marker = TransactionMarker {
             producer: ProducerId(request.producer_id),
             epoch: ProducerEpoch(request.producer_epoch),
@@ -134,43 +214,24 @@ impl Transactions<'_> {
             is_commit: request.transaction_result,
             version: request.transaction_version.into(),
         };
-        let WritableTxnMarker { if_hanging, validate_only, follows_loss, .. } = request;
         let coordinator = PartitionIndex(request.coordinator_index);
-        let led = &self.check_leadership(&request).await;
-        let topics = join_all(request.topics.into_iter().map(async |topic: WritableTxnMarkerTopic| {
-            let evidence = collect_evidence(&topic);
-            let WritableTxnMarkerTopic { name, partition_indexes, topic_id, .. } = topic;
-            let partitions = join_all(partition_indexes.into_iter().map(async |partition_index| {
-                let id = (TopicId(topic_id), PartitionIndex(partition_index));
-                let evidence = evidence.get(&partition_index).copied().unwrap_or_default();
-                let evidence = MarkerEvidence { follows_loss, led: led.get(&id).copied(), ..evidence };
-                let outcome = match self.find_partition(&name, id) {
-                    Ok(partition) if if_hanging => {
-                        let ended = Box::pin(self.end_if_hanging(&partition, marker, validate_only)).await;
-                        ended.map(|()| MarkerOutcome::Settled)
-                    }
-                    Ok(partition) => self.append_marker(&partition, coordinator, marker, evidence).await,
-                    Err(error) => Err(error),
-                };
+        let topic = &request.topics[target.topic_position];
+        let outcome = match self.find_partition(&topic.name, (TopicId(topic.topic_id), target.index)) {
+            Ok(partition) if request.if_hanging => {
+                let ended = Box::pin(self.end_if_hanging(&partition, marker, request.validate_only)).await;
+                ended.map(|()| MarkerOutcome::Settled)
+            }
+            Ok(partition) => self.append_marker(&partition, coordinator, marker, target.evidence).await,
+            Err(error) => Err(error),
+        };
 
-                let (error_code, end) = match outcome {
-                    Ok(MarkerOutcome::Written(end)) => (ErrorCode::None, Some(end)),
-                    Ok(MarkerOutcome::Settled) => (ErrorCode::None, None),
-                    Ok(MarkerOutcome::Unconfirmed(end)) => (ErrorCode::ConcurrentTransactions, Some(end)),
-                    Err(error) => (error.logged_code(API, client, &name, partition_index), None),
-                };
-                let (marker_epoch, marker_end) = LogEnd::to_fields(end);
-                WritableTxnMarkerPartitionResult {
-                    partition_index,
-                    error_code,
-                    marker_epoch,
-                    marker_end,
-                    ..Default::default()
-                }
-            }));
-            WritableTxnMarkerTopicResult { partitions: partitions.await, name, ..Default::default() }
-        }));
-        WritableTxnMarkerResult { producer_id: request.producer_id, topics: topics.await, ..Default::default() }
+        let (error_code, end) = match outcome {
+            Ok(MarkerOutcome::Written(end)) => (ErrorCode::None, Some(end)),
+            Ok(MarkerOutcome::Settled) => (ErrorCode::None, None),
+            Ok(MarkerOutcome::Unconfirmed(end)) => (ErrorCode::ConcurrentTransactions, Some(end)),
+            Err(error) => (error.logged_code(API, client, &topic.name, target.index.0), None),
+        };
+        to_result(target.index, error_code, end)
     }
 
     /// Returns the ends of the open transactions that a marker without an epoch bump would end, if the controller then

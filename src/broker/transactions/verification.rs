@@ -12,12 +12,11 @@ use std::future::Future;
 use std::slice;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
-
 use super::Transactions;
 use super::hanging::IfUncertain;
 use crate::base::ids::{LeaderEpoch, LogEnd, ProducerEpoch, ProducerId, TopicId};
 use crate::base::mutants::Mutant;
+use crate::base::steps::run_each;
 use crate::broker::peers::requests::PeerRequest;
 use crate::broker::{Broker, Shard, TRANSACTION_STATE};
 use crate::config::key;
@@ -36,6 +35,9 @@ use crate::replication_rules::markers::MarkerEvidence;
 /// transaction arrives during an attempt, verification starts over. That can happen only once. Another attempt may be
 /// needed to learn that the previous transaction hangs.
 const MAX_ATTEMPTS: usize = 3;
+
+/// The number of transactions of another broker's request that are handled at once. Brokers send only one.
+const MAX_TRANSACTIONS_IN_FLIGHT: usize = 64;
 
 /// The first version of TxnOffsetCommit that supports TRANSACTION_ABORTABLE.
 const MIN_ABORTABLE_VERSION: i16 = 4;
@@ -231,15 +233,26 @@ impl PeerRequest for AddPartitionsToTxnRequest {
     const VERSION: i16 = 5;
 
     async fn handle(self, version: i16, broker: &Broker) -> AddPartitionsToTxnResponse {
-        let results = join_all(self.transactions.into_iter().map(async |request| {
-            let added = async {
-                let shard = broker.coordinators().shard::<TxnCoordinatorShard>(&request.transactional_id)?;
-                shard.add_partitions(version, request.clone()).await
-            };
-            added.await.unwrap_or_else(|code| build_result(&request, |_, _| code))
-        }));
+        let start = move |request: AddPartitionsToTxnTransaction| add_at_coordinator(broker, version, request);
+        let skip = |request: AddPartitionsToTxnTransaction| {
+            build_result(&request, |_, _| ErrorCode::CoordinatorLoadInProgress)
+        };
+        let results = run_each(self.transactions.into_iter(), MAX_TRANSACTIONS_IN_FLIGHT, start, skip);
         AddPartitionsToTxnResponse { results_by_transaction: results.await, ..Default::default() }
     }
+}
+
+/// Passes one transaction of another broker's request to the local coordinator.
+async fn add_at_coordinator(
+    broker: &Broker,
+    version: i16,
+    request: AddPartitionsToTxnTransaction,
+) -> AddPartitionsToTxnResult {
+    let added = async {
+        let shard = broker.coordinators().shard::<TxnCoordinatorShard>(&request.transactional_id)?;
+        shard.add_partitions(version, request.clone()).await
+    };
+    added.await.unwrap_or_else(|code| build_result(&request, |_, _| code))
 }
 
 impl Shard<TxnCoordinatorShard> {

@@ -9,7 +9,8 @@
 //! 4. Principals take turns at the thread, and a request that waits does not occupy it.
 //! 5. Its memory stays charged to its principal. A request that has not started is freed with its connection, and a
 //!    response is charged from when it is built, because the principal can delay its connection's next poll.
-//! 6. A response that is built in steps is not charged in between, so a principal builds only one at a time.
+//! 6. A request with a long list is handled in steps, and its entries and results are not charged in between. A
+//!    principal therefore runs only one at a time (`long_lists.rs`).
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -20,6 +21,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::dispatch::route;
+use super::long_lists::SteppedList;
 use super::quotas::ThrottleState;
 use super::request::context::{Client, DetachedClient};
 use super::transport::disconnect::{DisconnectReason, catch_panic};
@@ -70,6 +72,11 @@ impl QueuedRequest {
         let slot = Arc::new(Mutex::new(Some((header, body))));
         let queued = Self(Arc::downgrade(&slot));
         (slot, queued)
+    }
+
+    fn is_long(&self, list: SteppedList) -> bool {
+        let Some(slot) = self.0.upgrade() else { return false };
+        slot.lock().as_ref().is_some_and(|(header, body)| list.is_long(header, body))
     }
 
     /// Returns the request, or `None` if its connection has closed.
@@ -133,11 +140,9 @@ async fn run_metered(detached: DetachedClient, api: ApiKey, queued: QueuedReques
     let client = Rc::new(detached.attach());
 
     // The request waits before it is decoded, because only its bytes are charged to its principal.
-    let partial_responses = &client.listener_context.background.partial_responses;
-    let _turn = match api {
-        ApiKey::DescribeConfigs => Some(partial_responses.wait_for_turn(client.owner()).await),
-        _ => None,
-    };
+    let long_lists = &client.listener_context.background.long_lists;
+    let needs_turn = SteppedList::find(api).is_some_and(|list| queued.is_long(list));
+    let _turn = if needs_turn { Some(long_lists.wait_for_turn(client.owner()).await) } else { None };
 
     let mut request = pin!(respond(Rc::clone(&client), queued));
     let response = poll_fn(|cx| {

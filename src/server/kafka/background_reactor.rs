@@ -8,16 +8,16 @@ use crate::base::fair_queue::FairQueue;
 use crate::base::ledger::Owner;
 use crate::base::turns::Turns;
 
-/// The number of principals that can build a DescribeConfigs response at once. With the budget of each response, this
-/// bounds the memory of their results to 1 GiB.
-const MAX_PARTIAL_RESPONSES: usize = 4;
+/// The number of principals that can have a request with a long list in progress. The largest budget of a response is
+/// that of DescribeConfigs, with which this bounds the memory of their results to 1 GiB.
+const MAX_LONG_LISTS: usize = 4;
 
 /// A node's low-priority reactor for Kafka requests.
 pub(super) struct BackgroundReactor {
     pub reactor: Arc<dyn Reactor>,
     pub turns: Turns,
-    /// The requests whose responses are built in steps.
-    pub partial_responses: FairQueue<Owner>,
+    /// The requests that are handled in steps.
+    pub long_lists: FairQueue<Owner>,
 }
 
 impl BackgroundReactor {
@@ -27,7 +27,7 @@ impl BackgroundReactor {
         Self {
             reactor: world.executor.background_reactor("kafka-admin"),
             turns: Turns::default(),
-            partial_responses: FairQueue::with_share(MAX_PARTIAL_RESPONSES, 1),
+            long_lists: FairQueue::with_share(MAX_LONG_LISTS, 1),
         }
     }
 }

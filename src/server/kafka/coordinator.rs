@@ -19,6 +19,14 @@ use crate::coordinator::transaction::{self, TxnCoordinatorShard};
 use crate::coordinator::{Reply, RequestId};
 use crate::kafka_wire::{ErrorCode, Text};
 
+/// The number of groups or transactions of one request that may wait for their coordinators at once. It exceeds one
+/// step (`base/steps.rs`), so that a short list is submitted before its handler returns.
+pub(crate) const MAX_COORDINATOR_CALLS: usize = 256;
+
+/// The error for a group or transaction that was skipped, because the earlier ones of its request waited for too long.
+/// It means that nothing has changed, and that the client should try again at the same broker.
+pub(crate) const SKIPPED: ErrorCode = ErrorCode::CoordinatorLoadInProgress;
+
 impl RequestContext {
     /// Returns the owner that is charged for the state which this request leaves in a coordinator.
     pub(crate) fn state_owner(&self) -> Owner {

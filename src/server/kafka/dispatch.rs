@@ -23,6 +23,7 @@ use super::api::produce::ProduceGroup;
 use super::audit::{Audited, is_recorded, run_recorded};
 use super::background::{self, Placement};
 use super::client_traffic::TrafficMeter;
+use super::long_lists::SteppedList;
 use super::metrics::ReactorTimes;
 use super::plaintext::PlaintextConnection;
 use super::request::context::{Client, RequestContext};
@@ -40,7 +41,8 @@ use crate::record::check::{INLINE_BUDGET_BYTES, InlineBudget};
 /// handler is one of those that changes metadata, and may be run more than once. A `query` handler is a deferred one
 /// whose response can be far larger than its request.
 ///
-/// The last column is the API's [`Placement`], which chooses the thread that runs the handler.
+/// The last column is the API's [`Placement`], which chooses the thread that runs the handler. A request with a long
+/// list runs on the background reactor in any case (`long_lists.rs`).
 ///
 /// Produce requests that arrive together are `grouped`, see [`Dispatcher`].
 macro_rules! apis {
@@ -209,7 +211,8 @@ impl Dispatcher {
                 self.client
                     .coordinator_lookups
                     .update(|count| count + u64::from(header.api == ApiKey::FindCoordinator));
-                if find_placement(header.api).is_background(body.len()) {
+                let has_long_list = SteppedList::find(header.api).is_some_and(|list| list.is_long(&header, &body));
+                if has_long_list || find_placement(header.api).is_background(body.len()) {
                     Ok(background::defer(self.client.clone(), header, body))
                 } else {
                     route(self.client.clone(), header, body)

@@ -28,6 +28,7 @@ mod handshake;
 mod handshake_counts;
 mod limits;
 pub mod listener;
+mod long_lists;
 pub mod metrics;
 mod plaintext;
 mod produce;

@@ -3,6 +3,7 @@
 use std::fs::{read_dir, read_to_string};
 
 use dohle::kafka_wire::messages::create_topics::CreateTopicsRequest;
+use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::kafka_wire::messages::list_groups::ListGroupsRequest;
 use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use dohle::kafka_wire::{ErrorCode, Request};
@@ -59,6 +60,11 @@ fn only_costly_requests_run_on_the_background_reactor() {
     poll_until("the broker knows the topic", || wire.call_latest(&all_topics).topics.len(), |count| *count >= 2);
     assert!(!runs_in_background(&cluster, &all_topics));
     assert!(!runs_in_background(&cluster, &metadata_request(&["wide"])));
+
+    // A list that takes more than one step moves, however few bytes it has.
+    let lookup = |count| FindCoordinatorRequest { coordinator_keys: vec!["g".into(); count], ..Default::default() };
+    assert!(!runs_in_background(&cluster, &lookup(32)));
+    assert!(runs_in_background(&cluster, &lookup(33)));
 }
 
 #[test]

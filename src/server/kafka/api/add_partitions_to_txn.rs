@@ -14,16 +14,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::rc::Rc;
 
-use futures_util::future::{Either, join_all, ready};
+use futures_util::future::{Either, ready};
 
 use crate::base::ids::{PartitionIndex, Uuid};
+use crate::base::steps::run_each;
 use crate::coordinator::transaction::build_result;
 use crate::kafka_wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTransaction,
 };
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
-use crate::server::kafka::coordinator::TXN_WRITE;
+use crate::server::kafka::coordinator::{MAX_COORDINATOR_CALLS, SKIPPED, TXN_WRITE};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
 
@@ -47,7 +48,12 @@ pub(crate) fn handle(
     };
     // Duplicates are dropped because each entry can rewrite the transaction's entire state record.
     let transactions = dedup(transactions, |transaction| transaction.transactional_id.clone());
-    let added = join_all(transactions.map(|txn| add(&context, txn)).collect::<Vec<_>>());
+    let start = {
+        let context = Rc::clone(&context);
+        move |txn: AddPartitionsToTxnTransaction| add(&context, txn)
+    };
+    let skip = |txn: AddPartitionsToTxnTransaction| build_result(&txn, |_, _| SKIPPED);
+    let added = run_each(transactions, MAX_COORDINATOR_CALLS, start, skip);
     async move {
         let results_by_transaction = added.await;
         context.record_txn_response();

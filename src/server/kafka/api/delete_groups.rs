@@ -6,12 +6,12 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use futures_util::future::join_all;
-
+use crate::base::steps::run_each;
 use crate::coordinator::Reply;
 use crate::kafka_wire::messages::delete_groups::{DeletableGroupResult, DeleteGroupsRequest, DeleteGroupsResponse};
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission};
+use crate::server::kafka::coordinator::{MAX_COORDINATOR_CALLS, SKIPPED};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
 
@@ -21,8 +21,10 @@ pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: DeleteGroupsRequest,
 ) -> impl Future<Output = DeleteGroupsResponse> {
-    let deleted: Vec<_> = dedup(request.groups_names, Text::clone).map(|group| delete(&context, group)).collect();
-    async move { DeleteGroupsResponse { results: join_all(deleted).await, ..Default::default() } }
+    let start = move |group_id: Text| delete(&context, group_id);
+    let skip = |group_id: Text| DeletableGroupResult { group_id, error_code: SKIPPED, ..Default::default() };
+    let deleted = run_each(dedup(request.groups_names, Text::clone), MAX_COORDINATOR_CALLS, start, skip);
+    async move { DeleteGroupsResponse { results: deleted.await, ..Default::default() } }
 }
 
 fn delete(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = DeletableGroupResult> + use<> {
@@ -37,7 +39,8 @@ fn delete(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = 
     let context = Rc::clone(context);
     async move {
         let error_code = match deleted.await {
-            Ok(None) => delete_share_group(&context, &group_id).await.unwrap_or_else(|code| code),
+            // The box keeps the futures of all other groups small.
+            Ok(None) => Box::pin(delete_share_group(&context, &group_id)).await.unwrap_or_else(|code| code),
             Ok(Some(code)) | Err(code) => code,
         };
         DeletableGroupResult { group_id, error_code, ..Default::default() }

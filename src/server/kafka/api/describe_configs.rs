@@ -6,7 +6,7 @@
 //! and broker loggers are handled in `loggers.rs`. A duplicate resource is described once.
 //!
 //! A topic takes a few bytes in the request and kilobytes in the response. The response is therefore built in steps,
-//! from one snapshot of the metadata, and has a budget. `background.rs` limits how many are built at once.
+//! from one snapshot of the metadata, and has a budget. `long_lists.rs` limits how many are built at once.
 //!
 //! Errors (per resource):
 //! - UNKNOWN_TOPIC_OR_PARTITION, INVALID_TOPIC_EXCEPTION.
@@ -18,9 +18,8 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use tokio::task::yield_now;
-
 use crate::base::ids::TopicId;
+use crate::base::steps::Steps;
 use crate::config::key::{Key, Value, ValueType};
 use crate::config::{ignore_reason, table, unsupported_reason};
 use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge, total_length};
@@ -46,9 +45,6 @@ const LISTENER_PREFIX: &str = "listener.name.";
 /// The key of the node id, which has a value even if the operator did not set one.
 const NODE_ID: &str = "node.id";
 const DEFAULT_REPLICATION_FACTOR: &str = "default.replication.factor";
-
-/// The number of resources between two yields. Describing them takes about one of a principal's turns at the reactor.
-const RESOURCES_PER_STEP: usize = 16;
 
 /// The memory of a response before it is encoded. It fits about 40,000 topics without synonyms and documentation,
 /// because `kafka-topics --describe` names all topics in one request.
@@ -90,7 +86,10 @@ async fn describe_in_steps(
 
     let mut results = Vec::new();
     let mut is_full = false;
+    let mut steps = Steps::default();
     for resource in resources {
+        steps.advance().await;
+
         // The size of a result is known only once it is built, so no more are built after one did not fit.
         let described = if is_full { None } else { Some(describe(&resource)) };
         match described {
@@ -99,9 +98,6 @@ async fn describe_in_steps(
                 is_full = true;
                 results.push(reject_as_too_large(resource));
             }
-        }
-        if results.len().is_multiple_of(RESOURCES_PER_STEP) {
-            yield_now().await;
         }
     }
     results
@@ -375,6 +371,7 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+    use crate::base::steps::ENTRIES_PER_STEP;
     use crate::metadata::topics::MAX_NAME_LEN;
 
     fn resources(count: usize) -> impl Iterator<Item = DescribeConfigsResource> {
@@ -389,7 +386,7 @@ mod tests {
             DescribeConfigsResult::default()
         });
         assert!(response.now_or_never().is_none());
-        assert_eq!(calls.get(), RESOURCES_PER_STEP);
+        assert_eq!(calls.get(), ENTRIES_PER_STEP);
     }
 
     #[tokio::test]

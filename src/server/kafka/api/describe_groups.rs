@@ -14,8 +14,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
-use futures_util::future::join_all;
 
+use crate::base::steps::run_each;
 use crate::kafka_wire::budget::ResponseBudget;
 use crate::kafka_wire::messages::consumer_group_describe::{
     ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedGroup as ConsumerGroup,
@@ -26,6 +26,7 @@ use crate::kafka_wire::messages::share_group_describe::{
 };
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
+use crate::server::kafka::coordinator::{MAX_COORDINATOR_CALLS, SKIPPED};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
 
@@ -36,7 +37,8 @@ pub(crate) fn handle(
     request: DescribeGroupsRequest,
 ) -> impl Future<Output = DescribeGroupsResponse> {
     let fields: Fields<DescribedGroup> = |it| (it.error_code, &it.group_id, &mut it.authorized_operations);
-    describe_all(context, request.groups, request.include_authorized_operations, describe_classic, fields)
+    let skip = |group_id: Text| DescribedGroup { error_code: SKIPPED, group_id, ..Default::default() };
+    describe_all(context, request.groups, request.include_authorized_operations, describe_classic, skip, fields)
         .map(|groups| DescribeGroupsResponse { groups, ..Default::default() })
 }
 
@@ -45,7 +47,8 @@ pub(crate) fn handle_consumer(
     request: ConsumerGroupDescribeRequest,
 ) -> impl Future<Output = ConsumerGroupDescribeResponse> {
     let fields: Fields<ConsumerGroup> = |it| (it.error_code, &it.group_id, &mut it.authorized_operations);
-    describe_all(context, request.group_ids, request.include_authorized_operations, describe_consumer, fields)
+    let skip = |group_id: Text| ConsumerGroup { error_code: SKIPPED, group_id, ..Default::default() };
+    describe_all(context, request.group_ids, request.include_authorized_operations, describe_consumer, skip, fields)
         .map(|groups| ConsumerGroupDescribeResponse { groups, ..Default::default() })
 }
 
@@ -54,7 +57,8 @@ pub(crate) fn handle_share(
     request: ShareGroupDescribeRequest,
 ) -> impl Future<Output = ShareGroupDescribeResponse> {
     let fields: Fields<ShareGroup> = |it| (it.error_code, &it.group_id, &mut it.authorized_operations);
-    describe_all(context, request.group_ids, request.include_authorized_operations, describe_share, fields)
+    let skip = |group_id: Text| ShareGroup { error_code: SKIPPED, group_id, ..Default::default() };
+    describe_all(context, request.group_ids, request.include_authorized_operations, describe_share, skip, fields)
         .map(|groups| ShareGroupDescribeResponse { groups, ..Default::default() })
 }
 
@@ -62,26 +66,24 @@ pub(crate) fn handle_share(
 type Fields<G> = fn(&mut G) -> (ErrorCode, &Text, &mut i32);
 
 /// Describes each group once, and adds the client's authorized operations if `include_operations` is set.
-fn describe_all<G, F: Future<Output = G>>(
+async fn describe_all<G, F: Future<Output = G>>(
     context: Rc<RequestContext>,
     group_ids: Vec<Text>,
     include_operations: bool,
     describe: fn(&Rc<RequestContext>, Text, Arc<ResponseBudget>) -> F,
+    skip: fn(Text) -> G,
     fields: Fields<G>,
-) -> impl Future<Output = Vec<G>> {
+) -> Vec<G> {
     let budget = Arc::new(ResponseBudget::default());
-    let described: Vec<_> =
-        dedup(group_ids, Text::clone).map(|group| describe(&context, group, Arc::clone(&budget))).collect();
-    async move {
-        let mut groups = join_all(described).await;
-        if include_operations {
-            let view = context.view();
-            for (_, group_id, operations) in groups.iter_mut().map(fields).filter(|(code, ..)| !code.is_error()) {
-                *operations = view.authorized_operations(Resource::Group(group_id));
-            }
+    let add_operations = |mut group: G| {
+        let (error_code, group_id, operations) = fields(&mut group);
+        if include_operations && !error_code.is_error() {
+            *operations = context.view().authorized_operations(Resource::Group(group_id));
         }
-        groups
-    }
+        group
+    };
+    let start = |group_id: Text| describe(&context, group_id, Arc::clone(&budget)).map(add_operations);
+    run_each(dedup(group_ids, Text::clone), MAX_COORDINATOR_CALLS, start, skip).await
 }
 
 fn describe_classic(

@@ -3,15 +3,14 @@
 //! The start offset is that of the oldest record that is neither acknowledged nor archived, and the lag is the number
 //! of such records. Both are -1 for a partition that the group has not consumed from, or that has never had a record.
 //!
-//! Errors: COORDINATOR_NOT_AVAILABLE, GROUP_AUTHORIZATION_FAILED and UNSUPPORTED_VERSION for a group, and
-//! TOPIC_AUTHORIZATION_FAILED for a partition.
+//! Errors: COORDINATOR_NOT_AVAILABLE, COORDINATOR_LOAD_IN_PROGRESS, GROUP_AUTHORIZATION_FAILED and UNSUPPORTED_VERSION
+//! for a group, and TOPIC_AUTHORIZATION_FAILED for a partition.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use futures_util::future::join_all;
-
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::steps::run_each;
 use crate::broker::Broker;
 use crate::coordinator::share::{PartitionKey, StoredState};
 use crate::kafka_wire::messages::describe_share_group_offsets::{
@@ -23,8 +22,15 @@ use crate::kafka_wire::messages::describe_share_group_offsets::{
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::PartitionError;
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, TopicRef};
+use crate::server::kafka::coordinator::SKIPPED;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
+
+/// The number of groups that are described at once. It is small because each one can call every broker.
+const MAX_GROUPS_IN_FLIGHT: usize = 4;
+
+/// The number of leaders that are queried at once for the end offsets of one group.
+const MAX_LEADERS_IN_FLIGHT: usize = 64;
 
 pub(crate) const NEEDS: Permission = Permission::group(Operation::Describe);
 
@@ -32,15 +38,20 @@ pub(crate) async fn handle(
     context: Rc<RequestContext>,
     request: DescribeShareGroupOffsetsRequest,
 ) -> DescribeShareGroupOffsetsResponse {
-    let mut groups = Vec::new();
-    for group in dedup(request.groups, |group| group.group_id.clone()) {
-        let group_id = group.group_id.clone();
-        groups.push(match describe(&context, group).await {
-            Ok(topics) => ResponseGroup { group_id, topics, ..Default::default() },
-            Err(error_code) => ResponseGroup { group_id, error_code, ..Default::default() },
-        });
-    }
+    let groups = dedup(request.groups, |group| group.group_id.clone());
+    let start = |group: RequestGroup| describe_group(&context, group);
+    let skip =
+        |group: RequestGroup| ResponseGroup { group_id: group.group_id, error_code: SKIPPED, ..Default::default() };
+    let groups = run_each(groups, MAX_GROUPS_IN_FLIGHT, start, skip).await;
     DescribeShareGroupOffsetsResponse { groups, ..Default::default() }
+}
+
+async fn describe_group(context: &RequestContext, group: RequestGroup) -> ResponseGroup {
+    let group_id = group.group_id.clone();
+    match describe(context, group).await {
+        Ok(topics) => ResponseGroup { group_id, topics, ..Default::default() },
+        Err(error_code) => ResponseGroup { group_id, error_code, ..Default::default() },
+    }
 }
 
 async fn describe(context: &RequestContext, group: RequestGroup) -> Result<Vec<ResponseTopic>, ErrorCode> {
@@ -97,10 +108,14 @@ async fn fetch_ends(
             by_leader.entry(leader).or_default().push(key);
         }
     }
-    let queries =
-        by_leader.into_iter().map(|(leader, keys)| broker.peers().fetch_end_offsets(leader, by_topic(view, keys)));
+    let responses = run_each(
+        by_leader.into_iter(),
+        MAX_LEADERS_IN_FLIGHT,
+        |(leader, keys)| broker.peers().fetch_end_offsets(leader, by_topic(view, keys)),
+        |_| None,
+    );
     let mut ends = BTreeMap::new();
-    for topic in join_all(queries).await.into_iter().flatten().flat_map(|response| response.topics) {
+    for topic in responses.await.into_iter().flatten().flat_map(|response| response.topics) {
         let known = topic.partitions.iter().filter(|partition| !partition.error_code.is_error());
         ends.extend(known.map(|partition| ((topic.name.clone(), partition.partition_index), partition.offset)));
     }

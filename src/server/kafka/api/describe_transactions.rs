@@ -8,24 +8,27 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use futures_util::future::join_all;
-
+use crate::base::steps::run_each;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::describe_transactions::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, TransactionState,
 };
 use crate::server::kafka::auth::{Operation, Permission, Resource, ResourceType};
+use crate::server::kafka::coordinator::{MAX_COORDINATOR_CALLS, SKIPPED};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
 
 pub(crate) const NEEDS: Permission = Permission::Required(Operation::Describe, ResourceType::TransactionalId);
 
-pub(crate) fn handle(
+pub(crate) async fn handle(
     context: Rc<RequestContext>,
     request: DescribeTransactionsRequest,
-) -> impl Future<Output = DescribeTransactionsResponse> {
-    let described = dedup(request.transactional_ids, Text::clone).map(|id| describe(&context, id)).collect::<Vec<_>>();
-    async move { DescribeTransactionsResponse { transaction_states: join_all(described).await, ..Default::default() } }
+) -> DescribeTransactionsResponse {
+    let ids = dedup(request.transactional_ids, Text::clone);
+    let start = |id: Text| describe(&context, id);
+    let skip = |id: Text| TransactionState { error_code: SKIPPED, transactional_id: id, ..Default::default() };
+    let transaction_states = run_each(ids, MAX_COORDINATOR_CALLS, start, skip).await;
+    DescribeTransactionsResponse { transaction_states, ..Default::default() }
 }
 
 fn describe(context: &Rc<RequestContext>, transactional_id: Text) -> impl Future<Output = TransactionState> + use<> {

@@ -8,9 +8,8 @@
 use std::future::Future;
 use std::rc::Rc;
 
-use futures_util::future::join_all;
-
 use crate::base::ids::TopicId;
+use crate::base::steps::run_each;
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
@@ -18,6 +17,7 @@ use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
 use crate::server::kafka::auth::{Operation, Permission, Resource, TopicRef};
+use crate::server::kafka::coordinator::{MAX_COORDINATOR_CALLS, SKIPPED};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::fields::dedup;
 
@@ -27,22 +27,21 @@ const NO_OFFSET: i64 = -1;
 /// The first version that identifies topics by id.
 const MIN_TOPIC_ID_VERSION: i16 = 10;
 
-pub(crate) fn handle(
-    context: Rc<RequestContext>,
-    request: OffsetFetchRequest,
-) -> impl Future<Output = OffsetFetchResponse> {
+pub(crate) async fn handle(context: Rc<RequestContext>, request: OffsetFetchRequest) -> OffsetFetchResponse {
     let version = context.version();
     let require_stable = request.require_stable;
     let groups = if version >= 8 { request.groups } else { vec![from_legacy(request.group_id, request.topics)] };
-    let fetched: Vec<_> = dedup(groups, |group| group.group_id.clone())
-        .map(|group| fetch(&context, version, require_stable, group))
-        .collect();
-    async move {
-        let mut groups = join_all(fetched).await;
-        match version {
-            8.. => OffsetFetchResponse { groups, ..Default::default() },
-            _ => to_legacy(version, groups.remove(0)),
-        }
+    let groups = dedup(groups, |group| group.group_id.clone());
+    let start = |group: OffsetFetchRequestGroup| fetch(&context, version, require_stable, group);
+    let skip = |group: OffsetFetchRequestGroup| OffsetFetchResponseGroup {
+        group_id: group.group_id,
+        error_code: SKIPPED,
+        ..Default::default()
+    };
+    let mut groups = run_each(groups, MAX_COORDINATOR_CALLS, start, skip).await;
+    match version {
+        8.. => OffsetFetchResponse { groups, ..Default::default() },
+        _ => to_legacy(version, groups.remove(0)),
     }
 }
 

@@ -9,8 +9,7 @@
 
 use std::sync::Arc;
 
-use futures_util::future::join_all;
-
+use crate::base::steps::run_each;
 use crate::broker::TransactionClaim;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::Partition;
@@ -23,6 +22,9 @@ const MIN_ABORTABLE_VERSION: i16 = 11;
 
 /// The first Produce version in which the leader, not the client, adds partitions to the transaction.
 const MIN_AUTO_ADD_VERSION: i16 = 12;
+
+/// The number of transactions that one connection verifies at once. A producer has only one, and each takes kilobytes.
+const MAX_VERIFICATIONS: usize = 4;
 
 /// The appends whose transactions have not been verified yet.
 #[derive(Default)]
@@ -67,9 +69,15 @@ impl UnverifiedAppends {
 
     /// Verifies the transactions with their coordinators. Returns the index and error code of each rejected append.
     pub async fn verify(self, context: &RequestContext) -> Vec<(usize, ErrorCode)> {
-        let groups = self.0.chunk_by(|one, next| one.claim == next.claim);
-        join_all(groups.map(|appends| verify(context, appends))).await.concat()
+        let groups: Vec<&[UnverifiedAppend]> = self.0.chunk_by(|one, next| one.claim == next.claim).collect();
+        let rejected = run_each(groups.into_iter(), MAX_VERIFICATIONS, |appends| verify(context, appends), reject_all);
+        rejected.await.concat()
     }
+}
+
+/// Rejects the appends of a transaction that was not verified, with an error that the producer retries.
+fn reject_all(appends: &[UnverifiedAppend]) -> Vec<(usize, ErrorCode)> {
+    appends.iter().map(|append| (append.index, ErrorCode::NotEnoughReplicas)).collect()
 }
 
 /// Verifies the appends of one transaction, and returns those that were rejected.
