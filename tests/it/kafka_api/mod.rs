@@ -7,6 +7,7 @@
 //! - `limits.rs`, `amplification.rs`, `connection_limits.rs`, `access.rs`: abusive clients, connection limits and
 //!   authorization.
 //! - `background.rs`: which requests leave the data reactors, and their order.
+//! - `long_lists.rs`: the memory and the results of requests with thousands of distinct entries.
 //! - `share_groups.rs`: locks, acknowledgements and failover of share groups.
 //! - `explain.rs`: group events, and the diagnosis of a group that is stuck.
 //! - `disk_failures.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
@@ -24,6 +25,7 @@ mod explain;
 mod golden;
 pub mod limits;
 mod listeners;
+mod long_lists;
 mod metrics;
 mod monitoring;
 mod pipelining;

@@ -7,6 +7,7 @@
 //! - INVALID_CONFIG for a key without a value; INVALID_REQUEST for the name of Kafka's metadata log.
 //! - TOPIC_AUTHORIZATION_FAILED without CREATE on the topic or the cluster. Without DESCRIBE_CONFIGS on the topic, it
 //!   is created, but its settings are replaced by this error.
+//! - MESSAGE_TOO_LARGE replaces the settings in the same way, for the topics after the first 10,000.
 //! - THROTTLING_QUOTA_EXCEEDED (v6+) if the client has used up its `controller_mutation_rate`.
 //! - REQUEST_TIMED_OUT if no controller is active within `timeout_ms`.
 
@@ -41,6 +42,10 @@ const DOHLE_ONLY_KEYS: [&str; 5] = [
     "errors.deadletterqueue.group.enable",
 ];
 
+/// The number of a request's topics whose settings are listed, which takes kilobytes for each. Kafka rejects a request
+/// that creates more partitions than this.
+const MAX_TOPICS_WITH_CONFIGS: usize = 10_000;
+
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Create);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsRequest) -> CreateTopicsResponse {
@@ -60,9 +65,12 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: CreateTopicsReq
     };
     context.client.throttle.settle_mutations(mutations, decided.as_ref(), |topic| topic.outcome.is_err());
     let view = context.view_with(Permission::topic(Operation::Describe));
-    let topics = request.topics.iter().zip(merge_results(items, decided)).map(|(topic, created)| {
+    let results = request.topics.iter().zip(merge_results(items, decided));
+    let topics = results.enumerate().map(|(position, (topic, created))| {
         let outcome = created.and_then(|created| created.outcome.map_err(|rejection| ApiError::from(&rejection)));
-        to_result(&context, &view, topic, outcome.map_err(|error| hide_collision(&view, &topic.name, error)))
+        let outcome = outcome.map_err(|error| hide_collision(&view, &topic.name, error));
+        let lists_configs = position < MAX_TOPICS_WITH_CONFIGS;
+        to_result(&context, &view, topic, outcome, lists_configs)
     });
     let mut topics: Vec<_> = topics.collect();
     let mut names = BTreeSet::new();
@@ -126,6 +134,7 @@ fn to_result(
     view: &MetadataView,
     topic: &CreatableTopic,
     outcome: Result<TopicSummary, ApiError>,
+    lists_configs: bool,
 ) -> CreatableTopicResult {
     let name = topic.name.clone();
     match outcome {
@@ -137,6 +146,12 @@ fn to_result(
                 ..Default::default()
             }
         }
+        Ok(shape) if !lists_configs => CreatableTopicResult {
+            name,
+            topic_id: shape.id.0,
+            topic_config_error_code: ErrorCode::MessageTooLarge,
+            ..Default::default()
+        },
         Ok(shape) => CreatableTopicResult {
             name,
             topic_id: shape.id.0,
@@ -181,5 +196,8 @@ fn list_configs(
     let is_listed = |it: &CreatableTopicConfigs| {
         it.config_source != ConfigSource::Default as i8 || !DOHLE_ONLY_KEYS.contains(&&*it.name)
     };
-    keys.into_iter().map(config).filter(is_listed).collect()
+    // Filtering afterwards avoids the spare capacity of a vector that has grown, which a response has for each topic.
+    let mut configs: Vec<_> = keys.into_iter().map(config).collect();
+    configs.retain(is_listed);
+    configs
 }
