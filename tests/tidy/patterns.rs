@@ -12,6 +12,7 @@ pub fn check(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut
     check_selects(source, report);
     check_events(source, report);
     check_views(source, report);
+    check_joins(source, report);
     check_error_types(source, report);
 }
 
@@ -98,6 +99,19 @@ fn check_views(source: &Source<'_>, report: &mut Report) {
         for line in matching_lines(source, pattern).into_iter().filter(|line| !source.is_test(*line)) {
             let fix = "use `view()`, which contains only what the client is authorized to see";
             report.add(source.path, line, "the handler bypasses the client's authorized view of the metadata", fix);
+        }
+    }
+}
+
+/// Reports Kafka API handlers that run any number of futures at once, because a client chooses how many there are.
+fn check_joins(source: &Source<'_>, report: &mut Report) {
+    if !source.path.starts_with("src/server/kafka/api/") {
+        return;
+    }
+    for word in ["join_all", "try_join_all", "FuturesOrdered", "FuturesUnordered"] {
+        for line in matching_lines(source, word).into_iter().filter(|line| !source.is_test(*line)) {
+            let fix = "use `run_each` from `base/steps.rs`, which limits the futures in flight and yields";
+            report.add(source.path, line, format!("`{word}` in a request handler"), fix);
         }
     }
 }

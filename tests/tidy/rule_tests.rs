@@ -339,6 +339,13 @@ fn reports_handlers_that_bypass_the_authorized_view() {
 }
 
 #[test]
+fn reports_handlers_that_join_any_number_of_futures() {
+    let handler = "\nfn handle() {\n    run_each(keys);\n    join_all(keys); //~\n}\n";
+    assert_marked_lines("src/server/kafka/api/metadata.rs", handler);
+    assert_tidy("src/server/kafka/listener.rs", &format!("//! A file.{}", handler.replace(" //~", "")));
+}
+
+#[test]
 fn reports_string_as_an_error_type() {
     assert_marked_lines(
         "src/broker/table.rs",

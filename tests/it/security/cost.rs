@@ -5,7 +5,7 @@
 //! administrator. Every request must stay within bounds that are linear in its size. Afterwards the node must restart
 //! from a snapshot.
 //!
-//! By default, lists are short, and a string only grows beyond Kafka's limit while the node accepts it. With
+//! By default, most lists are short, and a string only grows beyond Kafka's limit while the node accepts it. With
 //! `DOHLE_FUZZ_SECONDS`, both grow to the limits of the ports until the time is up. `DOHLE_SEED` then selects the first
 //! operation.
 
@@ -187,6 +187,15 @@ impl Sweep {
                 self.measure(operation, user, &fill);
             }
         }
+
+        // In a short list, even kilobytes for each element vanish in the constant part of the bound. The default run
+        // therefore adds one longer list, whose elements are distinct because handlers drop repeated ones. To save
+        // time, this is only an outermost list, and it comes from the user whose requests change nothing.
+        if !self.is_full() && user == User::Outsider && !path.contains("[]") {
+            let lists = Selection::One(path);
+            let fill = Fill { lists, count: COUNTS[1], elements: Elements::Distinct, ..Fill::default() };
+            self.measure(operation, user, &fill);
+        }
     }
 
     /// Fills all fields at once. At the full limits, it also fills each pair of a string and a list, because a handler
@@ -237,11 +246,14 @@ impl Sweep {
         let all_ticks = process_ticks(pid) - process_before;
         let memory = self.node.peak_memory().saturating_sub(memory_before);
 
+        // An element that is denied gets only an error, and not a description.
+        let element_bytes = if user == User::Outsider { 2048 } else { 4096 };
+
         // CPU time does not depend on the machine's load, apart from the timers that run while a request waits. The
         // bound for Raft's thread is a third of the election timeout, whatever the request's size.
         let timers_ms = started_at.elapsed().as_millis() as usize / 20;
         let costs = [
-            ("bytes of memory", memory, (16 * MIB + 8 * bytes + 4096 * elements).min(512 * MIB)),
+            ("bytes of memory", memory, (16 * MIB + 8 * bytes + element_bytes * elements).min(512 * MIB)),
             ("ms on Raft's thread", raft_ticks as usize * TICK_MS, 200 + timers_ms),
             ("ms of CPU time", all_ticks as usize * TICK_MS, 1_500 + 2 * timers_ms + bytes / 2_000 + 5 * elements),
             ("bytes in an error", reply.longest_error_bytes, MAX_ERROR_BYTES),
