@@ -29,15 +29,7 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
 
     /// Decodes a message body and also returns the trailing bytes. No known client sends any.
     fn decode_with_rest(version: i16, body: Bytes) -> Result<(Self, Bytes), DecodeError> {
-        if !Self::API.entry().versions.contains(version) {
-            return Err(DecodeError::version(Self::NAME, version));
-        }
-        let flexible = Self::API.is_flexible(version);
-        let mut r = if Self::IS_REQUEST { Reader::for_request(body, flexible) } else { Reader::new(body, flexible) };
-        match Self::read(version, &mut r) {
-            Ok(message) => Ok((message, r.rest())),
-            Err(error) => Err(error.in_message(Self::NAME, version)),
-        }
+        read_body::<Self>(version, body).map(|(message, reader)| (message, reader.rest()))
     }
 
     /// Encodes the body, omitting fields that `version` lacks. Fails if an omitted field is set and is not ignorable.
@@ -52,6 +44,24 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
 /// A request message, linked to its response type.
 pub trait Request: Message {
     type Response: Message;
+
+    /// Like [`Message::decode`], but also returns an estimate of the memory that handling its array elements takes.
+    fn decode_with_cost(version: i16, body: Bytes) -> Result<(Self, usize), DecodeError> {
+        read_body::<Self>(version, body).map(|(request, reader)| (request, reader.request_cost()))
+    }
+}
+
+/// Decodes a message body, and returns the reader at the end of the message.
+fn read_body<M: Message>(version: i16, body: Bytes) -> Result<(M, Reader), DecodeError> {
+    if !M::API.entry().versions.contains(version) {
+        return Err(DecodeError::version(M::NAME, version));
+    }
+    let flexible = M::API.is_flexible(version);
+    let mut r = if M::IS_REQUEST { Reader::for_request(body, flexible) } else { Reader::new(body, flexible) };
+    match M::read(version, &mut r) {
+        Ok(message) => Ok((message, r)),
+        Err(error) => Err(error.in_message(M::NAME, version)),
+    }
 }
 
 /// A struct that is encoded as an int16 version followed by the fields of that version.

@@ -110,6 +110,11 @@ impl Reader {
         self.budget_bytes
     }
 
+    /// Returns how much of the budget of [`Self::for_request`] has been spent.
+    pub(super) fn request_cost(&self) -> usize {
+        MAX_DECODED_REQUEST_BYTES.saturating_sub(self.budget_bytes)
+    }
+
     /// Returns the unread bytes.
     pub fn rest(self) -> Bytes {
         self.bytes.slice(self.pos..)

@@ -33,7 +33,7 @@ use super::transport::disconnect::DisconnectReason;
 use super::transport::response_queue::{ApiResponse, CompletedRequest, ResponseQueue};
 use crate::kafka_wire::header::HeaderError;
 use crate::kafka_wire::messages::produce::ProduceRequest;
-use crate::kafka_wire::{ApiKey, Message, Request, RequestHeader};
+use crate::kafka_wire::{ApiKey, Request, RequestHeader};
 use crate::record::check::{INLINE_BUDGET_BYTES, InlineBudget};
 
 /// Declares the handlers. An `immediate` handler returns its response, a `deferred` one returns a future, and a
@@ -245,14 +245,16 @@ impl RequestHandler for Dispatcher {
             plaintext.on_request(&frame);
         }
         let decoded = match RequestHeader::decode(frame) {
-            Ok((header, body)) if header.api == ApiKey::Produce => match ProduceRequest::decode(header.version, body) {
-                Ok(request) => {
-                    let client = self.client.clone();
-                    self.produces.push((RequestContext::new(client, header, api::produce::NEEDS), request));
-                    return Ok(());
+            Ok((header, body)) if header.api == ApiKey::Produce => {
+                let mut context = RequestContext::new(self.client.clone(), header, api::produce::NEEDS);
+                match context.decode::<ProduceRequest>(body) {
+                    Ok(request) => {
+                        self.produces.push((context, request));
+                        return Ok(());
+                    }
+                    Err(reason) => Err(reason),
                 }
-                Err(error) => Err(error.into()),
-            },
+            }
             other => other.inspect(|(header, _)| self.stalled.on_request(header)).map_err(DisconnectReason::from),
         };
         self.flush_produces(responses)?; // earlier produce requests must run even if this request is invalid
@@ -339,11 +341,11 @@ fn immediate<R: Request>(
 }
 
 fn deferred<R: Request, F: Future<Output = R::Response> + 'static>(
-    context: RequestContext,
+    mut context: RequestContext,
     body: Bytes,
     handle: impl FnOnce(Rc<RequestContext>, R) -> F,
 ) -> Result<ApiResponse, DisconnectReason> {
-    let request = R::decode(context.version(), body)?;
+    let request = context.decode::<R>(body)?;
     let context = Rc::new(context);
     let response = handle(context.clone(), request);
     Ok(ApiResponse::Deferred(Box::pin(async move { context.encode(&response.await) })))

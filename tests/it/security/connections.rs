@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::fetch::FetchRequest;
+use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use dohle::kafka_wire::messages::share_fetch::{FetchPartition, FetchTopic, ShareFetchRequest};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::{Value, json};
@@ -90,6 +91,41 @@ fn a_fetch_does_not_wait_if_its_user_has_too_many_waiting_partitions() {
     let sample = "{resource=\"waiting_fetch_partitions\",principal=\"User:alice\"} 900036\n";
     poll_until("nine fetches are waiting", || metrics().contains(sample), |is_found| *is_found);
     assert_eq!(node.log_in("alice").call(4, &request).responses.len(), 1);
+}
+
+#[test]
+fn the_entries_of_one_users_waiting_requests_are_limited() {
+    let node = Node::start(&[ALL_PASSWORD_MECHANISMS]);
+    node.create_topic();
+    let mut waiting_fetch = fetch(Default::default(), Duration::from_secs(3_600));
+    waiting_fetch.min_bytes = i32::MAX;
+    waiting_fetch.topics[0].topic = "t".into();
+    let lookup = |count: usize| {
+        let topic = MetadataRequestTopic { name: Some("".into()), ..Default::default() };
+        MetadataRequest { topics: Some(vec![topic; count]), ..Default::default() }
+    };
+    // A fetch waits only once its partition has a leader.
+    let mut bob = node.log_in("bob");
+    poll_until("the topic is ready", || bob.try_produce("t", batch(b"record")), |code| *code == ErrorCode::None);
+
+    // Each lookup takes only 16 KB on the wire, and is decoded at once, although it waits behind the fetch.
+    let small = lookup(8_000);
+    let _held = [(); 8].map(|()| {
+        let mut wire = node.log_in("alice");
+        wire.send(4, &waiting_fetch);
+        for _ in 0..63 {
+            wire.send(1, &small);
+        }
+        wire
+    });
+    let metrics = || http_text(&node.admin, "/metrics").unwrap().1;
+    let sample = format!("{{resource=\"decoded_request_bytes\",principal=\"User:alice\"}} {}\n", 8 * 63 * 8_000 * 256);
+    poll_until("all lookups are waiting", || metrics().contains(&sample), |is_found| *is_found);
+
+    let large = lookup(200_000);
+    assert!(node.log_in("alice").try_call(1, &large).is_none());
+    assert!(is_served(&mut node.log_in("alice")));
+    assert!(bob.try_call(1, &large).is_some());
 }
 
 #[test]

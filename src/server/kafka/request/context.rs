@@ -5,13 +5,15 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bytes::Bytes;
+
 use super::api_error::ApiError;
 use crate::base::ids::{NodeId, ProducerId};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::broker::{Broker, SessionGuard};
 use crate::config::listener::Address;
-use crate::kafka_wire::{ErrorCode, Frame, Message, RequestHeader, Text, Writer};
+use crate::kafka_wire::{ErrorCode, Frame, Message, Request, RequestHeader, Text, Writer};
 use crate::metadata::nodes::{Node, Nodes};
 use crate::metadata::security::AclVersion;
 use crate::metadata::topics::Topics;
@@ -26,7 +28,7 @@ use crate::server::kafka::quotas::{Mutations, Throttle, ThrottleState};
 use crate::server::kafka::revocation::WatchedLogin;
 use crate::server::kafka::sasl::session::SaslSession;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
-use crate::server::kafka::transport::memory::MemoryBudget;
+use crate::server::kafka::transport::memory::{DecodedCharge, MemoryBudget};
 
 /// The state of one client connection.
 pub struct Client {
@@ -94,6 +96,8 @@ pub struct RequestContext {
     /// The number of partition errors logged for this request.
     pub logged_errors: Cell<u8>,
     pub(super) acl_check: Cell<AclCheck>,
+    /// Counts the request's entries towards its principal's limit until the request ends.
+    decoded: DecodedCharge,
 }
 
 /// Tracks whether the ACLs changed between the start of a request's handler and the controller's check of its command.
@@ -196,7 +200,16 @@ impl Client {
 impl RequestContext {
     pub fn new(client: Rc<Client>, header: RequestHeader, permission: Permission) -> Self {
         client.access.refresh();
-        Self { client, header, permission, logged_errors: Cell::default(), acl_check: Cell::default() }
+        let decoded = DecodedCharge::default();
+        Self { client, header, permission, logged_errors: Cell::default(), acl_check: Cell::default(), decoded }
+    }
+
+    /// Decodes a request that may have to wait. Its entries can take many times the memory of its bytes, so they are
+    /// charged to the client's principal for as long as this context exists.
+    pub(crate) fn decode<R: Request>(&mut self, body: Bytes) -> Result<R, DisconnectReason> {
+        let (request, cost) = R::decode_with_cost(self.version(), body)?;
+        self.decoded = self.client.memory.charge_decoded(cost).ok_or(DisconnectReason::TooManyHeldRequests)?;
+        Ok(request)
     }
 
     pub(crate) fn listener_context(&self) -> &ListenerContext {

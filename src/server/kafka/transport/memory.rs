@@ -11,7 +11,8 @@
 //! gets only its share of each budget (`base/ledger.rs`). Produce and Fetch draw on the shares, so atomics count them.
 //!
 //! A principal can have very many connections, so the sum of their allowances is limited too. So is the number of
-//! partitions in its waiting fetches, each of which takes many times the memory that it took in the request.
+//! partitions in its waiting fetches, each of which takes many times the memory that it took in the request. For the
+//! same reason, the decoded entries of its other unfinished requests have a limit.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -50,6 +51,10 @@ const MAX_PRINCIPAL_RESPONSE_BYTES: usize = 2 * MAX_RESPONSE_MEMORY_BYTES;
 /// Partitions in the waiting fetches of one principal. Each takes about 500 bytes.
 const MAX_WAITING_PARTITIONS: usize = 1_000_000;
 
+/// The estimated memory for the decoded entries of one principal's unfinished requests. It fits about four million
+/// topics and partitions. A request cannot wait for room, because its cost is known only once it holds the memory.
+const MAX_DECODED_BYTES: usize = 1024 * 1024 * 1024;
+
 /// How often a connection whose principal has used up its share checks for room. It cannot wait in the budget's queue,
 /// where it would take the memory that is left for others.
 const SHARE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -77,6 +82,7 @@ struct Account {
     response_bytes: AtomicUsize,
     unreserved_bytes: AtomicUsize,
     waiting_partitions: AtomicUsize,
+    decoded_bytes: AtomicUsize,
 }
 
 /// The partitions of one waiting fetch. Dropping this releases them.
@@ -89,6 +95,21 @@ impl Drop for WaitingPartitions {
     fn drop(&mut self) {
         if let Some(account) = &self.account {
             account.waiting_partitions.fetch_sub(self.count, Ordering::Relaxed);
+        }
+    }
+}
+
+/// The decoded entries of one request. Dropping this releases them.
+#[derive(Default)]
+pub(crate) struct DecodedCharge {
+    account: Option<Arc<Account>>,
+    bytes: usize,
+}
+
+impl Drop for DecodedCharge {
+    fn drop(&mut self) {
+        if let Some(account) = &self.account {
+            account.decoded_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         }
     }
 }
@@ -154,6 +175,7 @@ impl MemoryBudget {
             response_bytes: AtomicUsize::new(0),
             unreserved_bytes: AtomicUsize::new(0),
             waiting_partitions: AtomicUsize::new(0),
+            decoded_bytes: AtomicUsize::new(0),
         });
         accounts.insert(owner.clone(), Arc::downgrade(&account));
         account
@@ -206,6 +228,7 @@ impl MemoryBudget {
         add("response_bytes", MAX_RESPONSE_MEMORY_BYTES, responses, |account| &account.response_bytes);
         add("connection_buffer_bytes", MAX_UNRESERVED_REQUEST_BYTES, 0, |account| &account.unreserved_bytes);
         add("waiting_fetch_partitions", MAX_WAITING_PARTITIONS, 0, |account| &account.waiting_partitions);
+        add("decoded_request_bytes", MAX_DECODED_BYTES, 0, |account| &account.decoded_bytes);
         usage.retain(|usage| usage.used > 0);
         usage
     }
@@ -235,6 +258,17 @@ impl MemoryBudget {
         let total = self.account.as_deref().map_or(0, add);
         let waiting = WaitingPartitions { account: self.account.clone(), count };
         (total <= 2 * MAX_WAITING_PARTITIONS).then_some(waiting)
+    }
+
+    /// Charges the decoded entries of a request, or returns `None` if its principal holds too many. A request with only
+    /// a few is not counted, so it always fits.
+    pub(crate) fn charge_decoded(&self, bytes: usize) -> Option<DecodedCharge> {
+        let Some(account) = self.account.as_ref().filter(|_| bytes >= UNRESERVED_BLOCK_BYTES) else {
+            return Some(DecodedCharge::default());
+        };
+        let total = account.decoded_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let charge = DecodedCharge { account: Some(Arc::clone(account)), bytes };
+        (total <= MAX_DECODED_BYTES).then_some(charge)
     }
 
     /// Charges a response that its connection has yet to receive. Returns `None` if a connection that held it would
@@ -467,6 +501,18 @@ mod tests {
         assert!(eve.start_waiting(1).is_some() && eve.start_waiting(MAX_WAITING_PARTITIONS + 1).is_none());
         drop(waiting);
         assert!(eve.can_wait(MAX_WAITING_PARTITIONS));
+    }
+
+    #[test]
+    fn decoded_entries_are_limited_for_each_principal() {
+        let memory = MemoryBudget::new(1);
+        let [eve, bob] = ["User:eve", "User:bob"].map(|name| memory.for_owner(&Owner::new(name)));
+        let held = eve.charge_decoded(MAX_DECODED_BYTES).unwrap();
+        assert!(eve.charge_decoded(UNRESERVED_BLOCK_BYTES).is_none());
+        assert!(eve.charge_decoded(UNRESERVED_BLOCK_BYTES - 1).is_some());
+        assert!(bob.charge_decoded(MAX_DECODED_BYTES).is_some());
+        drop(held);
+        assert_eq!(memory.usage(), []);
     }
 
     #[test]
