@@ -233,7 +233,10 @@ mod tests {
     use std::future::poll_fn;
     use std::net::SocketAddr;
 
-    use tokio::io::{AsyncReadExt, DuplexStream, duplex};
+    use futures_util::{StreamExt, stream};
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
+    use tonic::body::Body;
+    use tonic::service::Routes;
     use tower::Service;
 
     use super::*;
@@ -242,6 +245,35 @@ mod tests {
     use crate::base::network::{ByteStream, DetachedStream, Listener};
 
     const THREADS: [ThreadKey; 3] = [Some("admin-port"), None, Some("kafka-admin")];
+
+    const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+    // These are the types of HTTP/2 frames, and one of their flags (RFC 9113).
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const PING: u8 = 6;
+    const GOAWAY: u8 = 7;
+    const END_HEADERS: u8 = 4;
+
+    fn encode_frame(kind: u8, flags: u8, stream_id: u32, payload: &[u8]) -> Vec<u8> {
+        let mut frame = vec![0, 0, u8::try_from(payload.len()).unwrap(), kind, flags];
+        frame.extend(stream_id.to_be_bytes());
+        frame.extend_from_slice(payload);
+        frame
+    }
+
+    /// Reads frames until `count` of the given type have arrived. Fails if the other side closes the connection.
+    async fn expect_frames(connection: &mut DuplexStream, kind: u8, mut count: u32) {
+        while count > 0 {
+            let mut header = [0; 9];
+            connection.read_exact(&mut header).await.unwrap();
+            let mut payload = vec![0; u32::from_be_bytes([0, header[0], header[1], header[2]]) as usize];
+            connection.read_exact(&mut payload).await.unwrap();
+            assert_ne!(header[3], GOAWAY, "{}", String::from_utf8_lossy(&payload));
+            count -= u32::from(header[3] == kind);
+        }
+    }
 
     struct Pipe(DuplexStream);
 
@@ -361,6 +393,55 @@ mod tests {
         };
         let increment = timeout(Duration::from_secs(20), read_increment).await.unwrap();
         assert!(increment > 500 * CALL_WINDOW_BYTES, "the window grew by only {increment} bytes");
+    }
+
+    #[tokio::test]
+    async fn a_server_keeps_a_connection_on_which_many_calls_are_cancelled() {
+        // The server reads nothing until all calls have been cancelled, as if it were busy.
+        let (mut client, accepted) = duplex(64 * 1024);
+        let mut sent = PREFACE.to_vec();
+        sent.extend(encode_frame(SETTINGS, 0, 0, &[]));
+        for call in 0..100 {
+            // The headers mean POST, http and the path "/", and the error code means CANCEL.
+            sent.extend(encode_frame(HEADERS, END_HEADERS, 2 * call + 1, &[0x83, 0x86, 0x84]));
+            sent.extend(encode_frame(RST_STREAM, 0, 2 * call + 1, &[0, 0, 0, 8]));
+        }
+        sent.extend(encode_frame(PING, 0, 0, &[0; 8]));
+        client.write_all(&sent).await.unwrap();
+
+        let incoming = stream::iter([Ok::<_, io::Error>(accepted)]).chain(stream::pending());
+        let router = Lane::Control.server().add_routes(Routes::default());
+        tokio::select! {
+            result = Box::pin(router.serve_with_incoming(incoming)) => panic!("the server ended: {result:?}"),
+            pong = timeout(Duration::from_secs(20), expect_frames(&mut client, PING, 1)) => pong.unwrap(),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_keeps_a_connection_on_which_many_cancelled_calls_get_a_response() {
+        const CALLS: u32 = 2_000;
+        let (local, mut server) = duplex(1024 * 1024);
+        let mut channel = Box::pin(channel_over(local, Lane::Control)).await.unwrap();
+        let cancel_and_respond = async {
+            server.read_exact(&mut [0; 24]).await.unwrap();
+            server.write_all(&encode_frame(SETTINGS, 0, 0, &[])).await.unwrap();
+            let mut calls = Vec::new();
+            for _ in 0..CALLS {
+                poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
+                calls.push(channel.call(http::Request::new(Body::empty())));
+            }
+            expect_frames(&mut server, HEADERS, CALLS).await;
+            drop(calls);
+            expect_frames(&mut server, RST_STREAM, CALLS).await;
+
+            for call in 0..CALLS {
+                // The header means the status 200.
+                server.write_all(&encode_frame(HEADERS, END_HEADERS, 2 * call + 1, &[0x88])).await.unwrap();
+            }
+            server.write_all(&encode_frame(PING, 0, 0, &[0; 8])).await.unwrap();
+            expect_frames(&mut server, PING, 1).await;
+        };
+        timeout(Duration::from_secs(20), cancel_and_respond).await.unwrap();
     }
 
     #[tokio::test]

@@ -6,6 +6,9 @@
 //! Each class has its own HTTP/2 settings. Replication does its own credit-based flow control, so it uses large frames
 //! and windows that can hold all the credited bytes. The adaptive window is disabled because it overrides both window
 //! sizes. Control traffic uses the defaults. A connection for calls then gets a larger window (`channel.rs`).
+//!
+//! HTTP/2 libraries close a connection on which many calls are cancelled, to protect public servers. Nodes turn that
+//! off. A client can cancel the calls that a broker makes for it, and the calls of all other clients would fail too.
 
 use std::time::Duration;
 use std::{fmt, io};
@@ -104,6 +107,8 @@ impl Lane {
     pub(super) fn endpoint(self) -> Endpoint {
         // The URI is a placeholder: the connection already exists, but HTTP/2 requires an authority.
         let endpoint = Endpoint::from_static("http://peer");
+        // A response to a cancelled call can count as an error of the other node.
+        let endpoint = endpoint.http2_max_local_error_reset_streams(None::<usize>);
         match self {
             Self::Control | Self::Relay => endpoint,
             Self::Live | Self::CatchUp => endpoint
@@ -119,9 +124,10 @@ impl Lane {
 
     /// Returns the HTTP/2 server settings for this class of traffic between nodes.
     pub(crate) fn server(self) -> Server {
+        let server = Server::builder().http2_max_pending_accept_reset_streams(Some(usize::MAX));
         match self {
-            Self::Control | Self::Relay => Server::builder(),
-            Self::Live | Self::CatchUp => Server::builder()
+            Self::Control | Self::Relay => server,
+            Self::Live | Self::CatchUp => server
                 .initial_stream_window_size(REPLICATION_STREAM_WINDOW_BYTES)
                 .initial_connection_window_size(REPLICATION_CONNECTION_WINDOW_BYTES)
                 .http2_adaptive_window(Some(false))

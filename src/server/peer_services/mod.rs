@@ -1,8 +1,8 @@
 //! The gRPC services of the peer port. Each is a thin layer over another component.
 
-use tonic::transport::Server;
 use tonic::transport::server::Router;
 
+use crate::peer_transport::Lane;
 use crate::quorum::{Bootstrap, Controller, Quorum, SetOnce};
 
 pub(crate) mod client_traffic;
@@ -23,5 +23,6 @@ pub(crate) fn control_services(
     let observer = bootstrap.clone();
     let raft = raft::service(quorum, move |cluster, address| observer.record_call(cluster, address));
     let history = history_store::service(controller.clone());
-    Server::builder().add_service(history).add_service(raft).add_service(controller::service(bootstrap, controller))
+    let controller = controller::service(bootstrap, controller);
+    Lane::Control.server().add_service(history).add_service(raft).add_service(controller)
 }
