@@ -136,11 +136,21 @@ impl Coordinators<'_> {
             );
             return None;
         }
-        let is_healthy = |node: &NodeId| !self.broker.0.context.suspects.contains(*node, self.broker.now());
         let mut images = self.broker.images();
-        let has_leader = images.wait_for(|image| leader_for(image, C::TOPIC, id).as_ref().is_some_and(is_healthy));
+        let has_leader = images.wait_for(|image| self.find_live_leader(image, C::TOPIC, id).is_some());
         drop(timeout(FIND_COORDINATOR_TIMEOUT, has_leader).await);
-        leader_for(&self.broker.image(), C::TOPIC, id).filter(is_healthy)
+        self.find_now::<C>(id)
+    }
+
+    /// Like [`Self::find`], but returns `None` instead of waiting for the internal topic or for a live leader.
+    pub(crate) fn find_now<C: HostedCoordinator>(self, id: &str) -> Option<NodeId> {
+        self.find_live_leader(&self.broker.image(), C::TOPIC, id)
+    }
+
+    fn find_live_leader(self, image: &Image, topic: &InternalTopic, id: &str) -> Option<NodeId> {
+        let leader = leader_for(image, topic, id)?;
+        let is_suspected = self.broker.0.context.suspects.contains(leader, self.broker.now());
+        (!is_suspected).then_some(leader)
     }
 }
 

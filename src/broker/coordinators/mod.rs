@@ -22,7 +22,6 @@ mod driver;
 mod group_events;
 mod group_report;
 pub(crate) mod internal_topics;
-mod lookup;
 mod memory;
 mod registry;
 mod requests;
