@@ -120,7 +120,8 @@ impl Logins {
         // A connection that logs in again runs in its principal's turns, so it must not wait for permits that others
         // need (`base/turns.rs`). A separate task does that, and is cancelled with this future.
         let address = client_network(from);
-        let check = self.clone().check_password(image.users().clone(), address, user.to_owned(), password.to_owned());
+        let users = Arc::clone(image.users());
+        let check = self.clone().check_password(users, address, user.to_owned(), password.to_owned());
         let (sender, outcome) = oneshot::channel();
         let report = async move {
             let _ = sender.send(check.await); // the caller may have been cancelled
@@ -136,7 +137,7 @@ impl Logins {
     /// Waits for a turn at the worker, and returns the mechanism whose credential matches the password.
     async fn check_password(
         self,
-        users: Users,
+        users: Arc<Users>,
         address: IpAddr,
         user: String,
         password: String,
