@@ -7,6 +7,10 @@
 //! a line, and only the first one is scheduled. It yields, so that the runtime looks for I/O and runs the other ready
 //! tasks, and then starts a new slice. An owner thus delays the others by one slice and one poll at a time.
 //!
+//! That is not enough where one poll can take seconds, because another owner's request needs several polls, and each
+//! would wait for a long one. With [`Turns::with_pauses`], an owner that overran its slice therefore pauses for as long
+//! as the overrun took, or until no other owner has a future on the reactor.
+//!
 //! An owner can keep its own line as long as it likes, so its futures may be polled seconds after they are woken. Hence
 //! the rule for all code that they can reach:
 //!
@@ -30,8 +34,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
+use tokio::sync::Notify;
 use tokio::task::yield_now;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use super::ledger::Owner;
 use super::sync::Mutex;
@@ -39,13 +44,23 @@ use super::sync::Mutex;
 /// How long an owner may run before it yields. A yield costs a system call, which is negligible in comparison.
 pub(crate) const SLICE: Duration = Duration::from_millis(1);
 
+/// An overrun below this causes no pause, because timers are too coarse for it. Most slices end with such an overrun.
+const MIN_PAUSE: Duration = Duration::from_millis(1);
+
+/// The limit of one pause. A poll also seems long if the process was suspended, which is not the owner's fault.
+const MAX_PAUSE: Duration = Duration::from_secs(5);
+
 /// The owners that have futures on one reactor. Clones share them.
 #[derive(Clone, Default)]
-pub(crate) struct Turns(Arc<Mutex<BTreeMap<Owner, Entry>>>);
+pub(crate) struct Turns {
+    entries: Arc<Mutex<BTreeMap<Owner, Entry>>>,
+    /// Notified when the last future of an owner ends. It is `None` if owners never pause.
+    departures: Option<Arc<Notify>>,
+}
 
 #[derive(Default)]
 struct Entry {
-    /// The number of the owner's futures. The entry is removed with the last one.
+    /// The number of the owner's futures. The entry is removed with the last one, unless the owner owes a pause.
     futures: usize,
     slice: Arc<OwnerSlice>,
 }
@@ -57,6 +72,8 @@ struct OwnerSlice {
     spent_nanos: AtomicU64,
     /// The line of futures that wait for a new slice. Tokio grants this lock in the order of arrival.
     line: tokio::sync::Mutex<()>,
+    /// When the pause for the owner's last overrun ends.
+    pause_end: Mutex<Option<Instant>>,
 }
 
 /// Keeps an owner's entry alive for one future.
@@ -67,6 +84,12 @@ struct Member {
 }
 
 impl Turns {
+    /// Creates turns in which an owner pauses after an overrun. They suit futures that are single requests. An idle
+    /// connection is a future too, so on a data reactor an owner would pause for others that have nothing to do.
+    pub(crate) fn with_pauses() -> Self {
+        Self { entries: Arc::default(), departures: Some(Arc::default()) }
+    }
+
     /// Runs `future` in the turns of `owner`. The caller must poll the result whenever it is woken, or drop it, because
     /// the owner's other futures may be waiting behind it.
     pub(crate) fn run<F: Future>(&self, owner: &Owner, future: F) -> impl Future<Output = F::Output> + use<F> {
@@ -83,12 +106,15 @@ impl Turns {
                     let started = Instant::now();
                     let outcome = future.as_mut().poll(cx);
                     slice.charge(started.elapsed());
+                    if member.turns.departures.is_some() {
+                        slice.schedule_pause();
+                    }
                     outcome.map(Some)
                 });
                 if let Some(output) = run_until_spent.await {
                     break output;
                 }
-                slice.wait_for_next().await;
+                member.wait_for_next_slice().await;
             };
 
             // The entry must outlast the tasks that are ready now. Otherwise each of many futures that end in their
@@ -102,7 +128,7 @@ impl Turns {
     }
 
     fn join(&self, owner: &Owner) -> Member {
-        let mut entries = self.0.lock();
+        let mut entries = self.entries.lock();
         let entry = entries.entry(owner.clone()).or_default();
         entry.futures += 1;
         Member { turns: self.clone(), owner: owner.clone(), slice: Arc::clone(&entry.slice) }
@@ -118,24 +144,66 @@ impl OwnerSlice {
         self.spent_nanos.fetch_add(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), Ordering::Relaxed);
     }
 
+    /// Starts a pause if the poll that has just ended overran the slice.
+    fn schedule_pause(&self) {
+        let spent = Duration::from_nanos(self.spent_nanos.load(Ordering::Relaxed));
+        let overrun = spent.saturating_sub(SLICE);
+        if overrun >= MIN_PAUSE {
+            *self.pause_end.lock() = Some(Instant::now() + overrun.min(MAX_PAUSE));
+        }
+    }
+
+    /// Returns the end of the owner's pause, unless it has passed.
+    fn pending_pause_end(&self) -> Option<Instant> {
+        let end: Option<Instant> = *self.pause_end.lock();
+        end.filter(|end| *end > Instant::now())
+    }
+}
+
+impl Member {
     /// Waits in line until the owner has time left.
-    async fn wait_for_next(&self) {
-        let _first_in_line = self.line.lock().await;
+    async fn wait_for_next_slice(&self) {
+        let _first_in_line = self.slice.line.lock().await;
         // An earlier future may have started a slice and left some of it. If each future yielded, an owner with many
         // cheap ones would get a single poll for each costly poll of another owner.
-        if self.is_spent() {
+        if self.slice.is_spent() {
+            // The yield comes first, so that requests which arrived during a long poll can join.
             yield_now().await;
-            self.spent_nanos.store(0, Ordering::Relaxed);
+            self.pause().await;
+            self.slice.spent_nanos.store(0, Ordering::Relaxed);
         }
+    }
+
+    /// Waits until the owner's pause has ended, or no other owner has a future.
+    async fn pause(&self) {
+        let Some(departures) = &self.turns.departures else { return };
+        while let Some(end) = self.slice.pending_pause_end() {
+            let departure = departures.notified();
+            if self.is_alone() || timeout_at(end, departure).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn is_alone(&self) -> bool {
+        let entries = self.turns.entries.lock();
+        entries.iter().all(|(owner, entry)| *owner == self.owner || entry.futures == 0)
     }
 }
 
 impl Drop for Member {
     fn drop(&mut self) {
-        let mut entries = self.turns.0.lock();
+        let mut entries = self.turns.entries.lock();
         let entry = entries.get_mut(&self.owner).expect("an entry should exist while it has members");
         entry.futures -= 1;
-        if entry.futures == 0 {
+        if entry.futures > 0 {
+            return;
+        }
+        if let Some(departures) = &self.turns.departures {
+            // An owner must not escape its pause by sending one request at a time. A later departure removes its entry.
+            entries.retain(|_, entry| entry.futures > 0 || entry.slice.pending_pause_end().is_some());
+            departures.notify_waiters();
+        } else {
             entries.remove(&self.owner);
         }
     }
@@ -146,7 +214,9 @@ pub(crate) mod tests {
     use std::future::pending;
     use std::sync::atomic::AtomicUsize;
 
+    use futures_util::FutureExt;
     use tokio::task::JoinSet;
+    use tokio::time::{advance, timeout};
 
     use super::*;
 
@@ -194,7 +264,49 @@ pub(crate) mod tests {
         let longest = victim.join_next().await.unwrap().unwrap();
         assert!(longest <= 3, "the victim waited for {longest} polls");
         attack.join_all().await;
-        assert!(turns.0.lock().is_empty(), "the entries should end with their futures");
+        assert!(turns.entries.lock().is_empty(), "the entries should end with their futures");
+    }
+
+    const OVERRUN: Duration = Duration::from_secs(1);
+
+    /// Runs a future that overruns its slice in a single poll, and returns how long the owner's next future waits.
+    async fn measure_pause(turns: &Turns, overrun: Duration) -> Duration {
+        let owner = Owner::new("User:mallory");
+        // The paused clock advances in the first poll of `advance`.
+        turns.run(&owner, async { advance(SLICE + overrun).now_or_never() }).await;
+        let ended = Instant::now();
+        turns.run(&owner, async { ended.elapsed() }).await
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_owner_pauses_for_its_overrun_even_after_its_future_has_ended() {
+        let turns = Turns::with_pauses();
+        let other = turns.run(&Owner::new("User:ada"), pending::<()>());
+        for (overrun, expected) in [(OVERRUN, OVERRUN), (10 * MAX_PAUSE, MAX_PAUSE)] {
+            let pause = measure_pause(&turns, overrun).await;
+            assert!((expected..expected + 5 * SLICE).contains(&pause), "the pause took {pause:?}");
+        }
+        drop(other);
+        assert!(turns.entries.lock().is_empty(), "the entries should end with their pauses");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pause_ends_when_the_owner_is_alone() {
+        let turns = Turns::with_pauses();
+        assert_eq!(measure_pause(&turns, OVERRUN).await, Duration::ZERO);
+
+        // The other owner leaves halfway through the pause.
+        let other = timeout(OVERRUN + OVERRUN / 2, turns.run(&Owner::new("User:ada"), pending::<()>()));
+        let turns_of_other = async move { other.await.is_err() };
+        let (pause, _) = tokio::join!(measure_pause(&turns, OVERRUN), turns_of_other);
+        assert!((OVERRUN / 4..OVERRUN * 3 / 4).contains(&pause), "the pause took {pause:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn owners_do_not_pause_by_default() {
+        let turns = Turns::default();
+        let _other = turns.run(&Owner::new("User:ada"), pending::<()>());
+        assert_eq!(measure_pause(&turns, OVERRUN).await, Duration::ZERO);
     }
 
     #[tokio::test]
@@ -214,6 +326,6 @@ pub(crate) mod tests {
 
         drop(first);
         assert_eq!(second.await, 7);
-        assert!(turns.0.lock().is_empty());
+        assert!(turns.entries.lock().is_empty());
     }
 }

@@ -26,7 +26,7 @@ impl BackgroundReactor {
     pub(super) fn start(world: &World) -> Self {
         Self {
             reactor: world.executor.background_reactor("kafka-admin"),
-            turns: Turns::default(),
+            turns: Turns::with_pauses(),
             long_lists: FairQueue::with_share(MAX_LONG_LISTS, 1),
         }
     }
