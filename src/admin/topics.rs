@@ -257,6 +257,7 @@ pub(super) fn to_status(rejection: &Rejection) -> Status {
             let hint = "upgrade all nodes, then run `dohle cluster upgrade finalize`";
             Status::failed_precondition(join_hints(message, [hint]))
         }
+        RejectionCode::ThrottlingQuotaExceeded => Status::resource_exhausted(join_hints(message, ["try again"])),
         RejectionCode::TopicAlreadyExists => Status::already_exists(message),
         RejectionCode::InvalidTopic
         | RejectionCode::InvalidPartitions

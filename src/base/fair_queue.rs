@@ -44,8 +44,14 @@ impl<K: Ord + Clone> FairQueue<K> {
     }
 
     pub async fn wait_for_turn(&self, sender: &K) -> Turn {
+        self.wait_for_weighted_turn(sender, 1).await
+    }
+
+    /// Waits for a turn that uses `weight` units of the sender's share. A request that exceeds the share runs alone.
+    pub async fn wait_for_weighted_turn(&self, sender: &K, weight: usize) -> Turn {
+        let units = u32::try_from(weight.min(self.share)).unwrap_or(u32::MAX);
         let message = "the semaphores are never closed";
-        let own = self.queue_of(sender).acquire_owned().await.expect(message);
+        let own = self.queue_of(sender).acquire_many_owned(units).await.expect(message);
         let shared = Arc::clone(&self.shared).acquire_owned().await.expect(message);
         Turn { _shared: shared, _own: own }
     }

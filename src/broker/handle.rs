@@ -208,7 +208,8 @@ impl Broker {
     }
 
     /// Submits a command to the active controller, then waits up to `max_wait` for this broker to apply the result.
-    /// The commands of users come through here from all ports, so this is where their size is checked.
+    /// The commands of users come through here from all ports, so this is where their size is checked, and where they
+    /// wait for their principal's earlier commands.
     pub async fn submit(
         &self,
         command: &Command,
@@ -216,7 +217,10 @@ impl Broker {
         max_wait: Duration,
     ) -> Result<Reply, SubmitError> {
         command.check_size()?;
-        let (reply, index) = self.0.controller.link.submit(command, origin, max_wait).await?;
+        let (turn, remaining) = self.0.controller.in_flight.admit(command, origin, max_wait).await?;
+        let (reply, index) = self.0.controller.link.submit(command, origin, remaining).await?;
+        drop(turn);
+
         // The command is committed, so it has succeeded even if this broker does not apply it in time.
         let applied = async {
             self.wait_for_index(index).await;

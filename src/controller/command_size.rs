@@ -29,6 +29,13 @@ const OUTCOME_BYTES: usize = 512;
 const MAX_ESCAPED_BYTES: usize = 6;
 
 impl Command {
+    /// Returns roughly how many bytes a user has put in the command.
+    pub(crate) fn estimate_bytes(&self) -> usize {
+        let mut size = CommandSize::default();
+        size.add_command(self);
+        size.total
+    }
+
     /// Rejects a user's command if it is too large, if its reply may be, or if one of its strings is too long.
     pub(crate) fn check_size(&self) -> Result<(), Rejection> {
         let mut size = CommandSize::default();

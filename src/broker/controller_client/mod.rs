@@ -1,5 +1,6 @@
 //! Communicates with the controllers: sessions, commands and the metadata feed.
 
+pub(crate) mod in_flight;
 pub(crate) mod isr_proposals;
 pub(crate) mod link;
 pub(crate) mod metadata_feed;
@@ -19,6 +20,7 @@ use crate::base::ids::{BrokerEpoch, NodeId, ProducerId};
 use crate::base::shared_work::SharedWork;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::metadata::nodes::{Node, Registration};
+use in_flight::InFlightCommands;
 use link::{ControllerLink, SubmitError, broker_origin};
 use producer_ids::ProducerIds;
 
@@ -32,6 +34,7 @@ const PRODUCER_IDS_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 pub(crate) struct ControllerAccess {
     node: NodeId,
     pub(super) link: ControllerLink,
+    pub(super) in_flight: InFlightCommands,
     /// This process's registration, as it is sent to the controller.
     registration: Registration,
     /// The broker epoch, which is `None` until this process has registered.
@@ -54,6 +57,7 @@ impl ControllerAccess {
         Self {
             node,
             link,
+            in_flight: InFlightCommands::new(),
             registration,
             epoch,
             producer_ids,
