@@ -70,6 +70,15 @@ pub trait Executor: Send + Sync + 'static {
         None
     }
 
+    /// Returns the bytes that the calling thread has allocated, less those that it has freed. Only the difference
+    /// between two readings without an await between them has a meaning. The default keeps the simulator deterministic.
+    fn allocated_bytes(&self) -> i64 {
+        0
+    }
+
+    /// Adds to the calling thread's `allocated_bytes`, when it receives a value that another thread has built for it.
+    fn adopt_bytes(&self, _bytes: i64) {}
+
     /// Returns the signal that fires when any task panics, or when a task that the node depends on exits.
     fn failure(&self) -> &FailureSignal;
 }

@@ -9,6 +9,7 @@ use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
 use tokio::task::spawn_local;
 
+use super::allocator;
 use super::limits::MAX_QUEUED_REACTOR_TASKS;
 use super::priority::{Priority, background_thread_name};
 use super::queue::BoundedQueue;
@@ -85,6 +86,14 @@ impl Executor for ThreadExecutor {
 
     fn background_thread(&self) -> Option<&'static str> {
         background_thread_name()
+    }
+
+    fn allocated_bytes(&self) -> i64 {
+        allocator::allocated_bytes()
+    }
+
+    fn adopt_bytes(&self, bytes: i64) {
+        allocator::adopt_bytes(bytes);
     }
 
     fn failure(&self) -> &FailureSignal {

@@ -4,6 +4,7 @@
 //! node cannot bypass those traits. The simulator's implementations are in `tests/sim/`.
 #![allow(clippy::disallowed_methods, reason = "only this module is allowed to call the operating system directly")]
 
+mod allocator;
 mod children;
 mod disk;
 mod executor;

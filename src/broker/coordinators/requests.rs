@@ -41,7 +41,8 @@ impl<C: ShardStateMachine> QueuedRequest<C> {
 /// The immediate result of submitting a request to a group or transaction coordinator.
 pub(super) enum Submission<T> {
     Done(T),
-    Queued(oneshot::Receiver<T>),
+    /// The result will come with the number of bytes that running the request has left allocated.
+    Queued(oneshot::Receiver<(T, i64)>),
     Rejected(ErrorCode),
 }
 
@@ -100,7 +101,11 @@ impl<C: ShardStateMachine> Shard<C> {
         let (sender, receiver) = oneshot::channel();
         let now = self.context.now();
         let action = Box::new(move |shard: &Self, state: &mut ShardState<C>, epoch| {
-            drop(sender.send(action(shard, state, epoch))); // the client may have disconnected
+            let executor = &shard.context.world.executor;
+            let before = executor.allocated_bytes();
+            let result = action(shard, state, epoch);
+            let bytes = executor.allocated_bytes() - before;
+            drop(sender.send((result, bytes))); // the client may have disconnected
         });
         let expired = state.queued.partition_point(|queued| queued.deadline <= now);
         state.queued.drain(..expired);
@@ -116,7 +121,9 @@ impl<C: ShardStateMachine> Shard<C> {
             Submission::Rejected(code) => return Err(code),
             Submission::Queued(receiver) => timeout(COORDINATOR_LOAD_TIMEOUT, receiver).await,
         };
-        if let Ok(Ok(result)) = result {
+        if let Ok(Ok((result, bytes))) = result {
+            // A worker has built the result, but the request holds it from now on, and must be charged for it.
+            self.context.world.executor.adopt_bytes(bytes);
             return Ok(result);
         }
         match self.lock().phase {

@@ -9,8 +9,8 @@
 //! 4. Principals take turns at the thread, and a request that waits does not occupy it.
 //! 5. Its memory stays charged to its principal. A request that has not started is freed with its connection, and a
 //!    response is charged from when it is built, because the principal can delay its connection's next poll.
-//! 6. A request with a long list is handled in steps, and its entries and results are not charged in between. A
-//!    principal therefore runs only one at a time (`long_lists.rs`).
+//! 6. A request with a long list is handled in steps, and keeps its entries and results in between. A principal
+//!    therefore runs only one at a time (`long_lists.rs`).
 
 use std::future::poll_fn;
 use std::pin::pin;

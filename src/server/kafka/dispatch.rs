@@ -6,7 +6,7 @@
 
 use std::cell::Cell;
 use std::future::Future;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -340,15 +340,25 @@ fn immediate<R: Request>(
     Ok(ApiResponse::Ready(context.encode(&handle(&context, request))?))
 }
 
+/// Starts a handler that may wait, and charges the memory that it holds until it ends (`transport/memory_meter.rs`).
 fn deferred<R: Request, F: Future<Output = R::Response> + 'static>(
     mut context: RequestContext,
     body: Bytes,
     handle: impl FnOnce(Rc<RequestContext>, R) -> F,
 ) -> Result<ApiResponse, DisconnectReason> {
+    let before = context.allocated_bytes();
     let request = context.decode::<R>(body)?;
+    let mut meter = context.start_meter();
     let context = Rc::new(context);
-    let response = handle(context.clone(), request);
-    Ok(ApiResponse::Deferred(Box::pin(async move { context.encode(&response.await) })))
+    let handler = handle(context.clone(), request);
+
+    // The first poll comes only when all earlier requests of the connection have ended, which the client can delay.
+    meter.add(&context.client.memory, context.allocated_bytes() - before)?;
+    Ok(ApiResponse::Deferred(Box::pin(async move {
+        let handler = pin!(handler);
+        let response = meter.run(&context.client.memory, || context.allocated_bytes(), handler).await?;
+        context.encode(&response)
+    })))
 }
 
 /// Runs a handler only after all earlier requests of its connection have ended. A response is charged to its principal

@@ -119,7 +119,7 @@ fn the_entries_of_one_users_waiting_requests_are_limited() {
         wire
     });
     let metrics = || http_text(&node.admin, "/metrics").unwrap().1;
-    let sample = format!("{{resource=\"decoded_request_bytes\",principal=\"User:alice\"}} {}\n", 8 * 63 * 8_000 * 256);
+    let sample = format!("{{resource=\"pending_request_bytes\",principal=\"User:alice\"}} {}\n", 8 * 63 * 8_000 * 256);
     poll_until("all lookups are waiting", || metrics().contains(&sample), |is_found| *is_found);
 
     let large = lookup(200_000);

@@ -25,3 +25,4 @@ mod sasl;
 mod secrets;
 mod tls;
 mod validate;
+mod waiting_requests;

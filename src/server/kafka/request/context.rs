@@ -28,7 +28,8 @@ use crate::server::kafka::quotas::{Mutations, Throttle, ThrottleState};
 use crate::server::kafka::revocation::WatchedLogin;
 use crate::server::kafka::sasl::session::SaslSession;
 use crate::server::kafka::transport::disconnect::DisconnectReason;
-use crate::server::kafka::transport::memory::{DecodedCharge, MemoryBudget};
+use crate::server::kafka::transport::memory::{MemoryBudget, PendingCharge};
+use crate::server::kafka::transport::memory_meter::MemoryMeter;
 
 /// The state of one client connection.
 pub struct Client {
@@ -96,8 +97,8 @@ pub struct RequestContext {
     /// The number of partition errors logged for this request.
     pub logged_errors: Cell<u8>,
     pub(super) acl_check: Cell<AclCheck>,
-    /// Counts the request's entries towards its principal's limit until the request ends.
-    decoded: DecodedCharge,
+    /// Counts the request's entries towards its principal's limit until the request ends, or a meter takes over.
+    decoded: PendingCharge,
 }
 
 /// Tracks whether the ACLs changed between the start of a request's handler and the controller's check of its command.
@@ -200,7 +201,7 @@ impl Client {
 impl RequestContext {
     pub fn new(client: Rc<Client>, header: RequestHeader, permission: Permission) -> Self {
         client.access.refresh();
-        let decoded = DecodedCharge::default();
+        let decoded = PendingCharge::default();
         Self { client, header, permission, logged_errors: Cell::default(), acl_check: Cell::default(), decoded }
     }
 
@@ -208,8 +209,18 @@ impl RequestContext {
     /// charged to the client's principal for as long as this context exists.
     pub(crate) fn decode<R: Request>(&mut self, body: Bytes) -> Result<R, DisconnectReason> {
         let (request, cost) = R::decode_with_cost(self.version(), body)?;
-        self.decoded = self.client.memory.charge_decoded(cost).ok_or(DisconnectReason::TooManyHeldRequests)?;
+        self.decoded = self.client.memory.charge_pending(cost).ok_or(DisconnectReason::TooManyHeldRequests)?;
         Ok(request)
+    }
+
+    /// Returns a meter for the request's memory, which takes over the charge that `decode` has made.
+    pub(crate) fn start_meter(&mut self) -> MemoryMeter {
+        MemoryMeter::new(std::mem::take(&mut self.decoded))
+    }
+
+    /// Reads the allocation counter of the current thread.
+    pub(crate) fn allocated_bytes(&self) -> i64 {
+        self.listener_context().world().executor.allocated_bytes()
     }
 
     pub(crate) fn listener_context(&self) -> &ListenerContext {

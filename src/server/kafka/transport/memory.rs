@@ -12,7 +12,7 @@
 //!
 //! A principal can have very many connections, so the sum of their allowances is limited too. So is the number of
 //! partitions in its waiting fetches, each of which takes many times the memory that it took in the request. For the
-//! same reason, the decoded entries of its other unfinished requests have a limit.
+//! same reason, the memory that its other unfinished requests hold has a limit (`memory_meter.rs`).
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -51,9 +51,18 @@ const MAX_PRINCIPAL_RESPONSE_BYTES: usize = 2 * MAX_RESPONSE_MEMORY_BYTES;
 /// Partitions in the waiting fetches of one principal. Each takes about 500 bytes.
 const MAX_WAITING_PARTITIONS: usize = 1_000_000;
 
-/// The estimated memory for the decoded entries of one principal's unfinished requests. It fits about four million
-/// topics and partitions. A request cannot wait for room, because its cost is known only once it holds the memory.
-const MAX_DECODED_BYTES: usize = 1024 * 1024 * 1024;
+/// The memory of one principal's unfinished requests. It fits about four million decoded topics and partitions, or a
+/// megabyte for each of a thousand clients that share a user and all wait during a failover. A request cannot wait for
+/// room, because its cost is known only once it holds the memory.
+///
+/// The clients of an open cluster have no account and no limit, because one of them could get all others disconnected.
+const MAX_PENDING_BYTES: usize = 1024 * 1024 * 1024;
+
+/// The memory up to which an unfinished request is ordinary, as heartbeats and commits are.
+const MAX_ORDINARY_REQUEST_BYTES: usize = 64 * 1024;
+
+/// The room beyond `MAX_PENDING_BYTES` that only ordinary requests may use, so that large ones cannot crowd them out.
+const ORDINARY_RESERVE_BYTES: usize = MAX_PENDING_BYTES / 4;
 
 /// How often a connection whose principal has used up its share checks for room. It cannot wait in the budget's queue,
 /// where it would take the memory that is left for others.
@@ -82,7 +91,7 @@ struct Account {
     response_bytes: AtomicUsize,
     unreserved_bytes: AtomicUsize,
     waiting_partitions: AtomicUsize,
-    decoded_bytes: AtomicUsize,
+    pending_bytes: AtomicUsize,
 }
 
 /// The partitions of one waiting fetch. Dropping this releases them.
@@ -99,17 +108,23 @@ impl Drop for WaitingPartitions {
     }
 }
 
-/// The decoded entries of one request. Dropping this releases them.
+/// The memory of one unfinished request. Dropping this releases it.
 #[derive(Default)]
-pub(crate) struct DecodedCharge {
+pub(crate) struct PendingCharge {
     account: Option<Arc<Account>>,
     bytes: usize,
 }
 
-impl Drop for DecodedCharge {
+impl PendingCharge {
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl Drop for PendingCharge {
     fn drop(&mut self) {
         if let Some(account) = &self.account {
-            account.decoded_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+            account.pending_bytes.fetch_sub(self.bytes, Ordering::Relaxed);
         }
     }
 }
@@ -175,7 +190,7 @@ impl MemoryBudget {
             response_bytes: AtomicUsize::new(0),
             unreserved_bytes: AtomicUsize::new(0),
             waiting_partitions: AtomicUsize::new(0),
-            decoded_bytes: AtomicUsize::new(0),
+            pending_bytes: AtomicUsize::new(0),
         });
         accounts.insert(owner.clone(), Arc::downgrade(&account));
         account
@@ -228,7 +243,7 @@ impl MemoryBudget {
         add("response_bytes", MAX_RESPONSE_MEMORY_BYTES, responses, |account| &account.response_bytes);
         add("connection_buffer_bytes", MAX_UNRESERVED_REQUEST_BYTES, 0, |account| &account.unreserved_bytes);
         add("waiting_fetch_partitions", MAX_WAITING_PARTITIONS, 0, |account| &account.waiting_partitions);
-        add("decoded_request_bytes", MAX_DECODED_BYTES, 0, |account| &account.decoded_bytes);
+        add("pending_request_bytes", MAX_PENDING_BYTES, 0, |account| &account.pending_bytes);
         usage.retain(|usage| usage.used > 0);
         usage
     }
@@ -260,15 +275,23 @@ impl MemoryBudget {
         (total <= 2 * MAX_WAITING_PARTITIONS).then_some(waiting)
     }
 
-    /// Charges the decoded entries of a request, or returns `None` if its principal holds too many. A request with only
-    /// a few is not counted, so it always fits.
-    pub(crate) fn charge_decoded(&self, bytes: usize) -> Option<DecodedCharge> {
-        let Some(account) = self.account.as_ref().filter(|_| bytes >= UNRESERVED_BLOCK_BYTES) else {
-            return Some(DecodedCharge::default());
-        };
-        let total = account.decoded_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let charge = DecodedCharge { account: Some(Arc::clone(account)), bytes };
-        (total <= MAX_DECODED_BYTES).then_some(charge)
+    /// Charges the memory of an unfinished request, or returns `None` if its principal holds too much.
+    pub(crate) fn charge_pending(&self, bytes: usize) -> Option<PendingCharge> {
+        let mut charge = PendingCharge::default();
+        self.resize_pending(&mut charge, bytes).then_some(charge)
+    }
+
+    /// Sets the size of a charge. Returns false if it has grown, and its principal holds too much. A request of less
+    /// than one block is not counted, so it always fits.
+    pub(super) fn resize_pending(&self, charge: &mut PendingCharge, bytes: usize) -> bool {
+        let bytes = if bytes < UNRESERVED_BLOCK_BYTES { 0 } else { bytes };
+        let Some(account) = self.account.as_ref().filter(|_| bytes != charge.bytes) else { return true };
+        let account = charge.account.get_or_insert_with(|| Arc::clone(account));
+        let before = std::mem::replace(&mut charge.bytes, bytes);
+        let difference = bytes.wrapping_sub(before);
+        let total = account.pending_bytes.fetch_add(difference, Ordering::Relaxed).wrapping_add(difference);
+        let reserve = if bytes <= MAX_ORDINARY_REQUEST_BYTES { ORDINARY_RESERVE_BYTES } else { 0 };
+        bytes < before || total <= MAX_PENDING_BYTES + reserve
     }
 
     /// Charges a response that its connection has yet to receive. Returns `None` if a connection that held it would
@@ -504,14 +527,17 @@ mod tests {
     }
 
     #[test]
-    fn decoded_entries_are_limited_for_each_principal() {
+    fn unfinished_requests_are_limited_for_each_principal() {
         let memory = MemoryBudget::new(1);
         let [eve, bob] = ["User:eve", "User:bob"].map(|name| memory.for_owner(&Owner::new(name)));
-        let held = eve.charge_decoded(MAX_DECODED_BYTES).unwrap();
-        assert!(eve.charge_decoded(UNRESERVED_BLOCK_BYTES).is_none());
-        assert!(eve.charge_decoded(UNRESERVED_BLOCK_BYTES - 1).is_some());
-        assert!(bob.charge_decoded(MAX_DECODED_BYTES).is_some());
-        drop(held);
+        let held = eve.charge_pending(MAX_PENDING_BYTES).unwrap();
+        assert!(eve.charge_pending(MAX_ORDINARY_REQUEST_BYTES + 1).is_none());
+        let ordinary: Vec<_> = (0..5_000).filter_map(|_| eve.charge_pending(MAX_ORDINARY_REQUEST_BYTES)).collect();
+        assert_eq!(ordinary.len(), ORDINARY_RESERVE_BYTES / MAX_ORDINARY_REQUEST_BYTES);
+        assert!(eve.charge_pending(UNRESERVED_BLOCK_BYTES).is_none());
+        assert!(eve.charge_pending(UNRESERVED_BLOCK_BYTES - 1).is_some());
+        assert!(bob.charge_pending(MAX_PENDING_BYTES).is_some());
+        drop((held, ordinary));
         assert_eq!(memory.usage(), []);
     }
 
