@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use crate::base::ledger::Owner;
 use crate::base::limits::MAX_BATCH_BYTES;
 use crate::kafka_wire::{EncodeError, ErrorCode};
 use crate::record::TransactionMarker;
@@ -26,10 +27,14 @@ impl LogRecord {
 
 /// The partition in which a coordinator stores its state while its broker is the partition's leader.
 pub trait CoordinatorLog {
+    /// Charges the following appends to `owner` until they are committed. Each call into a coordinator starts with
+    /// [`Owner::CLUSTER`]. An append fails if it exceeds the owner's share of the uncommitted records.
+    fn set_owner(&mut self, _owner: Owner) {}
+
     /// Appends the records atomically and returns the offset of the last one.
     fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
 
-    /// Like [`Self::append`], but succeeds even if the records exceed the topic's `max.message.bytes`.
+    /// Like [`Self::append`], but succeeds even if the records exceed `max.message.bytes` or the owner's share.
     ///
     /// This is for records that end a transaction or a group generation. If one were rejected, every retry would be
     /// too, and the transaction or generation could never end. The caller must bound the size by other means.

@@ -18,6 +18,7 @@
 //! `internal_topics.rs` (coordinator lookup).
 
 mod alarm;
+mod backlog;
 mod driver;
 mod group_events;
 mod group_report;

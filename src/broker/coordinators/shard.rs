@@ -10,10 +10,12 @@ use tokio::sync::{oneshot, watch};
 use tracing::{debug, warn};
 
 use super::alarm::Alarm;
+use super::backlog::Backlog;
 use super::requests::{PendingResponse, QueuedRequest};
 use super::state_machine::{ChangedTopics, ShardStateMachine, StepContext};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::base::sync::Mutex;
 use crate::broker::limits::COORDINATOR_LOAD_TIMEOUT;
@@ -27,9 +29,6 @@ use crate::record::{
 
 /// Bytes of log that a coordinator replays per acquisition of its lock.
 const COORDINATOR_REPLAY_BYTES: usize = 1024 * 1024;
-
-/// Maximum number of uncommitted records per coordinator. Further writes are rejected.
-const MAX_UNCOMMITTED_RECORDS: i64 = 100_000;
 
 /// The coordinator for one partition of an internal topic.
 pub struct Shard<C: ShardStateMachine> {
@@ -61,6 +60,7 @@ pub(super) struct ShardState<C: ShardStateMachine> {
     /// Requests that the state machine will respond to later.
     pub deferred: BTreeMap<RequestId, oneshot::Sender<PendingResponse<C::Response>>>,
     next_request: u64,
+    backlog: Backlog,
     /// Set once the broker has discarded the shard. A replay that was already scheduled must not activate it again.
     is_closed: bool,
 }
@@ -87,6 +87,7 @@ impl<C: ShardStateMachine> ShardState<C> {
             queued: Vec::new(),
             deferred: BTreeMap::new(),
             next_request: 0,
+            backlog: Backlog::new(),
             is_closed: false,
         }
     }
@@ -386,7 +387,14 @@ impl<C: ShardStateMachine> Shard<C> {
         let image = Arc::clone(&self.image.borrow());
         let moment = self.context.moment();
         let mut responses = Vec::new();
-        let mut log = PartitionLog { partition: &self.partition, epoch, wall: moment.wall, last: None };
+        let mut log = PartitionLog {
+            partition: &self.partition,
+            epoch,
+            wall: moment.wall,
+            backlog: &mut state.backlog,
+            owner: Owner::CLUSTER,
+            last: None,
+        };
         let step = StepContext {
             broker: &self.context,
             context: self.shared.as_ref(),
@@ -421,6 +429,9 @@ struct PartitionLog<'a> {
     partition: &'a Arc<Partition>,
     epoch: LeaderEpoch,
     wall: WallMillis,
+    backlog: &'a mut Backlog,
+    /// The principal that is charged for the appended records until they are committed.
+    owner: Owner,
     /// The offset of the last appended record.
     last: Option<Offset>,
 }
@@ -428,8 +439,9 @@ struct PartitionLog<'a> {
 impl PartitionLog<'_> {
     fn write(&mut self, batch: BatchBuilder, records: &[LogRecord]) -> Result<Offset, AppendError> {
         self.check_backlog()?;
+        self.backlog.check_share(&self.owner, records.len())?;
         let result = self.partition.append_in_epoch(self.epoch, self.build_batch(batch, records));
-        self.finish_append(result)
+        self.finish_append(result, records.len())
     }
 
     fn build_batch(&self, mut batch: BatchBuilder, records: &[LogRecord]) -> Batch {
@@ -443,13 +455,13 @@ impl PartitionLog<'_> {
     }
 
     /// Fails if too many records are uncommitted, so that the log cannot grow without bound while commits are stalled.
-    fn check_backlog(&self) -> Result<(), AppendError> {
+    fn check_backlog(&mut self) -> Result<(), AppendError> {
         let range = self.partition.replay_range(None);
-        let uncommitted = range.log_end.0 - range.high_watermark.0;
-        if uncommitted > MAX_UNCOMMITTED_RECORDS { Err(AppendError::NotAvailable) } else { Ok(()) }
+        self.backlog.update(range.high_watermark, range.log_end);
+        self.backlog.check_total()
     }
 
-    fn finish_append(&mut self, result: Result<Offset, PartitionError>) -> Result<Offset, AppendError> {
+    fn finish_append(&mut self, result: Result<Offset, PartitionError>, records: usize) -> Result<Offset, AppendError> {
         let last = result.map_err(|error| {
             let Partition { name, index, .. } = &**self.partition;
             debug!(
@@ -461,12 +473,17 @@ impl PartitionLog<'_> {
             );
             append_error(&error)
         })?;
+        self.backlog.charge(&self.owner, records, last);
         self.last = Some(last);
         Ok(last)
     }
 }
 
 impl CoordinatorLog for PartitionLog<'_> {
+    fn set_owner(&mut self, owner: Owner) {
+        self.owner = owner;
+    }
+
     fn unclean_epoch(&self) -> Option<LeaderEpoch> {
         self.partition.unclean_epoch()
     }
@@ -478,7 +495,7 @@ impl CoordinatorLog for PartitionLog<'_> {
     fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.check_backlog()?;
         let result = self.partition.append_any_size(self.epoch, self.build_batch(BatchBuilder::new(), &records));
-        self.finish_append(result)
+        self.finish_append(result, records.len())
     }
 
     fn append_in_transaction(
@@ -497,7 +514,7 @@ impl CoordinatorLog for PartitionLog<'_> {
     fn append_marker(&mut self, marker: &TransactionMarker) -> Result<Offset, AppendError> {
         self.check_backlog()?;
         let result = self.partition.append_marker_in_epoch(self.epoch, marker);
-        self.finish_append(result)
+        self.finish_append(result, 1)
     }
 }
 

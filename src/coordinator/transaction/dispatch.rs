@@ -105,7 +105,9 @@ impl TxnCoordinatorShard {
 
         // A request that has waited runs in the context of whatever ended its wait, which has another owner.
         let outer_owner = std::mem::replace(&mut env.owner, pending.owner.clone());
+        env.log.set_owner(self.log_owner(&id, &pending));
         let result = self.dispatch(env, &id, &pending.request);
+        env.log.set_owner(Owner::CLUSTER);
         env.owner = outer_owner;
 
         let may_wait = matches!(result, Err(ErrorCode::ConcurrentTransactions)) && env.now < pending.deadline;
@@ -118,6 +120,15 @@ impl TxnCoordinatorShard {
             env.replies.push(DelayedTxnReply { request_id: pending.request_id, response, after: self.written_at(&id) });
         }
         self.reschedule(&id, env.now);
+    }
+
+    /// Returns the principal that is charged for a request's records until they are committed.
+    fn log_owner(&self, id: &Text, pending: &PendingRequest) -> Owner {
+        match (&pending.request, self.get(id)) {
+            // Brokers send this request for a producer, so it does not name the producer's principal.
+            (TxnRequest::AddPartitions(..), Ok(txn)) => txn.owner.clone(),
+            _ => pending.owner.clone(),
+        }
     }
 
     fn dispatch(&mut self, env: &mut Env<'_>, id: &Text, request: &TxnRequest) -> Result<TxnResponse, ErrorCode> {

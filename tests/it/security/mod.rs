@@ -5,6 +5,7 @@ mod apis;
 mod audit;
 mod audit_reading;
 mod authorization;
+mod backlog;
 pub mod certificates;
 pub mod commands;
 mod connections;
