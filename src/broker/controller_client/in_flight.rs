@@ -22,8 +22,9 @@ const MAX_BYTES_IN_FLIGHT: usize = 1024 * 1024;
 const MIN_COMMAND_BYTES: usize = 4 * 1024;
 
 /// The clients' commands that a broker is sending, by owner and principal. The owner separates the local operator from
-/// an anonymous tenant, and the principal separates the users that have no owner of their own.
-pub(crate) struct InFlightCommands(FairQueue<(Owner, String)>);
+/// an anonymous tenant, and the principal separates the users that have no owner of their own. The flag gives
+/// urgent commands a limit of their own.
+pub(crate) struct InFlightCommands(FairQueue<(Owner, String, bool)>);
 
 impl InFlightCommands {
     pub(super) fn new() -> Self {
@@ -45,7 +46,7 @@ impl InFlightCommands {
         }
 
         let started = Instant::now();
-        let sender = (origin.owner.clone(), origin.principal.clone());
+        let sender = (origin.owner.clone(), origin.principal.clone(), is_urgent(command));
         let bytes = command.estimate_bytes() + origin.client_id.len();
         let turn = timeout(max_wait, self.0.wait_for_weighted_turn(&sender, bytes.max(MIN_COMMAND_BYTES))).await;
         let remaining = max_wait.saturating_sub(started.elapsed());
@@ -60,6 +61,20 @@ impl InFlightCommands {
             }),
         }
     }
+}
+
+/// Returns whether a command can revoke access or free space. It must not wait for its principal's other commands,
+/// which keep their turns for as long as they are retried.
+fn is_urgent(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::CreateAcls(_)
+            | Command::DeleteAcls(_)
+            | Command::AlterUsers(_)
+            | Command::SetSecurityStage(_)
+            | Command::DeleteTopics(_)
+            | Command::PurgeTopics { .. }
+    )
 }
 
 #[cfg(test)]
@@ -96,6 +111,8 @@ mod tests {
         assert!(commands.admit(&large, &client("User:bob"), MAX_WAIT).await.unwrap().0.is_some());
         assert!(commands.admit(&large, &RecordOrigin::default(), MAX_WAIT).await.unwrap().0.is_none());
         assert!(commands.admit(&Command::PurgeExpiredTopics, &eve, MAX_WAIT).await.unwrap().0.is_none());
+        let purge = Command::PurgeTopics { topics: Vec::new() };
+        assert!(commands.admit(&purge, &eve, MAX_WAIT).await.unwrap().0.is_some());
 
         advance(MAX_WAIT / 2).await;
         drop(first);

@@ -6,7 +6,7 @@ use std::fmt;
 
 use crate::base::quote::shorten;
 use crate::broker::SubmitError;
-use crate::controller::{PartitionOutcome, Rejection};
+use crate::controller::{PartitionOutcome, Rejection, RejectionCode};
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::topics::MAX_NAME_LEN;
 
@@ -88,8 +88,24 @@ impl From<&Rejection> for ApiError {
 impl From<SubmitError> for ApiError {
     fn from(error: SubmitError) -> Self {
         match &error {
+            // Kafka returns this code only from recent versions of three APIs, so other callers would not retry it.
+            SubmitError::Rejected(rejection) if rejection.code == RejectionCode::ThrottlingQuotaExceeded => {
+                Self::new(ErrorCode::RequestTimedOut, rejection.message.as_str())
+            }
             SubmitError::Rejected(rejection) => rejection.into(),
             SubmitError::Unknown(_) | SubmitError::NotReady(_) => Self::with_reason(ErrorCode::RequestTimedOut, &error),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_that_found_no_room_is_reported_as_a_timeout() {
+        let rejection = Rejection { code: RejectionCode::ThrottlingQuotaExceeded, message: "Not sent.".to_owned() };
+        let error = ApiError::from(SubmitError::Rejected(rejection));
+        assert_eq!(error, ApiError::new(ErrorCode::RequestTimedOut, "Not sent."));
     }
 }
