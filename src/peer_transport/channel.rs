@@ -412,6 +412,7 @@ mod tests {
         let incoming = stream::iter([Ok::<_, io::Error>(accepted)]).chain(stream::pending());
         let router = Lane::Control.server().add_routes(Routes::default());
         tokio::select! {
+            biased;
             result = Box::pin(router.serve_with_incoming(incoming)) => panic!("the server ended: {result:?}"),
             pong = timeout(Duration::from_secs(20), expect_frames(&mut client, PING, 1)) => pong.unwrap(),
         }
