@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::task::yield_now;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::ledger::Owner;
 use super::sync::Mutex;
@@ -167,7 +167,7 @@ impl Member {
         // An earlier future may have started a slice and left some of it. If each future yielded, an owner with many
         // cheap ones would get a single poll for each costly poll of another owner.
         if self.slice.is_spent() {
-            // The yield comes first, so that requests which arrived during a long poll can join.
+            // The yield comes first, so that the reactor spawns the requests which arrived during a long poll.
             yield_now().await;
             self.pause().await;
             self.slice.spent_nanos.store(0, Ordering::Relaxed);
@@ -177,6 +177,13 @@ impl Member {
     /// Waits until the owner's pause has ended, or no other owner has a future.
     async fn pause(&self) {
         let Some(departures) = &self.turns.departures else { return };
+
+        // A task that yields is queued again before the reactor spawns new tasks. The requests that arrived during the
+        // long poll have therefore not joined yet, and the owner may only seem to be alone.
+        if self.slice.pending_pause_end().is_some() && self.is_alone() {
+            sleep(MIN_PAUSE).await;
+        }
+
         while let Some(end) = self.slice.pending_pause_end() {
             let departure = departures.notified();
             if self.is_alone() || timeout_at(end, departure).await.is_err() {
@@ -293,13 +300,28 @@ pub(crate) mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_pause_ends_when_the_owner_is_alone() {
         let turns = Turns::with_pauses();
-        assert_eq!(measure_pause(&turns, OVERRUN).await, Duration::ZERO);
+        let pause = measure_pause(&turns, OVERRUN).await;
+        assert!(pause < 5 * MIN_PAUSE, "the pause took {pause:?}");
 
         // The other owner leaves halfway through the pause.
         let other = timeout(OVERRUN + OVERRUN / 2, turns.run(&Owner::new("User:ada"), pending::<()>()));
         let turns_of_other = async move { other.await.is_err() };
         let (pause, _) = tokio::join!(measure_pause(&turns, OVERRUN), turns_of_other);
         assert!((OVERRUN / 4..OVERRUN * 3 / 4).contains(&pause), "the pause took {pause:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_owner_pauses_for_a_future_that_joins_just_after_its_yield() {
+        let turns = Turns::with_pauses();
+        let join_late = async {
+            for _ in 0..10 {
+                yield_now().await;
+            }
+            let other = turns.run(&Owner::new("User:ada"), pending::<()>());
+            timeout(2 * OVERRUN, other).await.is_err()
+        };
+        let (pause, _) = tokio::join!(measure_pause(&turns, OVERRUN), join_late);
+        assert!(pause >= OVERRUN, "the pause took {pause:?}");
     }
 
     #[tokio::test(start_paused = true)]
