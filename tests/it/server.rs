@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use crate::process::{DOHLE, Server, http_get, poll_until, send_signal};
 
 /// The most threads that an idle node may keep, apart from those whose number depends on the cores.
-const MAX_IDLE_THREADS: usize = 24;
+const MAX_IDLE_THREADS: usize = 25;
 
 pub fn server(data: &TempDir) -> Command {
     let mut command = Command::new(DOHLE);
@@ -55,8 +55,9 @@ fn an_idle_node_has_few_threads() {
     };
     poll_until("the node has few threads", list_threads, |names| names.len() <= MAX_IDLE_THREADS);
 
-    // This thread must not wait for the first admin request, because no thread may be available by then.
+    // These threads must not wait for their first requests, because no thread may be available by then.
     poll_until("kafka-admin has started", list_threads, |names| names.iter().any(|name| name == "kafka-admin\n"));
+    poll_until("kafka-large has started", list_threads, |names| names.iter().any(|name| name == "kafka-large\n"));
 }
 
 #[test]

@@ -1,7 +1,8 @@
-//! Runs the requests that may be costly on one low-priority reactor, so that data reactors only pass their bytes.
+//! Runs the requests that may be costly on low-priority reactors, so that data reactors only pass their bytes.
 //!
 //! The table in `dispatch.rs` gives each API a [`Placement`]. A request that moves is decoded, handled and encoded on
-//! the background reactor, by the usual handler and with a copy of its [`Client`].
+//! the background reactor for its size (`background_reactor.rs`), by the usual handler and with a copy of its
+//! [`Client`].
 //!
 //! 1. It starts after all earlier requests of its connection have ended, and no later one starts before it has ended.
 //! 2. It is charged to the quotas of its connection, and that connection is muted if it exceeds one.
@@ -10,7 +11,7 @@
 //! 5. Its memory stays charged to its principal. A request that has not started is freed with its connection, and a
 //!    response is charged from when it is built, because the principal can delay its connection's next poll.
 //! 6. A request with a long list is handled in steps, and keeps its entries and results in between. A principal
-//!    therefore runs only one at a time (`long_lists.rs`).
+//!    therefore runs only one at a time on each reactor (`long_lists.rs`).
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -20,6 +21,7 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use super::background_reactor::MAX_SMALL_REQUEST_BYTES;
 use super::dispatch::route;
 use super::long_lists::SteppedList;
 use super::quotas::ThrottleState;
@@ -30,13 +32,6 @@ use super::transport::response_queue::ApiResponse;
 use crate::base::executor::LocalFuture;
 use crate::base::sync::Mutex;
 use crate::kafka_wire::{ApiKey, Frame, RequestHeader};
-
-/// The size up to which a request counts as small. It is more than ordinary applications send.
-///
-/// Their lookups must not move, however many partitions they describe. Applications send Metadata on the connection
-/// that also carries Produce, and after a failover thousands of them do so at once. A single low-priority thread would
-/// slow both the failover and the produce requests that wait behind those lookups.
-const MAX_SMALL_REQUEST_BYTES: usize = 16 * 1024;
 
 /// The thread that handles the requests of an API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -110,7 +105,9 @@ pub(super) fn defer(client: Rc<Client>, header: RequestHeader, body: Bytes) -> A
 
 /// Passes a request to the background reactor, and waits for its outcome. Dropping the future cancels the request.
 async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<Outcome, DisconnectReason> {
-    let background = Arc::clone(&client.listener_context.background);
+    let body_bytes = body.len();
+    let reactors = Arc::clone(&client.listener_context.background);
+    let background = reactors.select(body_bytes);
     let turns = background.turns.clone();
     let owner = client.owner().clone();
     let from = client.address;
@@ -122,7 +119,7 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
     // Cancelling a change runs the code that audits it, so panics are caught around the cancellation too.
     let make_task = move || -> LocalFuture {
         Box::pin(catch_panic(from, async move {
-            let request = turns.run(&owner, Box::pin(run_metered(detached, api, queued)));
+            let request = turns.run(&owner, Box::pin(run_metered(detached, api, body_bytes, queued)));
             let outcome = tokio::select! {
                 biased;
                 () = sender.closed() => return,
@@ -136,11 +133,11 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
 }
 
 /// Runs a request, and charges the time for which it occupies this thread to the `request_percentage` quota.
-async fn run_metered(detached: DetachedClient, api: ApiKey, queued: QueuedRequest) -> Outcome {
+async fn run_metered(detached: DetachedClient, api: ApiKey, body_bytes: usize, queued: QueuedRequest) -> Outcome {
     let client = Rc::new(detached.attach());
 
     // The request waits before it is decoded, because only its bytes are charged to its principal.
-    let long_lists = &client.listener_context.background.long_lists;
+    let long_lists = &client.listener_context.background.select(body_bytes).long_lists;
     let needs_turn = SteppedList::find(api).is_some_and(|list| queued.is_long(list));
     let _turn = if needs_turn { Some(long_lists.wait_for_turn(client.owner()).await) } else { None };
 

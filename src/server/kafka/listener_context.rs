@@ -8,7 +8,7 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::background_reactor::BackgroundReactor;
+use super::background_reactor::BackgroundReactors;
 use super::fetch::SessionCache;
 use super::metrics::PortMetrics;
 use super::produce::growth::{GrowthMemory, GrowthReservation};
@@ -61,7 +61,7 @@ pub struct ListenerContext {
     /// priority, because the heartbeats of consumers that subscribe to a pattern wait for it.
     pub regex_worker: Arc<FairWorkers>,
     /// The reactor for requests that may be costly.
-    pub(super) background: Arc<BackgroundReactor>,
+    pub(super) background: Arc<BackgroundReactors>,
     /// The fetch sessions, shared by all listeners because a client may continue its session on another one.
     pub sessions: SessionCache,
     pub metrics: PortMetrics,
@@ -94,7 +94,7 @@ impl ListenerContext {
             cold_reads: executor.worker("cold-read"),
             decompression: Arc::new(DecompressionPool::new(&broker, metrics.batch_growth.clone())),
             regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),
-            background: Arc::new(BackgroundReactor::start(broker.world())),
+            background: Arc::new(BackgroundReactors::start(broker.world())),
             sessions: metrics.fetch_sessions.clone(),
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),

@@ -13,24 +13,32 @@ use super::wire::{WireClient, batch, produce_request};
 use crate::cluster::Cluster;
 use crate::process::poll_until;
 
-/// Returns how often the background reactor's thread has stopped running, or 0 if it has not started.
-fn count_context_switches(cluster: &Cluster) -> u64 {
+const SMALL_THREAD: &str = "kafka-admin";
+const LARGE_THREAD: &str = "kafka-large";
+
+/// Returns how often the thread with this name has stopped running, or 0 if it has not started.
+fn count_context_switches(cluster: &Cluster, name: &str) -> u64 {
     let threads = read_dir(format!("/proc/{}/task", cluster.pid(1))).unwrap();
     let mut statuses = threads.filter_map(|thread| read_to_string(thread.ok()?.path().join("status")).ok());
-    let status = statuses.find(|status| status.starts_with("Name:\tkafka-admin\n")).unwrap_or_default();
+    let first_line = format!("Name:\t{name}\n");
+    let status = statuses.find(|status| status.starts_with(&first_line)).unwrap_or_default();
     let counts = status.lines().filter_map(|line| line.split_once("ctxt_switches:"));
     counts.map(|(_, count)| count.trim().parse::<u64>().unwrap()).sum()
 }
 
-/// Repeats a request, and returns whether that woke the background reactor again and again.
-fn runs_in_background(cluster: &Cluster, request: &impl Request) -> bool {
+/// Repeats a request, and returns whether that woke the thread with this name again and again.
+fn runs_on(cluster: &Cluster, name: &str, request: &impl Request) -> bool {
     const CALLS: u64 = 30;
     let mut wire = WireClient::connect(&cluster.bootstrap());
-    let before = count_context_switches(cluster);
+    let before = count_context_switches(cluster, name);
     for _ in 0..CALLS {
         wire.call_latest(request);
     }
-    count_context_switches(cluster) - before >= CALLS / 2
+    count_context_switches(cluster, name) - before >= CALLS / 2
+}
+
+fn runs_in_background(cluster: &Cluster, request: &impl Request) -> bool {
+    runs_on(cluster, SMALL_THREAD, request) || runs_on(cluster, LARGE_THREAD, request)
 }
 
 fn metadata_request(names: &[&str]) -> MetadataRequest {
@@ -65,6 +73,18 @@ fn only_costly_requests_run_on_the_background_reactor() {
     let lookup = |count| FindCoordinatorRequest { coordinator_keys: vec!["g".into(); count], ..Default::default() };
     assert!(!runs_in_background(&cluster, &lookup(32)));
     assert!(runs_in_background(&cluster, &lookup(33)));
+}
+
+#[test]
+fn large_and_small_requests_run_on_different_threads() {
+    let cluster = Cluster::start(1, &[]);
+    let large = metadata_request(&["missing"; 1_000]);
+    assert!(runs_on(&cluster, LARGE_THREAD, &large));
+    assert!(!runs_on(&cluster, SMALL_THREAD, &large));
+
+    let small = ListGroupsRequest::default();
+    assert!(runs_on(&cluster, SMALL_THREAD, &small));
+    assert!(!runs_on(&cluster, LARGE_THREAD, &small));
 }
 
 #[test]
