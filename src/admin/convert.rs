@@ -1,9 +1,10 @@
 //! Converts metadata images and quorum state into admin API messages.
 
 use std::fmt::Display;
+use std::sync::Arc;
 
 use super::election_wait;
-use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, Uuid};
+use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, TopicId, Uuid};
 use crate::broker::OfflineReplica;
 use crate::config::listener::Protocol;
 use crate::controller::{awaited_brokers, supported_levels};
@@ -316,6 +317,26 @@ pub(super) fn matching_partitions(image: &Image, topic: &Topic, condition: proto
     all.filter(|(_, it)| has_condition(it, condition, min_insync_replicas))
         .map(|(index, it)| partition(topic, index, it))
         .collect()
+}
+
+/// Like `matching_partitions`, but converts each partition only when the iterator reaches it.
+pub(super) fn iterate_partitions(
+    image: Arc<Image>,
+    id: TopicId,
+    condition: proto::Condition,
+) -> impl Iterator<Item = proto::Partition> {
+    let min_insync_replicas = image.configs().min_insync_replicas(id);
+    let mut indexes = (0..i32::MAX).map(PartitionIndex);
+    std::iter::from_fn(move || {
+        let topic = image.topics().get(id)?;
+        loop {
+            let index = indexes.next()?;
+            let found = topic.partition(index)?;
+            if has_condition(found, condition, min_insync_replicas) {
+                return Some(partition(topic, index, found));
+            }
+        }
+    })
 }
 
 fn partition(topic: &Topic, index: PartitionIndex, partition: &Partition) -> proto::Partition {

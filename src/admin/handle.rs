@@ -2,6 +2,7 @@
 //!
 //! The admin port opens before the node has joined its cluster, so the handle starts empty. All callers share the
 //! port's thread, so the handle also offers a worker for anything that grows with the number of partitions.
+//! Principals take turns at it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +15,8 @@ use tonic::Status;
 use super::convert;
 use super::topics::to_status;
 use crate::base::World;
-use crate::base::executor::{BoxFuture, Worker};
+use crate::base::executor::BoxFuture;
+use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::{ClusterIdentity, NodeId};
 use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::broker::{Broker, SubmitError};
@@ -27,6 +29,7 @@ use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::peer_transport::{LivenessResult, Prober};
 use crate::quorum::{Controller, Member, SetOnce};
+use crate::server::http_auth::current_owner;
 use crate::server::kafka::PortMetrics;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
@@ -71,7 +74,18 @@ pub(crate) struct JoinedNode {
     pub services: NodeServices,
     /// Unlike the `World` that opened the port, this one has a network that secures connections to other nodes.
     pub world: World,
-    pub worker: Arc<dyn Worker>,
+    pub worker: AdminWorker,
+}
+
+/// The worker of the admin services, at which principals take turns.
+pub(crate) struct AdminWorker(Arc<FairWorkers>);
+
+impl AdminWorker {
+    /// Runs `job` in a turn of the principal whose call is being handled, and returns its result.
+    pub async fn call<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
+        let owner = current_owner();
+        self.0.call(&owner, job).await
+    }
 }
 
 /// A handle to this node. All clones become usable when the node joins its cluster.
@@ -84,7 +98,7 @@ impl NodeHandle {
     /// # Panics
     /// Panics if called twice.
     pub fn attach(&self, world: &World, services: NodeServices) {
-        let worker = world.executor.background_worker("admin");
+        let worker = AdminWorker(Arc::new(FairWorkers::new(vec![world.executor.background_worker("admin")])));
         let is_first = self.0.set(JoinedNode { services, world: world.clone(), worker }).is_ok();
         assert!(is_first, "the admin services must be attached only once");
     }
@@ -150,15 +164,21 @@ impl NodeHandle {
         &self,
         messages: impl Iterator<Item = T> + Send + 'static,
     ) -> Result<BoxStream<'static, Result<T, Status>>, Status> {
-        let chunks = stream::unfold((Arc::clone(&self.state()?.worker), Some(messages)), |(worker, rest)| async move {
+        let start = (Arc::clone(&self.state()?.worker.0), current_owner(), Some(messages));
+        let chunks = stream::unfold(start, |(worker, owner, rest)| async move {
             let mut rest = rest?;
+
+            // Let tonic pass on the messages that it has buffered before this stream requests a turn. hyper may stop
+            // polling after that frame, and a turn that is granted then would be lost to the principal's other calls.
+            tokio::task::yield_now().await;
+
             let next_chunk = move || {
                 let chunk: Vec<T> = rest.by_ref().take(LISTING_CHUNK_MESSAGES).collect();
                 let rest = (chunk.len() == LISTING_CHUNK_MESSAGES).then_some(rest);
                 (chunk, rest)
             };
-            let (chunk, rest) = worker.call(next_chunk).await;
-            Some((stream::iter(chunk), (worker, rest)))
+            let (chunk, rest) = worker.call(&owner, next_chunk).await;
+            Some((stream::iter(chunk), (worker, owner, rest)))
         });
         Ok(chunks.flatten().map(Ok).boxed())
     }

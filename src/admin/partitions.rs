@@ -1,5 +1,7 @@
 //! The `Partitions` service, which lists partitions, and plans and starts their reassignment.
 
+use std::sync::Arc;
+
 use tonic::{Request, Response, Status};
 
 use super::handle::NodeHandle;
@@ -39,10 +41,9 @@ impl Partitions for PartitionsService {
                 self.node.read_on_worker(&image, select).await?
             }
         };
-        // Topics are converted to messages one at a time, as the client reads them.
-        let partitions = topic_ids.into_iter().flat_map(move |id| {
-            image.topics().get(id).map_or_else(Vec::new, |topic| convert::matching_partitions(&image, topic, condition))
-        });
+        // Partitions are converted to messages only as the client reads them.
+        let partitions =
+            topic_ids.into_iter().flat_map(move |id| convert::iterate_partitions(Arc::clone(&image), id, condition));
         self.node.stream_from_worker(partitions).map(Response::new)
     }
 

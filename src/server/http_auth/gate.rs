@@ -18,6 +18,7 @@ use tracing::warn;
 
 use super::audit::ResourceResults;
 use super::caller::Caller;
+use super::calls::OpenCalls;
 use super::credentials::{Claim, ConnectionInfo, Credentials, PortKind, Transport};
 use super::limiter::Limiter;
 use super::password_cache::PasswordCache;
@@ -84,6 +85,7 @@ pub struct AdminGate {
     /// The requests whose bodies are being read. There is no total, so a slow sender delays no other user.
     pub(super) bodies: FairQueue<Principal>,
     connections: Limiter,
+    pub(super) calls: OpenCalls,
     /// The bodies of the requests whose handlers are running.
     pub(super) requests: Limiter,
     pub(super) responses: ResponseBudget,
@@ -132,6 +134,7 @@ impl AdminGate {
             running_token_checks: Semaphore::new(MAX_CONCURRENT_ADMIN_TOKEN_CHECKS),
             bodies: FairQueue::without_total_limit(MAX_ADMIN_BODIES_PER_USER),
             connections: Limiter::new("admin_connections", world.handshake_capacity(MAX_ADMIN_CONNECTIONS)),
+            calls: OpenCalls::new(),
             requests: Limiter::new("admin_request_bytes", MAX_RUNNING_BYTES),
             responses: ResponseBudget::new(),
             reserved_responses: ResponseBudget::new(),
@@ -398,7 +401,8 @@ impl AdminGate {
     /// Returns what each owner uses of the connections and the memory of the ports.
     pub(crate) fn usage(&self) -> Vec<Usage> {
         let limiters = [&self.connections, &self.registry_connections, &self.requests];
-        limiters.into_iter().flat_map(Limiter::usage).chain(self.responses.usage()).collect()
+        let usage = limiters.into_iter().flat_map(Limiter::usage);
+        usage.chain(self.calls.usage()).chain(self.responses.usage()).collect()
     }
 
     pub(crate) fn write_metrics(&self, out: &mut Exposition) {

@@ -12,12 +12,14 @@
 //! `password_cache` remembers correct passwords, so that not every request needs the password worker.
 //!
 //! `limiter` gives each user a share of a resource, and `unread` limits the responses that callers have not read.
+//! `calls` limits the calls that are open.
 //! `audit` records requests in the audit log. `registry` applies the same logins and limits to the schema
 //! registry's port.
 
 mod accept;
 mod audit;
 mod caller;
+mod calls;
 mod credentials;
 mod gate;
 mod limiter;
@@ -45,12 +47,14 @@ use tonic::{Code, Status};
 
 pub(crate) use accept::serve;
 pub(crate) use caller::Caller;
+pub(crate) use calls::current_owner;
 pub(crate) use credentials::PortKind;
 pub use gate::AdminGate;
 pub(crate) use gate::has_loaded_metadata;
 pub(crate) use limiter::Limiter;
 pub(crate) use registry::RegistryLogin;
 
+use calls::CALL_OWNER;
 use credentials::{Claim, ConnectionInfo};
 use permissions::Access;
 use recheck::Recheck;
@@ -66,7 +70,7 @@ const ADMIN_REAUTHORIZATION_TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_ADMIN_REQUEST_BYTES: usize = 4 << 20;
 
 /// The size up to which a request is exempt from the limit on running requests, so that an operator can still revoke
-/// a permission. The limits on connections and streams bound the number of such requests.
+/// a permission. The limit on open calls bounds the number of such requests.
 const SMALL_ADMIN_REQUEST_BYTES: usize = 4 * 1024;
 
 /// Authenticates and authorizes a request before its handler runs. Every request to the admin port passes through this
@@ -97,17 +101,25 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
         Err(status) => return to_http(&status),
     };
 
+    let call = match gate.calls.try_open(&caller, request.uri().path()) {
+        Ok(call) => call,
+        Err(status) if is_grpc => return unread::shorten_rejection(status.into_http()),
+        Err(status) => return to_http(&status),
+    };
+
     let is_reserved = caller.is_local_operator || request.uri().path() == "/metrics";
     let budget = if is_reserved { &gate.reserved_responses } else { &gate.responses };
     let principal = caller.principal.clone();
+    let owner = caller.owner();
 
     // One check is not enough, because the caller decides how long the request and the response take. Both bodies
     // therefore repeat it.
     let request = request.map(|body| recheck.clone().guard_request(body));
 
-    // Only Dohle's own methods change metadata, and each of their requests is a single message.
+    // Only Dohle's own methods change metadata or use the admin worker. Each of their requests is a single message.
     let response = if caller.authorizer.is_some() && request.uri().path().starts_with("/dohle.") {
-        run_with_current_acls(&gate, &mut recheck, caller, request, next).await.unwrap_or_else(Status::into_http)
+        let handler = Box::pin(run_with_current_acls(&gate, &mut recheck, caller, request, next));
+        CALL_OWNER.scope(owner, handler).await.unwrap_or_else(Status::into_http)
     } else {
         // The request's body checks the caller again after this wait.
         let uri = request.uri().clone();
@@ -118,7 +130,8 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
             Err(status) => to_http(&status),
         }
     };
-    budget.meter(response.map(|body| recheck.guard_response(body)), principal, unwritten)
+    let response = response.map(|body| calls::keep_open(recheck.guard_response(body), call));
+    budget.meter(response, principal, unwritten)
 }
 
 /// Runs a gRPC handler. If the controller rejects its change because the ACLs are no longer those that allowed it,

@@ -1,13 +1,16 @@
 //! Tests of the limits on what one user can make an admin port hold.
 
+use std::future::poll_fn;
+
 use dohle::grpc::admin::configs_client::ConfigsClient;
 use dohle::grpc::admin::records_client::RecordsClient;
 use dohle::grpc::admin::{
     ConsumeRecordsRequest, DescribeConfigRequest, ProduceRecordsRequest, RecordHeader, TopicRecord,
 };
-use futures_util::future::join_all;
-use tonic::Code;
-use tonic::transport::Endpoint;
+use futures_util::future::{join_all, select_all};
+use futures_util::stream;
+use tonic::transport::{Channel, Endpoint};
+use tonic::{Code, Status};
 
 use super::{SECURE, TestNode, request};
 
@@ -80,4 +83,45 @@ async fn readers_headers_waiting_requests_and_connections_are_limited_for_each_u
     }
     assert_eq!(channels.len(), 921, "the first client has the remaining connection");
     describe(node.channel().await, &bob).await.unwrap();
+}
+
+/// Starts a call whose request never ends, and returns the status with which the node responds.
+async fn hold_call(mut channel: Channel, user: &str) -> Status {
+    use tonic::client::GrpcService;
+
+    let endless = axum::body::Body::from_stream(stream::pending::<std::io::Result<Vec<u8>>>());
+    let mut call = http::Request::new(tonic::body::Body::new(endless));
+    *call.method_mut() = http::Method::POST;
+    *call.uri_mut() = http::Uri::from_static("/dohle.admin.v1.Partitions/List");
+    *call.headers_mut() = request((), user).metadata().clone().into_headers();
+    call.headers_mut().insert("content-type", http::HeaderValue::from_static("application/grpc"));
+    poll_fn(|cx| GrpcService::<tonic::body::Body>::poll_ready(&mut channel, cx)).await.unwrap();
+    let response = GrpcService::<tonic::body::Body>::call(&mut channel, call).await.unwrap();
+    Status::from_header_map(response.headers()).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn open_calls_are_limited_for_each_user() {
+    const SHARE: usize = 460;
+    let (node, eve, bob) = start();
+    let describe = async |channel: Channel, user: &str| {
+        let message = DescribeConfigRequest { topic: Some("orders".into()), ..Default::default() };
+        ConfigsClient::new(channel).describe(request(message, user)).await.map(drop).map_err(|it| it.code())
+    };
+
+    // A connection has at most 100 streams. These calls have ended, so they must no longer count.
+    let mut channels = Vec::new();
+    for _ in 0..5 {
+        let channel = node.channel().await;
+        describe(channel.clone(), &eve).await.unwrap();
+        channels.push(channel);
+    }
+
+    let calls = (0..=SHARE).map(|number| Box::pin(hold_call(channels[number % channels.len()].clone(), &eve)));
+    let (rejection, _, _open) = select_all(calls).await;
+    assert_eq!(rejection.code(), Code::ResourceExhausted, "{rejection}");
+    assert!(rejection.message().contains("460 admin calls"), "{rejection}");
+
+    describe(node.channel().await, &bob).await.unwrap();
+    node.as_operator("topic describe orders");
 }
