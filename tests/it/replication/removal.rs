@@ -308,13 +308,18 @@ fn a_purge_during_a_batch_of_the_directory_queue_erases_the_log() {
     assert_eq!(copies(&machine), Vec::<String>::new());
 }
 
-#[test]
-fn a_purged_topic_counts_as_space_to_be_freed_until_its_disk_discards_it() {
-    let (_machine, mut node) = start_empty();
-    create(&mut node, OLD, NAME);
+/// Creates a topic and deletes it, so that its log is kept until it is purged.
+fn create_restorable_topic(node: &mut Node) {
+    create(node, OLD, NAME);
     let deletion =
         Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
     node.apply(&[MetadataRecord::TopicSoftDeleted { topic: OLD, deletion }]);
+}
+
+#[test]
+fn a_purged_topic_counts_as_space_to_be_freed_until_its_disk_discards_it() {
+    let (_machine, mut node) = start_empty();
+    create_restorable_topic(&mut node);
     let sizes = node.log_dirs.kept_sizes();
     assert_eq!(sizes.len(), 1);
 
@@ -330,10 +335,7 @@ fn a_purged_topic_counts_as_space_to_be_freed_until_its_disk_discards_it() {
 #[test]
 fn a_purged_topic_that_cannot_be_discarded_counts_as_space_to_be_freed_only_while_that_is_retried() {
     let (machine, mut node) = start_empty();
-    create(&mut node, OLD, NAME);
-    let deletion =
-        Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
-    node.apply(&[MetadataRecord::TopicSoftDeleted { topic: OLD, deletion }]);
+    create_restorable_topic(&mut node);
     let sizes = node.log_dirs.kept_sizes();
     assert_eq!(sizes.len(), 1);
 
