@@ -76,7 +76,7 @@ impl TxnCoordinatorShard {
     /// Like [`Self::end_txn`], for a request that its client is known to have sent after `sent_after`.
     ///
     /// A delayed request of an earlier transaction looks like one for the ongoing transaction, and would end it. If the
-    /// time leaves a doubt, the error is retriable. Only a client that still waits for the response sends it again.
+    /// time leaves a doubt, the response is [`TxnResponse::PossiblyLate`].
     pub(crate) fn end_txn_unless_late(
         &mut self,
         env: &mut Env<'_>,
@@ -85,9 +85,8 @@ impl TxnCoordinatorShard {
         sent_after: Millis,
         id: RequestId,
     ) {
-        if self.may_be_late(&body.transactional_id, version, sent_after) {
-            let response = EndTxnResponse { error_code: ErrorCode::CoordinatorLoadInProgress, ..Default::default() };
-            env.replies.push(DelayedTxnReply { request_id: id, response: TxnResponse::EndTxn(response), after: None });
+        if self.may_be_late(version, body, sent_after) {
+            env.replies.push(DelayedTxnReply { request_id: id, response: TxnResponse::PossiblyLate, after: None });
         } else {
             self.end_txn(env, version, body, id);
         }

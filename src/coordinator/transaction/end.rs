@@ -56,9 +56,15 @@ impl TxnCoordinatorShard {
     }
 
     /// Returns whether an EndTxn request without an epoch bump may have been sent before the ongoing transaction began.
-    pub(super) fn may_be_late(&self, id: &str, version: i16, sent_after: Millis) -> bool {
-        let ongoing = self.by_id.get(id).filter(|entry| entry.transaction.state == TxnState::Ongoing);
-        version < MIN_EPOCH_BUMP_VERSION && ongoing.is_some_and(|entry| sent_after < entry.since)
+    pub(super) fn may_be_late(&self, version: i16, request: &EndTxnRequest, sent_after: Millis) -> bool {
+        let Some(entry) = self.by_id.get(request.transactional_id.as_str()) else { return false };
+
+        // A request of another producer or epoch fails anyway, so its sender can keep its connection.
+        let producer =
+            ProducerIdAndEpoch { id: ProducerId(request.producer_id), epoch: ProducerEpoch(request.producer_epoch) };
+        let txn = &entry.transaction;
+        let would_end = txn.state == TxnState::Ongoing && txn.check_producer(producer).is_ok();
+        version < MIN_EPOCH_BUMP_VERSION && would_end && sent_after < entry.since
     }
 
     /// Aborts a transaction on the coordinator's initiative, and bumps the epoch to fence its producer.

@@ -49,6 +49,9 @@ pub enum TxnResponse {
     AddPartitions(AddPartitionsToTxnResult),
     AddOffsets(AddOffsetsToTxnResponse),
     EndTxn(EndTxnResponse),
+    /// The EndTxn request had no effect, because it may belong to an earlier transaction. The caller responds with a
+    /// retriable error, and must accept no further EndTxn request on that connection.
+    PossiblyLate,
 }
 
 /// A request to write a transaction marker to a set of partitions. The caller retries until each partition has the

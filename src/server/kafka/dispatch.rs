@@ -205,7 +205,13 @@ impl Dispatcher {
         Ok(())
     }
 
+    /// Fails once an EndTxn request was refused as possibly late. See `api/end_txn.rs`.
+    fn check_no_late_request(&self) -> Result<(), DisconnectReason> {
+        if self.client.has_late_request.get() { Err(DisconnectReason::LateEndTxn) } else { Ok(()) }
+    }
+
     fn dispatch(&self, decoded: DecodedRequest) -> Result<ApiResponse, DisconnectReason> {
+        self.check_no_late_request()?;
         match decoded {
             Ok((header, body)) => {
                 self.client
@@ -320,6 +326,7 @@ impl RequestHandler for Dispatcher {
     }
 
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        self.check_no_late_request()?;
         let is_stalled =
             self.stalled.poll(cx) && self.client.listener_context.raw_broker().peers().may_have_stale_coordinators();
         if is_stalled { Err(DisconnectReason::StalledProducer) } else { Ok(()) }

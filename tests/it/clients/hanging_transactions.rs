@@ -1,6 +1,7 @@
 //! Tests of transactions that have ended at their coordinator, but are still open in a partition.
 
 use std::fs;
+use std::io::Read;
 use std::path::PathBuf;
 
 use dohle::base::ids::{ProducerEpoch, ProducerId};
@@ -269,13 +270,16 @@ fn add_partition(wire: &mut WireClient, producer_id: i64) {
     poll_until("the partition is added", add, |code| *code == ErrorCode::None);
 }
 
+fn end_request(producer_id: i64, committed: bool) -> EndTxnRequest {
+    EndTxnRequest { transactional_id: "billing".into(), producer_id, committed, ..Default::default() }
+}
+
 fn end_txn(wire: &mut WireClient, producer_id: i64, committed: bool) -> ErrorCode {
-    let request = EndTxnRequest { transactional_id: "billing".into(), producer_id, committed, ..Default::default() };
-    wire.call(3, &request).error_code
+    wire.call(3, &end_request(producer_id, committed)).error_code
 }
 
 #[test]
-fn a_delayed_request_to_commit_does_not_end_the_next_transaction() {
+fn delayed_requests_to_commit_do_not_end_the_next_transaction() {
     let cluster = Cluster::start(1, &[]);
     create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
     let producer_id = init_billing(&cluster);
@@ -289,12 +293,31 @@ fn a_delayed_request_to_commit_does_not_end_the_next_transaction() {
     add_partition(&mut wire, producer_id);
     assert_eq!(send_late_batch(&mut wire, producer_id, 0), ErrorCode::None);
     assert_eq!(end_txn(&mut abandoned, producer_id, true), ErrorCode::CoordinatorLoadInProgress);
+    assert!(abandoned.try_call(3, &end_request(producer_id, true)).is_none(), "the connection should be closed");
 
-    // A client with several connections succeeds with its retry.
-    let codes = [(); 2].map(|()| end_txn(&mut idle, producer_id, false));
-    assert_eq!(codes, [ErrorCode::CoordinatorLoadInProgress, ErrorCode::None]);
+    // A client with several connections loses the one that was refused, and succeeds on a new one.
+    assert_eq!(end_txn(&mut idle, producer_id, false), ErrorCode::CoordinatorLoadInProgress);
+    assert_eq!(idle.into_stream().read(&mut [0]).unwrap(), 0);
+    assert_eq!(end_txn(&mut WireClient::connect(cluster.kafka(1)), producer_id, false), ErrorCode::None);
     produce_numbers(&cluster.client(), TOPIC, 0..1);
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
+}
+
+#[test]
+fn librdkafka_retries_a_commit_that_may_be_late_on_a_new_connection() {
+    let cluster = Cluster::start(1, &[]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let producer = begin_with(&cluster.client(), "billing", TOPIC, "committed");
+    let producer_id = json(&cluster, 1, "transaction describe billing")["producer_id"].as_i64().unwrap();
+
+    // Replace the transaction with one in which the producer's connection has had no part.
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    assert_eq!(end_txn(&mut wire, producer_id, true), ErrorCode::None);
+    wait_for_state(&cluster, "billing", "CompleteCommit");
+    add_partition(&mut wire, producer_id);
+
+    producer.commit_transaction(TIMEOUT).unwrap();
+    wait_for_state(&cluster, "billing", "CompleteCommit");
 }
 
 #[test]

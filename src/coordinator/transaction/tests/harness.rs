@@ -272,6 +272,7 @@ impl TestShard {
         Some(match self.replies.remove(&request_id)?.response {
             TxnResponse::InitProducerId(it) => convert(it.error_code, it.producer_id, it.producer_epoch),
             TxnResponse::EndTxn(it) => convert(it.error_code, it.producer_id, it.producer_epoch),
+            TxnResponse::PossiblyLate => Err(ErrorCode::CoordinatorLoadInProgress),
             TxnResponse::AddOffsets(it) => convert(it.error_code, -1, -1),
             TxnResponse::AddPartitions(it) => {
                 let partitions = it.topic_results.iter().flat_map(|topic| &topic.results_by_partition);

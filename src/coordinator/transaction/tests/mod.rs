@@ -8,5 +8,6 @@ mod listing;
 mod log;
 mod loss;
 mod memory;
+mod older_protocol;
 mod random;
 mod scenarios;

@@ -52,9 +52,11 @@ pub struct Client {
     owner: Owner,
     /// The last producer id that a coordinator has confirmed for this client, with its transactional id.
     pub(crate) confirmed_producer: RefCell<Option<(ProducerId, Text)>>,
-    /// When this connection was opened, or last got a response that began or ended a transaction. A producer waits for
-    /// that response before it sends EndTxn.
+    /// When this connection was opened, or last got a response to a request that adds to a transaction. A producer
+    /// waits for that response before it commits.
     pub(crate) txn_response_at: Cell<Millis>,
+    /// Whether an EndTxn request was refused because it may have been delayed. The connection must then be closed.
+    pub(crate) has_late_request: Cell<bool>,
     /// The share sessions that were opened on this connection, and that end with it.
     pub(crate) share_sessions: RefCell<Vec<SessionGuard>>,
     /// The last group whose offsets this client has committed from outside, as the audit log has recorded.
@@ -151,6 +153,7 @@ impl Client {
             owner,
             confirmed_producer,
             txn_response_at,
+            has_late_request: Cell::new(false),
             share_sessions: RefCell::default(),
             audited_group: RefCell::default(),
             has_unstarted_request: Cell::new(false),

@@ -27,6 +27,8 @@ pub enum DisconnectReason {
     Stopping,
     #[error("the producer's coordinator may be dead; disconnecting makes the producer look up the new coordinator")]
     StalledProducer,
+    #[error("an EndTxn request may belong to an earlier transaction; the producer must retry on a new connection")]
+    LateEndTxn,
     #[error("the connection was idle for {} s (connections.max.idle.ms)", .0.as_secs())]
     Idle(Duration),
     #[error("timed out reading a request after {received} bytes")]
@@ -87,6 +89,7 @@ impl DisconnectReason {
             | Self::Stopping
             | Self::RequestAborted
             | Self::StalledProducer
+            | Self::LateEndTxn
             | Self::Idle(_)
             | Self::Evicted
             | Self::LoginFailed
