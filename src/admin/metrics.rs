@@ -45,7 +45,7 @@ use crate::base::World;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::executor::{LocalFuture, Reactor, Worker};
 use crate::base::ledger::Usage;
-use crate::broker::{Broker, HostedCoordinator};
+use crate::broker::{Broker, HostedCoordinator, VersionCounts};
 use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::transaction::TxnCoordinatorShard;
@@ -486,6 +486,7 @@ pub(crate) struct CoordinatorSnapshot {
     /// The number of deferred markers of each transaction coordinator.
     deferred_markers: Vec<usize>,
     unknown_outcomes: u64,
+    versions: VersionCounts,
 }
 
 impl CoordinatorSnapshot {
@@ -497,12 +498,13 @@ impl CoordinatorSnapshot {
             states: read_all(broker, TxnCoordinatorShard::states).await,
             deferred_markers: read_all(broker, |it: &TxnCoordinatorShard| vec![it.deferred_marker_count()]).await,
             unknown_outcomes: broker.transactions().unknown_outcome_count(),
+            versions: broker.transaction_versions(),
         }
     }
 }
 
 pub(crate) fn write_coordinators(
-    CoordinatorSnapshot { groups, states, deferred_markers, unknown_outcomes, .. }: CoordinatorSnapshot,
+    CoordinatorSnapshot { groups, states, deferred_markers, unknown_outcomes, versions, .. }: CoordinatorSnapshot,
     out: &mut Exposition,
 ) {
     let mut metric =
@@ -516,6 +518,13 @@ pub(crate) fn write_coordinators(
         .value(deferred_markers.iter().sum::<usize>());
     let help = "Reports of transactions that may have been committed, but hang or were aborted.";
     out.counter("dohle_transaction_unknown_outcomes_total", help).value(unknown_outcomes);
+
+    let help = "Transactions that this broker's coordinators have begun, by the version of their protocol.";
+    let mut started = out.counter("dohle_transactions_started_total", help);
+    started.sample(&[("version", &1)], versions.version_1);
+    started.sample(&[("version", &2)], versions.version_2);
+    let help = "Transactions that were refused because of dohle.transaction.min.version.";
+    out.counter("dohle_transactions_refused_total", help).value(versions.refused);
 }
 
 /// Calls `read` on every active coordinator of type `C` and concatenates the results. Waiting for a busy coordinator

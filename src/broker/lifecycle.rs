@@ -91,6 +91,7 @@ impl RunningBroker {
             settings: transaction_settings(node),
             producer_ids: Arc::clone(&producer_ids),
             completions: Arc::clone(&completions),
+            versions: Default::default(),
         };
         let reminders = Arc::new(ReminderQueue::default());
         let share_states = ShareCoordinatorContext { reminders: Arc::clone(&reminders), totals: Arc::clone(&totals) };

@@ -45,4 +45,4 @@ pub use storage::log_dirs::{
 };
 pub(crate) use storage::relocation_state::LogMove;
 pub use storage::relocation_state::MoveError;
-pub(crate) use transactions::{TransactionClaim, offset_commit_error};
+pub(crate) use transactions::{TransactionClaim, VersionCounts, offset_commit_error};

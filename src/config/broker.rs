@@ -239,5 +239,9 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .doc("Time after which the sequence numbers of an idle producer are discarded."),
         boolean("transaction.partition.verification.enable", true)
             .doc("Whether transactional writes are verified with the transaction coordinator."),
+        int("dohle.transaction.min.version", 1).allow(Constraint::Within(1, 2)).doc(
+            "Lowest version of the transaction protocol that producers may use. With 2, a producer that uses the \
+             older protocol gets TRANSACTIONAL_ID_AUTHORIZATION_FAILED when it begins or extends a transaction.",
+        ),
     ],
 );

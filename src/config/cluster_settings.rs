@@ -1,4 +1,4 @@
-//! Settings that must be the same on all nodes, because they affect when writes commit and which replicas may lead.
+//! Settings that must be the same on all nodes, because they decide which guarantees the cluster gives.
 //!
 //! They are read only from the cluster metadata. A node's startup value is stored there if the cluster has none yet.
 
@@ -9,8 +9,8 @@ use super::problem::Origin;
 const DURABILITY: &str = "dohle.durability";
 
 /// The config keys that must be the same on all nodes, and are therefore read only from the cluster metadata.
-pub(crate) const CLUSTER_SETTING_KEYS: [&str; 3] =
-    ["min.insync.replicas", "unclean.leader.election.enable", DURABILITY];
+pub(crate) const CLUSTER_SETTING_KEYS: [&str; 4] =
+    ["min.insync.replicas", "unclean.leader.election.enable", DURABILITY, "dohle.transaction.min.version"];
 
 /// Returns the cluster-wide settings (`CLUSTER_SETTING_KEYS`) that are set in this node's startup configuration.
 pub(crate) fn cluster_settings(settings: &ResolvedConfig) -> Vec<(String, String)> {

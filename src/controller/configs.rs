@@ -11,7 +11,7 @@ use crate::config::listener::Protocol;
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{
     ConfigName, ConfigScope, ConfigValue, Configs, ELECTION_KEYS, METADATA_MAX_BYTES, MIN_INSYNC_REPLICAS,
-    TENANT_MAX_PARTITIONS, TOPIC_DELETE_GRACE, is_delegation_key,
+    TENANT_MAX_PARTITIONS, TOPIC_DELETE_GRACE, TRANSACTION_MIN_VERSION, is_delegation_key,
 };
 use crate::metadata::limits::{MAX_CONFIG_NAME_BYTES, MAX_STRING_BYTES};
 use crate::metadata::security::SecurityStage;
@@ -254,7 +254,7 @@ fn validate(draft: &Draft<'_>, scope: &ConfigScope, key: &str, value: Option<&st
         let reason = format!("{key} cannot be set per node: set it for the cluster or for a topic");
         return Err(RejectionCode::InvalidConfig.because(reason));
     }
-    if [TOPIC_DELETE_GRACE, METADATA_MAX_BYTES, TENANT_MAX_PARTITIONS].contains(&key)
+    if [TOPIC_DELETE_GRACE, METADATA_MAX_BYTES, TENANT_MAX_PARTITIONS, TRANSACTION_MIN_VERSION].contains(&key)
         && value.is_some()
         && matches!(scope, ConfigScope::Node(_))
     {

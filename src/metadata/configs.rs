@@ -61,6 +61,9 @@ pub(crate) const METADATA_MAX_BYTES: &str = "dohle.metadata.max.bytes";
 /// The key for the number of partitions that all users together may own.
 pub(crate) const TENANT_MAX_PARTITIONS: &str = "dohle.tenant.max.partitions";
 
+/// The key for the lowest version of the transaction protocol in which a transaction may begin or grow.
+pub(crate) const TRANSACTION_MIN_VERSION: &str = "dohle.transaction.min.version";
+
 /// The key for the number of voters in the controller quorum.
 pub(crate) const QUORUM_VOTERS: &str = "dohle.quorum.voters";
 /// The key that controls whether a node votes in the controller quorum: always, never, or only when needed.

@@ -274,6 +274,7 @@ fn step_transactions(
         new_producer_id: &mut || Some(ProducerId(1_000)),
         replies: &mut Vec::new(),
         markers: &mut Vec::new(),
+        events: &mut Vec::new(),
     };
     step(transactions, &mut env);
     while let Some(pending) = env.markers.pop() {

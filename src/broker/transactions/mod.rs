@@ -18,6 +18,7 @@ mod hanging;
 mod markers;
 mod state_machine;
 mod verification;
+mod versions;
 
 use super::Broker;
 
@@ -25,6 +26,7 @@ pub(super) use completion::run;
 pub(super) use hanging::{IfUncertain, LocalTransaction};
 pub(super) use state_machine::{CompletionQueue, TransactionContext, transaction_settings};
 pub(crate) use verification::{TransactionClaim, offset_commit_error};
+pub(crate) use versions::VersionCounts;
 
 /// Verifies and ends the transactions in the partitions that a broker leads. [`Broker::transactions`] returns this
 /// handle. It has no state, because the partitions and the coordinators record every transaction.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::versions::VersionReport;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
 use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
@@ -24,6 +25,7 @@ pub struct TransactionContext {
     pub totals: Arc<Totals>,
     pub producer_ids: Arc<ProducerIds>,
     pub completions: Arc<CompletionQueue>,
+    pub versions: VersionReport,
 }
 
 impl ShardStateMachine for TxnCoordinatorShard {
@@ -38,6 +40,7 @@ impl ShardStateMachine for TxnCoordinatorShard {
 
     fn step<T>(&mut self, step: StepContext<'_, Self>, action: impl FnOnce(&mut Self, &mut Env<'_>) -> T) -> T {
         let mut markers = Vec::new();
+        let mut events = Vec::new();
         let mut env = Env {
             now: step.moment.now,
             wall: step.moment.wall,
@@ -50,9 +53,13 @@ impl ShardStateMachine for TxnCoordinatorShard {
             new_producer_id: &mut || step.context.producer_ids.take_or_refill(),
             replies: step.responses,
             markers: &mut markers,
+            events: &mut events,
         };
         let outcome = action(self, &mut env);
         log_rejections(&step.context.totals, step.moment.now);
+        for event in events {
+            step.context.versions.record(event, step.moment.now);
+        }
         if markers.is_empty() {
             return outcome;
         }

@@ -1,10 +1,12 @@
 //! Handles AddPartitionsToTxn and AddOffsetsToTxn, which add a partition to a transaction before the producer first
 //! writes to it. In verify-only mode, AddPartitionsToTxn checks that a partition is already in the transaction.
+//!
+//! A transaction begins and grows only here, so this is also where `dohle.transaction.min.version` is enforced.
 
 use std::collections::BTreeSet;
 
 use super::dispatch::build_result;
-use super::env::Env;
+use super::env::{Env, TxnEvent};
 use super::metadata::{ProducerIdAndEpoch, TXN_VERSION_2, TxnPartition, TxnState};
 use super::shard::TxnCoordinatorShard;
 use crate::base::ids::{LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
@@ -15,6 +17,7 @@ use crate::kafka_wire::messages::add_partitions_to_txn::{
 };
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
+use crate::metadata::configs::{ConfigScope, TRANSACTION_MIN_VERSION};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
@@ -130,13 +133,45 @@ impl TxnCoordinatorShard {
 
         // Partitions that were already added need no new record. The response still waits until the record that added
         // them is committed.
-        if txn.state == TxnState::Ongoing && partitions.is_subset(&txn.partitions) {
+        let was_ongoing = txn.state == TxnState::Ongoing;
+        if was_ongoing && partitions.is_subset(&txn.partitions) {
             return Ok(());
         }
+        if client_version < TXN_VERSION_2 && requires_version_2(env.image) {
+            return self.refuse_older_protocol(env, id);
+        }
+
         let updated = txn.add_partitions(partitions, client_version, env.wall);
         self.admit_partitions(env, id, &updated)?;
-        self.write(env, id, updated).map_err(AppendError::code)
+        self.write(env, id, updated).map_err(AppendError::code)?;
+        if !was_ongoing {
+            env.events.push(TxnEvent::Started { id: id.clone(), version: client_version });
+        }
+        Ok(())
     }
+
+    /// Fails a request of the older protocol, and aborts the transaction that it would have extended.
+    fn refuse_older_protocol(&mut self, env: &mut Env<'_>, id: &Text) -> Result<(), ErrorCode> {
+        let txn = self.get(id)?;
+        let owner = txn.owner.clone();
+
+        // A client cannot abort after a fatal error, so consumers would wait until the transaction times out.
+        if txn.state == TxnState::Ongoing {
+            self.abort(env, id)?;
+        }
+        env.events.push(TxnEvent::Refused { id: id.clone(), owner });
+
+        // Clients treat this error as fatal, and Kafka also uses it when a setting forbids two-phase commits. After
+        // UNSUPPORTED_VERSION, librdkafka would let its application abort and try again for ever.
+        Err(ErrorCode::TransactionalIdAuthorizationFailed)
+    }
+}
+
+/// Returns whether the cluster is configured to refuse the older protocol.
+fn requires_version_2(image: &Image) -> bool {
+    let configured = image.configs().value(&ConfigScope::Cluster, TRANSACTION_MIN_VERSION);
+    let min_version = configured.and_then(|value| value.trim().parse::<i16>().ok());
+    min_version.is_some_and(|version| version >= TXN_VERSION_2)
 }
 
 /// Returns the partitions of a request, or `None` if one of them does not exist.

@@ -37,6 +37,17 @@ pub struct Env<'a> {
     pub replies: &'a mut Vec<DelayedTxnReply>,
     /// The commit and abort markers that the caller must write to data partitions.
     pub markers: &'a mut Vec<MarkerRequest>,
+    /// The events that the caller must count and log.
+    pub events: &'a mut Vec<TxnEvent>,
+}
+
+/// An event that shows an operator which protocol a producer uses.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum TxnEvent {
+    /// A transaction began. Any version below 2 means the older protocol.
+    Started { id: Text, version: i16 },
+    /// A transaction could not begin or grow, because the cluster refuses the older protocol.
+    Refused { id: Text, owner: Owner },
 }
 
 /// A possibly delayed response from the transaction coordinator.

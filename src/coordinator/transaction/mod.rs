@@ -42,7 +42,7 @@ mod shard;
 mod tests;
 
 pub(crate) use dispatch::build_result;
-pub use env::{DelayedTxnReply, Env, MarkerRequest, TransactionSettings, TxnResponse};
+pub use env::{DelayedTxnReply, Env, MarkerRequest, TransactionSettings, TxnEvent, TxnResponse};
 pub use hanging::{OpenTransaction, Verdict};
 pub use listing::TransactionFilter;
 pub(crate) use metadata::TXN_VERSION_2;

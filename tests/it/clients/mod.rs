@@ -3,6 +3,7 @@
 //! - `librdkafka.rs`, `languages.rs`: basic client scenarios against one node.
 //! - `failover.rs`, `groups.rs`, `transactions.rs`, `exactly_once.rs`: clients while three nodes are killed in turn.
 //! - `hanging_transactions.rs`, `topic_restore.rs`: transactions and topics after accidents.
+//! - `older_protocol.rs`: a cluster that accepts only transaction version 2.
 //! - `disks.rs`, `file_systems.rs`, `recovery.rs`: failed and full disks, other file systems, and crash recovery.
 //! - `storage_faults.rs`: elections and repairs after lost writes, damaged segments and hung disks.
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
@@ -32,6 +33,7 @@ mod librdkafka;
 mod load;
 mod logs;
 mod migration;
+mod older_protocol;
 mod reassignments;
 mod records;
 mod recovery;

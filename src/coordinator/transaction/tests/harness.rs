@@ -43,6 +43,7 @@ pub(crate) struct TestShard {
     pub ids_left: i64,
     /// The markers that the coordinator has requested and the test has not yet written.
     pub markers: Vec<MarkerRequest>,
+    pub events: Vec<TxnEvent>,
     pub totals: Totals,
     /// The principal that sends the requests.
     pub owner: Owner,
@@ -76,6 +77,7 @@ impl TestShard {
             coordinator_epoch: 0,
             ids_left: i64::MAX,
             markers: Vec::new(),
+            events: Vec::new(),
             totals: Totals::unlimited(),
             owner: Owner::CLUSTER,
             last_id: 999,
@@ -125,6 +127,7 @@ impl TestShard {
                 new_producer_id: &mut new_producer_id,
                 replies: &mut replies,
                 markers: &mut self.markers,
+                events: &mut self.events,
             },
         );
         for reply in replies {
