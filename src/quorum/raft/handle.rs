@@ -541,7 +541,8 @@ fn raft_config(tuning: RaftTuning) -> Result<Config, openraft::ConfigError> {
         election_timeout_max: 2 * deadline_ms,
         enable_heartbeat: false,
         enable_pre_vote: Some(true),
-        // A restarted leader must win a new election, because its state may be out of date.
+        // A restarted leader must win a new election, because its state may be out of date. `RaftLog::save_vote`
+        // relies on this too.
         enable_leader_restore: Some(false),
         // If a follower's disk was restored to an older state, the leader catches it up instead of stopping.
         allow_log_reversion: Some(true),

@@ -5,6 +5,7 @@
 //!
 //! - Entries are readable from memory as soon as `append` returns, and are acknowledged once synced.
 //! - Changes reach the store in the order in which they were made, so a vote never overtakes an entry.
+//! - A vote is synced before it is acknowledged. The mark that its candidate has won is saved with the next write.
 //! - Acknowledged state is also recorded in `HardState`, to detect a store that has lost data.
 //! - After a failed write or sync, nothing more is acknowledged, because the state of the disk is unknown.
 
@@ -62,6 +63,9 @@ pub struct RaftLog {
 #[derive(Default)]
 struct LogInner {
     vote: Option<VoteOf<Types>>,
+    /// The last vote that this process has synced to both the store and the hard state. A vote that was loaded at
+    /// startup does not count, because the previous process may have died between those two syncs.
+    synced_vote: Option<VoteOf<Types>>,
     committed: Option<LogIdOf<Types>>,
     purged: Option<LogIdOf<Types>>,
     last: Option<LogIdOf<Types>>,
@@ -262,6 +266,17 @@ impl LogInner {
     fn acked_state(&self) -> AckedState {
         AckedState { vote: self.vote, last: self.last }
     }
+
+    /// Adds `vote` to the pending batch.
+    fn set_vote(&mut self, vote: &VoteOf<Types>) {
+        self.vote = Some(*vote);
+        self.pending.put(Table::HardState, VOTE_KEY, codec::encode_vote(vote).encode_to_vec());
+    }
+
+    /// Returns whether the term and the candidate of `vote` are durable already, and the store has not failed since.
+    fn has_synced_candidate(&self, vote: &VoteOf<Types>) -> bool {
+        self.failure.is_none() && self.synced_vote.is_some_and(|synced| synced.leader_id == vote.leader_id)
+    }
 }
 
 fn read_message<M: Message + Default>(store: &dyn Store, key: &[u8]) -> io::Result<Option<M>> {
@@ -327,17 +342,26 @@ impl RaftLogStorage<Types> for RaftLog {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> Result<(), io::Error> {
-        if Mutant::VoteNotSynced.is_enabled() {
-            let mut inner = self.lock();
-            inner.vote = Some(*vote);
-            inner.pending.put(Table::HardState, VOTE_KEY, codec::encode_vote(vote).encode_to_vec());
+        // openraft saves a vote a second time when its candidate has won, to mark it as committed. Waiting for that
+        // write would delay the first entry of the term by one sync on the leader, and then by one on each follower.
+        //
+        // The mark can wait for the next write, because Raft requires only the term and the candidate to be durable
+        // (figure 2 of the Raft paper). If a power loss drops the mark:
+        // - The node still rejects every earlier term and candidate, because openraft compares those before the mark.
+        //   The only request that it no longer rejects is the winner's own vote request, which it may safely grant.
+        // - A leader restarts as it does with the mark, because `enable_leader_restore` is off. It must win a later
+        //   term, so it cannot write two different entries with the same id.
+        // - No acknowledged entry is lost, because each append waits for its own sync, which includes the mark.
+        // - The hard state is not ahead of the store, because `flush` writes the mark to the store first.
+        let is_only_a_mark = self.lock().has_synced_candidate(vote);
+        if is_only_a_mark || Mutant::VoteNotSynced.is_enabled() {
+            self.lock().set_vote(vote);
             return Ok(());
         }
-        self.change_and_sync(|inner| {
-            inner.vote = Some(*vote);
-            inner.pending.put(Table::HardState, VOTE_KEY, codec::encode_vote(vote).encode_to_vec());
-        })
-        .await
+
+        self.change_and_sync(|inner| inner.set_vote(vote)).await?;
+        self.lock().synced_vote = Some(*vote);
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogIdOf<Types>>) -> Result<(), io::Error> {

@@ -6,11 +6,12 @@ use std::path::Path;
 use dohle::base::World;
 use dohle::base::disk::OpenMode;
 use dohle::quorum::{RaftId, RaftLog, Types};
-use openraft::Vote;
+use openraft::alias::VoteOf;
 use openraft::storage::RaftLogStorage;
 use openraft::storage::RaftLogStorageExt;
 use openraft::testing::{blank_ent, log_id};
 use openraft::type_config::TypeConfigExt;
+use openraft::{RaftLogReader, Vote};
 
 use super::machine;
 use super::raft_log::open_storage;
@@ -48,6 +49,42 @@ fn a_node_that_lost_its_vote_does_not_start() {
         delete_store(&world);
         let error = open_error(&world);
         assert!(error.contains("it has no vote, no entry, but this node has acknowledged"), "{error}");
+    });
+}
+
+/// Saves `votes` and then appends `entries` entries. Returns the vote that the node has after a power loss.
+async fn vote_after_power_loss(votes: &[VoteOf<Types>], entries: u64) -> Option<VoteOf<Types>> {
+    let machine = machine(1);
+    let mut log = open(&machine.boot_process()).unwrap();
+    for vote in votes {
+        log.save_vote(vote).await.unwrap();
+    }
+    for index in 0..entries {
+        log.blocking_append([blank_ent::<Types>(3, RaftId(1), index)]).await.unwrap();
+    }
+    drop(log);
+    machine.disk.crash_machine();
+    let mut log = open(&machine.boot_process()).expect("the hard state should not be ahead of the store");
+    log.read_vote().await.unwrap()
+}
+
+#[test]
+fn the_result_of_an_election_is_saved_with_the_next_entry() {
+    Types::run(async {
+        let granted = Vote::new(3, RaftId(1));
+        let won = Vote::new_committed(3, RaftId(1));
+        assert_eq!(vote_after_power_loss(&[granted, won], 0).await, Some(granted));
+        assert_eq!(vote_after_power_loss(&[granted, won], 1).await, Some(won));
+    });
+}
+
+#[test]
+fn a_leader_that_the_node_did_not_vote_for_is_saved_at_once() {
+    Types::run(async {
+        let granted = Vote::new(3, RaftId(1));
+        for leader in [Vote::new_committed(3, RaftId(2)), Vote::new_committed(4, RaftId(1))] {
+            assert_eq!(vote_after_power_loss(&[granted, leader], 0).await, Some(leader));
+        }
     });
 }
 
