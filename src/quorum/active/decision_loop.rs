@@ -13,7 +13,8 @@
 //! on a worker, because this task shares its thread with Raft. `backlog.rs` decides which commands go first.
 //!
 //! - An entry is proposed only if the log has not grown since its draft was started.
-//! - A new leader applies all earlier entries first, and then writes a record that marks its activation.
+//! - A new leader applies all earlier entries first, and then writes a record that marks its activation. The cluster's
+//!   commands that are waiting by then share that entry.
 //! - Records are proposed only in the term in which they were created.
 //! - A response is sent once the command is committed. If the command changed nothing, the response is sent once a
 //!   quorum has confirmed that this controller is still the leader.
@@ -282,22 +283,38 @@ impl DecisionLoop {
 
     async fn run_term(&mut self, leader_term: LeaderTerm) -> Result<bool, ProposeError> {
         self.catch_up(leader_term).await?;
-        let mut initial = VecDeque::from([self.activation()]);
+        let mut backlog = Backlog::new();
+        let result = match self.activate(leader_term, &mut backlog).await {
+            Ok(()) => self.serve(leader_term, &mut backlog).await,
+            Err(error) => Err(error),
+        };
+        // None of these commands has been proposed, so their callers can safely try another controller.
+        backlog.into_commands().for_each(|pending| pending.respond(Err(self.not_active())));
+        result.map(|()| !self.cluster_commands.is_closed())
+    }
+
+    /// Commits the first entry of this controller. Commands that do not fit in it are left in `backlog`.
+    async fn activate(&mut self, leader_term: LeaderTerm, backlog: &mut Backlog) -> Result<(), ProposeError> {
+        backlog.cluster.push_back(self.activation());
         if self.image.borrow().cluster().id.is_none() {
             // An initial voter that has not reported its feature level in time is assumed to support only the first.
             drop(timeout(MAX_VOTER_SILENCE, self.quorum.wait_for_all_levels()).await);
             let create = Command::CreateCluster(self.decider.controller_config.create_cluster.clone());
-            initial.push_front(PendingCommand::internal(create, "CreateCluster"));
+            backlog.cluster.push_front(PendingCommand::internal(create, "CreateCluster"));
+        } else {
+            // The command that fences the previous controller is usually waiting already, and an entry of its own would
+            // cost another sync. Sharing is safe: all earlier entries have been applied, each command is decided after
+            // the activation, and the entry is committed as a whole or not at all.
+            while let Ok(pending) = self.cluster_commands.try_recv() {
+                backlog.push(pending);
+            }
         }
-        let first_entry = self.decider.build_entry(self.entry_base(0), &mut initial);
+
+        let first_entry = self.decider.build_entry(self.entry_base(0), &mut backlog.cluster);
         let epoch = self.commit(leader_term, first_entry).await?;
         info!(event = "controller.activated", term = leader_term.term, %epoch, "became the active controller");
         self.reconciler.on_elected();
-        let mut backlog = Backlog::new();
-        let result = self.serve(leader_term, &mut backlog).await;
-        // None of these commands has been proposed, so their callers can safely try another controller.
-        backlog.into_commands().for_each(|pending| pending.respond(Err(self.not_active())));
-        result.map(|()| !self.cluster_commands.is_closed())
+        Ok(())
     }
 
     /// Commits commands until the term ends or the queue closes. The rules are those of `backlog.rs`.
