@@ -105,6 +105,12 @@ impl Timers {
                 }
             }
             self.observe_disk();
+
+            // openraft's own election timer does not adapt, so on slow disks it would restart an election that is about
+            // to be won. It is needed only by a voter whose removal is not committed yet. That node no longer counts as
+            // a voter here, but may be the only one whose log is long enough to win.
+            quorum.raft.runtime_config().elect(!quorum.is_voter());
+
             let now = Instant::now();
             let deadline = quorum.connections.timeouts.lock().election_deadline(quorum.log.sync_latency(), jitter, now);
             if now < deadline || !quorum.is_voter() {
