@@ -41,7 +41,7 @@ const METADATA_FILES: [&str; 4] = ["metadata", "hard_state", "node.toml", "sessi
 
 type Scenario = fn(&mut TestCluster<'_>) -> Outcome;
 
-const SCENARIOS: [(&str, Scenario); 22] = [
+const SCENARIOS: [(&str, Scenario); 23] = [
     ("a majority is wiped", majority_is_wiped),
     ("voters return after a recovery", voters_return_after_a_recovery),
     ("an old backup is restored", old_backup_is_restored),
@@ -64,6 +64,7 @@ const SCENARIOS: [(&str, Scenario); 22] = [
     ("a key is deleted while a replica is away", compaction::key_is_deleted_while_a_replica_is_away),
     ("a learner is cut off from the only voter", learner_is_cut_off_from_the_only_voter),
     ("a user competes with routine commands on slow disks", user_competes_with_routine_commands_on_slow_disks),
+    ("a failover takes four writes to the Raft log", failover_takes_four_raft_writes),
 ];
 
 /// The number of scenarios. Consecutive seeds cycle through them.
@@ -317,6 +318,39 @@ fn controller_dies_while_syncs_take_two_seconds(cluster: &mut TestCluster<'_>) -
     let active = cluster.image().cluster().controller.ok_or("no controller is active")?.node;
     cluster.hosts.kill(active.0 as usize - 1);
     cluster.wait_for("the dead node is fenced", |image| !image.nodes().is_active(active))?;
+    cluster.write(TOPIC, PARTITIONS)
+}
+
+/// The active controller dies while it leads a partition. The new leaders must wait for only four writes in a row: the
+/// candidate's vote, another node's vote, Raft's blank entry, and the entry that activates and fences.
+fn failover_takes_four_raft_writes(cluster: &mut TestCluster<'_>) -> Outcome {
+    // The simulator charges two syncs for each write to the Raft log, although only a vote always needs both.
+    const WRITE_TIME: Duration = Duration::from_secs(4);
+    // This is less than a write, so that a fifth one fails the scenario.
+    const DETECTION_TIME: Duration = Duration::from_secs(3);
+
+    cluster.start_all(0..cluster.size)?;
+    cluster.wait_until_healthy()?;
+    wait_for_voters(cluster)?;
+    cluster.hosts.all[..VOTERS].iter().for_each(|host| host.machine.set_sync_latency(2_000));
+    cluster.create_topic(TOPIC, PARTITIONS, 3)?;
+
+    // Recent slow writes extend the election timeout, so wait until they are forgotten.
+    cluster.hosts.advance(Duration::from_secs(30))?;
+    let active = cluster.image().cluster().controller.ok_or("no controller is active")?.node;
+    if !partitions(&cluster.image()).any(|partition| partition.state.leader == Some(active)) {
+        return Err("the active controller leads no partition".to_owned());
+    }
+
+    let killed_at = cluster.hosts.sim.elapsed();
+    cluster.hosts.kill(active.0 as usize - 1);
+    cluster.wait_for("other nodes lead all partitions", |image| {
+        partitions(image).all(|partition| partition.state.leader.is_some_and(|leader| leader != active))
+    })?;
+    let failover_time = cluster.hosts.sim.elapsed() - killed_at;
+    if failover_time > DETECTION_TIME + 4 * WRITE_TIME {
+        return Err(format!("the failover took {failover_time:?}"));
+    }
     cluster.write(TOPIC, PARTITIONS)
 }
 
