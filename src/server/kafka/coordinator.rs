@@ -1,7 +1,7 @@
 //! Routes requests to the group and transaction coordinators.
 //!
 //! A request is submitted before its handler returns a future, because a connection polls only its first pending
-//! response. Otherwise a LeaveGroup or EndTxn queued behind a waiting request would be lost if the connection closed.
+//! response. Otherwise a pipelined request such as LeaveGroup or EndTxn would be lost if the connection closed.
 
 use std::future::{Future, ready};
 use std::sync::Arc;

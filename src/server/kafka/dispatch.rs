@@ -38,8 +38,7 @@ use crate::record::check::{INLINE_BUDGET_BYTES, InlineBudget};
 
 /// Declares the handlers. An `immediate` handler returns its response, a `deferred` one returns a future, and a
 /// `custom` one chooses between the two. A `change` handler is a deferred one that the audit log records. A `command`
-/// handler is one of those that changes metadata, and may be run more than once. A `query` handler is a deferred one
-/// whose response can be far larger than its request.
+/// handler is one of those that changes metadata, and may be run more than once.
 ///
 /// The last column is the API's [`Placement`], which chooses the thread that runs the handler. A request with a long
 /// list runs on the background reactor in any case (`long_lists.rs`).
@@ -83,13 +82,13 @@ apis! {
     ListOffsets => deferred list_offsets, BySize;
     Metadata => deferred metadata, BySize;
     OffsetCommit => change offset_commit, Connection;
-    OffsetFetch => query offset_fetch, BySize;
+    OffsetFetch => deferred offset_fetch, BySize;
     FindCoordinator => deferred find_coordinator, BySize;
     JoinGroup => deferred join_group, Connection;
     Heartbeat => deferred heartbeat, Connection;
     LeaveGroup => change leave_group, Connection;
     SyncGroup => deferred sync_group, Connection;
-    DescribeGroups => query describe_groups, Background;
+    DescribeGroups => deferred describe_groups, Background;
     ListGroups => deferred list_groups, Background;
     SaslHandshake => deferred sasl_handshake, Connection;
     ApiVersions => immediate api_versions, Connection;
@@ -127,14 +126,14 @@ apis! {
     DescribeCluster => immediate describe_cluster, Background;
     DescribeProducers => immediate describe_producers, Background;
     UnregisterBroker => command unregister_broker, Background;
-    DescribeTransactions => query describe_transactions, Background;
+    DescribeTransactions => deferred describe_transactions, Background;
     ListTransactions => deferred list_transactions, Background;
     ConsumerGroupHeartbeat => deferred consumer_group_heartbeat, Connection;
-    ConsumerGroupDescribe => query consumer_group_describe, Background;
+    ConsumerGroupDescribe => deferred consumer_group_describe, Background;
     ListConfigResources => immediate list_config_resources, Background;
     DescribeTopicPartitions => immediate describe_topic_partitions, Background;
     ShareGroupHeartbeat => deferred share_group_heartbeat, Connection;
-    ShareGroupDescribe => query share_group_describe, Background;
+    ShareGroupDescribe => deferred share_group_describe, Background;
     ShareFetch => deferred share_fetch, Connection;
     ShareAcknowledge => deferred share_acknowledge, Connection;
     AddRaftVoter => command add_raft_voter, Background;
@@ -143,6 +142,27 @@ apis! {
     AlterShareGroupOffsets => change alter_share_group_offsets, BySize;
     DeleteShareGroupOffsets => change delete_share_group_offsets, BySize;
 }
+
+/// The APIs whose requests may start while earlier ones of their connection are unfinished. Kafka never allows that.
+///
+/// The client chooses how long such a request waits behind the others. An API may therefore be listed only if, until
+/// its first poll, it holds no more than a few numbers for each entry of the request. In particular, it must hold no
+/// metadata image, no records and no state of a group, because it would keep them alive after they were replaced.
+const PIPELINED: &[ApiKey] = &[
+    // The writes of one connection share their wait for replication.
+    ApiKey::Produce,
+    ApiKey::OffsetCommit,
+    ApiKey::AddPartitionsToTxn,
+    ApiKey::EndTxn,
+    // A member must be able to stay in its group or leave it, even while its JoinGroup or a commit waits.
+    ApiKey::Heartbeat,
+    ApiKey::LeaveGroup,
+    // FindCoordinator ends a waiting fetch (`api/fetch.rs`), so the lookups that precede it must not hold it back.
+    ApiKey::FindCoordinator,
+    ApiKey::Metadata,
+    ApiKey::ListOffsets,
+    ApiKey::OffsetForLeaderEpoch,
+];
 
 /// The request handler of one client connection.
 pub(crate) struct Dispatcher {
@@ -304,6 +324,10 @@ impl RequestHandler for Dispatcher {
         self.client.has_background_request.get()
     }
 
+    fn is_pipelined(&self, api: i16) -> bool {
+        PIPELINED.iter().any(|pipelined| pipelined.number() == api)
+    }
+
     fn admit(&mut self, frame: &Bytes) -> Result<bool, DisconnectReason> {
         self.client.throttle.admit(self.client.principal(), frame)
     }
@@ -366,22 +390,6 @@ fn deferred<R: Request, F: Future<Output = R::Response> + 'static>(
         let response = meter.run(&context.client.memory, || context.allocated_bytes(), handler).await?;
         context.encode(&response)
     })))
-}
-
-/// Runs a handler only after all earlier requests of its connection have ended. A response is charged to its principal
-/// once it is encoded, so results that were built early could pile up without limit behind a fetch that waits.
-fn query<R: Request + 'static, F: Future<Output = R::Response> + 'static>(
-    context: RequestContext,
-    body: Bytes,
-    handle: impl FnOnce(Rc<RequestContext>, R) -> F + 'static,
-) -> Result<ApiResponse, DisconnectReason> {
-    deferred(context, body, |context, request: R| {
-        context.client.has_unstarted_request.set(true);
-        async move {
-            context.client.has_unstarted_request.set(false);
-            handle(context, request).await
-        }
-    })
 }
 
 fn change<R: Audited, F: Future<Output = R::Response> + 'static>(

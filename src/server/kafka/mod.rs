@@ -9,6 +9,7 @@
 //! A handler is a stateless function from a request to a response, which may use the metadata image, a partition or the
 //! controller. Its synchronous part runs in the order in which requests arrived on the connection, and the rest is a
 //! future that the connection polls. A request therefore needs no task or channel, and holds no lock while waiting.
+//! Unless `dispatch.rs` pipelines its API, a request starts only after the earlier ones have finished.
 //!
 //! Only appends are postponed, until no more complete requests are buffered, so that they can be batched
 //! (`append.rs`). If they include a large compressed batch, the client's later requests wait until a worker has

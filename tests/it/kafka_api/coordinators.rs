@@ -17,6 +17,7 @@ use dohle::kafka_wire::messages::heartbeat::HeartbeatRequest;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use dohle::kafka_wire::messages::leave_group::LeaveGroupRequest;
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
 use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -25,7 +26,7 @@ use dohle::kafka_wire::{ErrorCode, Text};
 use dohle::record::BatchBuilder;
 
 use super::admin::{create, topic};
-use super::wire::{WireClient, batch, now};
+use super::wire::{WireClient, batch, framed, now};
 use crate::cluster::Cluster;
 use crate::process::{TIMEOUT, poll_until};
 
@@ -199,6 +200,44 @@ fn a_query_behind_a_waiting_fetch_builds_no_result_yet_and_is_not_overtaken() {
     assert_eq!(offsets.topics[0].partitions[0].committed_offset, 10);
     waiting.read_response::<OffsetCommitRequest>(8);
     assert_eq!(fetch(&mut other), 100);
+}
+
+/// The response of a join that had started would keep the members' metadata alive for as long as the fetch waits.
+#[test]
+fn a_join_behind_a_waiting_fetch_starts_only_after_it() {
+    let cluster = Cluster::start(1, &["group.initial.rebalance.delay.ms=0"]);
+    group_coordinator(cluster.kafka(1), GROUP);
+    let mut other = WireClient::connect(cluster.kafka(1));
+    create(&mut other, vec![topic(TOPIC, 1, 1)], false);
+    let topic_id = other.topic_id(TOPIC);
+    let try_commit = || other.call(8, &commit(1)).topics[0].partitions[0].error_code;
+    poll_until("the coordinator has loaded", try_commit, |code| !code.is_error());
+
+    let partitions = vec![FetchPartition { partition_max_bytes: 1024, ..Default::default() }];
+    let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
+    let waiting_fetch = FetchRequest { max_wait_ms: 600_000, min_bytes: 1, topics, ..Default::default() };
+    let join = JoinGroupRequest {
+        group_id: GROUP.into(),
+        session_timeout_ms: 600_000,
+        rebalance_timeout_ms: 600_000,
+        protocol_type: "connect".into(),
+        protocols: vec![JoinGroupRequestProtocol { name: "default".into(), ..Default::default() }],
+        ..Default::default()
+    };
+
+    // The requests arrive in one read, so the first response shows that the node has all three.
+    let requests = [framed(12, 1, &MetadataRequest::default()), framed(17, 2, &waiting_fetch), framed(3, 3, &join)];
+    let mut waiting = WireClient::connect(cluster.kafka(1));
+    waiting.send_bytes(&requests.concat()).unwrap();
+    waiting.read_response_to::<MetadataRequest>(12, 1);
+    let describe = DescribeGroupsRequest { groups: vec![GROUP.into()], ..Default::default() };
+    for _ in 0..10 {
+        assert_eq!(other.call(4, &describe).groups[0].members.len(), 0);
+    }
+
+    other.produce(topic_id, 0, b"ends the wait");
+    waiting.read_response_to::<FetchRequest>(17, 2);
+    assert_eq!(waiting.read_response_to::<JoinGroupRequest>(3, 3).members.len(), 1);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use dohle::base::ids::Uuid;
 use dohle::kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, ForgottenTopic};
 use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
 use dohle::kafka_wire::{ApiKey, ErrorCode, Records};
 
 use super::wire::{WireClient, framed};
@@ -62,6 +63,13 @@ fn find_coordinator_does_not_wait_behind_a_fetch() {
     wire.send_bytes(&[framed(LATEST, 1, &waiting), framed(3, 2, &lookup)].concat()).unwrap();
     assert_eq!(record_sizes(&wire.read_response_to::<FetchRequest>(LATEST, 1)), [(0, 0)]);
     wire.read_response_to::<FindCoordinatorRequest>(3, 2);
+
+    // librdkafka may refresh its metadata first.
+    let refresh = MetadataRequest::default();
+    wire.send_bytes(&[framed(LATEST, 3, &waiting), framed(12, 4, &refresh), framed(3, 5, &lookup)].concat()).unwrap();
+    wire.read_response_to::<FetchRequest>(LATEST, 3);
+    wire.read_response_to::<MetadataRequest>(12, 4);
+    wire.read_response_to::<FindCoordinatorRequest>(3, 5);
 
     let started = Instant::now();
     wire.call(LATEST, &FetchRequest { max_wait_ms: 200, ..waiting });

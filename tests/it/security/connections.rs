@@ -81,12 +81,14 @@ fn a_fetch_does_not_wait_if_its_user_has_too_many_waiting_partitions() {
     request.topics[0].topic = "t".into();
     let partition = request.topics[0].partitions[0].clone();
     request.topics[0].partitions.resize(100_000, partition);
-    let mut waiting = node.log_in("alice");
+    let mut writer = node.log_in("alice");
     // A fetch waits only once its partition has a leader.
-    poll_until("the topic is ready", || waiting.try_produce("t", batch(b"record")), |code| *code == ErrorCode::None);
-    for _ in 0..9 {
-        waiting.send(4, &request);
-    }
+    poll_until("the topic is ready", || writer.try_produce("t", batch(b"record")), |code| *code == ErrorCode::None);
+    let _held = [(); 9].map(|()| {
+        let mut wire = node.log_in("alice");
+        wire.send(4, &request);
+        wire
+    });
     let metrics = || http_text(&node.admin, "/metrics").unwrap().1;
     let sample = "{resource=\"waiting_fetch_partitions\",principal=\"User:alice\"} 900036\n";
     poll_until("nine fetches are waiting", || metrics().contains(sample), |is_found| *is_found);

@@ -61,7 +61,7 @@ pub struct Client {
     pub(crate) share_sessions: RefCell<Vec<SessionGuard>>,
     /// The last group whose offsets this client has committed from outside, as the audit log has recorded.
     pub(crate) audited_group: RefCell<Option<Text>>,
-    /// Whether a request waits for the earlier ones, or for the audit log. No later request may overtake it.
+    /// Whether a change has yet to be admitted by the audit log. No later request may overtake it.
     pub(crate) has_unstarted_request: Cell<bool>,
     /// Whether a request for the background reactor is in flight. No later request may start until it has ended.
     pub(crate) has_background_request: Cell<bool>,

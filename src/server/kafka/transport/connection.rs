@@ -4,10 +4,12 @@
 //!  socket ─► read buffer ─► handler ─► response queue ─► write buffer ─► socket
 //! ```
 //!
-//! A single task does all of this and spawns no others. Each request goes to the handler as soon as it is complete, so
-//! its effects (such as an append) happen in arrival order, batched with those of requests that arrived with it. A
-//! response that has to wait is a future in the response queue, which this task polls.
+//! A single task does all of this and spawns no others. Requests go to the handler in arrival order, so their effects
+//! (such as appends) happen in that order, batched with those of requests that arrived with them. A response that has
+//! to wait is a future in the response queue. This task polls only the first one.
 //!
+//! - A request stays in the read buffer until the earlier ones have finished, unless its API is pipelined. A client can
+//!   make a request wait for days, and whatever a later one had produced would be held uncharged for that long.
 //! - Buffers grow with the bytes received, never with the size that a frame declares. Beyond a small allowance, they
 //!   grow only within the shared budget (`memory.rs`).
 //! - The number and size of in-flight requests are limited. At the limit, reading stops and TCP applies backpressure.
@@ -73,6 +75,11 @@ pub(crate) trait RequestHandler {
     /// connection reads on until it has the next request, so that it notices if the client leaves.
     fn has_exclusive_request(&self) -> bool {
         false
+    }
+
+    /// Returns whether a request with this API key may start while earlier ones are unfinished.
+    fn is_pipelined(&self, _api: i16) -> bool {
+        true
     }
 
     /// Returns whether quotas allow handling this request now. If not, it is offered again once `is_muted` is false.
@@ -153,6 +160,11 @@ impl PollSlice {
     fn update(&mut self, now: Instant) {
         self.is_spent = now - self.start(now) >= SLICE;
     }
+}
+
+/// Returns the API key in the first two bytes of a request, or -1 if the request is shorter.
+fn read_api_key(frame: &[u8]) -> i16 {
+    frame.first_chunk().map_or(-1, |number| i16::from_be_bytes(*number))
 }
 
 /// An uninhabited type: a connection only ever finishes with a [`DisconnectReason`].
@@ -259,8 +271,7 @@ impl<A: RequestHandler> ClientConnection<A> {
             }
             let Some(frame) = self.read_buffer.next() else { break };
             self.timeouts.on_request();
-            // The first two bytes of a request are its API key.
-            let api = frame.first_chunk().map_or(-1, |number| i16::from_be_bytes(*number));
+            let api = read_api_key(&frame);
             let arrived_at = *now.get_or_insert_with(Instant::now);
             self.slice.start(arrived_at);
             self.responses.add_request(api, frame.len(), arrived_at);
@@ -360,7 +371,13 @@ impl<A: RequestHandler> ClientConnection<A> {
 
     /// Returns whether another request may start.
     fn can_handle(&self) -> bool {
-        self.can_read() && !self.handler.has_exclusive_request()
+        self.can_read() && !self.handler.has_exclusive_request() && !self.must_wait_for_earlier_requests()
+    }
+
+    /// Returns whether the next request has arrived, but may start only once the earlier ones have finished.
+    fn must_wait_for_earlier_requests(&self) -> bool {
+        let Some(frame) = self.read_buffer.peek() else { return false };
+        self.responses.has_unfinished_request() && !self.handler.is_pipelined(read_api_key(frame))
     }
 
     /// Returns whether the in-flight limits, the slice and the handler allow receiving another request.

@@ -114,6 +114,12 @@ impl ResponseQueue {
         Ok(None)
     }
 
+    /// Returns whether any in-flight request has yet to build its response.
+    pub(crate) fn has_unfinished_request(&self) -> bool {
+        let is_deferred = |(response, _): &(ApiResponse, InFlightRequest)| matches!(response, ApiResponse::Deferred(_));
+        !self.unhandled.is_empty() || self.queued.iter().any(is_deferred)
+    }
+
     /// Returns whether the next response is yet to be built, and that may take long.
     pub(crate) fn may_next_be_slow(&self) -> bool {
         let Some((ApiResponse::Deferred(_), request)) = self.queued.front() else { return false };
