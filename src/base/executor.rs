@@ -76,7 +76,8 @@ pub trait Executor: Send + Sync + 'static {
         0
     }
 
-    /// Adds to the calling thread's `allocated_bytes`, when it receives a value that another thread has built for it.
+    /// Adds to the calling thread's `allocated_bytes`, when it receives a value that another thread has built for it,
+    /// or takes a share in a buffer.
     fn adopt_bytes(&self, _bytes: i64) {}
 
     /// Returns the signal that fires when any task panics, or when a task that the node depends on exits.

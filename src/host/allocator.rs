@@ -19,7 +19,7 @@ thread_local! {
         freed: deallocatedp::read().expect("jemalloc should count the bytes that a thread frees"),
     };
 
-    /// The bytes that other threads have allocated for this one.
+    /// The bytes that the tasks of this thread have taken hold of without allocating them.
     static ADOPTED_BYTES: Cell<i64> = const { Cell::new(0) };
 }
 

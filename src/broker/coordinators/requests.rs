@@ -20,6 +20,9 @@ use crate::partition::PartitionError;
 /// The work that a queued request performs once its coordinator has loaded.
 type Action<C> = Box<dyn FnOnce(&Shard<C>, &mut ShardState<C>, LeaderEpoch) + Send>;
 
+/// Delivers a response that the state machine produces later. Dropping it fails the request with NOT_COORDINATOR.
+pub(super) type Responder<T> = Box<dyn FnOnce(PendingResponse<T>) + Send>;
+
 /// A request that waits for its coordinator to load. It is dropped without a response if loading takes too long.
 pub(super) struct QueuedRequest<C: ShardStateMachine> {
     action: Action<C>,
@@ -73,17 +76,38 @@ impl<C: ShardStateMachine> Shard<C> {
     where
         F: FnOnce(&mut C, &mut C::Env<'_>, RequestId) + Send + 'static,
     {
+        self.submit_charged(action, |_: &C::Response| Some(()))
+    }
+
+    /// Like `submit_deferred`, for a response that can be large. Another task produces it, possibly long before the
+    /// future is polled, so that task calls `charge`. The charge is kept until the future ends. If there is none, the
+    /// response is dropped at once, and the request fails with COORDINATOR_NOT_AVAILABLE.
+    pub(crate) fn submit_charged<F, H, G>(
+        self: &Arc<Self>,
+        action: F,
+        charge: H,
+    ) -> impl Future<Output = Result<C::Response, ErrorCode>> + use<C, F, H, G>
+    where
+        F: FnOnce(&mut C, &mut C::Env<'_>, RequestId) + Send + 'static,
+        H: FnOnce(&C::Response) -> Option<G> + Send + 'static,
+        G: Send + 'static,
+    {
         let submission = self.run_or_queue(move |shard, state, epoch| {
-            let (sender, receiver) = oneshot::channel();
+            let (sender, receiver) = oneshot::channel::<Option<(PendingResponse<C::Response>, G)>>();
+            let respond = move |pending: PendingResponse<C::Response>| {
+                let granted = charge(&pending.response);
+                drop(sender.send(granted.map(|granted| (pending, granted)))); // the client may be gone
+            };
             let request = state.next_request();
-            state.deferred.insert(request, sender);
+            state.deferred.insert(request, Box::new(respond));
             shard.step(state, epoch, |core, env| action(core, env, request));
             receiver
         });
         let shard = Arc::clone(self);
         async move {
             // The sender is dropped when leadership is lost, and the client must then find the new coordinator.
-            let pending = shard.wait_for_result(submission).await?.await.map_err(|_| ErrorCode::NotCoordinator)?;
+            let charged = shard.wait_for_result(submission).await?.await.map_err(|_| ErrorCode::NotCoordinator)?;
+            let (pending, _charge) = charged.ok_or(ErrorCode::CoordinatorNotAvailable)?;
             shard.wait_for_response(pending, C::RESPONSE_COMMIT_TIMEOUT).await
         }
     }

@@ -6,12 +6,12 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, MutexGuard, TryLockError};
 
 use bytes::Bytes;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tracing::{debug, warn};
 
 use super::alarm::Alarm;
 use super::backlog::Backlog;
-use super::requests::{PendingResponse, QueuedRequest};
+use super::requests::{QueuedRequest, Responder};
 use super::state_machine::{ChangedTopics, ShardStateMachine, StepContext};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
@@ -58,7 +58,7 @@ pub(super) struct ShardState<C: ShardStateMachine> {
     /// Requests that arrived before the coordinator had loaded its state from the log.
     pub queued: Vec<QueuedRequest<C>>,
     /// Requests that the state machine will respond to later.
-    pub deferred: BTreeMap<RequestId, oneshot::Sender<PendingResponse<C::Response>>>,
+    pub deferred: BTreeMap<RequestId, Responder<C::Response>>,
     next_request: u64,
     backlog: Backlog,
     /// Set once the broker has discarded the shard. A replay that was already scheduled must not activate it again.
@@ -410,8 +410,8 @@ impl<C: ShardStateMachine> Shard<C> {
             state.replayed = last.plus(1);
         }
         for DelayedReply { request_id: to, response, after } in responses {
-            if let Some(sender) = state.deferred.remove(&to) {
-                drop(sender.send(self.defer_response(response, epoch, after))); // the client may be gone
+            if let Some(respond) = state.deferred.remove(&to) {
+                respond(self.defer_response(response, epoch, after));
             }
         }
         if let Some(at) = state.machine.next_deadline() {

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 
 use super::auth::{Operation, Permission, Resource, ResourceType};
 use super::request::context::RequestContext;
+use super::shared_bytes::SharedBytes;
 use crate::base::ids::{ProducerEpoch, ProducerId};
 use crate::base::ledger::Owner;
 use crate::broker::{HostedCoordinator, Shard};
@@ -59,6 +60,24 @@ impl RequestContext {
         ready(self.group_coordinator(group).map(|shard| shard.submit(self.charge_client(act)))).try_flatten()
     }
 
+    /// Like `call_group`, for a reply that holds data of the group. That data counts as memory of the request.
+    pub(crate) fn query_group<T, F>(
+        &self,
+        group: &str,
+        act: F,
+    ) -> impl Future<Output = Result<T, ErrorCode>> + use<T, F>
+    where
+        T: SharedBytes + Send + 'static,
+        F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
+    {
+        let executor = Arc::clone(&self.listener_context().world().executor);
+        self.call_group(group, move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
+            let reply = act(groups, env);
+            executor.adopt_bytes(reply.response.shared_bytes() as i64);
+            reply
+        })
+    }
+
     /// Like `call_group`, but the coordinator may respond later, for example when a rebalance completes.
     pub(crate) fn call_group_deferred<F>(
         &self,
@@ -74,7 +93,9 @@ impl RequestContext {
             env.owner = owner;
             act(groups, env, request);
         };
-        ready(self.group_coordinator(group).map(|shard| shard.submit_deferred(act))).try_flatten()
+        let memory = self.client.memory.clone();
+        let charge = move |response: &GroupResponse| memory.charge_pending(response.shared_bytes());
+        ready(self.group_coordinator(group).map(|shard| shard.submit_charged(act, charge))).try_flatten()
     }
 
     pub(crate) fn group_coordinator(&self, group: &str) -> Result<Arc<Shard<GroupCoordinatorShard>>, ErrorCode> {

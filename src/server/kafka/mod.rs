@@ -37,6 +37,7 @@ mod quotas;
 mod request;
 mod revocation;
 mod sasl;
+mod shared_bytes;
 mod transport;
 
 mod listener_context;

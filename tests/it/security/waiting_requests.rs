@@ -2,12 +2,16 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use dohle::kafka_wire::messages::describe_groups::DescribeGroupsRequest;
+use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
 use dohle::kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestGroup};
-use dohle::kafka_wire::{ErrorCode, Text};
+use dohle::kafka_wire::messages::sync_group::{SyncGroupRequest, SyncGroupRequestAssignment};
+use dohle::kafka_wire::{ErrorCode, Request, Text};
 
 use super::owners::ANONYMOUS_TENANT;
 use super::sasl::{fetch, is_served};
@@ -89,5 +93,78 @@ fn offsets_that_wait_for_a_commit_are_charged_to_their_user() {
     };
     poll_until("a connection is closed", is_any_closed, |is_closed| *is_closed);
     assert!(is_served(&mut connect()));
+    cluster.resume(follower);
+}
+
+/// The size of the member's metadata, and of its assignment.
+const MEMBER_BYTES: usize = 200_000;
+
+/// Asserts that copies of a request count as `MEMBER_BYTES` each while they wait, and no longer afterwards.
+fn assert_charged<R: Request>(cluster: &Cluster, node: usize, version: i16, request: &R) {
+    let read_charge = || -> usize {
+        let prefix = "dohle_principal_resource_used{resource=\"pending_request_bytes\",principal=\"User:ANONYMOUS\"} ";
+        let (_, metrics) = http_text(cluster.admin(node), "/metrics").unwrap();
+        metrics.lines().find_map(|line| line.strip_prefix(prefix)).map_or(0, |bytes| bytes.parse().unwrap())
+    };
+    // The requests time out after a while, so each attempt sends new ones.
+    let charge_while_waiting = || {
+        let mut waiting = [(); 30].map(|()| WireClient::connect(cluster.kafka(node)));
+        for wire in &mut waiting {
+            wire.send(version, request);
+        }
+        read_charge()
+    };
+    poll_until("the replies are charged", charge_while_waiting, |bytes| *bytes >= 25 * MEMBER_BYTES);
+    poll_until("the charges are released", read_charge, |bytes| *bytes < 15 * MEMBER_BYTES);
+}
+
+#[test]
+fn the_data_that_waiting_replies_share_with_their_group_is_charged_to_their_user() {
+    let [authorizer, allow_everyone] = ANONYMOUS_TENANT;
+    let settings = [
+        authorizer,
+        allow_everyone,
+        "min.insync.replicas=3",
+        "offsets.topic.num.partitions=1",
+        "group.initial.rebalance.delay.ms=0",
+        // The frozen follower must stay in the ISR until the assignment has been written.
+        "broker.session.timeout.ms=60000",
+    ];
+    let cluster = Cluster::start(3, &settings);
+    create(&mut WireClient::connect(cluster.kafka(1)), vec![topic("wide", PARTITIONS, 1)], false);
+    let coordinator = find_coordinator(cluster.kafka(1), 0, "group");
+    let mut wire = WireClient::connect(cluster.kafka(coordinator));
+    let group_id = Text::from("group");
+    let commit = || wire.call(8, &commit_all(&group_id)).topics[0].partitions[0].error_code;
+    poll_until("the coordinator can write", commit, |code| *code == ErrorCode::None);
+
+    let data = Bytes::from(vec![7_u8; MEMBER_BYTES]);
+    let protocol = JoinGroupRequestProtocol { name: "default".into(), metadata: data.clone(), ..Default::default() };
+    let join = JoinGroupRequest {
+        group_id: group_id.clone(),
+        session_timeout_ms: 600_000,
+        rebalance_timeout_ms: 600_000,
+        protocol_type: "connect".into(),
+        protocols: vec![protocol],
+        ..Default::default()
+    };
+    let joined = wire.call(3, &join);
+    assert_eq!(joined.error_code, ErrorCode::None);
+
+    // Without this follower, the assignment is not committed, and every reply that depends on it has to wait.
+    let follower = coordinator % 3 + 1;
+    cluster.freeze(follower);
+    let sync = SyncGroupRequest {
+        group_id: group_id.clone(),
+        generation_id: joined.generation_id,
+        member_id: joined.member_id.clone(),
+        ..Default::default()
+    };
+    let assignment = SyncGroupRequestAssignment { member_id: joined.member_id, assignment: data, ..Default::default() };
+    wire.send(3, &SyncGroupRequest { assignments: vec![assignment], ..sync.clone() });
+
+    // A description has the member's data only once the group is stable, so the later syncs cannot overtake the first.
+    assert_charged(&cluster, coordinator, 4, &DescribeGroupsRequest { groups: vec![group_id], ..Default::default() });
+    assert_charged(&cluster, coordinator, 3, &sync);
     cluster.resume(follower);
 }

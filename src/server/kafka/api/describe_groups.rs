@@ -93,7 +93,7 @@ fn describe_classic(
 ) -> impl Future<Output = DescribedGroup> + use<> {
     let group = group_id.clone();
     let version = context.version();
-    let described = context.call_group(&group_id, move |groups, _| groups.describe(&group, version, &budget));
+    let described = context.query_group(&group_id, move |groups, _| groups.describe(&group, version, &budget));
     let on_error = |error_code| DescribedGroup { error_code, group_id, ..Default::default() };
     async move { described.await.unwrap_or_else(on_error) }
 }
@@ -105,7 +105,7 @@ fn describe_consumer(
 ) -> impl Future<Output = ConsumerGroup> + use<> {
     let group = group_id.clone();
     let described =
-        context.call_group(&group_id, move |groups, env| groups.describe_consumer_group(env, &group, &budget));
+        context.query_group(&group_id, move |groups, env| groups.describe_consumer_group(env, &group, &budget));
     let on_error = |error_code| ConsumerGroup { error_code, group_id, ..Default::default() };
     let context = Rc::clone(context);
     let authorize = move |group: ConsumerGroup| {
@@ -122,7 +122,8 @@ fn describe_share(
     budget: Arc<ResponseBudget>,
 ) -> impl Future<Output = ShareGroup> + use<> {
     let group = group_id.clone();
-    let described = context.call_group(&group_id, move |groups, env| groups.describe_share_group(env, &group, &budget));
+    let described =
+        context.query_group(&group_id, move |groups, env| groups.describe_share_group(env, &group, &budget));
     let on_error = |error_code| ShareGroup { error_code, group_id, ..Default::default() };
     let context = Rc::clone(context);
     let authorize = move |group: ShareGroup| {

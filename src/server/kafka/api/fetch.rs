@@ -89,7 +89,7 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
             pass = fetch.confirm_out_of_range(&context).await;
         }
         pass.select_records();
-        complete_reads(&context, &mut pass).await;
+        complete_reads(&context, &mut pass).await?;
         drop(waiting);
         fetch.respond(&context, pass)
     })))
@@ -332,17 +332,33 @@ fn topic_entry<'a>(
     responses.last_mut().expect("the response should have an entry for the topic")
 }
 
-/// Finishes the reads that need disk I/O, each on a worker of its disk.
-async fn complete_reads(context: &RequestContext, pass: &mut FetchPass) {
+/// Finishes the reads that need disk I/O, each on a worker of its disk. During a wait, the records that are already in
+/// memory count as an unsent response, because the fetch keeps them alive after they have left the log's cache.
+async fn complete_reads(context: &RequestContext, pass: &mut FetchPass) -> Result<(), DisconnectReason> {
+    if !pass.is_incomplete {
+        return Ok(());
+    }
+    let memory = &context.client.memory;
+    let mut held_bytes: usize = pass.outcomes.iter().flat_map(|(_, outcome)| outcome).map(memory_bytes).sum();
     for (tag, outcome) in std::mem::take(&mut pass.outcomes) {
         let outcome = match outcome {
             Ok(fetched) if fetched.is_incomplete() => {
-                fetched.run_on_reader(context.client.owner(), FetchResult::complete).await
+                let _charge = memory.charge_response(held_bytes).ok_or(DisconnectReason::TooManyUnreadResponses)?;
+                held_bytes -= memory_bytes(&fetched);
+                let completed = fetched.run_on_reader(context.client.owner(), FetchResult::complete).await;
+                held_bytes += completed.as_ref().map_or(0, memory_bytes);
+                completed
             }
             outcome => outcome,
         };
         pass.outcomes.push((tag, outcome));
     }
+    Ok(())
+}
+
+/// Returns the size of a result's records if they are in memory.
+fn memory_bytes(fetched: &FetchResult) -> usize {
+    if let ReadLocation::Memory(slice) = &fetched.records { slice.size } else { 0 }
 }
 
 fn topic_id(view: &MetadataView, key: &PartitionKey) -> TopicId {

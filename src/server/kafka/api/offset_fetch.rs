@@ -60,7 +60,7 @@ fn fetch(
             })
         });
         let fetched = context
-            .call_group(&group_id, move |groups, env| groups.fetch_offsets(env, version, require_stable, &request));
+            .query_group(&group_id, move |groups, env| groups.fetch_offsets(env, version, require_stable, &request));
         (denied, fetched)
     });
     let context = Rc::clone(context);

@@ -190,6 +190,8 @@ async fn acquire(
             Err(error) => Err(error),
         };
         if let Ok(Some(Acquisition { records, ranges, .. })) = &outcome {
+            // The records may come from the log's cache or from a worker, and are held until their locks are confirmed.
+            listener.world().executor.adopt_bytes(records.len() as i64);
             bytes += records.len();
             demand.records -= ranges.iter().map(|range| range.last_offset + 1 - range.first_offset).sum::<i64>();
         }

@@ -12,6 +12,8 @@
 //!    are run by a worker, which passes on what each has allocated (`broker/coordinators/requests.rs`).
 //! 4. Only a request that has grown can fail. It is then dropped, which is safe for every handler, because a client can
 //!    cause the same at any await by closing its connection.
+//! 5. The counter does not see buffers that a request only shares, such as records or a member's metadata. The code
+//!    that takes them adds their size with `Executor::adopt_bytes` (`shared_bytes.rs`).
 
 use std::future::poll_fn;
 use std::pin::Pin;
