@@ -28,6 +28,10 @@ const MIN_SPLICE_BYTES: usize = 4 * 1024;
 /// The initial buffer capacity, which is enough for most frames. The memory is reused after the frames are sent.
 const TYPICAL_FRAME_BYTES: usize = 512;
 
+/// The size of the largest frame whose buffer the writer reuses. A connection keeps its writer while it is idle, and no
+/// limit counts that memory.
+const MAX_REUSED_BYTES: usize = 128 * 1024;
+
 /// The initial buffer capacity for encoding a record key or value, which is usually enough.
 const TYPICAL_VALUE_BYTES: usize = 128;
 
@@ -123,7 +127,9 @@ impl Writer {
         }
         self.buffer[..LENGTH_BYTES].copy_from_slice(&length.unwrap_or_default().to_be_bytes());
         self.spliced_bytes = 0;
-        Ok(Frame::new(self.buffer.split().freeze(), std::mem::take(&mut self.splices)))
+        let is_reused = self.buffer.len() <= MAX_REUSED_BYTES;
+        let buffer = if is_reused { self.buffer.split() } else { std::mem::take(&mut self.buffer) };
+        Ok(Frame::new(buffer.freeze(), std::mem::take(&mut self.splices)))
     }
 
     fn reset(&mut self) {
@@ -421,6 +427,17 @@ mod tests {
     fn header(api: ApiKey, version: i16) -> RequestHeader {
         let tagged_fields = TaggedFields::default();
         RequestHeader { api, version, correlation_id: 7, client_id: None, tagged_fields }
+    }
+
+    #[test]
+    fn the_buffer_of_a_large_frame_is_freed_with_the_frame() {
+        let mut w = Writer::new();
+        for (bytes, is_kept) in [(100, true), (MAX_REUSED_BYTES, false)] {
+            w.begin();
+            w.buffer.put_bytes(0, bytes);
+            let body = w.finish().unwrap().into_body();
+            assert_eq!(body.is_unique(), !is_kept, "a frame of {bytes} bytes");
+        }
     }
 
     #[test]

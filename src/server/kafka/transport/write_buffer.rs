@@ -38,7 +38,10 @@ pub(crate) struct WriteBuffer {
     segments: VecDeque<Records>,
     /// The total size of all segments, whether in memory or in files.
     pub bytes: usize,
+    /// The memory of the responses in `unsent`.
     pub memory: usize,
+    /// The responses that have unwritten bytes, in order.
+    unsent: VecDeque<UnsentResponse>,
     /// The number of responses pushed since the last write.
     responses: usize,
     unflushed: bool,
@@ -51,11 +54,20 @@ pub(crate) struct WriteBuffer {
     loaded: usize,
 }
 
+/// A response that has not been written completely. All of its memory counts until then, because its last byte keeps
+/// its whole buffer alive.
+struct UnsentResponse {
+    unwritten_bytes: usize,
+    memory_bytes: usize,
+}
+
 impl WriteBuffer {
     pub fn push(&mut self, frame: &Frame) {
         self.segments.extend(frame.segments());
-        self.bytes += frame.size();
-        self.memory += frame.memory_bytes();
+        let response = UnsentResponse { unwritten_bytes: frame.size(), memory_bytes: frame.memory_bytes() };
+        self.bytes += response.unwritten_bytes;
+        self.memory += response.memory_bytes;
+        self.unsent.push_back(response);
         self.responses += 1;
     }
 
@@ -135,17 +147,28 @@ impl WriteBuffer {
         Poll::Ready(sent)
     }
 
+    /// Releases the memory of the responses that end within the next `written` bytes.
+    fn release_responses(&mut self, mut written: usize) {
+        while let Some(first) = self.unsent.front_mut() {
+            if written < first.unwritten_bytes {
+                first.unwritten_bytes -= written;
+                return;
+            }
+            written -= first.unwritten_bytes;
+            self.memory -= first.memory_bytes;
+            self.unsent.pop_front();
+        }
+    }
+
     fn advance(&mut self, mut written: usize) {
         self.bytes -= written;
+        self.release_responses(written);
         self.loaded = self.loaded.saturating_sub(written); // bytes of the loaded chunk are always written first
         while let Some(first) = self.segments.front_mut() {
             let length = first.len();
             let consumed = written.min(length);
             match first {
-                Records::Memory(bytes) => {
-                    self.memory -= consumed;
-                    bytes.advance(consumed);
-                }
+                Records::Memory(bytes) => bytes.advance(consumed),
                 Records::Stored(range, _) => range.advance(consumed),
             }
             if consumed < length {

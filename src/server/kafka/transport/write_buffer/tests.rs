@@ -220,3 +220,16 @@ async fn network_error_is_not_reported_to_the_owner() {
     assert!(result.is_err());
     assert!(!owner.has_read_error.load(Ordering::Relaxed));
 }
+
+#[test]
+fn a_response_counts_in_full_until_its_last_byte_is_written() {
+    let frame = fetch_response(vec![Bytes::from(vec![7_u8; 10_000]).into()]);
+    let size = frame.size();
+    let mut buffer = WriteBuffer::default();
+    buffer.push(&frame);
+    buffer.push(&frame);
+    for (written, held) in [(size - 1, 2 * size), (2, size), (size - 1, 0)] {
+        buffer.advance(written);
+        assert_eq!(buffer.memory, held);
+    }
+}
