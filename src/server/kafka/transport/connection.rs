@@ -377,7 +377,10 @@ impl<A: RequestHandler> ClientConnection<A> {
     /// Returns whether the next request has arrived, but may start only once the earlier ones have finished.
     fn must_wait_for_earlier_requests(&self) -> bool {
         let Some(frame) = self.read_buffer.peek() else { return false };
-        self.responses.has_unfinished_request() && !self.handler.is_pipelined(read_api_key(frame))
+        if !self.responses.has_unfinished_request() {
+            return false;
+        }
+        !self.handler.is_pipelined(read_api_key(frame)) || !self.memory.can_pipeline()
     }
 
     /// Returns whether the in-flight limits, the slice and the handler allow receiving another request.

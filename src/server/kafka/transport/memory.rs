@@ -55,8 +55,9 @@ const MAX_WAITING_PARTITIONS: usize = 1_000_000;
 /// megabyte for each of a thousand clients that share a user and all wait during a failover. A request cannot wait for
 /// room, because its cost is known only once it holds the memory.
 ///
-/// The clients of an open cluster have no account and no limit, because one of them could get all others disconnected.
-const MAX_PENDING_BYTES: usize = 1024 * 1024 * 1024;
+/// The clients of an open cluster are never refused, because one of them could get all others disconnected. Beyond this
+/// limit, each of their connections runs one request at a time instead, as it would in Kafka.
+pub(super) const MAX_PENDING_BYTES: usize = 1024 * 1024 * 1024;
 
 /// The memory up to which an unfinished request is ordinary, as heartbeats and commits are.
 const MAX_ORDINARY_REQUEST_BYTES: usize = 64 * 1024;
@@ -82,6 +83,8 @@ pub struct MemoryBudget {
     excess_responses: Arc<AtomicUsize>,
     /// The account that this handle charges, or `None` if it may use the whole budgets.
     account: Option<Arc<Account>>,
+    /// Counts the unfinished requests of the handles that have no account. Its other counters stay at zero.
+    cluster: Arc<Account>,
 }
 
 /// The memory that the connections of one principal hold.
@@ -142,6 +145,17 @@ impl Drop for ResponseCharge {
 }
 
 impl Account {
+    fn new(owner: Owner) -> Self {
+        Self {
+            owner,
+            request_bytes: AtomicUsize::new(0),
+            response_bytes: AtomicUsize::new(0),
+            unreserved_bytes: AtomicUsize::new(0),
+            waiting_partitions: AtomicUsize::new(0),
+            pending_bytes: AtomicUsize::new(0),
+        }
+    }
+
     /// Returns the part of `response_bytes` that exceeds the largest possible share.
     fn excess(&self, response_bytes: usize) -> usize {
         response_bytes.saturating_sub(self.owner.allowance(MAX_RESPONSE_MEMORY_BYTES as u64, 0) as usize)
@@ -159,6 +173,7 @@ impl MemoryBudget {
             responses: Arc::default(),
             excess_responses: Arc::default(),
             account: None,
+            cluster: Arc::new(Account::new(Owner::CLUSTER)),
         }
     }
 
@@ -184,14 +199,7 @@ impl MemoryBudget {
             return account;
         }
         accounts.retain(|_, account| account.strong_count() > 0);
-        let account = Arc::new(Account {
-            owner: owner.clone(),
-            request_bytes: AtomicUsize::new(0),
-            response_bytes: AtomicUsize::new(0),
-            unreserved_bytes: AtomicUsize::new(0),
-            waiting_partitions: AtomicUsize::new(0),
-            pending_bytes: AtomicUsize::new(0),
-        });
+        let account = Arc::new(Account::new(owner.clone()));
         accounts.insert(owner.clone(), Arc::downgrade(&account));
         account
     }
@@ -285,13 +293,19 @@ impl MemoryBudget {
     /// than one block is not counted, so it always fits.
     pub(super) fn resize_pending(&self, charge: &mut PendingCharge, bytes: usize) -> bool {
         let bytes = if bytes < UNRESERVED_BLOCK_BYTES { 0 } else { bytes };
-        let Some(account) = self.account.as_ref().filter(|_| bytes != charge.bytes) else { return true };
-        let account = charge.account.get_or_insert_with(|| Arc::clone(account));
+        if bytes == charge.bytes {
+            return true;
+        }
+        let account = charge.account.get_or_insert_with(|| Arc::clone(self.pending_account()));
         let before = std::mem::replace(&mut charge.bytes, bytes);
         let difference = bytes.wrapping_sub(before);
         let total = account.pending_bytes.fetch_add(difference, Ordering::Relaxed).wrapping_add(difference);
         let reserve = if bytes <= MAX_ORDINARY_REQUEST_BYTES { ORDINARY_RESERVE_BYTES } else { 0 };
-        bytes < before || total <= MAX_PENDING_BYTES + reserve
+        bytes < before || total <= MAX_PENDING_BYTES + reserve || self.account.is_none()
+    }
+
+    fn pending_account(&self) -> &Arc<Account> {
+        self.account.as_ref().unwrap_or(&self.cluster)
     }
 
     /// Charges a response that its connection has yet to receive. Returns `None` if a connection that held it would
@@ -405,6 +419,11 @@ impl MemoryReservation {
     /// Returns whether this connection has no unsent response, or its share of the budget is not yet exhausted.
     pub fn can_respond(&self) -> bool {
         self.response_bytes == 0 || self.memory.response_bytes_left() > 0
+    }
+
+    /// Returns whether the unfinished requests of the principal leave room for several on one connection.
+    pub fn can_pipeline(&self) -> bool {
+        self.memory.pending_account().pending_bytes.load(Ordering::Relaxed) <= MAX_PENDING_BYTES
     }
 
     /// Returns whether to close this connection because its unsent responses are large and memory is exhausted, or

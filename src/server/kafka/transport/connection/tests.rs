@@ -16,7 +16,7 @@ use crate::kafka_wire::limits::MAX_KAFKA_MESSAGE_BYTES;
 use crate::kafka_wire::messages::api_versions::ApiVersionsResponse;
 use crate::kafka_wire::{ApiKey, Frame, RequestHeader, Writer};
 use crate::server::kafka::transport::memory::{
-    MAX_RESPONSE_MEMORY_BYTES, MemoryBudget, REQUEST_ALLOWANCE_BYTES, RESPONSE_ALLOWANCE_BYTES,
+    MAX_PENDING_BYTES, MAX_RESPONSE_MEMORY_BYTES, MemoryBudget, REQUEST_ALLOWANCE_BYTES, RESPONSE_ALLOWANCE_BYTES,
 };
 use crate::server::kafka::transport::response_queue::ApiResponse;
 use crate::server::kafka::transport::timeouts::{KAFKA_FRAME_TIMEOUT, REQUEST_MEMORY_TIMEOUT};
@@ -474,5 +474,25 @@ async fn a_large_unread_response_closes_its_connection_only_far_above_the_budget
         connection.responses.push(ApiResponse::Ready(response));
         let outcome = poll_fn(|cx| Poll::Ready(connection.poll(cx))).await;
         assert_eq!(matches!(outcome, Poll::Ready(Err(DisconnectReason::TooManyUnreadResponses))), is_closed);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_open_cluster_whose_requests_hold_too_much_runs_one_at_a_time_on_each_connection() {
+    let memory = MemoryBudget::new(1 << 20);
+    let _held = memory.charge_pending(2 * MAX_PENDING_BYTES).expect("an open cluster refuses no request");
+    let (release, released) = oneshot::channel();
+    let (mut client, server) = duplex(1 << 20);
+    client.write_all(&[request(1), request(2), request(3)].concat()).await.unwrap();
+    let handler = DelayedHandler([released].into());
+    let stream = Box::new(Pipe(server));
+    let mut connection = ClientConnection::new(stream, handler, memory.reservation(), CONFIG, LastUse::now());
+    assert!(poll_fn(|cx| Poll::Ready(connection.poll(cx))).await.is_pending());
+    assert_eq!(connection.responses.len(), 1);
+
+    release.send(()).unwrap();
+    assert!(poll_fn(|cx| Poll::Ready(connection.poll(cx))).await.is_pending());
+    for number in 1..=3 {
+        assert_eq!(read_number(&mut client).await, number);
     }
 }
