@@ -26,19 +26,18 @@ impl LogRecord {
 }
 
 /// The partition in which a coordinator stores its state while its broker is the partition's leader.
+///
+/// Each append is charged to its `owner` until it is committed, and fails if it exceeds that owner's share of the
+/// uncommitted records. [`Owner::CLUSTER`] is never charged.
 pub trait CoordinatorLog {
-    /// Charges the following appends to `owner` until they are committed. Each call into a coordinator starts with
-    /// [`Owner::CLUSTER`]. An append fails if it exceeds the owner's share of the uncommitted records.
-    fn set_owner(&mut self, _owner: Owner) {}
-
     /// Appends the records atomically and returns the offset of the last one.
-    fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
+    fn append(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
 
     /// Like [`Self::append`], but succeeds even if the records exceed `max.message.bytes` or the owner's share.
     ///
     /// This is for records that end a transaction or a group generation. If one were rejected, every retry would be
     /// too, and the transaction or generation could never end. The caller must bound the size by other means.
-    fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
+    fn append_unlimited(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
 
     /// Returns the last leader epoch at whose start this log may have lost committed records.
     fn unclean_epoch(&self) -> Option<LeaderEpoch> {
@@ -48,6 +47,7 @@ pub trait CoordinatorLog {
     /// Appends records that take effect when the producer's transaction commits. Fails on a non-transactional log.
     fn append_in_transaction(
         &mut self,
+        _owner: &Owner,
         _producer: ProducerId,
         _epoch: ProducerEpoch,
         _records: Vec<LogRecord>,

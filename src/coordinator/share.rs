@@ -347,8 +347,8 @@ impl ShareCoordinatorShard {
             }))?;
             // The size of a window is bounded, and a window that could not be stored would never advance.
             let offset = match records.len() {
-                1 => env.log.append_unlimited(records)?,
-                _ => env.log.append(records)?,
+                1 => env.log.append_unlimited(&Owner::CLUSTER, records)?,
+                _ => env.log.append(&Owner::CLUSTER, records)?,
             };
             chunk.iter().for_each(|(key, state)| self.apply(offset, group, *key, state.clone()));
             Ok(())
@@ -447,13 +447,13 @@ mod tests {
     const KEY: PartitionKey = (Uuid([1; 16]), 0);
 
     impl CoordinatorLog for Vec<LogRecord> {
-        fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+        fn append(&mut self, _owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
             self.extend(records);
             Ok(Offset(self.len() as i64 - 1))
         }
 
-        fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
-            CoordinatorLog::append(self, records)
+        fn append_unlimited(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+            CoordinatorLog::append(self, owner, records)
         }
     }
 

@@ -14,7 +14,7 @@ use super::shard::{Shard, ShardPhase, ShardState};
 use super::{Coordinators, InternalTopic, ShardStateMachine, StepContext};
 use crate::base::error::HintedError;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, ProducerId};
-use crate::base::ledger::Usage;
+use crate::base::ledger::{Owner, Usage};
 use crate::base::time::Millis;
 use crate::broker::Broker;
 use crate::config::internal_topics::SCHEMAS;
@@ -167,7 +167,7 @@ impl Shard<Registry> {
         records: &[LogRecord],
     ) -> Result<(), AppendError> {
         self.step(state, epoch, |registry, env| {
-            env.log.append(records.to_vec())?;
+            env.log.append(&Owner::CLUSTER, records.to_vec())?;
             for LogRecord { key, value } in records {
                 registry.replay(key, value.as_deref()).unwrap_or_else(|error| self.log_skipped_record(&error));
             }

@@ -392,7 +392,6 @@ impl<C: ShardStateMachine> Shard<C> {
             epoch,
             wall: moment.wall,
             backlog: &mut state.backlog,
-            owner: Owner::CLUSTER,
             last: None,
         };
         let step = StepContext {
@@ -430,18 +429,16 @@ struct PartitionLog<'a> {
     epoch: LeaderEpoch,
     wall: WallMillis,
     backlog: &'a mut Backlog,
-    /// The principal that is charged for the appended records until they are committed.
-    owner: Owner,
     /// The offset of the last appended record.
     last: Option<Offset>,
 }
 
 impl PartitionLog<'_> {
-    fn write(&mut self, batch: BatchBuilder, records: &[LogRecord]) -> Result<Offset, AppendError> {
+    fn write(&mut self, owner: &Owner, batch: BatchBuilder, records: &[LogRecord]) -> Result<Offset, AppendError> {
         self.check_backlog()?;
-        self.backlog.check_share(&self.owner, records.len())?;
+        self.backlog.check_share(owner, records.len())?;
         let result = self.partition.append_in_epoch(self.epoch, self.build_batch(batch, records));
-        self.finish_append(result, records.len())
+        self.finish_append(owner, result, records.len())
     }
 
     fn build_batch(&self, mut batch: BatchBuilder, records: &[LogRecord]) -> Batch {
@@ -461,7 +458,12 @@ impl PartitionLog<'_> {
         self.backlog.check_total()
     }
 
-    fn finish_append(&mut self, result: Result<Offset, PartitionError>, records: usize) -> Result<Offset, AppendError> {
+    fn finish_append(
+        &mut self,
+        owner: &Owner,
+        result: Result<Offset, PartitionError>,
+        records: usize,
+    ) -> Result<Offset, AppendError> {
         let last = result.map_err(|error| {
             let Partition { name, index, .. } = &**self.partition;
             debug!(
@@ -473,33 +475,30 @@ impl PartitionLog<'_> {
             );
             append_error(&error)
         })?;
-        self.backlog.charge(&self.owner, records, last);
+        self.backlog.charge(owner, records, last);
         self.last = Some(last);
         Ok(last)
     }
 }
 
 impl CoordinatorLog for PartitionLog<'_> {
-    fn set_owner(&mut self, owner: Owner) {
-        self.owner = owner;
-    }
-
     fn unclean_epoch(&self) -> Option<LeaderEpoch> {
         self.partition.unclean_epoch()
     }
 
-    fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
-        self.write(BatchBuilder::new(), &records)
+    fn append(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+        self.write(owner, BatchBuilder::new(), &records)
     }
 
-    fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+    fn append_unlimited(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.check_backlog()?;
         let result = self.partition.append_any_size(self.epoch, self.build_batch(BatchBuilder::new(), &records));
-        self.finish_append(result, records.len())
+        self.finish_append(owner, result, records.len())
     }
 
     fn append_in_transaction(
         &mut self,
+        owner: &Owner,
         producer: ProducerId,
         epoch: ProducerEpoch,
         records: Vec<LogRecord>,
@@ -508,13 +507,13 @@ impl CoordinatorLog for PartitionLog<'_> {
         if self.partition.begin_verification(producer, epoch, None).is_some() {
             return Err(AppendError::NotAvailable);
         }
-        self.write(BatchBuilder::transactional(producer, epoch, NO_SEQUENCE), &records)
+        self.write(owner, BatchBuilder::transactional(producer, epoch, NO_SEQUENCE), &records)
     }
 
     fn append_marker(&mut self, marker: &TransactionMarker) -> Result<Offset, AppendError> {
         self.check_backlog()?;
         let result = self.partition.append_marker_in_epoch(self.epoch, marker);
-        self.finish_append(result, 1)
+        self.finish_append(&Owner::CLUSTER, result, 1)
     }
 }
 

@@ -1,6 +1,7 @@
 //! Encodes `__consumer_offsets` records and appends them to the coordinator log.
 
 use crate::base::ids::Offset;
+use crate::base::ledger::Owner;
 use crate::coordinator::log::collect_batch;
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
 use crate::kafka_wire::{ErrorCode, Writer};
@@ -15,8 +16,8 @@ pub use crate::kafka_wire::internal_topics::consumer_offsets::offset_commit::{Of
 pub(crate) const RETRY_BACKOFF_MS: u64 = 1_000;
 
 /// Appends the records atomically and returns the offset of the last one.
-pub fn append(log: &mut dyn CoordinatorLog, records: &[OffsetsRecord]) -> Result<Offset, AppendError> {
-    log.append(encode_all(records)?)
+pub fn append(log: &mut dyn CoordinatorLog, owner: &Owner, records: &[OffsetsRecord]) -> Result<Offset, AppendError> {
+    log.append(owner, encode_all(records)?)
 }
 
 pub(crate) fn encode_all(records: &[OffsetsRecord]) -> Result<Vec<LogRecord>, AppendError> {

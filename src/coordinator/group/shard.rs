@@ -98,7 +98,7 @@ impl GroupCoordinatorShard {
 
     /// Appends records to the log and applies them exactly as a replay would.
     pub(super) fn write(&mut self, env: &mut Env<'_>, records: Vec<OffsetsRecord>) -> Result<Offset, AppendError> {
-        let offset = records::append(env.log, &records)?;
+        let offset = records::append(env.log, &env.owner, &records)?;
         for record in records {
             self.apply(offset, record);
         }

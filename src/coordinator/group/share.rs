@@ -255,7 +255,7 @@ impl ShareGroup {
     pub fn rewrite(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         let key = ShareGroupMetadataKey { group_id: self.id.clone() };
         let record = OffsetsRecord::ShareGroupMetadata(key, Some(self.metadata.clone()));
-        self.written_at = Some(records::append(env.log, &[record])?);
+        self.written_at = Some(records::append(env.log, &env.owner, &[record])?);
         Ok(())
     }
 
@@ -277,7 +277,7 @@ impl ShareGroup {
         let group =
             OffsetsRecord::ShareGroupMetadata(ShareGroupMetadataKey { group_id: self.id.clone() }, Some(metadata));
         let changes: Vec<_> = member.into_iter().chain([group]).collect();
-        let offset = records::append(env.log, &changes)?;
+        let offset = records::append(env.log, &env.owner, &changes)?;
         changes.into_iter().for_each(|record| self.apply(offset, record));
         Ok(())
     }

@@ -6,6 +6,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use bytes::Bytes;
 
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
+use crate::base::ledger::Owner;
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
 use crate::record::TransactionMarker;
 
@@ -79,19 +80,20 @@ impl CoordinatorLog for TestLog {
         self.unclean_epoch
     }
 
-    fn append(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+    fn append(&mut self, _owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.push(Origin::Plain, records)
     }
 
-    fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+    fn append_unlimited(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         let limit = std::mem::replace(&mut self.max_batch_bytes, usize::MAX);
-        let appended = self.append(records);
+        let appended = self.append(owner, records);
         self.max_batch_bytes = limit;
         appended
     }
 
     fn append_in_transaction(
         &mut self,
+        _owner: &Owner,
         producer: ProducerId,
         _epoch: ProducerEpoch,
         records: Vec<LogRecord>,

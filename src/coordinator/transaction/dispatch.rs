@@ -103,10 +103,8 @@ impl TxnCoordinatorShard {
         let id = pending.request.transactional_id();
 
         // A request that has waited runs in the context of whatever ended its wait, which has another owner.
-        let outer_owner = std::mem::replace(&mut env.owner, pending.owner.clone());
-        env.log.set_owner(self.log_owner(&id, &pending));
+        let outer_owner = std::mem::replace(&mut env.owner, self.find_owner(&id, &pending));
         let result = self.dispatch(env, &id, &pending.request);
-        env.log.set_owner(Owner::CLUSTER);
         env.owner = outer_owner;
 
         let may_wait = matches!(result, Err(ErrorCode::ConcurrentTransactions)) && env.now < pending.deadline;
@@ -121,8 +119,8 @@ impl TxnCoordinatorShard {
         self.reschedule(&id, env.now);
     }
 
-    /// Returns the principal that is charged for a request's records until they are committed.
-    fn log_owner(&self, id: &Text, pending: &PendingRequest) -> Owner {
+    /// Returns the principal that is charged for a request's state and records.
+    fn find_owner(&self, id: &Text, pending: &PendingRequest) -> Owner {
         match (&pending.request, self.get(id)) {
             // Brokers send this request for a producer, so it does not name the producer's principal.
             (TxnRequest::AddPartitions(..), Ok(txn)) => txn.owner.clone(),

@@ -212,7 +212,7 @@ impl TxnCoordinatorShard {
         let batch = positions.chain([records::to_record(id, Some(txn))]);
         let mut writer = Writer::for_values(2 * (settled.len() + 1));
         let encoded = batch.map(|record| LogRecord::from_encoded(record.encode(&mut writer)));
-        let offset = env.log.append_unlimited(encoded.collect::<Result<_, _>>()?)?;
+        let offset = env.log.append_unlimited(&env.owner, encoded.collect::<Result<_, _>>()?)?;
 
         if let Some(entry) = self.by_id.get_mut(id) {
             for (key, position) in settled {
@@ -461,5 +461,5 @@ fn marker_targets(image: &Image, txn: &TxnMetadata) -> BTreeSet<PartitionId> {
 
 fn append(env: &mut Env<'_>, records: &[TransactionRecord]) -> Result<Offset, AppendError> {
     let mut writer = Writer::for_values(2 * records.len());
-    env.log.append(collect_batch(records.iter().map(|record| record.encode(&mut writer)))?)
+    env.log.append(&env.owner, collect_batch(records.iter().map(|record| record.encode(&mut writer)))?)
 }

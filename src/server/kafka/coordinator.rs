@@ -45,7 +45,6 @@ impl RequestContext {
     {
         let owner = self.state_owner();
         move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
-            env.log.set_owner(owner.clone());
             env.owner = owner;
             act(groups, env)
         }
@@ -89,7 +88,6 @@ impl RequestContext {
     {
         let owner = self.state_owner();
         let act = move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>, request: RequestId| {
-            env.log.set_owner(owner.clone());
             env.owner = owner;
             act(groups, env, request);
         };

@@ -53,13 +53,14 @@ impl ClassicGroup {
         let value = GroupMetadataValue { generation, protocol: None, leader: None, ..value };
         let record = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: self.id.clone() }, Some(value));
         let record = LogRecord::from_encoded(record.encode(&mut Writer::new()))?;
-        self.written_at = Some(env.log.append_unlimited(vec![record])?);
+        self.written_at = Some(env.log.append_unlimited(&env.owner, vec![record])?);
         Ok(())
     }
 
     pub(super) fn write(&mut self, env: &mut Env<'_>, value: GroupMetadataValue) -> Result<(), AppendError> {
         let key = GroupMetadataKey { group: self.id.clone() };
-        self.written_at = Some(records::append(env.log, &[OffsetsRecord::GroupMetadata(key, Some(value))])?);
+        self.written_at =
+            Some(records::append(env.log, &env.owner, &[OffsetsRecord::GroupMetadata(key, Some(value))])?);
         Ok(())
     }
 

@@ -173,7 +173,7 @@ impl ConsumerGroup {
             return Ok(());
         }
         let records: Vec<OffsetsRecord> = changes.iter().map(|change| change.to_record(&self.id)).collect();
-        let offset = records::append(env.log, &records)?;
+        let offset = records::append(env.log, &env.owner, &records)?;
         self.written_at = Some(offset);
         self.update_error = None; // the log is writable again
         for change in changes {

@@ -87,7 +87,7 @@ impl GroupCoordinatorShard {
         epoch: ProducerEpoch,
         records: Vec<OffsetsRecord>,
     ) -> Result<Offset, AppendError> {
-        let log_offset = env.log.append_in_transaction(producer, epoch, records::encode_all(&records)?)?;
+        let log_offset = env.log.append_in_transaction(&env.owner, producer, epoch, records::encode_all(&records)?)?;
         for record in records {
             self.apply_in_transaction(log_offset, producer, record);
         }

@@ -2,6 +2,7 @@
 
 use super::harness::*;
 use crate::base::ids::{TopicId, Uuid};
+use crate::base::ledger::Owner;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::records::{self, OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
 use crate::kafka_wire::messages::offset_commit::OffsetCommitRequest;
@@ -166,7 +167,7 @@ fn group_with_a_long_name_and_many_offsets_is_deleted_in_chunks() {
     for partition in 0..1_000 {
         let key = OffsetCommitKey { group: group.clone(), topic: "orders".into(), partition };
         let committed = OffsetsRecord::OffsetCommit(key, Some(OffsetCommitValue::default()));
-        records::append(&mut shard.log, &[committed]).unwrap();
+        records::append(&mut shard.log, &Owner::CLUSTER, &[committed]).unwrap();
     }
     shard.fail_over();
     let delete = |shard: &mut TestShard| shard.with(|groups, env| groups.delete(env, &group)).response;

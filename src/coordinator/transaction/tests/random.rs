@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use super::harness::*;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
+use crate::base::ledger::Owner;
 use crate::base::rng::Rng;
 use crate::coordinator::log::collect_batch;
 use crate::coordinator::tests::fixtures::{compact, for_seeds};
@@ -85,7 +86,7 @@ impl World {
         let new = TxnMetadata::new(ProducerId(500), TIMEOUT_MS, WallMillis(0));
         let txn = TxnMetadata { producer: producer(500, i16::MAX - 8), updated: shard.wall(), ..new };
         let encoded = to_record(&HIGH_EPOCH_ID.into(), Some(&txn)).encode(&mut Writer::new());
-        shard.log.append(collect_batch([encoded].into_iter()).unwrap()).unwrap();
+        shard.log.append(&Owner::CLUSTER, collect_batch([encoded].into_iter()).unwrap()).unwrap();
         shard.fail_over();
         Self {
             shard,
