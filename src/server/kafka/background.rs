@@ -23,7 +23,6 @@ use tokio::sync::oneshot;
 
 use super::background_reactor::MAX_SMALL_REQUEST_BYTES;
 use super::dispatch::route;
-use super::long_lists::SteppedList;
 use super::quotas::ThrottleState;
 use super::request::context::{Client, DetachedClient};
 use super::transport::disconnect::{DisconnectReason, catch_panic};
@@ -31,7 +30,7 @@ use super::transport::memory::ResponseCharge;
 use super::transport::response_queue::ApiResponse;
 use crate::base::executor::LocalFuture;
 use crate::base::sync::Mutex;
-use crate::kafka_wire::{ApiKey, Frame, RequestHeader};
+use crate::kafka_wire::{Frame, RequestHeader};
 
 /// The thread that handles the requests of an API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,11 +68,6 @@ impl QueuedRequest {
         (slot, queued)
     }
 
-    fn is_long(&self, list: SteppedList) -> bool {
-        let Some(slot) = self.0.upgrade() else { return false };
-        slot.lock().as_ref().is_some_and(|(header, body)| list.is_long(header, body))
-    }
-
     /// Returns the request, or `None` if its connection has closed.
     fn take(self) -> Option<(RequestHeader, Bytes)> {
         let slot = self.0.upgrade()?;
@@ -88,10 +82,10 @@ struct Outcome {
 }
 
 /// Returns a response that runs the request on the background reactor once it is first in its connection's queue.
-pub(super) fn defer(client: Rc<Client>, header: RequestHeader, body: Bytes) -> ApiResponse {
+pub(super) fn defer(client: Rc<Client>, header: RequestHeader, body: Bytes, has_long_list: bool) -> ApiResponse {
     client.has_background_request.set(true);
     ApiResponse::Deferred(Box::pin(async move {
-        let outcome = submit(&client, header, body).await?;
+        let outcome = submit(&client, header, body, has_long_list).await?;
         if let Some(state) = &outcome.throttle {
             client.throttle.merge(state);
         }
@@ -104,14 +98,18 @@ pub(super) fn defer(client: Rc<Client>, header: RequestHeader, body: Bytes) -> A
 }
 
 /// Passes a request to the background reactor, and waits for its outcome. Dropping the future cancels the request.
-async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<Outcome, DisconnectReason> {
+async fn submit(
+    client: &Client,
+    header: RequestHeader,
+    body: Bytes,
+    has_long_list: bool,
+) -> Result<Outcome, DisconnectReason> {
     let body_bytes = body.len();
     let reactors = Arc::clone(&client.listener_context.background);
     let background = reactors.select(body_bytes);
     let turns = background.turns.clone();
     let owner = client.owner().clone();
     let from = client.address;
-    let api = header.api;
     let detached = client.detach();
     let (_slot, queued) = QueuedRequest::new(header, body);
     let (mut sender, receiver) = oneshot::channel();
@@ -119,7 +117,7 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
     // Cancelling a change runs the code that audits it, so panics are caught around the cancellation too.
     let make_task = move || -> LocalFuture {
         Box::pin(catch_panic(from, async move {
-            let request = turns.run(&owner, Box::pin(run_metered(detached, api, body_bytes, queued)));
+            let request = turns.run(&owner, Box::pin(run_metered(detached, queued, body_bytes, has_long_list)));
             let outcome = tokio::select! {
                 biased;
                 () = sender.closed() => return,
@@ -133,13 +131,17 @@ async fn submit(client: &Client, header: RequestHeader, body: Bytes) -> Result<O
 }
 
 /// Runs a request, and charges the time for which it occupies this thread to the `request_percentage` quota.
-async fn run_metered(detached: DetachedClient, api: ApiKey, body_bytes: usize, queued: QueuedRequest) -> Outcome {
+async fn run_metered(
+    detached: DetachedClient,
+    queued: QueuedRequest,
+    body_bytes: usize,
+    has_long_list: bool,
+) -> Outcome {
     let client = Rc::new(detached.attach());
 
     // The request waits before it is decoded, because only its bytes are charged to its principal.
     let long_lists = &client.listener_context.background.select(body_bytes).long_lists;
-    let needs_turn = SteppedList::find(api).is_some_and(|list| queued.is_long(list));
-    let _turn = if needs_turn { Some(long_lists.wait_for_turn(client.owner()).await) } else { None };
+    let _turn = if has_long_list { Some(long_lists.wait_for_turn(client.owner()).await) } else { None };
 
     let mut request = pin!(respond(Rc::clone(&client), queued));
     let response = poll_fn(|cx| {

@@ -40,12 +40,13 @@ use crate::record::check::{INLINE_BUDGET_BYTES, InlineBudget};
 /// `custom` one chooses between the two. A `change` handler is a deferred one that the audit log records. A `command`
 /// handler is one of those that changes metadata, and may be run more than once.
 ///
-/// The last column is the API's [`Placement`], which chooses the thread that runs the handler. A request with a long
-/// list runs on the background reactor in any case (`long_lists.rs`).
+/// The next column is the API's [`Placement`], which chooses the thread that runs the handler. A [`SteppedList`]
+/// follows if the handler works through a list in steps. If that list is long, the request always runs on the
+/// background reactor.
 ///
 /// Produce requests that arrive together are `grouped`, see [`Dispatcher`].
 macro_rules! apis {
-    (Produce => grouped; $($api:ident => $how:ident $module:ident, $placement:ident;)*) => {
+    (Produce => grouped; $($api:ident => $how:ident $module:ident, $placement:ident $(, $list:expr)?;)*) => {
         /// The supported APIs, ordered by API key.
         pub const SERVED: &[ApiKey] = &[ApiKey::Produce, $(ApiKey::$api,)*];
 
@@ -57,6 +58,14 @@ macro_rules! apis {
             match api {
                 $(ApiKey::$api => Placement::$placement,)*
                 _ => Placement::Connection,
+            }
+        }
+
+        /// Returns the list that an API handles in steps, or `None` if its requests need no turn.
+        pub(super) fn find_stepped_list(api: ApiKey) -> Option<SteppedList> {
+            match api {
+                $($(ApiKey::$api => Some($list),)?)*
+                _ => None,
             }
         }
 
@@ -82,13 +91,13 @@ apis! {
     ListOffsets => deferred list_offsets, BySize;
     Metadata => deferred metadata, BySize;
     OffsetCommit => change offset_commit, Connection;
-    OffsetFetch => deferred offset_fetch, BySize;
-    FindCoordinator => deferred find_coordinator, BySize;
+    OffsetFetch => deferred offset_fetch, BySize, SteppedList::since(8);
+    FindCoordinator => deferred find_coordinator, BySize, SteppedList::since(4).after_bytes(1); // the key type
     JoinGroup => deferred join_group, Connection;
     Heartbeat => deferred heartbeat, Connection;
     LeaveGroup => change leave_group, Connection;
     SyncGroup => deferred sync_group, Connection;
-    DescribeGroups => deferred describe_groups, Background;
+    DescribeGroups => deferred describe_groups, Background, SteppedList::since(0);
     ListGroups => deferred list_groups, Background;
     SaslHandshake => deferred sasl_handshake, Connection;
     ApiVersions => immediate api_versions, Connection;
@@ -97,7 +106,7 @@ apis! {
     DeleteRecords => change delete_records, BySize;
     InitProducerId => deferred init_producer_id, Connection;
     OffsetForLeaderEpoch => deferred offset_for_leader_epoch, BySize;
-    AddPartitionsToTxn => deferred add_partitions_to_txn, Connection;
+    AddPartitionsToTxn => deferred add_partitions_to_txn, Connection, SteppedList::since(4);
     AddOffsetsToTxn => deferred add_offsets_to_txn, Connection;
     EndTxn => deferred end_txn, Connection;
     WriteTxnMarkers => change write_txn_markers, Connection;
@@ -105,13 +114,13 @@ apis! {
     DescribeAcls => immediate describe_acls, Background;
     CreateAcls => command create_acls, Background;
     DeleteAcls => command delete_acls, Background;
-    DescribeConfigs => deferred describe_configs, Background;
+    DescribeConfigs => deferred describe_configs, Background, SteppedList::since(0);
     AlterConfigs => command alter_configs, Background;
     AlterReplicaLogDirs => change alter_replica_log_dirs, BySize;
     DescribeLogDirs => deferred describe_log_dirs, Background;
     SaslAuthenticate => deferred sasl_authenticate, Connection;
     CreatePartitions => command create_partitions, Background;
-    DeleteGroups => change delete_groups, BySize;
+    DeleteGroups => change delete_groups, BySize, SteppedList::since(0);
     ElectLeaders => command elect_leaders, Background;
     IncrementalAlterConfigs => command incremental_alter_configs, Background;
     AlterPartitionReassignments => command alter_partition_reassignments, Background;
@@ -126,19 +135,19 @@ apis! {
     DescribeCluster => immediate describe_cluster, Background;
     DescribeProducers => immediate describe_producers, Background;
     UnregisterBroker => command unregister_broker, Background;
-    DescribeTransactions => deferred describe_transactions, Background;
+    DescribeTransactions => deferred describe_transactions, Background, SteppedList::since(0);
     ListTransactions => deferred list_transactions, Background;
     ConsumerGroupHeartbeat => deferred consumer_group_heartbeat, Connection;
-    ConsumerGroupDescribe => deferred consumer_group_describe, Background;
+    ConsumerGroupDescribe => deferred consumer_group_describe, Background, SteppedList::since(0);
     ListConfigResources => immediate list_config_resources, Background;
     DescribeTopicPartitions => immediate describe_topic_partitions, Background;
     ShareGroupHeartbeat => deferred share_group_heartbeat, Connection;
-    ShareGroupDescribe => deferred share_group_describe, Background;
+    ShareGroupDescribe => deferred share_group_describe, Background, SteppedList::since(0);
     ShareFetch => deferred share_fetch, Connection;
     ShareAcknowledge => deferred share_acknowledge, Connection;
     AddRaftVoter => command add_raft_voter, Background;
     RemoveRaftVoter => command remove_raft_voter, Background;
-    DescribeShareGroupOffsets => deferred describe_share_group_offsets, Background;
+    DescribeShareGroupOffsets => deferred describe_share_group_offsets, Background, SteppedList::since(0);
     AlterShareGroupOffsets => change alter_share_group_offsets, BySize;
     DeleteShareGroupOffsets => change delete_share_group_offsets, BySize;
 }
@@ -237,9 +246,9 @@ impl Dispatcher {
                 self.client
                     .coordinator_lookups
                     .update(|count| count + u64::from(header.api == ApiKey::FindCoordinator));
-                let has_long_list = SteppedList::find(header.api).is_some_and(|list| list.is_long(&header, &body));
+                let has_long_list = find_stepped_list(header.api).is_some_and(|list| list.is_long(&header, &body));
                 if has_long_list || find_placement(header.api).is_background(body.len()) {
-                    Ok(background::defer(self.client.clone(), header, body))
+                    Ok(background::defer(self.client.clone(), header, body, has_long_list))
                 } else {
                     route(self.client.clone(), header, body)
                 }

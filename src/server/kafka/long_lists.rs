@@ -6,14 +6,15 @@
 //!
 //! A list that fits in one step needs no turn, so the requests of applications never wait behind a long one.
 //!
-//! Two handlers work in steps but are not listed here. Only operators can send WriteTxnMarkers. Produce verifies its
-//! transactions while it blocks its connection, and keeps only an error code for each batch.
+//! The table in `dispatch.rs` names the lists. It omits those of two handlers that work in steps. Only operators can
+//! send WriteTxnMarkers. Produce verifies its transactions while it blocks its connection, and keeps only an error code
+//! for each batch.
 
 use bytes::Bytes;
 
 use crate::base::steps::ENTRIES_PER_STEP;
+use crate::kafka_wire::RequestHeader;
 use crate::kafka_wire::reader::Reader;
-use crate::kafka_wire::{ApiKey, RequestHeader};
 
 /// The place in a request of the list that its handler works through in steps.
 #[derive(Clone, Copy)]
@@ -25,22 +26,14 @@ pub(super) struct SteppedList {
 }
 
 impl SteppedList {
-    /// Returns the list of an API, or `None` if its requests need no turn.
-    pub(super) fn find(api: ApiKey) -> Option<Self> {
-        match api {
-            ApiKey::DescribeGroups
-            | ApiKey::DescribeConfigs
-            | ApiKey::DeleteGroups
-            | ApiKey::DescribeTransactions
-            | ApiKey::ConsumerGroupDescribe
-            | ApiKey::ShareGroupDescribe
-            | ApiKey::DescribeShareGroupOffsets => Some(Self { min_version: 0, offset: 0 }),
-            ApiKey::OffsetFetch => Some(Self { min_version: 8, offset: 0 }),
-            ApiKey::AddPartitionsToTxn => Some(Self { min_version: 4, offset: 0 }),
-            // The keys follow their type, which takes one byte.
-            ApiKey::FindCoordinator => Some(Self { min_version: 4, offset: 1 }),
-            _ => None,
-        }
+    /// Describes a list that starts the body of a request in `min_version` and later.
+    pub(super) fn since(min_version: i16) -> Self {
+        Self { min_version, offset: 0 }
+    }
+
+    /// Places the list after other fields, which take `offset` bytes.
+    pub(super) fn after_bytes(self, offset: usize) -> Self {
+        Self { offset, ..self }
     }
 
     /// Returns whether the list needs more than one step. If its length is malformed, decoding rejects it later.
@@ -67,6 +60,7 @@ mod tests {
     use crate::kafka_wire::messages::offset_fetch::OffsetFetchRequest;
     use crate::kafka_wire::messages::share_group_describe::ShareGroupDescribeRequest;
     use crate::kafka_wire::{Frame, Request, Writer};
+    use crate::server::kafka::dispatch::find_stepped_list;
 
     fn has_long_list<R: Request>(version: i16, request: &R) -> bool {
         let header = RequestHeader {
@@ -78,13 +72,13 @@ mod tests {
         };
         let frame = Frame::request(&mut Writer::new(), &header, request).unwrap();
         let (header, body) = RequestHeader::decode(frame.body()).unwrap();
-        SteppedList::find(R::API).unwrap().is_long(&header, &body)
+        find_stepped_list(R::API).unwrap().is_long(&header, &body)
     }
 
     /// Checks both sides of the limit, in every version that has the list which `select` returns.
     fn assert_finds_list<R: Request, E: Clone + Default>(select: fn(&mut R) -> &mut Vec<E>) {
         let versions = R::API.entry().versions;
-        let first = versions.first.max(SteppedList::find(R::API).unwrap().min_version);
+        let first = versions.first.max(find_stepped_list(R::API).unwrap().min_version);
         for version in first..=versions.last {
             for count in [0, ENTRIES_PER_STEP, ENTRIES_PER_STEP + 1, 1_000] {
                 let mut request = R::default();

@@ -6,8 +6,8 @@
 //!    (`server/kafka/auth.rs`).
 //! 3. Add it to the table in `dispatch.rs`, in API key order. Only the APIs in that table are served and advertised.
 //!    The table also chooses the thread that handles it (`server/kafka/background.rs`).
-//!    If the entries of a list can wait, run them with `base/steps.rs`, and add the list to
-//!    `server/kafka/long_lists.rs`.
+//!    If the entries of a list can wait, run them with `base/steps.rs`, and name the list in the table
+//!    (`server/kafka/long_lists.rs`).
 //!    If it makes an administrative change, describe it for the audit log in `server/kafka/audit/requests.rs`.
 //! 4. Test it in `tests/it/kafka_api/`. There, `golden.rs` compares responses with Kafka's in `tests/frames/`, and
 //!    `access.rs` needs a recorded or hand-written request to test that access can be denied. Test Kafka's tools in
