@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::create_topics::partitions_to_create;
 use crate::base::ids::PartitionIndex;
 use crate::config::internal_topics::InternalTopic;
-use crate::controller::{Command, CreateTopics, CreatedTopic, NewTopic, RejectionCode, Reply};
+use crate::controller::{Command, CreateTopics, NewTopic, RejectionCode, Reply};
 use crate::kafka_wire::messages::metadata::{
     MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker, MetadataResponsePartition,
     MetadataResponseTopic,
@@ -39,17 +39,24 @@ const KAFKA_AUTO_CREATE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 
+/// The errors of the names that were not found. A topic keeps its error in this response even if it has been created.
+type TopicErrors = BTreeMap<Text, ErrorCode>;
+
 pub(crate) async fn handle(context: Rc<RequestContext>, request: MetadataRequest) -> MetadataResponse {
     let version = context.version();
-    let view = context.settled_view().await;
-    let mut topics = match request.topics {
-        None => describe_all(&view),
-        Some(requested) if requested.is_empty() && version == 0 => describe_all(&view),
-        Some(requested) => find_all(&view, version, requested),
+    let requested = request.topics.filter(|requested| version > 0 || !requested.is_empty());
+
+    // Topics are created first, so that neither the descriptions nor their image are held while the controller works.
+    let may_create = request.allow_auto_topic_creation && !context.listener_context().is_relayed;
+    let errors = match &requested {
+        Some(requested) if may_create => create_missing(&context, requested).await,
+        _ => TopicErrors::new(),
     };
-    if request.allow_auto_topic_creation && !context.listener_context().is_relayed {
-        create_missing(&context, &view, &mut topics).await;
-    }
+    let view = context.settled_view().await;
+    let mut topics = match requested {
+        Some(requested) => find_all(&view, version, requested, &errors),
+        None => describe_all(&view),
+    };
     if request.include_topic_authorized_operations {
         // As in Kafka, a topic need not exist for the client to learn what it may do with that name.
         for topic in topics.iter_mut().filter(|topic| topic.error_code != ErrorCode::TopicAuthorizationFailed) {
@@ -77,16 +84,29 @@ fn describe_all(view: &MetadataView) -> Vec<MetadataResponseTopic> {
 }
 
 /// Describes each requested topic once. If the request gives both a topic's id and its name, the id is used.
-fn find_all(view: &MetadataView, version: i16, requested: Vec<MetadataRequestTopic>) -> Vec<MetadataResponseTopic> {
+fn find_all(
+    view: &MetadataView,
+    version: i16,
+    requested: Vec<MetadataRequestTopic>,
+    errors: &TopicErrors,
+) -> Vec<MetadataResponseTopic> {
     let key = |topic: &MetadataRequestTopic| (topic.topic_id, topic.name.clone().filter(|_| topic.topic_id.is_zero()));
-    dedup(requested, key).map(|topic| find(view, version, &topic)).collect()
+    dedup(requested, key).map(|topic| find(view, version, &topic, errors)).collect()
 }
 
-fn find(view: &MetadataView, version: i16, requested: &MetadataRequestTopic) -> MetadataResponseTopic {
+fn find(
+    view: &MetadataView,
+    version: i16,
+    requested: &MetadataRequestTopic,
+    errors: &TopicErrors,
+) -> MetadataResponseTopic {
     let by_id = version >= 10 && !requested.topic_id.is_zero();
     let found = match &requested.name {
         _ if by_id => view.topic(TopicRef::Id(requested.topic_id)).map_err(|error| error.code()),
-        Some(name) => view.topic(TopicRef::Name(name)).map_err(|error| partitions::topic_error_code(name, &error)),
+        Some(name) => match errors.get(name) {
+            Some(error_code) => Err(*error_code),
+            None => find_by_name(view, name),
+        },
         None => Err(ErrorCode::InvalidTopicException),
     };
     let error_code = match found {
@@ -96,6 +116,10 @@ fn find(view: &MetadataView, version: i16, requested: &MetadataRequestTopic) -> 
     let name = if by_id { None } else { requested.name.clone() };
     let name = if version < 12 { name.or_else(|| Some(Text::default())) } else { name };
     MetadataResponseTopic { error_code, name, topic_id: requested.topic_id, ..Default::default() }
+}
+
+fn find_by_name<'a>(view: &'a MetadataView, name: &str) -> Result<&'a Topic, ErrorCode> {
+    view.topic(TopicRef::Name(name)).map_err(|error| partitions::topic_error_code(name, &error))
 }
 
 fn describe_topic(view: &MetadataView, topic: &Topic) -> MetadataResponseTopic {
@@ -130,46 +154,58 @@ fn to_broker(endpoint: Endpoint) -> MetadataResponseBroker {
 }
 
 /// Creates the topics that were requested by name and do not exist, if the client may create them.
-async fn create_missing(context: &RequestContext, view: &MetadataView, topics: &mut [MetadataResponseTopic]) {
-    let internal =
-        |name: &str| InternalTopic::ALL.into_iter().find(|it| it.name == name && view.is_internal_topic(name));
-    let is_creatable = |name: &str| context.listener_context().auto_create_topics || internal(name).is_some();
-    let mut missing: Vec<&mut MetadataResponseTopic> = topics.iter_mut().collect();
-    missing.retain(|topic| {
-        matches!(topic.error_code, ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopicException)
-            && topic.name.as_deref().is_some_and(is_creatable)
+async fn create_missing(context: &RequestContext, requested: &[MetadataRequestTopic]) -> TopicErrors {
+    let view = context.view();
+    let mut errors = TopicErrors::new();
+    for name in requested.iter().filter(|topic| topic.topic_id.is_zero()).filter_map(|topic| topic.name.as_ref()) {
+        if !errors.contains_key(name)
+            && let Err(error_code) = find_by_name(&view, name)
+        {
+            errors.insert(name.clone(), error_code);
+        }
+    }
+    let internal: Vec<_> = InternalTopic::ALL.into_iter().filter(|topic| view.is_internal_topic(topic.name)).collect();
+    drop(view);
+
+    let find_internal = |name: &str| internal.iter().copied().find(|topic| topic.name == name);
+    let mut missing: Vec<(&Text, &mut ErrorCode)> = errors.iter_mut().collect();
+    missing.retain(|(name, error_code)| {
+        matches!(**error_code, ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopicException)
+            && (context.listener_context().auto_create_topics || find_internal(name.as_str()).is_some())
     });
     if missing.is_empty() {
-        return;
+        return errors;
     }
-    let names = missing.iter().map(|topic| Ok(topic.name.clone().unwrap_or_default())).collect();
+    let names = missing.iter().map(|(name, _)| Ok(Text::clone(name))).collect();
     context.record_acl_version();
     let (names, authorized) = context.authorize_creation(names, Text::as_str);
     let mut allowed = Vec::new();
-    for (topic, name) in missing.into_iter().zip(names) {
+    for ((_, error_code), name) in missing.into_iter().zip(names) {
         match name {
-            Err(error) => topic.error_code = error.code,
-            Ok(name) if topic.error_code == ErrorCode::UnknownTopicOrPartition => allowed.push(name),
+            Err(error) => *error_code = error.code,
+            Ok(name) if *error_code == ErrorCode::UnknownTopicOrPartition => allowed.push(name),
             Ok(_) => {}
         }
     }
+
     // Internal topics have special settings, as the defaults could lose their data.
-    for topic in allowed.iter().filter_map(|name| internal(name)) {
+    for topic in allowed.iter().filter_map(|name| find_internal(name)) {
         // The client retries whether or not the topic is created.
         drop(context.broker(&authorized).coordinators().ensure_internal_topic(topic).await);
     }
-    allowed.retain(|name| !view.is_internal_topic(name));
+    allowed.retain(|name| find_internal(name).is_none());
     if !allowed.is_empty() {
-        create_with_defaults(context, &allowed, authorized, topics).await;
+        create_with_defaults(context, &allowed, authorized, &mut errors).await;
     }
+    errors
 }
 
-/// Creates topics with the cluster defaults, and writes the controller's errors to their entries in `topics`.
+/// Creates topics with the cluster defaults, and records the controller's errors in `errors`.
 async fn create_with_defaults(
     context: &RequestContext,
     names: &[Text],
     authorized: Authorized,
-    topics: &mut [MetadataResponseTopic],
+    errors: &mut TopicErrors,
 ) {
     let Some(admission) = AutoCreation::admit(context, names) else { return };
     let new_topic =
@@ -190,14 +226,12 @@ async fn create_with_defaults(
     };
     audit.finish(&created);
     context.client.throttle.settle_mutations(mutations, Ok(&created), |topic| topic.outcome.is_err());
-    let created: BTreeMap<&str, &CreatedTopic> = created.iter().map(|topic| (&*topic.name, topic)).collect();
-    for topic in topics.iter_mut().filter(|topic| topic.error_code == ErrorCode::UnknownTopicOrPartition) {
-        let Some(created) = topic.name.as_deref().and_then(|name| created.get(name)) else { continue };
+    for topic in &created {
         // It is not an error if another request created the topic first. The client finds it when it retries.
         let rejection =
-            created.outcome.as_ref().err().filter(|rejection| rejection.code != RejectionCode::TopicAlreadyExists);
+            topic.outcome.as_ref().err().filter(|rejection| rejection.code != RejectionCode::TopicAlreadyExists);
         if let Some(rejection) = rejection {
-            topic.error_code = ErrorCode::from_number(rejection.code.number());
+            errors.insert(Text::from(&*topic.name), ErrorCode::from_number(rejection.code.number()));
         }
     }
 }
@@ -210,7 +244,7 @@ mod tests {
 
     fn query(version: i16, name: Option<&str>, topic_id: Uuid) -> MetadataResponseTopic {
         let requested = MetadataRequestTopic { topic_id, name: name.map(Text::from), ..Default::default() };
-        find(&fixtures::view(), version, &requested)
+        find(&fixtures::view(), version, &requested, &TopicErrors::new())
     }
 
     #[test]
@@ -244,8 +278,8 @@ mod tests {
         let topic =
             |name: &str, topic_id| MetadataRequestTopic { topic_id, name: Some(name.into()), ..Default::default() };
         let by_name = vec![topic("orders", Uuid::ZERO), topic("traces", Uuid::ZERO), topic("orders", Uuid::ZERO)];
-        assert_eq!(find_all(&fixtures::view(), 13, by_name).len(), 2);
+        assert_eq!(find_all(&fixtures::view(), 13, by_name, &TopicErrors::new()).len(), 2);
         let by_id = vec![topic("a", fixtures::ORDERS.0), topic("b", fixtures::ORDERS.0)];
-        assert_eq!(find_all(&fixtures::view(), 13, by_id).len(), 1);
+        assert_eq!(find_all(&fixtures::view(), 13, by_id, &TopicErrors::new()).len(), 1);
     }
 }
