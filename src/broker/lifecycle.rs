@@ -1,5 +1,6 @@
 //! Starts, registers and stops the broker.
 
+use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use super::storage::{Storage, disk_tasks, log_moves};
 use super::transactions::{CompletionQueue, TransactionContext, transaction_settings};
 use super::{coordinators, effects, transactions};
 use crate::base::World;
-use crate::base::executor::{Reactor, Task};
+use crate::base::executor::{BoxFuture, Reactor, Task};
 use crate::base::ids::{ClusterIdentity, NodeId, PartitionIndex, TopicId};
 use crate::base::shared_work::SharedWork;
 use crate::config::{ResolvedConfig, key};
@@ -124,6 +125,9 @@ impl RunningBroker {
         }));
         let session = world.executor.spawn("broker.session", Box::pin(session::run(broker.clone(), previous_epoch)));
         let essential = |name, task| world.executor.spawn_essential(name, task);
+        let on_reactor = |name: &'static str, task: BoxFuture<'static, ()>| {
+            world.executor.spawn_essential(name, Box::pin(serve_on_reactor(broker.clone(), task)))
+        };
         let handle = broker.clone();
         let refill_producer_ids = async move { handle.controller().refill_producer_ids().await };
         let tasks = [
@@ -132,11 +136,11 @@ impl RunningBroker {
             essential("broker.log_moves", Box::pin(log_moves::run(broker.clone()))),
             essential("broker.effects", Box::pin(effects::run(broker.clone()))),
             essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
-            essential("broker.transactions", Box::pin(transactions::run(broker.clone(), completions))),
+            on_reactor("broker.transactions", Box::pin(transactions::run(broker.clone(), completions))),
             essential("broker.producer_ids", Box::pin(refill_producer_ids)),
-            essential("broker.shared_syncs", Box::pin(metadata_feed::serve_shared_syncs(broker.clone()))),
-            essential("broker.internal_topics", Box::pin(internal_topics::create_on_demand(broker.clone()))),
-            essential("broker.dead_letters", Box::pin(send_reminders(broker.clone(), reminders))),
+            on_reactor("broker.shared_syncs", Box::pin(metadata_feed::serve_shared_syncs(broker.clone()))),
+            on_reactor("broker.internal_topics", Box::pin(internal_topics::create_on_demand(broker.clone()))),
+            on_reactor("broker.dead_letters", Box::pin(send_reminders(broker.clone(), reminders))),
             essential("broker.share_expiry", Box::pin(expire_groups(broker.clone(), node))),
         ];
         Ok(Self { broker, session, _tasks: tasks })
@@ -156,6 +160,15 @@ impl RunningBroker {
         let worker = broker.0.context.world.executor.worker("log-close");
         worker.call(move || broker.storage().log_dirs.close_all()).await;
     }
+}
+
+/// Runs a task on a data reactor for as long as the broker runs. Raft's thread must neither wait for the task's locks
+/// nor drive the connections that it opens, such as the one for clients' commands.
+async fn serve_on_reactor(broker: Broker, task: BoxFuture<'static, ()>) {
+    broker.run_on_reactor(task).await;
+
+    // A reactor that stops drops its tasks, which is no reason to fail the node.
+    pending().await
 }
 
 fn leads_any(image: &Image, node: NodeId) -> bool {

@@ -78,14 +78,8 @@ pub(crate) async fn follow(broker: Broker) {
 }
 
 /// Sends the commands of [`Broker::sync_metadata_together`] for as long as the broker runs.
-///
-/// This runs on a data reactor, because it may open the connection for clients' commands. Raft's thread must not drive
-/// that connection.
 pub(crate) async fn serve_shared_syncs(broker: Broker) {
-    let handle = broker.clone();
-    let serve = async move { handle.controller().shared_sync.serve(|| Box::pin(sync_briefly(&handle))).await };
-    broker.run_on_reactor(Box::pin(serve)).await;
-    pending().await
+    broker.controller().shared_sync.serve(|| Box::pin(sync_briefly(&broker))).await;
 }
 
 /// Each command gets all of the timeout. If it only got what its first caller has left, then after one delay, a steady

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, pending};
+use futures_util::future::join_all;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -31,20 +31,12 @@ const FIND_COORDINATOR_TIMEOUT: Duration = Duration::from_secs(1);
 const INTERNAL_TOPIC_BROKER_WAIT: Duration = Duration::from_secs(5);
 
 /// Creates the internal topics that requests ask for, for as long as the broker runs.
-///
-/// This runs on a data reactor, because it may open the connection for clients' commands. Raft's thread must not drive
-/// that connection.
 pub(in crate::broker) async fn create_on_demand(broker: Broker) {
-    let handle = broker.clone();
-    let serve = async move {
-        let mut creators = Vec::new();
-        for topic in InternalTopic::ALL {
-            creators.push(serve_creation(&handle, topic));
-        }
-        join_all(creators).await;
-    };
-    broker.run_on_reactor(Box::pin(serve)).await;
-    pending().await
+    let mut creators = Vec::new();
+    for topic in InternalTopic::ALL {
+        creators.push(serve_creation(&broker, topic));
+    }
+    join_all(creators).await;
 }
 
 async fn serve_creation(broker: &Broker, topic: &InternalTopic) {

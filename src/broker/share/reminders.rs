@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use futures_util::future::{join_all, pending};
+use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tonic::Status;
 
@@ -50,15 +50,10 @@ impl ReminderQueue {
 
 /// Sends the queued reminders for as long as the broker runs.
 pub(in crate::broker) async fn send_reminders(broker: Broker, queue: Arc<ReminderQueue>) {
-    let handle = broker.clone();
-    let send = async move {
-        loop {
-            let by_leader = group_by_leader(&handle, queue.take().await);
-            join_all(by_leader.into_iter().map(|(leader, partitions)| remind(&handle, leader, partitions))).await;
-        }
-    };
-    broker.run_on_reactor(Box::pin(send)).await;
-    pending().await
+    loop {
+        let by_leader = group_by_leader(&broker, queue.take().await);
+        join_all(by_leader.into_iter().map(|(leader, partitions)| remind(&broker, leader, partitions))).await;
+    }
 }
 
 /// Groups reminders by their partition's leader, and drops those of partitions that have none.

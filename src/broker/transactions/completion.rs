@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::{join_all, pending};
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::Semaphore;
 use tokio::time::sleep;
@@ -56,11 +56,9 @@ struct Permits {
     retry: Semaphore,
 }
 
-/// Writes pending transaction markers until the broker stops. Uses another thread if possible, so Raft is not delayed.
+/// Writes pending transaction markers until the broker stops.
 pub(in crate::broker) async fn run(broker: Broker, completions: Arc<CompletionQueue>) {
-    let handle = broker.clone();
-    broker.run_on_reactor(Box::pin(async move { complete_all(&handle, &completions).await })).await;
-    pending().await
+    complete_all(&broker, &completions).await;
 }
 
 async fn complete_all(broker: &Broker, completions: &CompletionQueue) {
