@@ -79,13 +79,13 @@ pub(crate) async fn follow(broker: Broker) {
 
 /// Sends the commands of [`Broker::sync_metadata_together`] for as long as the broker runs.
 pub(crate) async fn serve_shared_syncs(broker: Broker) {
-    broker.controller().shared_sync.serve(|| Box::pin(sync_briefly(&broker))).await;
+    broker.controller().shared_sync.serve(|| limit_sync(Box::pin(broker.sync_metadata()))).await;
 }
 
 /// Each command gets all of the timeout. If it only got what its first caller has left, then after one delay, a steady
 /// stream of callers would each start a command and abandon it at once.
-async fn sync_briefly(broker: &Broker) -> bool {
-    timeout(SHARED_SYNC_TIMEOUT, Box::pin(broker.sync_metadata())).await.unwrap_or(false)
+async fn limit_sync(sync: impl Future<Output = bool>) -> bool {
+    timeout(SHARED_SYNC_TIMEOUT, sync).await.unwrap_or(false)
 }
 
 /// The reason that this broker stopped streaming metadata from a controller.
@@ -317,5 +317,44 @@ impl Broker {
             true
         };
         timeout(max_wait, sync).await.unwrap_or(false)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use futures_util::future::join_all;
+
+    use super::*;
+    use crate::base::shared_work::SharedWork;
+
+    /// Returns true once the paused clock has advanced by `delay`.
+    async fn confirm_after(delay: Duration) -> bool {
+        timeout(delay, pending::<()>()).await.is_err()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_steady_stream_of_callers_shares_few_syncs_and_recovers_from_a_slow_one() {
+        let shared = &SharedWork::<bool>::default();
+        let started = Cell::new(0_u32);
+        let sync = || {
+            started.set(started.get() + 1);
+            let delay = if started.get() == 1 { 5 * SHARED_SYNC_TIMEOUT } else { SHARED_SYNC_TIMEOUT / 4 };
+            limit_sync(confirm_after(delay))
+        };
+        let call = |position: u32| async move {
+            confirm_after(position * SHARED_SYNC_TIMEOUT / 40).await;
+            shared.request().await
+        };
+        let results: Vec<bool> = tokio::select! {
+            biased;
+            () = shared.serve(sync) => unreachable!("the task never ends"),
+            results = join_all((0..100).map(call)) => results,
+        };
+
+        assert!(!results[0], "the slow sync should time out");
+        assert!(results[1..].iter().all(|is_confirmed| *is_confirmed));
+        assert!(started.get() <= 10, "{} syncs were started", started.get());
     }
 }
