@@ -32,6 +32,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::extract::State;
+use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
@@ -43,7 +44,7 @@ use tokio::time::Instant;
 use super::handle::{JoinedNode, NodeHandle, NodeServices};
 use crate::base::World;
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::executor::{LocalFuture, Reactor, Worker};
+use crate::base::executor::{Executor, LocalFuture, Reactor, Worker};
 use crate::base::ledger::Usage;
 use crate::broker::{Broker, HostedCoordinator, VersionCounts};
 use crate::coordinator::Reply;
@@ -73,6 +74,7 @@ struct MetricSources {
     changes: ChangeCounter,
     gate: Arc<AdminGate>,
     disk: Arc<dyn Disk>,
+    executor: Arc<dyn Executor>,
     worker: Arc<dyn Worker>,
     /// Allows one scrape at a time, because each scrape copies all committed offsets. A waiting scrape is cancelled if
     /// its client disconnects.
@@ -97,11 +99,20 @@ struct Scrape {
 
 pub(super) fn routes(node: NodeHandle, changes: ChangeCounter, gate: Arc<AdminGate>, world: &World) -> Router {
     let worker = world.executor.background_worker("metrics");
-    let sources = MetricSources { node, changes, gate, disk: Arc::clone(&world.disk), worker, scrapes: Arc::default() };
+    let disk = Arc::clone(&world.disk);
+    let executor = Arc::clone(&world.executor);
+    let sources = MetricSources { node, changes, gate, disk, executor, worker, scrapes: Arc::default() };
     Router::new().route("/metrics", get(scrape)).with_state(sources)
 }
 
 async fn scrape(State(sources): State<MetricSources>) -> Response {
+    // A handler runs in its caller's turns, so it must not hold the lock that all scrapes need (`base/turns.rs`).
+    let executor = Arc::clone(&sources.executor);
+    let response = executor.run_in_task("admin.scrape", Box::pin(run_scrape(sources))).await;
+    response.unwrap_or_else(|| StatusCode::SERVICE_UNAVAILABLE.into_response())
+}
+
+async fn run_scrape(sources: MetricSources) -> Response {
     let state = Arc::clone(&sources.scrapes).lock_owned().await;
     let mut scrape = Scrape { state, snapshot: CoordinatorSnapshot::default(), end_offsets: None, reactor_busy: None };
     let worker = Arc::clone(&sources.worker);

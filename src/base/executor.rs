@@ -94,6 +94,21 @@ impl dyn Executor {
         };
         self.spawn(name, Box::pin(task))
     }
+
+    /// Runs `future` as a separate task, and so outside the caller's turns (`turns.rs`). Dropping the returned future
+    /// cancels it. Returns `None` if the task panics, or if the runtime stops.
+    pub(crate) async fn run_in_task<T: Send + 'static>(
+        &self,
+        name: &'static str,
+        future: BoxFuture<'static, T>,
+    ) -> Option<T> {
+        let (sender, outcome) = oneshot::channel();
+        let report = async move {
+            let _ = sender.send(future.await); // the caller may have been cancelled
+        };
+        let _task = self.spawn(name, Box::pin(report));
+        outcome.await.ok()
+    }
 }
 
 /// A signal that the process has failed and must stop. Clones share it, and only the first reason is kept.
@@ -152,6 +167,10 @@ pub struct Task(tokio::task::JoinHandle<()>);
 impl Task {
     pub fn new(handle: tokio::task::JoinHandle<()>) -> Self {
         Self(handle)
+    }
+
+    pub(crate) fn is_finished(&self) -> bool {
+        self.0.is_finished()
     }
 
     /// Waits for the task to finish.
@@ -247,6 +266,36 @@ pub(crate) mod tests {
 
         fn background_thread(&self) -> Option<&'static str> {
             *self.background_thread.lock()
+        }
+
+        fn failure(&self) -> &FailureSignal {
+            &self.failure
+        }
+    }
+
+    /// An executor that spawns tasks on the test's runtime, and whose jobs wait until the test runs them.
+    #[derive(Default)]
+    pub(crate) struct TestExecutor {
+        pub jobs: Arc<QueuedJobs>,
+        failure: FailureSignal,
+    }
+
+    impl Executor for TestExecutor {
+        #[allow(clippy::disallowed_methods, reason = "this is the test's `Executor` implementation")]
+        fn spawn(&self, _name: &'static str, future: BoxFuture<'static, ()>) -> Task {
+            Task::new(tokio::spawn(future))
+        }
+
+        fn worker(&self, _name: &'static str) -> Arc<dyn Worker> {
+            Arc::clone(&self.jobs) as Arc<dyn Worker>
+        }
+
+        fn cores(&self) -> usize {
+            1
+        }
+
+        fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
+            unreachable!("the test should not start the reactor {name}")
         }
 
         fn failure(&self) -> &FailureSignal {

@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use self::key_cache::KeyCache;
@@ -122,13 +121,7 @@ impl Logins {
         let address = client_network(from);
         let users = Arc::clone(image.users());
         let check = self.clone().check_password(users, address, user.to_owned(), password.to_owned());
-        let (sender, outcome) = oneshot::channel();
-        let report = async move {
-            let _ = sender.send(check.await); // the caller may have been cancelled
-        };
-        let _task = self.0.executor.spawn("login.password", Box::pin(report));
-
-        let mechanism = outcome.await.ok().flatten()?;
+        let mechanism = self.0.executor.run_in_task("login.password", Box::pin(check)).await.flatten()?;
         let login = Login::with_password(image, user, mechanism)?;
         self.0.known_addresses.lock().record_login(image.users(), user, address);
         Some(login)
@@ -197,38 +190,7 @@ mod tests {
     use tokio::task::yield_now;
 
     use super::*;
-    use crate::base::executor::tests::QueuedJobs;
-    use crate::base::executor::{BoxFuture, FailureSignal, Reactor, Task};
-
-    /// An executor that spawns tasks on the test's runtime, and whose jobs wait until the test runs them.
-    #[derive(Default)]
-    struct TestExecutor {
-        jobs: Arc<QueuedJobs>,
-        failure: FailureSignal,
-    }
-
-    impl Executor for TestExecutor {
-        #[allow(clippy::disallowed_methods, reason = "this is the test's `Executor` implementation")]
-        fn spawn(&self, _name: &'static str, future: BoxFuture<'static, ()>) -> Task {
-            Task::new(tokio::spawn(future))
-        }
-
-        fn worker(&self, _name: &'static str) -> Arc<dyn Worker> {
-            Arc::clone(&self.jobs) as Arc<dyn Worker>
-        }
-
-        fn cores(&self) -> usize {
-            1
-        }
-
-        fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
-            unreachable!("the test should not start the reactor {name}")
-        }
-
-        fn failure(&self) -> &FailureSignal {
-            &self.failure
-        }
-    }
+    use crate::base::executor::tests::TestExecutor;
 
     #[tokio::test]
     async fn logins_that_are_not_polled_do_not_block_another_from_the_same_address() {

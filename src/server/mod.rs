@@ -8,6 +8,7 @@
 
 pub mod audit;
 pub mod authorizer;
+pub(crate) mod handshake_slots;
 pub(crate) mod http_auth;
 pub mod kafka;
 pub(crate) mod lazy_reactor;

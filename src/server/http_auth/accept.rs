@@ -7,35 +7,37 @@
 //! The schema registry's port is served in the same way. While it is open to everyone, all of its connections are
 //! limited in number, because applications can open many.
 //!
-//! TLS handshakes run on their own thread, so that a flood of them does not delay the port's requests.
+//! TLS handshakes run on their own thread, so that a flood of them does not delay the port's requests. After its
+//! handshake, a connection takes turns with the others (`scheduler.rs`). Accepting and closing never wait for a turn.
 
-use std::collections::{BTreeMap, VecDeque};
 use std::future::pending;
 use std::io;
-use std::net::IpAddr;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use axum::Router;
-use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+use tokio::task::yield_now;
 use tokio::time::sleep;
 use tower::ServiceExt;
 use tracing::{info, warn};
 
 use super::credentials::{ConnectionInfo, PortKind, Transport};
 use super::gate::{AdminGate, MAX_REGISTRY_CONNECTIONS};
+use super::read_limit::ReadLimit;
+use super::scheduler::Scheduler;
+use crate::base::executor::Task;
 use crate::base::limits::ACCEPT_RETRY;
-use crate::base::network::{Connection, Listener, client_network};
+use crate::base::network::{Connection, Listener};
 use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
+use crate::server::handshake_slots::{HandshakeSlot, HandshakeSlots};
 use crate::server::lazy_reactor::LazyReactor;
 use crate::tls;
 use crate::tls::token;
@@ -44,7 +46,11 @@ use crate::tls::token;
 /// 1 MiB. A further connection closes the oldest one from the address that has the most.
 const MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS: usize = 128;
 
-/// How long such a connection may stay open. A health probe needs a few milliseconds.
+/// Connections that are accepted before the port's other tasks run. With fewer, a flood of new connections would fill
+/// the kernel's queue, in which everyone waits. With more, they would displace each other before they have run.
+const MAX_ACCEPTS_PER_TURN: usize = MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS / 4;
+
+/// How long a connection on probation may stay open. A health probe needs a few milliseconds.
 const ADMIN_LOGIN_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// The size of an admin request's headers. It leaves room for a large OAuth token.
@@ -61,31 +67,31 @@ struct Server {
     routes: Router,
     /// The thread that performs TLS handshakes.
     handshakes: LazyReactor,
+    scheduler: Scheduler,
+    on_probation: HandshakeSlots,
+    /// The connections to a registry port that have not authenticated, even if the port is open.
+    anonymous: HandshakeSlots,
 }
 
 /// Serves `routes` until the future is dropped, which closes all connections.
 pub(crate) async fn serve(mut listener: Box<dyn Listener>, gate: Arc<AdminGate>, routes: Router, port: PortKind) {
-    let server = Server { handshakes: LazyReactor::background(&gate.world, "admin-tls"), gate, routes };
-    let mut connections = FuturesUnordered::new();
-    let mut on_probation = VecDeque::new();
-    let mut anonymous = VecDeque::new();
-    let capacity = |max| server.gate.world.handshake_capacity(max);
+    let world = gate.world.clone();
+    let server = Arc::new(Server {
+        gate,
+        routes,
+        handshakes: LazyReactor::background(&world, "admin-tls"),
+        scheduler: Scheduler::new(Arc::clone(&world.executor)),
+        on_probation: HandshakeSlots::default(),
+        anonymous: HandshakeSlots::default(),
+    });
+    let mut connections: Vec<Task> = Vec::new();
     loop {
-        let mut accept = Box::pin(accept(&mut *listener, port));
-        let (connection, info) = loop {
-            tokio::select! {
-                biased;
-                Some(()) = connections.next() => {}
-                accepted = &mut accept => break accepted,
-            }
-        };
-        make_room(&mut on_probation, capacity(MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS), |it| server.is_on_probation(it));
-        on_probation.push_back(Arc::downgrade(&info));
-        if port == PortKind::Registry {
-            make_room(&mut anonymous, capacity(MAX_REGISTRY_CONNECTIONS), |it| !it.has_authenticated());
-            anonymous.push_back(Arc::downgrade(&info));
+        for _ in 0..world.handshake_capacity(MAX_ACCEPTS_PER_TURN).max(1) {
+            let (connection, info) = accept(&mut *listener, port).await;
+            connections.push(server.spawn_connection(connection, info));
         }
-        connections.push(Box::pin(server.run(connection, info)));
+        connections.retain(|task| !task.is_finished());
+        yield_now().await;
     }
 }
 
@@ -106,7 +112,9 @@ pub(super) async fn serve_requests(
     connection: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     routes: Router,
     info: Arc<ConnectionInfo>,
-) -> io::Result<()> {
+    scheduler: &Scheduler,
+) {
+    let tasks = scheduler.add_connection(&info);
     let address = info.address;
     let unwritten = info.unwritten.clone();
     let service = service_fn(move |mut request: http::Request<Incoming>| {
@@ -114,7 +122,7 @@ pub(super) async fn serve_requests(
         routes.clone().oneshot(request)
     });
     // Without the timeouts, the connection of a caller that has vanished would count against its user for ever.
-    let mut builder = Builder::new(TokioExecutor::new());
+    let mut builder = Builder::new(tasks.stream_spawner());
     builder
         .http1()
         .max_buf_size(MAX_ADMIN_HEADER_BYTES as usize)
@@ -128,33 +136,28 @@ pub(super) async fn serve_requests(
         .timer(TokioTimer::new())
         .keep_alive_interval(ADMIN_STALL_TIMEOUT)
         .keep_alive_timeout(ADMIN_STALL_TIMEOUT);
+
+    // An error only means that the client has gone away, or does not speak HTTP.
+    let requests = async move { drop(builder.serve_connection(TokioIo::new(connection), service).await) };
     tokio::select! {
         biased;
         () = unwritten.wait_for_stall() => {
             info!(event = "admin.connection_stalled", %address, "closed an admin connection that was not being read");
-            Ok(())
         }
-        result = builder.serve_connection(TokioIo::new(connection), service) => result.map_err(io::Error::other),
+        () = tasks.run(Box::pin(requests)) => {}
     }
 }
 
-/// Closes one of the connections that `is_counted` selects, if their number has reached `capacity`. It picks the oldest
-/// from the IP address that has the most of them.
-fn make_room(
-    connections: &mut VecDeque<Weak<ConnectionInfo>>,
-    capacity: usize,
-    is_counted: impl Fn(&ConnectionInfo) -> bool,
-) {
-    let mut live: Vec<_> = connections.drain(..).filter_map(|it| it.upgrade()).filter(|it| is_counted(it)).collect();
-    if live.len() >= capacity {
-        let mut counts = BTreeMap::<IpAddr, usize>::new();
-        let network = |info: &ConnectionInfo| client_network(info.address.ip());
-        live.iter().for_each(|info| *counts.entry(network(info)).or_default() += 1);
-        let most = counts.values().max();
-        let oldest = live.iter().position(|info| counts.get(&network(info)) == most);
-        live.remove(oldest.unwrap_or(0)).evicted.notify_one();
+/// Holds `slot` until `release` completes. Returns only if a newer connection takes the slot before that.
+async fn wait_for_eviction(slot: Option<HandshakeSlot>, release: impl Future) {
+    if let Some(mut slot) = slot {
+        tokio::select! {
+            biased;
+            _ = release => {}
+            () = slot.evicted() => return,
+        }
     }
-    connections.extend(live.iter().map(Arc::downgrade));
+    pending().await
 }
 
 impl Server {
@@ -162,15 +165,46 @@ impl Server {
         info.transport.get().is_none() || (self.gate.is_locked(info.port) && !info.has_authenticated())
     }
 
-    async fn run(&self, connection: Connection, info: Arc<ConnectionInfo>) {
+    /// Makes room for a new connection, and starts its task.
+    fn spawn_connection(self: &Arc<Self>, connection: Connection, info: Arc<ConnectionInfo>) -> Task {
+        let world = &self.gate.world;
+        let from = info.address.ip();
+        let probation =
+            self.on_probation.acquire(from, world.handshake_capacity(MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS));
+        let anonymous = (info.port == PortKind::Registry)
+            .then(|| self.anonymous.acquire(from, world.handshake_capacity(MAX_REGISTRY_CONNECTIONS)));
+        world.executor.spawn("http.connection", Box::pin(Arc::clone(self).run(connection, info, probation, anonymous)))
+    }
+
+    async fn run(
+        self: Arc<Self>,
+        connection: Connection,
+        info: Arc<ConnectionInfo>,
+        probation: HandshakeSlot,
+        anonymous: Option<HandshakeSlot>,
+    ) {
         tokio::select! {
             biased;
-            () = info.evicted.notified() => {}
+            () = wait_for_eviction(Some(probation), self.wait_for_end_of_probation(&info)) => {}
+            () = wait_for_eviction(anonymous, info.owner.wait()) => {}
             () = self.wait_for_failed_probation(&info) => {}
-            // An error only means that the client has gone away, or does not speak HTTP.
-            _ = Box::pin(self.serve_http(connection, &info)) => return,
+            () = Box::pin(self.serve_http(connection, &info)) => return,
         }
         self.gate.dropped_connections.fetch_add(1, Ordering::Relaxed);
+    }
+
+    async fn wait_for_end_of_probation(&self, info: &ConnectionInfo) {
+        info.transport.wait().await;
+
+        // The port of an open cluster is locked too while its node starts.
+        let mut lock = self.gate.security.watch_admin_lock();
+        while self.is_on_probation(info) {
+            tokio::select! {
+                biased;
+                _ = info.owner.wait() => {}
+                Ok(()) = lock.changed() => {}
+            }
+        }
     }
 
     /// Returns if the connection does not finish its handshake, or a required login, within `ADMIN_LOGIN_TIMEOUT`. The
@@ -188,10 +222,16 @@ impl Server {
         pending().await
     }
 
-    async fn serve_http(&self, connection: Connection, info: &Arc<ConnectionInfo>) -> io::Result<()> {
-        let (connection, transport) = self.handshake(connection, info).await?;
-        info.transport.get_or_init(|| transport);
-        serve_requests(connection, self.routes.clone(), Arc::clone(info)).await
+    async fn serve_http(&self, connection: Connection, info: &Arc<ConnectionInfo>) {
+        let read_limit = ReadLimit::new();
+        let connection: Connection = Box::new(read_limit.wrap(connection));
+
+        // An error only means that the client has gone away, or has failed the TLS handshake.
+        let Ok((connection, transport)) = self.handshake(connection, info).await else { return };
+        let _ = info.transport.set(transport); // nothing else sets it
+
+        let requests = serve_requests(connection, self.routes.clone(), Arc::clone(info), &self.scheduler);
+        read_limit.enforce(Box::pin(requests)).await;
     }
 
     async fn handshake(&self, connection: Connection, info: &ConnectionInfo) -> io::Result<(Connection, Transport)> {

@@ -1,17 +1,16 @@
 //! Reads the credentials of an admin request from its headers or TLS certificate.
 
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::HeaderMap;
 use http::header::{AUTHORIZATION, ORIGIN};
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Semaphore, SetOnce};
 
 use super::unread::UnwrittenFrames;
-use crate::base::ledger::Charge;
+use crate::base::ledger::{Charge, Owner};
 use crate::base::sync::Mutex;
 use crate::security::Principal;
 use crate::server::audit::Port;
@@ -40,15 +39,14 @@ pub(super) struct ConnectionInfo {
     pub port: PortKind,
     pub address: SocketAddr,
     /// Whether the connection uses plaintext or TLS. Set when the handshake has finished.
-    pub transport: OnceLock<Transport>,
-    has_authenticated: AtomicBool,
+    pub transport: SetOnce<Transport>,
+    /// The first principal who authenticated, in whose turns the connection runs.
+    pub owner: SetOnce<Owner>,
     /// The principal of the last login that the audit log has recorded.
     pub last_login: Mutex<Option<Principal>>,
     /// The connection's place in the limit on connections. It belongs to the first user who authenticated.
     pub permit: OnceLock<Charge>,
     pub unwritten: UnwrittenFrames,
-    /// Notified to close this connection when the admin port has too many unauthenticated ones.
-    pub evicted: Notify,
     /// Limits how many requests may wait for a credential check while the connection is still unauthenticated.
     pub waiting_logins: Semaphore,
     /// Held while a password or token is checked, so that one connection cannot delay the others by much.
@@ -69,12 +67,11 @@ impl ConnectionInfo {
         Self {
             port,
             address: SocketAddr::new(address.ip().to_canonical(), address.port()),
-            transport: OnceLock::new(),
-            has_authenticated: AtomicBool::new(false),
+            transport: SetOnce::new(),
+            owner: SetOnce::new(),
             last_login: Mutex::new(None),
             permit: OnceLock::new(),
             unwritten: UnwrittenFrames::default(),
-            evicted: Notify::new(),
             waiting_logins: Semaphore::new(MAX_WAITING_ADMIN_LOGINS),
             login_turn: tokio::sync::Mutex::new(()),
         }
@@ -83,11 +80,11 @@ impl ConnectionInfo {
     /// Returns whether any request on this connection had valid credentials. If so, the limits on unauthenticated
     /// connections no longer apply, but each later request is still checked.
     pub fn has_authenticated(&self) -> bool {
-        self.has_authenticated.load(Ordering::Relaxed)
+        self.owner.initialized()
     }
 
-    pub fn set_authenticated(&self) {
-        self.has_authenticated.store(true, Ordering::Relaxed);
+    pub fn set_authenticated(&self, principal: &Principal) {
+        let _ = self.owner.set(Owner::new(principal.as_str())); // a later login changes nothing
     }
 }
 
@@ -161,7 +158,7 @@ mod tests {
     /// Returns a description of the credentials that a request with these headers presents.
     fn presented(address: &str, transport: Transport, headers: &[(&'static str, &str)]) -> String {
         let connection = ConnectionInfo::new(PortKind::Admin, address.parse().unwrap());
-        connection.transport.get_or_init(|| transport);
+        assert!(connection.transport.set(transport).is_ok());
         let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect();
         match Claim::new(Arc::new(connection), &headers).credentials {
             Credentials::Password { user, password } => format!("password {user} {password}"),

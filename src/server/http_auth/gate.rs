@@ -11,7 +11,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use rustls::ServerConfig;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 use tracing::warn;
@@ -53,9 +53,6 @@ const MAX_RUNNING_BYTES: usize = 128 << 20;
 /// open-file limit is low.
 const MAX_ADMIN_CONNECTIONS: usize = 1_024;
 
-/// The most token checks that the admin port runs concurrently, so that Kafka clients can still log in.
-const MAX_CONCURRENT_ADMIN_TOKEN_CHECKS: usize = 2;
-
 /// The most request bodies that one user may send to a locked admin port concurrently. Further ones wait.
 const MAX_ADMIN_BODIES_PER_USER: usize = 4;
 
@@ -81,7 +78,6 @@ pub struct AdminGate {
     /// The node's metadata and broker, once it has joined its cluster.
     metadata: OnceLock<(watch::Receiver<Arc<Image>>, Option<Broker>)>,
     passwords: PasswordCache,
-    running_token_checks: Semaphore,
     /// The requests whose bodies are being read. There is no total, so a slow sender delays no other user.
     pub(super) bodies: FairQueue<Principal>,
     connections: Limiter,
@@ -131,7 +127,6 @@ impl AdminGate {
             token_tls: OnceLock::new(),
             metadata: OnceLock::new(),
             passwords: PasswordCache::new(&*world.entropy),
-            running_token_checks: Semaphore::new(MAX_CONCURRENT_ADMIN_TOKEN_CHECKS),
             bodies: FairQueue::without_total_limit(MAX_ADMIN_BODIES_PER_USER),
             connections: Limiter::new("admin_connections", world.handshake_capacity(MAX_ADMIN_CONNECTIONS)),
             calls: OpenCalls::new(),
@@ -232,9 +227,10 @@ impl AdminGate {
         // The holder of `admin.token` needs neither metadata nor a connection slot. An operator can therefore still get
         // in when the users cannot be loaded, or when others have used up the connections.
         if is_local_operator {
-            self.record_login(connection, &Principal::user(LOCAL_OPERATOR), TOKEN_FILE);
-            connection.set_authenticated();
-            return Ok(caller(Principal::user(LOCAL_OPERATOR), None));
+            let operator = Principal::user(LOCAL_OPERATOR);
+            self.record_login(connection, &operator, TOKEN_FILE);
+            connection.set_authenticated(&operator);
+            return Ok(caller(operator, None));
         }
         if !self.is_locked(connection.port) {
             return Ok(caller(Principal::anonymous(), None));
@@ -252,7 +248,7 @@ impl AdminGate {
                 PortKind::Registry => self.registry_connections.try_acquire(&caller.principal)?,
             };
             connection.permit.get_or_init(|| permit);
-            connection.set_authenticated();
+            connection.set_authenticated(&caller.principal);
         }
 
         // Note the version of the ACLs before any of them is checked. This node's metadata can lag, so the controller
@@ -305,7 +301,7 @@ impl AdminGate {
                 verified.ok_or("the user name or password is wrong")
             }
             Credentials::Token(token) => {
-                let _running = self.running_token_checks.acquire().await;
+                // The check runs on the port's thread, so the connection's turns limit what it can cost.
                 let subject = self.security.logins.verify_token(token).await;
                 subject.ok_or("the token is invalid or has expired").and_then(|name| self.accept_external(name))
             }

@@ -9,6 +9,8 @@
 //! A request can stay open for a long time, either as a stream or because its sender holds back the body. It is
 //! therefore checked again whenever the metadata or the lock changes (`recheck`).
 //!
+//! `scheduler` makes the callers take turns at the port's thread, and `read_limit` keeps each turn short.
+//!
 //! `password_cache` remembers correct passwords, so that not every request needs the password worker.
 //!
 //! `limiter` gives each user a share of a resource, and `unread` limits the responses that callers have not read.
@@ -25,8 +27,10 @@ mod gate;
 mod limiter;
 mod password_cache;
 mod permissions;
+mod read_limit;
 mod recheck;
 mod registry;
+mod scheduler;
 mod unread;
 
 #[cfg(test)]

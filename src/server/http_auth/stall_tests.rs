@@ -11,19 +11,23 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::io::{AsyncWriteExt, duplex};
+use tokio::io::{AsyncWriteExt, DuplexStream, duplex};
 use tokio::time::{Instant, timeout};
 
 use super::accept::serve_requests;
 use super::credentials::{ConnectionInfo, PortKind};
+use super::scheduler::Scheduler;
 use super::unread::ResponseBudget;
+use crate::base::executor::tests::TestExecutor;
 use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
 use crate::security::Principal;
 
 const LONG_TIME: Duration = Duration::from_secs(3_600);
 
-fn new_connection() -> Arc<ConnectionInfo> {
-    Arc::new(ConnectionInfo::new(PortKind::Admin, "127.0.0.1:1".parse().unwrap()))
+async fn serve(connection: DuplexStream, routes: Router) {
+    let info = Arc::new(ConnectionInfo::new(PortKind::Admin, "127.0.0.1:1".parse().unwrap()));
+    let scheduler = Scheduler::new(Arc::new(TestExecutor::default()));
+    Box::pin(serve_requests(connection, routes, info, &scheduler)).await;
 }
 
 /// Requests a stream that sends one frame and then stays idle. Returns the time until the server closed it.
@@ -43,7 +47,7 @@ async fn time_until_closed(window: u32) -> Option<Duration> {
         let request = http::Request::get("http://node/").body(Body::empty()).unwrap();
         let (_unread, _) = tokio::join!(sender.send_request(request), connection);
     };
-    let serve = serve_requests(server, Router::new().route("/", get(respond)), new_connection());
+    let serve = serve(server, Router::new().route("/", get(respond)));
     let closed_after = timeout(LONG_TIME, async { tokio::join!(call, serve) }).await.ok().map(|_| start.elapsed());
     tokio::time::sleep(Duration::from_secs(1)).await; // lets the stream's task end
     assert!(data.is_unique(), "a closed connection should hold no response data");
@@ -69,7 +73,7 @@ async fn a_connection_is_closed_when_its_caller_has_vanished() {
     for last_bytes in [http2, b"GET / HTTP/1.1\r\n\r\n"] {
         let (mut client, server) = duplex(64 * 1024);
         client.write_all(last_bytes).await.unwrap();
-        let serve = serve_requests(server, Router::new(), new_connection());
+        let serve = serve(server, Router::new());
         assert!(timeout(LONG_TIME, serve).await.is_ok(), "the connection should not count against its user for ever");
     }
 }

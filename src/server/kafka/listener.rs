@@ -39,7 +39,6 @@ use super::transport::connection_quotas::{
     ConnectionLimits, ConnectionQuotas, ConnectionRejection, ConnectionSlot, ListenerQuota,
 };
 use super::transport::disconnect::{DisconnectReason, catch_panic};
-use super::transport::handshake_slots::{HandshakeSlot, HandshakeSlots};
 use super::transport::memory::MemoryBudget;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Task};
 use crate::base::ledger::SharedLedger;
@@ -52,6 +51,7 @@ use crate::config::{ResolvedConfig, key};
 use crate::metadata::Image;
 use crate::metadata::security::{ADMIN_USER, SecurityStage};
 use crate::security::Principal;
+use crate::server::handshake_slots::{HandshakeSlot, HandshakeSlots};
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 use crate::tls::ServerTls;

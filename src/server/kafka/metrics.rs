@@ -14,13 +14,13 @@ use super::listener_context::MAX_BATCH_GROWTH_BYTES;
 use super::plaintext::{PlaintextClient, PlaintextClients};
 use super::quotas::ClientQuotas;
 use super::transport::connection_quotas::ConnectionQuotas;
-use super::transport::handshake_slots::HandshakeSlots;
 use super::transport::memory::MemoryBudget;
 use super::transport::response_queue::CompletedRequest;
 use crate::base::ledger::{SharedLedger, Usage};
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::kafka_wire::{ApiKey, ErrorCode};
+use crate::server::handshake_slots::HandshakeSlots;
 use crate::telemetry::Latencies;
 use crate::tls::ServerTls;
 

@@ -2,6 +2,7 @@
 
 mod budget;
 mod dry_runs;
+mod floods;
 mod history;
 mod limits;
 mod token_tls;

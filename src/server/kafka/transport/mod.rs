@@ -3,7 +3,6 @@
 pub(crate) mod connection;
 pub(crate) mod connection_quotas;
 pub(crate) mod disconnect;
-pub(crate) mod handshake_slots;
 pub(crate) mod memory;
 pub(crate) mod memory_meter;
 pub(crate) mod read_buffer;

@@ -1,4 +1,4 @@
-//! Limits the number of clients that are in a TLS or SASL handshake.
+//! Limits the number of a port's clients that are in a TLS handshake, or have not logged in yet.
 //!
 //! A new client always gets a slot. If none is free, the oldest handshake of the address with the most handshakes is
 //! closed. Stalled connections therefore cannot keep users out, and a flood from one address displaces only itself.
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 use crate::base::network::client_network;
 use crate::base::sync::Mutex;
 
-/// The handshakes in progress on all listeners. Clones share their state.
+/// The handshakes in progress on all listeners of a port. Clones share their state.
 #[derive(Clone, Default)]
 pub(crate) struct HandshakeSlots(Arc<Mutex<Slots>>);
 
