@@ -26,7 +26,7 @@ use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tracing::warn;
@@ -60,6 +60,10 @@ const OTHER_SECRET: u8 = 0xd6;
 /// The reply to a plaintext connection if TLS is required. A node recognises it by its first bytes, because every
 /// lane's server starts with a zero.
 const SECRET_REQUIRED: &[u8] = b"This Dohle node accepts only nodes that have the cluster's secret file.\n";
+
+/// The reads with which a node waits for a rejected connection to close. They run on Raft's thread, before new
+/// connections are accepted, so a client that sends one byte at a time must not cause many of them.
+const MAX_DISCARDING_READS: usize = 16;
 
 /// A node's TLS keys for connections to and from other nodes, and whether TLS is required. Clones share this state.
 #[derive(Clone, Default)]
@@ -166,7 +170,7 @@ impl PeerTls {
         let error = self.report(Failure::MissingThere, &from.to_string());
         connection.write_all(SECRET_REQUIRED).await?;
         // Closing with unread data would reset the connection, and the other node might miss the explanation.
-        tokio::io::copy(&mut connection.take(4096), &mut tokio::io::sink()).await?;
+        discard_until_closed(connection).await?;
         Err(error)
     }
 
@@ -276,6 +280,17 @@ impl PeerTls {
     }
 }
 
+/// Discards what a rejected node has sent, until it closes the connection or `MAX_DISCARDING_READS` are used up.
+async fn discard_until_closed(mut connection: impl AsyncRead + Unpin) -> io::Result<()> {
+    let mut buffer = [0; 512];
+    for _ in 0..MAX_DISCARDING_READS {
+        if connection.read(&mut buffer).await? == 0 {
+            break;
+        }
+    }
+    Ok(())
+}
+
 impl State {
     fn allows(&self, secret: Option<Fingerprint>) -> bool {
         secret.map_or(!self.is_required, |secret| self.keys.iter().any(|key| key.fingerprint == secret))
@@ -328,5 +343,22 @@ impl Network for SecureNetwork {
 
     fn own_address(&self) -> Option<IpAddr> {
         self.inner.own_address()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::duplex;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_rejected_client_that_sends_single_bytes_causes_only_a_few_reads() {
+        let (mut client, server) = duplex(1);
+        let bytes = [0; 2 * MAX_DISCARDING_READS];
+        let send = async move { client.write_all(&bytes).await };
+        let (sent, discarded) = tokio::join!(send, discard_until_closed(server));
+        discarded.unwrap();
+        assert!(sent.is_err(), "the node should have closed the connection first");
     }
 }
