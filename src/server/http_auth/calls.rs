@@ -4,12 +4,6 @@
 //! admission until hyper drops its response body. A call beyond the limit is refused, because streams may never end, so
 //! that a waiting call might wait forever.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
-
-use axum::body::{Body, HttpBody};
-use bytes::Bytes;
-use hyper::body::{Frame, SizeHint};
 use tonic::Status;
 
 use super::caller::Caller;
@@ -59,32 +53,5 @@ impl OpenCalls {
 
     pub fn usage(&self) -> Vec<Usage> {
         [self.calls.usage(), self.scrapes.usage()].concat()
-    }
-}
-
-/// Wraps a response body, so that its call counts until the body is dropped.
-pub(super) fn keep_open(body: Body, call: Option<Charge>) -> Body {
-    Body::new(CountedBody { body, _call: call })
-}
-
-struct CountedBody {
-    body: Body,
-    _call: Option<Charge>,
-}
-
-impl HttpBody for CountedBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        Pin::new(&mut self.body).poll_frame(cx)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }

@@ -134,7 +134,7 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
             Err(status) => to_http(&status),
         }
     };
-    let response = response.map(|body| calls::keep_open(recheck.guard_response(body), call));
+    let response = response.map(|body| recheck.guard_response(body, call));
     budget.meter(response, principal, unwritten)
 }
 

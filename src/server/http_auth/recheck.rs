@@ -23,6 +23,7 @@ use super::credentials::Claim;
 use super::gate::AdminGate;
 use super::permissions::Access;
 use crate::base::executor::BoxFuture;
+use crate::base::ledger::Charge;
 use crate::metadata::Image;
 use crate::metadata::acls::Operation;
 
@@ -120,16 +121,19 @@ impl Recheck {
     }
 
     pub fn guard_request(self, body: Body) -> Body {
-        Body::new(GuardedBody { body, is_response: false, is_checking: false, step: Some(self.wait_for_change()) })
+        let step = Some(self.wait_for_change());
+        Body::new(GuardedBody { body, is_response: false, is_checking: false, step, _call: None })
     }
 
-    /// Wraps a response body so that it ends with an error if the caller loses access while it is being sent.
-    pub fn guard_response(mut self, body: Body) -> Body {
+    /// Wraps a response body so that it ends with an error if the caller loses access while it is being sent. The
+    /// body holds `call` until it is dropped.
+    pub fn guard_response(mut self, body: Body, call: Option<Charge>) -> Body {
         // A request that revokes its own caller's access must still report success.
         if self.changes_cluster() {
             self.ignore_past_changes();
         }
-        Body::new(GuardedBody { body, is_response: true, is_checking: false, step: Some(self.wait_for_change()) })
+        let step = Some(self.wait_for_change());
+        Body::new(GuardedBody { body, is_response: true, is_checking: false, step, _call: call })
     }
 
     fn wait_for_change(mut self) -> Step {
@@ -170,6 +174,8 @@ struct GuardedBody {
     is_checking: bool,
     /// The running access check, or the wait for the next one. `None` once a check has failed.
     step: Option<Step>,
+    /// A response's place in the limit on open calls.
+    _call: Option<Charge>,
 }
 
 impl HttpBody for GuardedBody {
