@@ -22,6 +22,7 @@
 //!   commands with UNIMPLEMENTED and a list of brokers.
 //! - `relay.rs` and `session.rs` send Kafka requests to the brokers on behalf of the caller. `registry_client.rs` does
 //!   the same for the schema registry.
+//! - `held_lists.rs` limits the memory of the lists that those two return, until the callers have read them.
 //! - `history/` replays the metadata history for `Metadata`, `Events` and `Explain`.
 //! - `convert.rs` turns an image into messages, and `changes.rs` turns the difference between two images into events.
 //!
@@ -63,6 +64,7 @@ mod changes;
 mod convert;
 mod election_wait;
 mod handle;
+mod held_lists;
 mod history;
 pub(crate) mod limits;
 mod min_isr;

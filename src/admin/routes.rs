@@ -19,6 +19,7 @@ use super::explain::ExplainService;
 use super::groups::GroupsService;
 use super::grpc_health;
 use super::handle::NodeHandle;
+use super::held_lists::HeldLists;
 use super::history::queries::HistoryQueries;
 use super::history::replay::History;
 use super::limits::MAX_ADMIN_LOOKUP_BYTES;
@@ -81,14 +82,16 @@ pub(super) fn routes(
     // Several services share each of these, and thus its threads and limits. A thread starts with its first request.
     let relay = Arc::new(Relay::new(world, node.clone()));
     let registry = Arc::new(RegistryClientFactory::new(node.clone()));
+    let lists = HeldLists::new();
     let history = History::new(world, node.clone());
     let queries = Arc::new(HistoryQueries::new(world, node.clone(), history.clone()));
 
     let audit = AuditService::new(node.clone(), scanner.clone());
     let configs = ConfigsService { node: node.clone(), relay: Arc::clone(&relay) };
-    let groups = GroupsService { relay: Arc::clone(&relay) };
-    let transactions = TransactionsService { relay: Arc::clone(&relay) };
+    let groups = GroupsService { relay: Arc::clone(&relay), lists: lists.clone() };
+    let transactions = TransactionsService { relay: Arc::clone(&relay), lists: lists.clone() };
     let records = RecordsService::new(world, node.clone(), Arc::clone(&relay), Arc::clone(&registry));
+    let schemas = SchemasService { registry, lists };
     let explain = ExplainService::new(node.clone(), Arc::clone(&relay), history);
     let services = Routes::new(ClusterServer::new(ClusterService::new(node.clone(), security.clone())))
         .add_service(NodesServer::new(NodesService { node: node.clone(), relay: Arc::clone(&relay) }))
@@ -101,7 +104,7 @@ pub(super) fn routes(
         .add_service(GroupsServer::new(groups).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
         .add_service(TransactionsServer::new(transactions).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
         .add_service(RecordsServer::new(records.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
-        .add_service(SchemasServer::new(SchemasService { registry }).max_decoding_message_size(MAX_ADMIN_SCHEMA_BYTES))
+        .add_service(SchemasServer::new(schemas).max_decoding_message_size(MAX_ADMIN_SCHEMA_BYTES))
         .add_service(StraysServer::new(StraysService { node: node.clone() }))
         .add_service(DeletedTopicsServer::new(DeletedTopicsService { node: node.clone() }))
         .add_service(MetadataServer::new(MetadataService { node: node.clone(), queries: Arc::clone(&queries) }))

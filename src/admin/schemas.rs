@@ -10,6 +10,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tonic::{Code, Request, Response, Status};
 
+use super::held_lists::HeldLists;
 use super::registry_client::{RegistryClient, RegistryClientFactory, subject_path, version_path};
 use crate::coordinator::registry::{
     CompatibilityMessage, SchemaMessage, SchemaReference, SummaryMessage, encode_path_segment,
@@ -25,6 +26,7 @@ use crate::server::http_auth::Caller;
 
 pub(super) struct SchemasService {
     pub registry: Arc<RegistryClientFactory>,
+    pub lists: HeldLists,
 }
 
 #[tonic::async_trait]
@@ -34,14 +36,14 @@ impl Schemas for SchemasService {
         request: Request<ListSubjectsRequest>,
     ) -> Result<Response<ResponseStream<SubjectSummary>>, Status> {
         let client = self.registry.client(Caller::of(&request)?)?;
-        let first: Vec<SummaryMessage> = client.get("/subject-summaries").await?;
+        let (first, last) = fetch_subjects(&client, &self.lists, None).await?;
         // Further pages are fetched as the caller reads, so that a call does not hold all subjects in memory.
-        let pages = stream::try_unfold((client, first), |(client, page)| async move {
-            let Some(last) = page.last() else { return Ok::<_, Status>(None) };
-            let next = client.get(&format!("/subject-summaries?after={}", encode_path_segment(&last.subject))).await?;
-            Ok(Some((stream::iter(page).map(to_summary).map(Ok), (client, next))))
+        let pages = stream::try_unfold((client, self.lists.clone(), last), |(client, lists, last)| async move {
+            let Some(after) = last else { return Ok::<_, Status>(None) };
+            let (page, last) = fetch_subjects(&client, &lists, Some(after)).await?;
+            Ok(Some((page, (client, lists, last))))
         });
-        Ok(Response::new(pages.try_flatten().boxed()))
+        Ok(Response::new(first.chain(pages.try_flatten()).boxed()))
     }
 
     async fn list_versions(
@@ -169,6 +171,19 @@ fn to_version(schema: &SchemaMessage) -> SchemaVersion {
         id: schema.id.unwrap_or_default(),
         schema_type: schema.schema_type.name().to_owned(),
     }
+}
+
+/// Fetches the subjects after `after`. Also returns the last one, which is `None` at the end of the list.
+async fn fetch_subjects(
+    client: &RegistryClient,
+    lists: &HeldLists,
+    after: Option<String>,
+) -> Result<(ResponseStream<SubjectSummary>, Option<String>), Status> {
+    let query = after.map(|subject| format!("?after={}", encode_path_segment(&subject))).unwrap_or_default();
+    let page: Vec<SummaryMessage> = client.get(&format!("/subject-summaries{query}")).await?;
+    let last = page.last().map(|summary| summary.subject.clone());
+    let summaries: Vec<SubjectSummary> = page.into_iter().map(to_summary).collect();
+    Ok((lists.stream(&client.caller.principal, summaries)?, last))
 }
 
 fn to_summary(

@@ -4,11 +4,11 @@
 
 use std::sync::Arc;
 
-use futures_util::stream::{self, StreamExt};
 use jiff::Timestamp;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+use super::held_lists::HeldLists;
 use super::limits::RELAY_RETRY_TIMEOUT;
 use super::relay::Relay;
 use super::session::{RelaySession, log_outcome, not_found};
@@ -26,9 +26,11 @@ use crate::grpc::join_hints;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::describe_producers::ProducerState;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
+use crate::server::http_auth::Caller;
 
 pub(super) struct TransactionsService {
     pub relay: Arc<Relay>,
+    pub lists: HeldLists,
 }
 
 #[tonic::async_trait]
@@ -37,8 +39,9 @@ impl Transactions for TransactionsService {
         &self,
         request: Request<ListTransactionsRequest>,
     ) -> Result<Response<ResponseStream<TransactionSummary>>, Status> {
+        let principal = Caller::of(&request)?.principal;
         let transactions = self.relay.run_session(request, list).await?;
-        Ok(Response::new(stream::iter(transactions).map(Ok).boxed()))
+        self.lists.stream(&principal, transactions).map(Response::new)
     }
 
     async fn describe(

@@ -11,10 +11,10 @@ mod tests;
 
 use std::sync::Arc;
 
-use futures_util::stream::{self, StreamExt};
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+use super::held_lists::HeldLists;
 use super::relay::Relay;
 use super::session::{RelaySession, check_name_count, list_changes, log_outcome};
 use crate::admin::limits::RELAY_RETRY_TIMEOUT;
@@ -27,10 +27,12 @@ use crate::grpc::admin::{
 };
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::server::audit::Outcome;
+use crate::server::http_auth::Caller;
 use lookup::{ensure_inactive, require_group};
 
 pub(super) struct GroupsService {
     pub relay: Arc<Relay>,
+    pub lists: HeldLists,
 }
 
 #[tonic::async_trait]
@@ -39,8 +41,9 @@ impl Groups for GroupsService {
         &self,
         request: Request<ListGroupsRequest>,
     ) -> Result<Response<ResponseStream<GroupSummary>>, Status> {
+        let principal = Caller::of(&request)?.principal;
         let groups = self.relay.run_session(request, lag::list).await?;
-        Ok(Response::new(stream::iter(groups).map(Ok).boxed()))
+        self.lists.stream(&principal, groups).map(Response::new)
     }
 
     async fn describe(&self, request: Request<DescribeGroupRequest>) -> Result<Response<GroupDetails>, Status> {
@@ -57,8 +60,9 @@ impl Groups for GroupsService {
         request: Request<DeleteGroupsRequest>,
     ) -> Result<Response<ResponseStream<DeletedGroup>>, Status> {
         check_name_count(request.get_ref().groups.len(), "groups")?;
+        let principal = Caller::of(&request)?.principal;
         let deleted = self.relay.run_session(request, delete_groups).await?;
-        Ok(Response::new(stream::iter(deleted).map(Ok).boxed()))
+        self.lists.stream(&principal, deleted).map(Response::new)
     }
 }
 
