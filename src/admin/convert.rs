@@ -310,16 +310,7 @@ pub(super) fn topic_without_partitions(image: &Image, topic: &Topic) -> proto::T
     }
 }
 
-/// Returns the topic's partitions that match `condition`.
-pub(super) fn matching_partitions(image: &Image, topic: &Topic, condition: proto::Condition) -> Vec<proto::Partition> {
-    let min_insync_replicas = image.configs().min_insync_replicas(topic.id);
-    let all = topic.partitions();
-    all.filter(|(_, it)| has_condition(it, condition, min_insync_replicas))
-        .map(|(index, it)| partition(topic, index, it))
-        .collect()
-}
-
-/// Like `matching_partitions`, but converts each partition only when the iterator reaches it.
+/// Returns the topic's partitions that match `condition`. Each is converted only when the iterator reaches it.
 pub(super) fn iterate_partitions(
     image: Arc<Image>,
     id: TopicId,

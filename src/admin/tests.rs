@@ -1,5 +1,7 @@
 //! Tests the admin API's messages and events against the metadata of a three-node cluster with one topic.
 
+use std::sync::Arc;
+
 use super::{changes, convert, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
@@ -178,10 +180,11 @@ fn topic_includes_its_partitions_and_config_overrides() {
 
 #[test]
 fn partitions_are_filtered_by_condition() {
-    let image = degraded_image();
-    let topic = image.topics().named("orders").expect("the topic should exist");
+    let image = Arc::new(degraded_image());
     let indexes = |condition| -> Vec<i32> {
-        convert::matching_partitions(&image, topic, condition).iter().map(|partition| partition.partition).collect()
+        convert::iterate_partitions(Arc::clone(&image), ORDERS, condition)
+            .map(|partition| partition.partition)
+            .collect()
     };
     assert_eq!(indexes(proto::Condition::Any), [0, 1, 2]);
     assert_eq!(indexes(proto::Condition::UnderReplicated), [0, 1, 2]);

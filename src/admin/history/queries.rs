@@ -22,6 +22,7 @@ use crate::grpc::admin::{
 use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
+use crate::metadata::topics::Topic;
 use crate::server::http_auth::{Caller, Limiter, has_loaded_metadata};
 use crate::server::lazy_reactor::LazyReactor;
 
@@ -157,9 +158,11 @@ impl HistoryQueries {
             reader.wait_for_acls(&view.caller).await?;
             let image = image_at(&reader, time).await?;
             let first = MetadataState { range: Some(range(&reader)), ..cluster_state(&view, &image) };
+            let topic = topic_states(&view, &image).into_iter().flatten();
+            let summaries = view.topic.is_none().then(|| summary_states(&view, &image)).into_iter().flatten();
             let has_partitions = request.include_partitions && view.topic.is_none();
             let partitions = has_partitions.then(|| partition_states(&view, &image)).into_iter().flatten();
-            for part in std::iter::once(first).chain(topic_states(&view, &image)).chain(partitions) {
+            for part in std::iter::once(first).chain(topic).chain(summaries).chain(partitions) {
                 sender.send(part).await.map_err(|_| Status::cancelled("the caller closed the stream"))?;
             }
             Ok::<(), Status>(())
@@ -202,36 +205,64 @@ fn cluster_state(view: &View, image: &Image) -> MetadataState {
     MetadataState { index, nodes, cluster_id, controller, ..Default::default() }
 }
 
-/// Returns the partitions of all visible topics. Each message has a bounded size, and is built when it is needed.
-fn partition_states<'a>(view: &'a View, image: &'a Image) -> impl Iterator<Item = MetadataState> + 'a {
-    let topics = image.topics().iter_by_name();
+/// Returns the topics that the caller may describe.
+fn visible_topics<'a>(view: &'a View, image: &'a Image) -> impl Iterator<Item = &'a Topic> + 'a {
     let current = view.current();
-    let visible =
-        topics.filter(move |it| view.caller.may(&current, Operation::Describe, ResourceType::Topic, &it.name));
-    let mut all = visible.flat_map(move |topic| convert::matching_partitions(image, topic, proto::Condition::Any));
+    let topics = image.topics().iter_by_name();
+    topics.filter(move |it| view.caller.may(&current, Operation::Describe, ResourceType::Topic, &it.name))
+}
+
+/// Splits `items` into the lists of single messages. Each list is built when it is needed, so that a caller who does
+/// not read makes the node hold only a few of them.
+fn split_into_parts<T>(mut items: impl Iterator<Item = T>) -> impl Iterator<Item = Vec<T>> {
     std::iter::from_fn(move || {
-        let partitions: Vec<_> = all.by_ref().take(MAX_STATE_ITEMS).collect();
-        (!partitions.is_empty()).then(|| MetadataState { partitions, ..Default::default() })
+        let part: Vec<T> = items.by_ref().take(MAX_STATE_ITEMS).collect();
+        (!part.is_empty()).then_some(part)
     })
 }
 
-/// Returns the requested topic, or else the summaries of all visible topics, split into messages of a bounded size.
-fn topic_states(view: &View, image: &Image) -> Vec<MetadataState> {
+/// Returns the summaries of all visible topics.
+fn summary_states<'a>(view: &'a View, image: &'a Image) -> impl Iterator<Item = MetadataState> + 'a {
+    let summaries = visible_topics(view, image).map(move |topic| convert::summary(image, topic));
+    split_into_parts(summaries).map(|topics| MetadataState { topics, ..Default::default() })
+}
+
+/// Returns the partitions of all visible topics.
+fn partition_states<'a>(view: &'a View, image: &'a Arc<Image>) -> impl Iterator<Item = MetadataState> + 'a {
+    let all = visible_topics(view, image)
+        .flat_map(move |topic| convert::iterate_partitions(Arc::clone(image), topic.id, proto::Condition::Any));
+    split_into_parts(all).map(|partitions| MetadataState { partitions, ..Default::default() })
+}
+
+/// Returns the requested topic, and then its partitions. Returns `None` if there is no such topic for this caller.
+fn topic_states(view: &View, image: &Arc<Image>) -> Option<impl Iterator<Item = MetadataState> + use<>> {
+    let name = view.topic.as_deref()?;
     let current = view.current();
-    let may = |operation, name: &str| view.caller.may(&current, operation, ResourceType::Topic, name);
-    let Some(name) = &view.topic else {
-        let visible = image.topics().iter_by_name().filter(|topic| may(Operation::Describe, &topic.name));
-        let topics: Vec<_> = visible.map(|topic| convert::summary(image, topic)).collect();
-        let parts = topics.chunks(MAX_STATE_ITEMS);
-        return parts.map(|part| MetadataState { topics: part.to_vec(), ..Default::default() }).collect();
-    };
-    let Some(topic) = image.topics().named(name).filter(|_| may(Operation::Describe, name)) else { return Vec::new() };
-    let mut topic = convert::topic(image, topic);
-    if !may(Operation::DescribeConfigs, name) {
-        topic.configs.clear();
+    let may = |operation| view.caller.may(&current, operation, ResourceType::Topic, name);
+    let topic = image.topics().named(name).filter(|_| may(Operation::Describe))?;
+    let mut first = convert::topic_without_partitions(image, topic);
+    if !may(Operation::DescribeConfigs) {
+        first.configs.clear();
     }
-    let partitions = std::mem::take(&mut topic.partitions);
-    let parts =
-        partitions.chunks(MAX_STATE_ITEMS).map(|it| proto::Topic { partitions: it.to_vec(), ..Default::default() });
-    std::iter::once(topic).chain(parts).map(|it| MetadataState { topic: Some(it), ..Default::default() }).collect()
+
+    let all = convert::iterate_partitions(Arc::clone(image), topic.id, proto::Condition::Any);
+    let rest = split_into_parts(all).map(|partitions| proto::Topic { partitions, ..Default::default() });
+    Some(std::iter::once(first).chain(rest).map(|it| MetadataState { topic: Some(it), ..Default::default() }))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn a_part_is_built_only_when_it_is_needed() {
+        let built = Cell::new(0);
+        let mut parts = split_into_parts((0..=2 * MAX_STATE_ITEMS).inspect(|_| built.set(built.get() + 1)));
+        assert_eq!(parts.next().map(|part| part.len()), Some(MAX_STATE_ITEMS));
+        assert_eq!(built.get(), MAX_STATE_ITEMS);
+        let lengths: Vec<usize> = parts.map(|part| part.len()).collect();
+        assert_eq!(lengths, [MAX_STATE_ITEMS, 1]);
+    }
 }
