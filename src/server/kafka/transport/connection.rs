@@ -221,7 +221,12 @@ impl<A: RequestHandler> ClientConnection<A> {
 
     fn poll_requests(&mut self, cx: &mut Context<'_>) -> Poll<Result<Never, DisconnectReason>> {
         let written = loop {
-            self.handle_requests(cx)?;
+            if let Err(reason) = self.handle_requests(cx) {
+                // The buffer can hold responses that waited only to share a write with this request's. The client may
+                // need them to recover from the close (`api/end_txn.rs`). A failed write must not replace `reason`.
+                drop(self.write_buffer.poll_write(&mut self.stream, cx));
+                return Poll::Ready(Err(reason));
+            }
             self.collect_responses(cx)?;
             // Read further requests before writing, so that their responses share one write.
             match if self.write_buffer.can_batch_more() { self.poll_read(cx) } else { Ok(Poll::Pending) } {

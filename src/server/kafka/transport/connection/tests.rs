@@ -236,6 +236,38 @@ async fn pipelined_responses_share_one_write_even_after_client_shutdown() {
     }
 }
 
+/// A handler that responds to request 1, and closes the connection on any other.
+struct RefusingHandler;
+
+impl RequestHandler for RefusingHandler {
+    fn handle(&mut self, frame: Bytes, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        if frame[0] != 1 {
+            return Err(DisconnectReason::LateEndTxn);
+        }
+        responses.push(ApiResponse::Ready(numbered_response(1)));
+        Ok(())
+    }
+
+    fn flush(&mut self, _: &mut ResponseQueue, _: &mut Context<'_>) -> Result<(), DisconnectReason> {
+        Ok(())
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn buffered_response_is_sent_before_a_later_request_closes_the_connection() {
+    let (mut client, server) = duplex(1 << 20);
+    client.write_all(&request(1)).await.unwrap();
+
+    // The second request needs another read, by which time the first response is in the write buffer.
+    client.write_all(&(CHUNK_BYTES as i32).to_be_bytes()).await.unwrap();
+    client.write_all(&vec![2; CHUNK_BYTES]).await.unwrap();
+
+    let share = MemoryBudget::new(1 << 20).reservation();
+    let reason = serve(Box::new(Pipe(server)), RefusingHandler, share, CONFIG, LastUse::now()).await;
+    assert!(matches!(reason, DisconnectReason::LateEndTxn), "{reason}");
+    assert_eq!(read_number(&mut client).await, 1);
+}
+
 /// A handler that spends a whole slice on each request, either at once or in a deferred response.
 struct CostlyHandler {
     is_deferred: bool,
