@@ -342,6 +342,12 @@ impl Partitions {
         self.queues[self.log_dirs.disk_of(partition)].push_closing(Arc::clone(partition));
     }
 
+    /// Dequeues the next batch of a disk's directory queue. `image` must be the latest metadata that was applied.
+    pub fn start_batch(&self, disk: DiskIndex, image: &Image) -> DirectoryWork {
+        let find_name_holders = |key| self.log_dirs.find_name_holders(disk, image, key);
+        self.queues[disk].start_batch(image, self.log_dirs.copy_count(), find_name_holders)
+    }
+
     /// Runs one batch of a disk's directory queue. `fail_disk` is called if a write or sync fails. Blocks on disk I/O.
     pub fn run_batch(
         &self,

@@ -1,15 +1,25 @@
 //! The partitions whose copies on one disk need attention, so that a slow disk delays neither metadata nor other disks.
 //!
 //! Applying metadata only changes the roles of open partitions, and queues the rest. The disk's task works through the
-//! queue in batches. Each batch closes removed replicas and settles copies first, because a new topic may reuse their
-//! names. It then opens logs, and installs them with their roles from the latest metadata. Until then, clients get
-//! NOT_LEADER_OR_FOLLOWER.
+//! queue in batches. A batch closes removed replicas, settles copies, opens logs, and installs them with their roles
+//! from the latest metadata. Until then, clients get NOT_LEADER_OR_FOLLOWER.
 //!
 //! The queue says only which partitions to look at. What happens to them follows from the metadata at that time.
 //!
-//! The owners of topics take turns at the opens of a batch, and so do the topics of one owner. Opening a large topic
-//! therefore delays another by about one batch. Closings and settles are never split. Each batch scans the catalog and
-//! writes the checkpoint, so splitting would make a large removal quadratic.
+//! A batch has a limited number of settles and of opens. The owners of topics take turns at each kind, and so do the
+//! topics of one owner. Creating, deleting or restoring a large topic therefore delays another by about two batches:
+//! the running one and its own. Work may be reordered freely, apart from these rules:
+//!
+//! 1. A partition's removed replicas are closed before its copies are settled, and those are settled before its log is
+//!    opened. A batch that has a partition takes its waiting closings too. If a replica is removed later, its copy is
+//!    still in use, so the batch leaves it alone.
+//! 2. A directory name is given up before it is taken. A batch also takes the partitions whose copies have a name that
+//!    it needs, out of turn. If such a copy cannot be moved, `LogDirs` delays the log that needs the name.
+//! 3. A batch uses metadata that is at least as new as the metadata that queued its work.
+//! 4. A batch relies on no later one. `LogDirs::settle` writes the checkpoint before it moves a copy that is kept, and
+//!    syncs the moves before a new log is created. A crash between two batches can leave a topic partly removed, and
+//!    loses the queue. That is safe, because a manifest identifies each copy, and the next start settles all of them
+//!    before it opens a log.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Bound;
@@ -27,11 +37,18 @@ use crate::partition::Partition;
 /// Maximum number of logs opened per batch, so that a large new topic becomes available gradually.
 const OPENS_PER_BATCH: usize = 256;
 
+/// The number of partitions that get a turn at being settled in one batch, unless the catalog is large.
+const MIN_SETTLES_PER_BATCH: usize = 256;
+
+/// The number of batches in which all copies of a large catalog can be settled. Each batch scans the catalog and
+/// rewrites the checkpoint, so batches of a fixed size would make a large removal quadratic.
+const BATCHES_PER_CATALOG: usize = 128;
+
 /// The queue of one disk.
 #[derive(Default)]
 pub struct DirectoryQueue(watch::Sender<Pending>);
 
-/// The work of one batch, or all work that is waiting.
+/// The work of one batch.
 #[derive(Default)]
 pub struct DirectoryWork {
     /// The replicas that the broker no longer uses.
@@ -44,9 +61,10 @@ pub struct DirectoryWork {
 
 #[derive(Default)]
 struct Pending {
-    waiting: DirectoryWork,
-    /// The order of `waiting.opens`. Each of them has exactly one turn.
-    open_order: OpenOrder,
+    /// The replicas that are waiting to be closed. Each of their partitions is also in `settles`.
+    closings: BTreeMap<PartitionKey, Vec<Arc<Partition>>>,
+    settles: Turns,
+    opens: Turns,
     /// The logs that the running batch opens, if a batch is running.
     running: Option<BTreeSet<PartitionKey>>,
     /// The partitions that could not be settled, and are tried again after the next checkpoint.
@@ -55,8 +73,7 @@ struct Pending {
 
 impl Pending {
     fn has_work(&self) -> bool {
-        let DirectoryWork { closings, settles, opens } = &self.waiting;
-        !(closings.is_empty() && settles.is_empty() && opens.is_empty())
+        !(self.settles.keys.is_empty() && self.opens.keys.is_empty())
     }
 
     fn is_idle(&self) -> bool {
@@ -67,14 +84,16 @@ impl Pending {
     fn is_opening(&self, topic: TopicId) -> bool {
         let keys = (topic, PartitionIndex(0))..=(topic, PartitionIndex(i32::MAX));
         let has_topic = |opens: &BTreeSet<PartitionKey>| opens.range(keys.clone()).next().is_some();
-        has_topic(&self.waiting.opens) || self.running.as_ref().is_some_and(has_topic)
+        has_topic(&self.opens.keys) || self.running.as_ref().is_some_and(has_topic)
     }
 }
 
-/// The order in which logs are opened: round-robin over the owners, and over the topics of each owner.
+/// The partitions that wait for one kind of work. They leave round-robin over the owners, and over each owner's topics.
 #[derive(Default)]
-struct OpenOrder {
-    /// The partitions of each topic, oldest first, so that opens which are retried often cannot starve the others.
+struct Turns {
+    /// Each of these partitions has exactly one turn.
+    keys: BTreeSet<PartitionKey>,
+    /// The partitions of each topic, oldest first, so that those which are retried often cannot starve the others.
     by_topic: BTreeMap<TopicId, VecDeque<PartitionIndex>>,
     /// Each topic in `by_topic` is either here or in `by_owner`. Its owner is looked up when the next batch starts.
     new_topics: Vec<TopicId>,
@@ -83,13 +102,25 @@ struct OpenOrder {
     last_owner: Owner,
 }
 
-impl OpenOrder {
-    fn push(&mut self, (topic, index): PartitionKey) {
+impl Turns {
+    /// Adds a partition, and returns false if it was waiting already.
+    fn push(&mut self, key: PartitionKey) -> bool {
+        if !self.keys.insert(key) {
+            return false;
+        }
+        let (topic, index) = key;
         let indexes = self.by_topic.entry(topic).or_default();
         if indexes.is_empty() {
             self.new_topics.push(topic);
         }
         indexes.push_back(index);
+        true
+    }
+
+    /// Removes and returns the partitions that have the next `count` turns.
+    fn take(&mut self, image: &Image, count: usize) -> BTreeSet<PartitionKey> {
+        self.assign_owners(image);
+        std::iter::from_fn(|| self.pop()).take(count).collect()
     }
 
     /// Files the new topics under their owners. A purged topic has none, and counts as the cluster's.
@@ -119,27 +150,26 @@ impl OpenOrder {
         if topics.is_empty() {
             self.by_owner.remove(&self.last_owner);
         }
+        self.keys.remove(&(topic, index));
         Some((topic, index))
     }
 }
 
 impl DirectoryQueue {
     pub fn push_open(&self, key: PartitionKey) {
-        self.0.send_if_modified(|pending| {
-            let is_new = pending.waiting.opens.insert(key);
-            if is_new {
-                pending.open_order.push(key);
-            }
-            is_new
-        });
+        self.0.send_if_modified(|pending| pending.opens.push(key));
     }
 
     pub fn push_settle(&self, key: PartitionKey) {
-        self.0.send_if_modified(|pending| pending.waiting.settles.insert(key));
+        self.0.send_if_modified(|pending| pending.settles.push(key));
     }
 
     pub fn push_closing(&self, partition: Arc<Partition>) {
-        self.0.send_modify(|pending| pending.waiting.closings.push(partition));
+        let key = (partition.topic, partition.index);
+        self.0.send_modify(|pending| {
+            pending.closings.entry(key).or_default().push(partition);
+            pending.settles.push(key);
+        });
     }
 
     pub fn delay(&self, keys: Vec<PartitionKey>) {
@@ -149,20 +179,22 @@ impl DirectoryQueue {
     pub fn retry_delayed(&self) {
         self.0.send_if_modified(|pending| {
             let has_delayed = !pending.delayed.is_empty();
-            pending.waiting.settles.append(&mut pending.delayed);
+            for key in std::mem::take(&mut pending.delayed) {
+                pending.settles.push(key);
+            }
             has_delayed
         });
     }
 
     /// Returns the number of logs that are waiting to be opened.
     pub fn open_count(&self) -> usize {
-        self.0.borrow().waiting.opens.len()
+        self.0.borrow().opens.keys.len()
     }
 
     /// Returns the logs that are waiting to be opened, or are being opened.
     pub fn pending_opens(&self) -> Vec<PartitionKey> {
         let pending = self.0.borrow();
-        pending.waiting.opens.iter().chain(pending.running.iter().flatten()).copied().collect()
+        pending.opens.keys.iter().chain(pending.running.iter().flatten()).copied().collect()
     }
 
     pub fn is_idle(&self) -> bool {
@@ -189,20 +221,32 @@ impl DirectoryQueue {
         drop(self.0.subscribe().wait_for(condition).await);
     }
 
-    /// Dequeues the next batch: all closings and settles, and up to `OPENS_PER_BATCH` opens. `image` supplies the
-    /// owners of the topics.
-    pub fn start_batch(&self, image: &Image) -> DirectoryWork {
+    /// Dequeues the next batch. `image` supplies the owners of the topics, and `copy_count` is the size of the catalog.
+    /// `find_name_holders` returns the partitions whose copies have the directory name that a partition needs.
+    pub(crate) fn start_batch(
+        &self,
+        image: &Image,
+        copy_count: usize,
+        find_name_holders: impl Fn(PartitionKey) -> Vec<PartitionKey>,
+    ) -> DirectoryWork {
+        let max_settles = copy_count.div_ceil(BATCHES_PER_CATALOG).max(MIN_SETTLES_PER_BATCH);
         let mut batch = DirectoryWork::default();
-        self.0.send_modify(|Pending { waiting, open_order, running, .. }| {
-            batch.closings = std::mem::take(&mut waiting.closings);
-            batch.settles = std::mem::take(&mut waiting.settles);
+        self.0.send_modify(|pending| {
+            batch.settles = pending.settles.take(image, max_settles);
+            batch.opens = pending.opens.take(image, OPENS_PER_BATCH);
+            pending.running = Some(batch.opens.clone());
+        });
 
-            open_order.assign_owners(image);
-            batch.opens = std::iter::from_fn(|| open_order.pop()).take(OPENS_PER_BATCH).collect();
-            for key in &batch.opens {
-                waiting.opens.remove(key);
-            }
-            *running = Some(batch.opens.clone());
+        // Rule 2. The holders keep their own turns, because settling a partition again does no harm. They are looked up
+        // without the queue's lock, so that it is never held together with the catalog's.
+        let holders: Vec<PartitionKey> =
+            batch.settles.union(&batch.opens).copied().flat_map(find_name_holders).collect();
+        batch.settles.extend(holders);
+
+        // Rule 1.
+        self.0.send_modify(|pending| {
+            let keys = batch.settles.union(&batch.opens);
+            batch.closings = keys.filter_map(|key| pending.closings.remove(key)).flatten().collect();
         });
         batch
     }
@@ -227,6 +271,11 @@ mod tests {
         (0..count).map(move |index| (topic, PartitionIndex(index)))
     }
 
+    /// Starts a batch on a disk with a small catalog, in which no two copies need the same name.
+    fn start_batch(queue: &DirectoryQueue, image: &Image) -> DirectoryWork {
+        queue.start_batch(image, 0, |_| Vec::new())
+    }
+
     #[test]
     fn a_small_topic_is_opened_in_the_next_batch_and_waits_for_no_other() {
         let queue = DirectoryQueue::default();
@@ -234,7 +283,7 @@ mod tests {
         queue.push_open((SMALL, PartitionIndex(0)));
         assert!(queue.wait_for_opens(&[SMALL]).now_or_never().is_none());
 
-        let batch = queue.start_batch(&Image::default());
+        let batch = start_batch(&queue, &Image::default());
         assert!(batch.opens.contains(&(SMALL, PartitionIndex(0))));
         assert!(queue.wait_for_opens(&[SMALL]).now_or_never().is_none(), "the batch is still running");
 
@@ -253,29 +302,46 @@ mod tests {
             image.apply(MetadataIndex(1), &created);
             image.apply(MetadataIndex(1), &owned);
             keys(topic, count).for_each(|key| queue.push_open(key));
+            keys(topic, count).for_each(|key| queue.push_settle(key));
         };
         (1..=200).for_each(|byte| create(TopicId(Uuid([byte; 16])), "User:eve", 10));
         create(SMALL, "User:bob", 100);
 
-        let batch = queue.start_batch(&image);
-        assert!(keys(SMALL, 100).all(|key| batch.opens.contains(&key)));
+        let batch = start_batch(&queue, &image);
+        assert!(keys(SMALL, 100).all(|key| batch.opens.contains(&key) && batch.settles.contains(&key)));
+        assert_eq!((batch.settles.len(), batch.opens.len()), (MIN_SETTLES_PER_BATCH, OPENS_PER_BATCH));
     }
 
     #[test]
-    fn a_batch_takes_all_settles_and_a_limited_number_of_opens() {
+    fn a_batch_takes_a_limited_number_of_settles_and_of_opens() {
         let queue = DirectoryQueue::default();
-        keys(LARGE, 10_000).for_each(|key| queue.push_settle(key));
+        keys(LARGE, 400).for_each(|key| queue.push_settle(key));
         keys(SMALL, 300).for_each(|key| queue.push_open(key));
 
-        let first = queue.start_batch(&Image::default());
-        assert_eq!(first.settles.len(), 10_000);
+        let first = start_batch(&queue, &Image::default());
+        assert!(first.settles.into_iter().eq(keys(LARGE, 256)));
         assert!(first.opens.into_iter().eq(keys(SMALL, 256)));
         queue.finish_batch();
 
-        let second = queue.start_batch(&Image::default());
-        assert!(second.settles.is_empty());
+        let second = start_batch(&queue, &Image::default());
+        assert!(second.settles.into_iter().eq(keys(LARGE, 400).skip(256)));
         assert!(second.opens.into_iter().eq(keys(SMALL, 300).skip(256)));
         queue.finish_batch();
         assert!(queue.is_idle());
+    }
+
+    #[test]
+    fn the_number_of_batches_does_not_grow_with_the_size_of_a_removal() {
+        for count in [64_000, 128_000] {
+            let queue = DirectoryQueue::default();
+            keys(LARGE, count).for_each(|key| queue.push_settle(key));
+            let mut batches = 0;
+            while !queue.is_idle() {
+                queue.start_batch(&Image::default(), count as usize, |_| Vec::new());
+                queue.finish_batch();
+                batches += 1;
+            }
+            assert_eq!(batches, BATCHES_PER_CATALOG);
+        }
     }
 }

@@ -43,6 +43,7 @@ pub(crate) async fn run(broker: Broker) {
     let tasks = disks.flat_map(|disk| {
         [
             process_directory_queue(broker.clone(), disk).boxed(),
+            remove_discarded(broker.clone(), disk).boxed(),
             write_checkpoints(broker.clone(), disk).boxed(),
             maintain_logs(broker.clone(), disk).boxed(),
             watch_disk(broker.clone(), disk).boxed(),
@@ -55,16 +56,11 @@ pub(crate) async fn run(broker: Broker) {
 async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
     let queue = broker.0.partitions.queue(disk);
     let workers = &broker.storage().disks[disk];
-    let mut has_discarded = true; // the last run may have left some
     loop {
-        if has_discarded {
-            let log_dirs = Arc::clone(&broker.storage().log_dirs);
-            workers.remover.submit(Box::new(move || log_dirs.remove_discarded(disk))).await;
-        }
         queue.wait_for_work().await;
         let (image, work) = {
             let applied = broker.0.applied.lock().await;
-            (Arc::clone(&applied), queue.start_batch(&applied))
+            (Arc::clone(&applied), broker.0.partitions.start_batch(disk, &applied))
         };
         let handle = broker.clone();
         let run_batch = move || {
@@ -72,7 +68,9 @@ async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
             handle.0.partitions.run_batch(disk, &image, work, fail_disk)
         };
         let batch = workers.directories.call(run_batch).await;
-        has_discarded = batch.has_discarded;
+        if batch.has_discarded {
+            workers.removal_requested.notify_one();
+        }
         {
             let applied = broker.0.applied.lock().await;
             let partitions = Arc::clone(&broker.0.partitions);
@@ -81,6 +79,17 @@ async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
         }
         broker.publish(None, &ChangedTopics::default());
         queue.finish_batch();
+    }
+}
+
+/// Deletes the files that batches have discarded, starting with those that the last run has left. One job covers all
+/// batches before it, so the directory queue never waits for this slow work.
+async fn remove_discarded(broker: Broker, disk: DiskIndex) {
+    let workers = &broker.storage().disks[disk];
+    loop {
+        let log_dirs = Arc::clone(&broker.storage().log_dirs);
+        workers.remover.call(move || log_dirs.remove_discarded(disk)).await;
+        workers.removal_requested.notified().await;
     }
 }
 

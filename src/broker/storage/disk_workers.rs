@@ -26,6 +26,8 @@ pub(crate) struct DiskWorkers {
     pub directories: Arc<dyn Worker>,
     /// Deletes the files of removed replicas, which can be slow.
     pub remover: Arc<dyn Worker>,
+    /// Notified when there are new files for `remover` to delete.
+    pub removal_requested: Notify,
     /// The partitions that have requested maintenance, until the disk's task schedules them.
     maintenance: Mutex<Vec<Arc<Partition>>>,
     maintenance_requested: Notify,
@@ -40,6 +42,7 @@ impl DiskWorkers {
             failures: executor.worker("log-checkpoint"),
             directories: executor.disk_worker("log-directories", dir),
             remover: executor.background_disk_worker("log-remove", dir),
+            removal_requested: Notify::new(),
             maintenance: Mutex::default(),
             maintenance_requested: Notify::new(),
         }

@@ -32,6 +32,7 @@ use crate::base::ids::{BootstrapId, ClusterIdentity, DirectoryId, LogState, Node
 use crate::base::sync::Mutex;
 use crate::base::world::World;
 use crate::log::{DirMeta, DiskStats, EndEstimate, LastShutdown, LogError};
+use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
 use crate::partition::{Partition, PartitionError};
 pub use catalog::DiskIndex;
@@ -302,6 +303,18 @@ impl LogDirs {
             Some(topic) => catalog.keys_of(topic).collect(),
             None => catalog.iter().map(|(id, _)| id.0).collect(),
         }
+    }
+
+    /// Returns the number of copies on all disks.
+    pub(crate) fn copy_count(&self) -> usize {
+        let catalog = self.catalog();
+        (0..self.dirs.len()).map(|disk| catalog.count(disk)).sum()
+    }
+
+    /// Returns the partitions whose copies on `disk` have the directory name that the log of `key` needs.
+    pub(crate) fn find_name_holders(&self, disk: DiskIndex, image: &Image, key: PartitionKey) -> Vec<PartitionKey> {
+        let Some(topic) = image.topics().get(key.0) else { return Vec::new() };
+        self.catalog().named(disk, &topic.name, key.1).map(|id| id.0).collect()
     }
 
     pub(crate) fn has_copy(&self, key: PartitionKey) -> bool {

@@ -121,14 +121,18 @@ impl Node {
                 return;
             }
             for disk in busy {
-                let queue = self.partitions.queue(disk);
-                let fail_disk = |disk: usize, cause: &str| self.fail_disk(disk, cause);
-                let batch = self.partitions.run_batch(disk, &self.image, queue.start_batch(&self.image), fail_disk);
-                self.partitions.install(&self.image, batch);
-                queue.finish_batch();
+                self.run_batch(disk);
             }
         }
         panic!("the directory queues still have work after {MAX_ROUNDS} rounds");
+    }
+
+    /// Runs the next batch of a disk's directory queue.
+    pub fn run_batch(&self, disk: usize) {
+        let work = self.partitions.start_batch(disk, &self.image);
+        let batch = self.partitions.run_batch(disk, &self.image, work, |disk, cause| self.fail_disk(disk, cause));
+        self.partitions.install(&self.image, batch);
+        self.partitions.queue(disk).finish_batch();
     }
 
     pub fn remove_discarded(&self) {

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use dohle::base::clock::WallMillis;
 use dohle::base::disk::{Disk, OpenMode};
-use dohle::base::ids::{BootstrapId, LeaderEpoch, LogState, Offset, TopicId, Uuid};
+use dohle::base::ids::{BootstrapId, LeaderEpoch, LogState, Offset, PartitionEpoch, PartitionIndex, TopicId, Uuid};
 use dohle::base::ledger::Owner;
+use dohle::broker::DirectoryWork;
 use dohle::controller::ReplicaHealth;
 use dohle::log::{CleanerConfig, Compaction, CompactionStep, EpochStart, LogOptions};
 use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::deleted::Deletion;
 use dohle::metadata::partitions::{Partition as Assigned, PartitionState, ReplicaSet};
+use dohle::metadata::record::PartitionChange;
 use dohle::metadata::{Image, MetadataRecord};
 use dohle::partition::{CleanupPolicy, Partition, PartitionEffect, TopicSettings};
 use dohle::record::BatchBuilder;
@@ -290,13 +292,11 @@ fn a_replica_of_an_unknown_topic_is_set_aside_until_its_id_has_a_tombstone() {
 fn a_purge_during_a_batch_of_the_directory_queue_erases_the_log() {
     let (machine, mut node) = start_empty();
     create(&mut node, OLD, NAME);
-    let deletion =
-        Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
-    node.apply_without_queues(&[MetadataRecord::TopicSoftDeleted { topic: OLD, deletion }]);
+    node.apply_without_queues(&[soft_deletion(OLD)]);
 
     // The batch that sets the log aside starts before the purge, and finishes after the broker has applied the purge.
     let before_purge = node.image.clone();
-    let work = node.partitions.queue(0).start_batch(&before_purge);
+    let work = node.partitions.start_batch(0, &before_purge);
     node.apply_without_queues(&[MetadataRecord::TopicPurged { topic: OLD }]);
     let batch = node.partitions.run_batch(0, &before_purge, work, |_, cause| panic!("{cause}"));
     assert_eq!(copies(&machine), [stray_path(OLD)]);
@@ -311,9 +311,7 @@ fn a_purge_during_a_batch_of_the_directory_queue_erases_the_log() {
 /// Creates a topic and deletes it, so that its log is kept until it is purged.
 fn create_restorable_topic(node: &mut Node) {
     create(node, OLD, NAME);
-    let deletion =
-        Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
-    node.apply(&[MetadataRecord::TopicSoftDeleted { topic: OLD, deletion }]);
+    node.apply(&[soft_deletion(OLD)]);
 }
 
 #[test]
@@ -354,19 +352,93 @@ fn a_purged_topic_that_cannot_be_discarded_counts_as_space_to_be_freed_only_whil
     assert_eq!(copies(&machine), Vec::<String>::new(), "a restart should try again");
 }
 
-#[test]
-fn one_batch_removes_a_large_topic_and_opens_a_new_topic_with_its_name() {
-    let (_machine, mut node) = start_empty();
-    node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0); 300]));
-    node.apply_without_queues(&[MetadataRecord::TopicDeleted { topic: OLD }]);
-    node.apply_without_queues(&topic_records(NEW, NAME, vec![led_by_first(&[ME], 0)]));
+/// The number of partitions of a topic that one batch cannot remove.
+const LARGE_COUNT: usize = 300;
+const LAST: PartitionIndex = PartitionIndex(LARGE_COUNT as i32 - 1);
 
-    let work = node.partitions.queue(0).start_batch(&node.image);
-    let batch = node.partitions.run_batch(0, &node.image, work, |_, cause| panic!("{cause}"));
-    node.partitions.install(&node.image, batch);
-    node.partitions.queue(0).finish_batch();
-    assert!(node.replica(NEW).epoch_if_leader().is_some(), "the new topic should be ready");
-    assert!(node.log_dirs.keys(Some(OLD)).is_empty(), "the removal should take only one batch");
+fn soft_deletion(topic: TopicId) -> MetadataRecord {
+    let deletion =
+        Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
+    MetadataRecord::TopicSoftDeleted { topic, deletion }
+}
+
+/// Returns the record that restores a topic of `count` partitions, which have no leader yet.
+fn restoration(topic: TopicId, count: usize) -> MetadataRecord {
+    let state = PartitionState {
+        elr: ReplicaSet::first(1),
+        leader_epoch: LeaderEpoch(1),
+        partition_epoch: PartitionEpoch(1),
+        ..PartitionState::default()
+    };
+    let change = |index| PartitionChange { partition: PartitionIndex(index), state };
+    MetadataRecord::TopicRestored { topic, changes: (0..count as i32).map(change).collect() }
+}
+
+/// Returns the records of a topic that needs only the directory name that a large removal would free last.
+fn successor_records() -> [MetadataRecord; 2] {
+    let mut partitions = vec![led_by_first(&[OTHER], 0); LARGE_COUNT - 1];
+    partitions.push(led_by_first(&[ME], 0));
+    topic_records(NEW, NAME, partitions)
+}
+
+#[test]
+fn a_new_log_waits_for_its_directory_name_but_not_for_the_rest_of_a_large_removal() {
+    let (_machine, mut node) = start_empty();
+    node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0); LARGE_COUNT]));
+    node.apply_without_queues(&[MetadataRecord::TopicDeleted { topic: OLD }]);
+    node.apply_without_queues(&successor_records());
+    node.apply_without_queues(&topic_records(KEPT, "kept", vec![led_by_first(&[ME], 0)]));
+
+    node.run_batch(0);
+    assert!(node.replica(KEPT).epoch_if_leader().is_some(), "the unrelated topic should be ready");
+    assert!(node.partitions.get(NEW, LAST).is_some(), "the topic with the same name should be ready");
+    assert_eq!(node.log_dirs.keys(Some(OLD)).len(), LARGE_COUNT - 256 - 1, "only one log should go out of turn");
+
+    node.run_queues();
+    assert!(node.log_dirs.keys(Some(OLD)).is_empty());
+}
+
+#[test]
+fn a_power_loss_between_two_batches_of_a_deletion_leaves_the_topic_restorable() {
+    let (machine, mut node) = start_empty();
+    node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0); LARGE_COUNT]));
+    // The first batch reaches the first of these in turn, the second not at all, and the third out of turn.
+    let written = [PARTITION, PartitionIndex(LAST.0 - 1), LAST];
+    for index in written {
+        lead_and_append(&node.partitions.get(OLD, index).unwrap(), 0, 3);
+    }
+    machine.disk.write_back();
+    node.apply_without_queues(&[soft_deletion(OLD)]);
+    node.apply_without_queues(&successor_records());
+    node.run_batch(0);
+    let set_aside = copies(&machine).iter().filter(|path| path.contains("/stray/")).count();
+    assert_eq!(set_aside, 256 + 1);
+
+    machine.disk.crash_machine();
+    let mut node = start(&machine, &node.image);
+    assert_eq!(node.partitions.get(NEW, LAST).unwrap().log_ends().end, Offset(0));
+
+    node.apply(&[MetadataRecord::TopicDeleted { topic: NEW }, restoration(OLD, LARGE_COUNT)]);
+    for index in written {
+        assert_eq!(node.partitions.get(OLD, index).unwrap().log_ends().end, Offset(3), "partition {index}");
+    }
+}
+
+#[test]
+fn a_restored_log_is_not_moved_onto_a_copy_that_still_has_its_name() {
+    let (machine, mut node) = start_empty();
+    create_restorable_topic(&mut node);
+    create(&mut node, NEW, NAME);
+    node.apply_without_queues(&[soft_deletion(NEW), restoration(OLD, 1)]);
+
+    // This batch lacks the other copy, which has the same effect as a failure to move it.
+    let work = DirectoryWork { settles: [(OLD, PARTITION)].into(), ..DirectoryWork::default() };
+    node.partitions.run_batch(0, &node.image, work, |_, cause| panic!("{cause}"));
+    assert_eq!(copies(&machine), ["/log/orders-0".to_owned(), stray_path(OLD)]);
+
+    node.run_queues();
+    assert_eq!(copies(&machine), ["/log/orders-0".to_owned(), stray_path(NEW)]);
+    assert_eq!(node.replica(OLD).log_ends().end, Offset(60));
 }
 
 #[test]

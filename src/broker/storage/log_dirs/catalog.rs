@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::base::ids::{BootstrapId, LogState, Offset, TopicId};
+use crate::base::ids::{BootstrapId, LogState, Offset, PartitionIndex, TopicId};
 use crate::broker::storage::copies::PartitionKey;
 use crate::log::{EndEstimate, LastShutdown, Manifest, TxnIndexCount};
 use crate::partition::Partition;
@@ -17,6 +17,10 @@ pub type DiskIndex = usize;
 /// Identifies an entry for as long as the process runs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) struct CopyId(pub PartitionKey, u64);
+
+/// The disk and the name of a copy's directory, followed by the number in its [`CopyId`]. Several entries can have the
+/// same name while a log is created or moved.
+type NameKey = (DiskIndex, Arc<str>, PartitionIndex, u64);
 
 /// One copy of a log.
 #[derive(Clone)]
@@ -114,6 +118,11 @@ impl Entry {
         (self.manifest.topic, self.manifest.partition)
     }
 
+    /// Returns the copy's key in `Catalog::names`, if its directory is directly in the log directory.
+    fn name_key(&self, id: CopyId) -> Option<NameKey> {
+        (self.place == Place::Top).then(|| (self.disk, Arc::clone(&self.name), self.manifest.partition, id.1))
+    }
+
     pub fn is_free(&self) -> bool {
         matches!(self.user, User::None)
     }
@@ -135,6 +144,8 @@ impl Entry {
 /// The entries of all disks.
 pub(super) struct Catalog {
     entries: BTreeMap<CopyId, Entry>,
+    /// The entries whose place is `Top`, by the names of their directories. Topics can use a name one after another.
+    names: BTreeMap<NameKey, CopyId>,
     next_id: u64,
     /// The number of entries of each disk.
     counts: Vec<usize>,
@@ -144,7 +155,13 @@ pub(super) struct Catalog {
 
 impl Catalog {
     pub fn new(disks: usize) -> Self {
-        Self { entries: BTreeMap::new(), next_id: 0, counts: vec![0; disks], dirty: vec![false; disks] }
+        Self {
+            entries: BTreeMap::new(),
+            names: BTreeMap::new(),
+            next_id: 0,
+            counts: vec![0; disks],
+            dirty: vec![false; disks],
+        }
     }
 
     pub fn insert(&mut self, entry: Entry) -> CopyId {
@@ -152,6 +169,7 @@ impl Catalog {
         self.next_id += 1;
         self.counts[entry.disk] += 1;
         self.dirty[entry.disk] = true;
+        self.names.extend(entry.name_key(id).map(|name| (name, id)));
         self.entries.insert(id, entry);
         id
     }
@@ -160,6 +178,9 @@ impl Catalog {
         if let Some(entry) = self.entries.remove(&id) {
             self.counts[entry.disk] -= 1;
             self.dirty[entry.disk] = true;
+            if let Some(name) = entry.name_key(id) {
+                self.names.remove(&name);
+            }
         }
     }
 
@@ -169,9 +190,17 @@ impl Catalog {
 
     /// Changes an entry, if it still exists. The change is written with its disk's next checkpoint.
     pub fn update(&mut self, id: CopyId, change: impl FnOnce(&mut Entry)) {
-        if let Some(entry) = self.entries.get_mut(&id) {
-            change(entry);
-            self.dirty[entry.disk] = true;
+        let Some(entry) = self.entries.get_mut(&id) else { return };
+        let old_name = entry.name_key(id);
+        change(entry);
+        self.dirty[entry.disk] = true;
+
+        let new_name = entry.name_key(id);
+        if new_name != old_name {
+            if let Some(name) = old_name {
+                self.names.remove(&name);
+            }
+            self.names.extend(new_name.map(|name| (name, id)));
         }
     }
 
@@ -185,6 +214,13 @@ impl Catalog {
 
     pub fn of(&self, key: PartitionKey) -> impl Iterator<Item = (CopyId, &Entry)> {
         self.entries.range(CopyId(key, 0)..=CopyId(key, u64::MAX)).map(|(id, entry)| (*id, entry))
+    }
+
+    /// Returns the copies that have the directory `<name>-<index>` directly in a log directory.
+    pub fn named(&self, disk: DiskIndex, name: &Arc<str>, index: PartitionIndex) -> impl Iterator<Item = CopyId> {
+        let first: NameKey = (disk, Arc::clone(name), index, 0);
+        let last: NameKey = (disk, Arc::clone(name), index, u64::MAX);
+        self.names.range(first..=last).map(|(_, id)| *id)
     }
 
     /// Returns the partitions of a topic that have a copy. A partition is repeated for each of its copies.

@@ -54,7 +54,8 @@ impl TopicStatus {
 /// The outcome of [`LogDirs::settle`].
 #[derive(Default)]
 pub struct Settled {
-    /// The partitions that must be settled again later, because the disk is full or too many files are open.
+    /// The partitions that must be settled again later, because the disk is full, too many files are open, or another
+    /// copy still has their directory name.
     pub delayed: Vec<PartitionKey>,
     /// Whether there are files for `remove_discarded` to delete.
     pub has_discarded: bool,
@@ -95,6 +96,10 @@ impl LogDirs {
         let mut touched = Touched::new();
         for (step, id) in steps.into_iter().filter(|_| is_usable) {
             let Some(entry) = self.catalog().get(id).cloned() else { continue };
+            if self.is_name_taken(&step, &entry) {
+                settled.delayed.push(id.0);
+                continue;
+            }
             match self.run_step(&step, id, &entry, &mut touched) {
                 Ok(()) => settled.has_discarded |= step == Step::Discard,
                 Err(_) if self.dirs[disk].files.is_absent(&self.locate(&entry).path) => self.forget_files(id, &step),
@@ -172,6 +177,14 @@ impl LogDirs {
         }
         mark(true);
         self.write_checkpoint(disk).inspect_err(|_| mark(false))
+    }
+
+    /// Returns whether a step would move a copy onto another one. A rename normally refuses that, but on an overlay
+    /// file system the move would mix the files of the two logs.
+    fn is_name_taken(&self, step: &Step, entry: &Entry) -> bool {
+        let Step::Install(name) = step else { return false };
+        let is_in_place = entry.place == Place::Top && entry.name == *name;
+        !is_in_place && self.catalog().named(entry.disk, name, entry.manifest.partition).next().is_some()
     }
 
     fn run_step(&self, step: &Step, id: CopyId, entry: &Entry, touched: &mut Touched) -> Result<(), LogError> {
