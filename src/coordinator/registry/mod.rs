@@ -54,6 +54,14 @@ impl Registry {
         }
         outcome
     }
+
+    /// Returns whether `request` is a lookup by id that [`Self::handle`] finishes with little work, so that it needs no
+    /// worker. That depends on how many subjects have the schema and are hidden from the caller.
+    pub fn is_quick_lookup(&self, request: &Request, is_allowed: &dyn Fn(Permission<'_>) -> bool) -> bool {
+        let is_lookup = request.kind() == RequestKind::ById { needs_worker: false };
+        let caller = Owner::CLUSTER; // a lookup adds nothing that needs an owner
+        is_lookup && Context::new(self, request, 0, &caller, is_allowed).is_quick_lookup()
+    }
 }
 
 fn dispatch(context: &Context<'_>) -> Result<Outcome, Response> {

@@ -1,7 +1,6 @@
 //! The `GET` requests for schemas, subjects and versions. Lists contain only what the caller may read.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -16,6 +15,10 @@ use crate::schema::{JSON_BYTES_PER_STEP, SchemaType};
 
 /// Maximum size of a list that the registry returns. Clients read longer lists with `offset` and `limit`.
 pub(super) const MAX_REGISTRY_LIST_BYTES: usize = 16 * 1024 * 1024;
+
+/// Maximum number of versions whose permissions a lookup by id checks without a worker. Other users' requests wait
+/// while it does.
+pub(super) const MAX_QUICK_LOOKUP_VERSIONS: usize = 256;
 
 impl<'a> Context<'a> {
     pub(super) fn get_schema(&self) -> Result<Response, Response> {
@@ -36,26 +39,52 @@ impl<'a> Context<'a> {
     }
 
     /// Returns a version that the caller may read and that has the id or the GUID in the path.
+    fn find_schema(&self) -> Result<&'a Version, Response> {
+        let name = || match self.request.route {
+            Route::GetSchemaByGuid => self.request.guid.clone(),
+            _ => self.request.id.to_string(),
+        };
+        let Some(first) = self.select_schema() else {
+            return fail(code::SCHEMA_NOT_FOUND, format!("Schema {} not found", excerpt(&name())));
+        };
+        match self.lookup_candidates(first).find(|version| self.grants_lookup(version)) {
+            Some(version) => Ok(version),
+            None => fail(code::FORBIDDEN, format!("User is denied operation Read on Schema: {}", name())),
+        }
+    }
+
+    /// Returns whether `find_schema` ends within `MAX_QUICK_LOOKUP_VERSIONS` versions.
+    pub(super) fn is_quick_lookup(&self) -> bool {
+        let Some(first) = self.select_schema() else { return true };
+        let mut candidates = self.lookup_candidates(first);
+        let is_granted = candidates.by_ref().take(MAX_QUICK_LOOKUP_VERSIONS).any(|version| self.grants_lookup(version));
+        is_granted || candidates.next().is_none()
+    }
+
+    /// Returns the version whose schema the id or the GUID in the path means, whether or not the caller may read it.
     ///
     /// If another registry gave the id to several schemas, the `subject` parameter selects one. Otherwise the first
     /// subject by name does, because compaction can change the order of the records.
-    fn find_schema(&self) -> Result<&'a Version, Response> {
+    fn select_schema(&self) -> Option<&'a Version> {
         let registry = self.registry;
         let request = self.request;
-        let (name, mut versions): (&dyn std::fmt::Display, &mut dyn Iterator<Item = &'a Version>) = match request.route
-        {
-            Route::GetSchemaByGuid => (&request.guid, &mut registry.versions_with_guid(&request.guid)),
-            _ => {
-                let preferred = request.subject.iter().flat_map(|it| registry.subject_versions_with_id(it, request.id));
-                (&request.id, &mut preferred.chain(registry.versions_with_id(request.id)))
-            }
-        };
-        let mut versions = (&mut versions).peekable();
-        let Some(&first) = versions.peek() else {
-            return fail(code::SCHEMA_NOT_FOUND, format!("Schema {} not found", excerpt(&name.to_string())));
-        };
-        let readable = versions.find(|it| Arc::ptr_eq(&it.content, &first.content) && self.may_read(&it.subject));
-        readable.map_or_else(|| fail(code::FORBIDDEN, format!("User is denied operation Read on Schema: {name}")), Ok)
+        if request.route == Route::GetSchemaByGuid {
+            return registry.versions_with_guid(&request.guid).next();
+        }
+        let in_subject = request.subject().and_then(|it| registry.subject_versions_with_id(it, request.id).next());
+        in_subject.or_else(|| registry.versions_with_id(request.id).next())
+    }
+
+    /// Returns `first`, and then all versions that have its schema.
+    fn lookup_candidates(&self, first: &'a Version) -> impl Iterator<Item = &'a Version> + use<'a> {
+        std::iter::once(first).chain(self.registry.versions_sharing_schema(first))
+    }
+
+    /// Returns whether a candidate lets the caller read its schema.
+    fn grants_lookup(&self, version: &Version) -> bool {
+        let request = self.request;
+        let is_named = request.route != Route::GetSchemaByGuid || version.guid.as_deref() == Some(&*request.guid);
+        is_named && self.may_read(&version.subject)
     }
 
     /// Returns a version's message, with the schema in the format that the request names.
@@ -68,14 +97,14 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn get_version(&self) -> Result<Response, Response> {
-        let message = self.format(self.version(self.subject(Action::Read)?, self.request.flag("deleted"))?)?;
+        let message = self.format(self.version(self.subject(Action::Read)?, self.request.includes_deleted)?)?;
         Ok(if self.request.wants_text { Response::text(&message.schema) } else { Response::json(&message) })
     }
 
     /// Returns the latest version whose metadata has the properties in the `key` and `value` parameters.
     pub(super) fn find_by_metadata(&self) -> Result<Response, Response> {
         let properties: Vec<_> = self.request.parameters("key").zip(self.request.parameters("value")).collect();
-        for version in self.versions(self.subject(Action::Read)?, self.request.flag("deleted"))?.rev() {
+        for version in self.versions(self.subject(Action::Read)?, self.request.includes_deleted)?.rev() {
             let text = version.content.metadata.as_deref().unwrap_or("null");
             self.spend(properties.len() * LOOKUP_STEPS + text.len() / JSON_BYTES_PER_STEP)?;
             let metadata: Value = text.parse().unwrap_or_default();
@@ -87,7 +116,7 @@ impl<'a> Context<'a> {
     }
 
     pub(super) fn list_schemas(&self) -> Result<Response, Response> {
-        let include_deleted = self.request.flag("deleted");
+        let include_deleted = self.request.includes_deleted;
         let is_latest_only = self.request.flag("latestOnly");
         let versions = self.readable_subjects()?.flat_map(|subject| {
             let mut versions = self.registry.versions(subject).filter(move |it| include_deleted || !it.is_deleted);
@@ -130,7 +159,7 @@ impl<'a> Context<'a> {
     }
 
     fn is_listed(&self, is_deleted: bool) -> bool {
-        if self.request.flag("deletedOnly") { is_deleted } else { !is_deleted || self.request.flag("deleted") }
+        if self.request.is_deleted_only { is_deleted } else { !is_deleted || self.request.includes_deleted }
     }
 
     /// Returns the page of `items` that the `offset` and `limit` parameters select. A negative limit means none.

@@ -32,7 +32,7 @@ struct Candidate {
 impl<'a> Context<'a> {
     pub(super) fn look_up(&self) -> Result<Response, Response> {
         let subject = self.subject(Action::Read)?;
-        let versions: Vec<_> = self.versions(subject, self.request.flag("deleted"))?.rev().collect();
+        let versions: Vec<_> = self.versions(subject, self.request.includes_deleted)?.rev().collect();
         match self.find_equivalent(&self.candidate(subject)?, &versions)? {
             Some(version) => Ok(Response::json(&self.format(version)?)),
             None => fail(code::SCHEMA_NOT_FOUND, "Schema not found"),

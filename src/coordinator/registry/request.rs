@@ -7,6 +7,9 @@ use super::outcome::{Response, code, fail};
 /// Maximum length of a subject's name in the schema registry.
 pub(super) const MAX_SUBJECT_BYTES: usize = 1024;
 
+/// Maximum number of parameters in a query. Only a search by metadata has more than a few: two for each property.
+pub(super) const MAX_QUERY_PARAMETERS: usize = 256;
+
 /// The version number that means the latest version.
 pub(super) const LATEST: i32 = -1;
 
@@ -90,6 +93,9 @@ pub struct Request {
     pub(super) wants_text: bool,
     /// Set if the path starts with `/dry-run`, so that nothing is appended. The admin API uses this extension.
     pub(super) is_dry_run: bool,
+    /// The parameters `deleted` and `deletedOnly`. They are parsed once, because a list needs them for every item.
+    pub(super) includes_deleted: bool,
+    pub(super) is_deleted_only: bool,
     query: Vec<(String, String)>,
     pub(super) body: Bytes,
 }
@@ -100,7 +106,7 @@ pub enum RequestKind {
     /// The response does not depend on the state (`/`, `/schemas/types`). Any node answers with an empty `Registry`.
     Static,
     /// A schema by its id or GUID. It never changes, so any replica may send a 200 response. `needs_worker` is set if
-    /// the schema must be parsed (`format=serialized`); otherwise `handle` is cheap enough for a reactor.
+    /// the schema must be parsed (`format=serialized`); otherwise `Registry::is_quick_lookup` decides.
     ById { needs_worker: bool },
     /// Any other request that appends nothing. The leader handles it on a worker.
     Read,
@@ -132,10 +138,22 @@ impl Request {
         let Some(&(_, pattern, route, name)) = endpoints.find(|endpoint| endpoint.0 == method) else {
             return fail(405, "HTTP 405 Method Not Allowed");
         };
-        let query = parse_query(query)?;
-        let guid = String::new();
-        let mut request =
-            Self { route, name, subject: None, version: None, id: 0, guid, wants_text: false, is_dry_run, query, body };
+        let mut request = Self {
+            route,
+            name,
+            subject: None,
+            version: None,
+            id: 0,
+            guid: String::new(),
+            wants_text: false,
+            is_dry_run,
+            includes_deleted: false,
+            is_deleted_only: false,
+            query: parse_query(query)?,
+            body,
+        };
+        request.includes_deleted = request.flag("deleted");
+        request.is_deleted_only = request.flag("deletedOnly");
         for (expected, segment) in pattern.split('/').zip(path.split('/')) {
             match expected {
                 "{subject}" => request.subject = Some(parse_subject(&percent_decode(segment)?)?.to_owned()),
@@ -216,6 +234,9 @@ fn path_matches(pattern: &str, path: &str) -> bool {
 }
 
 fn parse_query(query: &str) -> Result<Vec<(String, String)>, Response> {
+    if query.split('&').nth(MAX_QUERY_PARAMETERS).is_some() {
+        return fail(code::BAD_REQUEST, format!("The URL has more than {MAX_QUERY_PARAMETERS} parameters."));
+    }
     let parameters = query.split('&').filter_map(|parameter| parameter.split_once('='));
     parameters.map(|(name, value)| Ok((name.to_owned(), percent_decode(&value.replace('+', " "))?))).collect()
 }

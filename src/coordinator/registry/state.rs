@@ -1,5 +1,6 @@
 //! The registry's state, and how the records of `_schemas` change it.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,6 +30,9 @@ pub(super) type Setting = Map<String, Value>;
 /// A subject and a version number.
 type VersionKey = (Arc<str>, i32);
 
+/// The id and the fingerprint of a schema, and an owner of versions that have it.
+type ContentOwnerKey = (i32, Fingerprint, Owner);
+
 /// All subjects, schemas and settings. Cloning is O(1), so a worker can use a snapshot without a lock.
 ///
 /// The maps are flat, because an inner map for each subject would allocate a whole tree node.
@@ -43,9 +47,12 @@ pub struct Registry {
     contents: OrdMap<(i32, Fingerprint), (Arc<Content>, usize)>,
     /// The number of versions that each owner has of a schema, by id and fingerprint. Each of these owners pays for the
     /// schema once, so that none is charged for it when another deletes its versions.
-    content_owners: OrdMap<(i32, Fingerprint, Owner), usize>,
+    content_owners: OrdMap<ContentOwnerKey, usize>,
+    versions_by_owner: OrdSet<(ContentOwnerKey, VersionKey)>,
     ids_by_fingerprint: OrdSet<(Fingerprint, i32)>,
     versions_by_id: OrdSet<(i32, VersionKey)>,
+    /// The part of `versions_by_id` that is not soft-deleted. Produce requests use it on their own threads.
+    live_versions_by_id: OrdSet<(i32, VersionKey)>,
     versions_by_guid: OrdSet<(Arc<str>, VersionKey)>,
     /// Pairs of a version and a version that references it.
     references: OrdSet<(VersionKey, VersionKey)>,
@@ -109,7 +116,7 @@ impl Version {
         reservation_bytes(&self.owner) + self.subject.len() + references.sum::<usize>()
     }
 
-    fn content_owner_key(&self) -> (i32, Fingerprint, Owner) {
+    fn content_owner_key(&self) -> ContentOwnerKey {
         (self.id, self.fingerprint, self.owner.clone())
     }
 }
@@ -149,13 +156,18 @@ impl Registry {
 
     /// Returns whether a version of `subject` that is not deleted has this id. It is cheap.
     pub fn subject_has_id(&self, subject: &str, id: i32) -> bool {
-        self.subject_versions_with_id(subject, id).any(|version| !version.is_deleted)
+        let next = self.find_versions(&self.live_versions_by_id, id, subject).next();
+        next.is_some_and(|version| *version.subject == *subject)
     }
 
     /// Returns the subjects whose names start with `prefix`.
     pub(super) fn subjects(&self, prefix: &str) -> impl Iterator<Item = &str> {
-        let names = self.subjects.range(Arc::<str>::from(prefix)..).map(|(name, _)| &**name);
-        names.take_while(move |name| name.starts_with(prefix))
+        self.subjects_from(prefix).take_while(move |name| name.starts_with(prefix))
+    }
+
+    /// Returns the subjects whose names are equal to or greater than `first`, in order.
+    pub(super) fn subjects_from(&self, first: &str) -> impl Iterator<Item = &str> {
+        self.subjects.range(Arc::<str>::from(first)..).map(|(name, _)| &**name)
     }
 
     /// Returns the versions of a subject in ascending order, including soft-deleted ones.
@@ -183,6 +195,31 @@ impl Registry {
 
     pub(super) fn versions_with_guid(&self, guid: &str) -> impl Iterator<Item = &Version> {
         self.find_versions(&self.versions_by_guid, guid.into(), "")
+    }
+
+    /// Returns all versions that have the same id and schema as `version`. Their owners take turns, so a user who
+    /// registers the schema under many subjects adds at most one version before each version of another user.
+    pub(super) fn versions_sharing_schema<'a>(
+        &'a self,
+        version: &Version,
+    ) -> impl Iterator<Item = &'a Version> + use<'a> {
+        let schema = (version.id, version.fingerprint);
+        let first: ContentOwnerKey = (version.id, version.fingerprint, Owner::CLUSTER);
+        let owners = self.content_owners.range(first..).take_while(move |(key, _)| (key.0, key.1) == schema);
+
+        // The first round visits the owners only as far as it is read, because most lookups end at once.
+        let mut first_round =
+            owners.map(move |(key, _)| self.find_versions(&self.versions_by_owner, key.clone(), "")).fuse();
+        let mut later_rounds = VecDeque::new();
+        std::iter::from_fn(move || {
+            loop {
+                let mut of_owner = first_round.next().or_else(|| later_rounds.pop_front())?;
+                if let Some(next) = of_owner.next() {
+                    later_rounds.push_back(of_owner);
+                    return Some(next);
+                }
+            }
+        })
     }
 
     /// Returns the versions that reference `version` directly, including soft-deleted ones.
@@ -277,6 +314,7 @@ impl Registry {
             (KeyType::DeleteSubject, Some(value)) => {
                 let SubjectDeletion { subject, version } = serde_json::from_slice(value)?;
                 for old in self.clone().live_versions(&subject).take_while(|it| it.number <= version) {
+                    self.live_versions_by_id.remove(&(old.id, old.key()));
                     self.versions.insert(old.key(), Arc::new(Version { is_deleted: true, ..old.clone() }));
                 }
             }
@@ -410,6 +448,10 @@ impl Registry {
         self.charge_version(&version);
         self.highest_id = self.highest_id.max(version.id);
         self.versions_by_id.insert((version.id, version.key()));
+        if !version.is_deleted {
+            self.live_versions_by_id.insert((version.id, version.key()));
+        }
+        self.versions_by_owner.insert((version.content_owner_key(), version.key()));
         self.versions_by_guid.extend(version.guid.clone().map(|guid| (guid, version.key())));
         self.references.extend(version.referenced_keys().map(|referenced| (referenced, version.key())));
         self.versions.insert(version.key(), Arc::new(version));
@@ -427,6 +469,8 @@ impl Registry {
         }
         self.release_version(&version);
         self.versions_by_id.remove(&(version.id, key.clone()));
+        self.live_versions_by_id.remove(&(version.id, key.clone()));
+        self.versions_by_owner.remove(&(version.content_owner_key(), key.clone()));
         if let Some(guid) = &version.guid {
             self.versions_by_guid.remove(&(guid.clone(), key.clone()));
         }

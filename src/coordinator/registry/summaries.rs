@@ -25,7 +25,8 @@ impl Context<'_> {
     /// Returns one page of the subjects that the caller may read. It starts after the name in the parameter `after`.
     pub(super) fn list_summaries(&self) -> Response {
         let after = self.request.parameter("after");
-        let subjects = self.registry.subjects("").filter(|&subject| Some(subject) > after && self.may_read(subject));
+        let subjects = self.registry.subjects_from(after.unwrap_or_default());
+        let subjects = subjects.filter(|&subject| Some(subject) > after && self.may_read(subject));
         let summaries = subjects.filter_map(|subject| {
             let latest = self.registry.live_versions(subject).next_back()?;
             Some(SummaryMessage {

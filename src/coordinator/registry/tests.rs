@@ -1,5 +1,7 @@
 //! Scripts of requests and responses, logs of other registries, and a random test of compaction.
 
+mod costs;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -9,7 +11,7 @@ use serde_json::{Value, json};
 use super::ledgers::{MAX_REGISTRY_BYTES, MAX_REGISTRY_ENTRIES};
 use super::read::MAX_REGISTRY_LIST_BYTES;
 use super::register::MAX_SCHEMA_METADATA_BYTES;
-use super::request::MAX_SUBJECT_BYTES;
+use super::request::{MAX_QUERY_PARAMETERS, MAX_SUBJECT_BYTES};
 use super::*;
 use crate::base::rng::Rng;
 use crate::coordinator::LogRecord;
@@ -548,11 +550,12 @@ fn a_search_by_metadata_is_bounded() {
         test.append(LogRecord { key: records::Key::schema("s", version).encode(), value: Some(value) }).unwrap();
     }
     test.run("GET /subjects/s/metadata?key=k&value=v -> !42201 steps");
-    for version in 1..=1000 {
+    for version in 1..=16_000 {
         store(&mut test, "t", version, json!({ "schema": "x" }));
     }
     test.run("GET /subjects/t/metadata?key=k&value=v -> !40403");
-    test.run(&format!("GET /subjects/t/metadata?{} -> !42201 steps", "key=k&value=v&".repeat(3000)));
+    let most_properties = ["key=k&value=v"; MAX_QUERY_PARAMETERS / 2].join("&");
+    test.run(&format!("GET /subjects/t/metadata?{most_properties} -> !42201 steps"));
 }
 
 fn random_request(rng: &mut Rng) -> (&'static str, String, String) {

@@ -37,6 +37,14 @@ pub(super) fn handle(registry: &Registry, request: &Request, now_ms: i64, caller
     outcome
 }
 
+/// Returns whether `request` is a lookup by id that is cheap enough for the registry's thread.
+pub(super) fn is_quick_lookup(registry: &Registry, request: &Request, caller: &Caller, image: &Image) -> bool {
+    let is_allowed = |permission: Permission<'_>| {
+        required_access(permission).is_none_or(|(operation, kind, name)| caller.may(image, operation, kind, name))
+    };
+    registry.is_quick_lookup(request, &is_allowed)
+}
+
 /// Returns the operation and the resource that the ACLs must allow, or `None` if every caller has the permission.
 fn required_access(Permission { action, subject }: Permission<'_>) -> Option<(Operation, ResourceType, &str)> {
     let operation = match action {

@@ -127,9 +127,10 @@ impl Leader {
         if !shard.commit(&snapshot).await {
             return Err(Failure::NotApplied);
         }
-        let turn = match request.kind() {
-            RequestKind::ById { needs_worker: false } => None,
-            _ => Some(Arc::new(self.reads.wait_for_turn(&caller.principal).await)),
+        let is_quick = access::is_quick_lookup(&snapshot.registry, request, caller, &self.broker.image());
+        let turn = match is_quick {
+            true => None,
+            false => Some(Arc::new(self.reads.wait_for_turn(&caller.principal).await)),
         };
         let outcome = self.decide(&snapshot, request, caller, turn).await;
         confirm(shard, &snapshot, request.kind(), outcome.response).await
@@ -174,7 +175,7 @@ impl Leader {
         committed.await.map(|()| response).map_err(|_| Failure::UnknownOutcome)
     }
 
-    /// Runs the state machine on a snapshot. Only a plain lookup by id is cheap enough to need no worker.
+    /// Runs the state machine on a snapshot. A request without a turn must be cheap, because it gets no worker.
     async fn decide(
         &self,
         snapshot: &RegistrySnapshot,
@@ -183,6 +184,7 @@ impl Leader {
         turn: Option<Arc<Turn>>,
     ) -> Outcome {
         let kind = request.kind();
+        let has_turn = turn.is_some();
         let image = self.broker.image();
         let now = self.broker.world().clock.now();
         let registry = snapshot.registry.clone();
@@ -194,7 +196,7 @@ impl Leader {
             Ok(catch_panic(async { access::handle(&registry, &request, now.0, &caller, &image) }).await)
         };
         let result = match kind {
-            RequestKind::ById { needs_worker: false } => job().await,
+            _ if !has_turn => job().await,
             RequestKind::Write => self.writer.call(job).await,
             _ => self.reader.call(job).await,
         };

@@ -175,8 +175,14 @@ impl SchemaRegistry {
         match request.kind() {
             RequestKind::Static => Some(respond(Registry::default())),
             RequestKind::ById { needs_worker: false } => {
+                // A long search must take its turn at the leader's worker.
+                let registry = self.read_committed(Registry::clone)?;
+                if !access::is_quick_lookup(&registry, request, caller, &image) {
+                    return None;
+                }
+
                 // This replica may lag, so only the leader can say that an id does not exist.
-                let response = self.read_committed(Registry::clone).map(respond)?;
+                let response = respond(registry);
                 (response.status == 200 || Mutant::FollowerDeniesSchemaId.is_enabled()).then_some(response)
             }
             _ => None,
