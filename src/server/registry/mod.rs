@@ -16,6 +16,7 @@
 mod access;
 mod audit;
 mod forward;
+mod held_responses;
 mod leader;
 mod limits;
 mod media_types;

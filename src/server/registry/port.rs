@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::audit::PendingChange;
+use super::held_responses::HeldResponses;
 use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, REGISTRY_REQUEST_OVERHEAD_BYTES, REGISTRY_REQUEST_TIMEOUT};
 use super::media_types::{JSON_TYPES, is_supported, negotiate};
 use super::{SchemaRegistry, UNROUTED, codes, too_many_requests};
@@ -45,6 +46,7 @@ struct Handler {
     gate: Arc<AdminGate>,
     /// The bytes of the requests in progress.
     requests: Limiter,
+    responses: HeldResponses,
 }
 
 impl RegistryPort {
@@ -56,7 +58,14 @@ impl RegistryPort {
         gate: Arc<AdminGate>,
     ) -> Self {
         let requests = Limiter::new("bytes_of_requests", MAX_REGISTRY_BUFFERED_BYTES);
-        let handler = Handler { registry: registry.clone(), broker: broker.clone(), gate: Arc::clone(&gate), requests };
+        let responses = HeldResponses::new(Arc::clone(&broker.world().executor));
+        let handler = Handler {
+            registry: registry.clone(),
+            broker: broker.clone(),
+            gate: Arc::clone(&gate),
+            requests,
+            responses,
+        };
         let routes = Router::new().fallback(serve_request).with_state(Arc::new(handler));
         let (open, closed) = oneshot::channel::<()>();
         let serve = move || async move {
@@ -122,11 +131,14 @@ impl Handler {
                 }
             })?;
         }
-        let handler = Box::pin(self.registry.call_rest(rest, caller));
-        let Response { status, body } = login.supervise(handler).await.map_err(from_status)?;
+        let registry = self.registry.clone();
+        let call = async move { Box::pin(registry.call_rest(rest, caller)).await };
+        let handler = self.responses.receive(principal.clone(), Box::pin(call));
+        let held = login.supervise(handler).await.map_err(from_status)?;
         if let Some(change) = change {
-            change.finish(status);
+            change.finish(held.original_status);
         }
+        let Response { status, body } = held.release();
         Ok(login.meter(body, principal).map_or_else(from_status, |body| Response { status, body }))
     }
 
