@@ -144,7 +144,8 @@ pub(super) const SERVER: &[Key] = &scoped(
         ),
         long("dohle.group.state.memory.bytes", 1024 * MIB).at_least(MIB).doc(
             "Memory limit per broker for the groups that it coordinates, with their committed offsets, assignments and \
-             share state. Above the limit, new groups and the first offsets of partitions are rejected.",
+             share state. Above the limit, new groups and the first offsets of partitions are rejected. The \
+             records that share groups have locked on this broker may use the same amount again.",
         ),
         int("group.max.size", INT_MAX).at_least(1).doc("Maximum number of members in a classic group."),
         // Consumer groups, where the coordinator computes the assignment (KIP-848).

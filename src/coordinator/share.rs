@@ -14,6 +14,9 @@
 //! Dead letters must be written even if the group has no members, and so no leader has loaded its state. While a
 //! partition has dead letters pending, the coordinator reminds its leader regularly, and refuses to discard the state.
 //!
+//! A write is never refused for lack of memory, because it carries acknowledgements. Instead, its result reports
+//! whether the state may grow, and the leader waits for that result before it delivers any record.
+//!
 //! Every record is a complete snapshot, so the topic can be compacted. All state of a group is in the partition that
 //! the group's id maps to, so one append can carry the acknowledgements of all its members.
 
@@ -22,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::log::{collect_batch, write_in_chunks};
+use super::share_window::RESERVED_RECORDS;
 use super::totals::{Amounts, Charges, GROUP_OVERHEAD_BYTES, Totals};
 use super::{CoordinatorLog, Reply};
 use crate::base::clock::WallMillis;
@@ -35,8 +39,7 @@ use crate::kafka_wire::internal_topics::share_group_state::{ARCHIVING, AVAILABLE
 use crate::kafka_wire::{DecodeError, ErrorCode, Text, Writer};
 use crate::metadata::Image;
 
-/// The estimated memory of one partition's state, with the states of a few ranges of records. The charge is fixed, so
-/// that acknowledgements need no accounting and are never rejected.
+/// The estimated memory of one partition's state, with as many ranges as [`RESERVED_RECORDS`] can become.
 const STATE_BYTES: usize = 1_024;
 
 /// How often leaders are reminded of pending dead letters. Most are written long before the first reminder.
@@ -88,8 +91,8 @@ pub struct Env<'a> {
 #[derive(Default)]
 pub struct ShareCoordinatorShard {
     groups: BTreeMap<Text, BTreeMap<PartitionKey, StoredState>>,
-    /// The charges for each group while this coordinator is active.
-    charges: BTreeMap<Text, Charges>,
+    /// The estimated memory of each group's state, and the charges for it while this coordinator is active.
+    charges: BTreeMap<Text, (Amounts, Charges)>,
     last_offset: Option<Offset>,
     /// The groups and partitions whose state has records in the state Archiving.
     with_dead_letters: BTreeSet<(Text, PartitionKey)>,
@@ -101,6 +104,8 @@ impl ShareCoordinatorShard {
     pub fn replay(&mut self, offset: Offset, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {
         let record = ShareStateRecord::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice))?;
         if let Some(ShareStateRecord::ShareSnapshot(key, value)) = record {
+            // The owner outlives the ranges, so it must not keep their record in memory.
+            let value = value.map(|state| StoredState { owner: state.owner.detached(), ..state });
             self.apply(offset, &key.group_id, (key.topic_id, key.partition), value);
         }
         Ok(())
@@ -115,18 +120,12 @@ impl ShareCoordinatorShard {
         self.schedule_reminder(env.now);
     }
 
-    /// Charges a group's state to its owners. Call this after creating or deleting any.
+    /// Charges a group's state to its owners.
     fn update_charges(&mut self, env: &Env<'_>, group: &Text) {
-        let Some(states) = self.groups.get(group) else {
-            self.charges.remove(group);
-            return;
-        };
-        let mut amounts = Amounts::default();
-        for state in states.values() {
-            amounts.add(&Owner::new(&state.owner), STATE_BYTES);
+        if let Some((amounts, charges)) = self.charges.get_mut(group) {
+            let amounts = amounts.clone().with_common_cost(GROUP_OVERHEAD_BYTES + group.as_bytes().len());
+            charges.update(&env.totals.groups, &amounts);
         }
-        let amounts = amounts.with_common_cost(GROUP_OVERHEAD_BYTES + group.len());
-        self.charges.entry(group.detached()).or_default().update(&env.totals.groups, &amounts);
     }
 
     /// Returns the time at which `tick` must next be called.
@@ -232,7 +231,7 @@ impl ShareCoordinatorShard {
         let new_owner = Text::from(owner.as_str());
         let mut created = 0;
         let create_timestamp = env.wall.0;
-        let results = self.update(env, group, partitions, |stored, start| match stored {
+        self.update(env, group, partitions, |stored, start| match stored {
             // A repeated or delayed request to create the state must not move a group that has already started.
             Some(stored) if reset.is_none() => Ok(stored.clone()),
             // A reset is not checked again, because another coordinator may have taken its room in the meantime.
@@ -254,9 +253,7 @@ impl ShareCoordinatorShard {
                     ..Default::default()
                 })
             }
-        });
-        self.update_charges(env, group);
-        results
+        })
     }
 
     fn version(&self, group: &Text) -> StateVersion {
@@ -282,9 +279,6 @@ impl ShareCoordinatorShard {
         }
         let tombstones: Vec<_> = keys.iter().map(|key| (*key, None)).collect();
         let response = self.append(env, group, &tombstones).map(|()| keys);
-        if !tombstones.is_empty() {
-            self.update_charges(env, group);
-        }
         Reply { response, after: self.last_offset }
     }
 
@@ -353,30 +347,54 @@ impl ShareCoordinatorShard {
             chunk.iter().for_each(|(key, state)| self.apply(offset, group, *key, state.clone()));
             Ok(())
         });
+        if !snapshots.is_empty() {
+            self.update_charges(env, group);
+        }
         self.schedule_reminder(env.now);
         written.map_err(|error| error.code())
     }
 
     fn apply(&mut self, offset: Offset, group: &Text, key: PartitionKey, state: Option<StoredState>) {
         self.last_offset = Some(offset);
+
+        // All tables share one copy of the group's id, because only one is charged.
+        let group = self.groups.get_key_value(group).map_or_else(|| group.detached(), |(id, _)| id.clone());
         let mut batches = state.iter().flat_map(|state| &state.state_batches);
         if batches.any(|batch| batch.delivery_state == ARCHIVING) {
-            self.with_dead_letters.insert((group.detached(), key));
+            self.with_dead_letters.insert((group.clone(), key));
         } else if !self.with_dead_letters.is_empty() {
             self.with_dead_letters.remove(&(group.clone(), key));
         }
-        match (self.groups.get_mut(group), state) {
-            (Some(partitions), Some(state)) => drop(partitions.insert(key, state)),
-            (None, Some(state)) => drop(self.groups.insert(group.detached(), [(key, state)].into())),
-            (Some(partitions), None) => {
-                partitions.remove(&key);
-                if partitions.is_empty() {
-                    self.groups.remove(group);
-                }
+
+        let (amounts, _) = self.charges.entry(group.clone()).or_default();
+        let partitions = self.groups.entry(group.clone()).or_default();
+        let replaced = match state {
+            Some(mut state) => {
+                state.state_batches.shrink_to_fit();
+                amounts.add(&Owner::new(&state.owner), estimate_bytes(&state));
+                partitions.insert(key, state)
             }
-            (None, None) => {}
+            None => partitions.remove(&key),
+        };
+        if let Some(replaced) = replaced {
+            amounts.subtract(&Owner::new(&replaced.owner), estimate_bytes(&replaced));
+        }
+        if partitions.is_empty() {
+            self.groups.remove(&group);
+            self.charges.remove(&group);
         }
     }
+}
+
+/// Estimates the memory of one partition's state. Most writes leave the result unchanged, and so lock no ledger.
+fn estimate_bytes(state: &StoredState) -> usize {
+    let further_ranges = state.state_batches.len().saturating_sub(RESERVED_RECORDS as usize);
+    STATE_BYTES + further_ranges * size_of::<StateBatch>()
+}
+
+/// Returns whether the owner of a stored state has the memory for more ranges.
+pub(crate) fn may_grow(totals: &Totals, state: &StoredState) -> bool {
+    totals.groups.admit_growth(&Owner::new(&state.owner), size_of::<StateBatch>()).is_ok()
 }
 
 /// Combines two states of a partition. For each record, the later state wins, and then the higher delivery count.
@@ -517,6 +535,40 @@ mod tests {
         assert_eq!(totals.usage(), usage);
         shard.delete(env, &GROUP, |_| true, shard.version(&GROUP));
         assert_eq!(totals.usage(), usage[..1]);
+    }
+
+    #[test]
+    fn ranges_are_stored_beyond_the_share_and_charged_until_they_are_finished() {
+        let mut shard = ShareCoordinatorShard::default();
+        let mut log: Vec<LogRecord> = Vec::new();
+        let image = Image::default();
+        let totals = &Totals::new(0, 100_000, 0);
+        let reminders = &mut Vec::new();
+        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let start = StartPosition { offset: Offset(0), epoch: LeaderEpoch(0) };
+        only(shard.initialize(env, &GROUP, &Owner::new("User:mallory"), vec![(KEY, start)], None)).unwrap();
+        let state = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
+        let fixed_bytes = totals.groups.used();
+
+        let ranges: Vec<_> = (0..10_000).map(|at| (2 * at + 1, 2 * at + 1, ACKNOWLEDGED, 1)).collect();
+        let stored = only(shard.write(env, &GROUP, vec![(KEY, with_batches(&state, 0, &ranges))])).unwrap();
+        assert_eq!(stored.state_batches.len(), ranges.len());
+        let used = totals.groups.used();
+        assert!(used >= size_of_val(&stored.state_batches[..]) as u64);
+        assert!(!may_grow(totals, &stored));
+
+        shard = ShareCoordinatorShard::default();
+        for (offset, record) in (0..).zip(&log) {
+            shard.replay(Offset(offset), &record.key, record.value.as_deref()).unwrap();
+        }
+        let reminders = &mut Vec::new();
+        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        shard.activate(env);
+        assert_eq!(totals.groups.used(), used);
+
+        let finished = only(shard.write(env, &GROUP, vec![(KEY, with_batches(&state, 20_000, &[]))])).unwrap();
+        assert_eq!(totals.groups.used(), fixed_bytes);
+        assert!(may_grow(totals, &finished));
     }
 
     #[test]

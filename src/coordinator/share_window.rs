@@ -30,6 +30,16 @@ mod tests;
 /// delivered even beyond `share.partition.max.record.locks`, and a batch can hold millions of records.
 const MAX_SHARE_WINDOW_RECORDS: i64 = 20_000;
 
+/// The number of offsets at the start of a window that are delivered even if its owner has no memory left. A window
+/// shrinks only when its first records are finished, so the owner could otherwise never release any.
+pub(crate) const RESERVED_RECORDS: i64 = 16;
+
+/// The memory of one range of a window, in a B-tree whose nodes are half full.
+pub(crate) const RANGE_BYTES: usize = 128;
+
+/// The most that one acquisition can add to the memory of a window.
+pub(crate) const MAX_ACQUISITION_BYTES: usize = MAX_SHARE_WINDOW_RECORDS as usize * RANGE_BYTES;
+
 /// The acknowledgement types of the protocol. Type 0 reports an offset without a record.
 pub const ACCEPT: i8 = 1;
 pub const RELEASE: i8 = 2;
@@ -84,12 +94,14 @@ pub(crate) struct BatchSpan {
     pub is_deliverable: bool,
 }
 
-/// The limits that a group's settings put on deliveries.
+/// The limits that a group's settings and the free memory put on deliveries.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct DeliveryLimits {
     pub max_deliveries: i16,
     pub max_locks: i64,
     pub has_dead_letters: bool,
+    /// The number of offsets that one acquisition has the memory to span. [`RESERVED_RECORDS`] need none.
+    pub room: i64,
 }
 
 impl DeliveryLimits {
@@ -163,7 +175,16 @@ impl ShareWindow {
 
     /// Returns the state to store. Locks are not stored, and a delivery counts only once its lock has ended.
     pub fn snapshot(&self) -> (i64, Vec<StateBatch>) {
+        let mut follows_unfinished = false;
         let batches = self.ranges.iter().filter_map(|(first, (end, delivery))| {
+            // The offsets that a read has skipped between unfinished records are omitted, because the next leader finds
+            // them again. An acquisition that is cancelled for lack of memory then leaves no stored ranges behind.
+            let is_skipped = delivery.state == RecordState::Archived && delivery.count == 0;
+            if is_skipped && follows_unfinished {
+                return None;
+            }
+            follows_unfinished = matches!(delivery.state, RecordState::Available | RecordState::Acquired(_));
+
             let (delivery_state, delivery_count) = match delivery.state {
                 RecordState::Available => (AVAILABLE, delivery.count),
                 RecordState::Acquired(_) if Mutant::ShareLocksStoredAsDone.is_enabled() => (ARCHIVED, delivery.count),
@@ -188,10 +209,27 @@ impl ShareWindow {
         self.start
     }
 
-    /// Returns the first offset that can be acquired, or `None` if the window is full and has no available record.
+    /// Estimates the memory of the window. Each locked record counts as a range, because its acknowledgement can make
+    /// it one and must never be refused.
+    pub fn estimate_bytes(&self) -> usize {
+        let ranges = self.ranges.iter().map(|(first, (end, delivery))| match delivery.state {
+            RecordState::Acquired(_) => (end - first) as usize,
+            _ => 1,
+        });
+        ranges.sum::<usize>() * RANGE_BYTES
+    }
+
+    /// Returns the end of the offsets that are delivered even without free memory.
+    pub fn reserved_end(&self) -> i64 {
+        self.start.saturating_add(RESERVED_RECORDS)
+    }
+
+    /// Returns the first offset that can be acquired, or `None` if the window is full and has no available record, or
+    /// if there is no memory for that offset.
     pub fn next_offset(&self, limits: DeliveryLimits) -> Option<i64> {
         let available = self.ranges.iter().find(|(_, (_, delivery))| delivery.state == RecordState::Available);
-        available.map(|(first, _)| *first).or((!self.is_full(limits)).then_some(self.end))
+        let next = available.map(|(first, _)| *first).or((!self.is_full(limits)).then_some(self.end));
+        next.filter(|next| limits.room > 0 || *next < self.reserved_end())
     }
 
     pub fn has_locks(&self) -> bool {
@@ -230,7 +268,8 @@ impl ShareWindow {
         limits: DeliveryLimits,
     ) -> Vec<AcquiredRecords> {
         let limit = if demand.is_strict { demand.records } else { i64::MAX };
-        let mut acquisition = Acquisition { limit, ..Acquisition::default() };
+        let room_end = from.saturating_add(limits.room);
+        let mut acquisition = Acquisition { limit, room_end, ..Acquisition::default() };
         let mut position = from;
         for batch in batches {
             // The window must have no gaps, so a read that starts beyond its end is of no use. A full window still
@@ -274,6 +313,7 @@ impl ShareWindow {
         let mut at = first.max(self.start);
         // A gap can take the window past its maximum size, and records inside the window must stay deliverable.
         let last_end = end.min(self.end.max(self.start.saturating_add(MAX_SHARE_WINDOW_RECORDS)));
+        let last_end = last_end.min(acquisition.room_end.max(self.reserved_end()));
         while at < last_end {
             let (range_end, delivery) = self.range_at(at);
             let mut until = range_end.min(last_end);
@@ -474,6 +514,8 @@ struct Acquisition {
     ranges: Vec<AcquiredRecords>,
     taken: i64,
     limit: i64,
+    /// The end of the offsets for which there is memory.
+    room_end: i64,
     is_throttled: bool,
 }
 

@@ -28,6 +28,9 @@ pub struct Totals {
     pub members: Total,
     /// Groups with their committed offsets, computed assignments and share state.
     pub groups: Total,
+    /// The delivery windows of share groups on the partitions that this broker leads. They have their own total, so
+    /// that busy share groups leave room for committed offsets.
+    pub windows: Total,
     /// Transactional ids with the partitions of their transactions.
     pub transactions: Total,
     /// The producer state that the markers of tenants' transactions leave in partitions. It has its own total, so that
@@ -40,6 +43,7 @@ impl Totals {
         Self {
             members: Total::new("group_member_bytes", member_bytes),
             groups: Total::new("group_state_bytes", group_bytes),
+            windows: Total::new("share_window_bytes", group_bytes),
             transactions: Total::new("transaction_state_bytes", transaction_bytes),
             markers: Total::new("transaction_marker_bytes", transaction_bytes.saturating_mul(2)),
         }
@@ -51,7 +55,7 @@ impl Totals {
 
     /// Lists how much of each total each owner uses.
     pub fn usage(&self) -> Vec<Usage> {
-        let totals = [&self.members, &self.groups, &self.transactions, &self.markers];
+        let totals = [&self.members, &self.groups, &self.windows, &self.transactions, &self.markers];
         totals.into_iter().flat_map(|total| total.ledger.usage(total.limit)).collect()
     }
 }
@@ -90,6 +94,21 @@ impl Total {
         self.ledger.used()
     }
 
+    /// Returns a charge of nothing, for the caller to resize.
+    pub(crate) fn start_charge(&self, owner: &Owner) -> Charge {
+        self.ledger.charge(owner, 0)
+    }
+
+    /// Returns how many of `wanted` bytes `owner` may add as new state. Only a result of 0 is reported as a rejection.
+    pub(crate) fn available(&self, owner: &Owner, wanted: usize) -> usize {
+        let Err(rejection) = self.check(self.limit, owner, wanted) else { return wanted };
+        let available = rejection.allowance.saturating_sub(rejection.usage.used) as usize;
+        if available == 0 {
+            self.record(rejection);
+        }
+        available
+    }
+
     /// Checks that `owner` may add `bytes` of new state.
     pub(crate) fn admit(&self, owner: &Owner, bytes: usize) -> Result<(), LimitExceeded> {
         self.admit_up_to(self.limit, owner, bytes)
@@ -100,8 +119,17 @@ impl Total {
         self.admit_up_to(self.limit.saturating_mul(2), owner, bytes)
     }
 
+    /// Checks that each owner may make existing state grow from its amount in `old` to that in `new`.
+    pub(crate) fn admit_replacement(&self, old: &Amounts, new: &Amounts) -> Result<(), LimitExceeded> {
+        new.0.iter().try_for_each(|(owner, bytes)| self.admit_growth(owner, bytes.saturating_sub(old.get(owner))))
+    }
+
     /// Checks that `owner` may use `bytes` more, as if the total were `limit`.
     pub(crate) fn admit_up_to(&self, limit: u64, owner: &Owner, bytes: usize) -> Result<(), LimitExceeded> {
+        self.check(limit, owner, bytes).inspect_err(|rejection| self.record(rejection.clone()))
+    }
+
+    fn check(&self, limit: u64, owner: &Owner, bytes: usize) -> Result<(), LimitExceeded> {
         if bytes == 0 {
             return Ok(());
         }
@@ -115,11 +143,12 @@ impl Total {
         if rejection.usage.used.saturating_add(bytes as u64) <= allowance {
             return Ok(());
         }
+        Err(LimitExceeded { allowance, ..rejection })
+    }
 
-        let rejection = LimitExceeded { allowance, ..rejection };
-        self.report.lock().rejection = Some(rejection.clone());
+    fn record(&self, rejection: LimitExceeded) {
+        self.report.lock().rejection = Some(rejection);
         self.has_rejection.store(true, Ordering::Relaxed);
-        Err(rejection)
     }
 
     /// Returns the latest rejection for the caller to log, unless one was returned recently.
@@ -139,6 +168,18 @@ impl Total {
 pub(crate) struct Amounts(BTreeMap<Owner, usize>);
 
 impl Amounts {
+    pub fn get(&self, owner: &Owner) -> usize {
+        self.0.get(owner).copied().unwrap_or(0)
+    }
+
+    /// Raises each owner's amount to at least that in `minimum`.
+    pub fn raise_to(&mut self, minimum: &Self) {
+        for (owner, bytes) in &minimum.0 {
+            let missing = bytes.saturating_sub(self.get(owner));
+            self.add(owner, missing);
+        }
+    }
+
     pub fn add(&mut self, owner: &Owner, bytes: usize) {
         if let Some(held) = self.0.get_mut(owner) {
             *held += bytes;

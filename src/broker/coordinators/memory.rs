@@ -20,6 +20,7 @@ pub(in crate::broker) fn log_rejections(totals: &Totals, now: Millis) {
     let settings = [
         (&totals.members, MEMBER_MEMORY),
         (&totals.groups, GROUP_MEMORY),
+        (&totals.windows, GROUP_MEMORY),
         (&totals.transactions, TRANSACTION_MEMORY),
         (&totals.markers, TRANSACTION_MEMORY),
     ];

@@ -42,6 +42,7 @@ impl ShareConfig {
                     key!("group.share.partition.max.record.locks"),
                 ),
                 has_dead_letters: dead_letter_topic(group, image).is_some(),
+                room: i64::MAX,
             },
             isolation: if is_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted },
             may_renew: is_on(key!("share.renew.acknowledge.enable")),

@@ -7,6 +7,7 @@ use std::sync::{Arc, MutexGuard, OnceLock};
 use tokio::sync::{Notify, oneshot};
 
 use super::config::ShareConfig;
+use super::memory::WindowMemory;
 use super::policy::DeadLetterPolicy;
 use crate::base::executor::{Task, Worker};
 use crate::base::ids::{LeaderEpoch, MetadataIndex};
@@ -16,6 +17,7 @@ use crate::base::time::Millis;
 use crate::config::{ResolvedConfig, key};
 use crate::coordinator::share::PartitionKey;
 use crate::coordinator::share_window::{DELIVERY_EVENTS, DeliveryEvent, DeliveryLimits, Lock, ShareWindow};
+use crate::coordinator::totals::Totals;
 use crate::kafka_wire::Text;
 use crate::partition::{Partition, Watch, WatchQueue, Watches};
 use crate::security::Principal;
@@ -35,6 +37,7 @@ pub(in crate::broker) struct ShareGroupSet {
     pub(super) session_slots: SharedLedger,
     /// The entries of `groups`. Each is charged to the owner of the session or the dead letters that it was loaded for.
     pub(super) group_slots: SharedLedger,
+    pub(super) totals: Arc<Totals>,
     pub(super) partition_slots: SharedLedger,
     pub(super) next_session: AtomicU64,
     pub(super) events: Arc<EventCounts>,
@@ -106,6 +109,7 @@ pub(super) struct SharePartition {
     pub leader_epoch: LeaderEpoch,
     /// The window, or `None` until the state has been loaded.
     pub window: Option<ShareWindow>,
+    pub memory: WindowMemory,
     pub state_epoch: i32,
     pub watches: Watches,
     /// The requests that wait for the next write of this partition's state.
@@ -132,13 +136,14 @@ impl SharePartition {
 }
 
 impl ShareGroupSet {
-    pub fn new(settings: &ResolvedConfig) -> Self {
+    pub fn new(settings: &ResolvedConfig, totals: Arc<Totals>) -> Self {
         let max_sessions = u64::try_from(settings.number(key!("group.share.max.share.sessions"))).unwrap_or(1);
         Self {
             groups: Mutex::default(),
             max_sessions,
             session_slots: SharedLedger::new("share_sessions"),
             group_slots: SharedLedger::new("loaded_share_groups"),
+            totals,
             partition_slots: SharedLedger::new("share_session_partitions"),
             next_session: AtomicU64::new(0),
             events: Arc::default(),
@@ -208,6 +213,7 @@ impl ShareGroup {
         let start = window.start();
         let next = window.next_offset(limits);
         let result = change(window, limits);
+        partition.memory.update(window);
         if window.next_offset(limits).is_some_and(|now| next.is_none_or(|before| now < before)) {
             partition.watches.take().for_each(|watch| watch.fire());
         }

@@ -19,6 +19,7 @@ mod config;
 mod dead_letters;
 mod expiry;
 mod groups;
+mod memory;
 mod policy;
 mod reminders;
 mod session;

@@ -57,34 +57,43 @@ pub(in crate::broker) async fn send_reminders(broker: Broker, queue: Arc<Reminde
 }
 
 /// Groups reminders by their partition's leader, and drops those of partitions that have none.
-fn group_by_leader(broker: &Broker, reminders: BTreeSet<Reminder>) -> BTreeMap<NodeId, Vec<PendingDeadLetters>> {
+fn group_by_leader(broker: &Broker, reminders: BTreeSet<Reminder>) -> BTreeMap<NodeId, Vec<Reminder>> {
     let image = broker.image();
     let mut by_leader = BTreeMap::<_, Vec<_>>::new();
     for (group, (topic, partition), owner) in reminders {
         let assigned = image.topics().get(TopicId(topic)).and_then(|it| it.partition(PartitionIndex(partition)));
         let Some(leader) = assigned.and_then(|assigned| assigned.state.leader) else { continue };
-        let owner = owner.as_str().to_owned();
-        let entry =
-            PendingDeadLetters { group: group.to_string(), topic_id: topic.0.to_vec().into(), partition, owner };
-        by_leader.entry(leader).or_default().push(entry);
+        by_leader.entry(leader).or_default().push((group, (topic, partition), owner));
     }
     by_leader
 }
 
-async fn remind(broker: &Broker, leader: NodeId, mut partitions: Vec<PendingDeadLetters>) {
+async fn remind(broker: &Broker, leader: NodeId, mut partitions: Vec<Reminder>) {
     // A leader has room for a limited number of groups. Start anywhere, so that it is not always the same ones.
     let first = broker.world().entropy.next_u64() as usize % partitions.len().max(1);
     partitions.rotate_left(first);
-    if leader == broker.node() {
-        return drop(broker.share_groups().resume_dead_letters(&partitions));
-    }
     let peers = broker.peers();
     for part in partitions.chunks(MAX_REMINDERS_PER_REQUEST) {
-        let request = ResumeDeadLettersRequest { cluster_id: peers.cluster_id_bytes(), partitions: part.to_vec() };
+        // Each entry has its own copy of the group id, so only one request's entries may exist at a time.
+        let entries: Vec<PendingDeadLetters> = part.iter().map(to_entry).collect();
+        if leader == broker.node() {
+            drop(broker.share_groups().resume_dead_letters(&entries));
+            continue;
+        }
+        let request = ResumeDeadLettersRequest { cluster_id: peers.cluster_id_bytes(), partitions: entries };
         let call = peers.call(leader, |mut client| async move { client.resume_dead_letters(request).await });
         if call.await.is_none() {
             return;
         }
+    }
+}
+
+fn to_entry((group, (topic, partition), owner): &Reminder) -> PendingDeadLetters {
+    PendingDeadLetters {
+        group: group.to_string(),
+        topic_id: topic.0.to_vec().into(),
+        partition: *partition,
+        owner: owner.as_str().to_owned(),
     }
 }
 

@@ -16,6 +16,7 @@ use super::config::ShareConfig;
 use super::groups::{
     GroupState, GroupTable, MAX_SHARE_PARTITIONS, SessionPartition, SessionState, ShareGroup, SharePartition,
 };
+use super::memory::WindowMemory;
 use super::{ShareGroups, task};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::ledger::Owner;
@@ -23,7 +24,7 @@ use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::limits::SHARE_WRITE_TIMEOUT;
 use crate::coordinator::share::PartitionKey;
-use crate::coordinator::share_window::{BatchSpan, Demand, Lock, RENEW};
+use crate::coordinator::share_window::{BatchSpan, DeliveryLimits, Demand, Lock, RENEW};
 use crate::kafka_wire::messages::share_fetch::{AcknowledgementBatch, AcquiredRecords};
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::{FetchResult, FetchSpec, NotLeaderReason, Partition, PartitionError, TrafficKind, Watch};
@@ -135,6 +136,7 @@ impl ShareGroups<'_> {
                 replica: Arc::clone(replica),
                 leader_epoch,
                 window: None,
+                memory: WindowMemory::new(&self.set.totals.windows, owner),
                 state_epoch: -1,
                 watches,
                 waiters,
@@ -307,7 +309,12 @@ impl ShareSession {
         }
         let lock = self.new_lock(&state.config);
         let spans = batches.iter().map(|(span, _)| *span).collect::<Vec<_>>();
+
+        // Other fetches may have taken the room since the read was planned.
+        let total = &self.broker.share_groups().set.totals.windows;
+        let room = state.partitions.get_mut(&key).map_or(0, |partition| partition.memory.find_room(total));
         let ranges = self.group.change_window(&mut state, key, |window, limits| {
+            let limits = DeliveryLimits { room, ..limits };
             window.skip(from, gap_end);
             let ranges = window.acquire(Lock { is_pending: true, ..lock }, from, &spans, demand, limits);
             if ranges.is_empty() && window.next_offset(limits).is_some_and(|next| next != from) {
@@ -328,7 +335,7 @@ impl ShareSession {
         Ok(Some(Acquisition { records, ranges, confirmation }))
     }
 
-    /// Returns the next read of a partition, or `None` if its window is full or not loaded yet.
+    /// Returns the next read of a partition, or `None` if its window is full, has no memory or is not loaded yet.
     fn plan_read(
         &self,
         replica: &Arc<Partition>,
@@ -350,9 +357,9 @@ impl ShareSession {
         let partition = partition.ok_or(PartitionError::Coordinator { code: ErrorCode::UnknownServerError })?;
         partition.last_used = now;
         partition.watches.arm(&window_watch);
-        let Some(offset) = partition.window.as_ref().and_then(|window| window.next_offset(limits)) else {
-            return Ok(None);
-        };
+        let Some(window) = &partition.window else { return Ok(None) };
+        let room = partition.memory.find_room(&self.broker.share_groups().set.totals.windows);
+        let Some(offset) = window.next_offset(DeliveryLimits { room, ..limits }) else { return Ok(None) };
         // Batches that are read but not acquired are wasted work, so read little more than the demand should need.
         let wanted =
             partition.record_bytes.map_or(usize::MAX, |size| size.saturating_mul(demand.records as usize * 5 / 4));
@@ -367,8 +374,11 @@ impl ShareSession {
     pub fn deliver(&self, key: PartitionKey, ranges: &[AcquiredRecords], is_confirmed: bool) -> bool {
         let mut state = self.group.lock();
         let lock = self.new_lock(&state.config);
+        let fits = state.partitions.get(&key).is_some_and(|partition| {
+            partition.window.as_ref().is_some_and(|window| partition.memory.may_deliver(window, ranges))
+        });
         let is_sent = self.group.change_window(&mut state, key, |window, _| {
-            let is_sent = is_confirmed && window.deliver(lock, ranges);
+            let is_sent = is_confirmed && fits && window.deliver(lock, ranges);
             window.cancel(self.id, ranges);
             is_sent
         });

@@ -13,6 +13,7 @@ use tracing::{debug, warn};
 use super::config::ShareConfig;
 use super::dead_letters;
 use super::groups::{GroupState, ShareGroup, SharePartition};
+use super::memory::STORED_BEYOND_SHARE;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::ledger::Owner;
@@ -94,6 +95,14 @@ fn sweep(broker: &Broker, group: &ShareGroup) -> bool {
         warn!(event = "share.state_unavailable", group = %group.id.escape_debug(),
             "a share group delivers no records, because its state cannot be stored; run `dohle explain cluster`");
     }
+    for partition in state.partitions.values_mut().filter(|partition| partition.memory.is_awaited) {
+        if partition.window.is_some() {
+            partition.memory.is_awaited = false;
+            partition.watches.take().for_each(|watch| watch.fire());
+        } else {
+            group.needs_load.notify_one();
+        }
+    }
     let has_sessions = !state.sessions.is_empty();
     state.partitions.retain(|_, partition| {
         let is_recent = now.since(partition.last_used) < SHARE_PARTITION_IDLE;
@@ -158,16 +167,18 @@ fn finish_write(
     mut waiters: Waiters,
     code: Option<ErrorCode>,
 ) {
-    if code == Some(ErrorCode::None) {
+    // The lock is taken first, because a fetch that is woken here must see whether the coordinator is full.
+    let mut state = group.lock();
+    if matches!(code, Some(ErrorCode::None | STORED_BEYOND_SHARE)) {
         waiters.drain(..).for_each(|waiter| _ = waiter.send(()));
     }
-    let mut state = group.lock();
     let Some(partition) = state.partitions.get_mut(&key).filter(|it| it.leader_epoch == epoch && it.is_writing) else {
         return;
     };
     partition.is_writing = false;
     match code {
-        Some(ErrorCode::None) => {}
+        Some(ErrorCode::None) => partition.memory.is_coordinator_full = false,
+        Some(STORED_BEYOND_SHARE) => partition.memory.is_coordinator_full = true,
         Some(code) => {
             let Partition { name, index, .. } = &*partition.replica;
             debug!(event = "share.state_fenced", group = %group.id.escape_debug(), topic = %name,
@@ -186,9 +197,11 @@ fn finish_write(
 type Unloaded = (PartitionKey, LeaderEpoch, Arc<Partition>);
 
 async fn load_partitions(broker: &Broker, group: &ShareGroup) {
+    let total = &broker.share_groups().set.totals.windows;
     loop {
         let to_load = |(key, it): (&PartitionKey, &SharePartition)| {
-            it.window.is_none().then(|| (*key, it.leader_epoch, Arc::clone(&it.replica)))
+            let is_due = it.window.is_none() && it.memory.should_load(total);
+            is_due.then(|| (*key, it.leader_epoch, Arc::clone(&it.replica)))
         };
         let unloaded: Vec<Unloaded> = group.lock().partitions.iter().filter_map(to_load).collect();
         if unloaded.is_empty() {
@@ -224,8 +237,12 @@ async fn load(broker: &Broker, group: &ShareGroup, partitions: &[Unloaded]) -> O
         match (partition, stored) {
             (None, _) => {}
             (Some(partition), Ok((stored, was_cut))) => {
+                let window = ShareWindow::restore(stored.start_offset, &stored.state_batches, limits);
+                if !partition.memory.try_load(&share_groups.set.totals.windows, &window) {
+                    continue;
+                }
                 partition.state_epoch = stored.state_epoch;
-                partition.window = Some(ShareWindow::restore(stored.start_offset, &stored.state_batches, limits));
+                partition.window = Some(window);
                 group.has_dead_letters.notify_one();
                 partition.watches.take().for_each(|watch| watch.fire());
                 if was_cut {

@@ -10,13 +10,16 @@ use crate::base::ledger::LimitExceeded;
 use crate::coordinator::totals::{Amounts, GROUP_OVERHEAD_BYTES};
 use crate::kafka_wire::Text;
 
+/// A group's id is stored as its key, in its timer, and in its state or the scope of its settings.
+const GROUP_ID_COPIES: usize = 3;
+
 impl GroupCoordinatorShard {
     /// Checks that the sender of a request may create the group, unless it exists.
     pub(super) fn admit_group(&self, env: &Env<'_>, id: &Text) -> Result<(), LimitExceeded> {
         if self.by_id.contains_key(id) {
             return Ok(());
         }
-        env.totals.groups.admit(&env.owner, GROUP_OVERHEAD_BYTES + id.as_bytes().len())
+        env.totals.groups.admit(&env.owner, fixed_bytes(id))
     }
 
     /// Records that the sender of a request has tried to join the group.
@@ -66,7 +69,7 @@ impl Group {
             GroupKind::Consumer(group) => group.member_bytes(),
             GroupKind::Share(group) => group.member_bytes(),
         };
-        members.with_common_cost(GROUP_OVERHEAD_BYTES + id.as_bytes().len())
+        members.with_common_cost(fixed_bytes(id))
     }
 
     /// Estimates the memory of the state that outlives the members.
@@ -75,7 +78,7 @@ impl Group {
             GroupKind::Classic(group) if group.is_empty() => group.protocol_type(),
             _ => None,
         };
-        let group_bytes = GROUP_OVERHEAD_BYTES + id.as_bytes().len() + protocol_type.map_or(0, |name| name.len());
+        let group_bytes = fixed_bytes(id) + protocol_type.map_or(0, |name| name.len());
         let mut amounts = self.offsets.bytes().clone().with_common_cost(group_bytes);
         match (&self.kind, &self.charges.last_joined) {
             (GroupKind::Share(group), _) => amounts.add(&group.owner(), group_bytes),
@@ -88,7 +91,13 @@ impl Group {
     fn assignment_bytes(&self) -> Amounts {
         match &self.kind {
             GroupKind::Consumer(group) => group.assignment_bytes(),
-            GroupKind::Classic(_) | GroupKind::Share(_) => Amounts::default(),
+            GroupKind::Share(group) => group.assignment_bytes(),
+            GroupKind::Classic(_) => Amounts::default(),
         }
     }
+}
+
+/// Estimates the memory of a group that has no members and no offsets.
+fn fixed_bytes(id: &Text) -> usize {
+    GROUP_OVERHEAD_BYTES + GROUP_ID_COPIES * id.as_bytes().len()
 }

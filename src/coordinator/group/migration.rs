@@ -9,6 +9,7 @@ use super::env::{Env, MigrationPolicy};
 use super::kind::{Group, GroupKind};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use super::shard::GroupCoordinatorShard;
+use crate::base::ledger::LimitExceeded;
 use crate::coordinator::AppendError;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::{ErrorCode, Text};
@@ -32,15 +33,14 @@ impl GroupCoordinatorShard {
         request: &ConsumerGroupHeartbeatRequest,
     ) -> Result<(), consumer::GroupError> {
         let id = &request.group_id;
-        self.admit_group(env, id).map_err(|rejection| {
-            consumer::GroupError::new(ErrorCode::CoordinatorNotAvailable, rejection.to_string())
-        })?;
+        self.admit_group(env, id).map_err(memory_error)?;
         match self.by_id.get(id).map(|group| &group.kind) {
             Some(GroupKind::Consumer(_) | GroupKind::Share(_)) => return Ok(()),
             Some(GroupKind::Classic(group)) if group.written_at().is_some() || !group.is_empty() => {
                 check_upgrade(env, request, group)?;
                 let records = ConsumerGroup::upgrade_records(id, group, env.image)
                     .map_err(|error| upgrade_error(id, &error.message))?;
+                ConsumerGroup::admit_upgrade(env, group, &records).map_err(memory_error)?;
                 let tombstone = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: id.clone() }, None);
                 let tombstone = group.written_at().map(|_| tombstone);
                 let replies = group.rejoin_responses();
@@ -96,6 +96,10 @@ fn check_upgrade(
     } else {
         Ok(())
     }
+}
+
+fn memory_error(rejection: LimitExceeded) -> consumer::GroupError {
+    consumer::GroupError::new(ErrorCode::CoordinatorNotAvailable, rejection.to_string())
 }
 
 fn upgrade_error(id: &Text, reason: &str) -> consumer::GroupError {

@@ -1,10 +1,12 @@
 //! Encodes `__consumer_offsets` records and appends them to the coordinator log.
 
+use bytes::Bytes;
+
 use crate::base::ids::Offset;
 use crate::base::ledger::Owner;
 use crate::coordinator::log::collect_batch;
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
-use crate::kafka_wire::{ErrorCode, Writer};
+use crate::kafka_wire::{DecodeError, ErrorCode, Writer};
 
 pub use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
 pub use crate::kafka_wire::internal_topics::consumer_offsets::group_metadata::{
@@ -23,6 +25,20 @@ pub fn append(log: &mut dyn CoordinatorLog, owner: &Owner, records: &[OffsetsRec
 pub(crate) fn encode_all(records: &[OffsetsRecord]) -> Result<Vec<LogRecord>, AppendError> {
     let mut writer = Writer::for_values(2 * records.len());
     collect_batch(records.iter().map(|record| record.encode(&mut writer)))
+}
+
+/// Decodes a record for replay. Returns `None` for an unknown record type.
+pub(crate) fn decode(key: &[u8], value: Option<&[u8]>) -> Result<Option<OffsetsRecord>, DecodeError> {
+    let mut record = OffsetsRecord::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice))?;
+
+    // A stored part of a key would keep another copy of the group id in memory, which can be far longer than that part
+    // and is charged only once.
+    match &mut record {
+        Some(OffsetsRecord::OffsetCommit(key, _)) => key.topic = key.topic.detached(),
+        Some(OffsetsRecord::ShareGroupMemberMetadata(key, _)) => key.member_id = key.member_id.detached(),
+        _ => {}
+    }
+    Ok(record)
 }
 
 /// Converts a failed append to the error code of an offset commit response.

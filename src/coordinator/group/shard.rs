@@ -2,8 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-
 use super::classic::ClassicGroup;
 use super::consumer::{Change, ConsumerGroup};
 use super::diagnosis::Diagnosis;
@@ -41,7 +39,7 @@ pub struct GroupCoordinatorShard {
 impl GroupCoordinatorShard {
     /// Applies a log record. Records must be replayed in order. Unknown record types are skipped.
     pub fn replay(&mut self, offset: Offset, key: &[u8], value: Option<&[u8]>) -> Result<(), DecodeError> {
-        let record = OffsetsRecord::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice))?;
+        let record = records::decode(key, value)?;
         if let Some(record) = record {
             self.apply(offset, record);
         }

@@ -34,6 +34,10 @@ use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 
+/// The memory that one subscribed topic of a member takes in the group's plan. It is charged whether or not the topic
+/// exists, so that creating the topic needs no room.
+const PLANNED_TOPIC_BYTES: usize = 256;
+
 pub(crate) struct ShareGroup {
     id: Text,
     metadata: ShareGroupMetadataValue,
@@ -88,6 +92,15 @@ impl ShareGroup {
         amounts
     }
 
+    /// Estimates the memory of the plan, if all subscribed topics exist.
+    pub fn assignment_bytes(&self) -> Amounts {
+        let mut amounts = Amounts::default();
+        for member in self.members.values() {
+            amounts.add(&member.owner, plan_bytes(&member.info));
+        }
+        amounts
+    }
+
     /// Returns the principal that created the group.
     pub fn owner(&self) -> Owner {
         Owner::new(&self.metadata.owner)
@@ -120,7 +133,13 @@ impl ShareGroup {
             OffsetsRecord::ShareGroupMetadata(_, Some(metadata)) => self.metadata = metadata,
             OffsetsRecord::ShareGroupMemberMetadata(key, info) => {
                 self.plan = None;
-                let Some(info) = info else { return drop(self.members.remove(&key.member_id)) };
+                let Some(info) = info else {
+                    self.members.remove(&key.member_id);
+                    if self.members.is_empty() {
+                        self.members = BTreeMap::new(); // an emptied B-tree would keep its first node
+                    }
+                    return;
+                };
                 let bytes = estimate_bytes(&key.member_id, &info);
                 let member = self.members.entry(key.member_id).or_default();
                 member.owner = Owner::new(&info.owner);
@@ -203,6 +222,7 @@ impl ShareGroup {
         let mut names: Vec<Text> = request.subscribed_topic_names.iter().flatten().map(Text::detached).collect();
         names.sort();
         names.dedup();
+        names.shrink_to_fit(); // the member is not charged for the duplicates
         let info = MemberInfo {
             rack_id: request.rack_id.as_ref().map(Text::detached).or_else(|| old?.info.rack_id.clone()),
             client_id: client.id.into(),
@@ -219,6 +239,10 @@ impl ShareGroup {
             Some(old) => env.admit_existing_member(env.own_bytes(&old.owner, old.bytes), bytes)?,
             None => env.admit_member(0, bytes)?,
         }
+        let old_plan_bytes = old.map_or(0, |old| env.own_bytes(&old.owner, plan_bytes(&old.info)));
+        let plan_growth = plan_bytes(&info).saturating_sub(old_plan_bytes);
+        env.totals.groups.admit_growth(&env.owner, plan_growth).map_err(|_| AppendError::NotAvailable)?;
+
         let joined = old.is_none().then(|| Cause::new(Reason::NewMember, label(id, &info), None));
         self.write(env, Some((id, Some(info))), self.metadata.metadata_hash)?;
         let event = |cause| GroupEvent::new(&self.id, self.metadata.epoch, GroupEventKind::MemberJoined, cause);
@@ -418,6 +442,10 @@ fn share_of(rank: usize, members: usize, partitions: usize) -> Range<usize> {
 
 fn label(id: &Text, info: &MemberInfo) -> MemberLabel {
     MemberLabel::new(id, None, &info.client_id, &info.client_host)
+}
+
+fn plan_bytes(info: &MemberInfo) -> usize {
+    info.subscribed_topic_names.len() * PLANNED_TOPIC_BYTES
 }
 
 fn estimate_bytes(id: &Text, info: &MemberInfo) -> usize {

@@ -3,7 +3,8 @@
 use super::*;
 use crate::base::rng::Rng;
 
-const LIMITS: DeliveryLimits = DeliveryLimits { max_deliveries: 5, max_locks: 100, has_dead_letters: false };
+const LIMITS: DeliveryLimits =
+    DeliveryLimits { max_deliveries: 5, max_locks: 100, has_dead_letters: false, room: i64::MAX };
 const ALL: Demand = Demand { records: 500, is_strict: false };
 
 fn lock(session: u64) -> Lock {
@@ -217,4 +218,44 @@ fn a_record_that_is_given_up_holds_the_window_until_its_dead_letter_is_written()
     assert_eq!(Vec::from_iter(restored.dead_letters()), expected);
     restored.archive(&expected, DeliveryEvent::DeadLettered);
     assert_eq!((restored.start(), restored.dead_letters().count()), (4, 0));
+}
+
+#[test]
+fn a_window_is_charged_for_its_acknowledgements_before_they_arrive() {
+    let mut window = ShareWindow::restore(0, &[], LIMITS);
+    let acquired = window.acquire(lock(1), 0, &[batch(0, 10_000)], ALL, DeliveryLimits { room: 1_000, ..LIMITS });
+    assert_eq!(acquired[0].last_offset, 999);
+    assert_eq!(window.estimate_bytes(), 1_000 * RANGE_BYTES);
+
+    window.acknowledge(lock(1), &[acknowledgement(0, 999, &[RELEASE, ACCEPT].repeat(500))], LIMITS).unwrap();
+    assert_eq!((window.ranges.len(), window.estimate_bytes()), (1_000, 1_000 * RANGE_BYTES));
+}
+
+#[test]
+fn without_memory_only_the_first_records_are_delivered_until_the_window_is_empty() {
+    let mut window = ShareWindow::restore(0, &[], LIMITS);
+    let log = [batch(0, 1_024)];
+    fetch(&mut window, 1, &log, ALL);
+    window.acknowledge(lock(1), &[acknowledgement(0, 1_023, &[RELEASE, ACCEPT].repeat(512))], LIMITS).unwrap();
+
+    let limits = DeliveryLimits { room: 0, ..LIMITS };
+    while window.estimate_bytes() > 0 {
+        let from = window.next_offset(limits).unwrap();
+        let acquired = window.acquire(lock(1), from, &log, ALL, limits);
+        assert!(acquired.last().unwrap().last_offset < from + RESERVED_RECORDS);
+        assert_eq!(window.next_offset(limits), None);
+        for range in acquired {
+            let accepted = acknowledgement(range.first_offset, range.last_offset, &[ACCEPT]);
+            window.acknowledge(lock(1), &[accepted], limits).unwrap();
+        }
+    }
+    assert_eq!(window.start(), 1_024);
+}
+
+#[test]
+fn skipped_offsets_between_undelivered_records_are_not_stored() {
+    let log: Vec<_> = (0..50).map(|at| BatchSpan { is_deliverable: at % 2 == 0, ..batch(at, at + 1) }).collect();
+    let mut window = ShareWindow::restore(0, &[], LIMITS);
+    assert_eq!(fetch(&mut window, 1, &log, ALL).len(), 25);
+    assert_eq!(window.snapshot(), (0, Vec::new()));
 }

@@ -18,11 +18,15 @@ use dohle::kafka_wire::messages::delete_share_group_offsets::{
 use dohle::kafka_wire::messages::describe_share_group_offsets::{
     DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsRequestTopic,
 };
+use dohle::kafka_wire::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use dohle::kafka_wire::messages::share_acknowledge::{
     AcknowledgePartition, AcknowledgeTopic, AcknowledgementBatch, ShareAcknowledgeRequest,
 };
 use dohle::kafka_wire::messages::share_fetch::{FetchPartition, FetchTopic, ShareFetchRequest};
 use dohle::kafka_wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
+use dohle::record::BatchBuilder;
 
 use super::admin::{SET, alter, change, create, topic, topic_on};
 use super::coordinators::group_coordinator;
@@ -112,7 +116,11 @@ impl Worker {
     pub fn acknowledge(&mut self, first_offset: i64, types: &[i8]) -> ErrorCode {
         let (last_offset, acknowledge_types) = (first_offset + types.len() as i64 - 1, types.to_vec());
         let batch = AcknowledgementBatch { first_offset, last_offset, acknowledge_types, ..Default::default() };
-        let partitions = vec![AcknowledgePartition { acknowledgement_batches: vec![batch], ..Default::default() }];
+        self.send_acknowledgements(vec![batch])
+    }
+
+    fn send_acknowledgements(&mut self, acknowledgement_batches: Vec<AcknowledgementBatch>) -> ErrorCode {
+        let partitions = vec![AcknowledgePartition { acknowledgement_batches, ..Default::default() }];
         let request = ShareAcknowledgeRequest {
             group_id: Some(GROUP.into()),
             member_id: Some(self.member.as_str().into()),
@@ -308,6 +316,77 @@ fn busy_workers_get_every_record_and_no_confirmed_one_again_while_nodes_are_kill
         poll_until("all records are finished", describe, |it| *it == (RECORDS as i64, 0));
     });
     assert_eq!(history.lock().unwrap().repeated, BTreeSet::new());
+}
+
+const SMALL_GROUP_MEMORY: &str = "dohle.group.state.memory.bytes=1048576";
+
+/// Appends one batch of `count` records. A fetch acquires a whole batch, however few records it requests.
+fn produce_batch(cluster: &Cluster, count: usize) {
+    let mut builder = BatchBuilder::new();
+    for _ in 0..count {
+        builder.push(super::wire::now(), None, Some(&b"job"[..]), &[]);
+    }
+    let bytes: Vec<u8> = builder.build().parts().map(|part| &part[..]).concat();
+    assert_eq!(WireClient::connect(cluster.kafka(1)).try_produce(TOPIC, bytes.into()), ErrorCode::None);
+}
+
+/// Releases every second one of the first `count` records, and accepts the others. Then checks that deliveries slow
+/// down, and that the worker can still finish exactly the remaining records.
+fn fragment_and_finish(worker: &mut Worker, count: usize) {
+    let types: Vec<i8> = [RELEASE, ACCEPT].into_iter().cycle().take(count).collect();
+    assert_eq!(worker.acknowledge(0, &types), ErrorCode::None);
+
+    let accept = |offset: i64| AcknowledgementBatch {
+        first_offset: offset,
+        last_offset: offset,
+        acknowledge_types: vec![ACCEPT],
+        ..Default::default()
+    };
+    let mut received: Vec<i64> = Vec::new();
+    while received.len() < count.div_ceil(2) {
+        let offsets: Vec<i64> = worker.fetch(500).into_iter().map(|(offset, _)| offset).collect();
+        assert!(!received.is_empty() || offsets.len() == 8, "only 16 offsets should be delivered: {offsets:?}");
+        assert_eq!(worker.send_acknowledgements(offsets.iter().copied().map(accept).collect()), ErrorCode::None);
+        received.extend(offsets.into_iter().filter(|offset| *offset < count as i64));
+    }
+    assert_eq!(received, (0..count as i64).step_by(2).collect::<Vec<_>>());
+}
+
+#[test]
+fn a_leader_locks_only_as_many_records_as_it_has_memory_for() {
+    let cluster = start(1, &[SMALL_GROUP_MEMORY]);
+    produce_batch(&cluster, 20_000);
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    assert_eq!(worker.fetch(500).len(), 8_192);
+    fragment_and_finish(&mut worker, 8_192);
+}
+
+#[test]
+fn deliveries_slow_down_while_the_coordinator_has_no_memory_for_more_ranges() {
+    let cluster = start(1, &[SMALL_GROUP_MEMORY, "offset.metadata.max.bytes=30000"]);
+    produce_batch(&cluster, 1_990);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    assert_eq!(worker.fetch(500).len(), 2_000);
+
+    // Existing offsets may grow to twice the total, which leaves less room than the ranges will need.
+    let mut commit = |group: usize, metadata_bytes: usize| {
+        let committed_metadata = Some("m".repeat(metadata_bytes).into());
+        let partitions = vec![OffsetCommitRequestPartition { committed_metadata, ..Default::default() }];
+        let request = OffsetCommitRequest {
+            group_id: format!("filler-{group}").into(),
+            generation_id_or_member_epoch: -1,
+            topics: vec![OffsetCommitRequestTopic { name: TOPIC.into(), partitions, ..Default::default() }],
+            ..Default::default()
+        };
+        wire.call(9, &request).topics[0].partitions[0].error_code
+    };
+    for group in 0..80 {
+        poll_until("the offset is committed", || commit(group, 0), |code| !code.is_error());
+    }
+    assert!((0..80).any(|group| commit(group, 30_000) == ErrorCode::PolicyViolation));
+
+    fragment_and_finish(&mut worker, 2_000);
 }
 
 #[test]

@@ -63,6 +63,9 @@ pub(crate) struct ClassicGroup {
     sync_deadline: Option<Millis>,
     /// The log offset of the group's latest record.
     written_at: Option<Offset>,
+    /// The estimated memory of the members in that record. The followers hold them, and a new coordinator loads them,
+    /// even if they have left during a rebalance that has not ended yet.
+    recorded_bytes: Amounts,
     /// The rebalance in progress, which is tracked only for events and diagnosis.
     current_rebalance: Option<Box<Rebalance>>,
 }
@@ -111,6 +114,7 @@ impl ClassicGroup {
             pending: BTreeMap::new(),
             sync_deadline: None,
             written_at: None,
+            recorded_bytes: Amounts::default(),
             current_rebalance: None,
         }
     }
@@ -128,8 +132,16 @@ impl ClassicGroup {
         self.members.is_empty() && self.pending.is_empty() && self.written_at.is_none()
     }
 
-    /// Estimates how many bytes of memory the members and the pending member ids use.
+    /// Estimates the memory of the members, either here or in the group's latest record, whichever is larger.
     pub fn member_bytes(&self) -> Amounts {
+        let mut amounts = self.current_bytes();
+        amounts.raise_to(&self.recorded_bytes);
+        let protocol_type = self.protocol_type.as_ref().filter(|_| !self.is_empty());
+        amounts.with_common_cost(protocol_type.map_or(0, |name| name.as_bytes().len()))
+    }
+
+    /// Estimates how many bytes of memory the members and the pending member ids use.
+    fn current_bytes(&self) -> Amounts {
         let id_bytes = |id: &Text| ENTRY_OVERHEAD_BYTES + id.as_bytes().len();
         let mut amounts = Amounts::default();
         for (id, member) in &self.members {
@@ -139,8 +151,7 @@ impl ClassicGroup {
         for (id, pending) in &self.pending {
             amounts.add(&pending.owner, id_bytes(id));
         }
-        let protocol_type = self.protocol_type.as_ref().filter(|_| !self.is_empty());
-        amounts.with_common_cost(protocol_type.map_or(0, |name| name.as_bytes().len()))
+        amounts
     }
 
     pub fn written_at(&self) -> Option<Offset> {

@@ -1,12 +1,14 @@
 //! Converts a classic group to and from its `GroupMetadata` record, which is written when a generation receives its
 //! assignment and when the group becomes empty.
 
-use super::member::ClassicMember;
+use super::member::{ClassicMember, identity_bytes};
 use super::{ClassicGroup, ClassicState};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
+use crate::base::ledger::Owner;
 use crate::coordinator::group::env::Env;
 use crate::coordinator::group::records::{self, GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord};
+use crate::coordinator::totals::Amounts;
 use crate::coordinator::{AppendError, LogRecord};
 use crate::kafka_wire::{Text, Writer};
 
@@ -19,14 +21,17 @@ impl ClassicGroup {
             (recorded.member_id.clone(), Box::new(ClassicMember::from_record(recorded, &protocol)))
         };
         let is_empty = value.members.is_empty();
+        let recorded_bytes = estimate_bytes(&value.members);
         Self {
-            protocol_type: Some(value.protocol_type).filter(|name| !name.is_empty()),
+            // The protocol type outlives the members, so it must not keep their record in memory.
+            protocol_type: Some(value.protocol_type.detached()).filter(|name| !name.is_empty()),
             generation: value.generation,
             protocol: value.protocol,
             leader: value.leader,
             state: if is_empty { ClassicState::Empty { since } } else { ClassicState::Stable },
             members: value.members.into_iter().map(member).collect(),
             written_at: Some(offset),
+            recorded_bytes,
             ..Self::new(id)
         }
     }
@@ -54,13 +59,16 @@ impl ClassicGroup {
         let record = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: self.id.clone() }, Some(value));
         let record = LogRecord::from_encoded(record.encode(&mut Writer::new()))?;
         self.written_at = Some(env.log.append_unlimited(&env.owner, vec![record])?);
+        self.recorded_bytes = Amounts::default();
         Ok(())
     }
 
     pub(super) fn write(&mut self, env: &mut Env<'_>, value: GroupMetadataValue) -> Result<(), AppendError> {
         let key = GroupMetadataKey { group: self.id.clone() };
+        let recorded_bytes = estimate_bytes(&value.members);
         self.written_at =
             Some(records::append(env.log, &env.owner, &[OffsetsRecord::GroupMetadata(key, Some(value))])?);
+        self.recorded_bytes = recorded_bytes;
         Ok(())
     }
 
@@ -78,4 +86,16 @@ impl ClassicGroup {
         let members = members.map(|(id, member)| member.to_record(id, &protocol, member.assignment.clone()));
         Some(self.to_record(timestamp, members.collect()))
     }
+}
+
+/// Estimates the memory that the members of a record use once it is loaded.
+fn estimate_bytes(members: &[MemberMetadata]) -> Amounts {
+    let mut amounts = Amounts::default();
+    for member in members {
+        let identity = identity_bytes(member.client_id.as_bytes(), member.group_instance_id.as_ref());
+        let bytes = identity + member.member_id.as_bytes().len() + member.subscription.len();
+        amounts.add(&Owner::new(&member.owner), bytes);
+        amounts.add(&Owner::new(&member.assignment_owner), member.assignment.len());
+    }
+    amounts
 }

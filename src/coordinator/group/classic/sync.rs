@@ -62,10 +62,14 @@ impl ClassicGroup {
         let copied =
             |entry: &SyncGroupRequestAssignment| (entry.member_id.clone(), Bytes::copy_from_slice(&entry.assignment));
         let mut by_member: BTreeMap<Text, Bytes> = assignments.iter().map(copied).collect();
-        let old_bytes =
+        let old_bytes: usize =
             self.members.values().map(|member| env.own_bytes(&member.assignment_owner, member.assignment.len())).sum();
         let new_bytes = by_member.values().map(Bytes::len).sum();
-        env.admit_existing_member(old_bytes, new_bytes).map_err(AppendError::code)?;
+
+        // The new record also releases the members that have left since the last one.
+        let departed_bytes = self.recorded_bytes.get(&env.owner).saturating_sub(self.current_bytes().get(&env.owner));
+        env.admit_existing_member(old_bytes + departed_bytes, new_bytes).map_err(AppendError::code)?;
+
         let protocol = self.protocol.clone().unwrap_or_default();
         let members = self.members.iter().map(|(id, member)| MemberMetadata {
             assignment_owner: env.owner.as_str().into(),

@@ -59,6 +59,7 @@ impl ConsumerGroup {
         let timeout_ms = info.rebalance_timeout_ms();
         let resubscribed = self.upsert_member(env, &id, info, request.reason.as_ref())?;
         self.update_assignment(env, None)?;
+        self.check_not_starved(&id)?;
         let owned =
             subscription.owned.iter().flat_map(|(topic, indexes)| resolve_partitions(env.image, topic, indexes));
         self.reconcile(env, &id, &Some(owned.collect()), resubscribed)?;

@@ -8,12 +8,12 @@ use super::sessions::MemberSessions;
 use super::state::GroupState;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
+use crate::base::ledger::LimitExceeded;
 use crate::base::time::Millis;
 use crate::config::{GroupKeyName, key};
 use crate::coordinator::AppendError;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::{Cause, Reason, Rebalance};
-use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::coordinator::group::{Env, TopicFilter, records};
 use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
@@ -40,6 +40,10 @@ pub struct ConsumerGroup {
     pub(super) resolved_at: Option<Millis>,
     /// The error and time of the last attempt to write a new target assignment, if that attempt failed.
     pub(super) update_error: Option<(AppendError, Millis)>,
+    /// Why and when a target assignment was refused for lack of memory, unless the group has changed since.
+    pub(super) target_rejection: Option<(Box<LimitExceeded>, Millis)>,
+    /// Why the last refresh left out topics that match a pattern, if it did.
+    pub(super) pattern_rejection: Option<Box<LimitExceeded>>,
     /// The rebalance in progress, which is tracked only for events and diagnosis.
     pub(super) current_rebalance: Option<Box<Rebalance>>,
 }
@@ -57,6 +61,8 @@ impl ConsumerGroup {
             topic_filter: None,
             resolved_at: None,
             update_error: None,
+            target_rejection: None,
+            pattern_rejection: None,
             current_rebalance: None,
         }
     }
@@ -135,22 +141,6 @@ impl ConsumerGroup {
         self.state.index.bytes().clone()
     }
 
-    /// Estimates the memory of what the coordinator has computed for the members: their partitions, and the topics that
-    /// match their patterns.
-    pub(crate) fn assignment_bytes(&self) -> Amounts {
-        let mut amounts = Amounts::default();
-        for ConsumerMember { info, target, current } in self.state.members.values() {
-            let partitions = target.len() + current.assigned.len() + current.revoking.len();
-            amounts.add(&info.owner, partitions * ENTRY_OVERHEAD_BYTES);
-        }
-        for (owner, subscription) in self.state.index.owned_subscriptions() {
-            let resolved = subscription.pattern.as_ref().and_then(|pattern| self.state.patterns.get(pattern));
-            let names = resolved.into_iter().flat_map(|resolved| &resolved.topics);
-            amounts.add(owner, names.map(|name| ENTRY_OVERHEAD_BYTES + name.as_bytes().len()).sum());
-        }
-        amounts
-    }
-
     /// Returns when the retention period of an offset committed at `committed` starts. For an empty group, this is the
     /// later of `committed` and the time when the last member left. Otherwise, it is `committed`.
     pub(crate) fn retention_start(&self, committed: WallMillis) -> WallMillis {
@@ -176,6 +166,7 @@ impl ConsumerGroup {
         let offset = records::append(env.log, &env.owner, &records)?;
         self.written_at = Some(offset);
         self.update_error = None; // the log is writable again
+        self.target_rejection = None;
         for change in changes {
             match &change {
                 Change::Member(id, None) => self.sessions.remove(id),

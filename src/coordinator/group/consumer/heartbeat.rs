@@ -67,6 +67,7 @@ impl ConsumerGroup {
             Err(error) if is_join || error == AppendError::NotCoordinator => return Err(error.into()),
             _ => {} // after any other error, the member continues with the existing target assignment
         }
+        self.check_not_starved(&id)?;
         let owned = owned_partitions(request);
         let assignment_changed = match self.reconcile(env, &id, &owned, resubscribed) {
             // A failed write changed nothing, so the next heartbeat can retry. If the request listed owned partitions,

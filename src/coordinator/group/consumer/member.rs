@@ -20,6 +20,16 @@ pub(crate) struct ConsumerMember {
     pub info: MemberInfo,
     pub target: BTreeSet<TopicIdPartition>,
     pub current: CurrentAssignment,
+    /// The number of partitions that are in `target`, in `current` or in both.
+    pub partition_count: usize,
+}
+
+impl ConsumerMember {
+    /// Updates `partition_count` after a change to either assignment.
+    pub fn count_partitions(&mut self) {
+        let outside_target = self.current.owned().filter(|partition| !self.target.contains(*partition)).count();
+        self.partition_count = self.target.len() + outside_target;
+    }
 }
 
 /// The metadata that a member supplies about itself, including its subscription.

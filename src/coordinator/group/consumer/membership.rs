@@ -15,7 +15,6 @@ use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::{Cause, GroupEvent, GroupEventKind, Reason};
-use crate::coordinator::group::memory::ENTRY_OVERHEAD_BYTES;
 use crate::coordinator::log::write_in_chunks;
 use crate::kafka_wire::{ErrorCode, Text};
 
@@ -90,6 +89,7 @@ impl ConsumerGroup {
             return Ok(false);
         }
         self.check_memory(env, old.map(|old| (replaced.as_ref().unwrap_or(id), old)), (id, &info))?;
+        self.admit_member_state(env, known, &info).map_err(|_| AppendError::NotAvailable)?;
         let mut changes = Vec::new();
         if let Some((replaced, member)) = replaced.as_ref().zip(known) {
             changes.extend(member_tombstones(replaced));
@@ -134,10 +134,6 @@ impl ConsumerGroup {
             info.bytes(id) + if subscribers > usize::from(is_own) { 0 } else { info.subscription.bytes() }
         };
 
-        // A short subscription can lead to a large assignment, whose size is known only once it has been computed.
-        if old.is_none_or(|(_, old)| old.subscription != new.1.subscription) {
-            env.totals.groups.admit_growth(&env.owner, ENTRY_OVERHEAD_BYTES).map_err(|_| AppendError::NotAvailable)?;
-        }
         match old {
             Some(_) => env.admit_existing_member(own_old.map_or(0, bytes), bytes(new)),
             None => env.admit_member(0, bytes(new)),

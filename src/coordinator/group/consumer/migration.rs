@@ -8,12 +8,14 @@ use super::change::{AssignmentEpoch, Change, GroupEpoch};
 use super::classic::{encode_assignment, resolve_partitions};
 use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
 use crate::base::error::HintedError;
+use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::classic::{ClassicGroup, ClassicMember};
 use crate::coordinator::group::records::{
     GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord, has_owners,
 };
 use crate::coordinator::group::{Env, MigrationPolicy};
+use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, NamedPartitions, PROTOCOL_TYPE};
 use crate::metadata::Image;
@@ -85,9 +87,18 @@ impl ConsumerGroup {
                 ..MemberMetadata::default()
             })
         });
+        let members: Vec<MemberMetadata> = members.collect();
+
+        // The assignments move to the total for members. If they do not fit, this group keeps serving its members.
+        let mut assignments = Amounts::default();
+        for member in &members {
+            assignments.add(&Owner::new(&member.assignment_owner), member.assignment.len());
+        }
+        env.totals.members.admit_replacement(&Amounts::default(), &assignments).ok()?;
+
         Some(self.to_classic_records(GroupMetadataValue {
             current_state_timestamp: env.wall.0,
-            members: members.collect(),
+            members,
             protocol: Some(protocol),
             ..GroupMetadataValue::default()
         }))

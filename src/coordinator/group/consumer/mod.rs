@@ -23,6 +23,7 @@ mod describe;
 mod diagnosis;
 mod heartbeat;
 mod membership;
+mod memory;
 mod migration;
 mod reconcile;
 mod scan;

@@ -60,6 +60,9 @@ impl MemberSessions {
 
     pub fn remove(&mut self, id: &str) {
         self.members.remove(id);
+        if self.members.is_empty() {
+            self.members = BTreeMap::new(); // an emptied B-tree would keep its first node
+        }
     }
 
     /// Returns the members that have missed a deadline. This does not remove them; use `remove` for that.

@@ -1,6 +1,6 @@
 //! The persistent state of a consumer group, and the indexes derived from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::change::{AssignmentEpoch, Change, GroupEpoch, ResolvedRegex};
@@ -44,15 +44,13 @@ impl GroupState {
             Change::Regex(pattern, None) => drop(self.patterns.remove(&pattern)),
             Change::Member(id, Some(info)) => self.set_info(&id, info),
             Change::Member(id, None) => self.remove(&id),
-            Change::Target(id, Some(target)) => self.get_or_insert(&id).target = target,
+            Change::Target(id, Some(target)) => self.set_target(&id, target),
             Change::Current(id, Some(current)) => self.set_current(&id, current),
-            Change::Target(id, None) => {
-                self.members.entry(id).and_modify(|member| member.target.clear());
-            }
+            Change::Target(id, None) if self.members.contains_key(&id) => self.set_target(&id, BTreeSet::new()),
             Change::Current(id, None) if self.members.contains_key(&id) => {
                 self.set_current(&id, CurrentAssignment::default())
             }
-            Change::Current(_, None) => {}
+            Change::Target(_, None) | Change::Current(_, None) => {}
         }
     }
 
@@ -82,18 +80,30 @@ impl GroupState {
         self.index.add_info(id, &info);
     }
 
+    fn set_target(&mut self, id: &Text, target: BTreeSet<TopicIdPartition>) {
+        let member = self.get_or_insert(id);
+        member.target = target;
+        member.count_partitions();
+    }
+
     fn set_current(&mut self, id: &Text, current: CurrentAssignment) {
         self.get_or_insert(id);
         let Some(member) = self.members.get_mut(id) else { return };
         self.index.remove_owner(id, &member.current);
         self.index.add_owner(id, &current);
         member.current = current;
+        member.count_partitions();
     }
 
     fn remove(&mut self, id: &Text) {
         if let Some(member) = self.members.remove(id) {
             self.index.remove_owner(id, &member.current);
             self.index.remove_info(id, &member.info);
+        }
+        // An emptied B-tree keeps its first node, for which a group without members is not charged.
+        if self.members.is_empty() {
+            self.members = BTreeMap::new();
+            self.index = MemberIndex::default();
         }
     }
 }

@@ -1,10 +1,11 @@
 //! Computes the target assignment of all members when the group epoch is ahead of the assignment epoch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::ConsumerGroup;
 use super::change::{AssignmentEpoch, Change};
 use super::member::Subscription;
+use crate::base::ids::TopicId;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::assignor::{Assignor, GroupSpec, MemberSpec, TopicIdPartition};
 use crate::coordinator::group::records::RETRY_BACKOFF_MS;
@@ -39,12 +40,41 @@ impl ConsumerGroup {
         if self.state.assignment.epoch >= self.state.group.epoch || !self.is_assignment_due(env) {
             return Ok(());
         }
+        if self.target_rejection.as_ref().is_some_and(|(_, at)| env.now.ms_since(*at) < RETRY_BACKOFF_MS) {
+            return Ok(());
+        }
+
         let assigned = self.assignor(env).assign(&self.group_spec(env.image));
+        if let Err(rejection) = self.admit_targets(env, &assigned) {
+            self.remove_unused_topics(env, &assigned)?;
+            self.target_rejection = Some((Box::new(rejection), env.now));
+            return Ok(());
+        }
+
         let members = self.state.members.iter().zip(assigned);
         let changed = members.filter(|((_, member), target)| member.target != *target);
         let mut changes: Vec<Change> =
             changed.map(|((id, _), target)| Change::Target(id.clone(), Some(target))).collect();
         changes.push(Change::Assignment(Some(AssignmentEpoch { epoch: self.state.group.epoch, timestamp: env.wall })));
+        write_in_chunks(&changes, |part| self.write(env, part.to_vec()))
+    }
+
+    /// Removes the topics that the `refused` assignment lacks from the current targets. Unsubscribing must release
+    /// memory even while the rest of that assignment does not fit.
+    fn remove_unused_topics(
+        &mut self,
+        env: &mut Env<'_>,
+        refused: &[BTreeSet<TopicIdPartition>],
+    ) -> Result<(), AppendError> {
+        let used: BTreeSet<TopicId> = refused.iter().flatten().map(|partition| partition.topic).collect();
+        let mut changes = Vec::new();
+        for (id, member) in &self.state.members {
+            let kept: BTreeSet<TopicIdPartition> =
+                member.target.iter().filter(|partition| used.contains(&partition.topic)).copied().collect();
+            if kept.len() < member.target.len() {
+                changes.push(Change::Target(id.clone(), Some(kept)));
+            }
+        }
         write_in_chunks(&changes, |part| self.write(env, part.to_vec()))
     }
 

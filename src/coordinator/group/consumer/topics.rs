@@ -12,6 +12,7 @@ use super::change::{Change, GroupEpoch, ResolvedRegex};
 use super::member::Subscription;
 use super::validation::GroupError;
 use crate::base::ids::TopicId;
+use crate::base::ledger::LimitExceeded;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::events::Reason;
 use crate::coordinator::group::{ClientInfo, Env, PatternMatches, TopicFilter};
@@ -82,7 +83,10 @@ impl ConsumerGroup {
             return Ok(());
         }
         let mut changes = Vec::new();
-        let Some(topics_hash) = self.resolve_patterns(env, matches, &mut changes) else { return Ok(()) };
+        let mut rejection = None;
+        let Some(topics_hash) = self.resolve_patterns(env, matches, &mut changes, &mut rejection) else {
+            return Ok(());
+        };
         if !changes.is_empty() || topics_hash != self.state.group.topics_hash {
             changes.push(Change::Group(Some(GroupEpoch { epoch: self.state.group.next(), topics_hash })));
         }
@@ -93,8 +97,10 @@ impl ConsumerGroup {
         if is_bumped {
             self.report_rebalance_start(env, reason.into());
         }
-        // A topic may have been created during the scan.
-        self.topics_changed = matches.is_some_and(|matches| matches.version != env.image.applied());
+        // A topic may have been created during the scan, and the topics that did not fit may fit later.
+        let is_outdated = matches.is_some_and(|matches| matches.version != env.image.applied());
+        self.topics_changed = is_outdated || rejection.is_some();
+        self.pattern_rejection = rejection.map(Box::new);
         self.has_new_pattern = false;
         self.resolved_at = Some(env.now);
         Ok(())
@@ -119,23 +125,35 @@ impl ConsumerGroup {
     }
 
     /// Adds each subscribed regex's matching topics to `changes` as needed. Returns a hash of all subscribed topics,
-    /// or `None` if `matches` lacks a pattern.
+    /// or `None` if `matches` lacks a pattern. If a pattern's new topics do not fit in memory, leaves them out and sets
+    /// `rejection`.
     fn resolve_patterns(
         &self,
         env: &Env<'_>,
         matches: Option<&PatternMatches>,
         changes: &mut Vec<Change>,
+        rejection: &mut Option<LimitExceeded>,
     ) -> Option<i64> {
         let subscriptions = self.state.index.subscriptions().keys();
         let patterns: BTreeSet<&Text> = subscriptions.clone().filter_map(|it| it.pattern.as_ref()).collect();
         let mut names: BTreeSet<Text> = subscriptions.flat_map(|it| it.names.iter().cloned()).collect();
         let only_new = self.has_new_pattern && !self.topics_changed && self.resolved_at.is_some();
+        let mut admitted_bytes = 0;
         for pattern in patterns {
             if only_new && let Some(known) = self.state.patterns.get(pattern) {
                 names.extend(known.topics.iter().cloned());
                 continue;
             }
-            let resolved = self.resolve_pattern(env, pattern, matches?)?;
+            let mut resolved = self.resolve_pattern(env, pattern, matches?)?;
+            match self.admit_matches(env, pattern, &resolved, admitted_bytes) {
+                Ok(growth) => admitted_bytes += growth,
+                Err(exceeded) => {
+                    // The old topics must not simply be kept, because the group may have lost its access to some.
+                    let known = self.state.patterns.get(pattern);
+                    resolved.topics.retain(|name| known.is_some_and(|known| known.topics.contains(name)));
+                    *rejection = Some(exceeded);
+                }
+            }
             names.extend(resolved.topics.iter().cloned());
             if self.state.patterns.get(pattern).is_none_or(|known| known.topics != resolved.topics) {
                 changes.push(Change::Regex(pattern.clone(), Some(resolved)));

@@ -1,7 +1,5 @@
 //! Handles TxnOffsetCommit, whose offsets take effect when the producer's transaction commits.
 
-use bytes::Bytes;
-
 use super::commit::{CommitContext, PartitionOffset};
 use super::{CommittedOffset, GroupOffsets, hold, release};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
@@ -117,7 +115,7 @@ impl GroupCoordinatorShard {
         key: &[u8],
         value: Option<&[u8]>,
     ) -> Result<(), DecodeError> {
-        let record = OffsetsRecord::decode(Bytes::copy_from_slice(key), value.map(Bytes::copy_from_slice))?;
+        let record = records::decode(key, value)?;
         if let Some(record) = record.filter(|_| !Mutant::PendingOffsetsForgotten.is_enabled()) {
             self.apply_in_transaction(log_offset, producer, record);
         }
@@ -130,7 +128,10 @@ impl GroupCoordinatorShard {
         };
         let group = self.by_id.entry(key.group.clone()).or_insert_with_key(|id| Group::new(id.clone()));
         group.offsets.add_pending(log_offset, producer, key.topic, key.partition, value);
-        self.open_transactions.entry(producer).or_default().insert(key.group);
+
+        // All producers share the stored copy of the group id, because only that one is charged.
+        let id = self.by_id.get_key_value(&key.group).map(|(id, _)| id.clone());
+        self.open_transactions.entry(producer).or_default().extend(id);
     }
 
     /// Applies a transaction marker, which commits or discards the producer's pending offsets.

@@ -90,6 +90,19 @@ impl TestShard {
         shard
     }
 
+    /// Creates a topic whose ID consists of the byte `id`, and notifies the groups.
+    pub fn create_topic(&mut self, id: u8, name: &str, count: usize) {
+        let topic = TopicId(Uuid([id; 16]));
+        let partitions = vec![Partition { replicas: [NodeId(1)].into(), state: Default::default() }; count];
+        for record in [
+            MetadataRecord::TopicCreated { topic, name: name.to_owned() },
+            MetadataRecord::PartitionsCreated { topic, first: PartitionIndex(0), partitions },
+        ] {
+            self.image.apply(MetadataIndex(1), &record);
+        }
+        self.groups.on_topics_changed();
+    }
+
     /// Replaces the coordinator with a new one that has replayed the log.
     pub fn fail_over(&mut self) {
         self.groups = replay_log(&self.log.records);

@@ -5,6 +5,7 @@
 mod classic;
 mod descriptions;
 mod events;
+mod growth;
 mod harness;
 mod memory;
 mod migration;
