@@ -25,6 +25,9 @@
 //! - A separate task that does the work or holds the permits, while callers only wait for a result, as in `SharedWork`.
 //! - A check that never waits, and is repeated after `notify_waiters` or a change of a `watch`.
 //!
+//! A node also works for a principal apart from its connections: it writes markers, and handles the requests that other
+//! brokers send on that principal's behalf. Such work takes turns in the same way, through [`run_for`].
+//!
 //! In the simulator, no time passes during a poll, so no future ever waits here.
 
 use std::collections::BTreeMap;
@@ -49,6 +52,24 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 
 /// The limit of one pause. A poll also seems long if the process was suspended, which is not the owner's fault.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
+
+thread_local! {
+    /// The turns of [`run_for`]. They belong to the thread, because a task does not know which reactor runs it.
+    static DETACHED_WORK: Turns = Turns::default();
+}
+
+/// Runs work that this node does for `owner` apart from its connections, in that owner's turns at the current thread.
+/// The cluster's work does not wait for turns, and neither do its connections.
+///
+/// Wrap a whole task or request. Calls must not be nested, because the outer one would wait in line behind the inner
+/// one, and would then never poll it.
+pub(crate) async fn run_for<F: Future + Unpin>(owner: &Owner, work: F) -> F::Output {
+    if owner.is_cluster() {
+        return work.await;
+    }
+    let turns = DETACHED_WORK.with(Turns::clone);
+    turns.run(owner, work).await
+}
 
 /// The owners that have futures on one reactor. Clones share them.
 #[derive(Clone, Default)]
@@ -272,6 +293,29 @@ pub(crate) mod tests {
         assert!(longest <= 3, "the victim waited for {longest} polls");
         attack.join_all().await;
         assert!(turns.entries.lock().is_empty(), "the entries should end with their futures");
+    }
+
+    #[tokio::test]
+    async fn separate_tasks_of_one_owner_share_the_turns_of_their_thread() {
+        const TASKS: usize = 100;
+        let costly_polls = Arc::new(AtomicUsize::new(0));
+        let mut attack = JoinSet::new();
+        for _ in 0..TASKS {
+            let costly_polls = Arc::clone(&costly_polls);
+            let costly = Box::pin(async move {
+                spend_slice();
+                costly_polls.fetch_add(1, Ordering::Relaxed);
+            });
+            attack.spawn(async move { run_for(&Owner::new("User:mallory"), costly).await });
+        }
+
+        // The victim's task is the last in the runtime's queue.
+        let count_polls = Box::pin(async move { costly_polls.load(Ordering::Relaxed) });
+        let mut victim = JoinSet::new();
+        victim.spawn(async move { run_for(&Owner::new("User:ada"), count_polls).await });
+        let waited_for = victim.join_next().await.unwrap().unwrap();
+        assert!(waited_for <= 3, "the victim waited for {waited_for} polls");
+        attack.join_all().await;
     }
 
     const OVERRUN: Duration = Duration::from_secs(1);

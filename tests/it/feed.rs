@@ -21,7 +21,9 @@ use dohle::controller::{
 };
 use dohle::grpc::peer::KafkaRequest;
 use dohle::grpc::{ResponseStream, Streaming, controller as proto};
-use dohle::kafka_wire::messages::add_partitions_to_txn::AddPartitionsToTxnRequest;
+use dohle::kafka_wire::messages::add_partitions_to_txn::{
+    AddPartitionsToTxnRequest, AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction,
+};
 use dohle::kafka_wire::{ApiKey, RequestHeader, Writer};
 use dohle::log::DirMeta;
 use dohle::metadata::partitions::{Partition, PartitionState};
@@ -34,6 +36,7 @@ use futures_util::{StreamExt, stream};
 use proto::controller_server::{Controller, ControllerServer};
 use proto::feed_frame::Frame;
 use tempfile::TempDir;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Server;
 use tonic::{Code, Request, Response, Status};
@@ -280,10 +283,41 @@ async fn a_peer_request_is_accepted_only_from_the_same_cluster() {
     let header =
         RequestHeader { api, version: 5, correlation_id: 0, client_id: None, tagged_fields: Default::default() };
     let frame = dohle::kafka_wire::Frame::request(&mut Writer::new(), &header, &AddPartitionsToTxnRequest::default());
-    let ours = KafkaRequest { cluster_id: CLUSTER.0.0.to_vec().into(), frame: frame.unwrap().body() };
+    let ours =
+        KafkaRequest { cluster_id: CLUSTER.0.0.to_vec().into(), frame: frame.unwrap().body(), owner: String::new() };
     let foreign = KafkaRequest { cluster_id: vec![0; 16].into(), ..ours.clone() };
     assert!(handler.handle(ours).await.is_ok());
     assert!(handler.handle(foreign).await.is_err());
+}
+
+#[tokio::test]
+async fn a_peer_request_overtakes_the_backlog_of_another_principal() {
+    const BACKLOG: usize = 100;
+    let fixture = TestBroker::start(1, []).await;
+    let handler = PeerRequestHandler::new(fixture.running.broker.clone());
+    let api = ApiKey::AddPartitionsToTxn;
+    let header =
+        RequestHeader { api, version: 5, correlation_id: 0, client_id: None, tagged_fields: Default::default() };
+
+    // There is no coordinator, so a request takes a single poll, in which it builds an error for each partition.
+    let topics = vec![AddPartitionsToTxnTopic { partitions: (0..10_000).collect(), ..Default::default() }];
+    let transactions = vec![AddPartitionsToTxnTransaction { topics, ..Default::default() }];
+    let costly = AddPartitionsToTxnRequest { transactions, ..Default::default() };
+    let frame = dohle::kafka_wire::Frame::request(&mut Writer::new(), &header, &costly).unwrap().body();
+
+    let mut requests = JoinSet::new();
+    for owner in std::iter::repeat_n("User:eve", BACKLOG).chain(["User:bob"]) {
+        let cluster_id = CLUSTER.0.0.to_vec().into();
+        let request = KafkaRequest { cluster_id, frame: frame.clone(), owner: owner.to_owned() };
+        let handler = handler.clone();
+        requests.spawn(async move {
+            handler.handle(request).await.unwrap();
+            owner
+        });
+    }
+    let finished = requests.join_all().await;
+    let position = finished.iter().position(|owner| *owner == "User:bob").unwrap();
+    assert!(position < BACKLOG / 2, "the request waited for {position} others");
 }
 
 /// A broker that was removed from the cluster must shut down, not keep trying to report an offline replica.

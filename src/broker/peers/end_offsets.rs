@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::Peers;
 use super::requests::PeerRequest;
 use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::ledger::Owner;
 use crate::broker::Broker;
 use crate::kafka_wire::messages::list_offsets::{
     ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
@@ -42,14 +43,14 @@ impl Peers<'_> {
         });
         let request =
             ListOffsetsRequest { replica_id: self.broker.node().0, topics: topics.collect(), ..Default::default() };
-        timeout(METRIC_END_OFFSETS_TIMEOUT, self.send(leader, request)).await.ok()?
+        timeout(METRIC_END_OFFSETS_TIMEOUT, self.send(leader, &Owner::CLUSTER, request)).await.ok()?
     }
 }
 
 impl PeerRequest for ListOffsetsRequest {
     const VERSION: i16 = 6;
 
-    async fn handle(self, _version: i16, broker: &Broker) -> ListOffsetsResponse {
+    async fn handle(self, _version: i16, _owner: &Owner, broker: &Broker) -> ListOffsetsResponse {
         let image = broker.image();
         let mut topics = Vec::with_capacity(self.topics.len());
         for ListOffsetsTopic { name, partitions: queries, .. } in self.topics {

@@ -1,8 +1,12 @@
 //! Sends and handles Kafka requests between brokers, for transactions, share groups and end offsets. A broker may call
 //! itself.
+//!
+//! Each request names the principal that caused it. All principals share the connection between two brokers, so the
+//! receiver would otherwise handle their requests in the order of arrival.
 
 use std::error::Error;
 use std::future::Future;
+use std::pin::pin;
 
 use bytes::Bytes;
 use tokio::time::timeout;
@@ -10,6 +14,8 @@ use tonic::Status;
 
 use super::Peers;
 use crate::base::ids::NodeId;
+use crate::base::ledger::Owner;
+use crate::base::turns::run_for;
 use crate::broker::Broker;
 use crate::broker::limits::PEER_REQUEST_TIMEOUT;
 use crate::grpc::peer::KafkaRequest;
@@ -31,7 +37,7 @@ pub(in crate::broker) trait PeerRequest: Request {
     /// The version that brokers use.
     const VERSION: i16;
 
-    fn handle(self, version: i16, broker: &Broker) -> impl Future<Output = Self::Response> + Send;
+    fn handle(self, version: i16, owner: &Owner, broker: &Broker) -> impl Future<Output = Self::Response> + Send;
 }
 
 /// Why a request to a broker has no response.
@@ -44,22 +50,30 @@ pub(in crate::broker) enum NoResponse {
 
 impl Peers<'_> {
     /// Sends a request to `node`, which may be this broker. Returns `None` on a timeout or if `node` gets fenced.
-    pub(in crate::broker) async fn send<R: PeerRequest>(self, node: NodeId, request: R) -> Option<R::Response> {
-        self.try_send(node, request).await.ok()
+    ///
+    /// Another broker handles the request in the turns of `owner`. This broker handles it as part of the caller.
+    pub(in crate::broker) async fn send<R: PeerRequest>(
+        self,
+        node: NodeId,
+        owner: &Owner,
+        request: R,
+    ) -> Option<R::Response> {
+        self.try_send(node, owner, request).await.ok()
     }
 
     /// Like [`Self::send`], but reports whether a request without a response may have had an effect.
     pub(in crate::broker) async fn try_send<R: PeerRequest>(
         self,
         node: NodeId,
+        owner: &Owner,
         request: R,
     ) -> Result<R::Response, NoResponse> {
         if node == self.broker.node() {
-            let response = timeout(PEER_REQUEST_TIMEOUT, request.handle(R::VERSION, self.broker)).await;
+            let response = timeout(PEER_REQUEST_TIMEOUT, request.handle(R::VERSION, owner, self.broker)).await;
             return response.ok().ok_or(NoResponse::OutcomeUnknown);
         }
         let frame = encode_request(&request).ok_or(NoResponse::NotSent)?;
-        let message = KafkaRequest { cluster_id: self.cluster_id_bytes(), frame };
+        let message = KafkaRequest { cluster_id: self.cluster_id_bytes(), frame, owner: owner.as_str().to_owned() };
 
         // The closure runs only once there is a connection.
         let mut failure = NoResponse::NotSent;
@@ -73,26 +87,40 @@ impl Peers<'_> {
         R::Response::decode(R::VERSION, body).ok().ok_or(NoResponse::OutcomeUnknown)
     }
 
-    /// Handles a Kafka request from another broker.
-    pub(crate) async fn handle_request(self, frame: Bytes) -> Result<Bytes, Status> {
+    /// Handles a Kafka request from another broker, in the turns of the principal that it names.
+    pub(crate) async fn handle_request(self, request: KafkaRequest) -> Result<Bytes, Status> {
+        let owner = Owner::new(&request.owner);
+        let response = pin!(self.dispatch(&owner, request.frame));
+        run_for(&owner, response).await
+    }
+
+    async fn dispatch(self, owner: &Owner, frame: Bytes) -> Result<Bytes, Status> {
         let (header, body) =
             RequestHeader::decode(frame).map_err(|error| Status::invalid_argument(error.to_string()))?;
         let response = match header.api {
-            ApiKey::AddPartitionsToTxn => self.decode_and_handle::<AddPartitionsToTxnRequest>(&header, body).await,
-            ApiKey::Produce => self.decode_and_handle::<ProduceRequest>(&header, body).await,
-            ApiKey::ListOffsets => self.decode_and_handle::<ListOffsetsRequest>(&header, body).await,
-            ApiKey::WriteTxnMarkers => self.decode_and_handle::<WriteTxnMarkersRequest>(&header, body).await,
-            ApiKey::ShareGroupDescribe => self.decode_and_handle::<ShareGroupDescribeRequest>(&header, body).await,
-            ApiKey::ReadShareGroupState => self.decode_and_handle::<ReadShareGroupStateRequest>(&header, body).await,
-            ApiKey::WriteShareGroupState => self.decode_and_handle::<WriteShareGroupStateRequest>(&header, body).await,
+            ApiKey::AddPartitionsToTxn => {
+                self.decode_and_handle::<AddPartitionsToTxnRequest>(owner, &header, body).await
+            }
+            ApiKey::Produce => self.decode_and_handle::<ProduceRequest>(owner, &header, body).await,
+            ApiKey::ListOffsets => self.decode_and_handle::<ListOffsetsRequest>(owner, &header, body).await,
+            ApiKey::WriteTxnMarkers => self.decode_and_handle::<WriteTxnMarkersRequest>(owner, &header, body).await,
+            ApiKey::ShareGroupDescribe => {
+                self.decode_and_handle::<ShareGroupDescribeRequest>(owner, &header, body).await
+            }
+            ApiKey::ReadShareGroupState => {
+                self.decode_and_handle::<ReadShareGroupStateRequest>(owner, &header, body).await
+            }
+            ApiKey::WriteShareGroupState => {
+                self.decode_and_handle::<WriteShareGroupStateRequest>(owner, &header, body).await
+            }
             ApiKey::InitializeShareGroupState => {
-                self.decode_and_handle::<InitializeShareGroupStateRequest>(&header, body).await
+                self.decode_and_handle::<InitializeShareGroupStateRequest>(owner, &header, body).await
             }
             ApiKey::DeleteShareGroupState => {
-                self.decode_and_handle::<DeleteShareGroupStateRequest>(&header, body).await
+                self.decode_and_handle::<DeleteShareGroupStateRequest>(owner, &header, body).await
             }
             ApiKey::ReadShareGroupStateSummary => {
-                self.decode_and_handle::<ReadShareGroupStateSummaryRequest>(&header, body).await
+                self.decode_and_handle::<ReadShareGroupStateSummaryRequest>(owner, &header, body).await
             }
             api => return Err(Status::unimplemented(format!("{api} is not supported between brokers"))),
         };
@@ -101,10 +129,11 @@ impl Peers<'_> {
 
     async fn decode_and_handle<R: PeerRequest>(
         self,
+        owner: &Owner,
         header: &RequestHeader,
         body: Bytes,
     ) -> Result<Frame, Box<dyn Error + Send + Sync>> {
-        let response = R::decode(header.version, body)?.handle(header.version, self.broker).await;
+        let response = R::decode(header.version, body)?.handle(header.version, owner, self.broker).await;
         Ok(Frame::response(&mut Writer::new(), header, &response)?)
     }
 }

@@ -295,7 +295,7 @@ async fn send(
     let records = Some(bytes.into());
     let partition_data = vec![PartitionProduceData { index: index.0, records, ..Default::default() }];
     let topic_data = vec![TopicProduceData { topic_id: topic.0, partition_data, ..Default::default() }];
-    let response = broker.peers().try_send(leader, ProduceRequest { topic_data, ..Default::default() }).await;
+    let response = broker.peers().try_send(leader, &owner, ProduceRequest { topic_data, ..Default::default() }).await;
     let was_sent = !matches!(response, Err(NoResponse::NotSent));
     let code = response.ok().and_then(|it| Some(it.responses.first()?.partition_responses.first()?.error_code));
     let code = code.unwrap_or(ErrorCode::RequestTimedOut);
@@ -504,18 +504,24 @@ impl BatchWriter {
 impl PeerRequest for ProduceRequest {
     const VERSION: i16 = 13;
 
-    async fn handle(mut self, _version: i16, broker: &Broker) -> ProduceResponse {
+    async fn handle(mut self, _version: i16, owner: &Owner, broker: &Broker) -> ProduceResponse {
         let Some(mut topic) = self.topic_data.pop() else { return ProduceResponse::default() };
         let Some(data) = topic.partition_data.pop() else { return ProduceResponse::default() };
-        let error_code =
-            append(broker, TopicId(topic.topic_id), data).await.map_or_else(|it| it.code(), |()| ErrorCode::None);
+        let error_code = append(broker, owner, TopicId(topic.topic_id), data)
+            .await
+            .map_or_else(|it| it.code(), |()| ErrorCode::None);
         let partition_responses = vec![PartitionProduceResponse { error_code, ..Default::default() }];
         let responses = vec![TopicProduceResponse { partition_responses, ..Default::default() }];
         ProduceResponse { responses, ..Default::default() }
     }
 }
 
-async fn append(broker: &Broker, topic: TopicId, data: PartitionProduceData) -> Result<(), PartitionError> {
+async fn append(
+    broker: &Broker,
+    owner: &Owner,
+    topic: TopicId,
+    data: PartitionProduceData,
+) -> Result<(), PartitionError> {
     let partition = broker.partition(topic, PartitionIndex(data.index))?;
     let bytes = data.records.map(|records| records.bytes().clone()).unwrap_or_default();
     // The timestamps come from the sender's clock, which must not make the batch invalid.
@@ -527,7 +533,7 @@ async fn append(broker: &Broker, topic: TopicId, data: PartitionProduceData) -> 
         Validation::Done(batch, _) => Ok(batch),
         Validation::Deferred(batch) => batch.validate().map(|(batch, _)| batch),
     };
-    let batch = broker.share_groups().worker().call(validate).await?;
+    let batch = broker.share_groups().worker().call(owner, validate).await?;
     let Some(committed) = partition.produce(vec![batch], Acks::All)?.committed else { return Ok(()) };
     let result = timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await.ok().and_then(Result::ok);
     result.unwrap_or(Err(PartitionError::RequestTimedOut))

@@ -16,6 +16,7 @@ use futures_util::future::pending;
 use tokio::time::sleep;
 use tracing::info;
 
+use crate::base::ledger::Owner;
 use crate::base::quote::excerpt;
 use crate::broker::Broker;
 use crate::broker::coordinators::Shard;
@@ -49,13 +50,14 @@ pub(in crate::broker) fn expire_groups(broker: Broker, node: &ResolvedConfig) ->
 
 /// Deletes a group if it has expired. Returns whether it did, or `None` if a coordinator is unavailable.
 async fn expire_group(broker: &Broker, shard: &Arc<Shard<GroupCoordinatorShard>>, id: &Text) -> Option<bool> {
-    let (states, version) = broker.share_groups().summarize_state(id).await?;
+    let owner = Owner::CLUSTER;
+    let (states, version) = broker.share_groups().summarize_state(id, &owner).await?;
     let group = id.clone();
     let is_expired = shard.submit(move |groups, env| groups.confirm_share_group_expiry(env, &group)).await.ok()?;
     if !is_expired {
         return Some(false);
     }
-    if !states.is_empty() && broker.share_groups().delete_state(id, None, version).await?.is_err() {
+    if !states.is_empty() && broker.share_groups().delete_state(id, &owner, None, version).await?.is_err() {
         return Some(false);
     }
     let group = id.clone();

@@ -9,9 +9,10 @@ use tokio::sync::{Notify, oneshot};
 use super::config::ShareConfig;
 use super::memory::WindowMemory;
 use super::policy::DeadLetterPolicy;
-use crate::base::executor::{Task, Worker};
+use crate::base::executor::Task;
+use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::{LeaderEpoch, MetadataIndex};
-use crate::base::ledger::{Charge, SharedLedger, Usage};
+use crate::base::ledger::{Charge, Owner, SharedLedger, Usage};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::config::{ResolvedConfig, key};
@@ -41,8 +42,8 @@ pub(in crate::broker) struct ShareGroupSet {
     pub(super) partition_slots: SharedLedger,
     pub(super) next_session: AtomicU64,
     pub(super) events: Arc<EventCounts>,
-    /// The worker that searches logs and builds dead letters. It starts on first use.
-    pub(super) worker: OnceLock<Arc<dyn Worker>>,
+    /// The worker that validates dead letters before they are appended. It starts on first use.
+    pub(super) worker: OnceLock<FairWorkers>,
     /// The ACLs and quotas for dead letters. None is written until the Kafka port has supplied them.
     pub(super) dead_letter_policy: OnceLock<Box<dyn DeadLetterPolicy>>,
 }
@@ -60,6 +61,8 @@ pub(crate) struct ShareStats {
 
 pub(super) struct ShareGroup {
     pub id: Text,
+    /// The principal that the group was loaded for, and in whose turns its state is stored.
+    pub owner: Owner,
     state: std::sync::Mutex<GroupState>,
     pub needs_load: Notify,
     pub needs_write: Notify,
@@ -182,12 +185,18 @@ impl ShareGroupSet {
 }
 
 impl ShareGroup {
-    pub fn new(id: Text, config: ShareConfig, config_index: MetadataIndex, events: Arc<EventCounts>) -> Self {
+    pub fn new(
+        id: Text,
+        owner: Owner,
+        config: ShareConfig,
+        config_index: MetadataIndex,
+        events: Arc<EventCounts>,
+    ) -> Self {
         let (sessions, partitions, dirty) = Default::default();
         let state =
             std::sync::Mutex::new(GroupState { config, config_index, sessions, partitions, dirty, outage: None });
         let (needs_load, needs_write, has_dead_letters) = Default::default();
-        Self { id, state, needs_load, needs_write, has_dead_letters, events }
+        Self { id, owner, state, needs_load, needs_write, has_dead_letters, events }
     }
 
     /// Locks the group. After a panic, forgets the windows, which may be inconsistent. They are then loaded again.

@@ -26,10 +26,8 @@ mod session;
 mod state;
 mod task;
 
-use std::sync::Arc;
-
 use super::Broker;
-use crate::base::executor::Worker;
+use crate::base::fair_workers::FairWorkers;
 use crate::base::ledger::Usage;
 use groups::ShareStats;
 
@@ -61,7 +59,7 @@ impl<'a> ShareGroups<'a> {
         self.set.usage()
     }
 
-    fn worker(self) -> &'a Arc<dyn Worker> {
-        self.set.worker.get_or_init(|| self.broker.world().executor.worker("share"))
+    fn worker(self) -> &'a FairWorkers {
+        self.set.worker.get_or_init(|| FairWorkers::new(vec![self.broker.world().executor.worker("share")]))
     }
 }

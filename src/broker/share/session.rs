@@ -103,7 +103,7 @@ impl ShareGroups<'_> {
             let image = self.broker.image();
             let events = Arc::clone(&self.set.events);
             let config = ShareConfig::resolve(id, &image, self.broker.settings());
-            let group = Arc::new(ShareGroup::new(id.clone(), config, image.applied(), events));
+            let group = Arc::new(ShareGroup::new(id.clone(), owner.clone(), config, image.applied(), events));
             let run = Box::pin(task::run(self.broker.clone(), Arc::clone(&group)));
             let slot = self.set.group_slots.charge(owner, 1);
             let run = async move {

@@ -99,22 +99,23 @@ impl ShardStateMachine for ShareCoordinatorShard {
 
 /// Requests to a group's coordinators. Each method returns `None` if the coordinator is unavailable.
 impl ShareGroups<'_> {
-    async fn call_coordinator<R: PeerRequest>(self, group: &Text, request: R) -> Option<R::Response> {
+    async fn call_coordinator<R: PeerRequest>(self, group: &Text, owner: &Owner, request: R) -> Option<R::Response> {
         let coordinator = self.broker.coordinators().find::<ShareCoordinatorShard>(group).await?;
-        self.broker.peers().send(coordinator, request).await
+        self.broker.peers().send(coordinator, owner, request).await
     }
 
     /// See [`GroupCoordinatorShard::list_share_topic_owners`]. A group that does not exist has no members.
-    pub(super) async fn list_topic_owners(self, group: &Text) -> Option<DescribedGroup> {
+    pub(super) async fn list_topic_owners(self, group: &Text, owner: &Owner) -> Option<DescribedGroup> {
         let request = ShareGroupDescribeRequest { group_ids: vec![group.clone()], ..Default::default() };
         let coordinator = self.broker.coordinators().find::<GroupCoordinatorShard>(group).await?;
-        self.broker.peers().send(coordinator, request).await?.groups.pop()
+        self.broker.peers().send(coordinator, owner, request).await?.groups.pop()
     }
 
     /// See [`ShareCoordinatorShard::read`].
     pub(super) async fn read_state(
         self,
         group: &Text,
+        owner: &Owner,
         partitions: impl Iterator<Item = (PartitionKey, LeaderEpoch)>,
     ) -> Option<Vec<Result<StoredState, ErrorCode>>> {
         let topics = partitions.map(|((topic_id, partition), epoch)| {
@@ -127,7 +128,7 @@ impl ShareGroups<'_> {
             ..Default::default()
         };
         let count = request.topics.len();
-        let response = self.call_coordinator(group, request).await?;
+        let response = self.call_coordinator(group, owner, request).await?;
         let results = response.results.into_iter().flat_map(|topic| topic.partitions).map(|result| {
             let read::PartitionResult { error_code, state_epoch, start_offset, offset_epoch, .. } = result;
             let state_batches = convert_batches!(result.state_batches => StateBatch);
@@ -141,6 +142,7 @@ impl ShareGroups<'_> {
     pub(super) async fn write_state(
         self,
         group: &Text,
+        owner: &Owner,
         states: Vec<(PartitionKey, StoredState)>,
     ) -> Option<Vec<ErrorCode>> {
         let topics = states.into_iter().map(|((topic_id, partition), state)| {
@@ -162,7 +164,7 @@ impl ShareGroups<'_> {
             ..Default::default()
         };
         let count = request.topics.len();
-        let response = self.call_coordinator(group, request).await?;
+        let response = self.call_coordinator(group, owner, request).await?;
         collect_exactly(count, response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
     }
 
@@ -189,7 +191,7 @@ impl ShareGroups<'_> {
             ..Default::default()
         };
         let count = request.topics.len();
-        let response = self.call_coordinator(group, request).await?;
+        let response = self.call_coordinator(group, owner, request).await?;
         collect_exactly(count, response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
     }
 
@@ -197,6 +199,7 @@ impl ShareGroups<'_> {
     pub(crate) async fn delete_state(
         self,
         group: &Text,
+        owner: &Owner,
         topics: Option<Vec<Uuid>>,
         version: StateVersion,
     ) -> Option<Result<Vec<Uuid>, ErrorCode>> {
@@ -206,7 +209,7 @@ impl ShareGroups<'_> {
             .map(|topic_id| delete::DeleteStateData { topic_id, partitions: partitions.clone(), ..Default::default() })
             .collect();
         let request = delete::DeleteShareGroupStateRequest { group_id: group.clone(), topics, ..Default::default() };
-        let mut results = self.call_coordinator(group, request).await?.results;
+        let mut results = self.call_coordinator(group, owner, request).await?.results;
         if let Some(rejection) = results.pop()?.partitions.pop() {
             return Some(Err(rejection.error_code));
         }
@@ -217,12 +220,13 @@ impl ShareGroups<'_> {
     pub(crate) async fn summarize_state(
         self,
         group: &Text,
+        owner: &Owner,
     ) -> Option<(Vec<(PartitionKey, StoredState)>, StateVersion)> {
         if self.broker.image().topics().named(SHARE_GROUP_STATE.name).is_none() {
             return Some((Vec::new(), StateVersion::of(std::iter::empty()))); // a query must not create the topic
         }
         let request = summary::ReadShareGroupStateSummaryRequest { group_id: group.clone(), ..Default::default() };
-        let mut results = self.call_coordinator(group, request).await?.results;
+        let mut results = self.call_coordinator(group, owner, request).await?.results;
         let version = StateVersion(results.pop()?.partitions.pop()?.state_epoch);
         let states = results.into_iter().flat_map(|topic| {
             topic.partitions.into_iter().map(move |result| {
@@ -253,7 +257,7 @@ fn collect_exactly<T>(count: usize, results: impl Iterator<Item = T>) -> Option<
 impl PeerRequest for read::ReadShareGroupStateRequest {
     const VERSION: i16 = 0;
 
-    async fn handle(self, _version: i16, broker: &Broker) -> Self::Response {
+    async fn handle(self, _version: i16, _owner: &Owner, broker: &Broker) -> Self::Response {
         let partitions = self.topics.iter().flat_map(|topic| {
             topic.partitions.iter().map(|partition| ((topic.topic_id, partition.partition), partition.leader_epoch))
         });
@@ -285,7 +289,7 @@ impl PeerRequest for read::ReadShareGroupStateRequest {
 impl PeerRequest for write::WriteShareGroupStateRequest {
     const VERSION: i16 = 1;
 
-    async fn handle(self, _version: i16, broker: &Broker) -> Self::Response {
+    async fn handle(self, _version: i16, _owner: &Owner, broker: &Broker) -> Self::Response {
         let mut states = Vec::new();
         for topic in self.topics {
             for data in topic.partitions {
@@ -315,7 +319,7 @@ impl PeerRequest for write::WriteShareGroupStateRequest {
 impl PeerRequest for initialize::InitializeShareGroupStateRequest {
     const VERSION: i16 = 0;
 
-    async fn handle(self, _version: i16, broker: &Broker) -> Self::Response {
+    async fn handle(self, _version: i16, _owner: &Owner, broker: &Broker) -> Self::Response {
         let epoch = self.topics.iter().flat_map(|topic| &topic.partitions).map(|it| it.state_epoch).next();
         let reset = epoch.filter(|epoch| *epoch != CREATE).map(StateVersion);
         let mut offsets = Vec::new();
@@ -348,7 +352,7 @@ impl PeerRequest for initialize::InitializeShareGroupStateRequest {
 impl PeerRequest for delete::DeleteShareGroupStateRequest {
     const VERSION: i16 = 0;
 
-    async fn handle(self, _version: i16, broker: &Broker) -> Self::Response {
+    async fn handle(self, _version: i16, _owner: &Owner, broker: &Broker) -> Self::Response {
         let mut topics: Vec<Uuid> = self.topics.iter().map(|topic| topic.topic_id).collect();
         topics.sort();
         let Some(first) = self.topics.iter().flat_map(|topic| &topic.partitions).next() else {
@@ -379,7 +383,7 @@ impl PeerRequest for delete::DeleteShareGroupStateRequest {
 impl PeerRequest for summary::ReadShareGroupStateSummaryRequest {
     const VERSION: i16 = 1;
 
-    async fn handle(self, _version: i16, broker: &Broker) -> Self::Response {
+    async fn handle(self, _version: i16, _owner: &Owner, broker: &Broker) -> Self::Response {
         let states = broker.share_groups().run_coordinator(self.group_id, |it, _, group| it.summarize(group)).await;
         let Ok(states) = states else { return Self::Response::default() };
         let StateVersion(state_epoch) = StateVersion::of(states.iter().map(|(key, state)| (key, state)));
@@ -403,7 +407,7 @@ impl PeerRequest for summary::ReadShareGroupStateSummaryRequest {
 impl PeerRequest for ShareGroupDescribeRequest {
     const VERSION: i16 = 1;
 
-    async fn handle(self, _version: i16, broker: &Broker) -> ShareGroupDescribeResponse {
+    async fn handle(self, _version: i16, _owner: &Owner, broker: &Broker) -> ShareGroupDescribeResponse {
         let mut groups = Vec::new();
         for id in self.group_ids {
             if let Ok(shard) = broker.coordinators().shard::<GroupCoordinatorShard>(&id) {

@@ -18,6 +18,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
+use crate::base::turns::run_for;
 use crate::broker::Broker;
 use crate::broker::limits::{SHARE_LOAD_BACKOFF, SHARE_WRITE_TIMEOUT};
 use crate::config::OffsetReset;
@@ -44,12 +45,24 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the group has neither sessions, unwritten changes nor dead letters on this broker.
 pub(super) async fn run(broker: Broker, group: Arc<ShareGroup>) {
+    let maintain = Box::pin(maintain_state(&broker, &group));
+
+    // Loading and dead letters can hold another principal's turn at a worker, so they must not wait for the owner's
+    // turns at this thread. The workers do their costly parts.
     tokio::select! {
         biased;
-        () = write_changes(&broker, &group) => {}
+        () = run_for(&group.owner, maintain) => {}
         () = load_partitions(&broker, &group) => {}
         () = dead_letters::forward_all(&broker, &group) => {}
-        () = sweep_until_unused(&broker, &group) => {}
+    }
+}
+
+/// Writes changes and ends expired locks, until the group is unused.
+async fn maintain_state(broker: &Broker, group: &ShareGroup) {
+    tokio::select! {
+        biased;
+        () = write_changes(broker, group) => {}
+        () = sweep_until_unused(broker, group) => {}
     }
 }
 
@@ -120,7 +133,8 @@ async fn write_changes(broker: &Broker, group: &ShareGroup) {
             continue;
         }
         let written: Vec<_> = states.iter().map(|(key, state)| (*key, LeaderEpoch(state.leader_epoch))).collect();
-        let codes = track_outage(broker, group, pin!(broker.share_groups().write_state(&group.id, states))).await;
+        let write = pin!(broker.share_groups().write_state(&group.id, &group.owner, states));
+        let codes = track_outage(broker, group, write).await;
         for (at, ((key, epoch), waiters)) in written.into_iter().zip(waiters).enumerate() {
             finish_write(group, key, epoch, waiters, codes.as_ref().map(|codes| codes[at]));
         }
@@ -226,7 +240,9 @@ async fn load_partitions(broker: &Broker, group: &ShareGroup) {
 /// every partition made progress, or `None` if a coordinator is unavailable.
 async fn load(broker: &Broker, group: &ShareGroup, partitions: &[Unloaded]) -> Option<bool> {
     let share_groups = broker.share_groups();
-    let states = share_groups.read_state(&group.id, partitions.iter().map(|(key, epoch, _)| (*key, *epoch))).await?;
+    let states = share_groups
+        .read_state(&group.id, &group.owner, partitions.iter().map(|(key, epoch, _)| (*key, *epoch)))
+        .await?;
     let mut missing = Vec::new();
     let mut is_complete = true;
     for ((key, epoch, replica), stored) in partitions.iter().zip(states) {
@@ -295,7 +311,7 @@ fn validate(
 /// Stores the start offsets of partitions that the group has not consumed before. Returns whether all were stored.
 async fn create_state(broker: &Broker, group: &ShareGroup, missing: Vec<Unloaded>) -> Option<bool> {
     // State that belongs to no group could be neither listed nor deleted.
-    let members = broker.share_groups().list_topic_owners(&group.id).await?.members;
+    let members = broker.share_groups().list_topic_owners(&group.id, &group.owner).await?.members;
 
     // The state of a topic is charged to a principal that subscribes to it.
     let mut subscribers = BTreeMap::<&str, &str>::new();

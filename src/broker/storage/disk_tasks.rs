@@ -23,7 +23,6 @@ use super::maintenance::{LogMaintenance, MaintenanceOutcome};
 use crate::base::mutants::Mutant;
 use crate::broker::Broker;
 use crate::broker::coordinators::ChangedTopics;
-use crate::broker::transactions::IfUncertain;
 use crate::config::key;
 
 /// How often the offsets of open logs are written to a disk's checkpoint.
@@ -159,8 +158,7 @@ fn start_follow_ups(broker: &Broker, outcome: &mut MaintenanceOutcome) -> Vec<Bo
     if !transactions.is_empty() {
         let broker = broker.clone();
         let handle = broker.clone();
-        let task =
-            Box::pin(async move { handle.transactions().end_hanging(transactions, IfUncertain::LeaveOpen).await });
+        let task = Box::pin(async move { handle.transactions().check_old(transactions).await });
         tasks.push(Box::pin(async move { broker.run_on_reactor(task).await }));
     }
     tasks

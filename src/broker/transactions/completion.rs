@@ -137,7 +137,8 @@ async fn send_markers(
     let mut requests = Vec::new();
     for (leader, partitions) in &by_leader {
         for part in partitions.chunks(MAX_MARKERS_PER_REQUEST) {
-            let response = broker.peers().send(*leader, build_request(&image, coordinator, request, part, confirmed));
+            let markers = build_request(&image, coordinator, request, part, confirmed);
+            let response = broker.peers().send(*leader, &request.owner, markers);
             requests.push(async move { (part, response.await) });
         }
     }

@@ -11,16 +11,21 @@
 //! current leader epoch, because a log cannot lose a marker without an election. An older one may have committed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 use std::slice;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures_util::future::join_all;
+use tokio::task::yield_now;
 use tonic::Status;
 use tracing::{error, warn};
 
 use super::Transactions;
 use crate::base::ids::{LogEnd, NodeId, PartitionIndex, ProducerEpoch, ProducerId};
+use crate::base::ledger::Owner;
+use crate::base::steps::{ENTRIES_PER_STEP, run_each};
+use crate::base::turns::run_for;
 use crate::broker::TRANSACTION_STATE;
 use crate::broker::peers::connections::parse_topic_id;
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict};
@@ -28,6 +33,7 @@ use crate::grpc::peer::{
     self as proto, CheckTransactionsReply, CheckTransactionsRequest, KnownTransaction, TransactionOutcome,
 };
 use crate::kafka_wire::ErrorCode;
+use crate::metadata::configs::ConfigScope;
 use crate::partition::{Partition, PartitionError};
 use crate::record::TransactionMarker;
 use crate::replication_rules::producers::UnendedTransaction;
@@ -43,7 +49,7 @@ pub(in crate::broker) type LocalTransaction = (Arc<Partition>, UnendedTransactio
 
 /// The treatment of a transaction that has ended, but may have been committed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(in crate::broker) enum IfUncertain {
+pub(super) enum IfUncertain {
     /// Log it, and leave the decision to the operator.
     LeaveOpen,
     /// Abort it, because its producer has begun a new transaction in the partition. The marker of that transaction
@@ -66,9 +72,32 @@ impl Certainty {
 }
 
 impl Transactions<'_> {
+    /// Checks the old transactions that log maintenance has found, and ends those that hang.
+    ///
+    /// A partition does not know who wrote a transaction. Each owner of topics therefore has queries of its own, so
+    /// that its transactions do not wait for all of another's.
+    pub(in crate::broker) async fn check_old(self, transactions: Vec<LocalTransaction>) {
+        let mut by_owner = BTreeMap::<Owner, Vec<LocalTransaction>>::new();
+        for transaction in transactions {
+            by_owner.entry(self.topic_owner(&transaction.0)).or_default().push(transaction);
+        }
+        let mut checks = Vec::new();
+        for (owner, transactions) in by_owner {
+            checks.push(async move {
+                let check = pin!(self.end_hanging(transactions, IfUncertain::LeaveOpen));
+                run_for(&owner, check).await;
+            });
+        }
+        join_all(checks).await;
+    }
+
+    fn topic_owner(self, partition: &Partition) -> Owner {
+        self.broker.image().owners().of(&ConfigScope::Topic(partition.topic))
+    }
+
     /// Queries the coordinators about these transactions, and ends those that hang. After any failure, a transaction
     /// stays open, and the next maintenance run of its partition tries again.
-    pub(in crate::broker) async fn end_hanging(self, transactions: Vec<LocalTransaction>, if_uncertain: IfUncertain) {
+    pub(super) async fn end_hanging(self, transactions: Vec<LocalTransaction>, if_uncertain: IfUncertain) {
         for part in transactions.chunks(MAX_TRANSACTIONS_PER_REQUEST) {
             let (known, have_all_responded) = self.query_coordinators(part, false).await;
             let mut ended = Vec::new();
@@ -77,14 +106,18 @@ impl Transactions<'_> {
                 match known.get(&position) {
                     Some(Some(outcome)) => match Certainty::of(transaction, *outcome) {
                         Certainty::Presumed if if_uncertain == IfUncertain::LeaveOpen => unknown.push(transaction),
-                        certainty => ended.push(self.apply_outcome(transaction, *outcome, certainty)),
+                        certainty => ended.push((position, *outcome, certainty)),
                     },
                     None if have_all_responded => unknown.push(transaction),
                     Some(None) | None => {}
                 }
             }
             unknown.into_iter().take(MAX_LOGGED_UNKNOWN).for_each(|it| self.report_unknown(it));
-            join_all(ended).await;
+
+            let apply = move |(position, outcome, certainty): (u32, TransactionOutcome, Certainty)| {
+                self.apply_outcome(&part[position as usize], outcome, certainty)
+            };
+            run_each(ended.into_iter(), MAX_TRANSACTIONS_PER_REQUEST, apply, drop).await;
         }
     }
 
@@ -150,10 +183,12 @@ impl Transactions<'_> {
     ) -> (BTreeMap<u32, Option<TransactionOutcome>>, bool) {
         let (leaders, coordinator_count) = self.find_txn_coordinators();
         let transactions = open.iter().map(to_proto).collect();
+        let owner = open.first().map(|(partition, _)| self.topic_owner(partition)).unwrap_or_default();
         let request = CheckTransactionsRequest {
             cluster_id: self.broker.peers().cluster_id_bytes(),
             transactions,
             confirm_leadership,
+            owner: owner.as_str().to_owned(),
         };
         let replies = join_all(leaders.into_iter().map(|node| self.send_check(node, request.clone()))).await;
 
@@ -236,6 +271,10 @@ impl Transactions<'_> {
         shards.retain(|shard| shard.check_active().is_ok());
         let mut results = Vec::new();
         for shard in &shards {
+            // Every coordinator looks up every transaction, so a long list would occupy this thread many times over.
+            if open.len() > ENTRIES_PER_STEP {
+                yield_now().await;
+            }
             let open = Arc::clone(&open);
             results.push(shard.submit(move |transactions, env| transactions.check_open(env, &open)));
         }

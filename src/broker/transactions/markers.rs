@@ -16,6 +16,7 @@ use tokio::time::timeout;
 
 use super::Transactions;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::base::steps::run_each;
 use crate::broker::Broker;
@@ -66,7 +67,7 @@ enum MarkerOutcome {
 impl PeerRequest for WriteTxnMarkersRequest {
     const VERSION: i16 = 2;
 
-    async fn handle(self, _version: i16, broker: &Broker) -> WriteTxnMarkersResponse {
+    async fn handle(self, _version: i16, _owner: &Owner, broker: &Broker) -> WriteTxnMarkersResponse {
         broker.transactions().write_markers(self, "a coordinator").await
     }
 }

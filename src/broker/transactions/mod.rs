@@ -23,7 +23,7 @@ mod versions;
 use super::Broker;
 
 pub(super) use completion::run;
-pub(super) use hanging::{IfUncertain, LocalTransaction};
+pub(super) use hanging::LocalTransaction;
 pub(super) use state_machine::{CompletionQueue, TransactionContext, transaction_settings};
 pub(crate) use verification::{TransactionClaim, offset_commit_error};
 pub(crate) use versions::VersionCounts;

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use super::Transactions;
 use super::hanging::IfUncertain;
 use crate::base::ids::{LeaderEpoch, LogEnd, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::base::steps::run_each;
 use crate::broker::peers::requests::PeerRequest;
@@ -56,6 +57,8 @@ pub(crate) struct TransactionClaim {
     pub epoch: ProducerEpoch,
     /// Whether to add partitions that are not in the transaction yet, instead of only verifying them.
     pub add_partitions: bool,
+    /// The principal that sent the batch.
+    pub owner: Owner,
 }
 
 impl Transactions<'_> {
@@ -91,7 +94,7 @@ impl Transactions<'_> {
             };
             let must_verify = must_verify || unverified.iter().any(|(partition, ..)| is_at_risk(partition));
             let request = claim.to_request(unverified.iter().map(|(partition, ..)| partition));
-            let result = if must_verify { self.query_coordinator(request).await } else { None };
+            let result = if must_verify { self.query_coordinator(&claim.owner, request).await } else { None };
             let mut hanging = Vec::new();
             for (partition, guard, code) in unverified {
                 let found = find_result(partition, result.as_ref());
@@ -127,13 +130,19 @@ impl Transactions<'_> {
 
     /// Verifies that the producer's transaction includes the group's `__consumer_offsets` partition, before offsets are
     /// committed. This broker must be the group's coordinator.
-    pub(crate) async fn verify_offsets(self, version: i16, request: &TxnOffsetCommitRequest) -> Result<(), ErrorCode> {
+    pub(crate) async fn verify_offsets(
+        self,
+        owner: &Owner,
+        version: i16,
+        request: &TxnOffsetCommitRequest,
+    ) -> Result<(), ErrorCode> {
         let shard = self.broker.coordinators().shard::<GroupCoordinatorShard>(&request.group_id)?;
         let claim = TransactionClaim {
             transactional_id: request.transactional_id.clone(),
             producer: ProducerId(request.producer_id),
             epoch: ProducerEpoch(request.producer_epoch),
             add_partitions: version >= MIN_IMPLICIT_ADD_VERSION,
+            owner: owner.clone(),
         };
         let codes = self.verify_partitions(&claim, slice::from_ref(&shard.partition)).await;
         let error = codes.into_iter().find(|code| code.is_error());
@@ -143,6 +152,7 @@ impl Transactions<'_> {
     /// Verifies that `producer` and `epoch` are the current ones of the transactional id.
     pub(crate) async fn verify_producer(
         self,
+        owner: &Owner,
         transactional_id: &Text,
         producer: ProducerId,
         epoch: ProducerEpoch,
@@ -158,7 +168,7 @@ impl Transactions<'_> {
             topics: vec![topic],
             ..Default::default()
         };
-        let topics = self.query_coordinator(request).await.into_iter().flat_map(|result| result.topic_results);
+        let topics = self.query_coordinator(owner, request).await.into_iter().flat_map(|result| result.topic_results);
         match topics.flat_map(|topic| topic.results_by_partition).next().map(|it| it.partition_error_code) {
             Some(ErrorCode::None | ErrorCode::TransactionAbortable) => Ok(()),
             code => Err(code.unwrap_or(ErrorCode::CoordinatorNotAvailable)),
@@ -166,10 +176,14 @@ impl Transactions<'_> {
     }
 
     /// Sends AddPartitionsToTxn to the transaction's coordinator. Returns `None` if the coordinator is unreachable.
-    async fn query_coordinator(self, transaction: AddPartitionsToTxnTransaction) -> Option<AddPartitionsToTxnResult> {
+    async fn query_coordinator(
+        self,
+        owner: &Owner,
+        transaction: AddPartitionsToTxnTransaction,
+    ) -> Option<AddPartitionsToTxnResult> {
         let coordinator = self.broker.coordinators().find::<TxnCoordinatorShard>(&transaction.transactional_id).await?;
         let request = AddPartitionsToTxnRequest { transactions: vec![transaction], ..Default::default() };
-        self.broker.peers().send(coordinator, request).await?.results_by_transaction.pop()
+        self.broker.peers().send(coordinator, owner, request).await?.results_by_transaction.pop()
     }
 }
 
@@ -232,7 +246,7 @@ pub(crate) fn offset_commit_error(version: i16, code: ErrorCode) -> ErrorCode {
 impl PeerRequest for AddPartitionsToTxnRequest {
     const VERSION: i16 = 5;
 
-    async fn handle(self, version: i16, broker: &Broker) -> AddPartitionsToTxnResponse {
+    async fn handle(self, version: i16, _owner: &Owner, broker: &Broker) -> AddPartitionsToTxnResponse {
         let start = move |request: AddPartitionsToTxnTransaction| add_at_coordinator(broker, version, request);
         let skip = |request: AddPartitionsToTxnTransaction| {
             build_result(&request, |_, _| ErrorCode::CoordinatorLoadInProgress)

@@ -118,6 +118,7 @@ fn send_deferred(
         let follows_loss = entry.transaction.may_lack_records_of(marker.producer, unclean_epoch);
         env.markers.push(MarkerRequest {
             transactional_id: id.clone(),
+            owner: entry.transaction.owner.clone(),
             marker,
             partitions,
             previous,

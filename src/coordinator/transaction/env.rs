@@ -70,6 +70,8 @@ pub enum TxnResponse {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MarkerRequest {
     pub transactional_id: Text,
+    /// The owner of the transactional ID, in whose turns the markers are written.
+    pub owner: Owner,
     pub marker: TransactionMarker,
     pub partitions: Vec<PartitionId>,
     /// Where those partitions have stored the producer's previous marker, if that is known.

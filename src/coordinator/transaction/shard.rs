@@ -309,6 +309,7 @@ impl TxnCoordinatorShard {
                 let previous = self.last_markers.find_all(decision.producer.id, &partitions);
                 env.markers.push(MarkerRequest {
                     transactional_id: id.clone(),
+                    owner: entry.transaction.owner.clone(),
                     marker: decision.marker(env.coordinator_epoch),
                     partitions,
                     previous,

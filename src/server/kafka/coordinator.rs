@@ -125,7 +125,7 @@ impl RequestContext {
     ) -> Result<(), ErrorCode> {
         if !self.is_producer_confirmed(transactional_id, producer) {
             let transactions = self.listener_context().raw_broker().transactions();
-            transactions.verify_producer(transactional_id, producer, epoch).await?;
+            transactions.verify_producer(self.client.owner(), transactional_id, producer, epoch).await?;
             self.client.confirmed_producer.replace(Some((producer, transactional_id.detached())));
         }
         Ok(())

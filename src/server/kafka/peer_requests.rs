@@ -93,6 +93,6 @@ impl PeerRequestHandler {
     /// Rejects requests from another cluster.
     pub async fn handle(&self, request: KafkaRequest) -> Result<Bytes, Status> {
         let broker = self.broker_for(&request.cluster_id)?;
-        broker.peers().handle_request(request.frame).await
+        broker.peers().handle_request(request).await
     }
 }

@@ -70,8 +70,8 @@ impl RequestContext {
         create: bool,
     ) -> Result<StateVersion, ErrorCode> {
         let broker = self.broker(&self.authorize_share_group(group)?);
-        let (_, version) =
-            broker.share_groups().summarize_state(group).await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
+        let summary = broker.share_groups().summarize_state(group, self.client.owner()).await;
+        let (_, version) = summary.ok_or(ErrorCode::CoordinatorNotAvailable)?;
         let id = group.clone();
         self.call_group(group, move |groups, env| groups.require_empty_share_group(env, &id, create)).await??;
         Ok(version)

@@ -2,8 +2,12 @@
 //!
 //! They carry Kafka requests, schema registry requests, and calls about transactions and dead letters.
 
+use std::pin::pin;
+
 use tonic::{Request, Response, Status};
 
+use crate::base::ledger::Owner;
+use crate::base::turns::run_for;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::peer_server::{Peer, PeerServer};
 use crate::grpc::peer::registry_leader_server::{RegistryLeader, RegistryLeaderServer};
@@ -39,7 +43,9 @@ impl Peer for PeerService {
         let request = request.into_inner();
         let handler = self.broker.get()?;
         let broker = handler.broker_for(&request.cluster_id)?;
-        broker.transactions().check_open(request).await.map(Response::new)
+        let owner = Owner::new(&request.owner);
+        let reply = pin!(broker.transactions().check_open(request));
+        run_for(&owner, reply).await.map(Response::new)
     }
 
     async fn resume_dead_letters(

@@ -51,7 +51,8 @@ fn delete(context: &Rc<RequestContext>, group_id: Text) -> impl Future<Output = 
 async fn delete_share_group(context: &Rc<RequestContext>, group_id: &Text) -> Result<ErrorCode, ErrorCode> {
     let broker = context.broker(&context.authorize_share_group(group_id)?);
     let version = context.require_empty_share_group(group_id, false).await?;
-    broker.share_groups().delete_state(group_id, None, version).await.ok_or(ErrorCode::CoordinatorNotAvailable)??;
+    let state_deleted = broker.share_groups().delete_state(group_id, context.client.owner(), None, version).await;
+    state_deleted.ok_or(ErrorCode::CoordinatorNotAvailable)??;
     let group = group_id.clone();
     let deleted = context.call_group(group_id, move |groups, env| groups.delete(env, &group)).await;
 

@@ -40,7 +40,7 @@ async fn delete(
         request.topics.iter().map(|it| view.topic(TopicRef::Name(&it.topic_name)).map(|it| it.id.0)).collect();
     let deleted = broker
         .share_groups()
-        .delete_state(&request.group_id, Some(ids.iter().flatten().copied().collect()), version)
+        .delete_state(&request.group_id, context.client.owner(), Some(ids.iter().flatten().copied().collect()), version)
         .await;
     let deleted = deleted.ok_or(ErrorCode::CoordinatorNotAvailable)??;
     let responses = request.topics.into_iter().zip(ids).map(|(topic, id)| {

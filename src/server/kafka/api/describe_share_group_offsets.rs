@@ -56,8 +56,8 @@ async fn describe_group(context: &RequestContext, group: RequestGroup) -> Respon
 
 async fn describe(context: &RequestContext, group: RequestGroup) -> Result<Vec<ResponseTopic>, ErrorCode> {
     let broker = context.broker(&context.authorize_share_group(&group.group_id)?);
-    let (states, _) =
-        broker.share_groups().summarize_state(&group.group_id).await.ok_or(ErrorCode::CoordinatorNotAvailable)?;
+    let summary = broker.share_groups().summarize_state(&group.group_id, context.client.owner()).await;
+    let (states, _) = summary.ok_or(ErrorCode::CoordinatorNotAvailable)?;
     let view = context.view_with(Permission::topic(Operation::Describe));
     let states: BTreeMap<_, _> =
         states.into_iter().filter(|(key, _)| view.topic_by_id(TopicId(key.0)).is_some()).collect();

@@ -59,7 +59,7 @@ async fn commit(
     let epoch = ProducerEpoch(request.producer_epoch);
     let confirmed = context.confirm_producer(&request.transactional_id, producer, epoch).await;
     confirmed.map_err(|code| offset_commit_error(version, code))?;
-    context.broker(authorized).transactions().verify_offsets(version, &request).await?;
+    context.broker(authorized).transactions().verify_offsets(context.client.owner(), version, &request).await?;
     let group = request.group_id.clone();
     context.call_group(&group, move |groups, env| groups.commit_txn_offsets(env, version, &request)).await
 }

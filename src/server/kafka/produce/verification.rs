@@ -62,7 +62,8 @@ impl UnverifiedAppends {
             || partition.begin_verification(producer, epoch, Some(first_sequence)).is_some()
         {
             let add_partitions = version >= MIN_AUTO_ADD_VERSION;
-            let claim = TransactionClaim { transactional_id: id.clone(), producer, epoch, add_partitions };
+            let owner = context.client.owner().clone();
+            let claim = TransactionClaim { transactional_id: id.clone(), producer, epoch, add_partitions, owner };
             self.0.push(UnverifiedAppend { index, partition: Arc::clone(partition), claim, first_sequence, version });
         }
     }
