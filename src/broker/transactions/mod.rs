@@ -15,6 +15,7 @@
 
 mod completion;
 mod hanging;
+mod marker_queues;
 mod markers;
 mod state_machine;
 mod verification;

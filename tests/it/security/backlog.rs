@@ -12,7 +12,7 @@ use crate::cluster::Cluster;
 use crate::kafka_api::{WireClient, create, topic};
 use crate::process::{http_get, poll_until};
 
-const SETTINGS: [&str; 6] = [
+pub(super) const SETTINGS: [&str; 6] = [
     "listener.security.protocol.map=PLAINTEXT:SASL_PLAINTEXT",
     "sasl.enabled.mechanisms=PLAIN",
     "listener.name.plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule \
@@ -23,7 +23,7 @@ const SETTINGS: [&str; 6] = [
     "replica.lag.time.max.ms=60000",
 ];
 
-fn log_in(address: &str, user: &str) -> WireClient {
+pub(super) fn log_in(address: &str, user: &str) -> WireClient {
     let mut wire = WireClient::connect(address);
     assert_eq!(handshake(&mut wire, 1, "PLAIN").error_code, ErrorCode::None);
     assert_eq!(authenticate(&mut wire, plain(user, "pw")).error_code, ErrorCode::None);

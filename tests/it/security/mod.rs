@@ -12,6 +12,7 @@ mod connections;
 mod conversion;
 mod cost;
 mod groups;
+mod markers;
 mod owners;
 mod peers;
 mod principal;
