@@ -1,5 +1,6 @@
 //! The background task that loads and activates this broker's coordinators and runs timers.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{Shard, ShardStateMachine, ShardTable};
 use crate::base::executor::Worker;
 use crate::base::ids::PartitionIndex;
+use crate::base::sync::Mutex;
 use crate::broker::Broker;
 
 /// How often a follower of a coordinator's partition replays new records, to be ready to take over.
@@ -22,10 +24,10 @@ pub(in crate::broker) async fn run(broker: Broker) {
     let executor = &broker.world().executor;
     let ticker = executor.worker("coordinator-tick");
     let set = broker.coordinators().set;
-    let groups = Driver { coordinators: &set.groups, ticker: &*ticker };
-    let transactions = Driver { coordinators: &set.transactions, ticker: &*ticker };
-    let schemas = Driver { coordinators: &set.schemas, ticker: &*ticker };
-    let share_states = Driver { coordinators: &set.share_states, ticker: &*ticker };
+    let groups = Driver::new(&set.groups, &*ticker);
+    let transactions = Driver::new(&set.transactions, &*ticker);
+    let schemas = Driver::new(&set.schemas, &*ticker);
+    let share_states = Driver::new(&set.share_states, &*ticker);
     tokio::join!(groups.run(), transactions.run(), schemas.run(), share_states.run());
 }
 
@@ -33,9 +35,15 @@ struct Driver<'a, C: ShardStateMachine> {
     coordinators: &'a ShardTable<C>,
     /// The worker that runs coordinator timers. It is separate so that log replays cannot delay the timers.
     ticker: &'a dyn Worker,
+    /// The addresses of the shards whose tick is waiting for that worker. An index could pass to a new shard.
+    queued_ticks: Arc<Mutex<BTreeSet<usize>>>,
 }
 
-impl<C: ShardStateMachine> Driver<'_, C> {
+impl<'a, C: ShardStateMachine> Driver<'a, C> {
+    fn new(coordinators: &'a ShardTable<C>, ticker: &'a dyn Worker) -> Self {
+        Self { coordinators, ticker, queued_ticks: Arc::default() }
+    }
+
     async fn run(&self) {
         tokio::join!(self.drive(), self.replay_standbys());
     }
@@ -70,8 +78,24 @@ impl<C: ShardStateMachine> Driver<'_, C> {
         self.coordinators.alarm.reset();
         self.advance_lagging().await;
         for shard in self.coordinators.all().iter().filter(|shard| shard.is_due()) {
-            self.run_job(shard, Shard::tick).await;
+            self.queue_tick(shard).await;
         }
+    }
+
+    /// Queues at most one tick of a shard. Shards that stay due, because they work off a backlog in portions, would
+    /// otherwise fill the worker's queue ahead of the timers of all others.
+    async fn queue_tick(&self, shard: &Arc<Shard<C>>) {
+        let address = Arc::as_ptr(shard).addr();
+        let is_new = self.queued_ticks.lock().insert(address);
+        if !is_new {
+            return;
+        }
+        let queued_ticks = Arc::clone(&self.queued_ticks);
+        let tick = move |shard: &Shard<C>| {
+            queued_ticks.lock().remove(&address);
+            shard.tick();
+        };
+        self.run_job(shard, tick).await;
     }
 
     async fn advance_lagging(&self) {

@@ -13,6 +13,7 @@ use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata, TxnPart
 use super::records::{self, TransactionRecord};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, ProducerId};
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::log::{collect_batch, write_in_chunks};
 use crate::coordinator::totals::Charges;
@@ -23,6 +24,16 @@ use crate::record::{TransactionMarker, TxnOutcome};
 
 /// The delay before retrying a failed write to the `__transaction_state` log.
 pub(super) const RETRY_BACKOFF_MS: u64 = 1_000;
+
+/// How many partitions the transactions of one owner may have before a tick postpones that owner's further ones. A
+/// principal can make all of its transactions time out together, and the shard's other clients wait during a tick.
+const MAX_PARTITIONS_PER_TICK: u64 = 1_024;
+
+/// The cost of ending a transaction, apart from its partitions, in the same unit.
+const TRANSACTION_COST_IN_PARTITIONS: u64 = 16;
+
+/// The time between two portions of one owner's postponed transactions.
+const POSTPONED_INTERVAL_MS: u64 = 5;
 
 /// The transactional IDs of one `__transaction_state` partition, with their producers and transactions.
 ///
@@ -128,8 +139,10 @@ impl TxnCoordinatorShard {
 
     /// Runs the expired timers. Visits a transactional ID at most once per call, so that no ID can starve the others.
     pub fn tick(&mut self, env: &mut Env<'_>) {
+        let mut cost_by_owner = BTreeMap::new();
         while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() {
             self.expire_waiting(env, &id);
+            self.postpone_if_owner_is_busy(&id, env.now, &mut cost_by_owner);
             if self.by_id.get(&id).and_then(|entry| entry.due).is_some_and(|due| due <= env.now) {
                 self.abort_or_complete(env, &id);
             }
@@ -144,6 +157,20 @@ impl TxnCoordinatorShard {
             self.expire_ids(env);
             self.expire_last_markers(env);
             self.expire_marked_partitions(env);
+        }
+    }
+
+    /// Adds a transaction that is due to its owner's cost in this tick, and postpones it if that was too high already.
+    /// The delay grows with the cost, so that the next tick need not visit all postponed transactions again.
+    fn postpone_if_owner_is_busy(&mut self, id: &Text, now: Millis, cost_by_owner: &mut BTreeMap<Owner, u64>) {
+        let Some(entry) = self.by_id.get_mut(id).filter(|entry| entry.due.is_some_and(|due| due <= now)) else {
+            return;
+        };
+        let cost = cost_by_owner.entry(entry.transaction.owner.clone()).or_default();
+        let earlier_portions = *cost / MAX_PARTITIONS_PER_TICK;
+        *cost += TRANSACTION_COST_IN_PARTITIONS + entry.transaction.partitions.len() as u64;
+        if earlier_portions > 0 {
+            entry.due = Some(now.plus(earlier_portions * POSTPONED_INTERVAL_MS));
         }
     }
 

@@ -11,3 +11,4 @@ mod memory;
 mod older_protocol;
 mod random;
 mod scenarios;
+mod turns;
