@@ -321,6 +321,11 @@ impl ShareCoordinatorShard {
             results.push(result);
         }
 
+        // Brokers send these requests, so the records count towards the share of the principal that owns the state.
+        if let Some((_, Some(state))) = snapshots.first() {
+            env.log.set_owner(Owner::new(&state.owner));
+        }
+
         // The results may depend on records that a failover can still undo, even if nothing was appended now. The
         // response therefore waits for the latest record.
         let response = self.append(env, group, &snapshots).map(|()| results);
@@ -596,6 +601,46 @@ mod tests {
         // A reset of existing state needs no room.
         let state = only(shard.initialize(env, &GROUP, &mallory, start_at(1, 777), version)).unwrap();
         assert_eq!(state.start_offset, 777);
+    }
+
+    /// A log that only records who is charged for each append.
+    #[derive(Default)]
+    struct ChargedLog {
+        owner: Owner,
+        charged: Vec<Owner>,
+    }
+
+    impl CoordinatorLog for ChargedLog {
+        fn set_owner(&mut self, owner: Owner) {
+            self.owner = owner;
+        }
+
+        fn append(&mut self, _records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+            self.charged.push(std::mem::take(&mut self.owner));
+            Ok(Offset(0))
+        }
+
+        fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+            self.append(records)
+        }
+    }
+
+    #[test]
+    fn uncommitted_records_are_charged_to_the_owner_of_the_state() {
+        let mut shard = ShareCoordinatorShard::default();
+        let mut log = ChargedLog::default();
+        let image = Image::default();
+        let totals = &Totals::unlimited();
+        let reminders = &mut Vec::new();
+        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let mallory = Owner::new("User:mallory");
+        let start = StartPosition { offset: Offset(0), epoch: LeaderEpoch(0) };
+        only(shard.initialize(env, &GROUP, &mallory, vec![(KEY, start)], None)).unwrap();
+        let state = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
+
+        // A leader's write does not name the owner.
+        only(shard.write(env, &GROUP, vec![(KEY, StoredState { owner: Text::default(), ..state })])).unwrap();
+        assert_eq!(log.charged, vec![mallory; 3]);
     }
 
     #[test]

@@ -9,12 +9,13 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use tokio::sync::Notify;
+use tokio::task::yield_now;
 use tonic::Status;
 
 use super::ShareGroups;
 use super::groups::CLOSING_GROUPS;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
-use crate::base::ledger::Owner;
+use crate::base::ledger::{Owner, SharedLedger};
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::broker::peers::connections::parse_topic_id;
@@ -25,6 +26,9 @@ use crate::partition::Partition;
 
 /// The most partitions in one request. A group id has up to 32 KiB, so this keeps the request below the peer limit.
 const MAX_REMINDERS_PER_REQUEST: usize = 500;
+
+/// The number of groups without sessions that each owner may load, however many the others have loaded.
+const RESERVED_GROUPS_PER_OWNER: u64 = 5;
 
 /// The reminders that this broker's share coordinators have requested. It is a set, so a slow leader cannot make it
 /// grow beyond the coordinators' state.
@@ -78,6 +82,7 @@ async fn remind(broker: &Broker, leader: NodeId, mut partitions: Vec<Reminder>) 
         let entries: Vec<PendingDeadLetters> = part.iter().map(to_entry).collect();
         if leader == broker.node() {
             drop(broker.share_groups().resume_dead_letters(&entries));
+            yield_now().await; // the list can be long, and this thread also serves clients
             continue;
         }
         let request = ResumeDeadLettersRequest { cluster_id: peers.cluster_id_bytes(), partitions: entries };
@@ -112,9 +117,7 @@ impl ShareGroups<'_> {
     fn load_for_dead_letters(self, group_id: &Text, replica: &Arc<Partition>, owner: &Owner) {
         let Ok(leader_epoch) = replica.require_leader() else { return };
         let mut groups = self.set.lock();
-        // Dead letters that cannot be written must not use up the room for groups that have members. A group without
-        // sessions is unloaded after a while, so the others get their turn.
-        let has_room = groups.len() < self.set.session_count() + CLOSING_GROUPS / 2
+        let has_room = may_load_without_session(&self.set.group_slots, &self.set.session_slots, owner)
             && self.set.group_slots.check(owner, 1, self.set.max_groups()).is_ok();
         if !groups.contains_key(group_id) && !has_room {
             return;
@@ -123,6 +126,34 @@ impl ShareGroups<'_> {
         let mut state = group.lock();
         if let Some(partition) = self.track_partition(&group, &mut state, replica, leader_epoch, owner) {
             partition.expects_dead_letters = true;
+        }
+    }
+}
+
+/// Returns whether `owner` may have another group loaded for its dead letters, given who has groups and sessions.
+///
+/// Dead letters that cannot be written must not use up the room for groups that have members, nor all room for the dead
+/// letters of other owners. A group without sessions is unloaded after a while, so the owner's others get their turn.
+fn may_load_without_session(groups: &SharedLedger, sessions: &SharedLedger, owner: &Owner) -> bool {
+    let has_common_room = groups.used() < sessions.used() + CLOSING_GROUPS as u64 / 2;
+    has_common_room || groups.used_by(owner) < sessions.used_by(owner) + RESERVED_GROUPS_PER_OWNER
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_dead_letters_of_one_owner_leave_room_for_those_of_another() {
+        let groups = SharedLedger::new("groups");
+        let sessions = SharedLedger::new("sessions");
+        let mut loaded = Vec::new();
+        for (name, expected) in [("User:eve", 50), ("User:bob", RESERVED_GROUPS_PER_OWNER)] {
+            let owner = Owner::new(name);
+            while may_load_without_session(&groups, &sessions, &owner) {
+                loaded.push(groups.charge(&owner, 1));
+            }
+            assert_eq!(groups.used_by(&owner), expected, "{name}");
         }
     }
 }
