@@ -339,6 +339,7 @@ impl Partitions {
         // Clients get a not-leader error, so that they look for the new leader.
         drop(partition.apply_role(&TargetRole::Wait));
         *self.traffic_of_deleted.lock() += partition.traffic.counts();
+        self.log_dirs.note_size(partition);
         self.queues[self.log_dirs.disk_of(partition)].push_closing(Arc::clone(partition));
     }
 

@@ -376,6 +376,12 @@ impl LogDirs {
         });
     }
 
+    /// Records the size of a replica that is waiting to be closed, because `review` must not take its lock.
+    pub(crate) fn note_size(&self, partition: &Partition) {
+        let bytes = partition.size();
+        self.update_used(partition, |entry| entry.bytes = Some(bytes));
+    }
+
     fn update_used(&self, partition: &Partition, change: impl FnOnce(&mut Entry)) {
         let mut catalog = self.catalog();
         if let Some((id, _)) = catalog.used_by(partition) {

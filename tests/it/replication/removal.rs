@@ -399,6 +399,23 @@ fn a_new_log_waits_for_its_directory_name_but_not_for_the_rest_of_a_large_remova
 }
 
 #[test]
+fn a_deleted_or_purged_topic_counts_in_full_while_some_of_its_logs_wait_to_be_closed() {
+    for removal in [soft_deletion(OLD), MetadataRecord::TopicDeleted { topic: OLD }] {
+        let (_machine, mut node) = start_empty();
+        node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0); LARGE_COUNT]));
+        let last = node.partitions.get(OLD, LAST).unwrap();
+        lead_and_append(&last, 0, 3);
+        let bytes = last.size();
+        assert!(bytes > 0);
+
+        // The first batch closes only empty logs.
+        node.apply_without_queues(&[removal]);
+        node.run_batch(0);
+        assert_eq!(node.log_dirs.kept_sizes().values().sum::<u64>(), bytes);
+    }
+}
+
+#[test]
 fn a_power_loss_between_two_batches_of_a_deletion_leaves_the_topic_restorable() {
     let (machine, mut node) = start_empty();
     node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0); LARGE_COUNT]));

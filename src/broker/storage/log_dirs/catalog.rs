@@ -45,7 +45,8 @@ pub(super) struct Entry {
     pub is_undeletable: bool,
     /// The cluster that wrote the log, if its disk has joined another one since.
     pub origin: Option<BootstrapId>,
-    /// The end and the size of a log that is not open, if they are known.
+    /// The end and the size of a log that is not open, if they are known. An open log has a size too, if it is damaged
+    /// or is waiting to be closed.
     pub end: Option<EndEstimate>,
     pub bytes: Option<u64>,
     /// The size of the invalid tail that keeps the log closed, because there was no room to save it.

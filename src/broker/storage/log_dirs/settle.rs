@@ -21,7 +21,7 @@ use crate::metadata::nodes::Strays;
 /// The size in bytes of each deleted topic's copies in each log directory.
 pub(crate) type KeptSizes = BTreeMap<(PathBuf, TopicId), u64>;
 
-/// A summary of the copies that are not open, as of the last review.
+/// A summary of the copies that the broker no longer uses, as of the last review.
 #[derive(Default)]
 pub(super) struct Kept {
     sizes: KeptSizes,
@@ -370,6 +370,17 @@ impl LogDirs {
                 // An unreadable copy counts as empty, so that it is reported but not preferred as leader.
                 let end = stray.partitions.entry(index).or_insert(LogEnd::EMPTY);
                 *end = entry.end.map_or(LogEnd::EMPTY, |end| end.likely).max(*end);
+            }
+        }
+
+        // Closing a large topic takes many batches. It must count in full from the first one, or a disk that is low on
+        // space would have other topics purged in its place.
+        for (_, entry) in catalog.iter().filter(|(_, it)| it.replica().is_some()) {
+            let Some(bytes) = entry.bytes else { continue };
+            let dir = &self.dirs[entry.disk];
+            let topic = entry.manifest.topic;
+            if dir.is_usable() && matches!(TopicStatus::of(image, topic), TopicStatus::Deleted | TopicStatus::Purged) {
+                *kept.sizes.entry((dir.path.to_path_buf(), topic)).or_default() += bytes;
             }
         }
         drop(catalog);
