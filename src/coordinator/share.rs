@@ -321,11 +321,6 @@ impl ShareCoordinatorShard {
             results.push(result);
         }
 
-        // Brokers send these requests, so the records count towards the share of the principal that owns the state.
-        if let Some((_, Some(state))) = snapshots.first() {
-            env.log.set_owner(Owner::new(&state.owner));
-        }
-
         // The results may depend on records that a failover can still undo, even if nothing was appended now. The
         // response therefore waits for the latest record.
         let response = self.append(env, group, &snapshots).map(|()| results);
@@ -344,10 +339,18 @@ impl ShareCoordinatorShard {
                 let key = ShareSnapshotKey { group_id: group.clone(), topic_id: *topic_id, partition: *partition };
                 ShareStateRecord::ShareSnapshot(key, state.clone()).encode(&mut writer)
             }))?;
+
+            // Brokers send these requests, so the records count towards the share of the principal that owns the state.
+            // Tombstones are not charged, because nothing soon retries the deletion of a purged topic's state.
+            let owner = match chunk.first() {
+                Some((_, Some(state))) => Owner::new(&state.owner),
+                _ => Owner::CLUSTER,
+            };
+
             // The size of a window is bounded, and a window that could not be stored would never advance.
             let offset = match records.len() {
-                1 => env.log.append_unlimited(&Owner::CLUSTER, records)?,
-                _ => env.log.append(&Owner::CLUSTER, records)?,
+                1 => env.log.append_unlimited(&owner, records)?,
+                _ => env.log.append(&owner, records)?,
             };
             chunk.iter().for_each(|(key, state)| self.apply(offset, group, *key, state.clone()));
             Ok(())
@@ -606,22 +609,17 @@ mod tests {
     /// A log that only records who is charged for each append.
     #[derive(Default)]
     struct ChargedLog {
-        owner: Owner,
         charged: Vec<Owner>,
     }
 
     impl CoordinatorLog for ChargedLog {
-        fn set_owner(&mut self, owner: Owner) {
-            self.owner = owner;
-        }
-
-        fn append(&mut self, _records: Vec<LogRecord>) -> Result<Offset, AppendError> {
-            self.charged.push(std::mem::take(&mut self.owner));
+        fn append(&mut self, owner: &Owner, _records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+            self.charged.push(owner.clone());
             Ok(Offset(0))
         }
 
-        fn append_unlimited(&mut self, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
-            self.append(records)
+        fn append_unlimited(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+            self.append(owner, records)
         }
     }
 
@@ -635,7 +633,9 @@ mod tests {
         let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
         let mallory = Owner::new("User:mallory");
         let start = StartPosition { offset: Offset(0), epoch: LeaderEpoch(0) };
-        only(shard.initialize(env, &GROUP, &mallory, vec![(KEY, start)], None)).unwrap();
+
+        // Several records are appended within the owner's share, and a single one without that limit.
+        only(shard.initialize(env, &GROUP, &mallory, vec![(KEY, start), ((KEY.0, 1), start)], None)).unwrap();
         let state = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
 
         // A leader's write does not name the owner.
