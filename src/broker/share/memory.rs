@@ -12,13 +12,34 @@
 //!   therefore cannot keep the others from being loaded.
 
 use crate::base::ledger::{Charge, Owner};
+use crate::coordinator::share::{StoredState, may_grow};
 use crate::coordinator::share_window::{MAX_ACQUISITION_BYTES, RANGE_BYTES, RESERVED_RECORDS, ShareWindow};
-use crate::coordinator::totals::Total;
+use crate::coordinator::totals::{Total, Totals};
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::share_fetch::AcquiredRecords;
+use crate::kafka_wire::messages::write_share_group_state::PartitionResult;
 
-/// The result of a write that was stored, although the state's owner has no memory left in the coordinator.
-pub(super) const STORED_BEYOND_SHARE: ErrorCode = ErrorCode::ThrottlingQuotaExceeded;
+/// The coordinator's confirmation that it has committed a partition's state.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Stored {
+    /// Whether the state's owner has no memory left in the coordinator for more ranges.
+    pub is_full: bool,
+}
+
+/// The result of writing one partition's state. After an error, nothing was stored.
+pub(super) type WriteResult = Result<Stored, ErrorCode>;
+
+/// Builds the coordinator's response to the write of one partition's state.
+pub(super) fn encode_write_result(totals: &Totals, written: Result<StoredState, ErrorCode>) -> PartitionResult {
+    match written {
+        Ok(state) => PartitionResult { is_full: !may_grow(totals, &state), ..Default::default() },
+        Err(error_code) => PartitionResult { error_code, ..Default::default() },
+    }
+}
+
+pub(super) fn decode_write_result(result: &PartitionResult) -> WriteResult {
+    if result.error_code.is_error() { Err(result.error_code) } else { Ok(Stored { is_full: result.is_full }) }
+}
 
 /// The memory of one partition's window.
 pub(super) struct WindowMemory {
@@ -81,7 +102,6 @@ impl WindowMemory {
 mod tests {
     use super::*;
     use crate::coordinator::share_window::DeliveryLimits;
-    use crate::coordinator::totals::Totals;
     use crate::kafka_wire::internal_topics::share_group_state::ACKNOWLEDGED;
     use crate::kafka_wire::internal_topics::share_group_state::share_snapshot::StateBatch;
 
@@ -113,6 +133,20 @@ mod tests {
 
         drop(first);
         assert!(second.should_load(total));
+    }
+
+    #[test]
+    fn a_write_that_is_stored_beyond_the_share_is_not_an_error() {
+        let full = Totals::new(0, 0, 0);
+        let result = encode_write_result(&full, Ok(StoredState::default()));
+        assert_eq!(result.error_code, ErrorCode::None);
+        assert_eq!(decode_write_result(&result), Ok(Stored { is_full: true }));
+
+        let result = encode_write_result(&Totals::unlimited(), Ok(StoredState::default()));
+        assert_eq!(decode_write_result(&result), Ok(Stored { is_full: false }));
+
+        let result = encode_write_result(&full, Err(ErrorCode::FencedStateEpoch));
+        assert_eq!(decode_write_result(&result), Err(ErrorCode::FencedStateEpoch));
     }
 
     #[test]

@@ -4,14 +4,14 @@
 //! - A response has one result for each partition of the request, in the same order.
 //! - A response without results means that the coordinator is unavailable.
 //! - ShareGroupDescribe lists only the subscribed topics, each under one member, and the owners of those members.
-//! - A write that was stored has the result [`STORED_BEYOND_SHARE`] if the state must not grow further.
+//! - A write that was stored has no error. Its result sets `is_full` if the state must not grow further.
 //! - The zero topic id selects all topics of a group for deletion.
 //! - A [`StateVersion`] is sent as the state epoch of a reset or a summary, and as the partition of a deletion.
 
 use std::sync::Arc;
 
 use super::ShareGroups;
-use super::memory::STORED_BEYOND_SHARE;
+use super::memory::{WriteResult, decode_write_result, encode_write_result};
 use super::reminders::ReminderQueue;
 use crate::base::ids::{LeaderEpoch, Offset, Uuid};
 use crate::base::ledger::Owner;
@@ -22,7 +22,7 @@ use crate::broker::peers::requests::PeerRequest;
 use crate::config::internal_topics::SHARE_GROUP_STATE;
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::share::{
-    Env, PartitionKey, Results, ShareCoordinatorShard, StartPosition, StateVersion, StoredState, may_grow,
+    Env, PartitionKey, Results, ShareCoordinatorShard, StartPosition, StateVersion, StoredState,
 };
 use crate::coordinator::totals::Totals;
 use crate::kafka_wire::internal_topics::share_group_state::share_snapshot::StateBatch;
@@ -144,7 +144,7 @@ impl ShareGroups<'_> {
         group: &Text,
         owner: &Owner,
         states: Vec<(PartitionKey, StoredState)>,
-    ) -> Option<Vec<ErrorCode>> {
+    ) -> Option<Vec<WriteResult>> {
         let topics = states.into_iter().map(|((topic_id, partition), state)| {
             let StoredState { state_epoch, leader_epoch, start_offset, state_batches, .. } = state;
             let state_batches = convert_batches!(state_batches => write::StateBatch);
@@ -165,7 +165,7 @@ impl ShareGroups<'_> {
         };
         let count = request.topics.len();
         let response = self.call_coordinator(group, owner, request).await?;
-        collect_exactly(count, response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
+        collect_exactly(count, response.results.iter().flat_map(|topic| &topic.partitions).map(decode_write_result))
     }
 
     /// See [`ShareCoordinatorShard::initialize`].
@@ -304,12 +304,7 @@ impl PeerRequest for write::WriteShareGroupStateRequest {
         let written =
             broker.share_groups().run_coordinator(self.group_id, |it, env, group| it.write(env, group, states)).await;
         let results = written.into_iter().flatten().map(|result| {
-            let error_code = match result {
-                Ok(state) if may_grow(&broker.share_groups().set.totals, &state) => ErrorCode::None,
-                Ok(_) => STORED_BEYOND_SHARE,
-                Err(code) => code,
-            };
-            let result = write::PartitionResult { error_code, ..Default::default() };
+            let result = encode_write_result(&broker.share_groups().set.totals, result);
             write::WriteStateResult { partitions: vec![result], ..Default::default() }
         });
         Self::Response { results: results.collect(), ..Default::default() }

@@ -13,7 +13,7 @@ use tracing::{debug, warn};
 use super::config::ShareConfig;
 use super::dead_letters;
 use super::groups::{GroupState, ShareGroup, SharePartition};
-use super::memory::STORED_BEYOND_SHARE;
+use super::memory::{Stored, WriteResult};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::ledger::Owner;
@@ -134,11 +134,11 @@ async fn write_changes(broker: &Broker, group: &ShareGroup) {
         }
         let written: Vec<_> = states.iter().map(|(key, state)| (*key, LeaderEpoch(state.leader_epoch))).collect();
         let write = pin!(broker.share_groups().write_state(&group.id, &group.owner, states));
-        let codes = track_outage(broker, group, write).await;
+        let results = track_outage(broker, group, write).await;
         for (at, ((key, epoch), waiters)) in written.into_iter().zip(waiters).enumerate() {
-            finish_write(group, key, epoch, waiters, codes.as_ref().map(|codes| codes[at]));
+            finish_write(group, key, epoch, waiters, results.as_ref().map(|results| results[at]));
         }
-        if codes.is_none() {
+        if results.is_none() {
             sleep(SHARE_RETRY_BACKOFF).await;
         }
     }
@@ -173,27 +173,26 @@ fn take_changes(state: &mut GroupState) -> (Vec<(PartitionKey, StoredState)>, Ve
     (states, waiters)
 }
 
-/// Handles the result of a partition's write. `code` is `None` if the coordinator was unavailable.
+/// Handles the result of a partition's write. `result` is `None` if the coordinator was unavailable.
 fn finish_write(
     group: &ShareGroup,
     key: PartitionKey,
     epoch: LeaderEpoch,
     mut waiters: Waiters,
-    code: Option<ErrorCode>,
+    result: Option<WriteResult>,
 ) {
     // The lock is taken first, because a fetch that is woken here must see whether the coordinator is full.
     let mut state = group.lock();
-    if matches!(code, Some(ErrorCode::None | STORED_BEYOND_SHARE)) {
+    if matches!(result, Some(Ok(_))) {
         waiters.drain(..).for_each(|waiter| _ = waiter.send(()));
     }
     let Some(partition) = state.partitions.get_mut(&key).filter(|it| it.leader_epoch == epoch && it.is_writing) else {
         return;
     };
     partition.is_writing = false;
-    match code {
-        Some(ErrorCode::None) => partition.memory.is_coordinator_full = false,
-        Some(STORED_BEYOND_SHARE) => partition.memory.is_coordinator_full = true,
-        Some(code) => {
+    match result {
+        Some(Ok(Stored { is_full })) => partition.memory.is_coordinator_full = is_full,
+        Some(Err(code)) => {
             let Partition { name, index, .. } = &*partition.replica;
             debug!(event = "share.state_fenced", group = %group.id.escape_debug(), topic = %name,
                 partition = %index, %code,
