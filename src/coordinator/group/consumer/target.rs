@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ConsumerGroup;
-use super::change::{AssignmentEpoch, Change};
-use super::member::Subscription;
+use super::change::{AssignmentEpoch, Change, GroupEpoch};
+use super::member::{ConsumerMember, Subscription};
 use crate::base::ids::TopicId;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::assignor::{Assignor, GroupSpec, MemberSpec, TopicIdPartition};
@@ -47,6 +47,7 @@ impl ConsumerGroup {
         let assigned = self.assignor(env).assign(&self.group_spec(env.image));
         if let Err(rejection) = self.admit_targets(env, &assigned) {
             self.remove_unused_topics(env, &assigned)?;
+            self.publish_reduced_targets(env)?;
             self.target_rejection = Some((Box::new(rejection), env.now));
             return Ok(());
         }
@@ -76,6 +77,26 @@ impl ConsumerGroup {
             }
         }
         write_in_chunks(&changes, |part| self.write(env, part.to_vec()))
+    }
+
+    /// Gives the current targets a new epoch if a stable member holds partitions that were removed from its target.
+    /// That member would otherwise never revoke them, and their memory may be what the refused assignment waits for.
+    fn publish_reduced_targets(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
+        let group = self.state.group;
+        let assignment = self.state.assignment;
+        let holds_removed = |member: &ConsumerMember| {
+            member.current.is_reconciled_to(assignment.epoch) && member.partition_count > member.target.len()
+        };
+        if !self.state.members.values().any(holds_removed) {
+            return Ok(());
+        }
+
+        // The group epoch stays ahead, so that the complete assignment remains due, also on a new coordinator.
+        let changes = vec![
+            Change::Group(Some(GroupEpoch { epoch: group.next(), ..group })),
+            Change::Assignment(Some(AssignmentEpoch { epoch: group.epoch, ..assignment })),
+        ];
+        self.write(env, changes)
     }
 
     /// Returns whether a new target assignment may be computed now. A group's first assignment is never delayed. Later

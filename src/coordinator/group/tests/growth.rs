@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::harness::*;
-use crate::base::ids::ProducerId;
+use crate::base::ids::{ProducerId, Uuid};
 use crate::base::ledger::Owner;
 use crate::coordinator::group::ClientInfo;
 use crate::coordinator::totals::Totals;
@@ -77,6 +77,23 @@ fn a_member_keeps_its_partitions_while_more_do_not_fit_and_can_unsubscribe() {
     let unsubscribed = shard.send_heartbeat(&subscribe("m", epoch, &["late"]));
     assert_eq!((unsubscribed.error_code, assigned_partitions(&unsubscribed).len()), (ErrorCode::None, 0));
     assert!(shard.totals.groups.used() < used / 10);
+}
+
+#[test]
+fn a_deleted_topic_is_revoked_to_make_room_for_the_one_that_replaces_it() {
+    let mut shard = limited_shard();
+    let epoch = shard.consumer_heartbeat("m", 0).member_epoch;
+    shard.delete_topic(ORDERS);
+    shard.create_topic(20, "orders", 500);
+
+    // The subscription has not changed, so only a new epoch can make the member give up the old partitions.
+    let revoked = shard.consumer_heartbeat("m", epoch);
+    assert_eq!((revoked.error_code, assigned_partitions(&revoked).len()), (ErrorCode::None, 0));
+
+    shard.fail_over();
+    let assigned = shard.consumer_heartbeat("m", revoked.member_epoch);
+    assert_eq!(assigned_partitions(&assigned).len(), 500);
+    assert_eq!(assigned.assignment.unwrap().topic_partitions[0].topic_id, Uuid([20; 16]));
 }
 
 #[test]

@@ -103,6 +103,11 @@ impl TestShard {
         self.groups.on_topics_changed();
     }
 
+    pub fn delete_topic(&mut self, topic: TopicId) {
+        self.image.apply(MetadataIndex(1), &MetadataRecord::TopicDeleted { topic });
+        self.groups.on_topics_changed();
+    }
+
     /// Replaces the coordinator with a new one that has replayed the log.
     pub fn fail_over(&mut self) {
         self.groups = replay_log(&self.log.records);
