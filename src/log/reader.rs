@@ -6,6 +6,9 @@
 //! A result contains only complete batches, exactly as stored, that end before the request's `until` offset. Clients
 //! can verify a batch's checksum, but it does not cover the base offset. Every read therefore passes all of its headers
 //! through a [`Selection`], which stops before a batch whose offsets contradict its neighbours.
+//!
+//! The result of that check is never remembered, not even for batches that this process has just written. The kernel
+//! can evict a page and read it back damaged at any time, and reports neither.
 
 use std::io;
 use std::ops::Range;
@@ -31,7 +34,8 @@ const CACHED_WINDOW_BYTES: usize = 32 * 1024;
 const COLD_WINDOW_BYTES: usize = 128 * 1024;
 
 /// The batch size from which it is cheaper to read each cached header by itself than to copy the records between them.
-const LARGE_BATCH_BYTES: usize = if cfg!(test) { 128 } else { 4096 };
+/// A system call costs about as much as copying this many bytes that are not in the processor's caches.
+const LARGE_BATCH_BYTES: usize = if cfg!(test) { 128 } else { 8 * 1024 };
 
 /// The size up to which copying batches is cheaper than a zero-copy send, which takes an extra system call.
 pub(super) const MAX_COPY_BYTES: usize = if cfg!(test) { 256 } else { 32 * 1024 };
@@ -166,7 +170,8 @@ impl ColdRead {
     }
 
     fn try_measure(mut self) -> Result<ReadLocation, LogError> {
-        let first = match self.view.find_start(&self.request, Wait::No) {
+        let resolved = self.view.resolve_floor(self.request.from);
+        let first = match resolved.and_then(|()| self.view.find_start(&self.request, Wait::No)) {
             Ok(Some(first)) => first,
             Ok(None) => return Ok(ReadLocation::Memory(LogSlice::empty(self.request.from))),
             Err(error) if is_uncached(&error) => return Ok(ReadLocation::Cold(self)),
@@ -229,6 +234,17 @@ impl SegmentView {
             Some(first) => self.copy(&first, request, wait),
             None => Ok(LogSlice::empty(request.from)),
         }
+    }
+
+    /// Replaces `floor` with its entry, from the page cache. A fetch searches for its first batch twice, to measure and
+    /// to select, and a lookup in a large index file takes up to a dozen reads.
+    fn resolve_floor(&mut self, from: Offset) -> Result<(), LogError> {
+        self.floor = IndexLookup::Resolved(self.find_floor(from, Wait::No)?);
+        Ok(())
+    }
+
+    fn find_floor(&self, from: Offset, wait: Wait) -> Result<Option<OffsetEntry>, LogError> {
+        self.floor.find(wait, |entry| entry.last_offset <= from).map_err(LogError::io(&self.path))
     }
 
     /// Returns the first requested batch, or `None` if there is none or it exceeds a limit of the request.
@@ -349,7 +365,7 @@ impl SegmentView {
     }
 
     fn search(&self, from: Offset, wait: Wait) -> Result<Option<FoundBatch>, LogError> {
-        let entry = self.floor.find(wait, |entry| entry.last_offset <= from).map_err(LogError::io(&self.path))?;
+        let entry = self.find_floor(from, wait)?;
         let entry = entry.filter(|entry| entry.position > 0); // Kafka pads its index files with zeros
         let start = entry.map_or(0, |entry| u64::from(entry.position));
 
@@ -393,7 +409,8 @@ impl SegmentView {
         let mut position = positions.start;
         while position < positions.end {
             // A disk serves a few large reads faster than many small ones, so a blocking read always fills the window.
-            let len = if wait == Wait::No && previous_size >= LARGE_BATCH_BYTES { HEADER_LEN } else { window.len() };
+            let is_large = previous_size >= LARGE_BATCH_BYTES.min(window.len());
+            let len = if wait == Wait::No && is_large { HEADER_LEN } else { window.len() };
             let read = self.read_at_least(HEADER_LEN, &mut window[..len], position, wait)?;
 
             let mut at = 0;
