@@ -1,7 +1,7 @@
 //! The gate through which all I/O of one log directory passes.
 //!
 //! A hung disk returns no error, so only a count of the calls that have not returned can reveal it. The gate keeps that
-//! count for the broker's watchdog, and records the latency and the errors of all calls. It never delays or rejects a
+//! count for the broker's watchdog, and records the latency and the errors of the calls. It never delays or rejects a
 //! call. It also limits the number of files that the directory's logs keep open (`file_cache.rs`).
 
 use std::io::{self, ErrorKind, IoSlice};
@@ -40,6 +40,7 @@ pub struct DiskStats {
 pub struct CallStats {
     pub calls: u64,
     pub errors: u64,
+    /// The time of the calls. Reads that use only the page cache are not timed.
     pub time: Duration,
 }
 
@@ -147,13 +148,19 @@ impl Meter {
     }
 
     fn measure<T>(&self, counters: &CallCounters, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
-        let group = self.begin_call();
         let started_at = Instant::now();
+        let result = self.count(counters, call);
+        counters.nanos.fetch_add(started_at.elapsed().as_nanos() as u64, Relaxed);
+        result
+    }
+
+    /// Like [`Self::measure`], but does not read the clock. The watchdog still notices if the call hangs.
+    fn count<T>(&self, counters: &CallCounters, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        let group = self.begin_call();
         let result = call();
         self.end_call(group);
 
         counters.calls.fetch_add(1, Relaxed);
-        counters.nanos.fetch_add(started_at.elapsed().as_nanos() as u64, Relaxed);
         if result.as_ref().is_err_and(is_disk_error) {
             counters.errors.fetch_add(1, Relaxed);
         }
@@ -244,7 +251,8 @@ impl File for GatedFile {
     }
 
     fn read_at_cached(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
-        self.meter.measure(&self.meter.reads, || self.file.read_at_cached(buffer, position))
+        // A fetch makes such a read for each of its batches, and their time does not depend on the disk.
+        self.meter.count(&self.meter.reads, || self.file.read_at_cached(buffer, position))
     }
 
     fn write_at(&self, slices: &[IoSlice<'_>], position: u64) -> io::Result<()> {
@@ -322,6 +330,8 @@ mod tests {
         let stats = gate.stats();
         let counts = [stats.reads, stats.writes, stats.syncs, stats.others].map(|kind| (kind.calls, kind.errors));
         assert_eq!(counts, [(1, 0), (1, 0), (1, 1), (3, 0)]);
+        assert_eq!(stats.reads.time, Duration::ZERO, "a read from the page cache should not be timed");
+        assert!(stats.writes.time > Duration::ZERO);
         assert_eq!(stats.open_files, 1);
         drop(file);
         assert_eq!(gate.stats().open_files, 0);
