@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{FallocateFlags, FlockOperation};
+use rustix::fs::{FallocateFlags, FlockOperation, OFlags};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::process::{Resource, getrlimit};
 use tracing::info;
@@ -40,6 +40,10 @@ impl Disk for SystemDisk {
             OpenMode::CreateNew => options.write(true).create_new(true),
         };
         let file = options.open(path)?;
+
+        // Otherwise every read checks the file's access time, and the first read after an append rewrites the inode.
+        // Only the file's owner may set this flag, so passing it to `open` could make the call fail.
+        let _ = rustix::fs::fcntl_setfl(&file, OFlags::NOATIME);
         Ok(Arc::new(OpenFile { file, fallback: OnceLock::new(), fallback_logged: Arc::clone(&self.fallback_logged) }))
     }
 
@@ -253,5 +257,19 @@ mod tests {
     fn sync_dir_succeeds_if_unsupported() {
         assert_eq!(fs::File::open("/proc").unwrap().sync_all().unwrap_err().kind(), io::ErrorKind::InvalidInput);
         SystemDisk::default().sync_dir(Path::new("/proc")).unwrap();
+    }
+
+    #[test]
+    fn reads_do_not_update_the_access_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let file = SystemDisk::default().open(&path, OpenMode::Create).unwrap();
+        file.write_at(&[IoSlice::new(b"data")], 0).unwrap();
+
+        // With the usual `relatime` mount option, a read updates an access time that is this old.
+        let long_ago = fs::FileTimes::new().set_accessed(std::time::UNIX_EPOCH);
+        fs::File::open(&path).unwrap().set_times(long_ago).unwrap();
+        file.read_at(&mut [0; 4], 0).unwrap();
+        assert_eq!(fs::metadata(&path).unwrap().atime(), 0);
     }
 }
