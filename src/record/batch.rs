@@ -3,7 +3,7 @@
 //! A [`Batch`] always has magic 2 and exactly the length given in its header. Parsing does not verify the CRC; the
 //! `check` module does. Records are never copied: the leader encodes a new header and reuses the record bytes.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes};
 
 use super::RecordError;
 use super::compression::{Compression, compress, decompress, decompress_in_chunks};
@@ -82,7 +82,9 @@ impl BatchHeader {
     }
 
     pub fn encode(&self) -> Bytes {
-        let mut head = BytesMut::with_capacity(HEADER_LEN);
+        // Every append encodes a header. Writes to an array are inlined, whereas a `BytesMut` takes a call for each.
+        let mut bytes = [0_u8; HEADER_LEN];
+        let mut head = &mut bytes[..];
         head.put_i64(self.base_offset.0);
         head.put_i32(self.length);
         head.put_i32(self.leader_epoch.0);
@@ -96,7 +98,7 @@ impl BatchHeader {
         head.put_i16(self.producer_epoch.0);
         head.put_i32(self.base_sequence);
         head.put_i32(self.count);
-        head.freeze()
+        Bytes::copy_from_slice(&bytes)
     }
 
     /// Returns the size of the batch in bytes, including the header.
