@@ -31,6 +31,12 @@ impl Frame {
         self.size() - self.splices.iter().filter_map(stored).sum::<usize>()
     }
 
+    /// Returns the frame's only segment, or `None` if it has records that are stored separately. Most frames have none,
+    /// and this is far cheaper than [`Self::segments`].
+    pub(crate) fn only_segment(&self) -> Option<Records> {
+        self.splices.is_empty().then(|| Records::Memory(self.buffer.clone()))
+    }
+
     /// Returns the segments to write to the socket, in order.
     pub fn segments(&self) -> impl Iterator<Item = Records> {
         let starts = std::iter::once(0).chain(self.splices.iter().map(|(at, _)| *at));

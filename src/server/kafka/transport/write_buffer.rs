@@ -63,7 +63,10 @@ struct UnsentResponse {
 
 impl WriteBuffer {
     pub fn push(&mut self, frame: &Frame) {
-        self.segments.extend(frame.segments());
+        match frame.only_segment() {
+            Some(segment) => self.segments.push_back(segment),
+            None => self.segments.extend(frame.segments()),
+        }
         let response = UnsentResponse { unwritten_bytes: frame.size(), memory_bytes: frame.memory_bytes() };
         self.bytes += response.unwritten_bytes;
         self.memory += response.memory_bytes;
