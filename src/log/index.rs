@@ -211,13 +211,9 @@ impl<E: IndexEntry> Index<E> {
         Ok(())
     }
 
-    /// Returns all entries in two parts: the index file (`None` if empty) and the entries buffered in memory.
-    pub(super) fn entries(&mut self, dir: &SegmentDir) -> Result<(Option<IndexFile>, Vec<E>), LogError> {
-        let stored = match self.stored {
-            0 => None,
-            count => Some(IndexFile { base: self.base, count, file: self.open(dir)? }),
-        };
-        Ok((stored, self.buffered.clone()))
+    /// Returns the number of entries in the index file, and the entries that are buffered in memory.
+    pub(super) fn entries(&self) -> (u32, Vec<E>) {
+        (self.stored, self.buffered.clone())
     }
 
     /// Closes the file and frees unused memory. Buffered entries are kept.
@@ -289,6 +285,11 @@ impl<E: IndexEntry> IndexLookup<E> {
 }
 
 impl IndexFile {
+    /// Opens the first `count` entries of an index for reading. The file does not enter the disk's file cache.
+    pub(super) fn open(dir: &SegmentDir, base: Offset, kind: FileKind, count: u32) -> Result<Self, LogError> {
+        Ok(Self { base, count, file: dir.open(base, kind, OpenMode::Read)? })
+    }
+
     /// Skips the entries that match `before`, then calls `visit` on each remaining entry until it returns false.
     /// Returns whether the end of the index was reached.
     pub(super) fn for_each<E: IndexEntry>(

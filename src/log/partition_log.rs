@@ -64,6 +64,8 @@ pub struct Log {
     pub(super) staged: Vec<Offset>,
     /// Counts truncations, so that a flush that overlapped a truncation does not advance the recovery point.
     pub(super) generation: u64,
+    /// Counts the times that compaction has replaced segments.
+    pub(super) swaps: u64,
     /// Whether the log was truncated or reset, and no flush has made that durable since.
     pub(super) has_unsynced_truncation: bool,
     /// The number of file creations, renames and deletions in the partition directory.
@@ -108,6 +110,7 @@ impl Log {
             cleaning_to: start,
             staged: Vec::new(),
             generation: 0,
+            swaps: 0,
             has_unsynced_truncation: false,
             dir_changes: 0,
             dir_changes_synced: 0,

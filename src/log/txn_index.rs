@@ -16,7 +16,6 @@
 //! together with its marker. Otherwise, consumers would also skip the producer's later records.
 
 use std::ops::Range;
-use std::path::PathBuf;
 
 use bytes::{Buf, BufMut};
 
@@ -58,16 +57,23 @@ impl IndexEntry for AbortedTransaction {
 }
 
 /// A search for aborted transactions, which a worker runs without holding the log's mutex.
+///
+/// A long transaction makes it span any number of segments, so it opens their indexes one at a time, when it runs. They
+/// may have been replaced by then, so its result is valid only if [`Log::is_search_current`] holds afterwards.
 #[derive(Default)]
 pub struct AbortedSearch {
     from: Offset,
+    /// The log's directory, or `None` if there is no index to search.
+    dir: Option<SegmentDir>,
+    /// The result of `Log::count_rewrites` when the search was prepared.
+    rewrites: u64,
     indexes: Vec<TxnIndexView>,
 }
 
-/// One segment's transaction index: the entries on disk, followed by those that are only in memory.
+/// One segment's transaction index: the number of entries on disk, and the later ones that are only in memory.
 struct TxnIndexView {
-    path: PathBuf,
-    stored: Option<IndexFile>,
+    base: Offset,
+    stored: u32,
     recent: Vec<AbortedTransaction>,
 }
 
@@ -93,23 +99,36 @@ impl Log {
     }
 
     /// Prepares a search for the aborted transactions that overlap the offsets `from..until`.
-    pub fn search_aborted(&mut self, from: Offset, until: Offset) -> Result<AbortedSearch, LogError> {
+    pub fn search_aborted(&self, from: Offset, until: Offset) -> Result<AbortedSearch, LogError> {
         self.check_usable()?;
 
         // A transaction is indexed in the segment of its marker, which can be much later than its records. The search
         // can stop once the last stable offset has reached `until`, because all earlier transactions had ended by then.
         let first = self.segment_index(from);
         let mut indexes = Vec::new();
-        for segment in &mut self.segments[first..] {
+        for segment in &self.segments[first..] {
             let Some(last) = segment.last_aborted() else { continue };
             if last.last >= from {
-                indexes.push(segment.aborted_view(&self.dir)?);
+                indexes.extend(segment.aborted_view());
             }
             if last.last_stable >= until || Mutant::AbortedInOneSegment.is_enabled() {
                 break;
             }
         }
-        Ok(AbortedSearch { from, indexes })
+        let dir = (!indexes.is_empty()).then(|| self.dir.clone());
+        Ok(AbortedSearch { from, dir, rewrites: self.count_rewrites(), indexes })
+    }
+
+    /// Returns whether the indexes still have the entries that they had when `search` was prepared. If not, the search
+    /// may have missed a transaction whose records were read at that time.
+    pub(crate) fn is_search_current(&self, search: &AbortedSearch) -> bool {
+        search.rewrites == self.count_rewrites()
+    }
+
+    /// Counts the truncations and compaction swaps. Unlike the log's version, this ignores rolls, which can be so
+    /// frequent that a long search would never be current.
+    fn count_rewrites(&self) -> u64 {
+        self.generation + self.swaps
     }
 }
 
@@ -206,10 +225,9 @@ impl Segment {
         })
     }
 
-    fn aborted_view(&mut self, dir: &SegmentDir) -> Result<TxnIndexView, LogError> {
-        let path = dir.file_path(self.base(), FileKind::TxnIndex);
-        let (stored, recent) = self.aborted_index().entries(dir)?;
-        Ok(TxnIndexView { path, stored, recent })
+    fn aborted_view(&self) -> Option<TxnIndexView> {
+        let (stored, recent) = self.aborted.as_ref()?.entries();
+        Some(TxnIndexView { base: self.base(), stored, recent })
     }
 }
 
@@ -220,7 +238,8 @@ impl AbortedSearch {
     }
 
     /// Returns the aborted transactions that may overlap the fetched records below `until`, sorted by marker offset.
-    pub fn run(self, until: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
+    pub fn run(&self, until: Offset) -> Result<Vec<AbortedTransaction>, LogError> {
+        let Some(dir) = &self.dir else { return Ok(Vec::new()) };
         let mut found = Vec::new();
         let mut visit = |transaction: AbortedTransaction| {
             if transaction.last >= self.from && transaction.first < until {
@@ -228,10 +247,16 @@ impl AbortedSearch {
             }
             transaction.last_stable < until
         };
-        for TxnIndexView { path, stored, recent } in self.indexes {
-            let is_before = |entry: &AbortedTransaction| entry.last < self.from;
-            let has_more = stored.map_or(Ok(true), |stored| stored.for_each(is_before, &mut visit));
-            if !has_more.map_err(LogError::io(path))? || !recent.into_iter().all(&mut visit) {
+        for index in &self.indexes {
+            if index.stored > 0 {
+                let file = IndexFile::open(dir, index.base, FileKind::TxnIndex, index.stored)?;
+                let is_before = |entry: &AbortedTransaction| entry.last < self.from;
+                let has_more = file.for_each(is_before, &mut visit);
+                if !has_more.map_err(LogError::io(dir.file_path(index.base, FileKind::TxnIndex)))? {
+                    break;
+                }
+            }
+            if !index.recent.iter().copied().all(&mut visit) {
                 break;
             }
         }

@@ -95,6 +95,7 @@ impl Log {
         // The `.log.swap` file is renamed last, because recovery finishes the swap only while it exists. The first
         // source needs no deletion, because that rename replaces it.
         self.guard_removal(|log| {
+            log.swaps += 1;
             let mut replaced = DeletedFiles::new(&log.dir);
             for base in &cleaned.bases[1..] {
                 for kind in FileKind::SEGMENT {

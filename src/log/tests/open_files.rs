@@ -141,6 +141,27 @@ fn a_read_without_room_opens_no_file() {
 }
 
 #[test]
+fn a_search_behind_a_long_transaction_holds_no_file_until_it_runs() {
+    let (_, gate) = gated_disk(0);
+    let mut log = create(&gate, 0);
+    for last in (0..100).map(Offset) {
+        append(&mut log).unwrap();
+        let aborted =
+            AbortedTransaction { producer: ProducerId(last.0), first: Offset(0), last, last_stable: Offset(0) };
+        log.add_aborted(aborted).unwrap();
+        log.roll(NOW).unwrap();
+    }
+    let open_before = gate.stats().open_files;
+    let search = log.search_aborted(Offset(0), Offset(1)).unwrap();
+    assert_eq!(gate.stats().open_files, open_before);
+
+    append(&mut log).unwrap();
+    log.roll(NOW).unwrap();
+    assert_eq!(search.run(Offset(1)).unwrap().len(), 100);
+    assert!(log.is_search_current(&search), "a roll should not invalidate a search");
+}
+
+#[test]
 fn a_truncation_or_reset_that_cannot_write_the_epochs_is_completed_by_a_flush() {
     type Change = fn(&mut Log) -> Result<(), LogError>;
     let changes: [Change; 2] =

@@ -66,6 +66,8 @@ pub struct FetchResult {
     pub(crate) partition: Arc<Partition>,
     /// The version of the log when the fetch started.
     pub(crate) version: u64,
+    /// The parameters of the fetch. Once the size of the records is known, `max_bytes` is that size.
+    pub(crate) spec: FetchSpec,
 }
 
 impl FetchResult {
@@ -103,7 +105,23 @@ impl FetchResult {
                 unreachable!("`locate` should have resolved the read to a position in a file")
             }
         };
-        let aborted = std::mem::take(&mut self.search).run(until);
+        if self.search.is_empty() {
+            return Ok(self);
+        }
+        let search = std::mem::take(&mut self.search);
+        let aborted = search.run(until);
+
+        // Compaction may have removed an aborted transaction from its index after its records were read, and retention
+        // may have deleted an index. The records are then withheld, and the next fetch reads the changed log.
+        let is_outdated = {
+            let state = self.partition.lock();
+            let may_have_raced = aborted.is_err() && !state.log.is_unchanged_since(self.version);
+            may_have_raced || !state.log.is_search_current(&search)
+        };
+        if is_outdated {
+            self.clear_records(self.spec.offset);
+            return Ok(self);
+        }
         self.aborted = aborted.map_err(|error| self.partition.on_read_failed(self.version, error))?;
         Ok(self)
     }
@@ -230,6 +248,7 @@ impl Partition {
             is_from_follower,
             partition: self.to_arc(),
             version: state.log.version(),
+            spec: *spec,
         };
         // R7: an offset between the high watermark and the log end is valid, but has nothing to read yet.
         let is_early = spec.offset > limit && spec.offset <= state.log.log_end();
@@ -249,6 +268,9 @@ impl Partition {
         let records = reading.try_locate().map_err(|error| self.on_read_failed(fetched.version, error))?;
         if matches!(&records, ReadLocation::Memory(slice) if slice.size == 0) {
             fetched.search = AbortedSearch::default(); // no records, so nothing to filter
+        }
+        if !matches!(records, ReadLocation::Cold(_)) {
+            fetched.spec.max_bytes = records.size();
         }
         Ok(FetchResult { records, ..fetched })
     }

@@ -386,3 +386,27 @@ fn an_open_transaction_bounds_compaction() {
     broker.compact(0);
     assert!(leader.size() < before / 2, "{} of {before} bytes are left", leader.size());
 }
+
+#[test]
+fn records_are_withheld_if_compaction_overtakes_their_search_for_aborted_transactions() {
+    let mut cluster = Cluster::new(1);
+    cluster.settings.log.segment_bytes = 400;
+    cluster.settings.cleanup.compact =
+        Some(CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: i64::MAX });
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    let broker = cluster.broker(1);
+    let leader = broker.partition(0);
+    append(&leader, ONE, 0).unwrap();
+    end_txn(&cluster, 1, &marker(ONE, false));
+    for value in 0..20u8 {
+        broker.produce_key(0, "a", &[value; 50]);
+    }
+    super::cluster::flush(&leader);
+
+    let fetch = || leader.fetch(&fetch_from(0, Isolation::ReadCommitted), None).unwrap();
+    let overtaken = fetch();
+    broker.compact(0);
+    assert_eq!(overtaken.complete().unwrap().records.size(), 0);
+    assert!(fetch().complete().unwrap().records.size() > 0, "the next fetch should read the compacted log");
+}
