@@ -439,11 +439,15 @@ fn contains(ranges: &[RangeInclusive<Offset>], offset: Offset) -> bool {
 
 /// Concatenates the batches that contain acquired records.
 fn join_acquired(mut batches: Vec<(BatchSpan, Bytes)>, ranges: &[AcquiredRecords]) -> Bytes {
+    let read_count = batches.len();
     batches.retain(|(span, _)| {
         let next = ranges.get(ranges.partition_point(|range| range.last_offset < span.first));
         next.is_some_and(|range| range.first_offset < span.end)
     });
-    if let [(_, only)] = &batches[..] {
+    // A batch of a larger read is copied, because it would keep the whole buffer alive and count only as itself.
+    if let [(_, only)] = &batches[..]
+        && read_count == 1
+    {
         return only.clone();
     }
     let mut joined = BytesMut::with_capacity(batches.iter().map(|(_, bytes)| bytes.len()).sum());
@@ -454,6 +458,16 @@ fn join_acquired(mut batches: Vec<(BatchSpan, Bytes)>, ranges: &[AcquiredRecords
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_acquired_batch_does_not_keep_the_rest_of_its_read_alive() {
+        let read = Bytes::from(vec![7_u8; 1_000]);
+        let span = |first: i64| BatchSpan { first, end: first + 1, is_deliverable: true };
+        let batches = vec![(span(0), read.slice(..100)), (span(1), read.slice(100..))];
+        let records = join_acquired(batches, &[AcquiredRecords::default()]);
+        assert_eq!(records.len(), 100);
+        assert!(read.is_unique(), "the acquired records should have their own buffer");
+    }
 
     #[test]
     fn finds_exactly_the_offsets_of_aborted_ranges() {

@@ -68,6 +68,14 @@ pub struct FetchResult {
     pub(crate) version: u64,
     /// The parameters of the fetch. Once the size of the records is known, `max_bytes` is that size.
     pub(crate) spec: FetchSpec,
+    /// Set if the records and the search were dropped, so that `complete` must read the partition again.
+    postponed: Option<PostponedRead>,
+}
+
+/// A read that has dropped its records and files, and waits for a worker.
+struct PostponedRead {
+    /// Whether the read includes a search for aborted transactions.
+    has_search: bool,
 }
 
 impl FetchResult {
@@ -81,7 +89,31 @@ impl FetchResult {
 
     /// Returns whether a disk lookup is pending, in which case a worker must call `complete`.
     pub(crate) fn is_incomplete(&self) -> bool {
-        matches!(self.records, ReadLocation::Cold(_)) || !self.search.is_empty()
+        matches!(self.records, ReadLocation::Cold(_)) || !self.search.is_empty() || self.postponed.is_some()
+    }
+
+    /// Drops the records and their files, and leaves the whole read to `complete`. Any number of reads can wait for a
+    /// disk, so they must hold nothing while they wait.
+    pub(crate) fn postpone(&mut self) {
+        if self.postponed.is_none() {
+            let has_search = !self.search.is_empty();
+            self.clear_records(self.spec.offset);
+            self.postponed = Some(PostponedRead { has_search });
+        }
+    }
+
+    /// Starts a postponed read again. The replica's role is checked again too, because its log may have changed.
+    fn resume(mut self) -> Result<Self, PartitionError> {
+        if self.postponed.take().is_none() {
+            return Ok(self);
+        }
+        match self.partition.begin_fetch(&self.spec, None, self.is_from_follower) {
+            Ok((LogRead::Memory(slice), fetched)) => Ok(Self { records: ReadLocation::Memory(slice), ..fetched }),
+            Ok((LogRead::File(read), fetched)) => Ok(Self { records: ReadLocation::Cold(read), ..fetched }),
+            // Callers confirm this error before they report it, so it is left to the next fetch.
+            Err(PartitionError::OffsetOutOfRange) => Ok(self),
+            Err(error) => Err(error),
+        }
     }
 
     /// Prepares records that were only measured for sending. If that needs disk I/O, the result becomes incomplete.
@@ -95,6 +127,7 @@ impl FetchResult {
 
     /// Locates uncached records and looks up aborted transactions. Blocks on disk I/O.
     pub fn complete(mut self) -> Result<Self, PartitionError> {
+        self = self.resume()?;
         if let ReadLocation::Measured(read, _) | ReadLocation::Cold(read) = self.records {
             self.records = read.locate().map_err(|error| self.partition.on_read_failed(self.version, error))?;
         }
@@ -126,21 +159,23 @@ impl FetchResult {
         Ok(self)
     }
 
-    /// Runs `read`, such as [`Self::complete`], on the worker of the partition's disk, on behalf of `owner`.
+    /// Runs `read`, such as [`Self::complete`], on the worker of the partition's disk, on behalf of `owner`. The result
+    /// holds no records or files while it waits, so `read` must complete it.
     ///
     /// A long transaction can make a search for aborted transactions scan the rest of the log's transaction indexes.
     /// Principals therefore take turns at reads that include a search. Other reads are short, and need no turn.
     pub async fn run_on_reader(
-        self,
+        mut self,
         owner: &Owner,
         read: impl FnOnce(Self) -> Result<Self, PartitionError> + Send + 'static,
     ) -> Result<Self, PartitionError> {
         let reader = self.partition.reader();
-        let _turn = if self.search.is_empty() {
-            None
-        } else {
+        self.postpone();
+        let _turn = if self.postponed.as_ref().is_some_and(|postponed| postponed.has_search) {
             let turns = self.partition.aborted_search_turns();
             Some(turns.wait_for_turn(owner).await)
+        } else {
+            None
         };
         // A cancelled caller releases its turn, so its job must not run either.
         reader.compute(move || read(self)).await
@@ -156,6 +191,7 @@ impl FetchResult {
     pub(crate) fn clear_records(&mut self, offset: Offset) {
         self.records = ReadLocation::Memory(LogSlice::empty(offset));
         self.search = AbortedSearch::default();
+        self.postponed = None;
     }
 
     /// Reads the records into memory if that needs no disk I/O, and returns whether it did.
@@ -249,6 +285,7 @@ impl Partition {
             partition: self.to_arc(),
             version: state.log.version(),
             spec: *spec,
+            postponed: None,
         };
         // R7: an offset between the high watermark and the log end is valid, but has nothing to read yet.
         let is_early = spec.offset > limit && spec.offset <= state.log.log_end();

@@ -163,6 +163,30 @@ fn a_search_for_aborted_transactions_overtakes_the_backlog_of_another_principal(
 }
 
 #[test]
+fn a_read_holds_no_records_while_it_waits_for_its_worker() {
+    let cluster = Cluster::new(1);
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    let leader = cluster.broker(1).partition(0);
+    append(&leader, ONE, 0).unwrap();
+    end_txn(&cluster, 1, &marker(ONE, false));
+    let fetch = || leader.fetch(&fetch_from(0, Isolation::ReadCommitted), None).unwrap();
+    let size = fetch().complete().unwrap().records.size();
+    assert!(size > 0);
+
+    // The worker reads the partition again, but must not return more than the caller has counted.
+    let waiting = fetch();
+    cluster.broker(1).produce_committed(0, 1, 10);
+    let read = |fetched: FetchResult| match fetched.records.size() {
+        0 => fetched.complete(),
+        held => Err(PartitionError::Storage(format!("the read has held {held} bytes"))),
+    };
+    let eve = Owner::new("User:eve");
+    let fetched = block_on(waiting.run_on_reader(&eve, read)).unwrap();
+    assert_eq!((fetched.records.size(), fetched.aborted.len()), (size, 1));
+}
+
+#[test]
 fn after_an_unclean_election_only_the_leader_can_verify_that_a_transaction_is_still_open() {
     // The batch begins or continues its transaction, and the coordinator responds before or after the election.
     for (sequence, is_response_late) in [(0, false), (0, true), (2, false), (2, true)] {
