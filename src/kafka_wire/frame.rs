@@ -37,6 +37,11 @@ impl Frame {
         self.splices.is_empty().then(|| Records::Memory(self.buffer.clone()))
     }
 
+    /// Returns the number of file ranges, each of which keeps its file open.
+    pub(crate) fn file_count(&self) -> usize {
+        self.splices.iter().filter(|(_, records)| matches!(records, Records::Stored(..))).count()
+    }
+
     /// Returns the segments to write to the socket, in order.
     pub fn segments(&self) -> impl Iterator<Item = Records> {
         let starts = std::iter::once(0).chain(self.splices.iter().map(|(at, _)| *at));

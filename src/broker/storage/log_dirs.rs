@@ -178,10 +178,11 @@ impl LogDirs {
         }
     }
 
-    /// Gives the disks equal shares of half the open file limit. The rest is for connections and short-lived files.
+    /// Gives the disks equal shares of three eighths of the open file limit. Fetches and their responses may hold
+    /// another eighth (`server/kafka/transport/memory.rs`). The other half is for connections and short-lived files.
     pub(crate) fn limit_open_files(&self) {
         let Some(limit) = self.world.disk.max_open_files() else { return };
-        let share = (limit / 2 / self.dirs.len()).max(1);
+        let share = (limit / 8 * 3 / self.dirs.len()).max(1);
         self.dirs.iter().for_each(|dir| dir.gate.set_max_open_files(share));
     }
 

@@ -119,6 +119,7 @@ impl KafkaPort {
             schema_rejections: Arc::default(),
             follower_fetches: Arc::default(),
         };
+        metrics.memory.limit_files(world.disk.max_open_files(), reactors.len());
         let rules = DeadLetterRules { security: security.clone(), quotas: metrics.client_quotas.clone() };
         broker.share_groups().set_dead_letter_policy(Box::new(rules));
         let shared = ListenerContext::new(broker.clone(), metrics.clone(), security);
@@ -143,7 +144,7 @@ impl KafkaPort {
         let relay = Arc::new(RelayAcceptor::new(&shared, reactors, turns, config, closing));
         let schema_registry = shared.schema_registry.clone();
         let peer_handler = create_peer_handler(broker, &relay, &metrics).with_schema_registry(schema_registry.clone());
-        let limits_task = watch_limits(broker.clone(), metrics.clone(), names);
+        let limits_task = watch_limits(broker.clone(), metrics.clone(), names, reactors.len());
         let limits_task = world.executor.spawn_essential("kafka.limits", Box::pin(limits_task));
         let logins_task = world.executor.spawn_essential("kafka.logins", Box::pin(announce_changes(shared.clone())));
         let stage_task = world.executor.spawn("kafka.stage", Box::pin(close_plaintext_when_required(shared)));
@@ -190,13 +191,14 @@ fn create_peer_handler(broker: &Broker, relay: &Arc<RelayAcceptor>, metrics: &Po
     PeerRequestHandler::new(broker.clone()).with_kafka_port(Arc::new(accept), metrics)
 }
 
-/// Updates the connection limits and the client quotas whenever the metadata changes.
-async fn watch_limits(broker: Broker, metrics: PortMetrics, listeners: Vec<String>) {
+/// Updates the limits on connections and open files, and the client quotas whenever the metadata changes.
+async fn watch_limits(broker: Broker, metrics: PortMetrics, listeners: Vec<String>, reactors: usize) {
     let mut image = broker.image();
     loop {
         metrics.client_quotas.set(image.quotas());
         metrics.connection_quotas.set_address_rates(image.quotas());
         metrics.connection_quotas.set_limits(read_limits(&broker, &image, &listeners));
+        metrics.memory.limit_files(broker.world().disk.max_open_files(), reactors);
         image = broker.image_after(image.applied()).await;
     }
 }

@@ -11,6 +11,7 @@ pub mod commands;
 mod connections;
 mod conversion;
 mod cost;
+mod fetches;
 mod groups;
 mod markers;
 mod owners;

@@ -41,7 +41,9 @@ use crate::kafka_wire::{ErrorCode, Frame, Records};
 use crate::log::{LogSlice, ReadLocation};
 use crate::partition::{FetchResult, Isolation, PartitionError, TrafficKind};
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource};
-use crate::server::kafka::fetch::{FetchParams, FetchPass, FetchSession, PartitionKey, ReplicaChoice, SessionLease};
+use crate::server::kafka::fetch::{
+    DiskWait, FetchParams, FetchPass, FetchSession, PartitionKey, ReplicaChoice, SessionLease,
+};
 use crate::server::kafka::limits::MAX_PARKED;
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
 use crate::server::kafka::request::partitions::LeaderHints;
@@ -75,21 +77,22 @@ pub(crate) fn handle(context: RequestContext, request: FetchRequest) -> Result<A
         fetch.deadline = Instant::now();
     }
     let mut pass = fetch.read(&context);
+
+    // Every other connection may run before the future is first polled, so it gets the pass only with a charge.
+    let mut disk_wait = None;
     if fetch.has_enough(&pass) && !pass.has_out_of_range {
         pass.select_records();
         if !pass.is_incomplete {
             return Ok(ApiResponse::Ready(fetch.respond(&context, pass)?));
         }
+        disk_wait = Some(DiskWait::start(&context, pass)?);
     }
     let waiting = context.client.memory.start_waiting(weight).ok_or(DisconnectReason::TooManyHeldRequests)?;
     Ok(ApiResponse::Deferred(Box::pin(async move {
-        let mut pass = fetch.wait(&context, pass).await;
-        if pass.has_out_of_range {
-            drop(pass);
-            pass = fetch.confirm_out_of_range(&context).await;
-        }
-        pass.select_records();
-        complete_reads(&context, &mut pass).await?;
+        let pass = match disk_wait {
+            Some(disk_wait) => disk_wait.finish(&context).await?,
+            None => fetch.wait_for_records(&context).await?,
+        };
         drop(waiting);
         fetch.respond(&context, pass)
     })))
@@ -171,13 +174,20 @@ impl PendingFetch {
             || self.deadline <= Instant::now()
     }
 
+    /// Waits until it is time to respond, and returns a pass whose records are ready to be sent.
+    async fn wait_for_records(&mut self, context: &RequestContext) -> Result<FetchPass, DisconnectReason> {
+        let mut pass = self.wait(context).await;
+        if pass.has_out_of_range {
+            drop(pass);
+            pass = self.confirm_out_of_range(context).await;
+        }
+        pass.select_records();
+        if pass.is_incomplete { DiskWait::start(context, pass)?.finish(context).await } else { Ok(pass) }
+    }
+
     /// Rereads partitions as they change, until there is enough data or the deadline passes. Results that are too small
     /// are not kept while waiting, because a client with many pending requests would use too much memory.
-    async fn wait(&mut self, context: &RequestContext, pass: FetchPass) -> FetchPass {
-        if self.has_enough(&pass) {
-            return pass;
-        }
-        drop(pass);
+    async fn wait(&mut self, context: &RequestContext) -> FetchPass {
         loop {
             let pass = self.session.read_due(context, &self.params, true);
             if self.has_enough(&pass) {
@@ -191,6 +201,8 @@ impl PendingFetch {
                 () = wait_for_lookup(context, self.coordinator_lookups) => self.deadline = Instant::now(),
                 () = sleep_until(until) => {} // the delay for not-leader errors, or the request's deadline, has expired
             }
+            // One append can wake many fetches, which may all have to copy their records.
+            self.params.max_bytes = self.params.max_bytes.min(context.client.memory.response_bytes_left());
         }
     }
 
@@ -330,35 +342,6 @@ fn topic_entry<'a>(
         responses.push(FetchableTopicResponse { topic, topic_id, ..Default::default() });
     }
     responses.last_mut().expect("the response should have an entry for the topic")
-}
-
-/// Finishes the reads that need disk I/O, each on a worker of its disk. During a wait, the records that are already in
-/// memory count as an unsent response, because the fetch keeps them alive after they have left the log's cache.
-async fn complete_reads(context: &RequestContext, pass: &mut FetchPass) -> Result<(), DisconnectReason> {
-    if !pass.is_incomplete {
-        return Ok(());
-    }
-    let memory = &context.client.memory;
-    let mut held_bytes: usize = pass.outcomes.iter().flat_map(|(_, outcome)| outcome).map(memory_bytes).sum();
-    for (tag, outcome) in std::mem::take(&mut pass.outcomes) {
-        let outcome = match outcome {
-            Ok(fetched) if fetched.is_incomplete() => {
-                let _charge = memory.charge_response(held_bytes).ok_or(DisconnectReason::TooManyUnreadResponses)?;
-                held_bytes -= memory_bytes(&fetched);
-                let completed = fetched.run_on_reader(context.client.owner(), FetchResult::complete).await;
-                held_bytes += completed.as_ref().map_or(0, memory_bytes);
-                completed
-            }
-            outcome => outcome,
-        };
-        pass.outcomes.push((tag, outcome));
-    }
-    Ok(())
-}
-
-/// Returns the size of a result's records if they are in memory.
-fn memory_bytes(fetched: &FetchResult) -> usize {
-    if let ReadLocation::Memory(slice) = &fetched.records { slice.size } else { 0 }
 }
 
 fn topic_id(view: &MetadataView, key: &PartitionKey) -> TopicId {

@@ -14,10 +14,12 @@
 //! it. A request without a session creates a temporary one.
 
 mod cache;
+mod disk_wait;
 mod pass;
 mod session;
 
 pub use cache::SessionCache;
 pub(crate) use cache::SessionLease;
+pub(crate) use disk_wait::DiskWait;
 pub(crate) use pass::{FetchParams, FetchPass, ReplicaChoice};
 pub use session::{FetchSession, PartitionKey};

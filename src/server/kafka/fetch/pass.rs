@@ -14,8 +14,8 @@ use crate::server::kafka::auth::MetadataView;
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::partitions;
 
-/// The maximum number of zero-copy results in one pass, and also of results that wait for the disk. Each keeps files
-/// open, and the disk's file cache cannot close those.
+/// The maximum number of zero-copy results in one pass, each of which keeps files open. It is also the maximum number
+/// of results that wait for the disk, because the response waits for all of them.
 const MAX_OPEN_RESULTS: usize = 64;
 
 /// The parameters of a fetch request that apply to all its partitions.
@@ -71,8 +71,10 @@ pub(crate) struct FetchPass {
     pub has_held_errors: bool,
     /// The number of results that are sent straight from a segment file.
     zero_copy_results: usize,
-    /// The number of other results that hold a file, because they need disk I/O.
+    /// The number of other results that need disk I/O.
     disk_results: usize,
+    /// The number of files that the response may hold. It is looked up when the first result needs one.
+    max_files: Option<usize>,
 }
 
 impl FetchSession {
@@ -106,9 +108,8 @@ impl FetchSession {
                 Ok(partition) => read(context, &view, partition, &from, entry.watch.as_ref(), &params.replicas),
                 Err(error) => Err(error.clone()),
             };
-            if let Ok(fetched) = &mut outcome {
-                pass.limit_open_files(fetched, from.offset);
-            }
+            let needs_worker =
+                outcome.as_mut().is_ok_and(|fetched| pass.limit_open_files(context, fetched, from.offset));
             if should_hold_error(&partition, &outcome, params) {
                 pass.has_held_errors = true;
             } else {
@@ -119,6 +120,9 @@ impl FetchSession {
                 entry.was_served = false;
                 entry.is_due = entry.request.offset < fetched.readable_end(params.isolation);
                 return entry.is_due;
+            }
+            if needs_worker && let Ok(fetched) = &mut outcome {
+                fetched.postpone();
             }
             pass.outcomes.push((*tag, outcome));
             true
@@ -178,35 +182,46 @@ impl FetchPass {
     pub(crate) fn select_records(&mut self) {
         for fetched in self.outcomes.iter_mut().flat_map(|(_, outcome)| outcome) {
             fetched.select_records();
-            self.is_incomplete |= fetched.is_incomplete();
+            if fetched.is_incomplete() {
+                fetched.postpone();
+                self.is_incomplete = true;
+            }
         }
     }
 
-    /// Counts the files of `fetched`, or releases them if the pass already holds too many.
+    /// Returns the number of files that the response may hold.
+    pub(super) fn max_files(&mut self, context: &RequestContext) -> usize {
+        *self.max_files.get_or_insert_with(|| context.client.memory.max_fetch_files())
+    }
+
+    /// Counts the files of `fetched`, or releases them if the pass already holds too many. Returns whether the result
+    /// must be left to a worker instead.
     ///
     /// The two kinds of results have separate limits, so that busy partitions cannot starve those that need the disk.
-    fn limit_open_files(&mut self, fetched: &mut FetchResult, offset: Offset) {
+    fn limit_open_files(&mut self, context: &RequestContext, fetched: &mut FetchResult, offset: Offset) -> bool {
         if !fetched.is_incomplete() {
             if matches!(fetched.records, ReadLocation::Memory(_)) {
-                return;
+                return false;
             }
-            if self.zero_copy_results < MAX_OPEN_RESULTS {
+            let max_zero_copy_results = self.max_files(context).min(MAX_OPEN_RESULTS);
+            if self.zero_copy_results < max_zero_copy_results {
                 self.zero_copy_results += 1;
-                return;
+                return false;
             }
             // Records that are in the page cache are copied instead.
             if fetched.try_load() {
-                return;
+                return false;
             }
         }
         if self.disk_results < MAX_OPEN_RESULTS {
             self.disk_results += 1;
-            return;
+            return true;
         }
 
         // A later fetch returns these records, as it does when they exceed the byte limit.
         fetched.clear_records(offset);
         self.is_urgent = true;
+        false
     }
 
     fn record(&mut self, outcome: &Result<FetchResult, PartitionError>, max_bytes: usize) {

@@ -242,6 +242,7 @@ impl<A: RequestHandler> ClientConnection<A> {
                 self.timeouts.record_activity();
             }
             self.update_response_bytes();
+            self.update_response_files();
             if self.memory.exceeds_response_limit() {
                 return Poll::Ready(Err(DisconnectReason::TooManyUnreadResponses));
             }
@@ -280,6 +281,7 @@ impl<A: RequestHandler> ClientConnection<A> {
             let arrived_at = *now.get_or_insert_with(Instant::now);
             self.slice.start(arrived_at);
             self.responses.add_request(api, frame.len(), arrived_at);
+            self.update_response_files();
             self.handler.handle(frame, &mut self.responses)?;
             self.update_response_bytes(); // the next `can_handle` call needs the new total
 
@@ -297,6 +299,12 @@ impl<A: RequestHandler> ClientConnection<A> {
     fn update_response_bytes(&mut self) {
         let unsent = self.write_buffer.memory + self.write_buffer.held_by_stream;
         self.memory.set_response_bytes(self.responses.ready_memory() + unsent);
+    }
+
+    /// Charges the files of the unsent responses. This must happen before the next request starts and before the task
+    /// sleeps, but no sooner, so that a response which the socket takes at once is never charged.
+    fn update_response_files(&mut self) {
+        self.memory.set_response_files(self.responses.ready_files() + self.write_buffer.files);
     }
 
     /// Moves ready responses to the write buffer, in request order.

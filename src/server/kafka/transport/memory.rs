@@ -13,6 +13,9 @@
 //! A principal can have very many connections, so the sum of their allowances is limited too. So is the number of
 //! partitions in its waiting fetches, each of which takes many times the memory that it took in the request. For the
 //! same reason, the memory that its other unfinished requests hold has a limit (`memory_meter.rs`).
+//!
+//! Records that are sent straight from a segment take no memory, but keep its file open, even if the disk's file cache
+//! has dropped it. These files have a budget with shares too. A fetch that finds no room in it copies its records.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -65,6 +68,13 @@ const MAX_ORDINARY_REQUEST_BYTES: usize = 64 * 1024;
 /// The room beyond `MAX_PENDING_BYTES` that only ordinary requests may use, so that large ones cannot crowd them out.
 const ORDINARY_RESERVE_BYTES: usize = MAX_PENDING_BYTES / 4;
 
+/// Unsent responses may hold one in this many of the process's file descriptors. The fetches that are being handled may
+/// hold as many again. The disks' file caches leave both parts free (`broker/storage/log_dirs.rs`).
+const RESPONSE_FILES_DIVISOR: usize = 16;
+
+/// The files that a fetch holds for each partition while it is being handled: a segment and its offset index.
+const FILES_PER_READ: usize = 2;
+
 /// How often a connection whose principal has used up its share checks for room. It cannot wait in the budget's queue,
 /// where it would take the memory that is left for others.
 const SHARE_RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -81,10 +91,19 @@ pub struct MemoryBudget {
     /// The part of `responses` by which principals exceed the largest possible share. Each connection may hold one
     /// response regardless of the budget, and that must not take the memory that is left for other principals.
     excess_responses: Arc<AtomicUsize>,
+    files: Arc<ResponseFiles>,
     /// The account that this handle charges, or `None` if it may use the whole budgets.
     account: Option<Arc<Account>>,
     /// Counts the unfinished requests of the handles that have no account. Its other counters stay at zero.
     cluster: Arc<Account>,
+}
+
+/// The files of all unsent responses. A file counts once for each range of it, because the ranges are not compared.
+struct ResponseFiles {
+    used: AtomicUsize,
+    total: AtomicUsize,
+    /// The number of threads that handle fetches.
+    reactors: AtomicUsize,
 }
 
 /// The memory that the connections of one principal hold.
@@ -92,6 +111,7 @@ struct Account {
     owner: Owner,
     request_bytes: AtomicUsize,
     response_bytes: AtomicUsize,
+    response_files: AtomicUsize,
     unreserved_bytes: AtomicUsize,
     waiting_partitions: AtomicUsize,
     pending_bytes: AtomicUsize,
@@ -144,12 +164,25 @@ impl Drop for ResponseCharge {
     }
 }
 
+/// The files of a response that has yet to reach its connection. Dropping this releases them.
+pub(crate) struct FileCharge {
+    memory: MemoryBudget,
+    files: usize,
+}
+
+impl Drop for FileCharge {
+    fn drop(&mut self) {
+        self.memory.change_files(self.files.wrapping_neg());
+    }
+}
+
 impl Account {
     fn new(owner: Owner) -> Self {
         Self {
             owner,
             request_bytes: AtomicUsize::new(0),
             response_bytes: AtomicUsize::new(0),
+            response_files: AtomicUsize::new(0),
             unreserved_bytes: AtomicUsize::new(0),
             waiting_partitions: AtomicUsize::new(0),
             pending_bytes: AtomicUsize::new(0),
@@ -172,9 +205,21 @@ impl MemoryBudget {
             accounts: Arc::default(),
             responses: Arc::default(),
             excess_responses: Arc::default(),
+            files: Arc::new(ResponseFiles {
+                used: AtomicUsize::new(0),
+                total: AtomicUsize::new(usize::MAX),
+                reactors: AtomicUsize::new(1),
+            }),
             account: None,
             cluster: Arc::new(Account::new(Owner::CLUSTER)),
         }
+    }
+
+    /// Sizes the budget of files for the process's open-file limit, and for the number of threads that handle fetches.
+    pub(crate) fn limit_files(&self, max_open_files: Option<usize>, reactors: usize) {
+        let total = max_open_files.unwrap_or(usize::MAX) / RESPONSE_FILES_DIVISOR;
+        self.files.total.store(total, Ordering::Relaxed);
+        self.files.reactors.store(reactors, Ordering::Relaxed);
     }
 
     /// Returns a handle that charges `owner`.
@@ -189,6 +234,7 @@ impl MemoryBudget {
             reserved: None,
             acquiring: None,
             response_bytes: 0,
+            response_files: 0,
             unreserved_bytes: 0,
         }
     }
@@ -249,6 +295,8 @@ impl MemoryBudget {
         let responses = self.responses.load(Ordering::Relaxed);
         add("request_bytes", self.max_request_bytes, self.reserved_bytes(), |account| &account.request_bytes);
         add("response_bytes", MAX_RESPONSE_MEMORY_BYTES, responses, |account| &account.response_bytes);
+        let max_files = self.files.total.load(Ordering::Relaxed);
+        add("response_files", max_files, self.files.used.load(Ordering::Relaxed), |account| &account.response_files);
         add("connection_buffer_bytes", MAX_UNRESERVED_REQUEST_BYTES, 0, |account| &account.unreserved_bytes);
         add("waiting_fetch_partitions", MAX_WAITING_PARTITIONS, 0, |account| &account.waiting_partitions);
         add("pending_request_bytes", MAX_PENDING_BYTES, 0, |account| &account.pending_bytes);
@@ -265,6 +313,41 @@ impl MemoryBudget {
         let used_by_others = counted.saturating_sub(used - account.excess(used));
         let allowance = account.owner.allowance(MAX_RESPONSE_MEMORY_BYTES as u64, used_by_others as u64);
         (allowance as usize).saturating_sub(used)
+    }
+
+    /// Returns how many files the response to one fetch may hold.
+    ///
+    /// This reserves nothing, so that a response which is sent at once never writes to a counter that threads share.
+    /// Every reactor may be handling a fetch that is not charged yet, so each gets only its part of what is left.
+    pub(crate) fn max_fetch_files(&self) -> usize {
+        let total = self.files.total.load(Ordering::Relaxed);
+        let used_by_all = self.files.used.load(Ordering::Relaxed);
+        let left = match &self.account {
+            None => total.saturating_sub(used_by_all),
+            Some(account) => {
+                let used = account.response_files.load(Ordering::Relaxed);
+                let allowance = account.owner.allowance(total as u64, used_by_all.saturating_sub(used) as u64);
+                (allowance as usize).saturating_sub(used)
+            }
+        };
+        left / (FILES_PER_READ * self.files.reactors.load(Ordering::Relaxed))
+    }
+
+    /// Charges the files of a fetch that waits for the disk. `files` must not exceed [`Self::max_fetch_files`].
+    pub(crate) fn charge_files(&self, files: usize) -> FileCharge {
+        self.change_files(files);
+        FileCharge { memory: self.clone(), files }
+    }
+
+    /// Changes the number of files of the unsent responses. A decrease is a difference that has wrapped around.
+    fn change_files(&self, difference: usize) {
+        if difference == 0 {
+            return;
+        }
+        self.files.used.fetch_add(difference, Ordering::Relaxed);
+        if let Some(account) = &self.account {
+            account.response_files.fetch_add(difference, Ordering::Relaxed);
+        }
     }
 
     /// Returns whether a fetch with `count` partitions may wait for records.
@@ -351,6 +434,7 @@ pub(crate) struct MemoryReservation {
     /// An attempt to reserve more memory. It stays pending until other connections release enough.
     acquiring: Option<AcquireFuture>,
     response_bytes: usize,
+    response_files: usize,
     /// The bytes of requests that `reserved` does not cover, as last added to the account.
     unreserved_bytes: usize,
 }
@@ -416,6 +500,12 @@ impl MemoryReservation {
         }
     }
 
+    /// Sets the number of files that this connection's unsent responses hold.
+    pub fn set_response_files(&mut self, files: usize) {
+        let before = std::mem::replace(&mut self.response_files, files);
+        self.memory.change_files(files.wrapping_sub(before));
+    }
+
     /// Returns whether this connection has no unsent response, or its share of the budget is not yet exhausted.
     pub fn can_respond(&self) -> bool {
         self.response_bytes == 0 || self.memory.response_bytes_left() > 0
@@ -452,6 +542,7 @@ impl Drop for MemoryReservation {
         self.shrink_to(0);
         self.keep_requests(0);
         self.set_response_bytes(0);
+        self.set_response_files(0);
     }
 }
 
@@ -531,6 +622,29 @@ mod tests {
         assert_eq!(small.len(), MAX_PRINCIPAL_RESPONSE_BYTES / RESPONSE_ALLOWANCE_BYTES);
         assert!(bob.charge_response(2 * RESPONSE_ALLOWANCE_BYTES).is_some());
         drop(small);
+        assert_eq!(memory.usage(), []);
+    }
+
+    #[test]
+    fn the_files_of_unsent_responses_are_limited_for_each_principal_and_in_total() {
+        let memory = MemoryBudget::new(1);
+        memory.limit_files(Some(1_000 * RESPONSE_FILES_DIVISOR), 1);
+        let hold_all_files = |budget: &MemoryBudget| {
+            let mut connection = budget.reservation();
+            while budget.max_fetch_files() > 0 {
+                connection.set_response_files(connection.response_files + budget.max_fetch_files());
+            }
+            connection
+        };
+        let [eve, bob] = ["User:eve", "User:bob"].map(|name| memory.for_owner(&Owner::new(name)));
+        let held = [&eve, &bob, &memory].map(hold_all_files);
+        assert_eq!(held.each_ref().map(|connection| connection.response_files), [899, 89, 11]);
+        drop(held);
+
+        memory.limit_files(Some(1_000 * RESPONSE_FILES_DIVISOR), 4);
+        let waiting = eve.charge_files(100);
+        assert_eq!(eve.max_fetch_files(), 100, "each reactor should get a quarter of the rest, at two files a read");
+        drop(waiting);
         assert_eq!(memory.usage(), []);
     }
 

@@ -31,6 +31,10 @@ impl ApiResponse {
     fn ready_bytes(&self) -> (usize, usize) {
         if let Self::Ready(frame) = self { (frame.size(), frame.memory_bytes()) } else { (0, 0) }
     }
+
+    fn ready_files(&self) -> usize {
+        if let Self::Ready(frame) = self { frame.file_count() } else { 0 }
+    }
 }
 
 /// The in-flight requests of a connection, with their responses.
@@ -47,6 +51,7 @@ pub struct ResponseQueue {
     /// The total size of the responses that are ready but queued behind earlier ones.
     ready_bytes: usize,
     ready_memory: usize,
+    ready_files: usize,
 }
 
 /// The API key, size and arrival time of an in-flight request.
@@ -93,6 +98,7 @@ impl ResponseQueue {
         let (ready_bytes, ready_memory) = response.ready_bytes();
         self.ready_bytes += ready_bytes;
         self.ready_memory += ready_memory;
+        self.ready_files += response.ready_files();
         self.queued.push_back((response, request));
     }
 
@@ -135,6 +141,7 @@ impl ResponseQueue {
         let (ready_bytes, ready_memory) = response.ready_bytes();
         self.ready_bytes -= ready_bytes;
         self.ready_memory -= ready_memory;
+        self.ready_files -= response.ready_files();
         if let ApiResponse::Ready(frame) = response { Some(frame) } else { None }
     }
 
@@ -163,5 +170,10 @@ impl ResponseQueue {
 
     pub(crate) fn ready_memory(&self) -> usize {
         self.ready_memory
+    }
+
+    /// Returns the number of file ranges in the ready responses.
+    pub(crate) fn ready_files(&self) -> usize {
+        self.ready_files
     }
 }

@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Buf;
@@ -40,6 +41,8 @@ pub(crate) struct WriteBuffer {
     pub bytes: usize,
     /// The memory of the responses in `unsent`.
     pub memory: usize,
+    /// The number of file ranges of the responses in `unsent`.
+    pub files: usize,
     /// The responses that have unwritten bytes, in order.
     unsent: VecDeque<UnsentResponse>,
     /// The number of responses pushed since the last write.
@@ -59,6 +62,7 @@ pub(crate) struct WriteBuffer {
 struct UnsentResponse {
     unwritten_bytes: usize,
     memory_bytes: usize,
+    files: usize,
 }
 
 impl WriteBuffer {
@@ -67,9 +71,14 @@ impl WriteBuffer {
             Some(segment) => self.segments.push_back(segment),
             None => self.segments.extend(frame.segments()),
         }
-        let response = UnsentResponse { unwritten_bytes: frame.size(), memory_bytes: frame.memory_bytes() };
+        let response = UnsentResponse {
+            unwritten_bytes: frame.size(),
+            memory_bytes: frame.memory_bytes(),
+            files: frame.file_count(),
+        };
         self.bytes += response.unwritten_bytes;
         self.memory += response.memory_bytes;
+        self.files += response.files;
         self.unsent.push_back(response);
         self.responses += 1;
     }
@@ -150,7 +159,7 @@ impl WriteBuffer {
         Poll::Ready(sent)
     }
 
-    /// Releases the memory of the responses that end within the next `written` bytes.
+    /// Releases the memory and files of the responses that end within the next `written` bytes.
     fn release_responses(&mut self, mut written: usize) {
         while let Some(first) = self.unsent.front_mut() {
             if written < first.unwritten_bytes {
@@ -159,6 +168,7 @@ impl WriteBuffer {
             }
             written -= first.unwritten_bytes;
             self.memory -= first.memory_bytes;
+            self.files -= first.files;
             self.unsent.pop_front();
         }
     }
@@ -184,10 +194,16 @@ impl WriteBuffer {
 }
 
 /// Returns a job that loads `chunk` into the page cache, and notifies the file's owner if that fails.
+///
+/// A queued job can outlive its connection and the charge for the file, so it does not keep the file open.
 fn load_job(chunk: &FileRange, origin: &ReadOrigin) -> impl FnOnce() -> io::Result<()> + Send + use<> {
-    let chunk = chunk.clone();
+    let file = Arc::downgrade(&chunk.file);
+    let FileRange { position, length, .. } = *chunk;
     let origin = origin.clone();
-    move || origin.load(&chunk)
+    move || match file.upgrade() {
+        Some(file) => origin.load(&FileRange { file, position, length }),
+        None => Ok(()),
+    }
 }
 
 #[cfg(test)]

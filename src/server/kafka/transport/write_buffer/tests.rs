@@ -233,3 +233,27 @@ fn a_response_counts_in_full_until_its_last_byte_is_written() {
         assert_eq!(buffer.memory, held);
     }
 }
+
+#[test]
+fn a_response_counts_its_files_until_it_is_written() {
+    let file = TestFile::new(100_000);
+    let owner = Arc::new(Owner::default());
+    let stored = || stored_records(&file, &owner, 0, 50_000);
+    let frame = fetch_response(vec![stored(), Bytes::from(vec![7_u8; 10_000]).into(), stored()]);
+    let mut buffer = WriteBuffer::default();
+    buffer.push(&frame);
+    assert_eq!(buffer.files, 2);
+    buffer.advance(frame.size());
+    assert_eq!(buffer.files, 0);
+}
+
+#[test]
+fn a_queued_load_does_not_keep_its_file_open() {
+    let file = TestFile::new(100);
+    let chunk = FileRange { file: file.clone(), position: 0, length: 100 };
+    let job = load_job(&chunk, &ReadOrigin { owner: Arc::new(Owner::default()), version: 0 });
+    drop(chunk);
+    assert_eq!(Arc::strong_count(&file), 1);
+    drop(file);
+    job().unwrap();
+}
