@@ -31,6 +31,7 @@ pub mod read_origin;
 pub(crate) mod shared_work;
 pub(crate) mod steps;
 pub mod store;
+pub(crate) mod time_slice;
 pub(crate) mod turns;
 
 pub mod world;

@@ -2,7 +2,8 @@
 //! listed here. See `api/mod.rs` for how to add one.
 //!
 //! Produce requests that arrive together are executed as a group before any later request of the connection, even if
-//! they must wait for decompression or transaction verification. A client's appends thus happen in request order.
+//! they must wait for decompression or transaction verification, or need several turns. A client's appends thus happen
+//! in request order.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -178,7 +179,8 @@ pub(crate) struct Dispatcher {
     client: Rc<Client>,
     /// The produce requests collected for execution as one group.
     produces: Vec<(RequestContext, ProduceRequest)>,
-    /// The task that decompresses and verifies produce requests. Meanwhile, the following request waits in `next`.
+    /// The task that decompresses and verifies produce requests, or that waits for their next turn. Until it ends,
+    /// the following request waits in `next`.
     preparing: Option<LocalBoxFuture<'static, ProduceGroup>>,
     next: Option<DecodedRequest>,
     /// The decompression work that this connection has done on the reactor since its task last woke up.
@@ -229,8 +231,21 @@ impl Dispatcher {
         } else if group.needs_prepare() {
             self.preparing = Some(Box::pin(group.prepare()));
         } else {
-            group.append(responses)?;
+            self.append(group, responses)?;
         }
+        Ok(())
+    }
+
+    /// Appends the batches of a group and queues its responses. If that takes more than a time slice, the rest waits
+    /// in `preparing` until the reactor has run its other tasks.
+    fn append(&mut self, mut group: ProduceGroup, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        if group.append_for_slice() {
+            return group.respond(responses);
+        }
+        self.preparing = Some(Box::pin(async move {
+            yield_now().await;
+            group
+        }));
         Ok(())
     }
 
@@ -313,10 +328,16 @@ impl RequestHandler for Dispatcher {
             session.poll_check(&self.client.listener_context, responses, cx)?;
         }
         self.flush_produces(responses)?;
-        let Some(preparing) = &mut self.preparing else { return Ok(()) };
-        let Poll::Ready(group) = preparing.as_mut().poll(cx) else { return Ok(()) };
-        self.preparing = None;
-        group.append(responses)?;
+        if self.preparing.is_none() {
+            return Ok(());
+        }
+
+        // A group that needs another turn returns to `preparing`. Only a poll of that future schedules the turn.
+        while let Some(preparing) = &mut self.preparing {
+            let Poll::Ready(group) = preparing.as_mut().poll(cx) else { return Ok(()) };
+            self.preparing = None;
+            self.append(group, responses)?;
+        }
         if let Some(decoded) = self.next.take() {
             responses.push(self.dispatch(decoded)?);
         }

@@ -8,6 +8,7 @@
 //!   authorization.
 //! - `background.rs`: which requests leave the data reactors, and their order.
 //! - `long_lists.rs`: the memory and the results of requests with thousands of distinct entries.
+//! - `wide_requests.rs`: requests with many partitions, which must share their reactor.
 //! - `share_groups.rs`: locks, acknowledgements and failover of share groups.
 //! - `explain.rs`: group events, and the diagnosis of a group that is stuck.
 //! - `disk_failures.rs`, `stale_metadata.rs`: failed disks, and brokers whose metadata is missing or outdated.
@@ -33,6 +34,7 @@ mod sessions;
 pub mod share_groups;
 mod stale_metadata;
 mod startup;
+mod wide_requests;
 pub mod wire;
 
 pub use admin::{APPEND, SET, TOPIC, alter, change, create, describe, topic, topic_on, value};

@@ -42,9 +42,7 @@ use crate::record::{BatchHeader, RecordError};
 use crate::replication_rules::leader::Acks;
 use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::coordinator::TXN_WRITE;
-use crate::server::kafka::produce::append::{
-    AppendOutcome, Appends, PendingAppend, ProduceDeadlines, ProduceError, append_all,
-};
+use crate::server::kafka::produce::append::{AppendOutcome, Appends, PendingAppend, ProduceDeadlines, ProduceError};
 use crate::server::kafka::produce::verification;
 use crate::server::kafka::produce::verification::UnverifiedAppends;
 use crate::server::kafka::request::context::{Endpoint, RequestContext};
@@ -84,7 +82,7 @@ impl ProduceGroup {
         Some(Self { requests, appends, unverified, view })
     }
 
-    /// Returns whether `prepare` must be called before `append`.
+    /// Returns whether `prepare` must be called before `append_for_slice`.
     pub fn needs_prepare(&self) -> bool {
         self.appends.needs_validation() || !self.unverified.is_empty()
     }
@@ -104,7 +102,7 @@ impl ProduceGroup {
         // Batches remain only if there was no memory for one of them. Each round validates or fails at least one,
         // or finds the next that lacks memory.
         while self.appends.needs_validation() {
-            self.appends.append_validated(client.owner(), &mut client.sequence_gaps.borrow_mut());
+            self.appends.append_validated(client.owner(), &client.sequence_gaps).await;
             self.appends.decompress(&listener.decompression, client.owner()).await;
             self.appends.validate_schemas(listener).await;
         }
@@ -112,11 +110,16 @@ impl ProduceGroup {
         self
     }
 
-    /// Appends the batches and queues the responses, in request order.
-    pub fn append(self, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
-        let Some(first) = self.requests.first() else { return Ok(()) };
-        let writer = first.context.client.owner();
-        let mut outcomes = append_all(self.appends, writer, &mut first.context.client.sequence_gaps.borrow_mut());
+    /// Appends batches until a time slice is spent, and returns whether all are done.
+    pub fn append_for_slice(&mut self) -> bool {
+        let first = self.requests.first().expect("a group should have a request");
+        let client = &first.context.client;
+        self.appends.append_for_slice(client.owner(), &client.sequence_gaps)
+    }
+
+    /// Queues the responses in request order, once `append_for_slice` is done.
+    pub fn respond(self, responses: &mut ResponseQueue) -> Result<(), DisconnectReason> {
+        let mut outcomes = self.appends.into_outcomes();
         self.requests.into_iter().try_for_each(|request| {
             responses.push(request.finish(&self.view, &mut outcomes)?);
             Ok(())

@@ -20,6 +20,7 @@ use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep_until};
 
 use crate::base::ids::{PartitionIndex, TopicId};
+use crate::base::time_slice::TimeSlice;
 use crate::broker::limits::SHARE_WRITE_TIMEOUT;
 use crate::broker::{Acquisition, ShareSession};
 use crate::coordinator::share::PartitionKey;
@@ -183,10 +184,12 @@ async fn acquire(
     let view = context.view_with(READ_TOPIC);
     let mut outcomes = Vec::new();
     let mut bytes = 0;
+    // Each read may have to open a file.
+    let mut slice = TimeSlice::default();
     for key in keys {
         let size = (max_bytes.saturating_sub(bytes), bytes == 0);
         let outcome = match view.topic(TopicRef::Id(key.0)).and_then(|it| partitions::partition(context, it, key.1)) {
-            Ok(replica) => session.acquire(&replica, demand, size).await,
+            Ok(replica) => slice.run(session.acquire(&replica, demand, size)).await,
             Err(error) => Err(error),
         };
         if let Ok(Some(Acquisition { records, ranges, .. })) = &outcome {

@@ -10,16 +10,24 @@
 //! If there is no memory for a batch that grows (`growth.rs`), the batches before it are appended early. That releases
 //! all memory that the connection holds, so it can safely wait for more. If the wait reaches its limit, the batch
 //! fails with a retriable error.
+//!
+//! An append may have to create files, and a request may list thousands of partitions. Appends therefore stop between
+//! two writes once a time slice is spent, and continue after the reactor has run its other tasks.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
+use std::iter::Peekable;
 use std::mem::discriminant;
 use std::sync::Arc;
 use std::time::Duration;
+use std::vec::IntoIter;
 
 use tokio::sync::oneshot;
+use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::base::ledger::Owner;
+use crate::base::time_slice::TimeSlice;
 use crate::kafka_wire::ErrorCode;
 use crate::partition::{AppendResult, NotLeaderReason, ParkedAppend, Partition, PartitionError};
 use crate::record::check::{SchemaIds, Validation};
@@ -41,6 +49,8 @@ pub(crate) struct Appends {
     early_outcomes: Vec<Result<AppendOutcome, ProduceError>>,
     /// The remaining appends.
     appends: VecDeque<Append>,
+    /// The appends that `append_for_slice` has taken from `appends`.
+    started: Option<SortedAppends>,
     /// The batches that still have to be decompressed and validated.
     compressed: VecDeque<QueuedBatch>,
     /// The schema ids that still have to be validated, each with the index of its append.
@@ -99,6 +109,7 @@ impl Appends {
         Self {
             early_outcomes: Vec::new(),
             appends: VecDeque::with_capacity(appends),
+            started: None,
             compressed: VecDeque::new(),
             schema_ids: Vec::new(),
             growth: Vec::new(),
@@ -208,17 +219,35 @@ impl Appends {
 
     /// Appends the batches before the first one that still needs `decompress`, and releases all reserved memory.
     /// Their transactions and schema ids must have been checked.
-    pub fn append_validated(&mut self, writer: &Owner, gaps: &mut SequenceGaps) {
+    pub async fn append_validated(&mut self, writer: &Owner, gaps: &RefCell<SequenceGaps>) {
         let end = self.compressed.front().map_or(self.next_index(), |queued| queued.index);
         let count = end - self.early_outcomes.len();
-        let validated = self.appends.drain(..count).collect();
-        for mut outcome in append_by_partition(validated, writer, gaps) {
+        let mut validated = SortedAppends::new(self.appends.drain(..count));
+        while !validated.append_for_slice(writer, gaps) {
+            yield_now().await;
+        }
+
+        for mut outcome in validated.into_outcomes() {
             if let Err(error) = &mut outcome {
                 shorten_record_errors(error);
             }
             self.early_outcomes.push(outcome);
         }
         self.growth.clear();
+    }
+
+    /// Appends the remaining batches until a time slice is spent, and returns whether all are done. They must have been
+    /// validated. Afterwards, only this method and `into_outcomes` may be called.
+    pub fn append_for_slice(&mut self, writer: &Owner, gaps: &RefCell<SequenceGaps>) -> bool {
+        let started =
+            self.started.get_or_insert_with(|| SortedAppends::new(std::mem::take(&mut self.appends).into_iter()));
+        started.append_for_slice(writer, gaps)
+    }
+
+    /// Returns the outcomes of all batches in the order in which they were pushed, once `append_for_slice` is done.
+    pub fn into_outcomes(self) -> impl Iterator<Item = Result<AppendOutcome, ProduceError>> {
+        let appended = self.started.expect("the batches should have been appended");
+        self.early_outcomes.into_iter().chain(appended.into_outcomes())
     }
 }
 
@@ -268,28 +297,38 @@ impl ProduceDeadlines {
     }
 }
 
-/// Appends the remaining batches. Returns the outcomes of all batches, in the order in which they were pushed.
-pub(crate) fn append_all(
-    Appends { early_outcomes, appends, growth, .. }: Appends,
-    writer: &Owner,
-    gaps: &mut SequenceGaps,
-) -> impl Iterator<Item = Result<AppendOutcome, ProduceError>> + use<> {
-    let outcomes = append_by_partition(appends.into(), writer, gaps);
-    drop(growth);
-    early_outcomes.into_iter().chain(outcomes)
+/// Validated batches that are being appended, one partition after the other.
+struct SortedAppends {
+    /// The appends that have no outcome yet, each with its index in `outcomes`.
+    remaining: Peekable<IntoIter<(usize, Append)>>,
+    outcomes: Vec<Option<Result<AppendOutcome, ProduceError>>>,
 }
 
-/// Appends the batches, grouped by partition. Returns the outcomes in the order of `appends`.
-fn append_by_partition(
-    appends: Vec<Append>,
-    writer: &Owner,
-    gaps: &mut SequenceGaps,
-) -> impl Iterator<Item = Result<AppendOutcome, ProduceError>> + use<> {
-    let mut outcomes: Vec<_> = appends.iter().map(|_| None).collect();
-    let mut appends: Vec<_> = appends.into_iter().enumerate().collect();
-    appends.sort_by_key(|(_, append)| (append.partition.topic, append.partition.index)); // stable, to keep batch order
-    let mut appends = appends.into_iter().peekable();
-    while let Some((index, Append { partition, header, batch, acks })) = appends.next() {
+impl SortedAppends {
+    fn new(appends: impl Iterator<Item = Append>) -> Self {
+        let mut appends: Vec<(usize, Append)> = appends.enumerate().collect();
+        let outcomes = appends.iter().map(|_| None).collect();
+        // The sort is stable, so the batches of a partition keep their order.
+        appends.sort_by_key(|(_, append)| (append.partition.topic, append.partition.index));
+        Self { remaining: appends.into_iter().peekable(), outcomes }
+    }
+
+    /// Appends until a time slice is spent, and returns whether all batches have an outcome.
+    fn append_for_slice(&mut self, writer: &Owner, gaps: &RefCell<SequenceGaps>) -> bool {
+        let mut gaps = gaps.borrow_mut();
+        let mut slice = TimeSlice::default();
+        while let Some((index, first)) = self.remaining.next() {
+            self.append_together(index, first, writer, &mut gaps);
+            if self.remaining.peek().is_some() && slice.is_spent() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Appends `first`, together with the following batches that can share its write.
+    fn append_together(&mut self, index: usize, first: Append, writer: &Owner, gaps: &mut SequenceGaps) {
+        let Append { partition, header, batch, acks } = first;
         // A batch is parked (held until this replica leads) only if it has a response to delay, so not with acks=0.
         let parks = acks != Acks::None && partition.awaits_leader();
         // The sequence number of a parked batch is checked later, when the batch is appended.
@@ -297,8 +336,8 @@ fn append_by_partition(
         let batch = match batch.and_then(|batch| Ok(check_gap(&batch).map(|()| batch)?)) {
             Ok(batch) => batch,
             Err(failure) => {
-                outcomes[index] = Some(track_gap(Err(failure), &partition, &header, gaps));
-                continue;
+                self.outcomes[index] = Some(track_gap(Err(failure), &partition, &header, gaps));
+                return;
             }
         };
         let mut headers = vec![(index, header)];
@@ -308,7 +347,8 @@ fn append_by_partition(
             is_same_target && next.batch.as_ref().is_ok_and(|batch| check_gap(batch).is_ok())
         };
         while headers.len() < MAX_BATCHED_APPENDS
-            && let Some((index, Append { header, batch: Ok(batch), .. })) = appends.next_if(|(_, next)| can_join(next))
+            && let Some((index, Append { header, batch: Ok(batch), .. })) =
+                self.remaining.next_if(|(_, next)| can_join(next))
         {
             headers.push((index, header));
             batches.push(batch);
@@ -316,10 +356,14 @@ fn append_by_partition(
         let appended =
             if parks { park(&partition, batches, acks, writer) } else { append(&partition, batches, acks, writer) };
         for ((index, header), outcome) in headers.into_iter().zip(appended) {
-            outcomes[index] = Some(track_gap(outcome.map_err(ProduceError::from), &partition, &header, gaps));
+            self.outcomes[index] = Some(track_gap(outcome.map_err(ProduceError::from), &partition, &header, gaps));
         }
     }
-    outcomes.into_iter().map(|outcome| outcome.expect("every append should have an outcome"))
+
+    /// Returns the outcomes in the order in which `new` has received the batches.
+    fn into_outcomes(self) -> impl Iterator<Item = Result<AppendOutcome, ProduceError>> {
+        self.outcomes.into_iter().map(|outcome| outcome.expect("every append should have an outcome"))
+    }
 }
 
 /// Keeps later batches from overtaking this one if it will be retried or awaits a leader. Returns `outcome` as is.
