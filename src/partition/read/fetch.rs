@@ -63,6 +63,8 @@ pub struct FetchResult {
     /// The follower from which the consumer should read instead. If set, no records are returned.
     pub preferred_replica: Option<NodeId>,
     pub is_from_follower: bool,
+    /// Whether the fetch has needed a segment or a transaction index, which it may have had to open.
+    pub(crate) has_used_files: bool,
     pub(crate) partition: Arc<Partition>,
     /// The version of the log when the fetch started.
     pub(crate) version: u64,
@@ -282,6 +284,7 @@ impl Partition {
             diverging,
             preferred_replica: None,
             is_from_follower,
+            has_used_files: false,
             partition: self.to_arc(),
             version: state.log.version(),
             spec: *spec,
@@ -297,7 +300,8 @@ impl Partition {
             ReadRequest { from: spec.offset, until: limit, max_bytes: spec.max_bytes, at_least_one: spec.at_least_one };
         let located = state.locate(&request, spec.isolation);
         let (reading, search) = located.map_err(|error| self.on_locked_read_failed(error))?;
-        Ok((reading, FetchResult { search, ..fetched }))
+        let has_used_files = matches!(reading, LogRead::File(_)) || !search.is_empty();
+        Ok((reading, FetchResult { search, has_used_files, ..fetched }))
     }
 
     /// Finds where the requested records are stored in the log, without reading them.

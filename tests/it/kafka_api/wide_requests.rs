@@ -1,6 +1,7 @@
 //! Tests that a request with many partitions does not keep a reactor from serving its other connections.
 
 use dohle::base::ids::Uuid;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use dohle::kafka_wire::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
@@ -89,4 +90,49 @@ fn later_requests_wait_for_all_turns_of_a_produce_request() {
     assert_appended_at(&wire.read_response_to::<ProduceRequest>(PRODUCE_VERSION, 2), 1);
     assert_eq!(read_ends(&wire.read_response_to::<OffsetForLeaderEpochRequest>(ENDS_VERSION, 3)), (2, 2));
     assert_appended_at(&wire.read_response_to::<ProduceRequest>(PRODUCE_VERSION, 4), 2);
+}
+
+/// Builds a request that reads these partitions from the start, and does not wait.
+fn wide_fetch(topic_id: Uuid, indexes: &[i32]) -> FetchRequest {
+    let read = |index: &i32| FetchPartition { partition: *index, partition_max_bytes: 1 << 20, ..Default::default() };
+    let topics = vec![FetchTopic { topic_id, partitions: indexes.iter().map(read).collect(), ..Default::default() }];
+    FetchRequest { session_epoch: -1, topics, max_bytes: 1 << 20, ..Default::default() }
+}
+
+/// Returns the partitions for which a response has no records.
+fn list_unserved(response: &FetchResponse) -> Vec<i32> {
+    let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+    let unserved = partitions.filter(|it| it.records.as_ref().is_none_or(|records| records.is_empty()));
+    unserved.map(|partition| partition.partition_index).collect()
+}
+
+#[test]
+fn a_fetch_reads_only_a_limited_number_of_partitions_from_files() {
+    const FILE_READS: usize = 1_024;
+    const COUNT: i32 = 1_050;
+    let mut cluster = Cluster::start(1, &[]);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let topic = create(&mut wire, TOPIC, COUNT);
+    assert_appended_at(&wire.call_latest(&wide_produce(topic, COUNT)), 0);
+
+    // The restart empties the caches of the logs.
+    cluster.kill(1);
+    cluster.restart(1);
+    let mut wire = WireClient::connect(&cluster.bootstrap());
+    let all: Vec<i32> = (0..COUNT).collect();
+    let count_ready = || {
+        let response = wire.call_latest(&wide_fetch(topic, &all));
+        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
+        partitions.filter(|partition| partition.high_watermark == 1).count()
+    };
+    poll_until("the broker leads all partitions again", count_ready, |count| *count == all.len());
+
+    // If this fetch waited for its minimum, the client's socket read would time out.
+    let waiting = FetchRequest { min_bytes: 1 << 20, max_wait_ms: 3_600_000, ..wide_fetch(topic, &all) };
+    let unserved = list_unserved(&wire.call_latest(&waiting));
+    let served = all.len() - unserved.len();
+    assert!((1..=FILE_READS).contains(&served), "the fetch has read {served} partitions");
+
+    let still_unserved = list_unserved(&wire.call_latest(&wide_fetch(topic, &unserved)));
+    assert!(still_unserved.len() < unserved.len(), "a later fetch should continue with the others");
 }

@@ -18,6 +18,10 @@ use crate::server::kafka::request::partitions;
 /// of results that wait for the disk, because the response waits for all of them.
 const MAX_OPEN_RESULTS: usize = 64;
 
+/// The maximum number of partitions that one pass reads from files. A pass never yields, and each such read takes a few
+/// system calls, however small its records are. Reads from a log's cache of recent batches do not count.
+const MAX_FILE_READS: usize = 1_024;
+
 /// The parameters of a fetch request that apply to all its partitions.
 pub(crate) struct FetchParams {
     pub replicas: ReplicaChoice,
@@ -69,6 +73,8 @@ pub(crate) struct FetchPass {
     pub is_incomplete: bool,
     /// Whether a NOT_LEADER_OR_FOLLOWER error is being withheld while its partition waits for a new leader.
     pub has_held_errors: bool,
+    /// The number of partitions that were read from files, even if they returned no records.
+    file_reads: usize,
     /// The number of results that are sent straight from a segment file.
     zero_copy_results: usize,
     /// The number of other results that need disk I/O.
@@ -100,7 +106,7 @@ impl FetchSession {
             if watch && entry.watch.is_none() {
                 entry.watch = Some(Watch::new(*tag, &self.changes));
             }
-            let from = entry.read_params(params, pass.bytes);
+            let from = pass.limit_file_reads(entry.read_params(params, pass.bytes));
             let topic_ref = entry.key.topic_ref(self.uses_ids);
             let found = view.topic(topic_ref);
             let partition = found.and_then(|topic| partitions::partition(context, topic, entry.key.index));
@@ -108,6 +114,7 @@ impl FetchSession {
                 Ok(partition) => read(context, &view, partition, &from, entry.watch.as_ref(), &params.replicas),
                 Err(error) => Err(error.clone()),
             };
+            pass.file_reads += usize::from(outcome.as_ref().is_ok_and(|fetched| fetched.has_used_files));
             let needs_worker =
                 outcome.as_mut().is_ok_and(|fetched| pass.limit_open_files(context, fetched, from.offset));
             if should_hold_error(&partition, &outcome, params) {
@@ -222,6 +229,17 @@ impl FetchPass {
         fetched.clear_records(offset);
         self.is_urgent = true;
         false
+    }
+
+    /// Leaves no room for records once the pass has read too many files. The partition still reports its offsets and
+    /// errors, and a later fetch returns its records.
+    fn limit_file_reads(&mut self, spec: FetchSpec) -> FetchSpec {
+        if self.file_reads < MAX_FILE_READS {
+            return spec;
+        }
+        // Waiting would only repeat the same reads.
+        self.is_urgent = true;
+        FetchSpec { max_bytes: 0, at_least_one: false, ..spec }
     }
 
     fn record(&mut self, outcome: &Result<FetchResult, PartitionError>, max_bytes: usize) {
