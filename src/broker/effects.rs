@@ -2,8 +2,6 @@
 //!
 //! Work that waits for a disk goes to the workers of that disk, so this task itself never waits for one.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,15 +14,14 @@ use tracing::{error, warn};
 use super::Broker;
 use super::controller_client::isr_proposals::propose;
 use super::coordinators::ChangedTopics;
+use super::timers::Timers;
 use crate::base::executor::Job;
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::time::Millis;
 use crate::partition::{Flusher, Partition, PartitionEffect, PartitionError};
 
 /// Performs the actions that partitions request, for as long as the broker runs.
 pub(super) async fn run(broker: Broker) {
-    let mut runner =
-        EffectRunner { broker, timers: BinaryHeap::new(), timer_sequence: 0, in_flight: FuturesUnordered::new() };
+    let mut runner = EffectRunner { broker, timers: Timers::new(), in_flight: FuturesUnordered::new() };
     // At startup, the effects wait until all logs are open, instead of waking this task once per log. The broker is
     // fenced until then, so no client or leader depends on them.
     runner.broker.wait_until_caught_up().await;
@@ -43,33 +40,8 @@ pub(super) async fn run(broker: Broker) {
 
 struct EffectRunner {
     broker: Broker,
-    timers: BinaryHeap<Reverse<(Millis, u64, TimerTarget)>>,
-    /// A sequence number that orders timers with the same deadline.
-    timer_sequence: u64,
+    timers: Timers<Partition>,
     in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
-}
-
-/// The partition that a timer belongs to. All values compare equal, so this field does not affect timer order.
-struct TimerTarget(Arc<Partition>);
-
-impl PartialEq for TimerTarget {
-    fn eq(&self, _: &Self) -> bool {
-        true
-    }
-}
-
-impl Eq for TimerTarget {}
-
-impl PartialOrd for TimerTarget {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for TimerTarget {
-    fn cmp(&self, _: &Self) -> std::cmp::Ordering {
-        std::cmp::Ordering::Equal
-    }
 }
 
 /// The sleep time when no timer is set.
@@ -81,10 +53,7 @@ impl EffectRunner {
         for effect in effects {
             match effect {
                 PartitionEffect::Propose(partition, proposal) => proposals.push((partition, proposal)),
-                PartitionEffect::WakeAt(partition, at) => {
-                    self.timer_sequence += 1;
-                    self.timers.push(Reverse((at, self.timer_sequence, TimerTarget(partition))));
-                }
+                PartitionEffect::WakeAt(partition, at) => self.timers.set(&partition, at),
                 PartitionEffect::Flush(partition) => {
                     let broker = self.broker.clone();
                     self.in_flight.push(Box::pin(async move { broker.flush(partition).await }));
@@ -143,19 +112,17 @@ impl EffectRunner {
     }
 
     fn next_timer(&self) -> Instant {
-        match self.timers.peek() {
-            Some(Reverse((at, _, _))) => self.broker.0.context.to_instant(*at),
+        match self.timers.next_deadline() {
+            Some(at) => self.broker.0.context.to_instant(at),
             None => Instant::now() + IDLE_SLEEP,
         }
     }
 
     fn fire_timers(&mut self) {
         let now = self.broker.0.context.now();
-        while let Some(Reverse((at, _, _))) = self.timers.peek()
-            && *at <= now
-        {
-            if let Some(Reverse((_, _, partition))) = self.timers.pop() {
-                partition.0.tick();
+        while let Some(partition) = self.timers.pop_due(now) {
+            if let Some(next) = partition.tick() {
+                self.timers.set(&partition, next);
             }
         }
     }

@@ -26,6 +26,7 @@ mod coordinators;
 mod effects;
 mod handle;
 mod share;
+mod timers;
 mod transactions;
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use crate::replication_rules::isr::IsrProposal;
 pub enum PartitionEffect {
     /// Sends an ISR proposal to the active controller. The result must always be passed to `on_proposal_outcome`.
     Propose(Arc<Partition>, IsrProposal),
-    /// Calls `Partition::tick` at the given time.
+    /// Calls `Partition::tick` at the given time. An earlier call may replace it, because that returns the next time.
     WakeAt(Arc<Partition>, Millis),
     /// Flushes the partition's log to disk.
     Flush(Arc<Partition>),

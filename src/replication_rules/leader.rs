@@ -367,6 +367,11 @@ impl Leader {
         self.reevaluate(now, effects);
     }
 
+    /// Returns the time at which this leader needs its next `tick`.
+    pub(crate) fn wake_at(&self) -> Option<Millis> {
+        self.wake_at
+    }
+
     /// Returns whether other replicas could take over as leader, but this leader has lost contact with all of them. The
     /// candidates are the other ISR members. If there are none and min ISR is above 1, every follower is a candidate,
     /// because any of them may be an eligible leader replica (KIP-966).

@@ -90,17 +90,23 @@ impl Partition {
         });
     }
 
-    /// Handles the timer set by a [`PartitionEffect::WakeAt`].
-    pub fn tick(self: &Arc<Self>) {
+    /// Handles the timer set by a [`PartitionEffect::WakeAt`]. Returns the earliest deadline that is still ahead,
+    /// because the broker keeps only one timer for each partition.
+    pub fn tick(self: &Arc<Self>) -> Option<Millis> {
         let now = self.context.now();
         self.with_state(|state, effects| {
             if state.maintenance.flush_at.is_some_and(|at| at <= now) {
                 state.request_flush(self, effects);
             }
+            let mut leader_deadline = None;
             if let Role::Leading(leader) = &mut state.role {
                 leader.core.tick(now, &mut leader.effects);
+                leader_deadline = leader.core.wake_at();
             }
-        });
+
+            let deadlines = [state.maintenance.flush_at, leader_deadline];
+            deadlines.into_iter().flatten().filter(|at| *at > now).min()
+        })
     }
 
     /// Passes the result of a [`PartitionEffect::Propose`] to the leader state machine.

@@ -561,6 +561,27 @@ fn replicas_flush_at_the_time_limit_or_the_record_limit() {
     }
 }
 
+/// The broker keeps only the earliest timer of a partition, so it must learn of the later ones when that fires.
+#[test]
+fn a_tick_returns_the_earliest_deadline_that_is_still_ahead() {
+    const FLUSH_MS: u64 = 3_600_000;
+    let mut cluster = Cluster::new(2);
+    cluster.settings.flush = FlushPolicy { ms: Some(FLUSH_MS), records: i64::MAX };
+    cluster.create(0);
+    let flush_at = cluster.broker(1).parts().context.now().plus(FLUSH_MS);
+
+    // The follower does not replicate yet, so the leader has a deadline for its lag.
+    cluster.elect_on(NodeId(1), 0, 1, 0);
+    cluster.broker(1).produce(0, 1, 100, Acks::Leader);
+    let partition = cluster.broker(1).partition(0);
+    assert!(partition.tick().is_some_and(|at| at < flush_at), "the deadline for the lag should come first");
+
+    cluster.elect_on(NodeId(1), 0, 2, 1);
+    assert!(partition.tick().is_some_and(|at| at >= flush_at), "a follower should wait only for its flush");
+    flush(&partition);
+    assert_eq!(partition.tick(), None);
+}
+
 #[test]
 fn every_replica_frees_an_active_segment_whose_records_were_all_deleted() {
     let cluster = Cluster::new(3);
