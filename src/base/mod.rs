@@ -27,6 +27,7 @@ pub mod executor;
 pub(crate) mod fair_queue;
 pub mod fair_workers;
 pub mod network;
+pub(crate) mod owner_queue;
 pub mod read_origin;
 pub(crate) mod shared_work;
 pub(crate) mod steps;

@@ -169,7 +169,7 @@ impl PostUnlock {
             sink.acknowledge(&ack);
         }
         for (queue, stream, partition) in self.records {
-            queue.records.push(stream, partition);
+            queue.records.push(partition.owner(), stream, partition);
         }
         for (queue, stream, partition) in self.watermarks {
             queue.watermarks.push(stream, partition);

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, MutexGuard, Weak};
+use std::sync::{Arc, MutexGuard, OnceLock, Weak};
 
 use tokio::sync::oneshot;
 
@@ -14,7 +14,7 @@ use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
-use crate::base::ledger::Charge;
+use crate::base::ledger::{Charge, Owner};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::log::{Log, TxnIndexCount};
@@ -33,6 +33,8 @@ pub struct Partition {
     pub topic: TopicId,
     pub name: Arc<str>,
     pub index: PartitionIndex,
+    /// The owner of the topic when this replica was opened. It is not set for a topic of the cluster.
+    pub(super) owner: OnceLock<Owner>,
     /// The log directory that holds the log. It has its own lock, so that reading it never waits for a disk.
     pub(super) log_dir: Mutex<Arc<Path>>,
     pub traffic: Arc<Traffic>,
@@ -252,6 +254,7 @@ impl Partition {
             topic,
             name,
             index,
+            owner: OnceLock::new(),
             log_dir,
             traffic,
             context,
@@ -281,6 +284,11 @@ impl Partition {
     /// Waits for a running flush to finish, and prevents others until the guard is dropped.
     pub(super) fn lock_flush(&self) -> MutexGuard<'_, ()> {
         self.flush_lock.lock()
+    }
+
+    /// Returns the owner in whose turns this replica is replicated and flushed.
+    pub(crate) fn owner(&self) -> Owner {
+        self.owner.get().cloned().unwrap_or_default()
     }
 
     /// Returns the log directory that contains this partition's directory.

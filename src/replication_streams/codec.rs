@@ -247,7 +247,7 @@ mod tests {
         let parts = Vec::from_iter(sizes.iter().map(|&size| Bytes::from_iter((0..size).map(|at| (at % 251) as u8))));
         let (handle, leader_epoch) = (u32::MAX, -1); // the values with the longest encodings
         let (base_offset, high_watermark, log_start) = (-1, -1, -1);
-        let data = proto::Data { handle, leader_epoch, base_offset, high_watermark, log_start, records: Bytes::new() };
+        let data = proto::Data { handle, leader_epoch, base_offset, high_watermark, log_start, ..Default::default() };
         let expected = proto::Data { records: parts.concat().into(), ..data.clone() };
         let records = LogSlice { parts, size: expected.records.len(), next: Offset(0) };
         (OutgoingFrame::Data(data, records), leader_frame(LeaderMessage::Data(expected)))

@@ -10,9 +10,11 @@ use crate::partition::state::{Partition, PartitionInner};
 use crate::record::Batch;
 
 impl Partition {
-    /// Charges this replica's producer state to the owner of its topic, unless that is the cluster.
-    pub(crate) fn set_topic_owner(&self, owner: &Owner) {
+    /// Records the owner of this replica's topic and charges it for the producer state, unless it is the cluster. Call
+    /// this once, before the replica gets a role.
+    pub fn set_topic_owner(&self, owner: &Owner) {
         if !owner.is_cluster() {
+            self.owner.get_or_init(|| owner.clone());
             let mut state = self.lock();
             let bytes = state.producer_charge.amount();
             state.producer_charge = self.context.producer_memory.by_topic_owner.charge(owner, bytes);

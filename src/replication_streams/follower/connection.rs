@@ -1,4 +1,7 @@
 //! A follower's connection to a leader. Opens pending streams and dispatches incoming frames to their partitions.
+//!
+//! One read from the socket can hold a thousand frames, each of which may create files. The task therefore yields
+//! between frames once a time slice is spent, so that clients, acknowledgements and pings do not wait for all of them.
 
 use std::collections::BTreeMap;
 use std::future::pending;
@@ -13,6 +16,7 @@ use super::lane::{ConnectTarget, FollowerLane};
 use super::outbox::Outbox;
 use super::{PartitionKey, partition_key};
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::time_slice::TimeSlice;
 use crate::grpc::replication as proto;
 use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
 use crate::partition::{Partition, PartitionError};
@@ -74,9 +78,10 @@ impl LeaderConnection {
 
     /// Serves the connection until it is lost, idle, or outdated by a metadata change. Returns `true` if it was lost.
     pub(super) async fn serve(mut self, lane: &mut FollowerLane, target: &ConnectTarget) -> bool {
+        let mut slice = TimeSlice::default();
         loop {
             let next_due = self.open_due(lane);
-            match self.next_event(lane, next_due).await {
+            match slice.run(self.next_event(lane, next_due)).await {
                 ConnectionEvent::Metadata if lane.connect_target().as_ref() == Some(target) => {
                     self.move_synced_replicas(lane)
                 }
@@ -210,7 +215,7 @@ impl LeaderConnection {
 
     fn on_data(&mut self, data: proto::Data) {
         let handle = data.handle;
-        let bytes = data.records.len();
+        let credit = data.records.len() + data.extra_credit as usize;
         if let Some((stream, partition)) = self.streams.get(&handle).cloned()
             && let Err(error) = append_records(stream, &partition, data)
         {
@@ -222,7 +227,7 @@ impl LeaderConnection {
             self.close(handle, true);
             partition.on_leader_stream_closed(stream);
         }
-        self.outbox.grant_credit(bytes);
+        self.outbox.grant_credit(credit);
     }
 }
 

@@ -77,7 +77,7 @@ impl Outbox {
         }
     }
 
-    /// Returns flow control credit to the leader for `bytes` of processed records.
+    /// Returns the flow control credit that a processed frame has used to the leader.
     pub(super) fn grant_credit(&self, bytes: usize) {
         let mut pending = self.lock();
         pending.credit = pending.credit.saturating_add(u32::try_from(bytes).unwrap_or(u32::MAX));

@@ -4,8 +4,11 @@
 //! One task produces all frames of a connection, so a stream's data always comes after its Open response and never
 //! after its rejection. Each stream has at most one disk read in flight. Those reads are limited for each disk
 //! separately, so a disk that hangs does not stop the partitions on other disks.
+//!
+//! The owners of topics take turns at sending records, one frame each. A follower handles frames in the order in which
+//! they arrive, so those turns help only if the backlog stays here. See [`MIN_SHARED_FRAME_CREDIT`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::future::{pending, ready};
 use std::path::Path;
 use std::sync::Arc;
@@ -22,6 +25,8 @@ use tracing::debug;
 use super::{FollowerConnection, ReplicationLeader, StreamRequest, lock};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::ledger::Owner;
+use crate::base::owner_queue::OwnerQueue;
 use crate::grpc::replication as proto;
 use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
 use crate::log::{ColdRead, LogSlice, ReadOutcome};
@@ -43,6 +48,11 @@ const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
 /// Maximum bytes per message in throttled replication. Smaller messages hold up client requests for less time.
 const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
 
+/// The least credit that a frame of records uses on a connection that several owners share. Even a tiny frame can make
+/// the follower create files, and its credit would otherwise let over 100,000 of them get ahead of another owner's.
+/// With this minimum, about 512 do. That still keeps a follower busy if a round trip takes a few milliseconds.
+const MIN_SHARED_FRAME_CREDIT: u32 = 32 * 1024;
+
 /// How long a high watermark update may be delayed to batch it with other updates or with records.
 const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
 
@@ -57,6 +67,9 @@ pub(super) struct FrameSender {
     requests: mpsc::Receiver<StreamRequest>,
     /// The queue of partitions that have data to send.
     queue: Arc<SendQueue>,
+    /// The owner of the first stream that was opened, and whether a stream of another owner has been opened since.
+    first_owner: Option<Owner>,
+    is_shared: bool,
     cold_reads: FuturesUnordered<BoxFuture<'static, ColdReadResult>>,
     /// The streams with a disk read in flight. The value is `true` if another send was requested during the read.
     reading: BTreeMap<StreamId, bool>,
@@ -75,7 +88,7 @@ pub(super) struct FrameSender {
 struct DiskReads {
     in_flight: usize,
     /// The streams that needed this disk while it had too many reads in flight.
-    waiting: VecDeque<(StreamId, Arc<Partition>)>,
+    waiting: OwnerQueue<(StreamId, Arc<Partition>)>,
 }
 
 impl DiskReads {
@@ -132,6 +145,8 @@ impl FrameSender {
             hello_ack: Some(hello_ack),
             requests,
             queue: Arc::default(),
+            first_owner: None,
+            is_shared: false,
             cold_reads: FuturesUnordered::new(),
             reading: BTreeMap::new(),
             disks: BTreeMap::new(),
@@ -162,7 +177,9 @@ impl FrameSender {
                 }
                 SenderEvent::ThrottleExpired => {
                     self.throttled_until = None;
-                    self.throttled.drain(..).for_each(|(stream, partition)| self.queue.records.push(stream, partition));
+                    for (stream, partition) in self.throttled.drain(..) {
+                        self.queue.records.push(partition.owner(), stream, partition);
+                    }
                     None
                 }
                 SenderEvent::Changed | SenderEvent::Read(None) | SenderEvent::MarksDue => None,
@@ -218,6 +235,8 @@ impl FrameSender {
         };
         let (opened, epochs) = partition.on_open(self.connection.follower, &request, &self.queue);
         if matches!(opened, OpenResponse::Ok { .. }) {
+            let first_owner = self.first_owner.get_or_insert_with(|| partition.owner());
+            self.is_shared |= *first_owner != partition.owner();
             lock(&self.connection.streams).insert(handle, stream, partition);
         }
         Some(OutgoingFrame::Control(frames::encode_open_result(handle, opened, &epochs)))
@@ -240,10 +259,10 @@ impl FrameSender {
         OutgoingFrame::Control(frames::leader_frame(LeaderMessage::Rejected(proto::StreamRejected { handle })))
     }
 
-    /// Pulls the stream that has waited longest for a disk that can now take another read.
+    /// Pulls the next stream that waits for a disk that can now take another read.
     fn resume_waiting_stream(&mut self) -> Option<OutgoingFrame> {
         let disk = self.disks.values_mut().find(|disk| disk.can_resume())?;
-        let (stream, partition) = disk.waiting.pop_front()?;
+        let (stream, partition) = disk.waiting.pop()?;
         self.pull(stream, &partition)
     }
 
@@ -304,7 +323,10 @@ impl FrameSender {
             self.leader.context.copy_throttle.record_sent(self.connection.follower.id, slice.size);
         }
         self.marks.remove(&handle);
-        self.connection.credit.fetch_sub(i64::try_from(slice.size).unwrap_or(i64::MAX), Ordering::Relaxed);
+
+        let record_bytes = u32::try_from(slice.size).unwrap_or(u32::MAX);
+        let extra_credit = if self.is_shared { MIN_SHARED_FRAME_CREDIT.saturating_sub(record_bytes) } else { 0 };
+        self.connection.credit.fetch_sub(i64::from(record_bytes + extra_credit), Ordering::Relaxed);
         let data = proto::Data {
             handle,
             leader_epoch: header.leader_epoch.0,
@@ -312,6 +334,7 @@ impl FrameSender {
             high_watermark: header.marks.high_watermark.0,
             log_start: header.marks.log_start.0,
             records: Bytes::new(),
+            extra_credit,
         };
         OutgoingFrame::Data(data, slice)
     }
@@ -329,7 +352,7 @@ impl FrameSender {
         let log_dir = partition.log_dir();
         let disk = self.disks.entry(Arc::clone(&log_dir)).or_default();
         if disk.is_full() {
-            disk.waiting.push_back((stream, partition));
+            disk.waiting.push(partition.owner(), (stream, partition));
             return;
         }
         disk.in_flight += 1;
@@ -355,7 +378,7 @@ impl FrameSender {
             Ok(slice) if slice.size > 0 && partition.epoch_if_leader() == Some(header.leader_epoch) => {
                 partition.mark_sent(stream, slice.next);
                 if requeue {
-                    self.queue.records.push(stream, partition);
+                    self.queue.records.push(partition.owner(), stream, partition);
                 }
                 Some(self.data_frame(handle, header, slice))
             }

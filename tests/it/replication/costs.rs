@@ -54,7 +54,7 @@ fn replicate_one_batch(cluster: &Cluster, bytes: usize) -> [Counts; 2] {
     [0, 1].map(|role| std::array::from_fn(|counter| after[role][counter] - before[role][counter]))
 }
 
-fn run_on_reactor<T: Send + 'static>(broker: &Broker, work: impl Future<Output = T> + Send + 'static) -> T {
+pub fn run_on_reactor<T: Send + 'static>(broker: &Broker, work: impl Future<Output = T> + Send + 'static) -> T {
     let (sender, receiver) = mpsc::sync_channel(1);
     let task = broker.parts().reactor.run(Box::new(move || Box::pin(async move { drop(sender.send(work.await)) })));
     task.now_or_never().expect("the reactor's queue has room");

@@ -13,6 +13,7 @@ mod node;
 mod removal;
 mod restarts;
 mod slow_follower;
+mod small_frames;
 mod timestamp_search;
 mod transactions;
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use dohle::base::ids::NodeId;
+use dohle::base::ledger::Owner;
 use dohle::grpc::replication::follower_frame::Frame as FollowerMessage;
 use dohle::grpc::replication::leader_frame::Frame as LeaderMessage;
 use dohle::grpc::replication::replication_client::ReplicationClient;
@@ -20,14 +21,14 @@ use super::cluster::{CLUSTER, Cluster, TIMEOUT, TOPIC, block_on};
 /// The first byte of a connection for regular replication.
 const LIVE_LANE: u8 = 0xd1;
 
-/// Broker 2's end of a replication connection to broker 1. It grants unlimited credit.
+/// Broker 2's end of a replication connection to broker 1.
 struct TestFollower {
     sender: Sender<FollowerMessage>,
     frames: Streaming<proto::LeaderFrame>,
 }
 
 impl TestFollower {
-    async fn connect(cluster: &Cluster) -> Self {
+    async fn connect(cluster: &Cluster, credit: u32) -> Self {
         let mut socket = TcpStream::connect(&cluster.registration(1).0.peer_address).await.unwrap();
         socket.write_u8(LIVE_LANE).await.unwrap();
         let mut socket = Some(TokioIo::new(socket));
@@ -39,7 +40,7 @@ impl TestFollower {
             node_id: 2,
             broker_epoch: epoch.0,
             incarnation: registration.incarnation.0.0.to_vec().into(),
-            credit: u32::MAX,
+            credit,
             ..Default::default()
         };
         let (sender, mut receiver) = mpsc::channel(4);
@@ -52,10 +53,23 @@ impl TestFollower {
 
     /// Opens a stream whose handle is the partition's index, and waits for its first records.
     async fn open(&mut self, partition: i32) {
+        self.request_open(partition).await;
+        while !matches!(self.next().await, LeaderMessage::Data(data) if data.handle == partition as u32) {}
+    }
+
+    /// Requests a stream whose handle is the partition's index. Returns the records that arrive before the response.
+    async fn request_open(&mut self, partition: i32) -> Vec<proto::Data> {
         let (handle, topic_id) = (partition as u32, TOPIC.0.0.to_vec().into());
         let open = proto::Open { handle, topic_id, partition, ..Default::default() };
         self.sender.try_send(FollowerMessage::Open(open)).unwrap();
-        while !matches!(self.next().await, LeaderMessage::Data(data) if data.handle == handle) {}
+        let mut earlier = Vec::new();
+        loop {
+            match self.next().await {
+                LeaderMessage::Open(_) => return earlier,
+                LeaderMessage::Data(data) => earlier.push(data),
+                other => panic!("unexpected frame: {other:?}"),
+            }
+        }
     }
 
     async fn next(&mut self) -> LeaderMessage {
@@ -74,7 +88,7 @@ fn a_backlog_does_not_delay_the_high_watermark_of_another_partition() {
         (0..batches).for_each(|_| drop(cluster.broker(1).produce(index, 1, bytes, Acks::Leader)));
     }
     block_on(async {
-        let mut follower = TestFollower::connect(&cluster).await;
+        let mut follower = TestFollower::connect(&cluster, u32::MAX).await;
         follower.open(quiet).await;
         follower.open(busy).await;
         let acks = proto::Acks { handle: vec![0], end_offset: vec![1], flushed_offset: vec![0], log_start: vec![0] };
@@ -89,4 +103,43 @@ fn a_backlog_does_not_delay_the_high_watermark_of_another_partition() {
             }
         }
     });
+}
+
+/// The least credit that a frame uses on a connection with several owners.
+const FRAME_CREDIT: u32 = 32 * 1024;
+
+/// Queues a tiny batch in one partition for each of `owners`, and then grants credit for two shared frames. Returns the
+/// partitions that the leader sends.
+fn list_sent_partitions(owners: &[&str]) -> Vec<u32> {
+    let cluster = Cluster::new(2);
+    let count = owners.len() as i32;
+    for (index, owner) in (0..count).zip(owners) {
+        cluster.open(NodeId(1), index);
+        cluster.broker(1).partition(index).set_topic_owner(&Owner::new(owner));
+        cluster.elect_on(NodeId(1), index, 1, 0);
+        cluster.broker(1).produce(index, 1, 10, Acks::Leader);
+    }
+    block_on(async {
+        let mut follower = TestFollower::connect(&cluster, 0).await;
+        for index in 0..count {
+            follower.request_open(index).await;
+        }
+        follower.sender.try_send(FollowerMessage::Credit(proto::Credit { bytes: 2 * FRAME_CREDIT })).unwrap();
+        let LeaderMessage::Data(first) = follower.next().await else { panic!("the leader should send records") };
+
+        // The leader has encoded all that it may send in one poll, so the response to this request marks the end.
+        let mut sent = vec![first];
+        sent.extend(follower.request_open(count).await);
+        sent.iter().map(|data| data.handle).collect()
+    })
+}
+
+#[test]
+fn owners_take_turns_and_have_few_frames_in_flight() {
+    assert_eq!(list_sent_partitions(&["User:eve", "User:eve", "User:eve", "User:eve", "User:bob"]), [0, 4]);
+}
+
+#[test]
+fn the_frames_of_a_single_owner_use_only_the_credit_of_their_records() {
+    assert_eq!(list_sent_partitions(&["User:eve"; 5]), [0, 1, 2, 3, 4]);
 }
