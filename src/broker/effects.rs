@@ -131,7 +131,17 @@ impl EffectRunner {
 impl Broker {
     /// Flushes a partition's log on a worker of its disk.
     pub(super) async fn flush(&self, partition: Arc<Partition>) {
-        self.storage().workers_of(&partition).flusher(&partition).call(self.flush_job(&partition)).await;
+        self.run_on_flusher(&partition, self.flush_job(&partition)).await;
+    }
+
+    /// Runs `job` on the worker for a partition's flushes and truncations, in the turns of the topic's owner.
+    async fn run_on_flusher<T: Send + 'static>(
+        &self,
+        partition: &Partition,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let flusher = self.storage().workers_of(partition).flusher(partition);
+        flusher.call(partition.owner(), job).await
     }
 
     fn flush_job(&self, partition: &Arc<Partition>) -> Job {
@@ -157,13 +167,14 @@ fn flush(broker: &Broker, partition: &Arc<Partition>) {
 
 impl Flusher for Broker {
     fn try_start(&self, partition: &Arc<Partition>) -> bool {
-        self.storage().workers_of(partition).flusher(partition).try_submit(self.flush_job(partition))
+        let flusher = self.storage().workers_of(partition).flusher(partition);
+        flusher.try_submit(partition.owner(), self.flush_job(partition))
     }
 }
 
 async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: LeaderEpoch) {
-    let worker = Arc::clone(broker.storage().workers_of(&partition).flusher(&partition));
     let replica = Arc::clone(&partition);
+    let handle = broker.clone();
     let job = move || {
         broker.storage().check_free_space(&replica)?;
         replica.truncate(to, epoch, |safe| {
@@ -172,7 +183,7 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
             save_if_possibly_committed(&broker, &replica, to)
         })
     };
-    if let Err(error) = worker.call(job).await {
+    if let Err(error) = handle.run_on_flusher(&partition, job).await {
         on_truncation_failed(&partition, &error);
     }
 }
@@ -199,7 +210,6 @@ fn save_if_possibly_committed(broker: &Broker, partition: &Partition, from: Offs
 const MIN_RESET_BYTES: u64 = 64 * 1024;
 
 async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch) {
-    let worker = Arc::clone(broker.storage().workers_of(&partition).flusher(&partition));
     let replica = Arc::clone(&partition);
     let handle = broker.clone();
     let job = move || {
@@ -213,7 +223,7 @@ async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch:
         }
         replica.reset_log(at, epoch, || Ok(broker.storage().log_dirs.reset_log_start(&replica, at)?))
     };
-    if let Err(error) = worker.call(job).await {
+    if let Err(error) = handle.run_on_flusher(&partition, job).await {
         on_truncation_failed(&partition, &error);
     }
     // A replica that was elected during the reset has only now become the leader, which its coordinator must learn.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tokio::sync::Notify;
 
+use super::flush_worker::FlushWorker;
 use crate::base::executor::{Executor, Worker};
 use crate::base::sync::Mutex;
 use crate::partition::Partition;
@@ -16,7 +17,7 @@ use crate::partition::Partition;
 const FLUSH_WORKERS: usize = 32;
 
 pub(crate) struct DiskWorkers {
-    flush: Vec<Arc<dyn Worker>>,
+    flush: Vec<FlushWorker>,
     pub checkpoint: Arc<dyn Worker>,
     /// Checks that the disk responds. It shares its threads with the checkpoint worker, but not its queue.
     pub probe: Arc<dyn Worker>,
@@ -36,7 +37,7 @@ pub(crate) struct DiskWorkers {
 impl DiskWorkers {
     pub fn new(executor: &dyn Executor, dir: &Path) -> Self {
         Self {
-            flush: (0..FLUSH_WORKERS).map(|_| executor.disk_worker("log-flush", dir)).collect(),
+            flush: (0..FLUSH_WORKERS).map(|_| FlushWorker::new(executor.disk_worker("log-flush", dir))).collect(),
             checkpoint: executor.disk_worker("log-checkpoint", dir),
             probe: executor.disk_worker("log-checkpoint", dir),
             failures: executor.worker("log-checkpoint"),
@@ -49,7 +50,7 @@ impl DiskWorkers {
     }
 
     /// Returns the worker for a partition's flushes and truncations.
-    pub fn flusher(&self, partition: &Partition) -> &Arc<dyn Worker> {
+    pub fn flusher(&self, partition: &Partition) -> &FlushWorker {
         let hash = partition.topic.0.0.iter().fold(partition.index.0 as usize, |sum, byte| sum + usize::from(*byte));
         &self.flush[hash % self.flush.len()]
     }

@@ -9,6 +9,7 @@ pub(crate) mod copies;
 pub(crate) mod directory_queue;
 pub(crate) mod disk_tasks;
 pub(crate) mod disk_workers;
+pub(crate) mod flush_worker;
 pub(crate) mod log_dirs;
 pub(crate) mod log_moves;
 pub(crate) mod low_space;
