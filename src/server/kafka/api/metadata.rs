@@ -118,7 +118,7 @@ fn find(
     MetadataResponseTopic { error_code, name, topic_id: requested.topic_id, ..Default::default() }
 }
 
-fn find_by_name<'a>(view: &'a MetadataView, name: &str) -> Result<&'a Topic, ErrorCode> {
+fn find_by_name<'a>(view: &'a MetadataView, name: &Text) -> Result<&'a Topic, ErrorCode> {
     view.topic(TopicRef::Name(name)).map_err(|error| partitions::topic_error_code(name, &error))
 }
 
