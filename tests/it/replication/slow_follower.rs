@@ -48,7 +48,10 @@ impl TestFollower {
         let outgoing = futures_util::stream::poll_fn(move |cx| {
             receiver.poll_recv(cx).map(|frame| frame.is_some().then_some(proto::FollowerFrame { frame }))
         });
-        Self { sender, frames: ReplicationClient::new(channel).replicate(outgoing).await.unwrap().into_inner() }
+        let frames = ReplicationClient::new(channel).replicate(outgoing).await.unwrap().into_inner();
+        let mut follower = Self { sender, frames };
+        assert!(matches!(follower.next().await, LeaderMessage::Hello(_)), "the first frame should be a HelloAck");
+        follower
     }
 
     /// Opens a stream whose handle is the partition's index, and waits for its first records.
