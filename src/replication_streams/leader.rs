@@ -13,6 +13,7 @@
 //! its streams are removed from all partitions. Records are sent only while the follower has granted credit.
 
 mod sender;
+mod sharing;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -6,7 +6,7 @@
 //! separately, so a disk that hangs does not stop the partitions on other disks.
 //!
 //! The owners of topics take turns at sending records, one frame each. A follower handles frames in the order in which
-//! they arrive, so those turns help only if the backlog stays here. See [`MIN_SHARED_FRAME_CREDIT`].
+//! they arrive, so those turns help only if the backlog stays here. See `sharing.rs`.
 
 use std::collections::BTreeMap;
 use std::future::{pending, ready};
@@ -22,10 +22,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 use tracing::debug;
 
+use super::sharing::Sharing;
 use super::{FollowerConnection, ReplicationLeader, StreamRequest, lock};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::base::ledger::Owner;
 use crate::base::owner_queue::OwnerQueue;
 use crate::grpc::replication as proto;
 use crate::grpc::replication::leader_frame::Frame as LeaderMessage;
@@ -48,11 +48,6 @@ const REPLICATION_FRAME_BYTES: usize = 1024 * 1024;
 /// Maximum bytes per message in throttled replication. Smaller messages hold up client requests for less time.
 const REPLICATION_THROTTLED_FRAME_BYTES: usize = 128 * 1024;
 
-/// The least credit that a frame of records uses on a connection that several owners share. Even a tiny frame can make
-/// the follower create files, and its credit would otherwise let over 100,000 of them get ahead of another owner's.
-/// With this minimum, about 512 do. That still keeps a follower busy if a round trip takes a few milliseconds.
-const MIN_SHARED_FRAME_CREDIT: u32 = 32 * 1024;
-
 /// How long a high watermark update may be delayed to batch it with other updates or with records.
 const WATERMARK_UPDATE_DELAY: Duration = Duration::from_millis(10);
 
@@ -67,9 +62,7 @@ pub(super) struct FrameSender {
     requests: mpsc::Receiver<StreamRequest>,
     /// The queue of partitions that have data to send.
     queue: Arc<SendQueue>,
-    /// The owner of the first stream that was opened, and whether a stream of another owner has been opened since.
-    first_owner: Option<Owner>,
-    is_shared: bool,
+    sharing: Sharing,
     cold_reads: FuturesUnordered<BoxFuture<'static, ColdReadResult>>,
     /// The streams with a disk read in flight. The value is `true` if another send was requested during the read.
     reading: BTreeMap<StreamId, bool>,
@@ -145,8 +138,7 @@ impl FrameSender {
             hello_ack: Some(hello_ack),
             requests,
             queue: Arc::default(),
-            first_owner: None,
-            is_shared: false,
+            sharing: Sharing::default(),
             cold_reads: FuturesUnordered::new(),
             reading: BTreeMap::new(),
             disks: BTreeMap::new(),
@@ -235,8 +227,7 @@ impl FrameSender {
         };
         let (opened, epochs) = partition.on_open(self.connection.follower, &request, &self.queue);
         if matches!(opened, OpenResponse::Ok { .. }) {
-            let first_owner = self.first_owner.get_or_insert_with(|| partition.owner());
-            self.is_shared |= *first_owner != partition.owner();
+            self.sharing.on_open(&partition.owner());
             lock(&self.connection.streams).insert(handle, stream, partition);
         }
         Some(OutgoingFrame::Control(frames::encode_open_result(handle, opened, &epochs)))
@@ -310,7 +301,7 @@ impl FrameSender {
                 self.marks_due.get_or_insert_with(|| Instant::now() + WATERMARK_UPDATE_DELAY);
                 None
             }
-            ReadOutcome::Ready(slice) => Some(self.data_frame(handle, header, slice)),
+            ReadOutcome::Ready(slice) => Some(self.data_frame(handle, partition, header, slice)),
             ReadOutcome::Cold(read) => {
                 self.start_cold_read(stream, Arc::clone(partition), header, read, check);
                 None
@@ -318,14 +309,20 @@ impl FrameSender {
         }
     }
 
-    fn data_frame(&mut self, handle: StreamHandle, header: OutgoingHeader, slice: LogSlice) -> OutgoingFrame {
+    fn data_frame(
+        &mut self,
+        handle: StreamHandle,
+        partition: &Partition,
+        header: OutgoingHeader,
+        slice: LogSlice,
+    ) -> OutgoingFrame {
         if header.is_throttled {
             self.leader.context.copy_throttle.record_sent(self.connection.follower.id, slice.size);
         }
         self.marks.remove(&handle);
 
         let record_bytes = u32::try_from(slice.size).unwrap_or(u32::MAX);
-        let extra_credit = if self.is_shared { MIN_SHARED_FRAME_CREDIT.saturating_sub(record_bytes) } else { 0 };
+        let extra_credit = self.note_frame(partition).saturating_sub(record_bytes);
         self.connection.credit.fetch_sub(i64::from(record_bytes + extra_credit), Ordering::Relaxed);
         let data = proto::Data {
             handle,
@@ -337,6 +334,23 @@ impl FrameSender {
             extra_credit,
         };
         OutgoingFrame::Data(data, slice)
+    }
+
+    /// Notes that a frame with records of `partition` is being sent, and returns the least credit that it uses.
+    fn note_frame(&mut self, partition: &Partition) -> u32 {
+        if !self.sharing.is_shared() {
+            return 0;
+        }
+
+        // A single application writes to internal topics too, so they are no sign of a second tenant. The cluster's
+        // other topics are, because an operator may have created them for any user.
+        let owner = partition.owner();
+        let is_internal = owner.is_cluster() && self.leader.broker_view.image().is_internal_topic(&partition.name);
+        let now = Instant::now();
+        if !is_internal {
+            self.sharing.on_records(owner, now);
+        }
+        self.sharing.min_frame_credit(now)
     }
 
     /// Starts a disk read on a worker, so that it does not block other partitions. If the disk is busy, the stream
@@ -378,9 +392,9 @@ impl FrameSender {
             Ok(slice) if slice.size > 0 && partition.epoch_if_leader() == Some(header.leader_epoch) => {
                 partition.mark_sent(stream, slice.next);
                 if requeue {
-                    self.queue.records.push(partition.owner(), stream, partition);
+                    self.queue.records.push(partition.owner(), stream, Arc::clone(&partition));
                 }
-                Some(self.data_frame(handle, header, slice))
+                Some(self.data_frame(handle, &partition, header, slice))
             }
             result => {
                 let error = result.err().map(|error| error.to_string());

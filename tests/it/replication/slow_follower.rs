@@ -108,15 +108,22 @@ fn a_backlog_does_not_delay_the_high_watermark_of_another_partition() {
     });
 }
 
-/// The least credit that a frame uses on a connection with several owners.
+/// The least credit that a frame uses while tenants compete.
 const FRAME_CREDIT: u32 = 32 * 1024;
 
-/// Queues a tiny batch in one partition for each of `owners`, and then grants credit for two shared frames. Returns the
-/// partitions that the leader sends.
-fn list_sent_partitions(owners: &[&str]) -> Vec<u32> {
-    let cluster = Cluster::new(2);
-    let count = owners.len() as i32;
-    for (index, owner) in (0..count).zip(owners) {
+/// The owner and the name of a topic with many busy partitions.
+const BUSY: (&str, &str) = ("User:eve", "clicks");
+
+/// The stored form of `Owner::CLUSTER`.
+const NO_TENANT: &str = "";
+
+/// Queues a tiny batch in one partition for each owner and name in `topics`, and then grants twice `FRAME_CREDIT`.
+/// Returns the partitions that the leader sends.
+fn list_sent_partitions(topics: &[(&str, &'static str)]) -> Vec<u32> {
+    let mut cluster = Cluster::new(2);
+    let count = topics.len() as i32;
+    for (index, &(owner, name)) in (0..count).zip(topics) {
+        cluster.topic_name = name;
         cluster.open(NodeId(1), index);
         cluster.broker(1).partition(index).set_topic_owner(&Owner::new(owner));
         cluster.elect_on(NodeId(1), index, 1, 0);
@@ -139,10 +146,22 @@ fn list_sent_partitions(owners: &[&str]) -> Vec<u32> {
 
 #[test]
 fn owners_take_turns_and_have_few_frames_in_flight() {
-    assert_eq!(list_sent_partitions(&["User:eve", "User:eve", "User:eve", "User:eve", "User:bob"]), [0, 4]);
+    // The competition begins with the second frame. A topic that an operator has created competes like any other.
+    for other in [("User:bob", "orders"), (NO_TENANT, "orders")] {
+        assert_eq!(list_sent_partitions(&[BUSY, BUSY, BUSY, BUSY, other]), [0, 4, 1], "{other:?}");
+    }
+}
+
+#[test]
+fn a_tenant_that_shares_only_with_internal_topics_has_many_frames_in_flight() {
+    let mut topics = vec![BUSY; 40];
+    topics.push((NO_TENANT, "__consumer_offsets"));
+    let sent = list_sent_partitions(&topics);
+    assert_eq!(sent[..3], [0, 40, 1]);
+    assert_eq!(sent.len(), 32, "each frame should use 2 KiB of credit");
 }
 
 #[test]
 fn the_frames_of_a_single_owner_use_only_the_credit_of_their_records() {
-    assert_eq!(list_sent_partitions(&["User:eve"; 5]), [0, 1, 2, 3, 4]);
+    assert_eq!(list_sent_partitions(&[BUSY; 40]), Vec::from_iter(0..40_u32));
 }
