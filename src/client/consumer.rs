@@ -7,6 +7,9 @@
 //! A partition's records are returned in offset order, without duplicates. Fetching pauses while the caller does not
 //! take the fetched records.
 //!
+//! A leader reads partitions in the order of the request, until the response reaches one of its limits. A request
+//! therefore starts with the partitions that have waited longest for records, so that busy ones cannot starve the rest.
+//!
 //! Fetch sessions and follower fetching are not supported. Compressed batches and `read_committed` need a
 //! `TopicReader`, which fetches through this consumer.
 
@@ -128,6 +131,8 @@ struct Fetcher<T> {
     is_refreshing: bool,
     should_refresh: bool,
     refresh_at: Instant,
+    /// The number of fetches that have ended.
+    finished_fetches: u64,
 }
 
 /// The fetch position and retry state of one partition.
@@ -136,6 +141,8 @@ struct FetchPosition {
     is_in_flight: bool,
     failures: u32,
     retry_at: Option<Instant>,
+    /// The value of `finished_fetches` when a fetch last advanced this position.
+    last_served: u64,
 }
 
 enum FetcherEvent {
@@ -151,7 +158,7 @@ impl<T: Fetched> Fetcher<T> {
         is_read_committed: bool,
         out: mpsc::Sender<Result<T, ClientError>>,
     ) -> Self {
-        let position = |next| FetchPosition { next, is_in_flight: false, failures: 0, retry_at: None };
+        let position = |next| FetchPosition { next, is_in_flight: false, failures: 0, retry_at: None, last_served: 0 };
         Self {
             cluster,
             is_read_committed,
@@ -162,6 +169,7 @@ impl<T: Fetched> Fetcher<T> {
             is_refreshing: false,
             should_refresh: false,
             refresh_at: Instant::now(),
+            finished_fetches: 0,
         }
     }
 
@@ -241,9 +249,12 @@ impl<T: Fetched> Fetcher<T> {
     }
 
     fn build_request(&self, partitions: &[TopicPartition]) -> FetchRequest {
+        let mut positions: Vec<_> =
+            partitions.iter().filter_map(|partition| self.positions.get_key_value(partition)).collect();
+        positions.sort_by_key(|(_, position)| position.last_served);
+
         let mut topics: Vec<FetchTopic> = Vec::new();
-        for partition in partitions {
-            let Some(position) = self.positions.get(partition) else { continue };
+        for (partition, position) in positions {
             let topic = &partition.topic;
             if topics.last().is_none_or(|last| last.topic != *topic) {
                 let topic_id = self.cluster.topic_id(topic);
@@ -270,6 +281,7 @@ impl<T: Fetched> Fetcher<T> {
         result: Result<FetchResponse, ClientError>,
         now: Instant,
     ) {
+        self.finished_fetches += 1;
         for partition in partitions {
             let outcome = match &result {
                 Ok(response) => self.extract(&partition, response),
@@ -280,6 +292,9 @@ impl<T: Fetched> Fetcher<T> {
             match outcome {
                 Ok(fetched) => {
                     position.failures = 0;
+                    if fetched.next_offset() > position.next {
+                        position.last_served = self.finished_fetches;
+                    }
                     position.next = fetched.next_offset();
                     if !fetched.is_empty() {
                         let _ = self.out.send(Ok(fetched)).await; // if the consumer is gone, `run` exits

@@ -5,6 +5,7 @@ mod broker;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::timeout;
 
 use super::{ClientError, Consumer, Delivery, KafkaCluster, Producer, ProducerOptions, TopicPartition};
 use crate::base::ids::{Offset, PartitionIndex};
@@ -208,6 +209,19 @@ async fn consumer_reports_an_out_of_range_offset() {
     let mut consumer = Consumer::assign(&cluster(&brokers), [(partition, Offset(7))]);
     assert_eq!(consumer.next().await.unwrap_err().code(), Some(ErrorCode::OffsetOutOfRange));
     assert_eq!(consumer.next().await, Err(ClientError::Closed));
+}
+
+#[tokio::test(start_paused = true)]
+async fn consumer_starts_with_the_partitions_that_a_full_response_has_left_out() {
+    let brokers = MockBrokers::new();
+    let _producer = known_producer(&brokers).await;
+    brokers.set_partition_count(3);
+    let start = |index| (TopicPartition::new(&TOPIC, PartitionIndex(index)), Offset(0));
+    let mut consumer = Consumer::assign(&cluster(&brokers), (0..3).map(start));
+    for index in 0..3 {
+        let fetched = timeout(Duration::from_secs(10), consumer.next()).await.expect("no partition should starve");
+        assert_eq!(fetched.unwrap().partition.index, PartitionIndex(index));
+    }
 }
 
 fn text(value: Option<&Bytes>) -> String {

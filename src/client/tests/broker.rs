@@ -68,6 +68,8 @@ struct MockState {
     epoch: i32,
     stopped: BTreeSet<i32>,
     log: Vec<Batch>,
+    /// The number of partitions that the topic appears to have. All of them show the same log.
+    partition_count: i32,
     /// The epoch and last five batches of the producer. The mock supports only one producer.
     producer: Option<(i16, VecDeque<CachedBatch>)>,
     script: VecDeque<ProduceAction>,
@@ -83,6 +85,7 @@ impl MockBrokers {
             epoch: 0,
             stopped: BTreeSet::new(),
             log: Vec::new(),
+            partition_count: 1,
             producer: None,
             script: VecDeque::new(),
             are_responses_held: false,
@@ -117,6 +120,10 @@ impl MockBrokers {
 
     pub(super) fn set_leader(&self, broker: i32) {
         self.change(|state| state.set_leader(broker));
+    }
+
+    pub(super) fn set_partition_count(&self, count: i32) {
+        self.change(|state| state.partition_count = count);
     }
 
     /// Stops a broker, which closes its connections and accepts no new ones.
@@ -256,12 +263,21 @@ impl MockBrokers {
         (action != ProduceAction::DropResponse).then_some(response)
     }
 
+    /// Reads only the first partition of the request, as if its records had filled the response.
     async fn fetch(&self, broker: i32, request: &FetchRequest) -> FetchResponse {
-        let from = Offset(request.topics[0].partitions[0].fetch_offset);
+        let requested = &request.topics[0].partitions;
+        let from = Offset(requested[0].fetch_offset);
         let wait = Duration::from_millis(request.max_wait_ms as u64);
         let has_data = self.wait_forever_until(|| self.state().leader != broker || self.state().end() != from.0);
         let _ = timeout(wait, has_data).await; // respond without records on timeout
-        self.state().fetch(broker, from)
+
+        let mut response = self.state().fetch(broker, from);
+        let parts = &mut response.responses[0].partitions;
+        parts[0].partition_index = requested[0].partition;
+        for other in &requested[1..] {
+            parts.push(PartitionData { partition_index: other.partition, ..Default::default() });
+        }
+        response
     }
 }
 
@@ -281,7 +297,13 @@ impl MockState {
         let broker =
             |node_id| MetadataResponseBroker { node_id, host: host(node_id), port: 9092, ..Default::default() };
         let leader_id = if self.stopped.contains(&self.leader) { -1 } else { self.leader };
-        let partitions = vec![MetadataResponsePartition { leader_id, leader_epoch: self.epoch, ..Default::default() }];
+        let partition = |partition_index| MetadataResponsePartition {
+            partition_index,
+            leader_id,
+            leader_epoch: self.epoch,
+            ..Default::default()
+        };
+        let partitions = (0..self.partition_count).map(partition).collect();
         let topic = MetadataResponseTopic { name: Some(TOPIC), topic_id: TOPIC_ID, partitions, ..Default::default() };
         MetadataResponse { brokers: brokers.map(broker).collect(), topics: vec![topic], ..Default::default() }
     }
