@@ -47,8 +47,8 @@ use crate::base::disk::{Disk, OpenMode};
 use crate::base::executor::{Executor, LocalFuture, Reactor, Worker};
 use crate::base::ledger::Usage;
 use crate::broker::{Broker, HostedCoordinator, VersionCounts};
-use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
+use crate::coordinator::steps::Page;
 use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::kafka_wire::messages::list_groups::ListedGroup;
 use crate::kafka_wire::messages::list_offsets::ListOffsetsResponse;
@@ -494,7 +494,7 @@ pub(crate) struct CoordinatorSnapshot {
     sizes: Vec<(Text, usize)>,
     offsets: Vec<CommittedOffset>,
     states: Vec<&'static str>,
-    /// The number of deferred markers of each transaction coordinator.
+    /// The number of deferred markers of each transactional id that has any.
     deferred_markers: Vec<usize>,
     unknown_outcomes: u64,
     versions: VersionCounts,
@@ -503,11 +503,11 @@ pub(crate) struct CoordinatorSnapshot {
 impl CoordinatorSnapshot {
     pub async fn collect(broker: &Broker) -> Self {
         Self {
-            groups: read_all(broker, |groups: &GroupCoordinatorShard| groups.list(&Default::default())).await,
+            groups: read_all(broker, list_all_groups).await,
             sizes: read_all(broker, GroupCoordinatorShard::group_sizes).await,
             offsets: read_all(broker, GroupCoordinatorShard::committed_offsets).await,
             states: read_all(broker, TxnCoordinatorShard::states).await,
-            deferred_markers: read_all(broker, |it: &TxnCoordinatorShard| vec![it.deferred_marker_count()]).await,
+            deferred_markers: read_all(broker, TxnCoordinatorShard::deferred_marker_counts).await,
             unknown_outcomes: broker.transactions().unknown_outcome_count(),
             versions: broker.transaction_versions(),
         }
@@ -538,15 +538,24 @@ pub(crate) fn write_coordinators(
     out.counter("dohle_transactions_refused_total", help).value(versions.refused);
 }
 
+fn list_all_groups(groups: &GroupCoordinatorShard, first: Option<&Text>) -> Page<ListedGroup> {
+    groups.list(&Default::default(), first)
+}
+
 /// Calls `read` on every active coordinator of type `C` and concatenates the results. Waiting for a busy coordinator
 /// would block the admin port's thread, so this runs on a reactor thread instead.
-async fn read_all<C: HostedCoordinator, T: Send + 'static>(broker: &Broker, read: fn(&C) -> Vec<T>) -> Vec<T> {
+async fn read_all<C: HostedCoordinator, T: Send + 'static, K: Send + 'static>(
+    broker: &Broker,
+    read: fn(&C, Option<&K>) -> Page<T, K>,
+) -> Vec<T> {
     let Some(reactor) = broker.reactor() else { return Vec::new() };
     let shards = broker.coordinators().led_shards::<C>();
     let query = move || async move {
         // A coordinator that is still loading may be waiting for a dead broker, so it is skipped.
         let active = shards.iter().filter(|shard| shard.check_active().is_ok());
-        let results = join_all(active.map(|shard| shard.submit(move |machine, _| Reply::now(read(machine))))).await;
+        let lists =
+            active.cloned().map(|shard| shard.read_pages::<T, K, _>(move |machine, _, first| read(machine, first)));
+        let results = join_all(lists).await;
         results.into_iter().flatten().flatten().collect::<Vec<T>>()
     };
     run_on(reactor, query).await.unwrap_or_default()

@@ -10,6 +10,7 @@
 //! - The next leader has only the log. State that is only in memory, such as pending joins and session deadlines, must
 //!   be something that clients restore by themselves.
 //! - Replaying the log up to any offset gives the same state, with or without compaction.
+//! - The work of one call does not grow with the state of the shard. Longer work continues in steps (`steps.rs`).
 //!
 //! The service in `broker/coordinators` runs one state machine for each local replica of those topics. It passes in the
 //! time, the metadata, the log and random IDs, so this module never reads a clock, draws a random number or blocks.
@@ -19,6 +20,7 @@ pub(crate) mod pattern;
 pub mod registry;
 pub mod share;
 pub mod share_window;
+pub mod steps;
 pub mod totals;
 pub mod transaction;
 

@@ -21,12 +21,14 @@
 //! the group's id maps to, so one append can carry the acknowledgements of all its members.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 
 use super::log::{collect_batch, write_in_chunks};
 use super::share_window::RESERVED_RECORDS;
-use super::totals::{Amounts, Charges, GROUP_OVERHEAD_BYTES, Totals};
+use super::steps::{Budget, Sweep, entries_from, max_group_entries};
+use super::totals::{Amounts, Charges, GROUP_OVERHEAD_BYTES, RECORD_OVERHEAD_BYTES, Totals};
 use super::{CoordinatorLog, Reply};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
@@ -98,6 +100,11 @@ pub struct ShareCoordinatorShard {
     with_dead_letters: BTreeSet<(Text, PartitionKey)>,
     /// The time of the next reminder. It is set while this coordinator is active and dead letters are pending.
     next_reminder: Option<Millis>,
+    /// The entry of `with_dead_letters` at which an unfinished round of reminders continues.
+    first_unreminded: Option<(Text, PartitionKey)>,
+    /// The pass that deletes the state of purged topics.
+    purge: Sweep<Text, PartitionKey>,
+    activation: Sweep<Text>,
 }
 
 impl ShareCoordinatorShard {
@@ -111,13 +118,25 @@ impl ShareCoordinatorShard {
         Ok(())
     }
 
-    /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
+    /// Starts coordinating, once this broker leads the partition and has replayed its whole log. The caller must repeat
+    /// the call while [`Self::is_activating`] holds, before any other.
     pub fn activate(&mut self, env: &mut Env<'_>) {
-        for group in self.groups.keys().cloned().collect::<Vec<_>>() {
+        if !self.is_activating() {
+            self.activation.start(env.now);
+        }
+        let mut budget = Budget::for_step();
+        while let Some((group, _)) = self.activation.next_entry(&self.groups, env.now, &budget) {
+            budget.spend(1, group.as_bytes().len());
             self.update_charges(env, &group);
         }
-        self.delete_purged_topics(env);
-        self.schedule_reminder(env.now);
+        if !self.is_activating() {
+            self.delete_purged_topics(env);
+            self.schedule_reminder(env.now);
+        }
+    }
+
+    pub fn is_activating(&self) -> bool {
+        self.activation.is_running()
     }
 
     /// Charges a group's state to its owners.
@@ -130,18 +149,34 @@ impl ShareCoordinatorShard {
 
     /// Returns the time at which `tick` must next be called.
     pub fn next_deadline(&self) -> Option<Millis> {
-        self.next_reminder
+        self.next_reminder.into_iter().chain(self.purge.deadline()).min()
     }
 
-    /// Requests the reminders of pending dead letters, if they are due.
+    /// Takes one step of each kind of background work.
     pub fn tick(&mut self, env: &mut Env<'_>) {
-        if self.next_reminder.take_if(|at| *at <= env.now).is_some() {
-            env.reminders.extend(self.with_dead_letters.iter().filter_map(|(group, key)| {
-                let state = self.groups.get(group)?.get(key)?;
-                Some((group.clone(), *key, Owner::new(&state.owner)))
-            }));
-            self.schedule_reminder(env.now);
+        self.request_reminders(env);
+        self.sweep_purged_topics(env);
+    }
+
+    /// Requests one step of the reminders of pending dead letters, if they are due.
+    fn request_reminders(&mut self, env: &mut Env<'_>) {
+        if self.next_reminder.take_if(|at| *at <= env.now).is_none() {
+            return;
         }
+        let mut budget = Budget::for_step();
+        let first = self.first_unreminded.take().map_or(Bound::Unbounded, Bound::Included);
+        for (group, key) in self.with_dead_letters.range::<(Text, PartitionKey), _>((first, Bound::Unbounded)) {
+            if budget.is_spent() {
+                self.first_unreminded = Some((group.clone(), *key));
+                self.next_reminder = Some(env.now);
+                return;
+            }
+            budget.spend(1, group.as_bytes().len());
+            if let Some(state) = self.groups.get(group).and_then(|states| states.get(key)) {
+                env.reminders.push((group.clone(), *key, Owner::new(&state.owner)));
+            }
+        }
+        self.schedule_reminder(env.now);
     }
 
     fn schedule_reminder(&mut self, now: Millis) {
@@ -214,12 +249,15 @@ impl ShareCoordinatorShard {
             return Reply::now(Err(ErrorCode::NonEmptyGroup));
         }
 
+        let room = max_group_entries(group).saturating_sub(self.groups.get(group).map_or(0, BTreeMap::len));
+
         // The client and the audit log get one result for a whole reset, so a rejection must leave every partition as
         // it was.
         if reset.is_some() {
             let existing = self.groups.get(group);
             let new_partitions = partitions.iter().filter(|(key, _)| existing.is_none_or(|it| !it.contains_key(key)));
-            if env.totals.groups.admit(owner, new_partitions.count() * STATE_BYTES).is_err() {
+            let count = new_partitions.count();
+            if count > room || env.totals.groups.admit(owner, count * state_bytes(group)).is_err() {
                 return Reply::now(Err(ErrorCode::PolicyViolation));
             }
         }
@@ -234,8 +272,9 @@ impl ShareCoordinatorShard {
         self.update(env, group, partitions, |stored, start| match stored {
             // A repeated or delayed request to create the state must not move a group that has already started.
             Some(stored) if reset.is_none() => Ok(stored.clone()),
+            None if created >= room => Err(ErrorCode::PolicyViolation),
             // A reset is not checked again, because another coordinator may have taken its room in the meantime.
-            None if reset.is_none() && totals.groups.admit(owner, (created + 1) * STATE_BYTES).is_err() => {
+            None if reset.is_none() && totals.groups.admit(owner, (created + 1) * state_bytes(group)).is_err() => {
                 Err(ErrorCode::PolicyViolation)
             }
             _ => {
@@ -284,9 +323,32 @@ impl ShareCoordinatorShard {
 
     /// Deletes the state of topics that can no longer be restored. After a failure, the next call tries again.
     pub fn delete_purged_topics(&mut self, env: &mut Env<'_>) {
-        let topics = env.image.topics();
-        for group in self.groups.keys().cloned().collect::<Vec<_>>() {
-            drop(self.delete(env, &group, |topic| topics.was_deleted(TopicId(topic)), self.version(&group)));
+        self.purge.start(env.now);
+        self.sweep_purged_topics(env);
+    }
+
+    /// Takes the next step of [`Self::delete_purged_topics`], if one is due.
+    fn sweep_purged_topics(&mut self, env: &mut Env<'_>) {
+        let mut budget = Budget::for_step();
+        while let Some((group, first)) = self.purge.next_entry(&self.groups, env.now, &budget) {
+            budget.spend(1, group.as_bytes().len());
+            let Some(states) = self.groups.get(&group) else { continue };
+            let mut tombstones: Vec<(PartitionKey, Option<StoredState>)> = Vec::new();
+            for (key, _) in entries_from(states, first.as_ref()) {
+                if budget.is_spent() {
+                    self.purge.resume_at(group.clone(), Some(*key), env.now);
+                    break;
+                }
+                budget.spend(1, 0);
+                if env.image.topics().was_deleted(TopicId(key.0)) {
+                    budget.spend(1, group.as_bytes().len());
+                    tombstones.push((*key, None));
+                }
+            }
+            if !tombstones.is_empty() {
+                budget.spend_on_append();
+                let _ = self.append(env, &group, &tombstones); // the next pass tries again
+            }
         }
     }
 
@@ -379,13 +441,13 @@ impl ShareCoordinatorShard {
         let replaced = match state {
             Some(mut state) => {
                 state.state_batches.shrink_to_fit();
-                amounts.add(&Owner::new(&state.owner), estimate_bytes(&state));
+                amounts.add(&Owner::new(&state.owner), estimate_bytes(&group, &state));
                 partitions.insert(key, state)
             }
             None => partitions.remove(&key),
         };
         if let Some(replaced) = replaced {
-            amounts.subtract(&Owner::new(&replaced.owner), estimate_bytes(&replaced));
+            amounts.subtract(&Owner::new(&replaced.owner), estimate_bytes(&group, &replaced));
         }
         if partitions.is_empty() {
             self.groups.remove(&group);
@@ -394,10 +456,15 @@ impl ShareCoordinatorShard {
     }
 }
 
-/// Estimates the memory of one partition's state. Most writes leave the result unchanged, and so lock no ledger.
-fn estimate_bytes(state: &StoredState) -> usize {
+/// Returns the least charge for a partition's state. Its record repeats the group's id, and so can exceed its memory.
+fn state_bytes(group: &Text) -> usize {
+    STATE_BYTES.max(RECORD_OVERHEAD_BYTES + group.as_bytes().len())
+}
+
+/// Estimates the size of one partition's state. Most writes leave the result unchanged, and so lock no ledger.
+fn estimate_bytes(group: &Text, state: &StoredState) -> usize {
     let further_ranges = state.state_batches.len().saturating_sub(RESERVED_RECORDS as usize);
-    STATE_BYTES + further_ranges * size_of::<StateBatch>()
+    state_bytes(group) + further_ranges * size_of::<StateBatch>()
 }
 
 /// Returns whether the owner of a stored state has the memory for more ranges.

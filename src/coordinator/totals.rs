@@ -4,6 +4,8 @@
 //! - State is charged to the principal that supplied it. Its record names that owner, so a failover keeps the charge.
 //! - New state must fit in the total. Existing state may grow until twice the total is used, and a change that needs
 //!   no more memory is never rejected.
+//! - State counts as its memory or as its records, whichever is larger. A record can repeat an id that memory holds
+//!   once, and the records decide how long it takes to load or delete the state.
 //! - State that is loaded from the log is charged but never rejected.
 //! - Only active coordinators are charged. Dropping a shard releases its charges.
 
@@ -21,6 +23,9 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The estimated fixed memory cost of a group.
 pub(crate) const GROUP_OVERHEAD_BYTES: usize = 2_048;
+
+/// The estimated size of the numbers and lengths in one record.
+pub(crate) const RECORD_OVERHEAD_BYTES: usize = 64;
 
 /// The totals of one broker.
 pub struct Totals {
@@ -192,6 +197,10 @@ impl Amounts {
         let held = self.0.remove(owner).unwrap_or(0);
         debug_assert!(bytes <= held, "{owner} releases {bytes} bytes, but holds {held}");
         self.add(owner, held.saturating_sub(bytes));
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&Owner, usize)> {
+        self.0.iter().map(|(owner, bytes)| (owner, *bytes))
     }
 
     /// Adds a cost that the owners have in common. Each pays it in full, so that none can pass it on to another.

@@ -117,13 +117,14 @@ fn check_round_trips<R: PartialEq + Debug>(
 
 fn check_groups(mut log: TestLog) {
     let mut groups = load_groups(&mut log, 0);
-    for listed in groups.list(&Default::default()) {
+    for listed in groups.list(&Default::default(), None).items {
         with_group_env(&mut log, 0, |env| send_heartbeats(&mut groups, env, &listed.group_id));
     }
     let mut successor = load_groups(&mut log, 0);
-    assert_eq!(successor.committed_offsets(), groups.committed_offsets(), "the next coordinator has other offsets");
+    let offsets = groups.committed_offsets(None).items;
+    assert_eq!(successor.committed_offsets(None).items, offsets, "the next coordinator has other offsets");
     with_group_env(&mut log, 0, |env| {
-        for listed in groups.list(&Default::default()) {
+        for listed in groups.list(&Default::default(), None).items {
             let [old, new] = [&groups, &successor]
                 .map(|groups| groups.describe_consumer_group(env, &listed.group_id, &Default::default()));
             assert_eq!(new.response, old.response, "the next coordinator has another consumer group");
@@ -134,11 +135,12 @@ fn check_groups(mut log: TestLog) {
         with_group_env(&mut log, now, |env| groups.tick(env));
         assert!(groups.next_deadline() > Some(Millis(now)), "a tick left overdue work");
     }
-    let listed = groups.list(&Default::default());
+    let listed = groups.list(&Default::default(), None).items;
     assert!(listed.iter().all(|group| group.group_state == "Empty"), "idle members did not expire: {listed:?}");
     successor = load_groups(&mut log, CLEANUP_MS);
-    assert_eq!(successor.list(&Default::default()), listed, "the next coordinator has other groups");
-    assert_eq!(successor.committed_offsets(), groups.committed_offsets(), "the next coordinator has other offsets");
+    assert_eq!(successor.list(&Default::default(), None).items, listed, "the next coordinator has other groups");
+    let offsets = groups.committed_offsets(None).items;
+    assert_eq!(successor.committed_offsets(None).items, offsets, "the next coordinator has other offsets");
 }
 
 /// Sends a `ConsumerGroupHeartbeat` for each member of a group. If the group id starts with `c`, a new member also
@@ -245,7 +247,7 @@ fn replay_transactions(log: &TestLog) -> TxnCoordinatorShard {
 }
 
 fn describe_transactions(transactions: &TxnCoordinatorShard) -> Vec<TransactionState> {
-    let all = transactions.list(START, &TransactionFilter::new(&Default::default()));
+    let all = transactions.list(START, &TransactionFilter::new(&Default::default()), None).items;
     all.iter().map(|listed| transactions.describe(&listed.transactional_id).response).collect()
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use tokio::task::yield_now;
 use tokio::time::timeout;
 
 use super::shard::{Shard, ShardPhase, ShardState};
@@ -13,6 +14,7 @@ use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::broker::limits::{COORDINATOR_COMMIT_TIMEOUT, COORDINATOR_LOAD_TIMEOUT};
+use crate::coordinator::steps::Page;
 use crate::coordinator::{Reply, RequestId};
 use crate::kafka_wire::ErrorCode;
 use crate::partition::PartitionError;
@@ -65,6 +67,29 @@ impl<C: ShardStateMachine> Shard<C> {
         async move {
             let pending = shard.wait_for_result(submission).await?;
             shard.wait_for_response(pending, COORDINATOR_COMMIT_TIMEOUT).await
+        }
+    }
+
+    /// Reads a list one page at a time, so that other requests run in between. The result is not a snapshot, but it has
+    /// each item once that exists for the whole time. It may include uncommitted state.
+    pub(crate) async fn read_pages<T, K, F>(self: Arc<Self>, read: F) -> Result<Vec<T>, ErrorCode>
+    where
+        T: Send + 'static,
+        K: Send + 'static,
+        F: Fn(&mut C, &mut C::Env<'_>, Option<&K>) -> Page<T, K> + Send + Sync + 'static,
+    {
+        let read = Arc::new(read);
+        let mut items = Vec::new();
+        let mut first: Option<K> = None;
+        loop {
+            let read = Arc::clone(&read);
+            let page = self.submit(move |machine, env| Reply::now(read(machine, env, first.as_ref()))).await?;
+            items.extend(page.items);
+            first = page.next;
+            if first.is_none() {
+                return Ok(items);
+            }
+            yield_now().await;
         }
     }
 

@@ -18,6 +18,7 @@ use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::base::sync::Mutex;
+use crate::base::time::Millis;
 use crate::broker::limits::COORDINATOR_LOAD_TIMEOUT;
 use crate::coordinator::{AppendError, CoordinatorLog, DelayedReply, LogRecord, RequestId};
 use crate::metadata::Image;
@@ -29,6 +30,9 @@ use crate::record::{
 
 /// Bytes of log that a coordinator replays per acquisition of its lock.
 const COORDINATOR_REPLAY_BYTES: usize = 1024 * 1024;
+
+/// The longest pause between two steps of background work. A step that waited for the disk must not delay the timers.
+const MAX_STEP_PAUSE_MS: u64 = 20;
 
 /// The coordinator for one partition of an internal topic.
 pub struct Shard<C: ShardStateMachine> {
@@ -43,6 +47,9 @@ pub struct Shard<C: ShardStateMachine> {
     pub(super) is_advance_queued: AtomicBool,
     /// Keeps replays from overlapping when the log moves to another disk, which has other workers.
     replay_lock: Mutex<()>,
+    /// Held by the thread that is next in line for `state`. Without it, a thread that takes one step after another
+    /// would lock `state` again before a waiting thread has woken up.
+    turnstile: Mutex<()>,
     state: std::sync::Mutex<ShardState<C>>,
     /// A snapshot of the committed state and the offset after its last record, if the state machine has snapshots.
     committed: Mutex<Option<(Offset, C)>>,
@@ -61,6 +68,8 @@ pub(super) struct ShardState<C: ShardStateMachine> {
     pub deferred: BTreeMap<RequestId, Responder<C::Response>>,
     next_request: u64,
     backlog: Backlog,
+    /// The end of the pause after a step of background work.
+    paused_until: Millis,
     /// Set once the broker has discarded the shard. A replay that was already scheduled must not activate it again.
     is_closed: bool,
 }
@@ -88,6 +97,7 @@ impl<C: ShardStateMachine> ShardState<C> {
             deferred: BTreeMap::new(),
             next_request: 0,
             backlog: Backlog::new(),
+            paused_until: Millis(0),
             is_closed: false,
         }
     }
@@ -97,10 +107,16 @@ impl<C: ShardStateMachine> ShardState<C> {
         RequestId(self.next_request)
     }
 
-    /// Discards the coordinator's state, but keeps the requests that are waiting for it to load.
-    fn reset(&mut self) {
+    /// Returns the time at which the state machine's next tick may run.
+    fn next_deadline(&self) -> Option<Millis> {
+        self.machine.next_deadline().map(|at| at.max(self.paused_until))
+    }
+
+    /// Removes the coordinator's state and returns it, but keeps the requests that are waiting for it to load.
+    fn reset(&mut self) -> Self {
         let queued = std::mem::take(&mut self.queued);
-        *self = Self { queued, next_request: self.next_request, ..Self::new() };
+        let empty = Self { queued, next_request: self.next_request, ..Self::new() };
+        std::mem::replace(self, empty)
     }
 }
 
@@ -117,12 +133,26 @@ impl<C: ShardStateMachine> Shard<C> {
         let committed = Mutex::default();
         let is_advance_queued = AtomicBool::new(false);
         let replay_lock = Mutex::default();
-        Self { partition, context, shared, image, watch, alarm, is_advance_queued, replay_lock, state, committed }
+        let turnstile = Mutex::default();
+        Self {
+            partition,
+            context,
+            shared,
+            image,
+            watch,
+            alarm,
+            is_advance_queued,
+            replay_lock,
+            turnstile,
+            state,
+            committed,
+        }
     }
 
     /// # Panics
     /// Panics and stops the node if the lock is poisoned, because the state machine may be inconsistent.
     pub(super) fn lock(&self) -> MutexGuard<'_, ShardState<C>> {
+        let _next_in_line = self.turnstile.lock();
         self.state.lock().unwrap_or_else(|_| {
             let name = &self.partition.name;
             let index = self.partition.index;
@@ -185,8 +215,9 @@ impl<C: ShardStateMachine> Shard<C> {
     /// Stops the coordinator after it was disabled, or its partition was removed or went offline. Waiting clients must
     /// find another one.
     pub(super) fn close(&self) {
-        *self.lock() = ShardState { is_closed: true, ..ShardState::new() };
+        let discarded = std::mem::replace(&mut *self.lock(), ShardState { is_closed: true, ..ShardState::new() });
         self.partition.set_has_coordinator(false);
+        drop(discarded); // freeing a large state is slow, so the lock must be free by now
     }
 
     /// Prepares to replay the log. Returns the offset to start from, or `None` if the shard is active or closed.
@@ -202,13 +233,17 @@ impl<C: ShardStateMachine> Shard<C> {
         let was_active = matches!(state.phase, ShardPhase::Active(_));
         // A former leader may have replayed uncommitted records past the high watermark, and must then start over.
         let is_ahead = led_epoch.is_none() && state.replayed > range.high_watermark;
-        if was_active || is_ahead || state.truncations != range.truncations {
-            state.reset();
-        }
+        let must_reset = was_active || is_ahead || state.truncations != range.truncations;
+        let discarded = must_reset.then(|| state.reset());
         state.truncations = range.truncations;
         state.phase = led_epoch.map_or(ShardPhase::Standby, ShardPhase::Loading);
         state.replayed = state.replayed.max(range.log_start);
-        Some(state.replayed)
+        let from = state.replayed;
+
+        // Freeing a large state is slow, so it happens without the lock.
+        drop(state);
+        drop(discarded);
+        Some(from)
     }
 
     /// Replays the next part of the log. If the read fails, schedules a retry and returns false.
@@ -308,10 +343,21 @@ impl<C: ShardStateMachine> Shard<C> {
         if state.phase != ShardPhase::Loading(epoch) || state.replayed < end {
             return false;
         }
+
+        // Requests are queued between the steps. No replay can intervene, because the caller holds the replay lock.
+        self.step(&mut state, epoch, C::activate);
+        while state.machine.is_activating() {
+            drop(state);
+            state = self.lock();
+            if state.is_closed {
+                return true;
+            }
+            self.step(&mut state, epoch, C::activate);
+        }
+
         state.phase = ShardPhase::Active(epoch);
         let Partition { name, index, .. } = &*self.partition;
         debug!(event = "coordinator.activated", topic = %name, partition = %index, %epoch, "loaded a coordinator");
-        self.step(&mut state, epoch, C::activate);
         for request in std::mem::take(&mut state.queued) {
             request.run(self, &mut state, epoch);
         }
@@ -331,7 +377,7 @@ impl<C: ShardStateMachine> Shard<C> {
     /// Returns whether a timer of this coordinator is due. If none is, schedules a wake-up for the next deadline.
     pub(super) fn is_due(&self) -> bool {
         let Some(state) = self.try_lock() else { return true };
-        let next = state.machine.next_deadline();
+        let next = state.next_deadline();
         drop(state);
         let is_due = next.is_some_and(|at| at <= self.context.now());
         if let Some(at) = next.filter(|_| !is_due) {
@@ -340,11 +386,21 @@ impl<C: ShardStateMachine> Shard<C> {
         is_due
     }
 
-    /// Runs the timers that are due. Call this on a worker, because it may be slow and writes to disk.
+    /// Runs one step of the timers and sweeps that are due. Call this on a worker, because it writes to disk.
     pub(super) fn tick(&self) {
         let mut state = self.lock();
-        if let ShardPhase::Active(epoch) = state.phase {
-            self.step(&mut state, epoch, C::tick);
+        let ShardPhase::Active(epoch) = state.phase else { return };
+        let started_at = self.context.now();
+        if started_at < state.paused_until {
+            return self.alarm.schedule(state.paused_until);
+        }
+        self.step(&mut state, epoch, C::tick);
+
+        // If work remains, pause for as long as the step took. Otherwise each request would wait for a whole step, and
+        // so would the other connections of its thread.
+        if state.machine.next_deadline().is_some_and(|at| at <= started_at) {
+            let now = self.context.now();
+            state.paused_until = now.plus(now.ms_since(started_at).clamp(1, MAX_STEP_PAUSE_MS));
         }
     }
 
@@ -413,7 +469,7 @@ impl<C: ShardStateMachine> Shard<C> {
                 respond(self.defer_response(response, epoch, after));
             }
         }
-        if let Some(at) = state.machine.next_deadline() {
+        if let Some(at) = state.next_deadline() {
             self.alarm.schedule(at);
         }
         outcome

@@ -70,7 +70,12 @@ pub trait ShardStateMachine: Default + Send + 'static {
     /// Activates the coordinator once this broker leads the partition and has replayed the whole log.
     fn activate(&mut self, env: &mut Self::Env<'_>);
 
-    /// Returns the next time at which `tick` has work to do.
+    /// Returns whether `activate` has done only one step of its work, and must be called again.
+    fn is_activating(&self) -> bool {
+        false
+    }
+
+    /// Returns the next time at which `tick` has work to do. A time that has passed means that it needs another step.
     fn next_deadline(&self) -> Option<Millis>;
 
     fn tick(&mut self, env: &mut Self::Env<'_>);
@@ -179,6 +184,10 @@ impl ShardStateMachine for GroupCoordinatorShard {
         self.activate(env);
     }
 
+    fn is_activating(&self) -> bool {
+        self.is_activating()
+    }
+
     fn next_deadline(&self) -> Option<Millis> {
         self.next_deadline()
     }
@@ -188,7 +197,7 @@ impl ShardStateMachine for GroupCoordinatorShard {
     }
 
     fn on_topics_changed(&mut self, env: &mut Env<'_>, topics: &ChangedTopics) {
-        self.on_topics_changed();
+        self.on_topics_changed(env.now);
         let deleted: Vec<_> = topics.deleted.iter().map(|(id, name)| (*id, name.as_ref())).collect();
         if !deleted.is_empty() {
             self.on_topics_deleted(env, &deleted);

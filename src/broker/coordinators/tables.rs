@@ -110,6 +110,9 @@ impl<C: ShardStateMachine> ShardTable<C> {
             (partition.index, shard.unwrap_or_else(|| self.new_shard(partition, images.subscribe())))
         };
         *shards = local.map(reuse_or_create).collect();
+
+        // Every request needs the table's lock, and closing a shard frees all of its state.
+        drop(shards);
         old_shards.values().for_each(|shard| shard.close());
     }
 

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::pending;
+use tokio::task::yield_now;
 use tokio::time::sleep;
 use tracing::info;
 
@@ -33,18 +34,32 @@ pub(in crate::broker) fn expire_groups(broker: Broker, node: &ResolvedConfig) ->
         loop {
             sleep(interval).await;
             for shard in handle.coordinators().led_shards::<GroupCoordinatorShard>() {
-                let expired = shard.submit(|groups, env| Reply::now(groups.expired_share_groups(env))).await;
-                for id in expired.unwrap_or_default() {
-                    if expire_group(&handle, &shard, &id).await == Some(true) {
-                        info!(event = "share.group_expired", group = %excerpt(&id), "deleted an unused share group");
-                    }
-                }
+                expire_groups_of_shard(&handle, &shard).await;
             }
         }
     };
     async move {
         broker.run_on_reactor(Box::pin(check)).await;
         pending().await
+    }
+}
+
+/// Deletes the expired groups of one shard, which it lists one page at a time.
+async fn expire_groups_of_shard(broker: &Broker, shard: &Arc<Shard<GroupCoordinatorShard>>) {
+    let mut first: Option<Text> = None;
+    loop {
+        let listed = shard.submit(move |groups, env| Reply::now(groups.expired_share_groups(env, first.as_ref())));
+        let Ok(page) = listed.await else { return };
+        for id in page.items {
+            if expire_group(broker, shard, &id).await == Some(true) {
+                info!(event = "share.group_expired", group = %excerpt(&id), "deleted an unused share group");
+            }
+        }
+        first = page.next;
+        if first.is_none() {
+            return;
+        }
+        yield_now().await;
     }
 }
 

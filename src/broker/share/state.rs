@@ -84,6 +84,10 @@ impl ShardStateMachine for ShareCoordinatorShard {
         self.activate(env);
     }
 
+    fn is_activating(&self) -> bool {
+        self.is_activating()
+    }
+
     fn next_deadline(&self) -> Option<Millis> {
         self.next_deadline()
     }

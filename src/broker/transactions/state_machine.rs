@@ -76,6 +76,10 @@ impl ShardStateMachine for TxnCoordinatorShard {
         self.activate(env);
     }
 
+    fn is_activating(&self) -> bool {
+        self.is_activating()
+    }
+
     fn next_deadline(&self) -> Option<Millis> {
         self.next_deadline()
     }

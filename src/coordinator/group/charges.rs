@@ -72,7 +72,7 @@ impl Group {
         members.with_common_cost(fixed_bytes(id))
     }
 
-    /// Estimates the memory of the state that outlives the members.
+    /// Estimates the state that outlives the members, and what their records take beyond their memory.
     fn stored_bytes(&self, id: &Text) -> Amounts {
         let protocol_type = match &self.kind {
             GroupKind::Classic(group) if group.is_empty() => group.protocol_type(),
@@ -82,6 +82,11 @@ impl Group {
         let mut amounts = self.offsets.bytes().clone().with_common_cost(group_bytes);
         match (&self.kind, &self.charges.last_joined) {
             (GroupKind::Share(group), _) => amounts.add(&group.owner(), group_bytes),
+            (GroupKind::Consumer(group), _) if !group.is_empty() => {
+                for (owner, bytes) in group.log_excess().iter() {
+                    amounts.add(owner, bytes);
+                }
+            }
             (_, Some(owner)) if self.is_empty() && self.offsets.is_empty() => amounts.add(owner, group_bytes),
             _ => {}
         }

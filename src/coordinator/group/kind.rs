@@ -21,6 +21,8 @@ pub(crate) struct Group {
     /// The deadline under which the group is registered in the coordinator's timer queue, if any.
     pub scheduled_at: Option<Millis>,
     pub charges: GroupCharges,
+    /// While the group is being deleted in steps, the time until which it accepts no members and no offsets.
+    pub deleting_until: Option<Millis>,
 }
 
 /// The charges for one group while this broker coordinates it.
@@ -48,8 +50,18 @@ pub(crate) enum GroupKind {
 
 impl Group {
     pub fn new(id: Text) -> Box<Self> {
+        let offsets = GroupOffsets::new(&id);
         let kind = GroupKind::Classic(ClassicGroup::new(id));
-        Box::new(Self { kind, offsets: GroupOffsets::default(), scheduled_at: None, charges: GroupCharges::default() })
+        Box::new(Self { kind, offsets, scheduled_at: None, charges: GroupCharges::default(), deleting_until: None })
+    }
+
+    /// Returns the number of members.
+    pub fn size(&self) -> usize {
+        match &self.kind {
+            GroupKind::Classic(group) => group.size(),
+            GroupKind::Consumer(group) => group.size(),
+            GroupKind::Share(group) => group.size(),
+        }
     }
 
     /// Returns whether the group has no members.

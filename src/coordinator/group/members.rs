@@ -34,6 +34,7 @@ impl GroupCoordinatorShard {
     ) {
         let join = JoinContext { request_id, client, version, request };
         let ready = validate_join(env.settings, request)
+            .and_then(|()| self.check_not_deleting(env.now, &request.group_id))
             .and_then(|()| self.admit_group(env, &request.group_id).map_err(|_| ErrorCode::CoordinatorNotAvailable))
             .and_then(|()| self.prepare_classic_group(env, &request.group_id))
             .and_then(|()| self.find_or_create_group(request));

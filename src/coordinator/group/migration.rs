@@ -33,6 +33,8 @@ impl GroupCoordinatorShard {
         request: &ConsumerGroupHeartbeatRequest,
     ) -> Result<(), consumer::GroupError> {
         let id = &request.group_id;
+        self.check_not_deleting(env.now, id)
+            .map_err(|code| consumer::GroupError::new(code, "The group is being deleted."))?;
         self.admit_group(env, id).map_err(memory_error)?;
         match self.by_id.get(id).map(|group| &group.kind) {
             Some(GroupKind::Consumer(_) | GroupKind::Share(_)) => return Ok(()),

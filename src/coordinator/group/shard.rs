@@ -7,16 +7,21 @@ use super::consumer::{Change, ConsumerGroup};
 use super::diagnosis::Diagnosis;
 use super::env::Env;
 use super::kind::{Group, GroupKind};
+use super::offsets::{DeletedTopics, PendingTransaction, TopicPartition};
 use super::records::{self, OffsetCommitKey, OffsetsRecord, RETRY_BACKOFF_MS};
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::quote::excerpt;
 use crate::base::time::Millis;
+use crate::coordinator::steps::{Budget, Page, Sweep, entries_from, read_page};
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge};
 use crate::kafka_wire::consumer_protocol::PROTOCOL_TYPE;
 use crate::kafka_wire::messages::describe_groups::DescribedGroup;
 use crate::kafka_wire::messages::list_groups::{ListGroupsRequest, ListedGroup};
 use crate::kafka_wire::{DecodeError, ErrorCode, Text};
+
+/// A group's id, and a partition of that group unless the position is at its start.
+pub type OffsetPosition = (Text, Option<TopicPartition>);
 
 /// The groups of one `__consumer_offsets` partition, with their members and offsets.
 ///
@@ -31,9 +36,17 @@ pub struct GroupCoordinatorShard {
     /// The time of the next check for expired offsets, or `None` if this broker does not lead the partition.
     next_cleanup: Option<Millis>,
     /// For each producer with an open transaction, the groups in which it has pending offsets.
-    pub(super) open_transactions: BTreeMap<ProducerId, BTreeSet<Text>>,
+    pub(super) open_transactions: BTreeMap<ProducerId, PendingTransaction>,
     /// The log offset of the latest group deletion. A "group not found" response waits until this offset is committed.
     pub(super) deleted_at: Option<Offset>,
+    /// The log offset of the latest record that has committed or deleted an offset of any group.
+    pub(super) last_offset_record: Option<Offset>,
+    pub(super) deleted_topics: DeletedTopics,
+    /// The running check for expired offsets.
+    pub(super) expiry: Sweep<Text, TopicPartition>,
+    /// The pass that notifies each group that the topics have changed.
+    notification: Sweep<Text>,
+    activation: Sweep<Text>,
 }
 
 impl GroupCoordinatorShard {
@@ -46,50 +59,87 @@ impl GroupCoordinatorShard {
         Ok(())
     }
 
-    /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
+    /// Starts coordinating, once this broker leads the partition and has replayed its whole log. The caller must repeat
+    /// the call while [`Self::is_activating`] holds, before any other.
     pub fn activate(&mut self, env: &mut Env<'_>) {
-        self.next_cleanup = Some(env.now.plus(env.settings.offsets_retention_check_ms));
-        for id in self.group_ids() {
+        if !self.is_activating() {
+            self.next_cleanup = Some(env.now.plus(env.settings.offsets_retention_check_ms));
+            self.activation.start(env.now);
+        }
+        let mut budget = Budget::for_step();
+        while let Some((id, _)) = self.activation.next_entry(&self.by_id, env.now, &budget) {
             if let Some(group) = self.by_id.get_mut(&id) {
+                budget.spend(1 + group.size(), id.as_bytes().len());
                 group.activate(env);
             }
             self.reschedule(env, &id, env.now);
         }
     }
 
-    /// Returns the time at which `tick` must next be called.
-    pub fn next_deadline(&self) -> Option<Millis> {
-        let group = self.timers.first().map(|(at, _)| *at);
-        group.into_iter().chain(self.next_cleanup).min()
+    pub fn is_activating(&self) -> bool {
+        self.activation.is_running()
     }
 
-    /// Handles due session and rebalance timeouts, visiting each group at most once. Also deletes expired offsets.
+    /// Returns the time at which `tick` must next be called. It has passed if the last call left work to do.
+    pub fn next_deadline(&self) -> Option<Millis> {
+        let group = self.timers.first().map(|(at, _)| *at);
+        let sweeps = [self.notification.deadline(), self.deleted_topics.sweep.deadline(), self.expiry.deadline()];
+        [group, self.next_cleanup].into_iter().chain(sweeps).flatten().min()
+    }
+
+    /// Takes one step of each kind of background work. Each kind has its own budget, so that none starves another.
     pub fn tick(&mut self, env: &mut Env<'_>) {
-        while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() {
+        self.run_timers(env);
+        self.notify_groups(env.now);
+        self.sweep_deleted_topics(env);
+
+        let is_cleanup_due = self.next_cleanup.is_some_and(|at| at <= env.now);
+        if is_cleanup_due {
+            self.next_cleanup = Some(env.now.plus(env.settings.offsets_retention_check_ms));
+            self.expiry.start(env.now);
+        }
+        self.sweep_expired_offsets(env);
+        debug_assert!(
+            !is_cleanup_due || self.by_id.iter().all(|(id, group)| group.is_charged(id)),
+            "wrong charge for a group"
+        );
+    }
+
+    /// Handles due session and rebalance timeouts, visiting each group at most once.
+    fn run_timers(&mut self, env: &mut Env<'_>) {
+        let mut budget = Budget::for_step();
+        while !budget.is_spent() {
+            let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() else { return };
             debug_assert!(self.by_id.get(&id).is_none_or(|group| group.is_charged(&id)), "wrong charge for {id}");
+            budget.spend(1 + self.by_id.get(&id).map_or(0, |group| group.size()), id.as_bytes().len());
+            budget.spend_on_append();
+
             let result = self.by_id.get_mut(&id).map_or(Ok(()), |group| group.tick(env));
             let delay_ms = if result.is_ok() { 1 } else { RETRY_BACKOFF_MS };
             self.maybe_downgrade(env, &id);
             self.reschedule(env, &id, env.now.plus(delay_ms));
         }
-        if self.next_cleanup.is_some_and(|at| at <= env.now) {
-            self.next_cleanup = Some(env.now.plus(env.settings.offsets_retention_check_ms));
-            self.expire_offsets(env);
-            debug_assert!(self.by_id.iter().all(|(id, group)| group.is_charged(id)), "wrong charge for a group");
-        }
     }
 
     /// Notifies all consumer and share groups that topics were created, deleted or given more partitions.
-    pub(crate) fn on_topics_changed(&mut self) {
-        for group in self.by_id.values_mut() {
-            match &mut group.kind {
-                GroupKind::Consumer(group) => group.on_topics_changed(),
-                GroupKind::Share(group) => group.on_topics_changed(),
-                GroupKind::Classic(_) => {}
+    pub(crate) fn on_topics_changed(&mut self, now: Millis) {
+        self.notification.start(now);
+        self.notify_groups(now);
+    }
+
+    fn notify_groups(&mut self, now: Millis) {
+        let mut budget = Budget::for_step();
+        while let Some((id, _)) = self.notification.next_entry(&self.by_id, now, &budget) {
+            budget.spend(1, id.as_bytes().len());
+            match self.by_id.get_mut(&id).map(|group| &mut group.kind) {
+                Some(GroupKind::Consumer(group)) => group.on_topics_changed(),
+                Some(GroupKind::Share(group)) => group.on_topics_changed(),
+                Some(GroupKind::Classic(_)) | None => {}
             }
         }
     }
 
+    #[cfg(test)]
     pub(super) fn group_ids(&self) -> Vec<Text> {
         self.by_id.keys().cloned().collect()
     }
@@ -106,6 +156,7 @@ impl GroupCoordinatorShard {
     pub(super) fn apply(&mut self, offset: Offset, record: OffsetsRecord) {
         match record {
             OffsetsRecord::OffsetCommit(key, value) => {
+                self.last_offset_record = Some(offset);
                 let deleted_from = value.is_none().then(|| key.group.clone());
                 let group = self.by_id.entry(key.group).or_insert_with_key(|id| Group::new(id.clone()));
                 group.offsets.apply(offset, key.topic, key.partition, value);
@@ -179,38 +230,45 @@ impl GroupCoordinatorShard {
     }
 
     /// Lists the groups that match the state and type filters. An empty filter matches every group.
-    pub fn list(&self, request: &ListGroupsRequest) -> Vec<ListedGroup> {
+    pub fn list(&self, request: &ListGroupsRequest, first: Option<&Text>) -> Page<ListedGroup> {
         let allows = |list: &[Text], name: &Text| {
             list.is_empty() || list.iter().any(|item| item.as_bytes().eq_ignore_ascii_case(name.as_bytes()))
         };
         // The filters can be long, so they are searched once per state and type instead of once per group.
         let mut results = BTreeMap::new();
-        let is_match = |group: &ListedGroup| {
+        let mut is_match = |group: &ListedGroup| {
             *results.entry((group.group_state.clone(), group.group_type.clone())).or_insert_with(|| {
                 allows(&request.states_filter, &group.group_state) && allows(&request.types_filter, &group.group_type)
             })
         };
-        self.by_id.iter().map(|(id, group)| to_listed_group(id, group)).filter(is_match).collect()
+        read_page(&self.by_id, first, |id, group| Some(to_listed_group(id, group)).filter(&mut is_match))
     }
 
     /// Returns the ID and the number of members of each group.
-    pub(crate) fn group_sizes(&self) -> Vec<(Text, usize)> {
-        let size = |group: &Group| match &group.kind {
-            GroupKind::Classic(group) => group.size(),
-            GroupKind::Consumer(group) => group.size(),
-            GroupKind::Share(group) => group.size(),
-        };
-        self.by_id.iter().map(|(id, group)| (id.clone(), size(group))).collect()
+    pub(crate) fn group_sizes(&self, first: Option<&Text>) -> Page<(Text, usize)> {
+        read_page(&self.by_id, first, |id, group| Some((id.clone(), group.size())))
     }
 
     /// Returns the committed offsets of all groups.
-    pub fn committed_offsets(&self) -> Vec<(OffsetCommitKey, i64)> {
-        let all = self.by_id.iter().flat_map(|(id, group)| {
-            group.offsets.iter().map(|(topic, partition, value)| {
-                (OffsetCommitKey { group: id.clone(), topic: topic.clone(), partition }, value.offset)
-            })
-        });
-        all.collect()
+    pub fn committed_offsets(&self, first: Option<&OffsetPosition>) -> Page<(OffsetCommitKey, i64), OffsetPosition> {
+        let mut budget = Budget::for_step();
+        let mut items = Vec::new();
+        for (id, group) in entries_from(&self.by_id, first.map(|first| &first.0)) {
+            if budget.is_spent() {
+                return Page { items, next: Some((id.clone(), None)) };
+            }
+            budget.spend(1, 0);
+
+            let first_partition = first.filter(|first| first.0 == *id).and_then(|first| first.1.as_ref());
+            for (topic, partition, value) in group.offsets.iter_from(first_partition) {
+                if budget.is_spent() {
+                    return Page { items, next: Some((id.clone(), Some((topic.clone(), partition)))) };
+                }
+                budget.spend(1, 0);
+                items.push((OffsetCommitKey { group: id.clone(), topic: topic.clone(), partition }, value.offset));
+            }
+        }
+        Page { items, next: None }
     }
 
     /// Reports what a group is waiting for. Returns `None` if the group does not exist.

@@ -17,7 +17,7 @@ use crate::base::ids::{Offset, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::config::{GroupKeyName, key};
-use crate::coordinator::totals::Amounts;
+use crate::coordinator::totals::{Amounts, RECORD_OVERHEAD_BYTES};
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge, entry_bytes, string_array_bytes, total_length};
 use crate::kafka_wire::internal_topics::consumer_offsets::share_group_member_metadata::{
@@ -140,7 +140,7 @@ impl ShareGroup {
                     }
                     return;
                 };
-                let bytes = estimate_bytes(&key.member_id, &info);
+                let bytes = estimate_bytes(&self.id, &key.member_id, &info);
                 let member = self.members.entry(key.member_id).or_default();
                 member.owner = Owner::new(&info.owner);
                 (member.bytes, member.info) = (bytes, info);
@@ -234,7 +234,7 @@ impl ShareGroup {
         if old.is_some_and(|old| old.info == info) {
             return Ok(());
         }
-        let bytes = estimate_bytes(id, &info);
+        let bytes = estimate_bytes(&self.id, id, &info);
         match old {
             Some(old) => env.admit_existing_member(env.own_bytes(&old.owner, old.bytes), bytes)?,
             None => env.admit_member(0, bytes)?,
@@ -448,9 +448,11 @@ fn plan_bytes(info: &MemberInfo) -> usize {
     info.subscribed_topic_names.len() * PLANNED_TOPIC_BYTES
 }
 
-fn estimate_bytes(id: &Text, info: &MemberInfo) -> usize {
+/// Estimates the size of a member. Its record repeats the group's id, which counts if it is longer than the overhead.
+fn estimate_bytes(group_id: &Text, id: &Text, info: &MemberInfo) -> usize {
     let texts = info.subscribed_topic_names.iter().chain(&info.rack_id).chain([&info.client_id, &info.client_host]);
-    MEMBER_OVERHEAD_BYTES + id.len() + texts.map(|text| ENTRY_OVERHEAD_BYTES + text.len()).sum::<usize>()
+    let overhead = MEMBER_OVERHEAD_BYTES.max(RECORD_OVERHEAD_BYTES + group_id.as_bytes().len());
+    overhead + id.len() + texts.map(|text| ENTRY_OVERHEAD_BYTES + text.len()).sum::<usize>()
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use super::shard::GroupCoordinatorShard;
 use super::share::ShareGroup;
 use crate::base::ids::Offset;
 use crate::coordinator::Reply;
+use crate::coordinator::steps::{Page, Progress, read_page};
 use crate::kafka_wire::budget::ResponseBudget;
 use crate::kafka_wire::messages::share_group_describe::DescribedGroup;
 use crate::kafka_wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
@@ -71,9 +72,9 @@ impl GroupCoordinatorShard {
     }
 
     /// Lists the share groups whose retention period has ended.
-    pub fn expired_share_groups(&self, env: &Env<'_>) -> Vec<Text> {
+    pub fn expired_share_groups(&self, env: &Env<'_>, first: Option<&Text>) -> Page<Text> {
         let is_expired = |group: &Group| matches!(&group.kind, GroupKind::Share(group) if group.is_expired(env));
-        self.by_id.iter().filter(|(_, group)| is_expired(group)).map(|(id, _)| id.clone()).collect()
+        read_page(&self.by_id, first, |id, group| is_expired(group).then(|| id.clone()))
     }
 
     /// Returns whether a share group has expired, so that its state may be deleted. The reply waits for a new record,
@@ -87,7 +88,7 @@ impl GroupCoordinatorShard {
     /// Deletes a share group whose state has been deleted, unless it was used in the meantime. Returns whether it did.
     pub fn delete_expired_share_group(&mut self, env: &mut Env<'_>, id: &Text) -> Reply<bool> {
         let is_expired = self.share_group(env, id, false).is_ok_and(|group| group.is_expired(env));
-        let response = is_expired && self.delete_group(env, id).is_ok();
+        let response = is_expired && self.delete_group(env, id) == Ok(Progress::Done);
         Reply { response, after: self.written_at(id) }
     }
 

@@ -18,6 +18,7 @@ use super::shard::{RETRY_BACKOFF_MS, TxnCoordinatorShard, TxnEntry};
 use crate::base::ids::LeaderEpoch;
 use crate::base::time::Millis;
 use crate::coordinator::AppendError;
+use crate::coordinator::steps::Budget;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
 
@@ -49,10 +50,16 @@ impl DeferredProgress {
 impl TxnCoordinatorShard {
     /// Sends or drops the deferred markers of all transactional IDs. Call this when topics or partitions have changed.
     pub fn update_all_deferred(&mut self, env: &mut Env<'_>) {
-        let waiting = self.by_id.iter().filter(|(_, entry)| !entry.transaction.deferred.is_empty());
-        let ids: Vec<Text> = waiting.map(|(id, _)| id.clone()).collect();
-        for id in &ids {
-            self.update_deferred(env, id);
+        self.deferred_sweep.start(env.now);
+        self.sweep_deferred(env);
+    }
+
+    /// Takes the next step of [`Self::update_all_deferred`], if one is due.
+    pub(super) fn sweep_deferred(&mut self, env: &mut Env<'_>) {
+        let mut budget = Budget::for_step();
+        while let Some((id, _)) = self.deferred_sweep.next_entry(&self.by_id, env.now, &budget) {
+            self.spend_on_id(&id, &mut budget);
+            self.update_deferred(env, &id);
         }
     }
 

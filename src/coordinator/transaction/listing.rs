@@ -6,6 +6,7 @@ use super::metadata::{TxnMetadata, TxnPartition, TxnState};
 use super::shard::TxnCoordinatorShard;
 use crate::base::clock::WallMillis;
 use crate::coordinator::Reply;
+use crate::coordinator::steps::{Page, read_page};
 use crate::kafka_wire::messages::describe_transactions::{self, TopicData};
 use crate::kafka_wire::messages::list_transactions::{self, ListTransactionsRequest};
 use crate::kafka_wire::{ErrorCode, Text};
@@ -46,24 +47,34 @@ impl TransactionFilter {
 
 impl TxnCoordinatorShard {
     /// Lists the transactions that match `filter`.
-    pub fn list(&self, now: WallMillis, filter: &TransactionFilter) -> Vec<list_transactions::TransactionState> {
-        let all = self.by_id.iter().map(|(id, entry)| (id, &entry.transaction));
-        let matching = all.filter(|(_, transaction)| filter.matches(transaction, now));
-        let listed = matching.map(|(id, txn)| list_transactions::TransactionState {
-            transactional_id: id.clone(),
-            producer_id: txn.producer.id.0,
-            transaction_state: Text::from_static(txn.state.name()),
-            ..Default::default()
-        });
-        listed.collect()
+    pub fn list(
+        &self,
+        now: WallMillis,
+        filter: &TransactionFilter,
+        first: Option<&Text>,
+    ) -> Page<list_transactions::TransactionState> {
+        read_page(&self.by_id, first, |id, entry| {
+            let txn = &entry.transaction;
+            filter.matches(txn, now).then(|| list_transactions::TransactionState {
+                transactional_id: id.clone(),
+                producer_id: txn.producer.id.0,
+                transaction_state: Text::from_static(txn.state.name()),
+                ..Default::default()
+            })
+        })
     }
 
     /// Returns the name of each transactional ID's current transaction state.
-    pub(crate) fn states(&self) -> Vec<&'static str> {
-        self.by_id.values().map(|entry| entry.transaction.state.name()).collect()
+    pub(crate) fn states(&self, first: Option<&Text>) -> Page<&'static str> {
+        read_page(&self.by_id, first, |_, entry| Some(entry.transaction.state.name()))
     }
 
-    /// Returns the number of markers that wait for their partitions.
+    /// Returns how many markers wait for their partitions, for each transactional ID that has any.
+    pub(crate) fn deferred_marker_counts(&self, first: Option<&Text>) -> Page<usize> {
+        read_page(&self.by_id, first, |_, entry| Some(entry.transaction.deferred.len()).filter(|count| *count > 0))
+    }
+
+    #[cfg(test)]
     pub(crate) fn deferred_marker_count(&self) -> usize {
         self.by_id.values().map(|entry| entry.transaction.deferred.len()).sum()
     }

@@ -10,7 +10,7 @@ use super::last_markers::LastMarkers;
 use super::metadata::TxnMetadata;
 use super::shard::{TxnCoordinatorShard, TxnEntry};
 use crate::base::clock::WallMillis;
-use crate::coordinator::totals::Charges;
+use crate::coordinator::totals::{Charges, RECORD_OVERHEAD_BYTES};
 use crate::kafka_wire::{ErrorCode, Text};
 
 /// The estimated fixed memory cost of a transactional ID.
@@ -18,6 +18,9 @@ const ID_OVERHEAD_BYTES: usize = 1_024;
 
 /// The estimated memory cost of one partition of a transaction.
 const PARTITION_BYTES: usize = 128;
+
+/// The size of a topic's id and lengths in a transaction's record.
+const LOGGED_TOPIC_BYTES: usize = 24;
 
 /// Partitions are charged in blocks of this many, so that small transactions never lock the ledger.
 const PARTITIONS_PER_BLOCK: usize = 16;
@@ -59,16 +62,10 @@ impl TxnCoordinatorShard {
     }
 
     /// Releases the charges for the producer state that partitions have expired by now.
-    pub(super) fn expire_marked_partitions(&mut self, env: &Env<'_>) {
+    pub(super) fn expire_marked_partitions(&mut self, env: &Env<'_>, id: &Text) {
         let cutoff = WallMillis(env.wall.0.saturating_sub(env.settings.producer_expiration_ms));
-        let mut changed = Vec::new();
-        for (id, entry) in &mut self.by_id {
-            if entry.marked.expire(cutoff) {
-                changed.push(id.clone());
-            }
-        }
-        for id in changed {
-            self.update_charges(env, &id);
+        if self.by_id.get_mut(id).is_some_and(|entry| entry.marked.expire(cutoff)) {
+            self.update_charges(env, id);
         }
     }
 }
@@ -79,8 +76,21 @@ fn count_remembered(entry: &TxnEntry, last_markers: &LastMarkers) -> usize {
     committed + last_markers.count(entry.transaction.producer.id)
 }
 
-/// Estimates the memory of a transactional ID whose current state is `transaction`.
+/// Estimates the memory or the record of a transactional ID with the state `transaction`, whichever is larger.
 fn estimate_bytes(id: &Text, remembered: usize, transaction: &TxnMetadata) -> usize {
     let blocks = (transaction.partitions.len() + remembered) / PARTITIONS_PER_BLOCK;
-    ID_OVERHEAD_BYTES + id.as_bytes().len() + blocks * PARTITIONS_PER_BLOCK * PARTITION_BYTES
+    let memory = ID_OVERHEAD_BYTES + blocks * PARTITIONS_PER_BLOCK * PARTITION_BYTES;
+    id.as_bytes().len() + memory.max(estimate_record_bytes(transaction))
+}
+
+/// Estimates the size of a transaction's record without its ID. The record names each topic once.
+fn estimate_record_bytes(transaction: &TxnMetadata) -> usize {
+    let mut bytes = RECORD_OVERHEAD_BYTES + transaction.partitions.len() * size_of::<i32>();
+    let mut previous_topic = None;
+    for partition in &transaction.partitions {
+        if previous_topic.replace(&partition.topic) != Some(&partition.topic) {
+            bytes += LOGGED_TOPIC_BYTES + partition.topic.as_bytes().len();
+        }
+    }
+    bytes
 }

@@ -16,6 +16,7 @@ use crate::base::ids::{LeaderEpoch, LogEnd, Offset, ProducerId};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::log::{collect_batch, write_in_chunks};
+use crate::coordinator::steps::{Budget, Sweep};
 use crate::coordinator::totals::Charges;
 use crate::coordinator::{AppendError, LogRecord, Reply};
 use crate::kafka_wire::{DecodeError, ErrorCode, Text, Writer};
@@ -53,6 +54,17 @@ pub struct TxnCoordinatorShard {
     next_cleanup: Option<Millis>,
     /// The log offset of the latest tombstone. An "unknown transactional ID" response waits until it is committed.
     deleted_at: Option<Offset>,
+    /// The running check for expired IDs.
+    id_cleanup: Sweep<Text>,
+    /// The check for obsolete marker positions, which follows that for IDs.
+    marker_cleanup: Sweep<MarkerKey>,
+    /// The pass that sends or drops deferred markers after the topics have changed.
+    pub(super) deferred_sweep: Sweep<Text>,
+    activation: Sweep<Text>,
+    /// The cost of each owner in a tick that left timers due. The next tick continues to count from there.
+    unfinished_costs: BTreeMap<Owner, u64>,
+    /// The markers that an unfinished activation has requested.
+    held_markers: Vec<MarkerRequest>,
 }
 
 /// The persistent and in-memory state of one transactional ID.
@@ -115,32 +127,86 @@ impl TxnCoordinatorShard {
         Ok(())
     }
 
-    /// Starts coordinating, once this broker leads the partition and has replayed its whole log.
+    /// Starts coordinating, once this broker leads the partition and has replayed its whole log. The caller must repeat
+    /// the call while [`Self::is_activating`] holds, before any other.
     pub fn activate(&mut self, env: &mut Env<'_>) {
-        self.unclean_epoch = env.log.unclean_epoch();
-        self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
-        self.expire_marked_partitions(env);
+        if !self.is_activating() {
+            self.unclean_epoch = env.log.unclean_epoch();
+            self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
+            self.activation.start(env.now);
+        }
 
         // The log does not show which markers the previous coordinator has written, so a transaction in a Prepare state
         // gets all of them again. Partitions tolerate a repeated marker.
-        let ids: Vec<Text> = self.by_id.keys().cloned().collect();
-        for id in ids {
+        let mut budget = Budget::for_step();
+        while let Some((id, _)) = self.activation.next_entry(&self.by_id, env.now, &budget) {
+            self.spend_on_id(&id, &mut budget);
+            self.expire_marked_partitions(env, &id);
             self.update_charges(env, &id);
             self.resume(env, &id);
         }
-        self.update_all_deferred(env);
+
+        // Only an active coordinator is notified that a marker was written, so none may be sent before the last step.
+        self.held_markers.append(env.markers);
+        if !self.is_activating() {
+            *env.markers = std::mem::take(&mut self.held_markers);
+            self.update_all_deferred(env);
+        }
     }
 
-    /// Returns the time at which `tick` must next be called.
+    pub fn is_activating(&self) -> bool {
+        self.activation.is_running()
+    }
+
+    /// Counts the work of visiting a transactional ID with its partitions.
+    pub(super) fn spend_on_id(&self, id: &Text, budget: &mut Budget) {
+        budget.spend(1, id.as_bytes().len());
+        let Some(TxnEntry { transaction, marked, .. }) = self.by_id.get(id) else { return };
+        budget.spend(transaction.partitions.len() + transaction.deferred.len() + marked.count(), 0);
+        if !transaction.deferred.is_empty() {
+            budget.spend_on_append();
+        }
+    }
+
+    /// Returns the time at which `tick` must next be called. It has passed if the last call left work to do.
     pub fn next_deadline(&self) -> Option<Millis> {
         let id = self.timers.first().map(|(at, _)| *at);
-        id.into_iter().chain(self.next_cleanup).min()
+        let sweeps = [self.deferred_sweep.deadline(), self.id_cleanup.deadline(), self.marker_cleanup.deadline()];
+        [id, self.next_cleanup].into_iter().chain(sweeps).flatten().min()
+    }
+
+    /// Takes one step of each kind of background work. Each kind has its own budget, so that none starves another.
+    pub fn tick(&mut self, env: &mut Env<'_>) {
+        self.run_timers(env);
+        self.sweep_deferred(env);
+
+        if self.next_cleanup.is_some_and(|at| at <= env.now) {
+            self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
+            if !self.id_cleanup.is_running() {
+                self.id_cleanup.start(env.now);
+            }
+        }
+        if self.id_cleanup.is_running() {
+            self.expire_ids(env);
+            if !self.id_cleanup.is_running() {
+                self.marker_cleanup.start(env.now);
+            }
+        }
+        self.expire_last_markers(env);
     }
 
     /// Runs the expired timers. Visits a transactional ID at most once per call, so that no ID can starve the others.
-    pub fn tick(&mut self, env: &mut Env<'_>) {
-        let mut cost_by_owner = BTreeMap::new();
+    fn run_timers(&mut self, env: &mut Env<'_>) {
+        let mut budget = Budget::for_step();
+        let mut cost_by_owner = std::mem::take(&mut self.unfinished_costs);
         while let Some((_, id)) = self.timers.first().filter(|(at, _)| *at <= env.now).cloned() {
+            // The budget bounds only the visits, because the costs of the owners bound the aborts.
+            if budget.is_spent() {
+                self.unfinished_costs = cost_by_owner;
+                return;
+            }
+            budget.spend(1, id.as_bytes().len());
+
             self.expire_waiting(env, &id);
             self.postpone_if_owner_is_busy(&id, env.now, &mut cost_by_owner);
             if self.by_id.get(&id).and_then(|entry| entry.due).is_some_and(|due| due <= env.now) {
@@ -150,13 +216,6 @@ impl TxnCoordinatorShard {
                 self.update_deferred(env, &id);
             }
             self.reschedule(&id, env.now.plus(1));
-        }
-        if self.next_cleanup.is_some_and(|at| at <= env.now) {
-            self.next_cleanup = Some(env.now.plus(env.settings.id_expiration_check_ms));
-            self.update_all_deferred(env); // no event announces that a deleted topic was purged
-            self.expire_ids(env);
-            self.expire_last_markers(env);
-            self.expire_marked_partitions(env);
         }
     }
 
@@ -419,7 +478,8 @@ impl TxnCoordinatorShard {
         Ok(())
     }
 
-    /// Deletes the transactional IDs that have been unused for longer than `transactional.id.expiration.ms`.
+    /// Takes a step of the periodic check. It deletes the transactional IDs that have been unused for longer than
+    /// `transactional.id.expiration.ms`, and what has expired of the others.
     fn expire_ids(&mut self, env: &mut Env<'_>) {
         // An ID with an unfinished transaction or a deferred marker never expires. Only its record lists which
         // partitions still need a marker.
@@ -428,8 +488,16 @@ impl TxnCoordinatorShard {
             let is_finished = matches!(txn.state, TxnState::Empty | TxnState::Complete(_)) && txn.deferred.is_empty();
             is_finished && txn.updated <= cutoff
         };
-        let expired = self.by_id.iter().filter(|(_, entry)| is_expired(&entry.transaction));
-        let expired: Vec<Text> = expired.map(|(id, _)| id.clone()).collect();
+        let mut budget = Budget::for_step();
+        let mut expired: Vec<Text> = Vec::new();
+        while let Some((id, _)) = self.id_cleanup.next_entry(&self.by_id, env.now, &budget) {
+            self.spend_on_id(&id, &mut budget);
+            self.update_deferred(env, &id); // no event announces that a deleted topic was purged
+            self.expire_marked_partitions(env, &id);
+            if self.get(&id).is_ok_and(is_expired) {
+                expired.push(id);
+            }
+        }
 
         let delete = |chunk: &[Text]| {
             let tombstones: Vec<_> = chunk.iter().map(|id| records::to_record(id, None)).collect();
@@ -440,13 +508,17 @@ impl TxnCoordinatorShard {
         let _ = write_in_chunks(&expired, delete); // a failed append is retried at the next check
     }
 
-    /// Deletes the marker positions of expired producers and of purged topics.
+    /// Takes the next step of deleting the marker positions of expired producers and of purged topics, if one is due.
     fn expire_last_markers(&mut self, env: &mut Env<'_>) {
-        let is_obsolete = |MarkerKey { producer, partition: (topic, _) }: &MarkerKey| {
-            let is_purged = env.image.topics().was_deleted(*topic);
-            !self.by_producer.contains_key(producer) || is_purged
-        };
-        let obsolete: Vec<MarkerKey> = self.last_markers.0.keys().copied().filter(is_obsolete).collect();
+        let mut budget = Budget::for_step();
+        let mut obsolete: Vec<MarkerKey> = Vec::new();
+        while let Some((key, _)) = self.marker_cleanup.next_entry(&self.last_markers.0, env.now, &budget) {
+            budget.spend(1, 0);
+            let (topic, _) = key.partition;
+            if !self.by_producer.contains_key(&key.producer) || env.image.topics().was_deleted(topic) {
+                obsolete.push(key);
+            }
+        }
 
         let delete = |chunk: &[MarkerKey]| {
             let tombstones: Vec<_> = chunk.iter().map(|key| records::to_last_marker_record(*key, None)).collect();

@@ -5,6 +5,7 @@
 //! therefore charged from when the reply is produced (`coordinator.rs`).
 
 use crate::coordinator::group::GroupResponse;
+use crate::kafka_wire::Text;
 use crate::kafka_wire::budget::total_length;
 use crate::kafka_wire::messages::offset_fetch::OffsetFetchResponseGroup;
 use crate::kafka_wire::messages::{consumer_group_describe, describe_groups, share_group_describe};
@@ -66,9 +67,11 @@ impl SharedBytes for share_group_describe::DescribedGroup {
     }
 }
 
-impl SharedBytes for OffsetFetchResponseGroup {
+/// A group's offsets, with the topic at which their next part starts.
+impl SharedBytes for (OffsetFetchResponseGroup, Option<Text>) {
     fn shared_bytes(&self) -> usize {
-        let partitions = self.topics.iter().flat_map(|topic| &topic.partitions);
+        let (group, _) = self;
+        let partitions = group.topics.iter().flat_map(|topic| &topic.partitions);
         total_length(partitions.filter_map(|partition| partition.metadata.as_ref()))
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Weak;
 
 use super::change::Change;
-use super::member::{ConsumerMember, MemberState};
+use super::member::{ConsumerMember, MemberState, RECORDS_PER_MEMBER};
 use super::sessions::MemberSessions;
 use super::state::GroupState;
 use crate::base::clock::WallMillis;
@@ -15,6 +15,7 @@ use crate::coordinator::AppendError;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::{Cause, Reason, Rebalance};
 use crate::coordinator::group::{Env, TopicFilter, records};
+use crate::coordinator::steps::Budget;
 use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::internal_topics::consumer_offsets::OffsetsRecord;
 use crate::kafka_wire::{ErrorCode, Text};
@@ -103,7 +104,14 @@ impl ConsumerGroup {
     /// # Errors
     /// Fails if the removal cannot be written to the log. The caller must retry later.
     pub fn tick(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
-        let expired = self.sessions.expired(env.now);
+        // The members that do not fit in the budget stay due, so the next call removes them.
+        let mut budget = Budget::for_request();
+        let mut expired = self.sessions.expired(env.now);
+        expired.retain(|id| {
+            let fits = !budget.is_spent();
+            budget.spend(RECORDS_PER_MEMBER, self.id.as_bytes().len() + id.as_bytes().len());
+            fits
+        });
         if !expired.is_empty() {
             self.remove_members(env, &expired, |group, id, member| {
                 Cause::new(group.expiry_reason(id, member), member.info.label(id), None)
@@ -134,6 +142,12 @@ impl ConsumerGroup {
 
     pub(crate) fn size(&self) -> usize {
         self.state.members.len()
+    }
+
+    /// Estimates what the members' records take beyond [`Self::member_bytes`]. This is charged to the larger total for
+    /// groups, so that the total for members still fits many members with the same long subscription.
+    pub(crate) fn log_excess(&self) -> Amounts {
+        self.state.index.log_excess(self.id.as_bytes().len())
     }
 
     /// Estimates the memory used by the members' metadata.

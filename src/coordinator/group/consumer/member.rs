@@ -9,7 +9,11 @@ use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::MemberLabel;
 use crate::coordinator::group::memory::{ENTRY_OVERHEAD_BYTES, MEMBER_OVERHEAD_BYTES};
+use crate::coordinator::totals::RECORD_OVERHEAD_BYTES;
 use crate::kafka_wire::Text;
+
+/// A member has one record for each field of [`ConsumerMember`]. Each repeats the ids of the group and of the member.
+pub(super) const RECORDS_PER_MEMBER: usize = 3;
 
 /// The epoch of a static member that has left and may return.
 pub(crate) const STATIC_LEAVE_EPOCH: i32 = -2;
@@ -72,6 +76,16 @@ impl MemberInfo {
         let protocols = self.classic.iter().flat_map(|classic| &classic.protocols);
         let protocols = protocols.map(|(name, metadata)| ENTRY_OVERHEAD_BYTES + name.as_bytes().len() + metadata.len());
         MEMBER_OVERHEAD_BYTES + strings.chain(protocols).sum::<usize>()
+    }
+
+    /// Estimates the size of the member's records, without the group's id and the assignments. Unlike memory, the log
+    /// has a copy of the subscription for each member.
+    pub(super) fn log_bytes(&self, id: &Text) -> usize {
+        let strings = self.bytes(id) - MEMBER_OVERHEAD_BYTES;
+        let repeated_ids = (RECORDS_PER_MEMBER - 1) * id.as_bytes().len();
+        let subscribed = self.subscription.names.iter().chain(&self.subscription.pattern);
+        let subscription: usize = subscribed.map(|name| 1 + name.as_bytes().len()).sum();
+        RECORDS_PER_MEMBER * RECORD_OVERHEAD_BYTES + strings + repeated_ids + subscription
     }
 }
 

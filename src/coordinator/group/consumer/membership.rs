@@ -16,6 +16,7 @@ use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::group::events::{Cause, GroupEvent, GroupEventKind, Reason};
 use crate::coordinator::log::write_in_chunks;
+use crate::coordinator::steps::max_group_entries;
 use crate::kafka_wire::{ErrorCode, Text};
 
 /// The partitions that a member reports as owned, or `None` if the request omits them.
@@ -46,7 +47,7 @@ impl ConsumerGroup {
 
     /// Checks the group size limit. The limit does not apply to existing members, including returning static members.
     pub(super) fn check_capacity(&self, env: &Env<'_>, id: &str, instance_id: Option<&Text>) -> Result<(), GroupError> {
-        let max_size = env.settings.consumer.max_size;
+        let max_size = env.settings.consumer.max_size.min(max_group_entries(&self.id));
         let is_member = self.state.members.contains_key(id) || self.static_member(instance_id).is_some();
         if is_member || self.state.members.len() < max_size {
             Ok(())

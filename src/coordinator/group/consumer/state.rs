@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::change::{AssignmentEpoch, Change, GroupEpoch, ResolvedRegex};
-use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, Subscription};
+use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, RECORDS_PER_MEMBER, Subscription};
 use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
 use crate::coordinator::totals::Amounts;
@@ -33,6 +33,10 @@ pub(crate) struct MemberIndex {
     owned_subscriptions: BTreeMap<(Owner, Arc<Subscription>), usize>,
     /// The estimated memory of all member metadata and distinct subscriptions.
     bytes: Amounts,
+    /// The estimated size of the members' records, without the group's id.
+    log_bytes: Amounts,
+    /// The number of those records.
+    records: Amounts,
 }
 
 impl GroupState {
@@ -136,6 +140,16 @@ impl MemberIndex {
         &self.bytes
     }
 
+    /// Returns by how much each principal's records exceed its memory, if the group's id has this length.
+    pub fn log_excess(&self, group_id_bytes: usize) -> Amounts {
+        let mut excess = Amounts::default();
+        for (owner, records) in self.records.iter() {
+            let log_bytes = self.log_bytes.get(owner) + records * group_id_bytes;
+            excess.add(owner, log_bytes.saturating_sub(self.bytes.get(owner)));
+        }
+        excess
+    }
+
     /// Deduplicates `subscription`: returns the stored copy if a member already has an equal subscription.
     pub fn intern(&self, subscription: Arc<Subscription>) -> Arc<Subscription> {
         self.subscriptions.get_key_value(&subscription).map_or(subscription, |(shared, _)| shared.clone())
@@ -158,6 +172,8 @@ impl MemberIndex {
         let count = self.owned_subscriptions.entry(owned_subscription(info)).or_default();
         *count += 1;
         self.bytes.add(&info.owner, info.bytes(id) + if *count == 1 { info.subscription.bytes() } else { 0 });
+        self.log_bytes.add(&info.owner, info.log_bytes(id));
+        self.records.add(&info.owner, RECORDS_PER_MEMBER);
         if let Some(instance) = &info.instance_id {
             self.instances.insert(instance.clone(), id.clone());
         }
@@ -174,6 +190,8 @@ impl MemberIndex {
         if let Some(count) = self.owned_subscriptions.get_mut(&key) {
             *count -= 1;
             self.bytes.subtract(&info.owner, info.bytes(id));
+            self.log_bytes.subtract(&info.owner, info.log_bytes(id));
+            self.records.subtract(&info.owner, RECORDS_PER_MEMBER);
             if *count == 0 {
                 self.bytes.subtract(&info.owner, info.subscription.bytes());
                 self.owned_subscriptions.remove(&key);

@@ -4,7 +4,7 @@
 //! with the permissions of one member, here the last one with a pattern to send a heartbeat. The API layer hides the
 //! topics that another member may not see.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::ConsumerGroup;
@@ -57,7 +57,11 @@ impl ConsumerGroup {
         removed: &[Arc<Subscription>],
         added: Option<&'a Arc<Subscription>>,
     ) -> BTreeSet<&'a Arc<Subscription>> {
-        let removed_count = |subscription: &Arc<Subscription>| removed.iter().filter(|it| *it == subscription).count();
+        let mut removed_counts: BTreeMap<Arc<Subscription>, usize> = BTreeMap::new();
+        for subscription in removed {
+            *removed_counts.entry(Arc::clone(subscription)).or_default() += 1;
+        }
+        let removed_count = |subscription: &Arc<Subscription>| removed_counts.get(subscription).copied().unwrap_or(0);
         let remaining = self.state.index.subscriptions().iter().filter(|(it, count)| **count > removed_count(it));
         remaining.map(|(subscription, _)| subscription).chain(added).collect()
     }

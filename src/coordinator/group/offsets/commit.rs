@@ -1,7 +1,7 @@
 //! Handles OffsetCommit, which stores a group's position in each partition.
 
 use super::offset_bytes;
-use crate::base::ids::{PartitionIndex, TopicId, Uuid};
+use crate::base::ids::{PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::Reply;
@@ -49,7 +49,7 @@ impl GroupCoordinatorShard {
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
         let codes = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.error_code);
-        self.admit_offsets(env, false, &mut records, codes);
+        self.admit_offsets(env, &request.group_id, false, &mut records, codes);
 
         // There is nothing to write, but the errors may depend on a state of the group that is not committed yet.
         if records.is_empty() {
@@ -75,21 +75,26 @@ impl GroupCoordinatorShard {
     pub(super) fn admit_offsets<'a>(
         &self,
         env: &Env<'_>,
+        id: &Text,
         is_transactional: bool,
         records: &mut Vec<OffsetsRecord>,
         codes: impl Iterator<Item = &'a mut ErrorCode>,
     ) {
         let mut accepted = codes.filter(|code| **code == ErrorCode::None);
         let mut admitted_bytes = 0;
+
+        // The group is looked up once, because its id can be thousands of times as long as an entry of the request.
+        let offsets = self.by_id.get(id).map(|group| &group.offsets);
+        let id_bytes = id.as_bytes().len();
         records.retain(|record| {
             let code = accepted.next();
             let OffsetsRecord::OffsetCommit(key, Some(value)) = record else { return true };
-            let current = self.by_id.get(&key.group).and_then(|group| group.offsets.get(&key.topic, key.partition));
+            let current = offsets.and_then(|offsets| offsets.get(&key.topic, key.partition)).map(|it| &it.value);
 
             // An offset in a transaction replaces the current one only when the transaction commits.
             let replaced = current.filter(|current| !is_transactional && current.owner == value.owner);
-            let released = replaced.map_or(0, |replaced| offset_bytes(&key.topic, replaced));
-            let growth = offset_bytes(&key.topic, value).saturating_sub(released);
+            let released = replaced.map_or(0, |replaced| offset_bytes(id_bytes, &key.topic, replaced));
+            let growth = offset_bytes(id_bytes, &key.topic, value).saturating_sub(released);
             let is_admitted = match current {
                 Some(_) if growth == 0 => true,
                 Some(_) => env.totals.groups.admit_growth(&env.owner, admitted_bytes + growth).is_ok(),
@@ -111,6 +116,7 @@ impl GroupCoordinatorShard {
         version: i16,
         request: &OffsetCommitRequest,
     ) -> Result<CommitPermission<'_>, ErrorCode> {
+        self.check_not_deleting(now, &request.group_id)?;
         let generation = request.generation_id_or_member_epoch;
         let instance = request.group_instance_id.as_ref();
         match self.by_id.get_mut(&request.group_id).map(|group| &mut group.kind) {
@@ -206,7 +212,7 @@ impl CommitContext<'_> {
         Ok(())
     }
 
-    /// Builds the value of an offset commit record. The topic ID is zero if the request specifies a retention time.
+    /// Builds the value of an offset commit record.
     fn build_value(
         &self,
         env: &Env<'_>,
@@ -214,18 +220,17 @@ impl CommitContext<'_> {
         position: &PartitionOffset<'_>,
         metadata: Text,
     ) -> OffsetCommitValue {
-        // Kafka's field for the expiry time exists only in a record version that cannot store an owner.
-        let expiry = self.retention_ms.map_or(-1, |retention_ms| env.wall.0.saturating_add(retention_ms));
-        let (expire_timestamp, tagged_expiry) = if self.owner.is_empty() { (expiry, -1) } else { (-1, expiry) };
+        // Kafka's field for the expiry time exists only in a record version that has no owner and no topic id.
+        // Without that id, the offset could be returned for a later topic of the same name.
+        let tagged_expiry = self.retention_ms.map_or(-1, |retention_ms| env.wall.0.saturating_add(retention_ms));
         OffsetCommitValue {
             offset: position.offset,
             leader_epoch: position.leader_epoch,
             metadata,
             commit_timestamp: env.wall.0,
-            expire_timestamp,
             tagged_expiry,
             owner: self.owner.clone(),
-            topic_id: if self.retention_ms.is_some() { Uuid::ZERO } else { topic.id.0 },
+            topic_id: topic.id.0,
             ..Default::default()
         }
     }

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
-use super::{TopicsInUse, has_stale_topic_id};
+use super::{CommittedOffset, TopicPartition, TopicsInUse};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{PartitionIndex, TopicId};
+use crate::base::time::Millis;
 use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::{Group, GroupKind};
-use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
+use crate::coordinator::group::records::{OffsetCommitKey, OffsetCommitValue, OffsetsRecord, RETRY_BACKOFF_MS};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
 use crate::coordinator::log::write_in_chunks;
+use crate::coordinator::steps::{Budget, Progress};
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::messages::offset_delete::{
     OffsetDeleteRequest, OffsetDeleteRequestTopic, OffsetDeleteResponse, OffsetDeleteResponsePartition,
@@ -17,33 +19,54 @@ use crate::kafka_wire::messages::offset_delete::{
 };
 use crate::kafka_wire::{ErrorCode, Text};
 
+/// How long a group stays closed after a step of its deletion. This exceeds the wait for that step's commit, and it
+/// ends so that an abandoned deletion does not close the group forever.
+const DELETION_LEASE_MS: u64 = 10_000;
+
 impl GroupCoordinatorShard {
-    /// Deletes an empty group with its offsets.
-    pub(crate) fn delete(&mut self, env: &mut Env<'_>, group: &str) -> Reply<ErrorCode> {
+    /// Deletes an empty group with its offsets. The caller must repeat the call while the deletion is unfinished.
+    pub(crate) fn delete(&mut self, env: &mut Env<'_>, group: &str) -> Reply<Result<Progress, ErrorCode>> {
         let response = match self.by_id.get_key_value(group) {
-            None => ErrorCode::GroupIdNotFound,
-            Some((_, group)) if !group.is_empty() => ErrorCode::NonEmptyGroup,
+            None => Err(ErrorCode::GroupIdNotFound),
+            Some((_, group)) if !group.is_empty() => Err(ErrorCode::NonEmptyGroup),
             Some((id, _)) => {
                 let id = id.clone();
-                self.delete_group(env, &id).err().map_or(ErrorCode::None, AppendError::code)
+                self.delete_group(env, &id).map_err(AppendError::code)
             }
         };
         Reply { response, after: self.deleted_at }
     }
 
-    /// Deletes a group's offsets and then the group. This order lets a retry find the group after a partial failure.
+    /// Deletes one step of a group's offsets, and the group once it has none left. This order lets a retry find the
+    /// group after a partial failure.
     pub(in crate::coordinator::group) fn delete_group(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
-    ) -> Result<(), AppendError> {
-        let all = self.select_partitions(id, |_, _, _| true);
-        self.delete_committed(env, id, &all)?;
-        let tombstones = self.by_id.get(id).map(|group| group.tombstones(id)).unwrap_or_default();
+    ) -> Result<Progress, AppendError> {
+        let Some(group) = self.by_id.get_mut(id) else { return Ok(Progress::Done) };
+        group.deleting_until = None;
+        let page = group.offsets.find_obsolete(None, &mut Budget::for_step(), |_, _| true);
+        self.delete_committed(env, id, &page.items)?;
+
+        // A group that had nothing but offsets has disappeared with the last of them.
+        let Some(group) = self.by_id.get_mut(id) else { return Ok(Progress::Done) };
+        if page.next.is_some() {
+            group.deleting_until = Some(env.now.plus(DELETION_LEASE_MS));
+            return Ok(Progress::Unfinished);
+        }
+        let tombstones = group.tombstones(id);
         if !tombstones.is_empty() {
             self.write(env, tombstones)?;
         }
-        Ok(())
+        Ok(Progress::Done)
+    }
+
+    /// Fails with a retriable error between two steps of a group's deletion. A member that joined then would find only
+    /// some of the offsets, and the next step would delete a new commit.
+    pub(in crate::coordinator::group) fn check_not_deleting(&self, now: Millis, id: &Text) -> Result<(), ErrorCode> {
+        let deleting_until = self.by_id.get(id).and_then(|group| group.deleting_until);
+        if deleting_until.is_some_and(|until| now < until) { Err(ErrorCode::CoordinatorNotAvailable) } else { Ok(()) }
     }
 
     /// Handles OffsetDelete. Offsets of topics that the group subscribes to cannot be deleted.
@@ -67,11 +90,8 @@ impl GroupCoordinatorShard {
         let topics: Vec<_> = request.topics.iter().map(|topic| build_topic_response(topic, validate)).collect();
         let accepted = topics.iter().flat_map(|topic| topic.partitions.iter().map(move |partition| (topic, partition)));
         let accepted = accepted.filter(|(_, partition)| partition.error_code == ErrorCode::None);
-        let keys: BTreeSet<(&str, i32)> =
-            accepted.map(|(topic, partition)| (topic.name.as_str(), partition.partition_index)).collect();
-        let partitions =
-            self.select_partitions(&request.group_id, |topic, partition, _| keys.contains(&(topic, partition)));
-        match self.delete_committed(env, &request.group_id, &partitions) {
+        let keys = accepted.map(|(topic, partition)| (topic.name.clone(), partition.partition_index)).collect();
+        match self.delete_requested(env, &request.group_id, keys) {
             Ok(()) => Reply { response: OffsetDeleteResponse { topics, ..Default::default() }, after: self.deleted_at },
             Err(error) => Reply::now(OffsetDeleteResponse { error_code: error.code(), ..Default::default() }),
         }
@@ -86,38 +106,72 @@ impl GroupCoordinatorShard {
         if group.has_known_subscriptions() { Ok(group.topics_in_use()) } else { Err(ErrorCode::NonEmptyGroup) }
     }
 
-    /// Deletes the committed offsets of deleted topics. If writing the tombstones fails, the offsets stay until they
-    /// expire. A leftover offset that has a topic ID is never returned for a new topic with the same name.
-    pub(crate) fn on_topics_deleted(&mut self, env: &mut Env<'_>, topics: &[(TopicId, &str)]) {
-        let is_deleted = |name: &str, committed: &OffsetCommitValue| {
-            topics.iter().any(|(id, deleted)| *deleted == name && !has_stale_topic_id(committed, id.0))
-        };
-        for id in self.group_ids() {
-            let partitions = self.select_partitions(&id, |topic, _, committed| is_deleted(topic, committed));
-            if self.delete_committed(env, &id, &partitions).is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Returns the partitions that have an offset matching `predicate`, either committed or in an open transaction.
-    pub(super) fn select_partitions(
-        &self,
-        id: &Text,
-        predicate: impl Fn(&str, i32, &OffsetCommitValue) -> bool,
-    ) -> Vec<(Text, i32)> {
-        let offsets = self.by_id.get(id).map(|group| &group.offsets);
-        let all = offsets.into_iter().flat_map(|offsets| offsets.iter().chain(offsets.pending()));
-        let matching = all.filter(|(topic, partition, committed)| predicate(topic, *partition, committed));
-        let matching: BTreeSet<_> = matching.map(|(topic, partition, _)| (topic.clone(), partition)).collect();
-        matching.into_iter().collect()
-    }
-
-    pub(super) fn delete_committed(
+    /// Deletes the offsets of the requested partitions that have any.
+    ///
+    /// Each tombstone repeats the group's id, so a small request can select a gigabyte of them. Such a request fails
+    /// with a retriable error after one budget, and each retry continues where the last has stopped.
+    fn delete_requested(
         &mut self,
         env: &mut Env<'_>,
         id: &Text,
-        partitions: &[(Text, i32)],
+        requested: BTreeSet<TopicPartition>,
+    ) -> Result<(), AppendError> {
+        let Some(offsets) = self.by_id.get(id).map(|group| &group.offsets) else { return Ok(()) };
+        let mut budget = Budget::for_request();
+        let mut partitions = Vec::new();
+        let mut result = Ok(());
+        for (topic, partition) in requested {
+            if offsets.get(&topic, partition).is_none() && !offsets.is_pending(&topic, partition) {
+                continue;
+            }
+            if budget.is_spent() {
+                result = Err(AppendError::NotAvailable);
+                break;
+            }
+            budget.spend(1, id.as_bytes().len() + topic.as_bytes().len());
+            partitions.push((topic, partition));
+        }
+        self.delete_committed(env, id, &partitions)?;
+        result
+    }
+
+    /// Hides the offsets of deleted topics at once, and starts to delete them.
+    pub(crate) fn on_topics_deleted(&mut self, env: &mut Env<'_>, topics: &[(TopicId, &str)]) {
+        let Some(last_record) = self.last_offset_record else { return };
+        for (id, name) in topics {
+            self.deleted_topics.add(*id, name, last_record);
+        }
+        self.deleted_topics.start_next_pass(env.now);
+        self.sweep_deleted_topics(env);
+    }
+
+    /// Takes the next step of deleting the offsets of deleted topics, if one is due.
+    pub(in crate::coordinator::group) fn sweep_deleted_topics(&mut self, env: &mut Env<'_>) {
+        let mut budget = Budget::for_step();
+        while let Some((id, first)) = self.deleted_topics.sweep.next_entry(&self.by_id, env.now, &budget) {
+            budget.spend(1, id.as_bytes().len());
+            let Some(group) = self.by_id.get(&id) else { continue };
+            let is_deleted = |topic: &Text, offset: &CommittedOffset| self.deleted_topics.covers(topic, offset);
+            let page = group.offsets.find_obsolete(first.as_ref(), &mut budget, is_deleted);
+            if !page.items.is_empty() {
+                budget.spend_on_append();
+            }
+
+            // A tombstone that is too large would fail again, so it must not hold up the other groups.
+            if self.delete_committed(env, &id, &page.items).is_err_and(|error| error != AppendError::TooLarge) {
+                self.deleted_topics.sweep.resume_at(id, first, env.now.plus(RETRY_BACKOFF_MS));
+            } else if page.next.is_some() {
+                self.deleted_topics.sweep.resume_at(id, page.next, env.now);
+            }
+        }
+        self.deleted_topics.start_next_pass(env.now);
+    }
+
+    fn delete_committed(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        partitions: &[TopicPartition],
     ) -> Result<(), AppendError> {
         let tombstone = |(topic, partition): &(Text, i32)| {
             let group = id.clone();
@@ -132,33 +186,50 @@ impl GroupCoordinatorShard {
         })
     }
 
-    /// Deletes expired offsets and groups. Failed appends are retried at the next check.
-    pub(in crate::coordinator::group) fn expire_offsets(&mut self, env: &mut Env<'_>) {
-        for id in self.group_ids() {
-            if self.expire_group_offsets(env, &id).is_err_and(|error| error != AppendError::TooLarge) {
-                return; // appends for the other groups would fail too
+    /// Takes the next step of deleting expired offsets and groups, if one is due. Failed appends are retried at the
+    /// next check.
+    pub(in crate::coordinator::group) fn sweep_expired_offsets(&mut self, env: &mut Env<'_>) {
+        let mut budget = Budget::for_step();
+        while let Some((id, first)) = self.expiry.next_entry(&self.by_id, env.now, &budget) {
+            budget.spend(1, id.as_bytes().len());
+            match self.expire_group_offsets(env, &id, first.as_ref(), &mut budget) {
+                Ok(Some(next)) => self.expiry.resume_at(id, Some(next), env.now),
+                Ok(None) | Err(AppendError::TooLarge) => {}
+                Err(_) => self.expiry = Default::default(), // appends for the other groups would fail too
             }
         }
     }
 
-    fn expire_group_offsets(&mut self, env: &mut Env<'_>, id: &Text) -> Result<(), AppendError> {
+    /// Deletes a group's expired offsets from the partition `first` on. If the budget is spent before the last one,
+    /// returns the partition at which to continue.
+    fn expire_group_offsets(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        first: Option<&TopicPartition>,
+        budget: &mut Budget,
+    ) -> Result<Option<TopicPartition>, AppendError> {
         // The broker expires share groups, because another coordinator must delete their state first.
         let Some(group) = self.by_id.get(id).filter(|it| !matches!(it.kind, GroupKind::Share(_))) else {
-            return Ok(());
+            return Ok(None);
         };
         let now = env.wall;
         let retention_ms = env.settings.offsets_retention_ms;
-        let is_expired = |committed: &OffsetCommitValue| is_expired(group, committed, now, retention_ms);
-        let mut expired = self.select_partitions(id, |_, _, committed| is_expired(committed));
-        if !expired.is_empty() {
+        let has_expired = |_: &Text, offset: &CommittedOffset| is_expired(group, &offset.value, now, retention_ms);
+        let mut page = group.offsets.find_obsolete(first, budget, has_expired);
+        if !page.items.is_empty() {
+            budget.spend(group.size(), 0);
+            budget.spend_on_append();
             let in_use = group.topics_in_use();
-            let is_kept =
-                |topic: &Text, partition| in_use.contains(topic) || group.offsets.is_pending(topic, partition);
-            expired.retain(|(topic, partition)| !is_kept(topic, *partition));
+            page.items.retain(|(topic, index)| !in_use.contains(topic) && !group.offsets.is_pending(topic, *index));
         }
-        self.delete_committed(env, id, &expired)?;
-        let is_empty = self.by_id.get(id).is_some_and(|group| group.is_empty() && group.offsets.is_empty());
-        if is_empty { self.delete_group(env, id) } else { Ok(()) }
+        self.delete_committed(env, id, &page.items)?;
+
+        if self.by_id.get(id).is_some_and(|group| group.is_empty() && group.offsets.is_empty()) {
+            budget.spend_on_append();
+            self.delete_group(env, id)?;
+        }
+        Ok(page.next)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{GroupOffsets, has_stale_topic_id};
+use super::{CommittedOffset, DeletedTopics, GroupOffsets, has_stale_topic_id};
 use crate::base::ids::{TopicId, Uuid};
 use crate::base::mutants::Mutant;
 use crate::coordinator::Reply;
@@ -10,6 +10,7 @@ use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::OffsetCommitValue;
 use crate::coordinator::group::shard::GroupCoordinatorShard;
+use crate::coordinator::steps::{Budget, Page, entries_from};
 use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponseGroup, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopics,
@@ -25,37 +26,46 @@ impl GroupCoordinatorShard {
     ///
     /// With `require_stable`, the client must retry while a transaction has an offset pending. Otherwise a partition's
     /// new owner could start before the offset that the previous owner has just committed.
+    ///
+    /// A request for all offsets of a huge group is handled in parts. The reply then names the topic that the caller
+    /// must pass as `first_topic` to get the next part.
     pub(crate) fn fetch_offsets(
         &self,
         env: &Env<'_>,
         version: i16,
         require_stable: bool,
         request: &OffsetFetchRequestGroup,
-    ) -> Reply<OffsetFetchResponseGroup> {
+        first_topic: Option<&Text>,
+    ) -> Reply<(OffsetFetchResponseGroup, Option<Text>)> {
         let group = self.by_id.get(&request.group_id).map(Box::as_ref);
         if let Some(Group { kind: GroupKind::Consumer(members), .. }) = group
             && let Err(error_code) = members.check_fetch(request.member_id.as_ref(), request.member_epoch)
         {
             let group_id = request.group_id.clone();
             let response = OffsetFetchResponseGroup { group_id, error_code, ..Default::default() };
-            return Reply { response, after: members.written_at() };
+            return Reply { response: (response, None), after: members.written_at() };
         }
         let offsets = group.map(|group| &group.offsets);
-        let lookup =
-            OffsetLookup { topics: env.image.topics(), by_id: version >= MIN_TOPIC_ID_VERSION, require_stable };
-        let topics = match (&request.topics, offsets) {
-            (Some(wanted), _) => lookup.fetch_requested(wanted, offsets),
-            (None, Some(offsets)) => lookup.fetch_all(offsets),
-            (None, None) => Vec::new(),
+        let lookup = OffsetLookup {
+            topics: env.image.topics(),
+            deleted: &self.deleted_topics,
+            by_id: version >= MIN_TOPIC_ID_VERSION,
+            require_stable,
+        };
+        let Page { items: topics, next } = match (&request.topics, offsets) {
+            (Some(wanted), _) => Page { items: lookup.fetch_requested(wanted, offsets), next: None },
+            (None, Some(offsets)) => lookup.fetch_all(offsets, first_topic),
+            (None, None) => Page { items: Vec::new(), next: None },
         };
         let response = OffsetFetchResponseGroup { group_id: request.group_id.clone(), topics, ..Default::default() };
-        Reply { response, after: offsets.map_or(self.deleted_at, |offsets| offsets.written_at) }
+        Reply { response: (response, next), after: offsets.map_or(self.deleted_at, |offsets| offsets.written_at) }
     }
 }
 
 /// The parameters of one OffsetFetch request.
 struct OffsetLookup<'a> {
     topics: &'a Topics,
+    deleted: &'a DeletedTopics,
     by_id: bool,
     require_stable: bool,
 }
@@ -87,7 +97,7 @@ impl OffsetLookup<'_> {
         let name = topic.map_or(request.name.as_str(), |topic| topic.name.as_ref());
         let found = |index: i32| {
             let committed = offsets.and_then(|offsets| offsets.get(name, index));
-            committed.filter(|committed| !has_stale_topic_id(committed, id_or_zero(topic)))
+            committed.filter(|committed| self.is_current(name, id_or_zero(topic), committed)).map(|it| &it.value)
         };
         let partition = |index: &i32| match topic {
             None if self.by_id => no_offset(*index, ErrorCode::UnknownTopicId),
@@ -103,13 +113,19 @@ impl OffsetLookup<'_> {
         }
     }
 
-    /// Returns all offsets of a group. If topics are identified by ID, deleted topics are omitted.
-    fn fetch_all(&self, offsets: &GroupOffsets) -> Vec<OffsetFetchResponseTopics> {
-        let mut topics = Vec::with_capacity(offsets.by_topic.len());
-        for (name, partitions) in &offsets.by_topic {
+    /// Returns a group's offsets from the topic `first` on. If topics are identified by ID, deleted topics are omitted.
+    fn fetch_all(&self, offsets: &GroupOffsets, first: Option<&Text>) -> Page<OffsetFetchResponseTopics> {
+        let mut budget = Budget::for_request();
+        let mut topics = Vec::new();
+        for (name, partitions) in entries_from(&offsets.by_topic, first) {
+            if budget.is_spent() {
+                return Page { items: topics, next: Some(name.clone()) };
+            }
+            budget.spend(partitions.len(), name.as_bytes().len());
+
             let id = id_or_zero(self.topics.named(name));
-            let partitions = partitions.iter().map(|(index, committed)| (*index, &committed.value));
-            let current = partitions.filter(|(_, committed)| !has_stale_topic_id(committed, id));
+            let current = partitions.iter().filter(|(_, committed)| self.is_current(name, id, committed));
+            let current = current.map(|(index, committed)| (*index, &committed.value));
             let partition = |(index, committed)| {
                 if self.is_unstable(Some(offsets), name, index) {
                     no_offset(index, ErrorCode::UnstableOffsetCommit)
@@ -123,7 +139,12 @@ impl OffsetLookup<'_> {
                 topics.push(OffsetFetchResponseTopics { name, topic_id: id, partitions, ..Default::default() });
             }
         }
-        topics
+        Page { items: topics, next: None }
+    }
+
+    /// Returns whether an offset belongs to the topic that now has this name and `id`, and has not been deleted.
+    fn is_current(&self, topic: &str, id: Uuid, committed: &CommittedOffset) -> bool {
+        !has_stale_topic_id(&committed.value, id) && !self.deleted.covers(topic, committed)
     }
 
     fn is_unstable(&self, offsets: Option<&GroupOffsets>, topic: &str, partition: i32) -> bool {

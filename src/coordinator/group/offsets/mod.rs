@@ -6,6 +6,7 @@
 
 mod commit;
 mod delete;
+mod deleted_topics;
 mod fetch;
 mod transaction;
 
@@ -15,22 +16,32 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::records::OffsetCommitValue;
 use crate::base::ids::{Offset, ProducerId, Uuid};
 use crate::base::ledger::Owner;
-use crate::coordinator::totals::Amounts;
+use crate::coordinator::steps::{Budget, Page, entries_from};
+use crate::coordinator::totals::{Amounts, RECORD_OVERHEAD_BYTES};
 use crate::kafka_wire::Text;
+
+pub(super) use deleted_topics::DeletedTopics;
 
 /// The estimated fixed memory cost of one offset, excluding its strings.
 const OFFSET_OVERHEAD_BYTES: usize = 384;
 
+/// A topic's name and a partition's index.
+pub(crate) type TopicPartition = (Text, i32);
+
 /// The offsets of one group.
 #[derive(Default)]
 pub(crate) struct GroupOffsets {
+    /// The length of the group's id, which the record of each offset repeats.
+    group_id_bytes: usize,
     /// The committed offsets by topic and partition. They are boxed to keep unused B-tree slots small.
     by_topic: BTreeMap<Text, BTreeMap<i32, Box<CommittedOffset>>>,
     /// The offsets that take effect if their producer's transaction commits.
-    pending: BTreeMap<(Text, i32), BTreeMap<ProducerId, CommittedOffset>>,
+    pending: BTreeMap<TopicPartition, BTreeMap<ProducerId, CommittedOffset>>,
+    /// The partitions in which each producer has a pending offset, so that a marker visits only its own.
+    by_producer: BTreeMap<ProducerId, BTreeSet<TopicPartition>>,
     /// The log offset of the latest record that changed the group's offsets, including those in open transactions.
     written_at: Option<Offset>,
-    /// The estimated memory of the committed and pending offsets.
+    /// The charges for the committed and pending offsets.
     bytes: Amounts,
 }
 
@@ -38,6 +49,14 @@ pub(crate) struct GroupOffsets {
 struct CommittedOffset {
     log_offset: Offset,
     value: OffsetCommitValue,
+}
+
+/// The offsets that one producer's open transaction has in a shard.
+#[derive(Default)]
+pub(crate) struct PendingTransaction {
+    pub groups: BTreeSet<Text>,
+    /// The size of the first offset that the transaction has sent for each group and partition.
+    bytes: usize,
 }
 
 /// The topics that a group subscribes to. Their offsets must not be deleted.
@@ -49,6 +68,10 @@ pub(crate) enum TopicsInUse {
 }
 
 impl GroupOffsets {
+    pub fn new(group_id: &Text) -> Self {
+        Self { group_id_bytes: group_id.as_bytes().len(), ..Self::default() }
+    }
+
     /// Applies an offset commit record. A tombstone also deletes the partition's offsets in open transactions.
     pub fn apply(&mut self, log_offset: Offset, topic: Text, partition: i32, value: Option<OffsetCommitValue>) {
         self.written_at = Some(log_offset);
@@ -58,14 +81,21 @@ impl GroupOffsets {
         }
         if let Some(partitions) = self.by_topic.get_mut(&topic) {
             if let Some(removed) = partitions.remove(&partition) {
-                release(&mut self.bytes, &topic, &removed.value);
+                release(&mut self.bytes, self.group_id_bytes, &topic, &removed.value);
             }
             if partitions.is_empty() {
                 self.by_topic.remove(&topic);
             }
         }
-        for removed in self.pending.remove(&(topic.clone(), partition)).unwrap_or_default().values() {
-            release(&mut self.bytes, &topic, &removed.value);
+        let key = (topic.clone(), partition);
+        for (producer, removed) in self.pending.remove(&key).unwrap_or_default() {
+            release(&mut self.bytes, self.group_id_bytes, &topic, &removed.value);
+            if let Entry::Occupied(mut partitions) = self.by_producer.entry(producer) {
+                partitions.get_mut().remove(&key);
+                if partitions.get().is_empty() {
+                    partitions.remove();
+                }
+            }
         }
     }
 
@@ -75,14 +105,16 @@ impl GroupOffsets {
                 // Nearly every commit replaces an offset with the same owner and size, which needs no accounting.
                 let old = &entry.get().value;
                 let new = &committed.value;
-                if old.owner != new.owner || offset_bytes(&topic, old) != offset_bytes(&topic, new) {
-                    release(&mut self.bytes, &topic, old);
-                    hold(&mut self.bytes, &topic, new);
+                let id_bytes = self.group_id_bytes;
+                if old.owner != new.owner || offset_bytes(id_bytes, &topic, old) != offset_bytes(id_bytes, &topic, new)
+                {
+                    release(&mut self.bytes, id_bytes, &topic, old);
+                    hold(&mut self.bytes, id_bytes, &topic, new);
                 }
                 **entry.get_mut() = committed;
             }
             Entry::Vacant(entry) => {
-                hold(&mut self.bytes, &topic, &committed.value);
+                hold(&mut self.bytes, self.group_id_bytes, &topic, &committed.value);
                 entry.insert(Box::new(committed));
             }
         }
@@ -96,7 +128,7 @@ impl GroupOffsets {
     pub fn count_bytes(&self) -> Amounts {
         let mut amounts = Amounts::default();
         for (topic, _, value) in self.iter().chain(self.pending()) {
-            hold(&mut amounts, topic, value);
+            hold(&mut amounts, self.group_id_bytes, topic, value);
         }
         amounts
     }
@@ -106,15 +138,56 @@ impl GroupOffsets {
         self.by_topic.is_empty() && self.pending.is_empty()
     }
 
-    fn get(&self, topic: &str, partition: i32) -> Option<&OffsetCommitValue> {
-        self.by_topic.get(topic)?.get(&partition).map(|committed| &committed.value)
+    fn get(&self, topic: &str, partition: i32) -> Option<&CommittedOffset> {
+        self.by_topic.get(topic)?.get(&partition).map(Box::as_ref)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Text, i32, &OffsetCommitValue)> {
-        let all = self.by_topic.iter();
-        all.flat_map(|(topic, partitions)| {
-            partitions.iter().map(move |(partition, committed)| (topic, *partition, &committed.value))
+        self.iter_from(None)
+    }
+
+    /// Iterates over the committed offsets in order, from the partition `first` on.
+    pub fn iter_from<'a>(
+        &'a self,
+        first: Option<&'a TopicPartition>,
+    ) -> impl Iterator<Item = (&'a Text, i32, &'a OffsetCommitValue)> {
+        entries_from(&self.by_topic, first.map(|first| &first.0)).flat_map(move |(topic, partitions)| {
+            let first_index = first.filter(|first| first.0 == *topic).map(|first| &first.1);
+            entries_from(partitions, first_index).map(move |(index, committed)| (topic, *index, &committed.value))
         })
+    }
+
+    /// Returns the partitions from `first` on that need a tombstone, as far as `budget` allows. A tombstone deletes a
+    /// partition's committed and pending offsets together, so `is_obsolete` must hold for all of them.
+    fn find_obsolete(
+        &self,
+        first: Option<&TopicPartition>,
+        budget: &mut Budget,
+        is_obsolete: impl Fn(&Text, &CommittedOffset) -> bool,
+    ) -> Page<TopicPartition, TopicPartition> {
+        // The two maps are read in one order, because a marker can move an offset between them before the next step.
+        let mut committed = self.iter_from(first).map(|(topic, partition, _)| (topic.clone(), partition)).peekable();
+        let mut pending = entries_from(&self.pending, first).map(|(key, _)| key.clone()).peekable();
+        let mut items = Vec::new();
+        loop {
+            let next = committed.peek().into_iter().chain(pending.peek()).min().cloned();
+            let Some(key) = next else { return Page { items, next: None } };
+            if budget.is_spent() {
+                return Page { items, next: Some(key) };
+            }
+            committed.next_if_eq(&key);
+            pending.next_if_eq(&key);
+
+            let (topic, partition) = &key;
+            let in_transactions = self.pending.get(&key);
+            budget.spend(1 + in_transactions.map_or(0, BTreeMap::len), topic.as_bytes().len());
+            let in_transactions = in_transactions.into_iter().flat_map(BTreeMap::values);
+            let mut offsets = self.get(topic, *partition).into_iter().chain(in_transactions);
+            if offsets.all(|offset| is_obsolete(topic, offset)) {
+                budget.spend(1, self.group_id_bytes);
+                items.push(key.clone());
+            }
+        }
     }
 }
 
@@ -132,15 +205,16 @@ fn has_stale_topic_id(committed: &OffsetCommitValue, topic: Uuid) -> bool {
     !committed.topic_id.is_zero() && !topic.is_zero() && committed.topic_id != topic
 }
 
-/// Estimates the memory of one offset.
-fn offset_bytes(topic: &Text, value: &OffsetCommitValue) -> usize {
-    OFFSET_OVERHEAD_BYTES + topic.as_bytes().len() + value.metadata.as_bytes().len() + value.owner.as_bytes().len()
+/// Estimates the size of one offset in memory or in the log, whichever is larger. Only its record has the group's id.
+fn offset_bytes(group_id_bytes: usize, topic: &Text, value: &OffsetCommitValue) -> usize {
+    let strings = topic.as_bytes().len() + value.metadata.as_bytes().len() + value.owner.as_bytes().len();
+    strings + OFFSET_OVERHEAD_BYTES.max(RECORD_OVERHEAD_BYTES + group_id_bytes)
 }
 
-fn hold(amounts: &mut Amounts, topic: &Text, value: &OffsetCommitValue) {
-    amounts.add(&Owner::new(&value.owner), offset_bytes(topic, value));
+fn hold(amounts: &mut Amounts, group_id_bytes: usize, topic: &Text, value: &OffsetCommitValue) {
+    amounts.add(&Owner::new(&value.owner), offset_bytes(group_id_bytes, topic, value));
 }
 
-fn release(amounts: &mut Amounts, topic: &Text, value: &OffsetCommitValue) {
-    amounts.subtract(&Owner::new(&value.owner), offset_bytes(topic, value));
+fn release(amounts: &mut Amounts, group_id_bytes: usize, topic: &Text, value: &OffsetCommitValue) {
+    amounts.subtract(&Owner::new(&value.owner), offset_bytes(group_id_bytes, topic, value));
 }

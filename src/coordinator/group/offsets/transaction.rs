@@ -1,14 +1,18 @@
 //! Handles TxnOffsetCommit, whose offsets take effect when the producer's transaction commits.
 
+use std::collections::btree_map::Entry;
+
 use super::commit::{CommitContext, PartitionOffset};
-use super::{CommittedOffset, GroupOffsets, hold, release};
+use super::{CommittedOffset, GroupOffsets, hold, offset_bytes, release};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
+use crate::base::time::Millis;
 use crate::coordinator::group::consumer::CommitPermission;
 use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::{self, OffsetCommitValue, OffsetsRecord, commit_error};
 use crate::coordinator::group::shard::GroupCoordinatorShard;
+use crate::coordinator::steps::REQUEST_BYTES;
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
@@ -27,14 +31,14 @@ impl GroupCoordinatorShard {
     ) -> Reply<TxnOffsetCommitResponse> {
         // The producer epoch does not show whether the application still owns the partitions that it read. Check the
         // consumer's membership too, so that it cannot commit for partitions that have moved to another member.
-        let permission = self.validate_txn_commit(version, request);
+        let permission = self.validate_txn_commit(env.now, version, request);
         let owner = env.owner.as_str().into();
         let commit = CommitContext { group: request.group_id.detached(), owner, permission, retention_ms: None };
         let mut records = Vec::new();
         let topics = request.topics.iter().map(|topic| commit_topic(env, &commit, topic, &mut records));
         let mut response = TxnOffsetCommitResponse { topics: topics.collect(), ..Default::default() };
         let codes = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.error_code);
-        self.admit_offsets(env, true, &mut records, codes);
+        self.admit_offsets(env, &request.group_id, true, &mut records, codes);
         if records.is_empty() {
             return Reply { response, after: self.written_at(&request.group_id) };
         }
@@ -42,7 +46,8 @@ impl GroupCoordinatorShard {
         // The response was built as if the write would succeed, so a failure must replace each success in it.
         let producer = ProducerId(request.producer_id);
         let epoch = ProducerEpoch(request.producer_epoch);
-        let written = self.write_in_transaction(env, producer, epoch, records);
+        let admitted = self.check_transaction_size(producer, &request.group_id, &records);
+        let written = admitted.and_then(|()| self.write_in_transaction(env, producer, epoch, records));
         self.charge_offsets(env, &request.group_id);
         if let Err(error) = written {
             let partitions = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
@@ -59,6 +64,7 @@ impl GroupCoordinatorShard {
     /// fetches offsets with `require_stable`, and so waits until the transaction ends.
     fn validate_txn_commit(
         &self,
+        now: Millis,
         version: i16,
         request: &TxnOffsetCommitRequest,
     ) -> Result<CommitPermission<'_>, ErrorCode> {
@@ -67,6 +73,7 @@ impl GroupCoordinatorShard {
         if request.group_id.is_empty() {
             return Err(ErrorCode::InvalidGroupId);
         }
+        self.check_not_deleting(now, &request.group_id)?;
         match self.by_id.get(&request.group_id).map(|group| &group.kind) {
             Some(GroupKind::Classic(group)) => group
                 .check_txn_commit(member, request.group_instance_id.as_ref(), generation)
@@ -76,6 +83,26 @@ impl GroupCoordinatorShard {
             None if generation < 0 => Ok(CommitPermission::All),
             None => Err(ErrorCode::IllegalGeneration),
         }
+    }
+
+    /// Checks that the producer's transaction may add these records of the group `id`. Its marker must apply all of its
+    /// offsets in one call, so they are limited to the work of one request.
+    fn check_transaction_size(
+        &self,
+        producer: ProducerId,
+        id: &Text,
+        records: &[OffsetsRecord],
+    ) -> Result<(), AppendError> {
+        let known = self.by_id.get(id).and_then(|group| group.offsets.by_producer.get(&producer));
+        let mut bytes = self.open_transactions.get(&producer).map_or(0, |open| open.bytes);
+        for record in records {
+            if let OffsetsRecord::OffsetCommit(key, Some(value)) = record
+                && known.is_none_or(|known| !known.contains(&(key.topic.clone(), key.partition)))
+            {
+                bytes += offset_bytes(id.as_bytes().len(), &key.topic, value);
+            }
+        }
+        if bytes > REQUEST_BYTES { Err(AppendError::TooLarge) } else { Ok(()) }
     }
 
     fn write_in_transaction(
@@ -99,7 +126,7 @@ impl GroupCoordinatorShard {
         marker: &TransactionMarker,
     ) -> Result<Offset, AppendError> {
         let log_offset = env.log.append_marker(marker)?;
-        let groups = self.open_transactions.get(&marker.producer).cloned().unwrap_or_default();
+        let groups = self.open_transactions.get(&marker.producer).map(|open| open.groups.clone()).unwrap_or_default();
         self.replay_marker(log_offset, marker.producer, marker.is_commit);
         for id in &groups {
             self.charge_offsets(env, id);
@@ -127,16 +154,19 @@ impl GroupCoordinatorShard {
             return self.apply(log_offset, record); // not expected: transactions contain only offset commits
         };
         let group = self.by_id.entry(key.group.clone()).or_insert_with_key(|id| Group::new(id.clone()));
-        group.offsets.add_pending(log_offset, producer, key.topic, key.partition, value);
+        let added_bytes = group.offsets.add_pending(log_offset, producer, key.topic, key.partition, value);
+        self.last_offset_record = Some(log_offset);
 
         // All producers share the stored copy of the group id, because only that one is charged.
         let id = self.by_id.get_key_value(&key.group).map(|(id, _)| id.clone());
-        self.open_transactions.entry(producer).or_default().extend(id);
+        let open = self.open_transactions.entry(producer).or_default();
+        open.bytes += added_bytes;
+        open.groups.extend(id);
     }
 
     /// Applies a transaction marker, which commits or discards the producer's pending offsets.
     pub fn replay_marker(&mut self, log_offset: Offset, producer: ProducerId, is_commit: bool) {
-        for id in self.open_transactions.remove(&producer).unwrap_or_default() {
+        for id in self.open_transactions.remove(&producer).unwrap_or_default().groups {
             if let Some(group) = self.by_id.get_mut(&id) {
                 group.offsets.end_transaction(log_offset, producer, is_commit);
             }
@@ -149,6 +179,7 @@ impl GroupCoordinatorShard {
 }
 
 impl GroupOffsets {
+    /// Stores a pending offset. Returns its size, or 0 if it replaces one of the same transaction.
     fn add_pending(
         &mut self,
         log_offset: Offset,
@@ -156,27 +187,31 @@ impl GroupOffsets {
         topic: Text,
         partition: i32,
         value: OffsetCommitValue,
-    ) {
+    ) -> usize {
         self.written_at = Some(log_offset);
-        hold(&mut self.bytes, &topic, &value);
+        let bytes = offset_bytes(self.group_id_bytes, &topic, &value);
+        hold(&mut self.bytes, self.group_id_bytes, &topic, &value);
         let by_producer = self.pending.entry((topic.clone(), partition)).or_default();
         if let Some(replaced) = by_producer.insert(producer, CommittedOffset { log_offset, value }) {
-            release(&mut self.bytes, &topic, &replaced.value);
+            release(&mut self.bytes, self.group_id_bytes, &topic, &replaced.value);
+            return 0;
         }
+        self.by_producer.entry(producer).or_default().insert((topic, partition));
+        bytes
     }
 
     fn end_transaction(&mut self, log_offset: Offset, producer: ProducerId, is_commit: bool) {
         self.written_at = Some(log_offset);
-        let mut ended = Vec::new();
-        self.pending.retain(|partition, by_producer| {
-            ended.extend(by_producer.remove(&producer).map(|committed| (partition.clone(), committed)));
-            !by_producer.is_empty()
-        });
+        for (topic, partition) in self.by_producer.remove(&producer).unwrap_or_default() {
+            let Entry::Occupied(mut entry) = self.pending.entry((topic.clone(), partition)) else { continue };
+            let Some(committed) = entry.get_mut().remove(&producer) else { continue };
+            if entry.get().is_empty() {
+                entry.remove();
+            }
+            release(&mut self.bytes, self.group_id_bytes, &topic, &committed.value);
 
-        // The order of the offset records decides which offset wins, not the time of the marker. Compaction keeps only
-        // the last record of each key, so any other rule could give a different offset after the log is reloaded.
-        for ((topic, partition), committed) in ended {
-            release(&mut self.bytes, &topic, &committed.value);
+            // The order of the offset records decides which offset wins, not the time of the marker. Compaction keeps
+            // only the last record of each key, so any other rule could give another offset after the log is reloaded.
             let current = self.by_topic.get(&topic).and_then(|partitions| partitions.get(&partition));
             if is_commit && current.is_none_or(|current| current.log_offset < committed.log_offset) {
                 self.insert(topic, partition, committed);

@@ -228,11 +228,11 @@ fn replayed_offsets_keep_no_further_copies_of_the_group_id() {
     shard.commit_in_transaction(ProducerId(1), None, 2);
     let groups = replay_log(&shard.log.records);
     let id = groups.by_id.keys().next().unwrap().as_bytes().as_ptr_range();
-    let in_transaction = groups.open_transactions[&ProducerId(1)].first().unwrap();
+    let in_transaction = groups.open_transactions[&ProducerId(1)].groups.first().unwrap();
     assert_eq!(in_transaction.as_bytes().as_ptr_range(), id);
 
     // In a record's key, only a length of two bytes separates the topic from the group id.
-    let (key, _) = groups.committed_offsets().remove(0);
+    let (key, _) = groups.committed_offsets(None).items.remove(0);
     assert_ne!(key.topic.as_bytes().as_ptr(), id.end.wrapping_add(2));
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct TestShard {
     /// The principal that sends the requests.
     pub owner: Owner,
     pub events: Vec<GroupEvent>,
-    image: Image,
+    pub image: Image,
     last_id: u8,
     last_request: u64,
     replies: BTreeMap<RequestId, DelayedGroupReply>,
@@ -100,12 +100,12 @@ impl TestShard {
         ] {
             self.image.apply(MetadataIndex(1), &record);
         }
-        self.groups.on_topics_changed();
+        self.groups.on_topics_changed(Millis(self.now));
     }
 
     pub fn delete_topic(&mut self, topic: TopicId) {
         self.image.apply(MetadataIndex(1), &MetadataRecord::TopicDeleted { topic });
-        self.groups.on_topics_changed();
+        self.groups.on_topics_changed(Millis(self.now));
     }
 
     /// Replaces the coordinator with a new one that has replayed the log.
@@ -113,6 +113,9 @@ impl TestShard {
         self.groups = replay_log(&self.log.records);
         self.replies.clear();
         self.with(|groups, env| groups.activate(env));
+        while self.groups.is_activating() {
+            self.with(|groups, env| groups.activate(env));
+        }
     }
 
     pub fn with<T>(&mut self, step: impl FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> T) -> T {
@@ -301,8 +304,8 @@ impl TestShard {
         let topics =
             vec![OffsetFetchRequestTopics { name: "orders".into(), partition_indexes: vec![0], ..Default::default() }];
         let request = OffsetFetchRequestGroup { group_id: "g".into(), topics: Some(topics), ..Default::default() };
-        let reply = self.with(|groups, env| groups.fetch_offsets(env, 9, require_stable, &request));
-        reply.response.topics[0].partitions[0].clone()
+        let reply = self.with(|groups, env| groups.fetch_offsets(env, 9, require_stable, &request, None));
+        reply.response.0.topics[0].partitions[0].clone()
     }
 
     /// Commits an offset for partition 0 of the test topic `orders`, as part of a producer's transaction.

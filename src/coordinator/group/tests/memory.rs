@@ -214,7 +214,7 @@ fn a_share_group_expires_after_it_was_unused_for_the_retention_period() {
 
     assert_eq!(owners_after_failover(&mut shard), ["group_state_bytes User:billing"]);
     shard.advance(1);
-    assert_eq!(shard.with(|groups, env| groups.expired_share_groups(env)), ["g"]);
+    assert_eq!(shard.with(|groups, env| groups.expired_share_groups(env, None)).items, ["g"]);
     assert!(expire(&mut shard));
     assert_eq!(shard.totals.usage(), []);
 }

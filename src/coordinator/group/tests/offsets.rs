@@ -5,6 +5,7 @@ use crate::base::ids::{TopicId, Uuid};
 use crate::base::ledger::Owner;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::records::{self, OffsetCommitKey, OffsetCommitValue, OffsetsRecord};
+use crate::coordinator::steps::Progress;
 use crate::kafka_wire::messages::offset_commit::OffsetCommitRequest;
 use crate::kafka_wire::messages::offset_delete::*;
 use crate::kafka_wire::messages::offset_fetch::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
@@ -137,14 +138,14 @@ fn offsets_are_deleted_unless_they_are_in_use() {
     };
     assert_eq!(delete(&mut shard), ErrorCode::GroupSubscribedToTopic);
     let delete_group = |shard: &mut TestShard| shard.with(|groups, env| groups.delete(env, "g")).response;
-    assert_eq!(delete_group(&mut shard), ErrorCode::NonEmptyGroup);
+    assert_eq!(delete_group(&mut shard), Err(ErrorCode::NonEmptyGroup));
 
     shard.leave(&member.member_id);
     assert_eq!(delete(&mut shard), ErrorCode::None);
     assert_eq!(shard.committed(), -1);
     shard.commit(None, 10);
-    assert_eq!(delete_group(&mut shard), ErrorCode::None);
-    assert_eq!(delete_group(&mut shard), ErrorCode::GroupIdNotFound);
+    assert_eq!(delete_group(&mut shard), Ok(Progress::Done));
+    assert_eq!(delete_group(&mut shard), Err(ErrorCode::GroupIdNotFound));
     shard.fail_over();
     assert_eq!((shard.committed(), shard.state().as_str()), (-1, "Dead"));
 }
@@ -171,8 +172,10 @@ fn group_with_a_long_name_and_many_offsets_is_deleted_in_chunks() {
     }
     shard.fail_over();
     let delete = |shard: &mut TestShard| shard.with(|groups, env| groups.delete(env, &group)).response;
-    assert_eq!(delete(&mut shard), ErrorCode::None);
-    assert_eq!(delete(&mut shard), ErrorCode::GroupIdNotFound);
+    shard.log.max_batch_bytes = 50_000; // less than one step
+    let result = std::iter::repeat_with(|| delete(&mut shard)).find(|result| *result != Ok(Progress::Unfinished));
+    assert_eq!(result, Some(Ok(Progress::Done)));
+    assert_eq!(delete(&mut shard), Err(ErrorCode::GroupIdNotFound));
 }
 
 #[test]
@@ -183,7 +186,7 @@ fn repeated_partitions_are_fetched_once() {
         |partition_indexes| OffsetFetchRequestTopics { name: "orders".into(), partition_indexes, ..Default::default() };
     let topics = Some(vec![topic(vec![0, 0, 1, 0]), topic(vec![0, 2])]);
     let request = OffsetFetchRequestGroup { group_id: "g".into(), topics, ..Default::default() };
-    let response = shard.with(|groups, env| groups.fetch_offsets(env, 9, false, &request)).response;
+    let response = shard.with(|groups, env| groups.fetch_offsets(env, 9, false, &request, None)).response.0;
     let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
     let fetched: Vec<_> = partitions.map(|partition| (partition.partition_index, partition.committed_offset)).collect();
     assert_eq!(fetched, [(0, 5), (1, -1), (2, -1)]);

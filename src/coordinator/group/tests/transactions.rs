@@ -3,6 +3,7 @@
 use super::harness::*;
 use crate::base::ids::ProducerId;
 use crate::coordinator::AppendError;
+use crate::coordinator::steps::Progress;
 use crate::kafka_wire::messages::join_group::JoinGroupResponse;
 use crate::kafka_wire::{ErrorCode, Text};
 
@@ -68,7 +69,7 @@ fn offset_does_not_expire_while_a_transaction_may_change_it() {
 #[test]
 fn commit_marker_does_not_restore_deleted_offsets() {
     let delete_group = |shard: &mut TestShard| {
-        assert_eq!(shard.with(|groups, env| groups.delete(env, "g")).response, ErrorCode::None);
+        assert_eq!(shard.with(|groups, env| groups.delete(env, "g")).response, Ok(Progress::Done));
     };
     let delete_topic =
         |shard: &mut TestShard| shard.with(|groups, env| groups.on_topics_deleted(env, &[(ORDERS, "orders")]));

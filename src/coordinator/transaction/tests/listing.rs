@@ -26,7 +26,7 @@ fn transactions_are_listed_by_filters() {
     let shard = shard_with_three_ids();
     let listed = |request: ListTransactionsRequest| {
         let filter = TransactionFilter::new(&request);
-        let listed = shard.transactions.list(shard.wall(), &filter);
+        let listed = shard.transactions.list(shard.wall(), &filter, None).items;
         let ids: Vec<String> = listed.iter().map(|it| it.transactional_id.to_string()).collect();
         (ids.join(" "), filter.unknown_states.len())
     };

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use crate::broker::Shard;
-use crate::coordinator::Reply;
 use crate::coordinator::group::GroupCoordinatorShard;
+use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
 use crate::server::kafka::auth::{Operation, Permission, Resource};
 use crate::server::kafka::request::context::RequestContext;
@@ -20,7 +20,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ListGroupsReque
     let request = Arc::new(request);
     let list = |shard: Arc<Shard<GroupCoordinatorShard>>| {
         let request = Arc::clone(&request);
-        shard.submit(move |groups, _| Reply::now(groups.list(&request)))
+        shard.read_pages(move |groups, _, first: Option<&Text>| groups.list(&request, first))
     };
     let may_describe = |resource: Resource<'_>| context.access().allows(Operation::Describe, resource);
     let sees_all = may_describe(Resource::Cluster);

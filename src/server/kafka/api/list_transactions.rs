@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use crate::base::fair_workers::Computation;
 use crate::broker::Shard;
-use crate::coordinator::Reply;
 use crate::coordinator::pattern::{Pattern, Search, TooExpensive, compile};
 use crate::coordinator::transaction::{TransactionFilter, TxnCoordinatorShard};
 use crate::kafka_wire::messages::list_transactions::{
@@ -40,7 +39,7 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: ListTransaction
     let unknown_state_filters = filter.unknown_states.clone();
     let list = |shard: Arc<Shard<TxnCoordinatorShard>>| {
         let filter = Arc::clone(&filter);
-        shard.submit(move |transactions, env| Reply::now(transactions.list(env.wall, &filter)))
+        shard.read_pages(move |transactions, env, first: Option<&Text>| transactions.list(env.wall, &filter, first))
     };
     let is_visible = |id: &str| context.access().allows(Operation::Describe, Resource::TransactionalId(id));
     let (visible, error_code) = context.list_coordinators(list, |it| is_visible(&it.transactional_id)).await;

@@ -8,14 +8,16 @@
 use std::future::Future;
 use std::rc::Rc;
 
+use tokio::task::yield_now;
+
 use crate::base::ids::TopicId;
 use crate::base::steps::run_each;
-use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopic, OffsetFetchRequestTopics,
     OffsetFetchResponse, OffsetFetchResponseGroup, OffsetFetchResponsePartition, OffsetFetchResponsePartitions,
     OffsetFetchResponseTopic, OffsetFetchResponseTopics,
 };
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::server::kafka::auth::{Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::coordinator::{MAX_COORDINATOR_CALLS, SKIPPED};
 use crate::server::kafka::request::context::RequestContext;
@@ -59,14 +61,19 @@ fn fetch(
                 if version >= MIN_TOPIC_ID_VERSION { TopicRef::Id(topic.topic_id) } else { TopicRef::Name(&topic.name) }
             })
         });
-        let fetched = context
-            .query_group(&group_id, move |groups, env| groups.fetch_offsets(env, version, require_stable, &request));
+        let fetched = context.query_group(&group_id, move |groups, env| {
+            groups.fetch_offsets(env, version, require_stable, &request, None)
+        });
         (denied, fetched)
     });
     let context = Rc::clone(context);
     let fetched = async move {
         let (denied, pending) = submitted?;
-        let mut group = pending.await?;
+        let (mut group, next_topic) = pending.await?;
+        if next_topic.is_some() {
+            // The box keeps the futures of all other groups small.
+            Box::pin(fetch_remaining(&context, require_stable, &mut group, next_topic)).await?;
+        }
         match denied {
             None => hide_denied_topics(&context, &mut group.topics),
             Some(_) if group.error_code.is_error() => {}
@@ -82,6 +89,34 @@ fn fetch(
             OffsetFetchResponseGroup { group_id, error_code, topics, ..Default::default() }
         })
     }
+}
+
+/// Adds the offsets from `next_topic` on to `group`, if they were too many for one call into the coordinator.
+async fn fetch_remaining(
+    context: &RequestContext,
+    require_stable: bool,
+    group: &mut OffsetFetchResponseGroup,
+    mut next_topic: Option<Text>,
+) -> Result<(), ErrorCode> {
+    let version = context.version();
+    while let Some(first_topic) = next_topic {
+        yield_now().await;
+
+        // The first call has checked the member, so this request names none and cannot fail that check.
+        let request = OffsetFetchRequestGroup {
+            group_id: group.group_id.clone(),
+            topics: None,
+            member_id: None,
+            ..Default::default()
+        };
+        let fetched = context.query_group(&group.group_id, move |groups, env| {
+            groups.fetch_offsets(env, version, require_stable, &request, Some(&first_topic))
+        });
+        let (part, next) = fetched.await?;
+        group.topics.extend(part.topics);
+        next_topic = next;
+    }
+    Ok(())
 }
 
 /// Removes the topics that the client may not describe from the list of all committed offsets.
@@ -107,10 +142,7 @@ fn empty_topic(topic: OffsetFetchRequestTopics, error_code: ErrorCode) -> Offset
     OffsetFetchResponseTopics { name: topic.name, topic_id: topic.topic_id, partitions, ..Default::default() }
 }
 
-fn from_legacy(
-    group_id: crate::kafka_wire::Text,
-    topics: Option<Vec<OffsetFetchRequestTopic>>,
-) -> OffsetFetchRequestGroup {
+fn from_legacy(group_id: Text, topics: Option<Vec<OffsetFetchRequestTopic>>) -> OffsetFetchRequestGroup {
     let topic = |topic: OffsetFetchRequestTopic| OffsetFetchRequestTopics {
         name: topic.name,
         partition_indexes: topic.partition_indexes,
