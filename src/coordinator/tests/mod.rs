@@ -1,6 +1,7 @@
 //! Tests of [`partition_for`], and code shared by the tests of the group and transaction coordinators.
 
 pub mod fixtures;
+mod share_steps;
 
 use super::partition_for;
 use crate::base::ids::PartitionIndex;

@@ -12,4 +12,5 @@ mod migration;
 mod mixed;
 mod offsets;
 mod random;
+mod steps;
 mod transactions;

@@ -97,6 +97,9 @@ impl TestShard {
         self.replies.clear();
         self.markers.clear();
         self.with(|transactions, env| transactions.activate(env));
+        while self.transactions.is_activating() {
+            self.with(|transactions, env| transactions.activate(env));
+        }
     }
 
     /// Fails over to a coordinator that was elected uncleanly, and that has only the first `kept` records.
@@ -332,7 +335,7 @@ fn image() -> Image {
     image
 }
 
-fn create_topic(image: &mut Image, topic: TopicId, name: &str, partitions: usize) {
+pub(crate) fn create_topic(image: &mut Image, topic: TopicId, name: &str, partitions: usize) {
     let partition = Partition { replicas: [NodeId(1)].into(), state: Default::default() };
     let (first, partitions) = (PartitionIndex(0), vec![partition; partitions]);
     image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.to_owned() });

@@ -11,4 +11,5 @@ mod memory;
 mod older_protocol;
 mod random;
 mod scenarios;
+mod steps;
 mod turns;

@@ -71,6 +71,22 @@ fn members_whose_tombstones_exceed_a_batch_are_removed() {
 }
 
 #[test]
+fn members_that_expire_together_are_removed_in_steps() {
+    let mut world = World::with_topics(&[]);
+    for number in 0..400 {
+        let id = format!("{number:0LONG_ID_LEN$}");
+        world.group.replay(Offset(0), Change::Member(id.into(), Some(Default::default())));
+    }
+    world.step(ConsumerGroup::activate);
+
+    world.advance(world.settings.consumer.session_timeout_ms);
+    assert!((1..400).contains(&world.group.size()));
+    assert!(world.group.next_deadline().is_some_and(|at| at <= world.now));
+    world.advance(1);
+    assert!(world.group.is_empty());
+}
+
+#[test]
 fn assignment_that_exceeds_a_batch_is_written_in_parts() {
     let mut world = World::with_topics(&[("crows", 60)]);
     let mut consumers: Vec<_> =
