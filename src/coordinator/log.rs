@@ -28,7 +28,8 @@ impl LogRecord {
 /// The partition in which a coordinator stores its state while its broker is the partition's leader.
 ///
 /// Each append is charged to its `owner` until it is committed, and fails if it exceeds that owner's share of the
-/// uncommitted records. [`Owner::CLUSTER`] is never charged.
+/// uncommitted records. Every kind of append also fails while its owner writes faster than its quota allows.
+/// [`Owner::CLUSTER`] is never charged.
 pub trait CoordinatorLog {
     /// Appends the records atomically and returns the offset of the last one.
     fn append(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
@@ -66,7 +67,7 @@ pub trait CoordinatorLog {
 pub enum AppendError {
     /// This broker no longer leads the partition, so clients must find the new coordinator.
     NotCoordinator,
-    /// The partition has too few replicas, or too much data is waiting to be committed.
+    /// The partition has too few replicas, too much data is waiting to be committed, or the owner writes too fast.
     NotAvailable,
     /// The records exceed the topic's maximum batch size.
     TooLarge,

@@ -26,6 +26,11 @@ impl Principal {
         &self.0[USER_PREFIX.len()..]
     }
 
+    /// Returns the user name in a principal of the form `User:NAME`, or `None` if it has another form.
+    pub(crate) fn name_of(principal: &str) -> Option<&str> {
+        principal.strip_prefix(USER_PREFIX)
+    }
+
     /// Returns the full `User:NAME` form.
     pub fn as_str(&self) -> &str {
         &self.0

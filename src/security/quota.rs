@@ -64,6 +64,15 @@ pub(crate) fn select(quotas: &Quotas, kind: QuotaKind, user: &str, client_id: &s
     Some(AppliedQuota { value, key, is_default: entity.parts().any(|(_, name)| *name == QuotaName::Default) })
 }
 
+/// Returns the quota of this kind that all clients of a user share, for work that no single client id has caused.
+pub(crate) fn select_for_user(quotas: &Quotas, kind: QuotaKind, user: &str) -> Option<AppliedQuota> {
+    let find = |name: QuotaName| quotas.get(&QuotaEntity { user: Some(name), client_id: None, ip: None }, kind);
+    let named = find(QuotaName::Named(user.into()));
+    let value = named.or_else(|| find(QuotaName::Default))?;
+    let key = BucketKey { kind, user: Some(user.into()), client_id: None };
+    Some(AppliedQuota { value, key, is_default: named.is_none() })
+}
+
 /// Truncates a client id to at most `MAX_QUOTA_CLIENT_ID_BYTES`, for use in token bucket keys and log messages.
 pub(crate) fn shorten(client_id: &str) -> &str {
     &client_id[..client_id.floor_char_boundary(MAX_QUOTA_CLIENT_ID_BYTES)]

@@ -30,6 +30,7 @@ mod shard;
 mod state_machine;
 mod tables;
 mod usage;
+mod write_rates;
 
 use super::Broker;
 
@@ -42,6 +43,7 @@ pub use shard::Shard;
 pub use state_machine::{ChangedTopics, GroupContext, ShardStateMachine, StepContext};
 pub use tables::HostedCoordinator;
 pub(super) use tables::{CoordinatorSet, ShardTable};
+pub(super) use write_rates::WriteRates;
 
 /// Finds the coordinators of a cluster, and gives access to the local ones. [`Broker::coordinators`] returns this
 /// handle.

@@ -13,6 +13,7 @@ use super::alarm::Alarm;
 use super::backlog::Backlog;
 use super::requests::{QueuedRequest, Responder};
 use super::state_machine::{ChangedTopics, ShardStateMachine, StepContext};
+use super::write_rates::WriteRates;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::base::ledger::Owner;
@@ -22,6 +23,7 @@ use crate::base::time::Millis;
 use crate::broker::limits::COORDINATOR_LOAD_TIMEOUT;
 use crate::coordinator::{AppendError, CoordinatorLog, DelayedReply, LogRecord, RequestId};
 use crate::metadata::Image;
+use crate::metadata::quotas::Quotas;
 use crate::partition::{BrokerContext, Partition, PartitionError, ReplayRange, Watch};
 use crate::record::check::MAX_STORED_EXPANDED_BYTES;
 use crate::record::{
@@ -43,6 +45,7 @@ pub struct Shard<C: ShardStateMachine> {
     /// Fires when the partition has new records for this coordinator to replay while it is not the leader.
     pub(super) watch: Arc<Watch>,
     pub(super) alarm: Arc<Alarm>,
+    write_rates: Arc<WriteRates>,
     /// Whether a call of `advance` is waiting for a worker.
     pub(super) is_advance_queued: AtomicBool,
     /// Keeps replays from overlapping when the log moves to another disk, which has other workers.
@@ -128,6 +131,7 @@ impl<C: ShardStateMachine> Shard<C> {
         image: watch::Receiver<Arc<Image>>,
         watch: Arc<Watch>,
         alarm: Arc<Alarm>,
+        write_rates: Arc<WriteRates>,
     ) -> Self {
         let state = std::sync::Mutex::new(ShardState::new());
         let committed = Mutex::default();
@@ -141,6 +145,7 @@ impl<C: ShardStateMachine> Shard<C> {
             image,
             watch,
             alarm,
+            write_rates,
             is_advance_queued,
             replay_lock,
             turnstile,
@@ -448,6 +453,10 @@ impl<C: ShardStateMachine> Shard<C> {
             epoch,
             wall: moment.wall,
             backlog: &mut state.backlog,
+            write_rates: &self.write_rates,
+            quotas: image.quotas(),
+            now: moment.now,
+            admitted: Owner::CLUSTER,
             last: None,
         };
         let step = StepContext {
@@ -485,6 +494,11 @@ struct PartitionLog<'a> {
     epoch: LeaderEpoch,
     wall: WallMillis,
     backlog: &'a mut Backlog,
+    write_rates: &'a WriteRates,
+    quotas: &'a Quotas,
+    now: Millis,
+    /// The last owner that was within its rate. It is not checked again, so that a request can finish its appends.
+    admitted: Owner,
     /// The offset of the last appended record.
     last: Option<Offset>,
 }
@@ -493,14 +507,25 @@ impl PartitionLog<'_> {
     fn write(&mut self, owner: &Owner, batch: BatchBuilder, records: &[LogRecord]) -> Result<Offset, AppendError> {
         self.check_backlog()?;
         self.backlog.check_share(owner, records.len())?;
+        self.check_rate(owner)?;
         let result = self.partition.append_in_epoch(self.epoch, self.build_batch(batch, records));
-        self.finish_append(owner, result, records.len())
+        self.finish_append(owner, result, records.len()).inspect(|_| self.charge_rate(owner, records))
+    }
+
+    fn check_rate(&mut self, owner: &Owner) -> Result<(), AppendError> {
+        if self.admitted != *owner {
+            self.write_rates.check(self.quotas, owner, self.now)?;
+            self.admitted = owner.clone();
+        }
+        Ok(())
+    }
+
+    fn charge_rate(&self, owner: &Owner, records: &[LogRecord]) {
+        self.write_rates.charge(self.quotas, owner, count_bytes(records), self.now);
     }
 
     fn build_batch(&self, mut batch: BatchBuilder, records: &[LogRecord]) -> Batch {
-        let value_bytes = |record: &LogRecord| record.value.as_ref().map_or(0, Bytes::len);
-        batch
-            .reserve(records.iter().map(|record| record.key.len() + value_bytes(record) + RECORD_OVERHEAD_BYTES).sum());
+        batch.reserve(count_bytes(records));
         for LogRecord { key, value } in records {
             batch.push(self.wall, Some(key), value.as_deref(), &[]);
         }
@@ -548,8 +573,9 @@ impl CoordinatorLog for PartitionLog<'_> {
 
     fn append_unlimited(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.check_backlog()?;
+        self.check_rate(owner)?;
         let result = self.partition.append_any_size(self.epoch, self.build_batch(BatchBuilder::new(), &records));
-        self.finish_append(owner, result, records.len())
+        self.finish_append(owner, result, records.len()).inspect(|_| self.charge_rate(owner, &records))
     }
 
     fn append_in_transaction(
@@ -571,6 +597,12 @@ impl CoordinatorLog for PartitionLog<'_> {
         let result = self.partition.append_marker_in_epoch(self.epoch, marker);
         self.finish_append(&Owner::CLUSTER, result, 1)
     }
+}
+
+/// Returns the most that the records take in a batch.
+fn count_bytes(records: &[LogRecord]) -> usize {
+    let value_bytes = |record: &LogRecord| record.value.as_ref().map_or(0, Bytes::len);
+    records.iter().map(|record| record.key.len() + value_bytes(record) + RECORD_OVERHEAD_BYTES).sum()
 }
 
 /// Converts a partition's error to a coordinator's error. The partition's error code would mislead the client.

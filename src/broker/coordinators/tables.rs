@@ -8,6 +8,7 @@ use tokio::sync::{Notify, watch};
 use super::alarm::Alarm;
 use super::shard::Shard;
 use super::state_machine::{ChangedTopics, ShardStateMachine};
+use super::write_rates::WriteRates;
 use crate::base::ids::PartitionIndex;
 use crate::base::shared_work::SharedWork;
 use crate::base::sync::Mutex;
@@ -89,14 +90,19 @@ pub struct ShardTable<C: ShardStateMachine> {
     pub(super) topics: Mutex<ChangedTopics>,
     pub(super) metadata_changed: Notify,
     pub(super) alarm: Arc<Alarm>,
+    write_rates: Arc<WriteRates>,
 }
 
 type Shards<C> = BTreeMap<PartitionIndex, Arc<Shard<C>>>;
 
 impl<C: ShardStateMachine> ShardTable<C> {
-    pub(in crate::broker) fn new(context: Arc<BrokerContext>, shared: C::Context) -> Self {
+    pub(in crate::broker) fn new(
+        context: Arc<BrokerContext>,
+        shared: C::Context,
+        write_rates: Arc<WriteRates>,
+    ) -> Self {
         let (updates, shards, topics, metadata_changed, alarm) = Default::default();
-        Self { context, shared: Arc::new(shared), updates, shards, topics, metadata_changed, alarm }
+        Self { context, shared: Arc::new(shared), updates, shards, topics, metadata_changed, alarm, write_rates }
     }
 
     fn sync_shards(&self, image: &Image, partitions: &Partitions, images: &watch::Sender<Arc<Image>>) {
@@ -122,7 +128,7 @@ impl<C: ShardStateMachine> ShardTable<C> {
         let context = self.context.clone();
         let shared = self.shared.clone();
         let alarm = self.alarm.clone();
-        Arc::new(Shard::new(partition, context, shared, image, watch, alarm))
+        Arc::new(Shard::new(partition, context, shared, image, watch, alarm, Arc::clone(&self.write_rates)))
     }
 
     pub(super) fn get(&self, index: PartitionIndex) -> Option<Arc<Shard<C>>> {

@@ -1,13 +1,19 @@
-//! Tests that one user cannot use up the coordinators' memory for the others, and that unused share groups expire.
+//! Tests that one user cannot use up the coordinators' memory or disks, and that unused share groups expire.
 
 use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::alter_client_quotas::{AlterClientQuotasRequest, EntityData, EntryData, OpData};
 use dohle::kafka_wire::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
+use dohle::kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
+use dohle::kafka_wire::messages::delete_groups::DeleteGroupsRequest;
 use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use dohle::kafka_wire::messages::list_groups::ListGroupsRequest;
+use dohle::kafka_wire::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 
 use super::sasl::Node;
 use crate::kafka_api::WireClient;
@@ -93,6 +99,64 @@ fn one_user_cannot_use_up_the_memory_for_transactional_ids() {
     assert_eq!(codes.find(|code| code.is_error()), Some(ErrorCode::PolicyViolation));
     assert_eq!(init(&mut alice, 0), ErrorCode::None);
     assert_eq!(init(&mut bob, 100), ErrorCode::None);
+}
+
+/// The offsets of this many partitions just fit in one batch if their group has the id that `long_id` returns.
+const PARTITIONS: i32 = 30;
+
+fn long_id() -> String {
+    "g".repeat(30_000)
+}
+
+/// Commits offsets for the first partitions of the topic `t`.
+fn commit(wire: &mut WireClient, group: &str, partitions: i32) -> ErrorCode {
+    let partition = |partition_index| OffsetCommitRequestPartition { partition_index, ..Default::default() };
+    let partitions = (0..partitions).map(partition).collect();
+    let topics = vec![OffsetCommitRequestTopic { name: "t".into(), partitions, ..Default::default() }];
+    let request =
+        OffsetCommitRequest { group_id: group.into(), generation_id_or_member_epoch: -1, topics, ..Default::default() };
+    wire.call(8, &request).topics[0].partitions[0].error_code
+}
+
+/// Creates the topic `t`, and commits all of its offsets in a group with a long id.
+fn create_large_group(wire: &mut WireClient) {
+    let topic =
+        CreatableTopic { name: "t".into(), num_partitions: PARTITIONS, replication_factor: 1, ..Default::default() };
+    wire.call_latest(&CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() });
+    poll_until("the offsets are committed", || commit(wire, &long_id(), PARTITIONS), |code| !code.is_error());
+}
+
+#[test]
+fn deletions_and_listings_that_take_several_steps_are_complete() {
+    const SMALL_GROUPS: usize = 2_100;
+    let (_node, mut alice, _) = start(GROUP_KEY, &[]);
+    create_large_group(&mut alice);
+    for number in 0..SMALL_GROUPS {
+        assert_eq!(commit(&mut alice, &format!("app-{number}"), 1), ErrorCode::None);
+    }
+    assert_eq!(alice.call_latest(&ListGroupsRequest::default()).groups.len(), SMALL_GROUPS + 1);
+
+    let request = DeleteGroupsRequest { groups_names: vec![long_id().into()], ..Default::default() };
+    assert_eq!(alice.call_latest(&request).results[0].error_code, ErrorCode::None);
+    assert_eq!(alice.call_latest(&ListGroupsRequest::default()).groups.len(), SMALL_GROUPS);
+}
+
+#[test]
+fn the_producer_quota_limits_writes_to_the_internal_topics_but_not_ordinary_commits() {
+    let (node, mut alice, mut bob) = start(GROUP_KEY, &[]);
+    create_large_group(&mut alice);
+    let entity = vec![EntityData { entity_type: "user".into(), entity_name: None, ..Default::default() }];
+    let ops = vec![OpData { key: "producer_byte_rate".into(), value: 1.0, remove: false, ..Default::default() }];
+    let entries = vec![EntryData { entity, ops, ..Default::default() }];
+    let request = AlterClientQuotasRequest { entries, ..Default::default() };
+    assert_eq!(WireClient::connect(&node.open).call_latest(&request).entries[0].error_code, ErrorCode::None);
+
+    let rejection = (0..200).map(|_| commit(&mut alice, &long_id(), PARTITIONS)).find(|code| code.is_error());
+    assert_eq!(rejection, Some(ErrorCode::CoordinatorNotAvailable));
+    for _ in 0..200 {
+        assert_eq!(commit(&mut bob, "billing", PARTITIONS), ErrorCode::None);
+    }
+    poll_until("the user may write again", || commit(&mut alice, "app", 1), |code| !code.is_error());
 }
 
 /// The shortest retention is one minute, so this test is slow.
