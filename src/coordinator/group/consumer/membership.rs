@@ -119,7 +119,7 @@ impl ConsumerGroup {
         Ok(resubscribed)
     }
 
-    /// Checks that replacing the `old` member with the `new` one stays within the memory limit for group members.
+    /// Checks that replacing the `old` member with the `new` one stays within the totals for members and for groups.
     fn check_memory(
         &self,
         env: &Env<'_>,
@@ -134,6 +134,12 @@ impl ConsumerGroup {
             let is_own = own_old.is_some_and(|(_, old)| old.subscription == info.subscription);
             info.bytes(id) + if subscribers > usize::from(is_own) { 0 } else { info.subscription.bytes() }
         };
+
+        // The log has a copy of a shared subscription for each member, so a member that adopts one needs no memory but
+        // can add a megabyte of records.
+        let log_excess = |(id, info): (&Text, &MemberInfo)| info.log_bytes(id).saturating_sub(bytes((id, info)));
+        let log_growth = log_excess(new).saturating_sub(own_old.map_or(0, log_excess));
+        env.totals.groups.admit_growth(&env.owner, log_growth).map_err(|_| AppendError::NotAvailable)?;
 
         match old {
             Some(_) => env.admit_existing_member(own_old.map_or(0, bytes), bytes(new)),

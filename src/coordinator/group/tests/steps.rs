@@ -306,6 +306,30 @@ fn members_are_charged_for_the_group_id_that_their_records_repeat() {
 }
 
 #[test]
+fn members_cannot_exceed_their_share_by_adopting_a_shared_subscription() {
+    const TOTAL_BYTES: u64 = 500_000;
+    let mut shard = TestShard::new();
+    shard.totals = Totals::new(u64::MAX, TOTAL_BYTES, 0);
+    shard.owner = Owner::new("User:mallory");
+    let members: Vec<String> = (0..30).map(|number| format!("member-{number}")).collect();
+    for member in &members {
+        assert_eq!(shard.consumer_heartbeat(member, 0).error_code, ErrorCode::None);
+    }
+
+    // Each record of this subscription takes 100 kB.
+    let names: Vec<Text> = (0..2_000).map(|number| format!("{number:050}").into()).collect();
+    let mut results = Vec::new();
+    for member in &members {
+        let subscribed_topic_names = Some(names.clone());
+        let request = ConsumerGroupHeartbeatRequest { subscribed_topic_names, ..consumer_request(member, 0) };
+        results.push(shard.send_heartbeat(&request).error_code);
+    }
+    assert_eq!(results[..5], [ErrorCode::None; 5]);
+    assert_eq!(results.last(), Some(&ErrorCode::CoordinatorNotAvailable));
+    assert!(shard.totals.groups.used() <= 2 * TOTAL_BYTES);
+}
+
+#[test]
 fn a_long_id_limits_the_size_of_a_consumer_group() {
     let mut shard = TestShard::new();
     shard.settings.consumer.max_size = usize::MAX;
