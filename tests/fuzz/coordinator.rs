@@ -52,6 +52,8 @@ const TICK_MS: u64 = 1 << 31;
 /// The simulated time at which the coordinators first delete expired offsets and transactional ids. It is late enough
 /// that all session and transaction timeouts have fired by then.
 const CLEANUP_MS: u64 = 4 * TICK_MS;
+/// How many ticks the work that is due may take. One tick deletes 50 to 100 groups, and an input can hold about 300.
+const MAX_STEPS: usize = 8;
 
 /// Cluster metadata with one topic, which the consumer groups in the initial fuzz inputs subscribe to.
 static IMAGE: LazyLock<Image> = LazyLock::new(|| {
@@ -132,8 +134,10 @@ fn check_groups(mut log: TestLog) {
     });
 
     for now in (TICK_MS..=CLEANUP_MS).step_by(TICK_MS as usize) {
-        with_group_env(&mut log, now, |env| groups.tick(env));
-        assert!(groups.next_deadline() > Some(Millis(now)), "a tick left overdue work");
+        for _ in 0..MAX_STEPS {
+            with_group_env(&mut log, now, |env| groups.tick(env));
+        }
+        assert!(groups.next_deadline() > Some(Millis(now)), "the ticks left overdue work");
     }
     let listed = groups.list(&Default::default(), None).items;
     assert!(listed.iter().all(|group| group.group_state == "Empty"), "idle members did not expire: {listed:?}");
