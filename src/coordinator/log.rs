@@ -28,8 +28,8 @@ impl LogRecord {
 /// The partition in which a coordinator stores its state while its broker is the partition's leader.
 ///
 /// Each append is charged to its `owner` until it is committed, and fails if it exceeds that owner's share of the
-/// uncommitted records. Every kind of append also fails while its owner writes faster than its quota allows.
-/// [`Owner::CLUSTER`] is never charged.
+/// uncommitted records. An append also fails while its owner writes faster than its quota allows, unless
+/// [`Self::exempt_next_append`] precedes it. [`Owner::CLUSTER`] is never charged.
 pub trait CoordinatorLog {
     /// Appends the records atomically and returns the offset of the last one.
     fn append(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
@@ -39,6 +39,13 @@ pub trait CoordinatorLog {
     /// This is for records that end a transaction or a group generation. If one were rejected, every retry would be
     /// too, and the transaction or generation could never end. The caller must bound the size by other means.
     fn append_unlimited(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError>;
+
+    /// Exempts the next append from its owner's write rate, because it ends a membership or a transaction, or deletes
+    /// state. A rejection would hold up other members or consumers until a timeout.
+    ///
+    /// The state must have been written by an append that counted, and the exempt one must not be repeatable without
+    /// another such append. Otherwise a client could write without limit.
+    fn exempt_next_append(&mut self) {}
 
     /// Returns the last leader epoch at whose start this log may have lost committed records.
     fn unclean_epoch(&self) -> Option<LeaderEpoch> {

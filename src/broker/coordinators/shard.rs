@@ -457,6 +457,7 @@ impl<C: ShardStateMachine> Shard<C> {
             quotas: image.quotas(),
             now: moment.now,
             admitted: Owner::CLUSTER,
+            is_next_exempt: false,
             last: None,
         };
         let step = StepContext {
@@ -499,25 +500,31 @@ struct PartitionLog<'a> {
     now: Millis,
     /// The last owner that was within its rate. It is not checked again, so that a request can finish its appends.
     admitted: Owner,
+    /// Whether the next append is neither checked against a write rate nor counted towards one.
+    is_next_exempt: bool,
     /// The offset of the last appended record.
     last: Option<Offset>,
 }
 
 impl PartitionLog<'_> {
     fn write(&mut self, owner: &Owner, batch: BatchBuilder, records: &[LogRecord]) -> Result<Offset, AppendError> {
+        let payer = self.check_rate(owner)?;
         self.check_backlog()?;
         self.backlog.check_share(owner, records.len())?;
-        self.check_rate(owner)?;
         let result = self.partition.append_in_epoch(self.epoch, self.build_batch(batch, records));
-        self.finish_append(owner, result, records.len()).inspect(|_| self.charge_rate(owner, records))
+        self.finish_append(owner, result, records.len()).inspect(|_| self.charge_rate(&payer, records))
     }
 
-    fn check_rate(&mut self, owner: &Owner) -> Result<(), AppendError> {
+    /// Fails if `owner` writes too fast. Otherwise returns the owner towards whose rate the append counts.
+    fn check_rate(&mut self, owner: &Owner) -> Result<Owner, AppendError> {
+        if std::mem::take(&mut self.is_next_exempt) {
+            return Ok(Owner::CLUSTER);
+        }
         if self.admitted != *owner {
             self.write_rates.check(self.quotas, owner, self.now)?;
             self.admitted = owner.clone();
         }
-        Ok(())
+        Ok(owner.clone())
     }
 
     fn charge_rate(&self, owner: &Owner, records: &[LogRecord]) {
@@ -567,15 +574,19 @@ impl CoordinatorLog for PartitionLog<'_> {
         self.partition.unclean_epoch()
     }
 
+    fn exempt_next_append(&mut self) {
+        self.is_next_exempt = true;
+    }
+
     fn append(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.write(owner, BatchBuilder::new(), &records)
     }
 
     fn append_unlimited(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
+        let payer = self.check_rate(owner)?;
         self.check_backlog()?;
-        self.check_rate(owner)?;
         let result = self.partition.append_any_size(self.epoch, self.build_batch(BatchBuilder::new(), &records));
-        self.finish_append(owner, result, records.len()).inspect(|_| self.charge_rate(owner, &records))
+        self.finish_append(owner, result, records.len()).inspect(|_| self.charge_rate(&payer, &records))
     }
 
     fn append_in_transaction(

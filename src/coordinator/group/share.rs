@@ -252,6 +252,7 @@ impl ShareGroup {
 
     fn remove_member(&mut self, env: &mut Env<'_>, id: &Text, reason: Reason) -> Result<(), AppendError> {
         let cause = Cause::new(reason, label(id, &self.members[id].info), None);
+        env.log.exempt_next_append();
         self.write(env, Some((id, None)), self.metadata.metadata_hash)?;
         env.events.push(GroupEvent::removal(&self.id, self.metadata.epoch, cause));
         Ok(())

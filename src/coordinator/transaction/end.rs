@@ -88,6 +88,10 @@ impl TxnCoordinatorShard {
         prepared: &TxnMetadata,
         outcome: TxnOutcome,
     ) -> Result<(), ErrorCode> {
+        // A producer can also abort when no transaction is ongoing, as often as it likes.
+        if self.get(id)?.state == TxnState::Ongoing {
+            env.log.exempt_next_append();
+        }
         let next = if prepared.partitions.is_empty() { prepared.complete(outcome, env.wall) } else { prepared.clone() };
         self.write(env, id, next).map_err(AppendError::code)
     }

@@ -5,16 +5,23 @@ use dohle::kafka_wire::messages::alter_client_quotas::{AlterClientQuotasRequest,
 use dohle::kafka_wire::messages::alter_share_group_offsets::{
     AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
+use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use dohle::kafka_wire::messages::create_topics::{CreatableTopic, CreateTopicsRequest};
 use dohle::kafka_wire::messages::delete_groups::DeleteGroupsRequest;
+use dohle::kafka_wire::messages::end_txn::EndTxnRequest;
 use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
-use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse};
+use dohle::kafka_wire::messages::leave_group::LeaveGroupRequest;
 use dohle::kafka_wire::messages::list_groups::ListGroupsRequest;
 use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
+use dohle::kafka_wire::messages::offset_delete::{OffsetDeleteRequest, OffsetDeleteRequestTopic};
+use dohle::kafka_wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
+use dohle::kafka_wire::messages::sync_group::SyncGroupRequest;
 
+use super::markers::begin;
 use super::sasl::Node;
 use crate::kafka_api::WireClient;
 use crate::kafka_api::coordinators::group_coordinator;
@@ -40,6 +47,10 @@ fn start(key_type: i8, settings: &[&str]) -> (Node, WireClient, WireClient) {
 }
 
 fn join(wire: &mut WireClient, group: &str, metadata_bytes: usize) -> ErrorCode {
+    join_as_new_member(wire, group, metadata_bytes).error_code
+}
+
+fn join_as_new_member(wire: &mut WireClient, group: &str, metadata_bytes: usize) -> JoinGroupResponse {
     let metadata = vec![0; metadata_bytes].into();
     let request = JoinGroupRequest {
         group_id: group.into(),
@@ -49,7 +60,7 @@ fn join(wire: &mut WireClient, group: &str, metadata_bytes: usize) -> ErrorCode 
         protocols: vec![JoinGroupRequestProtocol { name: "range".into(), metadata, ..Default::default() }],
         ..Default::default()
     };
-    wire.call(3, &request).error_code
+    wire.call(3, &request)
 }
 
 fn create_share_group(wire: &mut WireClient, group: &str) -> ErrorCode {
@@ -141,15 +152,20 @@ fn deletions_and_listings_that_take_several_steps_are_complete() {
     assert_eq!(alice.call_latest(&ListGroupsRequest::default()).groups.len(), SMALL_GROUPS);
 }
 
-#[test]
-fn the_producer_quota_limits_writes_to_the_internal_topics_but_not_ordinary_commits() {
-    let (node, mut alice, mut bob) = start(GROUP_KEY, &[]);
-    create_large_group(&mut alice);
+/// Gives each user the lowest write rate.
+fn limit_all_users(node: &Node) {
     let entity = vec![EntityData { entity_type: "user".into(), entity_name: None, ..Default::default() }];
     let ops = vec![OpData { key: "producer_byte_rate".into(), value: 1.0, remove: false, ..Default::default() }];
     let entries = vec![EntryData { entity, ops, ..Default::default() }];
     let request = AlterClientQuotasRequest { entries, ..Default::default() };
     assert_eq!(WireClient::connect(&node.open).call_latest(&request).entries[0].error_code, ErrorCode::None);
+}
+
+#[test]
+fn the_producer_quota_limits_writes_to_the_internal_topics_but_not_ordinary_commits() {
+    let (node, mut alice, mut bob) = start(GROUP_KEY, &[]);
+    create_large_group(&mut alice);
+    limit_all_users(&node);
 
     let rejection = (0..200).map(|_| commit(&mut alice, &long_id(), PARTITIONS)).find(|code| code.is_error());
     assert_eq!(rejection, Some(ErrorCode::CoordinatorNotAvailable));
@@ -157,6 +173,122 @@ fn the_producer_quota_limits_writes_to_the_internal_topics_but_not_ordinary_comm
         assert_eq!(commit(&mut bob, "billing", PARTITIONS), ErrorCode::None);
     }
     poll_until("the user may write again", || commit(&mut alice, "app", 1), |code| !code.is_error());
+}
+
+/// Repeats an operation that writes large records, until the write rate rejects it.
+#[track_caller]
+fn repeat_until_limited(operation: impl FnMut() -> ErrorCode) {
+    let rejection = std::iter::repeat_with(operation).take(5_000).find(|code| code.is_error());
+    assert_eq!(rejection, Some(ErrorCode::CoordinatorNotAvailable));
+}
+
+/// Leaves the user unable to commit for nearly a second, which is the time that one large commit takes at its rate.
+fn exceed_commit_rate(wire: &mut WireClient) {
+    repeat_until_limited(|| commit(wire, &long_id(), PARTITIONS));
+    poll_until("the user may write again", || commit(wire, &long_id(), PARTITIONS), |code| !code.is_error());
+}
+
+#[test]
+fn a_user_beyond_its_write_rate_can_leave_and_delete_groups() {
+    let (node, mut alice, _) = start(GROUP_KEY, &[]);
+    create_large_group(&mut alice);
+    assert_eq!(commit(&mut alice, "classic", 2), ErrorCode::None);
+    let JoinGroupResponse { generation_id, member_id, .. } = join_as_new_member(&mut alice, "classic", 0);
+    let sync = SyncGroupRequest { group_id: "classic".into(), generation_id, member_id, ..Default::default() };
+    assert_eq!(alice.call(3, &sync).error_code, ErrorCode::None);
+
+    let consumer = |group: &str, member_epoch: i32| ConsumerGroupHeartbeatRequest {
+        group_id: group.into(),
+        member_id: "member".into(),
+        member_epoch,
+        instance_id: (group == "static").then(|| "instance".into()),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec!["t".into()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    let share = |member_epoch: i32| ShareGroupHeartbeatRequest {
+        group_id: "share".into(),
+        member_id: "member".into(),
+        member_epoch,
+        subscribed_topic_names: Some(vec!["t".into()]),
+        ..Default::default()
+    };
+    assert_eq!(alice.call_latest(&consumer("dynamic", 0)).error_code, ErrorCode::None);
+    assert_eq!(alice.call_latest(&consumer("static", 0)).error_code, ErrorCode::None);
+    assert_eq!(alice.call_latest(&share(0)).error_code, ErrorCode::None);
+    limit_all_users(&node);
+    exceed_commit_rate(&mut alice);
+
+    let leave = LeaveGroupRequest { group_id: "classic".into(), member_id: sync.member_id, ..Default::default() };
+    assert_eq!(alice.call(2, &leave).error_code, ErrorCode::None);
+    assert_eq!(alice.call_latest(&consumer("dynamic", -1)).error_code, ErrorCode::None);
+    assert_eq!(alice.call_latest(&consumer("static", -2)).error_code, ErrorCode::None);
+    assert_eq!(alice.call_latest(&share(-1)).error_code, ErrorCode::None);
+
+    let topics = vec![OffsetDeleteRequestTopic { name: "t".into(), partitions: vec![Default::default()] }];
+    assert_eq!(alice.call(0, &OffsetDeleteRequest { group_id: "classic".into(), topics }).error_code, ErrorCode::None);
+    for group in ["classic", "dynamic", long_id().as_str()] {
+        let request = DeleteGroupsRequest { groups_names: vec![group.into()], ..Default::default() };
+        assert_eq!(alice.call_latest(&request).results[0].error_code, ErrorCode::None);
+    }
+}
+
+#[test]
+fn a_user_cannot_evade_its_write_rate_by_leaving_again_and_again() {
+    let (node, mut alice, mut bob) = start(GROUP_KEY, &[]);
+    create_large_group(&mut alice);
+    limit_all_users(&node);
+    repeat_until_limited(|| {
+        let member_id = join_as_new_member(&mut alice, &long_id(), 0).member_id;
+        alice.call(2, &LeaveGroupRequest { group_id: long_id().into(), member_id, ..Default::default() }).error_code
+    });
+
+    let mut heartbeat = ConsumerGroupHeartbeatRequest {
+        group_id: "s".repeat(30_000).into(),
+        member_id: "member".into(),
+        instance_id: Some("instance".into()),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec!["t".into()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    assert_eq!(bob.call_latest(&heartbeat).error_code, ErrorCode::None);
+    heartbeat.member_epoch = -2;
+    repeat_until_limited(|| bob.call_latest(&heartbeat).error_code);
+}
+
+#[test]
+fn a_user_beyond_its_write_rate_can_end_only_ongoing_transactions() {
+    let (node, mut alice, _) = start(GROUP_KEY, &[]);
+    create_large_group(&mut alice);
+    let request = FindCoordinatorRequest { key: "any".into(), key_type: TRANSACTION_KEY, ..Default::default() };
+    poll_until("the coordinator is found", || alice.call(3, &request).error_code, |code| !code.is_error());
+    let ongoing: Vec<EndTxnRequest> =
+        (0..5).map(|number| begin(&mut alice, &format!("app-{number}"), "t", 1)).collect();
+    let transactional_id = Some(long_id().into());
+    let init = InitProducerIdRequest { transactional_id, transaction_timeout_ms: 60_000, ..Default::default() };
+    let mut producer = alice.call(4, &init);
+    limit_all_users(&node);
+
+    // The rate allows the next write a few milliseconds after a rejection, so one round could succeed by chance.
+    for end in ongoing {
+        repeat_until_limited(|| {
+            let abort = EndTxnRequest {
+                transactional_id: long_id().into(),
+                producer_id: producer.producer_id,
+                producer_epoch: producer.producer_epoch,
+                committed: false,
+                ..Default::default()
+            };
+            let aborted = alice.call(5, &abort);
+            if !aborted.error_code.is_error() {
+                producer.producer_epoch = aborted.producer_epoch;
+            }
+            aborted.error_code
+        });
+        assert_eq!(alice.call(5, &end).error_code, ErrorCode::None);
+    }
 }
 
 /// The shortest retention is one minute, so this test is slow.

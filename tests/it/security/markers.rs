@@ -34,7 +34,7 @@ fn create_on(wire: &mut WireClient, name: &str, partitions: i32, nodes: &[usize]
 }
 
 /// Begins an empty transaction in the first partitions of a topic, and returns the request that aborts it.
-fn begin(wire: &mut WireClient, id: &str, topic: &str, partitions: i32) -> EndTxnRequest {
+pub(super) fn begin(wire: &mut WireClient, id: &str, topic: &str, partitions: i32) -> EndTxnRequest {
     let init = InitProducerIdRequest {
         transactional_id: Some(id.into()),
         transaction_timeout_ms: 600_000,

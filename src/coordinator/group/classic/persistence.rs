@@ -58,6 +58,11 @@ impl ClassicGroup {
         let value = GroupMetadataValue { generation, protocol: None, leader: None, ..value };
         let record = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: self.id.clone() }, Some(value));
         let record = LogRecord::from_encoded(record.encode(&mut Writer::new()))?;
+
+        // A join writes nothing, so members that are not in the log could join and leave without limit.
+        if self.recorded_bytes.iter().next().is_some() {
+            env.log.exempt_next_append();
+        }
         self.written_at = Some(env.log.append_unlimited(&env.owner, vec![record])?);
         self.recorded_bytes = Amounts::default();
         Ok(())

@@ -102,7 +102,11 @@ impl ConsumerGroup {
     fn leave(&mut self, env: &mut Env<'_>, request: &Heartbeat) -> Result<HeartbeatReply, GroupError> {
         let id = self.check_member(&request.member_id, request.instance_id.as_ref())?;
         if request.member_epoch == STATIC_LEAVE_EPOCH && request.instance_id.is_some() {
-            let left = static_leave_assignment(&self.state.members[&id].current);
+            let current = &self.state.members[&id].current;
+            if current.epoch != STATIC_LEAVE_EPOCH {
+                env.log.exempt_next_append();
+            }
+            let left = static_leave_assignment(current);
             self.write(env, vec![Change::Current(id.clone(), Some(left))])?;
             self.sessions.set_deadline(&id, None);
             let cause = Cause::new(Reason::LeftTemporarily, self.state.members[&id].info.label(&id), None);

@@ -237,6 +237,7 @@ impl ConsumerGroup {
             let emptied = AssignmentEpoch { epoch: self.state.group.next(), timestamp: env.wall };
             changes.push(Change::Assignment(Some(emptied)));
         }
+        env.log.exempt_next_append();
         self.write(env, changes)
     }
 }

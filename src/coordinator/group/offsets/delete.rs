@@ -57,6 +57,7 @@ impl GroupCoordinatorShard {
         }
         let tombstones = group.tombstones(id);
         if !tombstones.is_empty() {
+            env.log.exempt_next_append();
             self.write(env, tombstones)?;
         }
         Ok(Progress::Done)
@@ -180,6 +181,7 @@ impl GroupCoordinatorShard {
             OffsetsRecord::OffsetCommit(OffsetCommitKey { group, topic, partition }, None)
         };
         write_in_chunks(partitions, |chunk| {
+            env.log.exempt_next_append();
             self.write(env, chunk.iter().map(tombstone).collect())?;
             self.charge_offsets(env, id);
             Ok(())
