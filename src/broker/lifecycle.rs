@@ -11,9 +11,7 @@ use tokio::time::timeout;
 use super::controller_client::link::ControllerLink;
 use super::controller_client::producer_ids::ProducerIds;
 use super::controller_client::{ControllerAccess, metadata_feed, session};
-use super::coordinators::{
-    CoordinatorSet, GroupContext, InternalTopic, ShardTable, WriteRates, configure_totals, internal_topics,
-};
+use super::coordinators::{CoordinatorSet, GroupContext, InternalTopic, ShardTable, configure_totals, internal_topics};
 use super::handle::{Broker, Inner};
 use super::partitions::Partitions;
 use super::peers::state::PeerState;
@@ -98,8 +96,6 @@ impl RunningBroker {
         };
         let reminders = Arc::new(ReminderQueue::default());
         let share_states = ShareCoordinatorContext { reminders: Arc::clone(&reminders), totals: Arc::clone(&totals) };
-        let groups = GroupContext::new(node, Arc::clone(&totals));
-        let write_rates = Arc::new(WriteRates::default());
         let broker = Broker(Arc::new(Inner {
             leading: ReplicationLeader::new(Arc::clone(&context), Arc::clone(&view)),
             following: ReplicationFollower::new(Arc::clone(&context), view, incarnation),
@@ -113,10 +109,10 @@ impl RunningBroker {
             applied: Mutex::default(),
             peers: PeerState::default(),
             coordinators: CoordinatorSet {
-                groups: ShardTable::new(Arc::clone(&context), groups, Arc::clone(&write_rates)),
-                transactions: ShardTable::new(Arc::clone(&context), transactions, Arc::clone(&write_rates)),
-                schemas: ShardTable::new(Arc::clone(&context), Mutex::default(), Arc::clone(&write_rates)),
-                share_states: ShardTable::new(Arc::clone(&context), share_states, write_rates),
+                groups: ShardTable::new(Arc::clone(&context), GroupContext::new(node, Arc::clone(&totals))),
+                transactions: ShardTable::new(Arc::clone(&context), transactions),
+                schemas: ShardTable::new(Arc::clone(&context), Mutex::default()),
+                share_states: ShardTable::new(Arc::clone(&context), share_states),
                 topic_creations: InternalTopic::ALL.map(|topic| (topic.name, SharedWork::default())).into(),
             },
             share_groups: ShareGroupSet::new(node, totals),

@@ -43,7 +43,6 @@ pub use shard::Shard;
 pub use state_machine::{ChangedTopics, GroupContext, ShardStateMachine, StepContext};
 pub use tables::HostedCoordinator;
 pub(super) use tables::{CoordinatorSet, ShardTable};
-pub(super) use write_rates::WriteRates;
 
 /// Finds the coordinators of a cluster, and gives access to the local ones. [`Broker::coordinators`] returns this
 /// handle.

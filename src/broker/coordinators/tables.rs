@@ -96,12 +96,8 @@ pub struct ShardTable<C: ShardStateMachine> {
 type Shards<C> = BTreeMap<PartitionIndex, Arc<Shard<C>>>;
 
 impl<C: ShardStateMachine> ShardTable<C> {
-    pub(in crate::broker) fn new(
-        context: Arc<BrokerContext>,
-        shared: C::Context,
-        write_rates: Arc<WriteRates>,
-    ) -> Self {
-        let (updates, shards, topics, metadata_changed, alarm) = Default::default();
+    pub(in crate::broker) fn new(context: Arc<BrokerContext>, shared: C::Context) -> Self {
+        let (updates, shards, topics, metadata_changed, alarm, write_rates) = Default::default();
         Self { context, shared: Arc::new(shared), updates, shards, topics, metadata_changed, alarm, write_rates }
     }
 

@@ -29,9 +29,12 @@ const BURST: Windows = Windows { count: 1.0, seconds: 10.0 };
 /// The minimum time between two warnings. Rejected clients retry quickly.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The bytes that each principal has written to all coordinators of a broker.
+/// The bytes that each principal has written to one internal topic through a broker.
+///
+/// Each topic has its own, because a busy share group writes as often as it may. It would otherwise use up the rate,
+/// and make its user's commits and transactions fail.
 #[derive(Default)]
-pub(in crate::broker) struct WriteRates {
+pub(super) struct WriteRates {
     buckets: Mutex<Buckets>,
     warnings: Mutex<Cooldown<Millis>>,
 }

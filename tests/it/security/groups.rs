@@ -291,6 +291,21 @@ fn a_user_beyond_its_write_rate_can_end_only_ongoing_transactions() {
     }
 }
 
+#[test]
+fn each_internal_topic_has_its_own_write_rate() {
+    let (node, mut alice, _) = start(GROUP_KEY, &[]);
+    create_large_group(&mut alice);
+    let request = FindCoordinatorRequest { key: "any".into(), key_type: TRANSACTION_KEY, ..Default::default() };
+    poll_until("the coordinator is found", || alice.call(3, &request).error_code, |code| !code.is_error());
+    let transactional_id = Some("app".into());
+    let init = InitProducerIdRequest { transactional_id, transaction_timeout_ms: 60_000, ..Default::default() };
+    poll_until("the id is created", || alice.call(4, &init).error_code, |code| !code.is_error());
+
+    limit_all_users(&node);
+    exceed_commit_rate(&mut alice);
+    assert_eq!(alice.call(4, &init).error_code, ErrorCode::None);
+}
+
 /// The shortest retention is one minute, so this test is slow.
 #[test]
 fn an_unused_share_group_expires_with_its_state() {
