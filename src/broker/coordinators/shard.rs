@@ -375,7 +375,10 @@ impl<C: ShardStateMachine> Shard<C> {
         match self.state.try_lock() {
             Ok(state) => Some(state),
             Err(TryLockError::WouldBlock) => None,
-            Err(TryLockError::Poisoned(_)) => Some(self.lock()), // `lock` reports the poisoning
+            Err(TryLockError::Poisoned(poisoned)) => {
+                drop(poisoned); // the error holds the lock
+                Some(self.lock()) // `lock` reports the poisoning
+            }
         }
     }
 
