@@ -31,7 +31,7 @@ pub(super) fn find_problem(status: &ClusterStatus) -> Option<String> {
         return Some(format!("node {} is {}", node.node_id, words::node_state(node.state)));
     }
     if let Some((node, dir)) = status.nodes.iter().find_map(|node| Some((node, node.full_log_dirs.first()?))) {
-        return Some(format!("node {} is out of disk space in {dir}, or has too many files open", node.node_id));
+        return Some(format!("node {} is out of disk space in {dir}", node.node_id));
     }
     if let Some(node) = status.nodes.iter().find(|node| node.impaired_replicas > 0) {
         return Some(format!("node {} has a stalled disk or a damaged log", node.node_id));
@@ -136,10 +136,7 @@ mod tests {
 
         let mut full = healthy();
         full.nodes[1].full_log_dirs = vec!["/data".into()];
-        assert_eq!(
-            find_problem(&full).as_deref(),
-            Some("node 2 is out of disk space in /data, or has too many files open")
-        );
+        assert_eq!(find_problem(&full).as_deref(), Some("node 2 is out of disk space in /data"));
 
         let counts = PartitionCounts { total: 6, under_replicated: 3, ..PartitionCounts::default() };
         let lagging = ClusterStatus { partitions: Some(counts), ..healthy() };

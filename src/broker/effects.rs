@@ -154,7 +154,8 @@ impl Broker {
 fn flush(broker: &Broker, partition: &Arc<Partition>) {
     let storage = broker.storage();
     match partition.flush(|error| storage.fail_log_dir(storage.log_dirs.disk_of(partition), &error.to_string())) {
-        Ok(()) => {}
+        // After a lack of resources, the partition has already logged it and scheduled another flush.
+        Ok(()) | Err(PartitionError::OutOfResources) => {}
         Err(PartitionError::NoSpace) => partition.on_disk_full(),
         Err(_) if partition.is_removed() || *broker.0.stopping.borrow() => {} // the log was deleted or closed
         Err(error) => {
@@ -240,6 +241,7 @@ fn on_truncation_failed(partition: &Arc<Partition>, error: &PartitionError) {
     }
     match error {
         PartitionError::NoSpace => partition.on_disk_full(),
+        PartitionError::OutOfResources => partition.on_out_of_resources(),
         error => {
             let topic = &partition.name;
             let index = partition.index;

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::effects::PartitionEffects;
 use super::full_log_dirs::FullLogDirs;
@@ -17,9 +18,11 @@ use super::roles::throttle::ReassignmentThrottle;
 use super::write::producer_memory::ProducerMemory;
 use crate::base::World;
 use crate::base::clock::WallMillis;
+use crate::base::cooldown::Cooldown;
 use crate::base::executor::Reactor;
 use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::NodeId;
+use crate::base::sync::Mutex;
 use crate::base::time::{Millis, to_millis};
 use crate::replication_rules::StreamId;
 
@@ -29,6 +32,9 @@ const START_TIME: Millis = Millis(to_millis(PRODUCER_RETRY_WINDOW));
 
 /// Threads that decompress batches. Each thread may hold one decompressed batch in memory.
 const DECOMPRESSION_THREADS: usize = 4;
+
+/// The pause between two warnings about a lack of file descriptors or memory, which can fail every request.
+const SHORTAGE_WARNING_PAUSE: Duration = Duration::from_secs(10);
 
 /// The state shared by all partitions on a broker.
 pub struct BrokerContext {
@@ -51,6 +57,7 @@ pub struct BrokerContext {
     cursor: AtomicUsize,
     started: Instant,
     stream_counter: AtomicU64,
+    shortage_warning: Mutex<Cooldown<Millis>>,
 }
 
 impl BrokerContext {
@@ -72,6 +79,7 @@ impl BrokerContext {
             cursor: AtomicUsize::default(),
             started: Instant::now(),
             stream_counter: AtomicU64::default(),
+            shortage_warning: Mutex::default(),
         }
     }
 
@@ -128,6 +136,17 @@ impl BrokerContext {
     /// Returns a replication stream id that is unique in this process, across leader and follower streams.
     pub(crate) fn next_stream_id(&self) -> StreamId {
         StreamId(self.stream_counter.fetch_add(1, Ordering::Relaxed))
+    }
+
+    /// Warns that an operation on a log failed because the process ran out of file descriptors or memory.
+    pub(crate) fn warn_out_of_resources(&self) {
+        let is_due = self.shortage_warning.lock().try_start(self.now(), SHORTAGE_WARNING_PAUSE);
+        if is_due {
+            warn!(
+                event = "log.out_of_resources",
+                "a log operation ran out of file descriptors or memory; raise `ulimit -n` or the memory limit"
+            );
+        }
     }
 
     pub(super) fn wall(&self) -> WallMillis {

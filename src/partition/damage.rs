@@ -123,13 +123,20 @@ impl Partition {
         if error.is_damage() {
             self.report_error(&error);
         }
-        error.into()
+        self.to_read_error(error)
     }
 
     /// Handles the error of a read that was prepared when the log had the given version. Takes the partition lock.
     pub(super) fn on_read_failed(&self, version: u64, error: LogError) -> PartitionError {
         if error.is_damage() && self.is_unchanged_since(version) {
             self.report_error(&error);
+        }
+        self.to_read_error(error)
+    }
+
+    fn to_read_error(&self, error: LogError) -> PartitionError {
+        if matches!(error, LogError::TooManyFiles { .. }) {
+            self.context.warn_out_of_resources();
         }
         error.into()
     }

@@ -62,8 +62,11 @@ pub enum PartitionError {
     SchemaRegistryUnavailable,
     #[error(transparent)]
     Record(#[from] RecordError),
-    #[error("the disk of this partition is full, or this broker has too many files open")]
+    #[error("the disk of this partition is full")]
     NoSpace,
+    /// The process ran out of file descriptors or memory. The disk and the log are intact.
+    #[error("this broker has too many open files or too little memory; try again later")]
+    OutOfResources,
     /// An error from the coordinator that stores its state in this partition.
     #[error("the coordinator that owns this partition rejected the request")]
     Coordinator { code: ErrorCode },
@@ -115,7 +118,8 @@ impl From<LogError> for PartitionError {
     fn from(error: LogError) -> Self {
         match error {
             LogError::OffsetOutOfRange { .. } => Self::OffsetOutOfRange,
-            LogError::NoSpace { .. } | LogError::TooManyFiles { .. } => Self::NoSpace,
+            LogError::NoSpace { .. } => Self::NoSpace,
+            LogError::TooManyFiles { .. } => Self::OutOfResources,
             LogError::Removed { .. } => Self::UnknownTopicOrPartition,
             other => Self::Storage(other.to_string()),
         }
@@ -175,7 +179,7 @@ impl PartitionError {
             }
             Self::Record(error) => record_code(error),
             Self::Coordinator { code } => *code,
-            Self::NoSpace | Self::Storage(_) => ErrorCode::KafkaStorageError,
+            Self::NoSpace | Self::OutOfResources | Self::Storage(_) => ErrorCode::KafkaStorageError,
         }
     }
 }

@@ -24,7 +24,7 @@ impl FullLogDirs {
             warn!(
                 event = "log_dir.full",
                 %dir,
-                "log directory is full or too many files are open; moving leadership to other replicas"
+                "log directory is full; moving leadership to other replicas"
             );
         }
     }

@@ -34,6 +34,10 @@ const IDLE_PERIODS_PER_FLUSH: u8 = 3;
 /// The longest interval between maintenance checks of a non-empty partition, in case the wall clock jumps.
 const MAX_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// The pause before a flush or a follower tries again after a lack of file descriptors or memory. No event signals the
+/// end of such a shortage.
+const SHORTAGE_RETRY: Duration = Duration::from_secs(1);
+
 /// The result of DeleteRecords on the leader.
 pub struct DeleteResult {
     pub log_start: Offset,
@@ -76,7 +80,9 @@ impl Partition {
                 if start == state.log.log_end() && start > state.log.log_start() {
                     match state.roll(self, wall, effects) {
                         // cannot roll: keep this segment
-                        Err(PartitionError::NoSpace) => start = state.log.active_base(),
+                        Err(PartitionError::NoSpace | PartitionError::OutOfResources) => {
+                            start = state.log.active_base()
+                        }
                         rolled => rolled?,
                     }
                 }
@@ -84,7 +90,8 @@ impl Partition {
             }
             if state.log.is_all_deleted() {
                 match state.roll(self, wall, effects) {
-                    Err(PartitionError::NoSpace) => {} // a failed roll must not block deleting closed segments
+                    // A failed roll must not block deleting closed segments.
+                    Err(PartitionError::NoSpace | PartitionError::OutOfResources) => {}
                     rolled => rolled?,
                 }
             }
@@ -151,9 +158,16 @@ impl Partition {
     /// failed write only once, so a later flush would succeed although the records are not on disk.
     pub fn flush(self: &Arc<Self>, on_sync_failure: impl FnOnce(&LogError)) -> Result<(), PartitionError> {
         let _flush_guard = self.lock_flush();
-        self.flush_exclusively(|error| on_sync_failure(&error)).inspect_err(|_| {
+        self.flush_exclusively(|error| on_sync_failure(&error)).inspect_err(|error| {
             let now = self.context.now();
-            self.with_state(|state, effects| state.settle_truncation(self, now, effects));
+            self.with_state(|state, effects| {
+                if *error == PartitionError::OutOfResources {
+                    // Producers may be waiting for this flush, and no further append may come to request another.
+                    self.context.warn_out_of_resources();
+                    state.flush_by(self, now + SHORTAGE_RETRY, effects);
+                }
+                state.settle_truncation(self, now, effects);
+            });
         })
     }
 
@@ -207,6 +221,11 @@ impl Partition {
     /// Records that a write to the log failed because the disk is full.
     pub(crate) fn on_disk_full(self: &Arc<Self>) {
         self.with_state(|state, effects| effects.report_disk_full(self, &mut state.is_disk_full));
+    }
+
+    /// Records that a truncation or log reset failed for lack of file descriptors or memory.
+    pub(crate) fn on_out_of_resources(&self) {
+        self.lock().on_out_of_resources(self);
     }
 
     /// Resumes replication and flushing once the log directory has free space again.
@@ -325,6 +344,23 @@ impl Partition {
 }
 
 impl PartitionInner {
+    /// Handles a write that failed for lack of file descriptors or memory. The disk is healthy, so only that write
+    /// fails. A follower pauses, because its leader would otherwise send the same records again and again.
+    pub(crate) fn on_out_of_resources(&mut self, partition: &Partition) {
+        partition.context.warn_out_of_resources();
+        if matches!(self.role, Role::Following(_)) {
+            self.follow_after = partition.context.now() + SHORTAGE_RETRY;
+        }
+    }
+
+    /// Schedules a flush for `deadline`, unless an earlier one is scheduled.
+    pub(crate) fn flush_by(&mut self, partition: &Arc<Partition>, deadline: Millis, effects: &mut PostUnlock) {
+        if self.maintenance.flush_at.is_none_or(|at| at > deadline) {
+            self.maintenance.flush_at = Some(deadline);
+            effects.push(PartitionEffect::WakeAt(Arc::clone(partition), deadline));
+        }
+    }
+
     /// Schedules a retention check for the first tick after records may become deletable. Returns the check's time.
     fn schedule_retention_check(&mut self, Moment { now, wall }: Moment, interval: Duration) -> Option<Millis> {
         let deletable_at = self.settings.cleanup.delete.and_then(|retention| {

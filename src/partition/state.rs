@@ -85,6 +85,8 @@ pub(super) struct PartitionInner {
     pub(super) maintenance: MaintenanceState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
+    /// The time before which a follower opens no stream, because it has just run out of file descriptors or memory.
+    pub(super) follow_after: Millis,
     /// Set while a coordinator uses this partition as its log, and must therefore be its only writer.
     pub(super) has_coordinator: bool,
     /// Set once the failure of this log or its log directory has been reported to the broker.
@@ -242,6 +244,7 @@ impl Partition {
             has_follower_readers: false,
             maintenance: MaintenanceState::default(),
             is_disk_full: false,
+            follow_after: Millis(0),
             has_coordinator: false,
             failure_reported: false,
             truncations: 0,

@@ -82,9 +82,7 @@ fn explain_load(inputs: &Inputs, node: &Node) -> Vec<Finding> {
         findings.push(inputs.finding(INFO, "draining", sentence).with_nodes(&[id]).with_event(event).with_hint(hint));
     }
     if node.is_full() {
-        // A node reports both causes in the same way, because both pass and make it give up its leaderships.
-        let dirs = node.full_log_dirs.join(", ");
-        let sentence = format!("Node {id} is out of disk space in {dirs}, or has too many files open.");
+        let sentence = format!("Node {id} is out of disk space in {}.", node.full_log_dirs.join(", "));
         let hint = "run `dohle topic list --sort size` to find the largest topics".to_owned();
         findings.push(inputs.finding(CRITICAL, "disk_full", sentence).with_nodes(&[id]).with_hint(hint));
     }

@@ -623,7 +623,7 @@ fn count_bytes(records: &[LogRecord]) -> usize {
 fn append_error(error: &PartitionError) -> AppendError {
     match error {
         PartitionError::Record(RecordError::TooLarge { .. }) => AppendError::TooLarge,
-        PartitionError::NoSpace => AppendError::NotAvailable,
+        PartitionError::NoSpace | PartitionError::OutOfResources => AppendError::NotAvailable,
         PartitionError::InvalidProducerEpoch => AppendError::ProducerFenced,
         PartitionError::CoordinatorFenced { .. } => AppendError::CoordinatorFenced,
         _ => AppendError::NotCoordinator,

@@ -49,6 +49,7 @@ impl Storage {
         let Err(error) = written else { return true };
         match error {
             LogError::NoSpace { .. } => self.context.full_log_dirs.mark_full(&self.log_dirs.dirs()[disk].path),
+            LogError::TooManyFiles { .. } => self.context.warn_out_of_resources(),
             LogError::Failed { .. } => {}
             error => {
                 warn!(event = "log.checkpoint_failed", %error, "failed to write a checkpoint");

@@ -217,6 +217,12 @@ impl Partition {
                 return None;
             }
 
+            let pause_ms = state.follow_after.ms_since(self.context.now());
+            if pause_ms > 0 {
+                effects.push(PartitionEffect::Open(Arc::clone(self), pause_ms));
+                return None;
+            }
+
             let Role::Following(follower) = &mut state.role else { return None };
             let open = follower.core.open(stream, &LogEpochs(&state.log))?;
             follower.acks = Some(acks);

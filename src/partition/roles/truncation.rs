@@ -165,11 +165,9 @@ impl PartitionInner {
     /// after every flush, including one that failed.
     pub(crate) fn settle_truncation(&mut self, partition: &Arc<Partition>, now: Millis, effects: &mut PostUnlock) {
         if self.log.has_unsynced_truncation() {
-            let retry_at = now + FLUSH_RETRY;
             let can_flush = self.log.failure_reason().is_none() && !self.log.is_removed();
-            if can_flush && self.maintenance.flush_at.is_none_or(|at| at > retry_at) {
-                self.maintenance.flush_at = Some(retry_at);
-                effects.push(PartitionEffect::WakeAt(Arc::clone(partition), retry_at));
+            if can_flush {
+                self.flush_by(partition, now + FLUSH_RETRY, effects);
             }
         } else if self.pending_reset().is_none() {
             let is_open_deferred = self.truncation.take().is_some_and(|truncation| truncation.is_open_deferred);

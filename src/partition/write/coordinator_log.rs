@@ -61,6 +61,7 @@ impl Partition {
     /// - `Record(TooLarge)`: the batch exceeds the topic's `max.message.bytes`.
     /// - `InvalidProducerEpoch`: the batch belongs to a transaction of a fenced producer.
     /// - `NoSpace`, `Storage`: the disk is full or has failed.
+    /// - `OutOfResources`: the process has run out of file descriptors or memory.
     pub fn append_in_epoch(self: &Arc<Self>, epoch: LeaderEpoch, batch: Batch) -> Result<Offset, PartitionError> {
         self.append_checked(epoch, batch, PartitionInner::check_size)
     }

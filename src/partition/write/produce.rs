@@ -346,6 +346,7 @@ impl PartitionInner {
                 effects.push(PartitionEffect::DiskFailed(Arc::clone(partition), LogError::Io { path, source }));
                 self.failure_reported = true;
             }
+            LogError::TooManyFiles { .. } => self.on_out_of_resources(partition),
             error if error.is_retriable() => effects.report_disk_full(partition, &mut self.is_disk_full),
             _ => {}
         }

@@ -42,7 +42,7 @@ impl Partition {
     /// Nothing is appended on error.
     /// - `InvalidProducerEpoch`: a newer producer epoch has written to this partition.
     /// - `CoordinatorFenced`: a newer coordinator has written to this partition.
-    /// - `NotLeader`, `NotEnoughReplicas`, `NoSpace`, `Storage`: as for any append.
+    /// - `NotLeader`, `NotEnoughReplicas`, `NoSpace`, `OutOfResources`, `Storage`: as for any append.
     pub fn append_marker(
         self: &Arc<Self>,
         marker: &TransactionMarker,

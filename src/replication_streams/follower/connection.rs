@@ -219,8 +219,8 @@ impl LeaderConnection {
         if let Some((stream, partition)) = self.streams.get(&handle).cloned()
             && let Err(error) = append_records(stream, &partition, data)
         {
-            // `FullLogDirs` already logs a full directory. The partition reopens its stream once space is freed.
-            if !matches!(error, DataFrameError::Partition(PartitionError::NoSpace)) {
+            // A lack of space or of resources is logged once for all partitions, which then wait before they reopen.
+            if !matches!(error, DataFrameError::Partition(PartitionError::NoSpace | PartitionError::OutOfResources)) {
                 warn!(event = "replication.append_failed", topic = %partition.name, partition = %partition.index,
                     %error, "failed to append records from the leader; reopening the stream");
             }

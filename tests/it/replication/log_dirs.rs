@@ -632,9 +632,64 @@ fn too_many_open_files_is_not_a_disk_failure() {
         partition.finish_maintenance(Duration::ZERO, Duration::ZERO); // the second call closes the log's files
     }
     machine.disk.fail_next(DiskOp::Open);
-    assert_eq!(produce(), Err(PartitionError::NoSpace));
-    partition.on_space_freed();
-    produce().unwrap();
+    assert_eq!(produce(), Err(PartitionError::OutOfResources));
+    produce().expect("only one append should fail");
+    let effects = node.context.effects.next().now_or_never().unwrap_or_default();
+    assert!(!effects.iter().any(|effect| matches!(effect, PartitionEffect::DiskFull(_))));
+}
+
+#[test]
+fn a_log_that_finds_no_file_descriptor_opens_later_and_its_disk_is_not_full() {
+    let machine = new_machine(1);
+    let mut node = start_simulated(&machine, &Image::default());
+
+    machine.disk.fail_next(DiskOp::Open);
+    node.apply(&topic_records(TOPIC, NAME, vec![led_by_first(&[ME], 0)]));
+    assert!(node.context.full_log_dirs.full().is_empty(), "a full disk would have deleted topics purged");
+
+    node.partitions.retry_delayed_opens();
+    node.run_queues();
+    assert!(node.replica(TOPIC).epoch_if_leader().is_some(), "the broker should lead");
+}
+
+#[test]
+fn a_flush_that_finds_no_file_descriptor_schedules_another() {
+    let machine = new_machine(1);
+    let node = start_simulated(&machine, &image_of(TOPIC, NAME, led_by_first(&[ME], 0)));
+    let partition = node.replica(TOPIC);
+    partition.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap();
+    take_effects(&node);
+
+    machine.disk.fail_next(DiskOp::Open);
+    assert_eq!(partition.flush(|error| panic!("no sync has failed: {error}")), Err(PartitionError::OutOfResources));
+    let effects = Vec::from(node.context.effects.next().now_or_never().expect("no effects are queued"));
+    assert!(matches!(effects[..], [PartitionEffect::WakeAt(..)]), "the flush should be retried, but not at once");
+}
+
+#[test]
+fn a_follower_that_finds_no_file_descriptor_pauses_and_then_reopens_its_stream() {
+    let machine = new_machine(1);
+    let node = start_simulated(&machine, &image_of(TOPIC, NAME, leaderless()));
+    let partition = node.replica(TOPIC);
+    let leader_epoch = LeaderEpoch(1);
+    fall_behind(&partition, Offset(7), leader_epoch);
+    partition.reset_log(Offset(7), leader_epoch, || Ok(())).unwrap();
+
+    let stream = StreamId(2);
+    let open = |stream| partition.open(stream, Arc::new(AckCounter::default()));
+    open(stream).expect("the replica is a follower");
+    let marks = Watermarks { high_watermark: Offset(7), log_start: Offset(7) };
+    partition.on_opened(stream, OpenResponse::Ok { high_watermark: Offset(7), log_start: Offset(7) }, Vec::new());
+    let mut sent = batch(0, 1, 10);
+    sent.assign(Offset(7), leader_epoch);
+    take_effects(&node);
+
+    machine.disk.fail_next(DiskOp::Open);
+    let appended = partition.on_data(&DataHeader { stream, leader_epoch, base_offset: Offset(7) }, marks, &[sent]);
+    assert_eq!(appended, Err(PartitionError::OutOfResources));
+    assert!(open(StreamId(3)).is_none());
+    let effects = Vec::from(node.context.effects.next().now_or_never().expect("no effects are queued"));
+    assert!(matches!(effects[..], [PartitionEffect::Open(_, 1..)]), "the stream should reopen after a pause");
 }
 
 /// Checkpoints must work on a full disk, because segments are deleted only after the new log start is saved.

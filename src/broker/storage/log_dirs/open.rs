@@ -354,9 +354,11 @@ impl LogDirs {
         if !error.is_retriable() {
             return OpenError::Unusable(error.to_string());
         }
-        // A disk that has no room for a long tail may have enough for everything else.
-        if !matches!(error, LogError::TailNotSaved { .. }) {
-            request.context.full_log_dirs.mark_full(&self.dirs[entry.disk].path);
+        match error {
+            LogError::NoSpace { .. } => request.context.full_log_dirs.mark_full(&self.dirs[entry.disk].path),
+            LogError::TooManyFiles { .. } => request.context.warn_out_of_resources(),
+            // A disk that has no room for a long tail may have enough for everything else.
+            _ => {}
         }
         OpenError::Delayed(error.to_string())
     }
