@@ -89,7 +89,7 @@ impl Log {
 }
 
 impl TimestampSearch {
-    /// Runs the whole search on this thread, however long it takes. A broker uses `Partition::run_search` instead.
+    /// Runs the whole search on this thread, however long it takes. A broker uses `Partition::find_timestamp`.
     pub fn run(mut self) -> Result<Option<TimestampMatch>, LogError> {
         loop {
             match self.step()? {

@@ -354,8 +354,8 @@ async fn find_start_offset(
             // Preparing the search opens files, so it must not start on a stalled disk either.
             let find = async {
                 let end = latest()?;
-                let (search, _) = replica.search_timestamp(time, Isolation::ReadUncommitted)?;
-                Ok(replica.run_search(search, owner).await?.map_or(end, |found| found.offset.min(end)))
+                let found = replica.find_timestamp(time, Isolation::ReadUncommitted, owner).await?;
+                Ok(found.map_or(end, |found| found.offset.min(end)))
             };
             read_unless_stalled(broker, replica, find).await
         }

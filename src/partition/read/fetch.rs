@@ -11,6 +11,8 @@ use bytes::Bytes;
 use super::watch::Watches;
 use crate::base::clock::WallMillis;
 use crate::base::disk::{File, truncated_error};
+use crate::base::executor::Worker;
+use crate::base::fair_queue::Turn;
 use crate::base::ids::{LeaderEpoch, NodeId, Offset};
 use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
@@ -363,27 +365,53 @@ impl Partition {
         Ok((search, state.read_limit(isolation)))
     }
 
-    /// Runs a search that `search_timestamp` has prepared, on behalf of `owner`. Each job is short, so other clients'
-    /// jobs run in between, and the search stops when the future is dropped.
-    pub async fn run_search(
+    /// Finds the first record that a consumer may read and whose timestamp is at least `target`, on behalf of `owner`.
+    ///
+    /// A search keeps files open, and any number of searches can wait. It therefore opens them only once it has a turn,
+    /// and keeps that turn until it ends.
+    pub async fn find_timestamp(
         &self,
-        mut search: TimestampSearch,
+        target: WallMillis,
+        isolation: Isolation,
+        owner: &Owner,
+    ) -> Result<Option<TimestampMatch>, PartitionError> {
+        // A client must learn of a new leader even if this disk hangs, and so grants no turns.
+        self.require_leader()?;
+        loop {
+            let log_dir = self.log_dir();
+            let reader = self.reader();
+            let turns = self.decoding_turns();
+            let turn = turns.wait_for_turn(owner).await;
+            let (search, end) = self.search_timestamp(target, isolation)?;
+
+            // The log may have moved during the wait. The turn and the worker must belong to the disk with the files,
+            // or a disk that hangs could use up those of a healthy one.
+            if self.log_dir() == log_dir {
+                let found = self.run_search(search, reader, turn, owner).await?;
+                return Ok(found.filter(|found| found.offset < end));
+            }
+        }
+    }
+
+    /// Runs a search in short jobs, so that other clients' jobs run in between. It stops when the future is dropped.
+    async fn run_search(
+        &self,
+        search: TimestampSearch,
+        reader: Arc<dyn Worker>,
+        turn: Turn,
         owner: &Owner,
     ) -> Result<Option<TimestampMatch>, PartitionError> {
         let version = search.version;
-        // The search has open files, which stay on this disk even if the log moves. Its turns must come from the same
-        // disk, or a disk that hangs could use up the turns of a healthy one.
-        let reader = self.reader();
-        let turns = self.decoding_turns();
+        // The turn travels with the files, because a queued job keeps them open even if its caller has been cancelled.
+        let mut held = (search, turn);
         loop {
-            let _turn = turns.wait_for_turn(owner).await;
             let partition = self.to_arc();
-            let read = move || match search.step() {
-                Ok(step) => Ok((search, step)),
+            let read = move || match held.0.step() {
+                Ok(step) => Ok((held, step)),
                 Err(error) => Err(partition.on_read_failed(version, error)),
             };
             let (rest, step) = reader.compute(read).await?;
-            search = rest;
+            held = rest;
 
             match step {
                 SearchStep::Done(found) => return Ok(found),

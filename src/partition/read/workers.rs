@@ -14,7 +14,7 @@ use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 
 /// The number of reads from one disk whose batches one principal may hold while they wait to be decompressed. This
-/// bounds their memory, and is enough to use all decompression threads.
+/// bounds their memory and the open files of timestamp searches, and is enough to use all decompression threads.
 const DECODING_TURNS: usize = 4;
 
 /// The number of searches for aborted transactions that one principal may have queued on one disk. Another principal's

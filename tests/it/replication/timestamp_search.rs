@@ -31,8 +31,10 @@ fn a_search_decompresses_on_the_pool_and_leaves_the_read_worker_free() {
     let search = |index: i32, user: &str| {
         let partition = broker.partition(index);
         let owner = Owner::new(user);
-        let (search, _) = partition.search_timestamp(WallMillis(0), Isolation::ReadUncommitted).unwrap();
-        async move { partition.run_search(search, &owner).await.unwrap().map(|found| found.offset) }
+        async move {
+            let found = partition.find_timestamp(WallMillis(0), Isolation::ReadUncommitted, &owner).await;
+            found.unwrap().map(|found| found.offset)
+        }
     };
 
     block_on(async {
@@ -53,4 +55,31 @@ fn a_search_decompresses_on_the_pool_and_leaves_the_read_worker_free() {
         drop(senders);
         assert_eq!(timeout(TIMEOUT, compressed).await.unwrap(), Some(Offset(0)));
     });
+}
+
+/// A search that has opened its files sees only the records that they had then. One that finds a later record has
+/// therefore held no files while it waited.
+#[test]
+fn a_search_opens_its_files_only_when_it_has_a_turn() {
+    let cluster = Cluster::new(1);
+    cluster.create(0);
+    cluster.elect(0, 1, 0);
+    let partition = cluster.broker(1).partition(0);
+    let eve = Owner::new("User:eve");
+
+    // A search keeps its turn until it is polled again, so these take all four turns of their principal.
+    let search = || Box::pin(partition.find_timestamp(WallMillis(0), Isolation::ReadUncommitted, &eve));
+    let mut running = Vec::new();
+    while running.len() < 4 {
+        let mut started = search();
+        if started.as_mut().now_or_never().is_none() {
+            running.push(started);
+        }
+    }
+    let mut waiting = search();
+    assert!(waiting.as_mut().now_or_never().is_none());
+
+    cluster.broker(1).produce_committed(0, 1, 10);
+    drop(running);
+    assert_eq!(block_on(waiting).unwrap().map(|found| found.offset), Some(Offset(0)));
 }

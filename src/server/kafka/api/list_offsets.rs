@@ -136,20 +136,9 @@ async fn find_offset(
         EARLIEST | EARLIEST_LOCAL => partition.earliest_offset().map(to_found),
         LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(None),
         MAX_TIMESTAMP => match partition.max_timestamp()? {
-            Some(largest) => search(partition, largest, isolation, owner).await,
+            Some(largest) => partition.find_timestamp(largest, isolation, owner).await,
             None => Ok(None),
         },
-        time => search(partition, WallMillis(time), isolation, owner).await,
+        time => partition.find_timestamp(WallMillis(time), isolation, owner).await,
     }
-}
-
-async fn search(
-    partition: &Partition,
-    time: WallMillis,
-    isolation: Isolation,
-    owner: &Owner,
-) -> Result<Option<TimestampMatch>, PartitionError> {
-    let (search, end) = partition.search_timestamp(time, isolation)?;
-    let found = partition.run_search(search, owner).await?;
-    Ok(found.filter(|found| found.offset < end)) // offsets from `end` on are not visible at this isolation level
 }
