@@ -8,11 +8,16 @@ use std::{fmt, io};
 
 use super::disk::{FileRange, is_out_of_resources};
 use super::executor::Worker;
+use super::fair_queue::FairQueue;
+use super::ledger::Owner;
 
 /// The owner of files that other components read.
-pub trait FileOwner: Send + Sync + 'static {
+pub(crate) trait FileOwner: Send + Sync + 'static {
     /// Returns the worker on which reads of the owner's files may block.
     fn loader(&self) -> Arc<dyn Worker>;
+
+    /// Returns the queue in which principals take turns at that worker.
+    fn loader_turns(&self) -> Arc<FairQueue<Owner>>;
 
     /// Handles the failure of a read that was prepared when the owner's files had the given version.
     fn on_read_error(&self, version: u64, error: &io::Error);
@@ -21,8 +26,10 @@ pub trait FileOwner: Send + Sync + 'static {
 /// The owner of a file range, and the version that the owner's files had when the range was located.
 #[derive(Clone)]
 pub struct ReadOrigin {
-    pub owner: Arc<dyn FileOwner>,
+    pub(crate) owner: Arc<dyn FileOwner>,
     pub version: u64,
+    /// The principal that has fetched the range.
+    pub principal: Owner,
 }
 
 impl ReadOrigin {

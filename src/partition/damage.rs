@@ -16,7 +16,9 @@ use std::time::Duration;
 use super::state::Damage;
 use super::{Partition, PartitionEffect, PartitionError};
 use crate::base::executor::Worker;
+use crate::base::fair_queue::FairQueue;
 use crate::base::ids::Offset;
+use crate::base::ledger::Owner;
 use crate::base::read_origin::{FileOwner, is_unreadable};
 use crate::log::{Compaction, CompactionStep, LogError, LogSlice, ReadRequest};
 use crate::record::{Batch, check};
@@ -174,6 +176,10 @@ impl Partition {
 impl FileOwner for Partition {
     fn loader(&self) -> Arc<dyn Worker> {
         self.reader()
+    }
+
+    fn loader_turns(&self) -> Arc<FairQueue<Owner>> {
+        self.read_turns()
     }
 
     fn on_read_error(&self, version: u64, error: &io::Error) {

@@ -73,13 +73,7 @@ pub struct FetchResult {
     /// The parameters of the fetch. Once the size of the records is known, `max_bytes` is that size.
     pub(crate) spec: FetchSpec,
     /// Set if the records and the search were dropped, so that `complete` must read the partition again.
-    postponed: Option<PostponedRead>,
-}
-
-/// A read that has dropped its records and files, and waits for a worker.
-struct PostponedRead {
-    /// Whether the read includes a search for aborted transactions.
-    has_search: bool,
+    is_postponed: bool,
 }
 
 impl FetchResult {
@@ -93,22 +87,19 @@ impl FetchResult {
 
     /// Returns whether a disk lookup is pending, in which case a worker must call `complete`.
     pub(crate) fn is_incomplete(&self) -> bool {
-        matches!(self.records, ReadLocation::Cold(_)) || !self.search.is_empty() || self.postponed.is_some()
+        matches!(self.records, ReadLocation::Cold(_)) || !self.search.is_empty() || self.is_postponed
     }
 
     /// Drops the records and their files, and leaves the whole read to `complete`. Any number of reads can wait for a
     /// disk, so they must hold nothing while they wait.
     pub(crate) fn postpone(&mut self) {
-        if self.postponed.is_none() {
-            let has_search = !self.search.is_empty();
-            self.clear_records(self.spec.offset);
-            self.postponed = Some(PostponedRead { has_search });
-        }
+        self.clear_records(self.spec.offset);
+        self.is_postponed = true;
     }
 
     /// Starts a postponed read again. The replica's role is checked again too, because its log may have changed.
     fn resume(mut self) -> Result<Self, PartitionError> {
-        if self.postponed.take().is_none() {
+        if !std::mem::take(&mut self.is_postponed) {
             return Ok(self);
         }
         match self.partition.begin_fetch(&self.spec, None, self.is_from_follower) {
@@ -166,8 +157,7 @@ impl FetchResult {
     /// Runs `read`, such as [`Self::complete`], on the worker of the partition's disk, on behalf of `owner`. The result
     /// holds no records or files while it waits, so `read` must complete it.
     ///
-    /// A long transaction can make a search for aborted transactions scan the rest of the log's transaction indexes.
-    /// Principals therefore take turns at reads that include a search. Other reads are short, and need no turn.
+    /// Principals take turns, so that one with many connections cannot queue ahead of all others on a slow disk.
     pub async fn run_on_reader(
         mut self,
         owner: &Owner,
@@ -175,12 +165,8 @@ impl FetchResult {
     ) -> Result<Self, PartitionError> {
         let reader = self.partition.reader();
         self.postpone();
-        let _turn = if self.postponed.as_ref().is_some_and(|postponed| postponed.has_search) {
-            let turns = self.partition.aborted_search_turns();
-            Some(turns.wait_for_turn(owner).await)
-        } else {
-            None
-        };
+        let turns = self.partition.read_turns();
+        let _turn = turns.wait_for_turn(owner).await;
         // A cancelled caller releases its turn, so its job must not run either.
         reader.compute(move || read(self)).await
     }
@@ -195,7 +181,7 @@ impl FetchResult {
     pub(crate) fn clear_records(&mut self, offset: Offset) {
         self.records = ReadLocation::Memory(LogSlice::empty(offset));
         self.search = AbortedSearch::default();
-        self.postponed = None;
+        self.is_postponed = false;
     }
 
     /// Reads the records into memory if that needs no disk I/O, and returns whether it did.
@@ -290,7 +276,7 @@ impl Partition {
             partition: self.to_arc(),
             version: state.log.version(),
             spec: *spec,
-            postponed: None,
+            is_postponed: false,
         };
         // R7: an offset between the high watermark and the log end is valid, but has nothing to read yet.
         let is_early = spec.offset > limit && spec.offset <= state.log.log_end();

@@ -23,9 +23,9 @@ impl Partition {
         self.context.read_workers.decoding_turns(&self.log_dir())
     }
 
-    /// Returns the disk's queue for searches for aborted transactions.
-    pub(super) fn aborted_search_turns(&self) -> Arc<FairQueue<Owner>> {
-        self.context.read_workers.aborted_search_turns(&self.log_dir())
+    /// Returns the disk's queue for the reads of fetches, including their searches for aborted transactions.
+    pub(crate) fn read_turns(&self) -> Arc<FairQueue<Owner>> {
+        self.context.read_workers.read_turns(&self.log_dir())
     }
 
     /// Returns the worker that runs blocking reads of this partition for its followers.

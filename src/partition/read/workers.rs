@@ -2,7 +2,7 @@
 //!
 //! All clients of a disk share one worker. Its jobs therefore read a bounded amount and never decompress, because a
 //! small batch can take a second to expand. That work belongs on `BrokerContext::decompression`.
-//! Only a search for aborted transactions has no bound, so principals take turns at those.
+//! Only a search for aborted transactions has no bound. Principals take turns at all of these jobs.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -17,9 +17,9 @@ use crate::base::sync::Mutex;
 /// bounds their memory and the open files of timestamp searches, and is enough to use all decompression threads.
 const DECODING_TURNS: usize = 4;
 
-/// The number of searches for aborted transactions that one principal may have queued on one disk. Another principal's
-/// read waits for at most that many. These turns are separate, so that a fetch never waits for decompression.
-const ABORTED_SEARCH_TURNS: usize = 4;
+/// The number of reads for fetches that one principal may have queued on one disk. Another principal's read waits for
+/// at most that many. These turns are separate, so that a fetch never waits for decompression.
+const READ_TURNS: usize = 4;
 
 /// The purpose of a read. Each has its own worker, so that consumers with a backlog delay neither commits nor failover.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,14 +34,14 @@ pub(super) enum ReadKind {
 struct DirWorkers {
     by_kind: BTreeMap<ReadKind, Arc<dyn Worker>>,
     decoding_turns: Arc<FairQueue<Owner>>,
-    aborted_search_turns: Arc<FairQueue<Owner>>,
+    read_turns: Arc<FairQueue<Owner>>,
 }
 
 impl Default for DirWorkers {
     fn default() -> Self {
         let decoding_turns = Arc::new(FairQueue::without_total_limit(DECODING_TURNS));
-        let aborted_search_turns = Arc::new(FairQueue::without_total_limit(ABORTED_SEARCH_TURNS));
-        Self { by_kind: BTreeMap::new(), decoding_turns, aborted_search_turns }
+        let read_turns = Arc::new(FairQueue::without_total_limit(READ_TURNS));
+        Self { by_kind: BTreeMap::new(), decoding_turns, read_turns }
     }
 }
 
@@ -67,8 +67,8 @@ impl ReadWorkers {
         Arc::clone(&dirs.entry(Arc::clone(dir)).or_default().decoding_turns)
     }
 
-    pub(super) fn aborted_search_turns(&self, dir: &Arc<Path>) -> Arc<FairQueue<Owner>> {
+    pub(super) fn read_turns(&self, dir: &Arc<Path>) -> Arc<FairQueue<Owner>> {
         let mut dirs = self.0.lock();
-        Arc::clone(&dirs.entry(Arc::clone(dir)).or_default().aborted_search_turns)
+        Arc::clone(&dirs.entry(Arc::clone(dir)).or_default().read_turns)
     }
 }

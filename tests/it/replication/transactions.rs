@@ -124,6 +124,15 @@ fn read_committed_stops_at_the_first_open_transaction_and_lists_aborted_ones() {
 
 #[test]
 fn a_search_for_aborted_transactions_overtakes_the_backlog_of_another_principal() {
+    check_read_overtakes_backlog(Isolation::ReadCommitted, 1);
+}
+
+#[test]
+fn a_plain_read_overtakes_the_backlog_of_another_principal() {
+    check_read_overtakes_backlog(Isolation::ReadUncommitted, 0);
+}
+
+fn check_read_overtakes_backlog(isolation: Isolation, aborted: usize) {
     let cluster = Cluster::new(3);
     cluster.create(0);
     cluster.elect(0, 1, 0);
@@ -131,12 +140,12 @@ fn a_search_for_aborted_transactions_overtakes_the_backlog_of_another_principal(
     assert_eq!(append(&leader, ONE, 0), Ok(Offset(0)));
     end_txn(&cluster, 1, &marker(ONE, false));
     cluster.converge(0, 1);
-    let fetch = || leader.fetch(&fetch_from(0, Isolation::ReadCommitted), None).unwrap();
+    let fetch = || leader.fetch(&fetch_from(0, isolation), None).unwrap();
     let [eve, bob] = ["User:eve", "User:bob"].map(Owner::new);
     let finished = Arc::new(AtomicUsize::new(0));
 
     block_on(async {
-        // Each of these searches occupies the disk's worker until its sender is dropped.
+        // Each of these reads occupies the disk's worker until its sender is dropped.
         let mut senders = Vec::new();
         let mut backlog = Vec::new();
         for _ in 0..10 {
@@ -154,7 +163,7 @@ fn a_search_for_aborted_transactions_overtakes_the_backlog_of_another_principal(
 
         drop(senders);
         let other = fetch().run_on_reader(&bob, FetchResult::complete).await.unwrap();
-        assert_eq!(other.aborted.len(), 1);
+        assert_eq!(other.aborted.len(), aborted);
         assert_eq!(finished.load(Ordering::SeqCst), 4, "only a principal's share should be queued on the disk");
         for search in backlog {
             assert_eq!(search.await.unwrap().aborted, other.aborted);

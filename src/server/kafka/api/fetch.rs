@@ -358,7 +358,8 @@ fn success_entry(
     let records = match fetched.records {
         ReadLocation::Memory(slice) => join_parts(slice),
         ReadLocation::File(range, _) => {
-            let origin = ReadOrigin { owner: fetched.partition.clone(), version: fetched.version };
+            let principal = context.client.owner().clone();
+            let origin = ReadOrigin { owner: fetched.partition.clone(), version: fetched.version, principal };
             Records::Stored(range, origin)
         }
         ReadLocation::Measured(..) | ReadLocation::Cold(_) => {

@@ -140,8 +140,19 @@ impl WriteBuffer {
         // If the check of the page cache fails, the worker's read decides whether the file is unreadable.
         if self.loaded == 0 && self.loading.is_none() && !chunk.is_cached().unwrap_or(false) {
             let loader = origin.owner.loader();
+            let turns = origin.owner.loader_turns();
+            let principal = origin.principal.clone();
             let load = load_job(chunk, origin);
-            self.loading = Some(Box::pin(async move { loader.call(load).await }));
+            self.loading = Some(Box::pin(async move {
+                // The job holds the turn, because it stays queued if the connection closes.
+                let turn = turns.wait_for_turn(&principal).await;
+                let load_in_turn = move || {
+                    let loaded = load();
+                    drop(turn);
+                    loaded
+                };
+                loader.call(load_in_turn).await
+            }));
         }
         if let Some(loading) = &mut self.loading {
             let loaded = ready!(loading.as_mut().poll(cx));

@@ -6,11 +6,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use tokio::io::{AsyncReadExt, DuplexStream, duplex};
 
 use super::*;
 use crate::base::disk::File;
 use crate::base::executor::{BoxFuture, Job, Worker};
+use crate::base::fair_queue::FairQueue;
+use crate::base::ledger;
 use crate::base::read_origin::FileOwner;
 use crate::kafka_wire::messages::fetch::{FetchResponse, FetchableTopicResponse, PartitionData};
 use crate::kafka_wire::{ApiKey, RequestHeader, Writer};
@@ -87,15 +90,30 @@ impl Worker for Loader {
 }
 
 /// A file owner that records whether it was notified of a read error.
-#[derive(Default)]
 struct Owner {
     loader: Arc<Loader>,
+    turns: Arc<FairQueue<ledger::Owner>>,
     has_read_error: AtomicBool,
+}
+
+impl Default for Owner {
+    fn default() -> Self {
+        let turns = Arc::new(FairQueue::without_total_limit(1));
+        Self { loader: Arc::default(), turns, has_read_error: AtomicBool::default() }
+    }
+}
+
+fn principal() -> ledger::Owner {
+    ledger::Owner::new("User:ada")
 }
 
 impl FileOwner for Owner {
     fn loader(&self) -> Arc<dyn Worker> {
         self.loader.clone()
+    }
+
+    fn loader_turns(&self) -> Arc<FairQueue<ledger::Owner>> {
+        Arc::clone(&self.turns)
     }
 
     fn on_read_error(&self, _version: u64, _error: &io::Error) {
@@ -121,7 +139,7 @@ fn fetch_response(records: Vec<Records>) -> Frame {
 
 fn stored_records(file: &Arc<TestFile>, owner: &Arc<Owner>, position: usize, length: usize) -> Records {
     let range = FileRange { file: file.clone(), position: position as u64, length };
-    Records::Stored(range, ReadOrigin { owner: owner.clone(), version: 0 })
+    Records::Stored(range, ReadOrigin { owner: owner.clone(), version: 0, principal: principal() })
 }
 
 /// Writes all buffered responses to the server's end of an in-memory connection.
@@ -173,6 +191,24 @@ async fn uncached_data_is_loaded_by_a_worker() {
     let (result, received) = send_and_receive(&mut buffer).await;
     result.unwrap();
     assert_eq!((received.len(), *owner.loader.0.lock().unwrap()), (stored.size(), 1));
+}
+
+#[tokio::test]
+async fn a_load_waits_for_a_turn_of_its_principal() {
+    let file = TestFile::new(100_000);
+    let owner = Arc::new(Owner::default());
+    file.is_cold.store(true, Ordering::Relaxed);
+    let mut buffer = WriteBuffer::default();
+    buffer.push(&fetch_response(vec![stored_records(&file, &owner, 0, 100_000)]));
+    let turn = owner.turns.wait_for_turn(&principal()).await;
+
+    let mut sending = Box::pin(send_and_receive(&mut buffer));
+    assert!(sending.as_mut().now_or_never().is_none());
+    assert_eq!(*owner.loader.0.lock().unwrap(), 0);
+
+    drop(turn);
+    sending.await.0.unwrap();
+    assert_eq!(*owner.loader.0.lock().unwrap(), 1);
 }
 
 #[tokio::test]
@@ -251,7 +287,7 @@ fn a_response_counts_its_files_until_it_is_written() {
 fn a_queued_load_does_not_keep_its_file_open() {
     let file = TestFile::new(100);
     let chunk = FileRange { file: file.clone(), position: 0, length: 100 };
-    let job = load_job(&chunk, &ReadOrigin { owner: Arc::new(Owner::default()), version: 0 });
+    let job = load_job(&chunk, &ReadOrigin { owner: Arc::new(Owner::default()), version: 0, principal: principal() });
     drop(chunk);
     assert_eq!(Arc::strong_count(&file), 1);
     drop(file);
