@@ -39,8 +39,10 @@ impl GroupCoordinatorShard {
     ) -> Reply<ConsumerGroupHeartbeatResponse> {
         let id = &request.group_id;
         let is_join = request.member_epoch == consumer::JOIN_EPOCH;
-        let ready = consumer::check_heartbeat(version, request, &env.settings.consumer, client.matches)
-            .and_then(|()| if is_join { self.prepare_consumer_group(env, request) } else { Ok(()) });
+        let ready =
+            consumer::check_heartbeat(version, request, &env.settings.consumer, client.matches).and_then(|()| {
+                if is_join { self.prepare_consumer_group(env, request, client.topic_filter) } else { Ok(()) }
+            });
         let reply = match (ready, self.by_id.get_mut(id).map(|group| &mut group.kind)) {
             (Err(error), _) => Reply::now(error.into()),
             (_, Some(GroupKind::Consumer(group))) => group.heartbeat(env, client, request),

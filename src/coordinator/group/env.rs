@@ -51,7 +51,7 @@ pub struct ClientInfo<'a> {
     pub id: &'a str,
     /// The client's address, with a leading slash as in Java.
     pub host: &'a str,
-    /// The topics that the client's pattern subscription may match. `None` allows all topics.
+    /// The topics that the client may describe, which limit what a consumer group assigns. `None` allows all topics.
     pub topic_filter: Option<&'a TopicFilter>,
     /// The result of the scan that preceded this request. Without it, the group's patterns keep their current topics.
     pub matches: Option<&'a PatternMatches>,

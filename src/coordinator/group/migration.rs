@@ -5,7 +5,7 @@
 
 use super::classic::ClassicGroup;
 use super::consumer::{self, ConsumerGroup};
-use super::env::{Env, MigrationPolicy};
+use super::env::{Env, MigrationPolicy, TopicFilter};
 use super::kind::{Group, GroupKind};
 use super::records::{GroupMetadataKey, OffsetsRecord};
 use super::shard::GroupCoordinatorShard;
@@ -31,6 +31,7 @@ impl GroupCoordinatorShard {
         &mut self,
         env: &mut Env<'_>,
         request: &ConsumerGroupHeartbeatRequest,
+        topic_filter: Option<&TopicFilter>,
     ) -> Result<(), consumer::GroupError> {
         let id = &request.group_id;
         self.check_not_deleting(env.now, id)
@@ -40,7 +41,7 @@ impl GroupCoordinatorShard {
             Some(GroupKind::Consumer(_) | GroupKind::Share(_)) => return Ok(()),
             Some(GroupKind::Classic(group)) if group.written_at().is_some() || !group.is_empty() => {
                 check_upgrade(env, request, group)?;
-                let records = ConsumerGroup::upgrade_records(id, group, env.image)
+                let records = ConsumerGroup::upgrade_records(id, group, env.image, topic_filter)
                     .map_err(|error| upgrade_error(id, &error.message))?;
                 ConsumerGroup::admit_upgrade(env, group, &records).map_err(memory_error)?;
                 let tombstone = OffsetsRecord::GroupMetadata(GroupMetadataKey { group: id.clone() }, None);

@@ -47,13 +47,19 @@ impl ConsumerGroup {
             true => Text::from((env.new_id)().to_string()),
             false => request.member_id.detached(),
         };
-        let subscription = self.check_join(env, &id, request)?;
+        let mut subscription = self.check_join(env, &id, request)?;
         if request.member_id.is_empty() && instance_id.is_none() && version >= MEMBER_ID_REQUIRED_VERSION {
             let error_code = ErrorCode::MemberIdRequired;
             return Ok(Reply::now(JoinGroupResponse { member_id: id, error_code, ..JoinGroupResponse::default() }));
         }
         if instance_id.is_some() && !request.member_id.is_empty() {
             self.check_member(&id, instance_id)?;
+        }
+
+        // An assignment would reveal that a topic exists, and its partitions. JoinGroup cannot fail for a single topic,
+        // so the denied ones are left out, as they are by a classic leader that gets no metadata for them.
+        if let Some(allows) = client.topic_filter {
+            subscription.topics.retain(|topic| allows(env.image, topic.as_str()));
         }
         let info = info_from_join(self.stored_info(&id, instance_id), client, request, &subscription);
         let timeout_ms = info.rebalance_timeout_ms();

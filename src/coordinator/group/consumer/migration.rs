@@ -14,7 +14,7 @@ use crate::coordinator::group::classic::{ClassicGroup, ClassicMember};
 use crate::coordinator::group::records::{
     GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord, has_owners,
 };
-use crate::coordinator::group::{Env, MigrationPolicy};
+use crate::coordinator::group::{Env, MigrationPolicy, TopicFilter};
 use crate::coordinator::totals::Amounts;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::consumer_protocol::{ConsumerAssignment, ConsumerSubscription, NamedPartitions, PROTOCOL_TYPE};
@@ -23,15 +23,28 @@ use crate::metadata::Image;
 impl ConsumerGroup {
     /// Returns the log records that convert a classic group to a consumer group. Members keep their partitions.
     ///
+    /// Nothing has authorized the topics that the members of a classic group name. They are therefore checked with
+    /// `topic_filter`, the permissions of the upgrading client, and with a member's own when that member rejoins.
+    ///
     /// # Errors
     /// Returns Kafka's explanation of why the group cannot be upgraded.
     pub(crate) fn upgrade_records(
         group: &Text,
         classic: &ClassicGroup,
         image: &Image,
+        topic_filter: Option<&TopicFilter>,
     ) -> Result<Vec<OffsetsRecord>, HintedError> {
         let epoch = classic.generation();
-        let members = classic.members().map(|(id, member)| Ok((id, UpgradedMember::from_classic(member, image)?)));
+
+        // Members usually name the same topics, so each decision is made only once.
+        let mut decisions: BTreeMap<Text, bool> = BTreeMap::new();
+        let mut may_describe = |topic: &Text| match topic_filter {
+            Some(allows) => *decisions.entry(topic.clone()).or_insert_with(|| allows(image, topic.as_str())),
+            None => true,
+        };
+        let members = classic
+            .members()
+            .map(|(id, member)| Ok((id, UpgradedMember::from_classic(member, image, &mut may_describe)?)));
         let members: Vec<(&Text, UpgradedMember)> = members.collect::<Result<_, HintedError>>()?;
         let mut claimed: BTreeSet<TopicIdPartition> =
             members.iter().flat_map(|(_, it)| &it.assigned).copied().collect();
@@ -134,11 +147,15 @@ struct UpgradedMember {
 }
 
 impl UpgradedMember {
-    fn from_classic(member: &ClassicMember, image: &Image) -> Result<Self, HintedError> {
+    fn from_classic(
+        member: &ClassicMember,
+        image: &Image,
+        may_describe: &mut impl FnMut(&Text) -> bool,
+    ) -> Result<Self, HintedError> {
         let malformed = "the embedded consumer protocol is malformed";
         // A consumer sends the same subscription with each of its protocols, so read the first one.
         let metadata = member.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
-        let subscription = ConsumerSubscription::decode(metadata).map_err(|_| malformed)?;
+        let mut subscription = ConsumerSubscription::decode(metadata).map_err(|_| malformed)?;
         let assignment = ConsumerAssignment::decode(member.assignment.clone()).map_err(|_| malformed)?;
         if !assignment.user_data.is_empty() {
             return Err(HintedError::new(
@@ -146,6 +163,15 @@ impl UpgradedMember {
                  to a default assignor before re-attempting the upgrade",
             ));
         }
+
+        // A partition that a member may be consuming cannot be left out, because it could then get a second owner. The
+        // check uses only names, so that its result does not reveal whether a topic exists.
+        let mut held = assignment.partitions.iter().chain(&subscription.owned);
+        if !held.all(|(topic, _)| may_describe(topic)) {
+            return Err(HintedError::new("a member is assigned a topic that this client may not describe"));
+        }
+        subscription.topics.retain(may_describe);
+
         let partitions = |named: &NamedPartitions| {
             let partitions = named.iter().flat_map(|(topic, indexes)| resolve_partitions(image, topic, indexes));
             partitions.collect::<Vec<_>>()

@@ -38,6 +38,8 @@ pub(crate) struct TestShard {
     pub totals: Totals,
     /// The principal that sends the requests.
     pub owner: Owner,
+    /// The topics that this principal may describe. `None` allows all topics.
+    pub topic_filter: Option<TopicFilter>,
     pub events: Vec<GroupEvent>,
     pub image: Image,
     last_id: u8,
@@ -80,6 +82,7 @@ impl TestShard {
             settings: settings(),
             totals: Totals::unlimited(),
             owner: Owner::CLUSTER,
+            topic_filter: None,
             events: Vec::new(),
             image: image(count),
             last_id: 0,
@@ -178,9 +181,14 @@ impl TestShard {
             protocols: params.protocols.iter().map(protocol).collect(),
             ..Default::default()
         };
-        let (id, client) =
-            (self.next_request_id(), ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None, matches: None });
-        self.with(|groups, env| groups.join(env, id, client, params.version, &request));
+        self.send_join(params.version, &request)
+    }
+
+    pub fn send_join(&mut self, version: i16, request: &JoinGroupRequest) -> RequestId {
+        let id = self.next_request_id();
+        let filter = self.topic_filter.clone();
+        let client = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: filter.as_ref(), matches: None };
+        self.with(|groups, env| groups.join(env, id, client, version, request));
         id
     }
 
@@ -272,7 +280,8 @@ impl TestShard {
     }
 
     pub fn send_heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest) -> ConsumerGroupHeartbeatResponse {
-        let client = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None, matches: None };
+        let filter = self.topic_filter.clone();
+        let client = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: filter.as_ref(), matches: None };
         self.with(|groups, env| groups.consumer_heartbeat(env, client, 1, request)).response
     }
 

@@ -23,11 +23,12 @@ pub(crate) fn handle(
     let version = context.version();
     let id = context.header.client_id.clone().unwrap_or_default();
     let host = context.client_host();
+    let topic_filter = context.access().topic_filter();
     let joined = context.call_group_deferred(&group, move |groups, env, reply_to| {
         groups.join(
             env,
             reply_to,
-            ClientInfo { id: &id, host: &host, topic_filter: None, matches: None },
+            ClientInfo { id: &id, host: &host, topic_filter: topic_filter.as_ref(), matches: None },
             version,
             &request,
         );

@@ -195,7 +195,7 @@ impl ClientAccess {
         Some(AccessVersion(cache.stage, Arc::downgrade(&cache.acls)))
     }
 
-    /// Returns a filter that limits a regex subscription to the topics that this client may describe. Returns `None` if
+    /// Returns a filter that limits a subscription to the topics that this client may describe. Returns `None` if
     /// ACLs are not enforced.
     pub(crate) fn topic_filter(&self) -> Option<TopicFilter> {
         self.is_enforced().then(|| -> TopicFilter {
