@@ -49,7 +49,7 @@ pub struct TxnCoordinatorShard {
     /// The last leader epoch at whose start the log may have lost committed records. Set when the shard is activated.
     pub(super) unclean_epoch: Option<LeaderEpoch>,
     /// The next deadline of each transactional ID, earliest first.
-    timers: BTreeSet<(Millis, Text)>,
+    pub(super) timers: BTreeSet<(Millis, Text)>,
     /// The time of the next check for expired IDs, or `None` if this broker does not lead the partition.
     next_cleanup: Option<Millis>,
     /// The log offset of the latest tombstone. An "unknown transactional ID" response waits until it is committed.
@@ -328,7 +328,9 @@ impl TxnCoordinatorShard {
                 for old in previous.producer_ids() {
                     self.by_producer.remove(&old);
                 }
-                self.by_producer.extend(entry.transaction.producer_ids().map(|new| (new, id.clone())));
+                let producers: Vec<ProducerId> = entry.transaction.producer_ids().collect();
+                let id = self.stored_id(id);
+                self.by_producer.extend(producers.into_iter().map(|new| (new, id.clone())));
             }
             return;
         }
@@ -355,6 +357,12 @@ impl TxnCoordinatorShard {
         self.by_id.insert(id.clone(), entry);
     }
 
+    /// Returns the copy of a transactional ID that `by_id` holds. Whatever outlasts a request must share that copy,
+    /// because an ID can have many kilobytes and is charged only once.
+    fn stored_id(&self, id: &Text) -> Text {
+        self.by_id.get_key_value(id).map_or(id, |(stored, _)| stored).clone()
+    }
+
     fn remove(&mut self, offset: Offset, id: &Text) {
         self.deleted_at = Some(offset);
         let Some(entry) = self.by_id.remove(id) else { return };
@@ -369,6 +377,7 @@ impl TxnCoordinatorShard {
     /// Starts the timeout of a transaction in state Ongoing. For one in state PrepareCommit or PrepareAbort, requests
     /// that commit or abort markers be written to its partitions.
     fn resume(&mut self, env: &mut Env<'_>, id: &Text) {
+        let id = &self.stored_id(id);
         let Some(entry) = self.by_id.get_mut(id) else { return };
         entry.since = env.now;
         entry.due = entry.transaction.timeout().map(|timeout_ms| {
@@ -538,8 +547,9 @@ impl TxnCoordinatorShard {
         let next = entry.next_deadline().map(|at| at.max(not_before));
         let previous = std::mem::replace(&mut entry.scheduled_at, next);
         if previous != next {
+            let id = self.stored_id(id);
             previous.map(|at| self.timers.remove(&(at, id.clone())));
-            next.map(|at| self.timers.insert((at, id.clone())));
+            next.map(|at| self.timers.insert((at, id)));
         }
     }
 }

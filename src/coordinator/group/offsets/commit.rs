@@ -1,6 +1,6 @@
 //! Handles OffsetCommit, which stores a group's position in each partition.
 
-use super::offset_bytes;
+use super::{offset_bytes, pending_bytes};
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
@@ -94,7 +94,11 @@ impl GroupCoordinatorShard {
             // An offset in a transaction replaces the current one only when the transaction commits.
             let replaced = current.filter(|current| !is_transactional && current.owner == value.owner);
             let released = replaced.map_or(0, |replaced| offset_bytes(id_bytes, &key.topic, replaced));
-            let growth = offset_bytes(id_bytes, &key.topic, value).saturating_sub(released);
+            let needed = match is_transactional {
+                true => pending_bytes(id_bytes, &key.topic, value),
+                false => offset_bytes(id_bytes, &key.topic, value),
+            };
+            let growth = needed.saturating_sub(released);
             let is_admitted = match current {
                 Some(_) if growth == 0 => true,
                 Some(_) => env.totals.groups.admit_growth(&env.owner, admitted_bytes + growth).is_ok(),

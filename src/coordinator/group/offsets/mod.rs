@@ -25,6 +25,10 @@ pub(super) use deleted_topics::DeletedTopics;
 /// The estimated fixed memory cost of one offset, excluding its strings.
 const OFFSET_OVERHEAD_BYTES: usize = 384;
 
+/// The additional memory cost of a pending offset. It covers a B-tree leaf for its partition, and its entries in the
+/// indexes of its group and of its transaction.
+const PENDING_OVERHEAD_BYTES: usize = 512;
+
 /// A topic's name and a partition's index.
 pub(crate) type TopicPartition = (Text, i32);
 
@@ -35,10 +39,10 @@ pub(crate) struct GroupOffsets {
     group_id_bytes: usize,
     /// The committed offsets by topic and partition. They are boxed to keep unused B-tree slots small.
     by_topic: BTreeMap<Text, BTreeMap<i32, Box<CommittedOffset>>>,
-    /// The offsets that take effect if their producer's transaction commits.
-    pending: BTreeMap<TopicPartition, BTreeMap<ProducerId, CommittedOffset>>,
+    /// The offsets that take effect if their producer's transaction commits. They are boxed for the same reason.
+    pending: BTreeMap<TopicPartition, BTreeMap<ProducerId, Box<CommittedOffset>>>,
     /// The partitions in which each producer has a pending offset, so that a marker visits only its own.
-    by_producer: BTreeMap<ProducerId, BTreeSet<TopicPartition>>,
+    by_producer: BTreeSet<(ProducerId, TopicPartition)>,
     /// The log offset of the latest record that changed the group's offsets, including those in open transactions.
     written_at: Option<Offset>,
     /// The charges for the committed and pending offsets.
@@ -89,13 +93,8 @@ impl GroupOffsets {
         }
         let key = (topic.clone(), partition);
         for (producer, removed) in self.pending.remove(&key).unwrap_or_default() {
-            release(&mut self.bytes, self.group_id_bytes, &topic, &removed.value);
-            if let Entry::Occupied(mut partitions) = self.by_producer.entry(producer) {
-                partitions.get_mut().remove(&key);
-                if partitions.get().is_empty() {
-                    partitions.remove();
-                }
-            }
+            release_pending(&mut self.bytes, self.group_id_bytes, &topic, &removed.value);
+            self.by_producer.remove(&(producer, key.clone()));
         }
     }
 
@@ -127,8 +126,11 @@ impl GroupOffsets {
     /// Computes [`Self::bytes`] from all offsets, so that a debug assertion can compare the two.
     pub fn count_bytes(&self) -> Amounts {
         let mut amounts = Amounts::default();
-        for (topic, _, value) in self.iter().chain(self.pending()) {
+        for (topic, _, value) in self.iter() {
             hold(&mut amounts, self.group_id_bytes, topic, value);
+        }
+        for (topic, _, value) in self.pending() {
+            hold_pending(&mut amounts, self.group_id_bytes, topic, value);
         }
         amounts
     }
@@ -181,7 +183,7 @@ impl GroupOffsets {
             let (topic, partition) = &key;
             let in_transactions = self.pending.get(&key);
             budget.spend(1 + in_transactions.map_or(0, BTreeMap::len), topic.as_bytes().len());
-            let in_transactions = in_transactions.into_iter().flat_map(BTreeMap::values);
+            let in_transactions = in_transactions.into_iter().flat_map(BTreeMap::values).map(Box::as_ref);
             let mut offsets = self.get(topic, *partition).into_iter().chain(in_transactions);
             if offsets.all(|offset| is_obsolete(topic, offset)) {
                 budget.spend(1, self.group_id_bytes);
@@ -211,10 +213,22 @@ fn offset_bytes(group_id_bytes: usize, topic: &Text, value: &OffsetCommitValue) 
     strings + OFFSET_OVERHEAD_BYTES.max(RECORD_OVERHEAD_BYTES + group_id_bytes)
 }
 
+fn pending_bytes(group_id_bytes: usize, topic: &Text, value: &OffsetCommitValue) -> usize {
+    offset_bytes(group_id_bytes, topic, value) + PENDING_OVERHEAD_BYTES
+}
+
 fn hold(amounts: &mut Amounts, group_id_bytes: usize, topic: &Text, value: &OffsetCommitValue) {
     amounts.add(&Owner::new(&value.owner), offset_bytes(group_id_bytes, topic, value));
 }
 
 fn release(amounts: &mut Amounts, group_id_bytes: usize, topic: &Text, value: &OffsetCommitValue) {
     amounts.subtract(&Owner::new(&value.owner), offset_bytes(group_id_bytes, topic, value));
+}
+
+fn hold_pending(amounts: &mut Amounts, group_id_bytes: usize, topic: &Text, value: &OffsetCommitValue) {
+    amounts.add(&Owner::new(&value.owner), pending_bytes(group_id_bytes, topic, value));
+}
+
+fn release_pending(amounts: &mut Amounts, group_id_bytes: usize, topic: &Text, value: &OffsetCommitValue) {
+    amounts.subtract(&Owner::new(&value.owner), pending_bytes(group_id_bytes, topic, value));
 }

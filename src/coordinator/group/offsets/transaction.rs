@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 
 use super::commit::{CommitContext, PartitionOffset};
-use super::{CommittedOffset, GroupOffsets, hold, offset_bytes, release};
+use super::{CommittedOffset, GroupOffsets, hold_pending, offset_bytes, release_pending};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
@@ -93,11 +93,11 @@ impl GroupCoordinatorShard {
         id: &Text,
         records: &[OffsetsRecord],
     ) -> Result<(), AppendError> {
-        let known = self.by_id.get(id).and_then(|group| group.offsets.by_producer.get(&producer));
+        let known = self.by_id.get(id).map(|group| &group.offsets.by_producer);
         let mut bytes = self.open_transactions.get(&producer).map_or(0, |open| open.bytes);
         for record in records {
             if let OffsetsRecord::OffsetCommit(key, Some(value)) = record
-                && known.is_none_or(|known| !known.contains(&(key.topic.clone(), key.partition)))
+                && known.is_none_or(|known| !known.contains(&(producer, (key.topic.clone(), key.partition))))
             {
                 bytes += offset_bytes(id.as_bytes().len(), &key.topic, value);
             }
@@ -190,31 +190,36 @@ impl GroupOffsets {
     ) -> usize {
         self.written_at = Some(log_offset);
         let bytes = offset_bytes(self.group_id_bytes, &topic, &value);
-        hold(&mut self.bytes, self.group_id_bytes, &topic, &value);
+        hold_pending(&mut self.bytes, self.group_id_bytes, &topic, &value);
         let by_producer = self.pending.entry((topic.clone(), partition)).or_default();
-        if let Some(replaced) = by_producer.insert(producer, CommittedOffset { log_offset, value }) {
-            release(&mut self.bytes, self.group_id_bytes, &topic, &replaced.value);
+        if let Some(replaced) = by_producer.insert(producer, Box::new(CommittedOffset { log_offset, value })) {
+            release_pending(&mut self.bytes, self.group_id_bytes, &topic, &replaced.value);
             return 0;
         }
-        self.by_producer.entry(producer).or_default().insert((topic, partition));
+        self.by_producer.insert((producer, (topic, partition)));
         bytes
     }
 
     fn end_transaction(&mut self, log_offset: Offset, producer: ProducerId, is_commit: bool) {
         self.written_at = Some(log_offset);
-        for (topic, partition) in self.by_producer.remove(&producer).unwrap_or_default() {
+        let first = (producer, (Text::default(), i32::MIN));
+        let own = self.by_producer.range(first..).take_while(|(other, _)| *other == producer);
+        let keys: Vec<_> = own.cloned().collect();
+        for key in keys {
+            self.by_producer.remove(&key);
+            let (_, (topic, partition)) = key;
             let Entry::Occupied(mut entry) = self.pending.entry((topic.clone(), partition)) else { continue };
             let Some(committed) = entry.get_mut().remove(&producer) else { continue };
             if entry.get().is_empty() {
                 entry.remove();
             }
-            release(&mut self.bytes, self.group_id_bytes, &topic, &committed.value);
+            release_pending(&mut self.bytes, self.group_id_bytes, &topic, &committed.value);
 
             // The order of the offset records decides which offset wins, not the time of the marker. Compaction keeps
             // only the last record of each key, so any other rule could give another offset after the log is reloaded.
             let current = self.by_topic.get(&topic).and_then(|partitions| partitions.get(&partition));
             if is_commit && current.is_none_or(|current| current.log_offset < committed.log_offset) {
-                self.insert(topic, partition, committed);
+                self.insert(topic, partition, *committed);
             }
         }
     }

@@ -185,6 +185,27 @@ fn a_full_total_rejects_only_the_new_offsets_of_its_user() {
 }
 
 #[test]
+fn a_pending_offset_is_charged_for_its_indexes_until_its_transaction_ends() {
+    let mut shard = TestShard::new();
+    shard.totals = Totals::new(0, 100_000, 0);
+    log_in(&mut shard, "User:billing");
+    shard.commit_in_transaction(ProducerId(1), None, 1);
+    shard.end_transaction(ProducerId(1), true).unwrap();
+    let committed = shard.totals.groups.used();
+
+    shard.commit_in_transaction(ProducerId(1), None, 2);
+    let pending = shard.totals.groups.used() - committed;
+    assert!(pending > 800, "a pending offset counts as only {pending} bytes");
+    shard.commit_in_transaction(ProducerId(2), None, 3);
+    owners_after_failover(&mut shard);
+
+    shard.end_transaction(ProducerId(1), true).unwrap();
+    assert_eq!(shard.totals.groups.used(), committed + pending);
+    shard.end_transaction(ProducerId(2), false).unwrap();
+    assert_eq!(shard.totals.groups.used(), committed);
+}
+
+#[test]
 fn a_share_group_expires_after_it_was_unused_for_the_retention_period() {
     let mut shard = TestShard::new();
     shard.settings.offsets_retention_ms = 1_000;

@@ -62,3 +62,15 @@ fn the_producer_state_of_markers_leaves_room_for_new_ids() {
     let request = shard.send_init(5, "checkpoint-2", None);
     assert_eq!(shard.result_now(request).map(drop), Ok(()));
 }
+
+#[test]
+fn an_open_transaction_shares_the_only_charged_copy_of_its_id() {
+    let mut shard = TestShard::new();
+    let producer = shard.new_producer();
+    shard.add(producer, &[0]).unwrap();
+
+    let transactions = &shard.transactions;
+    let (stored, _) = transactions.by_id.first_key_value().unwrap();
+    let (_, in_timer) = transactions.timers.first().unwrap();
+    assert_eq!(in_timer.as_bytes().as_ptr(), stored.as_bytes().as_ptr());
+}
