@@ -550,6 +550,14 @@ mod tests {
         }
     }
 
+    fn replay(log: &[LogRecord]) -> ShareCoordinatorShard {
+        let mut shard = ShareCoordinatorShard::default();
+        for (offset, record) in (0..).zip(log) {
+            shard.replay(Offset(offset), &record.key, record.value.as_deref()).unwrap();
+        }
+        shard
+    }
+
     fn only(results: Results<Result<StoredState, ErrorCode>>) -> Result<StoredState, ErrorCode> {
         results.response.unwrap().remove(0)
     }
@@ -600,10 +608,7 @@ mod tests {
         only(shard.write(env, &GROUP, vec![(KEY, StoredState { owner: Text::default(), ..state })])).unwrap();
         let usage = totals.usage();
 
-        shard = ShareCoordinatorShard::default();
-        for (offset, record) in (0..).zip(&log) {
-            shard.replay(Offset(offset), &record.key, record.value.as_deref()).unwrap();
-        }
+        shard = replay(&log);
         let reminders = &mut Vec::new();
         let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
         shard.activate(env);
@@ -632,10 +637,7 @@ mod tests {
         assert!(used >= size_of_val(&stored.state_batches[..]) as u64);
         assert!(!may_grow(totals, &stored));
 
-        shard = ShareCoordinatorShard::default();
-        for (offset, record) in (0..).zip(&log) {
-            shard.replay(Offset(offset), &record.key, record.value.as_deref()).unwrap();
-        }
+        shard = replay(&log);
         let reminders = &mut Vec::new();
         let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
         shard.activate(env);
@@ -753,10 +755,7 @@ mod tests {
         shard.read(env, &GROUP, vec![(KEY, 2)]);
         assert_eq!(only(shard.write(env, &GROUP, vec![(KEY, second)])), Err(ErrorCode::FencedStateEpoch));
 
-        let mut replayed = ShareCoordinatorShard::default();
-        for (offset, record) in (0..).zip(&log) {
-            replayed.replay(Offset(offset), &record.key, record.value.as_deref()).unwrap();
-        }
+        let replayed = replay(&log);
         assert_eq!((replayed.groups, replayed.last_offset), (shard.groups, shard.last_offset));
     }
 }

@@ -256,13 +256,7 @@ impl TestShard {
     }
 
     pub fn send_end(&mut self, version: i16, id: &str, sender: ProducerIdAndEpoch, is_commit: bool) -> RequestId {
-        let request = EndTxnRequest {
-            transactional_id: id.into(),
-            producer_id: sender.id.0,
-            producer_epoch: sender.epoch.0,
-            committed: is_commit,
-            ..Default::default()
-        };
+        let request = build_end_request(id, sender, is_commit);
         self.send(|transactions, env, request_id| transactions.end_txn(env, version, &request, request_id))
     }
 
@@ -356,6 +350,16 @@ pub fn build_add_request(
         producer_epoch: sender.epoch.0,
         verify_only: verify,
         topics: vec![topic],
+        ..Default::default()
+    }
+}
+
+pub fn build_end_request(id: &str, sender: ProducerIdAndEpoch, is_commit: bool) -> EndTxnRequest {
+    EndTxnRequest {
+        transactional_id: id.into(),
+        producer_id: sender.id.0,
+        producer_epoch: sender.epoch.0,
+        committed: is_commit,
         ..Default::default()
     }
 }

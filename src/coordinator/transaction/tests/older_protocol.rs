@@ -7,7 +7,6 @@ use crate::base::time::Millis;
 use crate::coordinator::transaction::TxnEvent;
 use crate::coordinator::transaction::metadata::ProducerIdAndEpoch;
 use crate::kafka_wire::ErrorCode;
-use crate::kafka_wire::messages::end_txn::EndTxnRequest;
 use crate::metadata::MetadataRecord;
 use crate::metadata::configs::{ConfigScope, TRANSACTION_MIN_VERSION};
 
@@ -27,13 +26,7 @@ fn add(shard: &mut TestShard, sender: ProducerIdAndEpoch, index: i32) -> Result<
 
 /// Commits in the older protocol, with a request that is known to have been sent after `sent_after`.
 fn commit(shard: &mut TestShard, sender: ProducerIdAndEpoch, sent_after: u64) -> Result<(), ErrorCode> {
-    let body = EndTxnRequest {
-        transactional_id: ID.into(),
-        producer_id: sender.id.0,
-        producer_epoch: sender.epoch.0,
-        committed: true,
-        ..Default::default()
-    };
+    let body = build_end_request(ID, sender, true);
     let request = shard.send(|transactions, env, request| {
         transactions.end_txn_unless_late(env, 4, &body, Millis(sent_after), request)
     });
