@@ -46,6 +46,13 @@ pub use join::JoinContext;
 pub use member::ClassicMember;
 pub(crate) use rebalance::leave_result;
 
+/// The budget for decoding the subscriptions and assignments of all members of one group, which happens under the
+/// shard's lock. It allows about 1.5 million topics and partitions, so 1,000 members can each list 1,000 topics.
+pub(super) const GROUP_DECODING_BUDGET_BYTES: usize = 384 * 1024 * 1024;
+
+/// The most distinct names that are collected from a group's subscriptions. A larger set makes each insertion slow.
+const MAX_TOPICS_IN_USE: usize = 50_000;
+
 /// A group that uses the classic protocol. A group with no members and no protocol type only stores offsets.
 pub(crate) struct ClassicGroup {
     id: Text,
@@ -265,16 +272,32 @@ impl ClassicGroup {
         waiting.map(|parked| parked.into_error(ErrorCode::RebalanceInProgress)).collect()
     }
 
+    /// Returns the topics that the members subscribe to. If the subscriptions are malformed or too large to decode,
+    /// every topic counts as in use, so that no offset is deleted.
     pub fn topics_in_use(&self) -> TopicsInUse {
         if self.members.is_empty() || !self.has_consumer_protocol() {
             return TopicsInUse::Only(BTreeSet::new());
         }
         let protocol = self.protocol.clone().unwrap_or_default();
-        let subscribed = self.members.values().map(|member| ConsumerSubscription::decode(member.metadata(&protocol)));
-        match subscribed.collect::<Result<Vec<_>, _>>() {
-            Ok(members) => TopicsInUse::Only(members.into_iter().flat_map(|member| member.topics).collect()),
-            Err(_) => TopicsInUse::All,
+        let mut budget_bytes = GROUP_DECODING_BUDGET_BYTES;
+        let mut topics = BTreeSet::new();
+        for member in self.members.values() {
+            let decoded = ConsumerSubscription::decode_within(member.metadata(&protocol), &mut budget_bytes);
+            let Ok(subscription) = decoded else { return TopicsInUse::All };
+            for topic in subscription.topics {
+                topics.insert(topic);
+                if topics.len() > MAX_TOPICS_IN_USE {
+                    return TopicsInUse::All;
+                }
+            }
         }
+        TopicsInUse::Only(topics)
+    }
+
+    /// Returns the size of the metadata that [`Self::topics_in_use`] decodes.
+    pub fn subscription_bytes(&self) -> usize {
+        let protocol = self.protocol.clone().unwrap_or_default();
+        self.members.values().map(|member| member.metadata(&protocol).len()).sum()
     }
 
     pub fn has_consumer_protocol(&self) -> bool {

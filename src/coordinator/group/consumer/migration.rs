@@ -10,7 +10,7 @@ use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState,
 use crate::base::error::HintedError;
 use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
-use crate::coordinator::group::classic::{ClassicGroup, ClassicMember};
+use crate::coordinator::group::classic::{ClassicGroup, ClassicMember, GROUP_DECODING_BUDGET_BYTES};
 use crate::coordinator::group::records::{
     GroupMetadataKey, GroupMetadataValue, MemberMetadata, OffsetsRecord, has_owners,
 };
@@ -35,17 +35,7 @@ impl ConsumerGroup {
         topic_filter: Option<&TopicFilter>,
     ) -> Result<Vec<OffsetsRecord>, HintedError> {
         let epoch = classic.generation();
-
-        // Members usually name the same topics, so each decision is made only once.
-        let mut decisions: BTreeMap<Text, bool> = BTreeMap::new();
-        let mut may_describe = |topic: &Text| match topic_filter {
-            Some(allows) => *decisions.entry(topic.clone()).or_insert_with(|| allows(image, topic.as_str())),
-            None => true,
-        };
-        let members = classic
-            .members()
-            .map(|(id, member)| Ok((id, UpgradedMember::from_classic(member, image, &mut may_describe)?)));
-        let members: Vec<(&Text, UpgradedMember)> = members.collect::<Result<_, HintedError>>()?;
+        let members = upgrade_members(classic, image, topic_filter)?;
         let mut claimed: BTreeSet<TopicIdPartition> =
             members.iter().flat_map(|(_, it)| &it.assigned).copied().collect();
         let with_epoch = |partition| (partition, epoch);
@@ -137,6 +127,28 @@ impl ConsumerGroup {
     }
 }
 
+/// Converts all members of a classic group, and stops as soon as they exceed a limit of the group.
+fn upgrade_members<'a>(
+    classic: &'a ClassicGroup,
+    image: &Image,
+    topic_filter: Option<&TopicFilter>,
+) -> Result<Vec<(&'a Text, UpgradedMember)>, HintedError> {
+    // Members usually name the same topics, so each decision is made only once.
+    let mut decisions: BTreeMap<Text, bool> = BTreeMap::new();
+    let mut may_describe = |topic: &Text| match topic_filter {
+        Some(allows) => *decisions.entry(topic.clone()).or_insert_with(|| allows(image, topic.as_str())),
+        None => true,
+    };
+
+    let mut budget_bytes = GROUP_DECODING_BUDGET_BYTES;
+    let mut members = Vec::new();
+    for (id, member) in classic.members() {
+        let member = UpgradedMember::from_classic(member, image, &mut budget_bytes, &mut may_describe)?;
+        members.push((id, member));
+    }
+    Ok(members)
+}
+
 /// A classic group member, converted for use in a consumer group.
 struct UpgradedMember {
     info: MemberInfo,
@@ -150,13 +162,15 @@ impl UpgradedMember {
     fn from_classic(
         member: &ClassicMember,
         image: &Image,
+        budget_bytes: &mut usize,
         may_describe: &mut impl FnMut(&Text) -> bool,
     ) -> Result<Self, HintedError> {
-        let malformed = "the embedded consumer protocol is malformed";
+        let malformed = "the embedded consumer protocol is malformed or has too many entries";
         // A consumer sends the same subscription with each of its protocols, so read the first one.
         let metadata = member.protocols.first().map(|protocol| protocol.metadata.clone()).unwrap_or_default();
-        let mut subscription = ConsumerSubscription::decode(metadata).map_err(|_| malformed)?;
-        let assignment = ConsumerAssignment::decode(member.assignment.clone()).map_err(|_| malformed)?;
+        let mut subscription = ConsumerSubscription::decode_within(metadata, budget_bytes).map_err(|_| malformed)?;
+        let assignment =
+            ConsumerAssignment::decode_within(member.assignment.clone(), budget_bytes).map_err(|_| malformed)?;
         if !assignment.user_data.is_empty() {
             return Err(HintedError::new(
                 "an unsupported custom assignor is in use. Please refer to the documentation or switch \

@@ -221,6 +221,9 @@ impl GroupCoordinatorShard {
         let mut page = group.offsets.find_obsolete(first, budget, has_expired);
         if !page.items.is_empty() {
             budget.spend(group.size(), 0);
+            if let GroupKind::Classic(classic) = &group.kind {
+                budget.spend(1, classic.subscription_bytes());
+            }
             budget.spend_on_append();
             let in_use = group.topics_in_use();
             page.items.retain(|(topic, index)| !in_use.contains(topic) && !group.offsets.is_pending(topic, *index));

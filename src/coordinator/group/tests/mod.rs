@@ -14,4 +14,5 @@ mod mixed;
 mod offsets;
 mod random;
 mod steps;
+mod subscriptions;
 mod transactions;

@@ -1,0 +1,64 @@
+//! Tests of the limits on the size of a group's subscriptions.
+
+use super::harness::*;
+use crate::coordinator::RequestId;
+use crate::coordinator::group::ClientInfo;
+use crate::coordinator::group::offsets::TopicsInUse;
+use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
+use crate::kafka_wire::{ErrorCode, Text};
+
+const CLIENT: ClientInfo<'static> = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None, matches: None };
+
+fn names(prefix: usize, count: usize) -> Vec<Text> {
+    (0..count).map(|index| format!("{prefix}{index:05}").into()).collect()
+}
+
+/// Creates a classic group with one member for each list of topics.
+fn classic_group(subscriptions: &[&[Text]]) -> TestShard {
+    let mut shard = TestShard::new();
+    for (index, topics) in subscriptions.iter().enumerate() {
+        let mut metadata = vec![0_u8, 0];
+        metadata.extend((topics.len() as i32).to_be_bytes());
+        for topic in *topics {
+            metadata.extend((topic.as_bytes().len() as i16).to_be_bytes());
+            metadata.extend_from_slice(topic.as_bytes());
+        }
+        metadata.extend((-1_i32).to_be_bytes());
+        let protocol =
+            JoinGroupRequestProtocol { name: "range".into(), metadata: metadata.into(), ..Default::default() };
+        let request = JoinGroupRequest {
+            group_id: "g".into(),
+            session_timeout_ms: 45_000,
+            rebalance_timeout_ms: 60_000,
+            protocol_type: "consumer".into(),
+            protocols: vec![protocol],
+            ..Default::default()
+        };
+        shard.with(|groups, env| groups.join(env, RequestId(index as u64), CLIENT, 3, &request));
+    }
+    shard.advance(3_000);
+    assert_eq!(shard.state(), "CompletingRebalance", "all members should have joined");
+    shard
+}
+
+fn are_all_topics_in_use(shard: &TestShard) -> bool {
+    shard.groups.by_id.values().next().unwrap().topics_in_use() == TopicsInUse::All
+}
+
+#[test]
+fn the_subscriptions_of_a_classic_group_share_one_decoding_budget() {
+    let topics = vec![Text::default(); 500_000];
+    assert!(!are_all_topics_in_use(&classic_group(&[topics.as_slice(); 2])));
+
+    let mut shard = classic_group(&[topics.as_slice(); 4]);
+    assert!(are_all_topics_in_use(&shard));
+    let refused = shard.consumer_heartbeat("new", 0);
+    assert_eq!(refused.error_code, ErrorCode::GroupIdNotFound);
+    assert!(refused.error_message.unwrap().contains("too many entries"));
+}
+
+#[test]
+fn a_classic_group_with_too_many_distinct_topics_keeps_all_offsets() {
+    assert!(!are_all_topics_in_use(&classic_group(&[names(0, 50_000).as_slice()])));
+    assert!(are_all_topics_in_use(&classic_group(&[names(0, 50_001).as_slice()])));
+}
