@@ -44,9 +44,15 @@ pub struct ConsumerGroup {
     /// Why and when a target assignment was refused for lack of memory, unless the group has changed since.
     pub(super) target_rejection: Option<(Box<LimitExceeded>, Millis)>,
     /// Why the last refresh left out topics that match a pattern, if it did.
-    pub(super) pattern_rejection: Option<Box<LimitExceeded>>,
+    pub(super) pattern_rejection: Option<Box<PatternRejection>>,
     /// The rebalance in progress, which is tracked only for events and diagnosis.
     pub(super) current_rebalance: Option<Box<Rebalance>>,
+}
+
+/// Why new topics that match a pattern were left out.
+pub(super) enum PatternRejection {
+    Memory(LimitExceeded),
+    TooManyTopics,
 }
 
 impl ConsumerGroup {

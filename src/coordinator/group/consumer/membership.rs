@@ -71,6 +71,7 @@ impl ConsumerGroup {
         client_reason: Option<&Text>,
     ) -> Result<bool, GroupError> {
         let info = MemberInfo { owner: env.owner.clone(), ..info };
+        self.check_topic_limit(id, &info)?;
         let written = self.write_member(env, id, info, client_reason);
         self.renew_session(env, id); // the member is alive even if the write failed
         Ok(written?)

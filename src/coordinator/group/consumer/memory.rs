@@ -13,8 +13,10 @@ use std::collections::BTreeSet;
 
 use super::ConsumerGroup;
 use super::change::{Change, ResolvedRegex};
+use super::group::PatternRejection;
 use super::member::{ConsumerMember, MemberInfo};
 use super::state::GroupState;
+use super::topics::topic_limit_message;
 use super::validation::GroupError;
 use crate::base::ledger::{LimitExceeded, Owner};
 use crate::coordinator::group::Env;
@@ -119,15 +121,20 @@ impl ConsumerGroup {
         env.totals.groups.admit_replacement(&removed, &added)
     }
 
-    /// Fails if a member has no partitions while the group's assignment waits for memory. Other members get no error,
+    /// Fails if a member has no partitions while the group's assignment waits for room. Other members get no error,
     /// because it would interrupt their consumption and their revocations.
     pub(super) fn check_not_starved(&self, id: &Text) -> Result<(), GroupError> {
-        let target_rejection = self.target_rejection.as_ref().map(|(rejection, _)| rejection);
-        let Some(rejection) = target_rejection.or(self.pattern_rejection.as_ref()) else { return Ok(()) };
         if self.state.members[id].partition_count > 0 {
             return Ok(());
         }
-        let message = format!("The coordinator has no memory for the group's assignment: {rejection}.");
+        let target_rejection = self.target_rejection.as_ref().map(|(rejection, _)| rejection.as_ref());
+        let message = match (target_rejection, self.pattern_rejection.as_deref()) {
+            (Some(rejection), _) | (None, Some(PatternRejection::Memory(rejection))) => {
+                format!("The coordinator has no memory for the group's assignment: {rejection}.")
+            }
+            (None, Some(PatternRejection::TooManyTopics)) => topic_limit_message(),
+            (None, None) => return Ok(()),
+        };
         Err(GroupError::new(ErrorCode::CoordinatorNotAvailable, message))
     }
 

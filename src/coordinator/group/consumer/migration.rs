@@ -7,6 +7,7 @@ use super::ConsumerGroup;
 use super::change::{AssignmentEpoch, Change, GroupEpoch};
 use super::classic::{encode_assignment, resolve_partitions};
 use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
+use super::topics::MAX_SUBSCRIBED_TOPICS;
 use crate::base::error::HintedError;
 use crate::base::ledger::Owner;
 use crate::coordinator::group::assignor::TopicIdPartition;
@@ -141,9 +142,18 @@ fn upgrade_members<'a>(
     };
 
     let mut budget_bytes = GROUP_DECODING_BUDGET_BYTES;
+    let mut subscriptions = BTreeSet::new();
+    let mut topic_count = 0;
     let mut members = Vec::new();
     for (id, member) in classic.members() {
         let member = UpgradedMember::from_classic(member, image, &mut budget_bytes, &mut may_describe)?;
+        if subscriptions.insert(Arc::clone(&member.info.subscription)) {
+            topic_count += member.info.subscription.names.len();
+        }
+        if topic_count > MAX_SUBSCRIBED_TOPICS {
+            let reason = format!("its different subscriptions name more than {MAX_SUBSCRIBED_TOPICS} topics in total");
+            return Err(HintedError::new(reason));
+        }
         members.push((id, member));
     }
     Ok(members)

@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use super::ConsumerGroup;
 use super::change::{Change, GroupEpoch, ResolvedRegex};
-use super::member::Subscription;
+use super::group::PatternRejection;
+use super::member::{MemberInfo, Subscription};
 use super::validation::GroupError;
 use crate::base::ids::TopicId;
-use crate::base::ledger::LimitExceeded;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::events::Reason;
 use crate::coordinator::group::{ClientInfo, Env, PatternMatches, TopicFilter};
@@ -23,6 +23,10 @@ use crate::metadata::Image;
 /// worker compiles and matches every pattern. Most groups have at most two.
 pub(super) const MAX_GROUP_PATTERNS: usize = 16;
 pub(super) const MAX_GROUP_PATTERN_BYTES: usize = 64 * 1024;
+
+/// The most topics that a group's distinct subscriptions may name or match, where a topic counts once for each of them.
+/// A rebalance visits all of these under the shard's lock, which takes one or two microseconds each.
+pub(super) const MAX_SUBSCRIBED_TOPICS: usize = 250_000;
 
 /// Throttles regex matching to about 1% of a core: between scans, a group waits 1 ms per this many topics.
 const TOPICS_MATCHED_PER_MS: usize = 10;
@@ -129,27 +133,39 @@ impl ConsumerGroup {
     }
 
     /// Adds each subscribed regex's matching topics to `changes` as needed. Returns a hash of all subscribed topics,
-    /// or `None` if `matches` lacks a pattern. If a pattern's new topics do not fit in memory, leaves them out and sets
-    /// `rejection`.
+    /// or `None` if `matches` lacks a pattern. If a pattern's new topics exceed the memory or `MAX_SUBSCRIBED_TOPICS`,
+    /// leaves them out and sets `rejection`.
     fn resolve_patterns(
         &self,
         env: &Env<'_>,
         matches: Option<&PatternMatches>,
         changes: &mut Vec<Change>,
-        rejection: &mut Option<LimitExceeded>,
+        rejection: &mut Option<PatternRejection>,
     ) -> Option<i64> {
         let subscriptions = self.state.index.subscriptions().keys();
-        let patterns: BTreeSet<&Text> = subscriptions.clone().filter_map(|it| it.pattern.as_ref()).collect();
+        let mut patterns: BTreeMap<&Text, usize> = BTreeMap::new();
+        for pattern in subscriptions.clone().filter_map(|it| it.pattern.as_ref()) {
+            *patterns.entry(pattern).or_default() += 1;
+        }
+        let mut topic_count = self.count_topics(subscriptions.clone());
         let mut names: BTreeSet<Text> = subscriptions.flat_map(|it| it.names.iter().cloned()).collect();
         let only_new = self.has_new_pattern && !self.topics_changed && self.resolved_at.is_some();
         let mut admitted_bytes = 0;
-        for pattern in patterns {
+        for (pattern, subscription_count) in patterns {
             if only_new && let Some(known) = self.state.patterns.get(pattern) {
                 names.extend(known.topics.iter().cloned());
                 continue;
             }
             let mut resolved = self.resolve_pattern(env, pattern, matches?)?;
-            match self.admit_matches(env, pattern, &resolved, admitted_bytes) {
+            let old_count = subscription_count * self.match_count(pattern);
+            let new_count = subscription_count * resolved.topics.len();
+            topic_count -= old_count;
+            let admitted = if new_count > old_count && topic_count + new_count > MAX_SUBSCRIBED_TOPICS {
+                Err(PatternRejection::TooManyTopics)
+            } else {
+                self.admit_matches(env, pattern, &resolved, admitted_bytes).map_err(PatternRejection::Memory)
+            };
+            match admitted {
                 Ok(growth) => admitted_bytes += growth,
                 Err(exceeded) => {
                     // The old topics must not simply be kept, because the group may have lost its access to some.
@@ -158,6 +174,7 @@ impl ConsumerGroup {
                     *rejection = Some(exceeded);
                 }
             }
+            topic_count += subscription_count * resolved.topics.len();
             names.extend(resolved.topics.iter().cloned());
             if self.state.patterns.get(pattern).is_none_or(|known| known.topics != resolved.topics) {
                 changes.push(Change::Regex(pattern.clone(), Some(resolved)));
@@ -206,6 +223,36 @@ impl ConsumerGroup {
         Err(GroupError::new(ErrorCode::InvalidRegularExpression, message))
     }
 
+    /// Checks `MAX_SUBSCRIBED_TOPICS` before member `id` gets the metadata `new`. A change that does not raise the
+    /// group's count is always allowed.
+    pub(super) fn check_topic_limit(&self, id: &Text, new: &MemberInfo) -> Result<(), GroupError> {
+        let id = self.static_member(new.instance_id.as_ref()).unwrap_or(id);
+        let old = self.state.members.get(id).map(|member| Arc::clone(&member.info.subscription));
+        if old.as_ref() == Some(&new.subscription) {
+            return Ok(());
+        }
+        let before = self.count_topics(self.state.index.subscriptions().keys());
+        let after = self.count_topics(self.subscriptions_after(old.as_slice(), Some(&new.subscription)));
+        if after <= MAX_SUBSCRIBED_TOPICS.max(before) {
+            return Ok(());
+        }
+        Err(GroupError::new(ErrorCode::GroupMaxSizeReached, topic_limit_message()))
+    }
+
+    /// Adds up the topics that each of the `subscriptions` names or matches, without visiting those topics.
+    fn count_topics<'a>(&self, subscriptions: impl IntoIterator<Item = &'a Arc<Subscription>>) -> usize {
+        let mut count = 0;
+        for subscription in subscriptions {
+            count += subscription.names.len();
+            count += subscription.pattern.as_ref().map_or(0, |pattern| self.match_count(pattern));
+        }
+        count
+    }
+
+    fn match_count(&self, pattern: &Text) -> usize {
+        self.state.patterns.get(pattern).map_or(0, |resolved| resolved.topics.len())
+    }
+
     /// Returns whether any member subscribes to a pattern that has not been resolved yet.
     pub(super) fn has_unresolved_pattern(&self) -> bool {
         let mut patterns = self.state.index.subscriptions().keys().filter_map(|it| it.pattern.as_ref());
@@ -231,6 +278,13 @@ impl ConsumerGroup {
             |pattern| self.state.patterns.get(pattern).is_none_or(|resolved| resolved.topics.contains(topic));
         subscription.names.contains(topic) || subscription.pattern.as_ref().is_some_and(may_match)
     }
+}
+
+pub(super) fn topic_limit_message() -> String {
+    format!(
+        "The different subscriptions of a group can name or match at most {MAX_SUBSCRIBED_TOPICS} topics in total. \
+         Subscribe to fewer topics, or give more members the same subscription."
+    )
 }
 
 /// Hashes topic ids and partition counts (64-bit FNV-1a) to detect created, deleted, expanded or recreated topics.

@@ -31,13 +31,16 @@ fn limited_shard() -> TestShard {
 }
 
 /// Returns a heartbeat that subscribes to `topics` and reports no partitions as owned.
-fn subscribe(member: &str, epoch: i32, topics: &[&str]) -> ConsumerGroupHeartbeatRequest {
+pub(super) fn subscribe(member: &str, epoch: i32, topics: &[&str]) -> ConsumerGroupHeartbeatRequest {
     let subscribed_topic_names = Some(topics.iter().map(|name| Text::from(*name)).collect());
     ConsumerGroupHeartbeatRequest { subscribed_topic_names, ..consumer_request(member, epoch) }
 }
 
 /// Sends a heartbeat with the result of the scan that it needs.
-fn send_with_scan(shard: &mut TestShard, request: &ConsumerGroupHeartbeatRequest) -> ConsumerGroupHeartbeatResponse {
+pub(super) fn send_with_scan(
+    shard: &mut TestShard,
+    request: &ConsumerGroupHeartbeatRequest,
+) -> ConsumerGroupHeartbeatResponse {
     let scan = shard.with(|groups, env| groups.plan_pattern_scan(env, CLIENT, request));
     let matches = scan.and_then(|mut scan| std::iter::repeat_with(|| scan.step()).flatten().next());
     let client = ClientInfo { matches: matches.as_ref(), ..CLIENT };

@@ -1,9 +1,11 @@
 //! Tests of the limits on the size of a group's subscriptions.
 
+use super::growth::{send_with_scan, subscribe};
 use super::harness::*;
 use crate::coordinator::RequestId;
 use crate::coordinator::group::ClientInfo;
 use crate::coordinator::group::offsets::TopicsInUse;
+use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use crate::kafka_wire::{ErrorCode, Text};
 
@@ -61,4 +63,62 @@ fn the_subscriptions_of_a_classic_group_share_one_decoding_budget() {
 fn a_classic_group_with_too_many_distinct_topics_keeps_all_offsets() {
     assert!(!are_all_topics_in_use(&classic_group(&[names(0, 50_000).as_slice()])));
     assert!(are_all_topics_in_use(&classic_group(&[names(0, 50_001).as_slice()])));
+}
+
+#[test]
+fn a_classic_group_is_upgraded_only_if_its_distinct_subscriptions_fit() {
+    let lists: Vec<Vec<Text>> = (0..3).map(|prefix| names(prefix, 90_000)).collect();
+    let lists: Vec<&[Text]> = lists.iter().map(Vec::as_slice).collect();
+    let refused = classic_group(&lists).consumer_heartbeat("new", 0);
+    assert_eq!(refused.error_code, ErrorCode::GroupIdNotFound);
+    assert!(refused.error_message.unwrap().contains("250000 topics"));
+}
+
+fn join_with_names(shard: &mut TestShard, member: &str, topics: Vec<Text>) -> ErrorCode {
+    let request = ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(topics), ..consumer_request(member, 0) };
+    shard.send_heartbeat(&request).error_code
+}
+
+/// Creates a consumer group that has room for 100 more topics.
+fn nearly_full_group() -> TestShard {
+    let mut shard = TestShard::new();
+    for prefix in 0..3 {
+        assert_eq!(join_with_names(&mut shard, &format!("large-{prefix}"), names(prefix, 83_300)), ErrorCode::None);
+    }
+    shard
+}
+
+#[test]
+fn a_subscription_is_refused_only_if_it_takes_the_group_beyond_its_limit() {
+    let mut shard = nearly_full_group();
+    assert_eq!(join_with_names(&mut shard, "first", names(9, 101)), ErrorCode::GroupMaxSizeReached);
+    assert_eq!(join_with_names(&mut shard, "first", names(9, 100)), ErrorCode::None);
+    assert_eq!(join_with_names(&mut shard, "equal", names(9, 100)), ErrorCode::None);
+    assert_eq!(join_with_names(&mut shard, "other", names(8, 1)), ErrorCode::GroupMaxSizeReached);
+
+    assert_eq!(join_with_names(&mut shard, "large-0", names(0, 10)), ErrorCode::None);
+    assert_eq!(join_with_names(&mut shard, "other", names(8, 1)), ErrorCode::None);
+}
+
+#[test]
+fn the_matches_of_a_pattern_count_once_for_each_distinct_subscription() {
+    let mut shard = nearly_full_group();
+    let request = |member: &str, epoch: i32| ConsumerGroupHeartbeatRequest {
+        subscribed_topic_regex: Some("late.*".into()),
+        ..subscribe(member, epoch, &[member])
+    };
+    let epoch = send_with_scan(&mut shard, &request("first", 0)).member_epoch;
+    assert_eq!(send_with_scan(&mut shard, &request("second", 0)).error_code, ErrorCode::None);
+
+    for id in 20..80 {
+        shard.create_topic(id, &format!("late-{id}"), 1);
+    }
+    shard.advance(1_000);
+    let refused = send_with_scan(&mut shard, &request("first", epoch));
+    assert_eq!(refused.error_code, ErrorCode::CoordinatorNotAvailable);
+    assert!(refused.error_message.unwrap().contains("250000 topics"));
+
+    assert_eq!(shard.consumer_heartbeat("second", -1).error_code, ErrorCode::None);
+    shard.advance(1_000);
+    assert_eq!(assigned_partitions(&send_with_scan(&mut shard, &request("first", epoch))).len(), 60);
 }
