@@ -40,6 +40,11 @@ impl ConsumerSubscription {
         Self::decode_within(metadata, &mut { usize::MAX })
     }
 
+    /// Decodes only the version, which takes the same time however many topics follow it.
+    pub(crate) fn decode_version(metadata: Bytes) -> Result<i16, DecodeError> {
+        Ok(Reader::new(metadata, false).int16("version")?.min(LATEST_VERSION))
+    }
+
     /// Decodes a subscription and deducts its memory from `budget_bytes`. Fails if the budget is too small.
     pub(crate) fn decode_within(metadata: Bytes, budget_bytes: &mut usize) -> Result<Self, DecodeError> {
         let mut r = Reader::new(metadata, false).with_budget(*budget_bytes);
@@ -112,6 +117,7 @@ mod tests {
         expected = ConsumerSubscription { version: 3, rack_id: Some("r".into()), ..expected };
         assert_eq!((read(&v3), read(&v9)), (expected.clone(), expected));
         assert!(ConsumerSubscription::decode(Bytes::from_static(&v0[..9])).is_err());
+        assert_eq!(ConsumerSubscription::decode_version(Bytes::copy_from_slice(&v9[..2])), Ok(3));
     }
 
     #[test]

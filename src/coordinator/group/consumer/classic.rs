@@ -272,7 +272,6 @@ pub(crate) fn encode_assignment<'a>(
     let partitions: NamedPartitions =
         group_by_topic(partitions).into_iter().filter_map(|(id, indexes)| Some((name(id)?, indexes))).collect();
     let metadata = classic.and_then(|classic| classic.protocols.first()).map(|(_, metadata)| metadata.clone());
-    let subscription = ConsumerSubscription::decode(metadata.unwrap_or_default());
-    let version = subscription.map_or(0, |subscription| subscription.version);
+    let version = ConsumerSubscription::decode_version(metadata.unwrap_or_default()).unwrap_or(0);
     ConsumerAssignment { partitions, ..ConsumerAssignment::default() }.encode(version)
 }
