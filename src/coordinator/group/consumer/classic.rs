@@ -14,6 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::ConsumerGroup;
+use super::access::TopicAccess;
 use super::codec::{group_by_topic, to_partitions};
 use super::member::{ClassicMetadata, ConsumerMember, MemberInfo, MemberState, Subscription};
 use super::validation::GroupError;
@@ -58,9 +59,8 @@ impl ConsumerGroup {
 
         // An assignment would reveal that a topic exists, and its partitions. JoinGroup cannot fail for a single topic,
         // so the denied ones are left out, as they are by a classic leader that gets no metadata for them.
-        if let Some(allows) = client.topic_filter {
-            subscription.topics.retain(|topic| allows(env.image, topic.as_str()));
-        }
+        let allowed = TopicAccess::new(env.image, client.topic_filter).select_allowed(subscription.topics);
+        subscription.topics = allowed.map_err(|error| GroupError::new(ErrorCode::InvalidRequest, error.message))?;
         let info = info_from_join(self.stored_info(&id, instance_id), client, request, &subscription);
         let timeout_ms = info.rebalance_timeout_ms();
         let resubscribed = self.upsert_member(env, &id, info, request.reason.as_ref())?;

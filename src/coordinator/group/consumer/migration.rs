@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::ConsumerGroup;
+use super::access::TopicAccess;
 use super::change::{AssignmentEpoch, Change, GroupEpoch};
 use super::classic::{encode_assignment, resolve_partitions};
 use super::member::{ClassicMetadata, CurrentAssignment, MemberInfo, MemberState, Subscription};
@@ -134,19 +135,13 @@ fn upgrade_members<'a>(
     image: &Image,
     topic_filter: Option<&TopicFilter>,
 ) -> Result<Vec<(&'a Text, UpgradedMember)>, HintedError> {
-    // Members usually name the same topics, so each decision is made only once.
-    let mut decisions: BTreeMap<Text, bool> = BTreeMap::new();
-    let mut may_describe = |topic: &Text| match topic_filter {
-        Some(allows) => *decisions.entry(topic.clone()).or_insert_with(|| allows(image, topic.as_str())),
-        None => true,
-    };
-
+    let mut access = TopicAccess::new(image, topic_filter);
     let mut budget_bytes = GROUP_DECODING_BUDGET_BYTES;
     let mut subscriptions = BTreeSet::new();
     let mut topic_count = 0;
     let mut members = Vec::new();
     for (id, member) in classic.members() {
-        let member = UpgradedMember::from_classic(member, image, &mut budget_bytes, &mut may_describe)?;
+        let member = UpgradedMember::from_classic(member, image, &mut budget_bytes, &mut access)?;
         if subscriptions.insert(Arc::clone(&member.info.subscription)) {
             topic_count += member.info.subscription.names.len();
         }
@@ -173,7 +168,7 @@ impl UpgradedMember {
         member: &ClassicMember,
         image: &Image,
         budget_bytes: &mut usize,
-        may_describe: &mut impl FnMut(&Text) -> bool,
+        access: &mut TopicAccess<'_>,
     ) -> Result<Self, HintedError> {
         let malformed = "the embedded consumer protocol is malformed or has too many entries";
         // A consumer sends the same subscription with each of its protocols, so read the first one.
@@ -190,11 +185,12 @@ impl UpgradedMember {
 
         // A partition that a member may be consuming cannot be left out, because it could then get a second owner. The
         // check uses only names, so that its result does not reveal whether a topic exists.
-        let mut held = assignment.partitions.iter().chain(&subscription.owned);
-        if !held.all(|(topic, _)| may_describe(topic)) {
-            return Err(HintedError::new("a member is assigned a topic that this client may not describe"));
+        for (topic, _) in assignment.partitions.iter().chain(&subscription.owned) {
+            if !access.may_describe(topic)? {
+                return Err(HintedError::new("a member is assigned a topic that this client may not describe"));
+            }
         }
-        subscription.topics.retain(may_describe);
+        subscription.topics = access.select_allowed(subscription.topics)?;
 
         let partitions = |named: &NamedPartitions| {
             let partitions = named.iter().flat_map(|(topic, indexes)| resolve_partitions(image, topic, indexes));

@@ -10,6 +10,7 @@
 //!
 //! Start reading with `member`, `change` and `state`, then continue with `heartbeat`, the entry point.
 
+mod access;
 mod change;
 mod codec;
 mod member;

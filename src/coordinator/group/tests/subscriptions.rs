@@ -1,13 +1,17 @@
 //! Tests of the limits on the size of a group's subscriptions.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use super::growth::{send_with_scan, subscribe};
 use super::harness::*;
 use crate::coordinator::RequestId;
-use crate::coordinator::group::ClientInfo;
 use crate::coordinator::group::offsets::TopicsInUse;
+use crate::coordinator::group::{ClientInfo, TopicFilter};
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::Image;
 
 const CLIENT: ClientInfo<'static> = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None, matches: None };
 
@@ -15,27 +19,30 @@ fn names(prefix: usize, count: usize) -> Vec<Text> {
     (0..count).map(|index| format!("{prefix}{index:05}").into()).collect()
 }
 
+fn join_request(topics: &[Text]) -> JoinGroupRequest {
+    let mut metadata = vec![0_u8, 0];
+    metadata.extend((topics.len() as i32).to_be_bytes());
+    for topic in topics {
+        metadata.extend((topic.as_bytes().len() as i16).to_be_bytes());
+        metadata.extend_from_slice(topic.as_bytes());
+    }
+    metadata.extend((-1_i32).to_be_bytes());
+    let protocol = JoinGroupRequestProtocol { name: "range".into(), metadata: metadata.into(), ..Default::default() };
+    JoinGroupRequest {
+        group_id: "g".into(),
+        session_timeout_ms: 45_000,
+        rebalance_timeout_ms: 60_000,
+        protocol_type: "consumer".into(),
+        protocols: vec![protocol],
+        ..Default::default()
+    }
+}
+
 /// Creates a classic group with one member for each list of topics.
 fn classic_group(subscriptions: &[&[Text]]) -> TestShard {
     let mut shard = TestShard::new();
     for (index, topics) in subscriptions.iter().enumerate() {
-        let mut metadata = vec![0_u8, 0];
-        metadata.extend((topics.len() as i32).to_be_bytes());
-        for topic in *topics {
-            metadata.extend((topic.as_bytes().len() as i16).to_be_bytes());
-            metadata.extend_from_slice(topic.as_bytes());
-        }
-        metadata.extend((-1_i32).to_be_bytes());
-        let protocol =
-            JoinGroupRequestProtocol { name: "range".into(), metadata: metadata.into(), ..Default::default() };
-        let request = JoinGroupRequest {
-            group_id: "g".into(),
-            session_timeout_ms: 45_000,
-            rebalance_timeout_ms: 60_000,
-            protocol_type: "consumer".into(),
-            protocols: vec![protocol],
-            ..Default::default()
-        };
+        let request = join_request(topics);
         shard.with(|groups, env| groups.join(env, RequestId(index as u64), CLIENT, 3, &request));
     }
     shard.advance(3_000);
@@ -121,4 +128,40 @@ fn the_matches_of_a_pattern_count_once_for_each_distinct_subscription() {
     assert_eq!(shard.consumer_heartbeat("second", -1).error_code, ErrorCode::None);
     shard.advance(1_000);
     assert_eq!(assigned_partitions(&send_with_scan(&mut shard, &request("first", epoch))).len(), 60);
+}
+
+/// Denies all topics to the shard's client, and returns the number of decisions.
+fn deny_and_count(shard: &mut TestShard) -> Arc<AtomicUsize> {
+    let decisions = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&decisions);
+    let filter: TopicFilter = Arc::new(move |_: &Image, _: &str| {
+        counter.fetch_add(1, Ordering::Relaxed);
+        false
+    });
+    shard.topic_filter = Some(filter);
+    decisions
+}
+
+#[test]
+fn a_join_authorizes_each_name_once_and_a_limited_number_of_names() {
+    let mut shard = TestShard::new();
+    assert_eq!(shard.consumer_heartbeat("new", 0).error_code, ErrorCode::None);
+    let decisions = deny_and_count(&mut shard);
+
+    let repeated = vec![Text::default(); 60_000];
+    let id = shard.send_join(3, &join_request(&repeated));
+    assert_eq!(shard.join_response(id).unwrap().error_code, ErrorCode::None);
+    assert_eq!(decisions.swap(0, Ordering::Relaxed), 1);
+
+    let id = shard.send_join(3, &join_request(&names(0, 60_000)));
+    assert_eq!(shard.join_response(id).unwrap().error_code, ErrorCode::InvalidRequest);
+    assert_eq!(decisions.load(Ordering::Relaxed), 50_000);
+}
+
+#[test]
+fn an_upgrade_authorizes_a_limited_number_of_names_even_if_all_are_denied() {
+    let mut shard = classic_group(&[names(0, 30_000).as_slice(), names(1, 30_000).as_slice()]);
+    let decisions = deny_and_count(&mut shard);
+    assert_eq!(shard.consumer_heartbeat("new", 0).error_code, ErrorCode::GroupIdNotFound);
+    assert_eq!(decisions.load(Ordering::Relaxed), 50_000);
 }
