@@ -53,6 +53,23 @@ pub(super) const GROUP_DECODING_BUDGET_BYTES: usize = 384 * 1024 * 1024;
 /// The most distinct names that are collected from a group's subscriptions. A larger set makes each insertion slow.
 const MAX_TOPICS_IN_USE: usize = 50_000;
 
+/// Returns the topics that the encoded `subscriptions` name, or all topics if they are malformed or too large.
+pub(super) fn decode_topics_in_use(subscriptions: impl Iterator<Item = Bytes>) -> TopicsInUse {
+    let mut budget_bytes = GROUP_DECODING_BUDGET_BYTES;
+    let mut topics = BTreeSet::new();
+    for metadata in subscriptions {
+        let decoded = ConsumerSubscription::decode_within(metadata, &mut budget_bytes);
+        let Ok(subscription) = decoded else { return TopicsInUse::All };
+        for topic in subscription.topics {
+            topics.insert(topic);
+            if topics.len() > MAX_TOPICS_IN_USE {
+                return TopicsInUse::All;
+            }
+        }
+    }
+    TopicsInUse::Only(topics)
+}
+
 /// A group that uses the classic protocol. A group with no members and no protocol type only stores offsets.
 pub(crate) struct ClassicGroup {
     id: Text,
@@ -279,19 +296,7 @@ impl ClassicGroup {
             return TopicsInUse::Only(BTreeSet::new());
         }
         let protocol = self.protocol.clone().unwrap_or_default();
-        let mut budget_bytes = GROUP_DECODING_BUDGET_BYTES;
-        let mut topics = BTreeSet::new();
-        for member in self.members.values() {
-            let decoded = ConsumerSubscription::decode_within(member.metadata(&protocol), &mut budget_bytes);
-            let Ok(subscription) = decoded else { return TopicsInUse::All };
-            for topic in subscription.topics {
-                topics.insert(topic);
-                if topics.len() > MAX_TOPICS_IN_USE {
-                    return TopicsInUse::All;
-                }
-            }
-        }
-        TopicsInUse::Only(topics)
+        decode_topics_in_use(self.members.values().map(|member| member.metadata(&protocol)))
     }
 
     /// Returns the size of the metadata that [`Self::topics_in_use`] decodes.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
+
 use super::ConsumerGroup;
 use super::codec::group_by_topic;
 use super::member::ConsumerMember;
@@ -9,6 +11,7 @@ use crate::base::ids::TopicId;
 use crate::coordinator::Reply;
 use crate::coordinator::group::Env;
 use crate::coordinator::group::assignor::TopicIdPartition;
+use crate::coordinator::group::classic::decode_topics_in_use;
 use crate::coordinator::group::offsets::TopicsInUse;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::budget::{ResponseBudget, ResponseTooLarge, entry_bytes, string_array_bytes, total_length};
@@ -78,13 +81,25 @@ impl ConsumerGroup {
         bytes
     }
 
-    /// Returns the topics that the members subscribe to, including topics that do not exist.
+    /// Returns the topics that the members subscribe to, including topics that do not exist. A topic that was left out
+    /// for lack of room or of a permission keeps its offsets, because the group resumes from them once it is assigned.
     pub(crate) fn topics_in_use(&self) -> TopicsInUse {
-        if self.has_unresolved_pattern() {
+        let has_omitted_matches = self.pattern_rejection.is_some() && !self.state.patterns.is_empty();
+        if has_omitted_matches || self.has_unresolved_pattern() {
             return TopicsInUse::All;
         }
+        let TopicsInUse::Only(mut topics) = decode_topics_in_use(self.classic_subscriptions().cloned()) else {
+            return TopicsInUse::All;
+        };
         let subscriptions = self.state.index.subscriptions().keys();
-        TopicsInUse::Only(subscriptions.flat_map(|it| self.subscribed_names(it)).cloned().collect())
+        topics.extend(subscriptions.flat_map(|it| self.subscribed_names(it)).cloned());
+        TopicsInUse::Only(topics)
+    }
+
+    /// Returns the subscriptions of the classic members as they sent them, which includes their denied topics.
+    pub(crate) fn classic_subscriptions(&self) -> impl Iterator<Item = &Bytes> {
+        let classic = self.state.members.values().filter_map(|member| member.info.classic.as_ref());
+        classic.filter_map(|classic| classic.protocols.first()).map(|(_, metadata)| metadata)
     }
 }
 

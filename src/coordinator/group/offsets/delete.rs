@@ -221,8 +221,12 @@ impl GroupCoordinatorShard {
         let mut page = group.offsets.find_obsolete(first, budget, has_expired);
         if !page.items.is_empty() {
             budget.spend(group.size(), 0);
-            if let GroupKind::Classic(classic) = &group.kind {
-                budget.spend(1, classic.subscription_bytes());
+            match &group.kind {
+                GroupKind::Classic(classic) => budget.spend(1, classic.subscription_bytes()),
+                GroupKind::Consumer(consumer) => {
+                    budget.spend(1, consumer.classic_subscriptions().map(|metadata| metadata.len()).sum());
+                }
+                GroupKind::Share(_) => {}
             }
             budget.spend_on_append();
             let in_use = group.topics_in_use();

@@ -67,7 +67,7 @@ pub(crate) struct PendingTransaction {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum TopicsInUse {
     Only(BTreeSet<Text>),
-    /// Any topic may be in use: a subscription is undecodable, or has a regex not yet matched against the topics.
+    /// Any topic may be in use: a subscription is undecodable, or has a regex whose matches are not all known.
     All,
 }
 

@@ -124,6 +124,7 @@ fn the_matches_of_a_pattern_count_once_for_each_distinct_subscription() {
     let refused = send_with_scan(&mut shard, &request("first", epoch));
     assert_eq!(refused.error_code, ErrorCode::CoordinatorNotAvailable);
     assert!(refused.error_message.unwrap().contains("250000 topics"));
+    assert!(are_all_topics_in_use(&shard), "the matches that were left out should keep their offsets");
 
     assert_eq!(shard.consumer_heartbeat("second", -1).error_code, ErrorCode::None);
     shard.advance(1_000);
@@ -164,4 +165,14 @@ fn an_upgrade_authorizes_a_limited_number_of_names_even_if_all_are_denied() {
     let decisions = deny_and_count(&mut shard);
     assert_eq!(shard.consumer_heartbeat("new", 0).error_code, ErrorCode::GroupIdNotFound);
     assert_eq!(decisions.load(Ordering::Relaxed), 50_000);
+}
+
+#[test]
+fn a_topic_that_the_upgrading_client_may_not_describe_stays_in_use() {
+    let topics = names(0, 1);
+    let mut shard = classic_group(&[topics.as_slice()]);
+    deny_and_count(&mut shard);
+    assert_eq!(shard.consumer_heartbeat("new", 0).error_code, ErrorCode::None);
+    let in_use = shard.groups.by_id.values().next().unwrap().topics_in_use();
+    assert!(matches!(in_use, TopicsInUse::Only(used) if used.contains(&topics[0])));
 }
