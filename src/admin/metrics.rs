@@ -527,15 +527,23 @@ pub(crate) fn write_coordinators(
     count_by_key(states).into_iter().for_each(|(state, count)| metric.sample(&[("state", &state)], count));
     out.gauge("dohle_transaction_deferred_markers", "Transaction markers that wait for a deleted or stray topic.")
         .value(deferred_markers.iter().sum::<usize>());
-    let help = "Reports of transactions that may have been committed, but hang or were aborted.";
-    out.counter("dohle_transaction_unknown_outcomes_total", help).value(unknown_outcomes);
+    out.counter(
+        "dohle_transaction_unknown_outcomes_total",
+        "Reports of transactions that may have been committed, but hang or were aborted.",
+    )
+    .value(unknown_outcomes);
 
-    let help = "Transactions that this broker's coordinators have begun, by the version of their protocol.";
-    let mut started = out.counter("dohle_transactions_started_total", help);
+    let mut started = out.counter(
+        "dohle_transactions_started_total",
+        "Transactions that this broker's coordinators have begun, by the version of their protocol.",
+    );
     started.sample(&[("version", &1)], versions.version_1);
     started.sample(&[("version", &2)], versions.version_2);
-    let help = "Transactions that were refused because of dohle.transaction.min.version.";
-    out.counter("dohle_transactions_refused_total", help).value(versions.refused);
+    out.counter(
+        "dohle_transactions_refused_total",
+        "Transactions that were refused because of dohle.transaction.min.version.",
+    )
+    .value(versions.refused);
 }
 
 fn list_all_groups(groups: &GroupCoordinatorShard, first: Option<&Text>) -> Page<ListedGroup> {

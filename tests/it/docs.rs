@@ -325,6 +325,13 @@ fn scan_metrics(source: &str) -> Vec<Metric> {
             shared_labels.clear();
         }
     }
+
+    // A metric whose description is in a variable would otherwise be left out of the reference without notice.
+    let written = Regex::new(r#"\.(?:counter|gauge)\([ \n]*"((?:kafka|dohle|process)_[a-z0-9_]+)""#).unwrap();
+    for found in written.captures_iter(source) {
+        let name = &found[1];
+        assert!(metrics.iter().any(|metric| metric.name == name), "the description of {name} must follow its name");
+    }
     metrics
 }
 
