@@ -83,9 +83,9 @@ fn topics_by_subscriptions(spec: &GroupSpec<'_>) -> BTreeMap<Vec<usize>, Vec<(To
 mod tests {
     use std::collections::BTreeSet;
 
-    use super::super::{Assignor, MemberSpec};
     use super::*;
     use crate::base::ids::Uuid;
+    use crate::coordinator::group::assignor::{Assignor, MemberSpec};
 
     #[test]
     fn many_pools_do_not_each_list_all_members() {
