@@ -345,7 +345,7 @@ fn fragment_and_finish(worker: &mut Worker, count: usize) {
     let mut received: Vec<i64> = Vec::new();
     while received.len() < count.div_ceil(2) {
         let offsets: Vec<i64> = worker.fetch(500).into_iter().map(|(offset, _)| offset).collect();
-        // The large batch begins at offset 10. A read may end before it, and then says nothing about the limit.
+        // The large batch begins at offset 10. A read that ends before it does not reach the limit.
         assert!(!offsets.contains(&10) || offsets.len() == 8, "only 16 offsets should be delivered: {offsets:?}");
         assert_eq!(worker.send_acknowledgements(offsets.iter().copied().map(accept).collect()), ErrorCode::None);
         received.extend(offsets.into_iter().filter(|offset| *offset < count as i64));
