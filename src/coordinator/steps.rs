@@ -3,13 +3,13 @@
 //! Network threads wait for a shard's lock, and a client can put its state in any shard by choosing an id. A call whose
 //! work grew with that state would therefore let one client stop all others. The rules are:
 //!
-//! 1. A call counts its work in a [`Budget`], and stops when that is spent. Work is counted in bytes and not in time,
+//! 1. A call counts its work in a `Budget`, and stops when that is spent. Work is counted in bytes and not in time,
 //!    so that a step ends at the same entry in the simulator.
-//! 2. Background work over all entries of a shard is a [`Sweep`]. Its deadline stays due until it has ended, so the
+//! 2. Background work over all entries of a shard is a `Sweep`. Its deadline stays due until it has ended, so the
 //!    shard's timer continues it.
-//! 3. A request that reads or deletes more than one step returns a [`Page`] or a [`Progress`], and its handler calls
+//! 3. A request that reads or deletes more than one step returns a [`Page`] or a `Progress`, and its handler calls
 //!    again.
-//! 4. What must happen in one call is limited when the state is created, as by [`max_group_entries`].
+//! 4. What must happen in one call is limited when the state is created, as by `max_group_entries`.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Range;

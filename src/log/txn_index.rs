@@ -59,7 +59,7 @@ impl IndexEntry for AbortedTransaction {
 /// A search for aborted transactions, which a worker runs without holding the log's mutex.
 ///
 /// A long transaction makes it span any number of segments, so it opens their indexes one at a time, when it runs. They
-/// may have been replaced by then, so its result is valid only if [`Log::is_search_current`] holds afterwards.
+/// may have been replaced by then, so its result is valid only if `Log::is_search_current` holds afterwards.
 #[derive(Default)]
 pub struct AbortedSearch {
     from: Offset,
