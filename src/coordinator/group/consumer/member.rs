@@ -78,14 +78,11 @@ impl MemberInfo {
         MEMBER_OVERHEAD_BYTES + strings.chain(protocols).sum::<usize>()
     }
 
-    /// Estimates the size of the member's records, without the group's id and the assignments. Unlike memory, the log
-    /// has a copy of the subscription for each member.
+    /// Estimates the size of the member's records, without the group's id, the subscription and the assignments.
     pub(super) fn log_bytes(&self, id: &Text) -> usize {
         let strings = self.bytes(id) - MEMBER_OVERHEAD_BYTES;
         let repeated_ids = (RECORDS_PER_MEMBER - 1) * id.as_bytes().len();
-        let subscribed = self.subscription.names.iter().chain(&self.subscription.pattern);
-        let subscription: usize = subscribed.map(|name| 1 + name.as_bytes().len()).sum();
-        RECORDS_PER_MEMBER * RECORD_OVERHEAD_BYTES + strings + repeated_ids + subscription
+        RECORDS_PER_MEMBER * RECORD_OVERHEAD_BYTES + strings + repeated_ids
     }
 }
 
@@ -99,6 +96,11 @@ impl Subscription {
     /// Estimates the memory of this subscription.
     pub fn bytes(&self) -> usize {
         self.names.iter().chain(&self.pattern).map(|text| ENTRY_OVERHEAD_BYTES + text.as_bytes().len()).sum()
+    }
+
+    /// Estimates the size of this subscription in the record of one member.
+    pub(super) fn log_bytes(&self) -> usize {
+        self.names.iter().chain(&self.pattern).map(|text| 1 + text.as_bytes().len()).sum()
     }
 }
 

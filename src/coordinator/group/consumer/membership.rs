@@ -10,6 +10,7 @@ use super::ConsumerGroup;
 use super::change::{AssignmentEpoch, Change};
 use super::member::{ConsumerMember, CurrentAssignment, MemberInfo, MemberState, Subscription};
 use super::reconcile::AssignmentBuilder;
+use super::state::Footprint;
 use super::validation::GroupError;
 use crate::coordinator::AppendError;
 use crate::coordinator::group::Env;
@@ -127,24 +128,25 @@ impl ConsumerGroup {
         old: Option<(&Text, &MemberInfo)>,
         new: (&Text, &MemberInfo),
     ) -> Result<(), AppendError> {
-        // Equal subscriptions are stored once, so charge a member for its subscription only if no other member of the
-        // same principal shares it.
+        // Replacing another principal's member releases nothing that the sender is charged for.
+        let index = &self.state.index;
         let own_old = old.filter(|(_, old)| old.owner == env.owner);
-        let bytes = |(id, info): (&Text, &MemberInfo)| {
-            let subscribers = self.state.index.subscribers_of_owner(info);
-            let is_own = own_old.is_some_and(|(_, old)| old.subscription == info.subscription);
-            info.bytes(id) + if subscribers > usize::from(is_own) { 0 } else { info.subscription.bytes() }
-        };
+        let removed = own_old.map(|(id, info)| Footprint::of(id, info, index.subscribers_of_owner(info) - 1));
+        let removed = removed.unwrap_or_default();
 
-        // The log has a copy of a shared subscription for each member, so a member that adopts one needs no memory but
-        // can add a megabyte of records.
-        let log_excess = |(id, info): (&Text, &MemberInfo)| info.log_bytes(id).saturating_sub(bytes((id, info)));
-        let log_growth = log_excess(new).saturating_sub(own_old.map_or(0, log_excess));
+        let (id, info) = new;
+        let keeps_subscription = own_old.is_some_and(|(_, old)| old.subscription == info.subscription);
+        let added = Footprint::of(id, info, index.subscribers_of_owner(info) - usize::from(keeps_subscription));
+
+        // A member that adopts a shared subscription needs no memory, but can add a megabyte to the group's charge for
+        // its records. Comparing only the member's own records would miss this if it first took an equally large
+        // subscription of its own, which counts towards the total for members.
+        let log_growth = index.log_excess_growth(&env.owner, removed, added, self.id.as_bytes().len());
         env.totals.groups.admit_growth(&env.owner, log_growth).map_err(|_| AppendError::NotAvailable)?;
 
         match old {
-            Some(_) => env.admit_existing_member(own_old.map_or(0, bytes), bytes(new)),
-            None => env.admit_member(0, bytes(new)),
+            Some(_) => env.admit_existing_member(removed.bytes, added.bytes),
+            None => env.admit_member(0, added.bytes),
         }
     }
 

@@ -33,10 +33,35 @@ pub(crate) struct MemberIndex {
     owned_subscriptions: BTreeMap<(Owner, Arc<Subscription>), usize>,
     /// The estimated memory of all member metadata and distinct subscriptions.
     bytes: Amounts,
-    /// The estimated size of the members' records, without the group's id.
+    /// The estimated size of the members' records, without the group's id. See [`Footprint::of`].
     log_bytes: Amounts,
     /// The number of those records.
     records: Amounts,
+}
+
+/// What one member adds to its owner's amounts in a [`MemberIndex`].
+#[derive(Clone, Copy, Default)]
+pub(super) struct Footprint {
+    pub bytes: usize,
+    log_bytes: usize,
+    records: usize,
+}
+
+impl Footprint {
+    /// Measures a member whose subscription is shared by `others` other members of the same principal.
+    pub fn of(id: &Text, info: &MemberInfo, others: usize) -> Self {
+        // Memory holds a subscription once, but the log has a copy for each member. The copies count as at least that
+        // memory, so that a subscription cannot offset the records of another. A member could otherwise hide any number
+        // of copies behind a large subscription, and expose them by leaving, which is never refused.
+        let memory = info.subscription.bytes();
+        let copy = info.subscription.log_bytes();
+        let logged = |subscribers: usize| if subscribers == 0 { 0 } else { memory.max(subscribers * copy) };
+        Self {
+            bytes: info.bytes(id) + if others == 0 { memory } else { 0 },
+            log_bytes: info.log_bytes(id) + logged(others + 1) - logged(others),
+            records: RECORDS_PER_MEMBER,
+        }
+    }
 }
 
 impl GroupState {
@@ -143,11 +168,30 @@ impl MemberIndex {
     /// Returns by how much each principal's records exceed its memory, if the group's id has this length.
     pub fn log_excess(&self, group_id_bytes: usize) -> Amounts {
         let mut excess = Amounts::default();
-        for (owner, records) in self.records.iter() {
-            let log_bytes = self.log_bytes.get(owner) + records * group_id_bytes;
-            excess.add(owner, log_bytes.saturating_sub(self.bytes.get(owner)));
+        for (owner, _) in self.records.iter() {
+            excess.add(owner, self.log_excess_after(owner, Footprint::default(), Footprint::default(), group_id_bytes));
         }
         excess
+    }
+
+    /// Returns by how much [`Self::log_excess`] grows for `owner` if a member with `new` replaces one with `old`.
+    pub(super) fn log_excess_growth(
+        &self,
+        owner: &Owner,
+        old: Footprint,
+        new: Footprint,
+        group_id_bytes: usize,
+    ) -> usize {
+        let before = self.log_excess_after(owner, old, old, group_id_bytes);
+        let after = self.log_excess_after(owner, old, new, group_id_bytes);
+        after.saturating_sub(before)
+    }
+
+    fn log_excess_after(&self, owner: &Owner, old: Footprint, new: Footprint, group_id_bytes: usize) -> usize {
+        let records = self.records.get(owner) + new.records - old.records;
+        let log_bytes = self.log_bytes.get(owner) + new.log_bytes - old.log_bytes;
+        let bytes = self.bytes.get(owner) + new.bytes - old.bytes;
+        (log_bytes + records * group_id_bytes).saturating_sub(bytes)
     }
 
     /// Deduplicates `subscription`: returns the stored copy if a member already has an equal subscription.
@@ -170,10 +214,11 @@ impl MemberIndex {
     fn add_info(&mut self, id: &Text, info: &MemberInfo) {
         *self.subscriptions.entry(info.subscription.clone()).or_default() += 1;
         let count = self.owned_subscriptions.entry(owned_subscription(info)).or_default();
+        let footprint = Footprint::of(id, info, *count);
         *count += 1;
-        self.bytes.add(&info.owner, info.bytes(id) + if *count == 1 { info.subscription.bytes() } else { 0 });
-        self.log_bytes.add(&info.owner, info.log_bytes(id));
-        self.records.add(&info.owner, RECORDS_PER_MEMBER);
+        self.bytes.add(&info.owner, footprint.bytes);
+        self.log_bytes.add(&info.owner, footprint.log_bytes);
+        self.records.add(&info.owner, footprint.records);
         if let Some(instance) = &info.instance_id {
             self.instances.insert(instance.clone(), id.clone());
         }
@@ -189,11 +234,11 @@ impl MemberIndex {
         let key = owned_subscription(info);
         if let Some(count) = self.owned_subscriptions.get_mut(&key) {
             *count -= 1;
-            self.bytes.subtract(&info.owner, info.bytes(id));
-            self.log_bytes.subtract(&info.owner, info.log_bytes(id));
-            self.records.subtract(&info.owner, RECORDS_PER_MEMBER);
+            let footprint = Footprint::of(id, info, *count);
+            self.bytes.subtract(&info.owner, footprint.bytes);
+            self.log_bytes.subtract(&info.owner, footprint.log_bytes);
+            self.records.subtract(&info.owner, footprint.records);
             if *count == 0 {
-                self.bytes.subtract(&info.owner, info.subscription.bytes());
                 self.owned_subscriptions.remove(&key);
             }
         }

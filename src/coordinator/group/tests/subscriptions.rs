@@ -5,9 +5,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::growth::{send_with_scan, subscribe};
 use super::harness::*;
+use crate::base::ledger::Owner;
 use crate::coordinator::RequestId;
 use crate::coordinator::group::offsets::TopicsInUse;
 use crate::coordinator::group::{ClientInfo, TopicFilter};
+use crate::coordinator::totals::Totals;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use crate::kafka_wire::{ErrorCode, Text};
@@ -129,6 +131,36 @@ fn the_matches_of_a_pattern_count_once_for_each_distinct_subscription() {
     assert_eq!(shard.consumer_heartbeat("second", -1).error_code, ErrorCode::None);
     shard.advance(1_000);
     assert_eq!(assigned_partitions(&send_with_scan(&mut shard, &request("first", epoch))).len(), 60);
+}
+
+/// Creates a group whose user has no room left. The member `single` has a subscription of its own, and `sharers` others
+/// share the smaller `names(0, 1_000)`. From 15 of them on, their records exceed the memory of that subscription.
+fn group_without_room(sharers: usize) -> TestShard {
+    let mut shard = TestShard::new();
+    shard.owner = Owner::new("User:eve");
+    for number in 0..sharers {
+        assert_eq!(join_with_names(&mut shard, &format!("sharer-{number}"), names(0, 1_000)), ErrorCode::None);
+    }
+    assert_eq!(join_with_names(&mut shard, "single", names(1, 2_000)), ErrorCode::None);
+    shard.totals = Totals::new(u64::MAX, 1, 0);
+    shard
+}
+
+#[test]
+fn adopting_a_smaller_subscription_needs_room_only_if_the_charge_grows() {
+    let adopt = |sharers| join_with_names(&mut group_without_room(sharers), "single", names(0, 1_000));
+    assert_eq!(adopt(2), ErrorCode::None);
+    assert_eq!(adopt(20), ErrorCode::CoordinatorNotAvailable);
+}
+
+#[test]
+fn a_large_subscription_does_not_hide_the_records_of_a_shared_one() {
+    let mut shard = group_without_room(20);
+    assert_eq!(join_with_names(&mut shard, "sharer-0", names(2, 20_000)), ErrorCode::None);
+    assert_eq!(join_with_names(&mut shard, "single", names(0, 1_000)), ErrorCode::CoordinatorNotAvailable);
+
+    // Giving up the large subscription therefore adds nothing to the charge, and needs no room.
+    assert_eq!(join_with_names(&mut shard, "sharer-0", names(2, 1)), ErrorCode::None);
 }
 
 /// Denies all topics to the shard's client, and returns the number of decisions.
