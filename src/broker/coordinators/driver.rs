@@ -1,6 +1,5 @@
 //! The background task that loads and activates this broker's coordinators and runs timers.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,7 +9,6 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{Shard, ShardStateMachine, ShardTable};
 use crate::base::executor::Worker;
 use crate::base::ids::PartitionIndex;
-use crate::base::sync::Mutex;
 use crate::broker::Broker;
 
 /// How often a follower of a coordinator's partition replays new records, to be ready to take over.
@@ -35,13 +33,11 @@ struct Driver<'a, C: ShardStateMachine> {
     coordinators: &'a ShardTable<C>,
     /// The worker that runs coordinator timers. It is separate so that log replays cannot delay the timers.
     ticker: &'a dyn Worker,
-    /// The addresses of the shards whose tick is waiting for that worker. An index could pass to a new shard.
-    queued_ticks: Arc<Mutex<BTreeSet<usize>>>,
 }
 
 impl<'a, C: ShardStateMachine> Driver<'a, C> {
     fn new(coordinators: &'a ShardTable<C>, ticker: &'a dyn Worker) -> Self {
-        Self { coordinators, ticker, queued_ticks: Arc::default() }
+        Self { coordinators, ticker }
     }
 
     async fn run(&self) {
@@ -85,14 +81,11 @@ impl<'a, C: ShardStateMachine> Driver<'a, C> {
     /// Queues at most one tick of a shard. Shards that stay due, because they work off a backlog in portions, would
     /// otherwise fill the worker's queue ahead of the timers of all others.
     async fn queue_tick(&self, shard: &Arc<Shard<C>>) {
-        let address = Arc::as_ptr(shard).addr();
-        let is_new = self.queued_ticks.lock().insert(address);
-        if !is_new {
+        if shard.is_tick_queued.swap(true, Ordering::SeqCst) {
             return;
         }
-        let queued_ticks = Arc::clone(&self.queued_ticks);
-        let tick = move |shard: &Shard<C>| {
-            queued_ticks.lock().remove(&address);
+        let tick = |shard: &Shard<C>| {
+            shard.is_tick_queued.store(false, Ordering::SeqCst);
             shard.tick();
         };
         self.run_job(shard, tick).await;

@@ -48,6 +48,8 @@ pub struct Shard<C: ShardStateMachine> {
     write_rates: Arc<WriteRates>,
     /// Whether a call of `advance` is waiting for a worker.
     pub(super) is_advance_queued: AtomicBool,
+    /// Whether a call of `tick` is waiting for a worker.
+    pub(super) is_tick_queued: AtomicBool,
     /// Keeps replays from overlapping when the log moves to another disk, which has other workers.
     replay_lock: Mutex<()>,
     /// Held by the thread that is next in line for `state`. Without it, a thread that takes one step after another
@@ -136,6 +138,7 @@ impl<C: ShardStateMachine> Shard<C> {
         let state = std::sync::Mutex::new(ShardState::new());
         let committed = Mutex::default();
         let is_advance_queued = AtomicBool::new(false);
+        let is_tick_queued = AtomicBool::new(false);
         let replay_lock = Mutex::default();
         let turnstile = Mutex::default();
         Self {
@@ -147,6 +150,7 @@ impl<C: ShardStateMachine> Shard<C> {
             alarm,
             write_rates,
             is_advance_queued,
+            is_tick_queued,
             replay_lock,
             turnstile,
             state,

@@ -71,10 +71,6 @@ struct MarkerSender<'a> {
 
 /// Writes pending transaction markers until the broker stops.
 pub(in crate::broker) async fn run(broker: Broker, completions: Arc<CompletionQueue>) {
-    complete_all(&broker, &completions).await;
-}
-
-async fn complete_all(broker: &Broker, completions: &CompletionQueue) {
     let queues = Arc::new(MarkerQueues::new());
     let mut in_flight = FuturesUnordered::new();
     loop {
@@ -82,7 +78,7 @@ async fn complete_all(broker: &Broker, completions: &CompletionQueue) {
             biased;
             () = completions.pushed.notified() => {
                 for completion in completions.take() {
-                    in_flight.push(spawn_completion(broker, &queues, completion).join());
+                    in_flight.push(spawn_completion(&broker, &queues, completion).join());
                 }
             }
             Some(()) = in_flight.next() => {}
