@@ -91,10 +91,14 @@ impl ConsumerGroup {
         unwritten_bytes: usize,
     ) -> Result<usize, LimitExceeded> {
         let growth = resolved_bytes(resolved).saturating_sub(self.pattern_bytes(pattern));
-        for (owner, subscribed) in self.owned_patterns() {
-            if growth > 0 && subscribed == pattern {
-                env.totals.groups.admit_growth(owner, unwritten_bytes + growth)?;
-            }
+        if growth == 0 {
+            return Ok(0);
+        }
+        let subscriptions = self.state.index.owned_subscriptions();
+        let with_pattern = subscriptions.filter(|(_, subscription)| subscription.pattern.as_ref() == Some(pattern));
+        let owners: BTreeSet<&Owner> = with_pattern.map(|(owner, _)| owner).collect();
+        for owner in owners {
+            env.totals.groups.admit_growth(owner, unwritten_bytes + growth)?;
         }
         Ok(growth)
     }
