@@ -128,6 +128,11 @@ impl Configs {
         self.topic_value::<String>(topic, DURABILITY, CLUSTER_DURABILITY).is_some_and(|value| value == FSYNC)
     }
 
+    /// Returns the lowest version of the transaction protocol that producers may use, if the cluster has set one.
+    pub(crate) fn transaction_min_version(&self) -> Option<i16> {
+        self.value(&ConfigScope::Cluster, TRANSACTION_MIN_VERSION)?.trim().parse().ok()
+    }
+
     /// Returns the node's leader or follower throttle in bytes per second, or `None` if it is unlimited.
     pub(crate) fn throttle_rate(&self, node: NodeId, key: &str) -> Option<u64> {
         let own = self.value(&ConfigScope::Node(node), key);

@@ -17,7 +17,6 @@ use crate::kafka_wire::messages::add_partitions_to_txn::{
 };
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
-use crate::metadata::configs::{ConfigScope, TRANSACTION_MIN_VERSION};
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
@@ -169,9 +168,7 @@ impl TxnCoordinatorShard {
 
 /// Returns whether the cluster is configured to refuse the older protocol.
 fn requires_version_2(image: &Image) -> bool {
-    let configured = image.configs().value(&ConfigScope::Cluster, TRANSACTION_MIN_VERSION);
-    let min_version = configured.and_then(|value| value.trim().parse::<i16>().ok());
-    min_version.is_some_and(|version| version >= TXN_VERSION_2)
+    image.configs().transaction_min_version().is_some_and(|version| version >= TXN_VERSION_2)
 }
 
 /// Returns the partitions of a request, or `None` if one of them does not exist.
