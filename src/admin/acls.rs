@@ -64,7 +64,7 @@ impl Acls for AclsService {
 
     async fn check(&self, request: Request<Access>) -> Result<Response<AccessDecision>, Status> {
         let Access { principal, host, operation, resource_type, name } = request.into_inner();
-        let user = principal.strip_prefix("User:");
+        let user = Principal::name_of(&principal);
         let user = user.ok_or_else(|| Status::invalid_argument("the principal must start with `User:`"))?;
         let address = host.parse().map_err(|_| Status::invalid_argument("the host must be an IP address"))?;
         let operation = parse(Operation::VALUES, &operation)?;

@@ -29,6 +29,7 @@ use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::peer_transport::{LivenessResult, Prober};
 use crate::quorum::{Controller, Member, SetOnce};
+use crate::security::Principal;
 use crate::server::http_auth::current_owner;
 use crate::server::kafka::PortMetrics;
 use crate::server::registry::SchemaRegistry;
@@ -197,7 +198,7 @@ impl NodeHandle {
     pub async fn submit(&self, command: &Command, origin: &RecordOrigin) -> Result<Reply, Status> {
         let broker = self.broker()?;
         let partitions = command.count_mutations(&broker.image(), broker.settings().number(key!("num.partitions")));
-        let user = origin.principal.strip_prefix("User:").unwrap_or(&origin.principal);
+        let user = Principal::name_of(&origin.principal).unwrap_or(&origin.principal);
         let port = self.state()?.services.kafka.as_ref().filter(|_| partitions > 0);
         let charged = port.map(|port| port.client_quotas.admit_admin_mutations(user, partitions));
         let charged = charged.transpose().map_err(|wait| quota_exceeded(user, wait))?;

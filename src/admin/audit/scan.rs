@@ -16,6 +16,7 @@ use crate::base::World;
 use crate::grpc::admin::{self as proto, AuditFilter};
 use crate::grpc::controller::audit_store_server::AuditStore;
 use crate::grpc::controller::{EncodedAuditPage, ScanAuditReply, ScanAuditRequest};
+use crate::security::Principal;
 use crate::server::audit::{AuditEvent, AuditLog, VARIOUS};
 use crate::server::lazy_reactor::LazyReactor;
 
@@ -118,7 +119,7 @@ async fn read_page(log: AuditLog, request: ScanAuditRequest) -> Result<ScanAudit
 /// results. For the same reason, a summary matches a period that overlaps any part of its time span.
 fn is_match(filter: &AuditFilter, event: &AuditEvent) -> bool {
     let equals = |wanted: &str, value: &str| wanted.is_empty() || wanted.eq_ignore_ascii_case(value);
-    let is_user = event.principal.strip_prefix("User:") == Some(filter.principal.as_str());
+    let is_user = Principal::name_of(&event.principal) == Some(filter.principal.as_str());
     let principal_matches = filter.principal.is_empty() || filter.principal == event.principal || is_user;
     filter.since_ms.is_none_or(|since| event.time_ms >= since)
         && filter.until_ms.is_none_or(|until| event.earliest_time_ms() <= until)
