@@ -550,6 +550,27 @@ mod tests {
         }
     }
 
+    type Log = Vec<LogRecord>;
+
+    /// Owns what an [`Env`] borrows.
+    struct Fixture<L> {
+        image: Image,
+        totals: Totals,
+        log: L,
+        reminders: Vec<Reminder>,
+    }
+
+    impl<L: CoordinatorLog> Fixture<L> {
+        fn new(totals: Totals, log: L) -> Self {
+            Self { image: Image::default(), totals, log, reminders: Vec::new() }
+        }
+
+        fn env(&mut self) -> Env<'_> {
+            let Self { image, totals, log, reminders } = self;
+            Env { now: Millis(0), wall: WallMillis(0), image, totals, log, reminders }
+        }
+    }
+
     fn replay(log: &[LogRecord]) -> ShareCoordinatorShard {
         let mut shard = ShareCoordinatorShard::default();
         for (offset, record) in (0..).zip(log) {
@@ -594,10 +615,9 @@ mod tests {
 
     #[test]
     fn state_stays_charged_to_its_owner_after_a_write_and_a_failover() {
-        let (mut shard, mut log, image) = (ShareCoordinatorShard::default(), Vec::new(), Image::default());
-        let totals = &Totals::new(0, 100_000, 0);
-        let reminders = &mut Vec::new();
-        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let mut shard = ShareCoordinatorShard::default();
+        let mut fixture = Fixture::new(Totals::new(0, 100_000, 0), Log::new());
+        let env = &mut fixture.env();
         let [mallory, billing] = ["User:mallory", "User:billing"].map(Owner::new);
         let start = StartPosition { offset: Offset(0), epoch: LeaderEpoch(0) };
         let many = (0..100).map(|index| ((KEY.0, index), start)).collect();
@@ -606,56 +626,48 @@ mod tests {
         only(shard.initialize(env, &"other".into(), &billing, vec![(KEY, start)], None)).unwrap();
         let state = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
         only(shard.write(env, &GROUP, vec![(KEY, StoredState { owner: Text::default(), ..state })])).unwrap();
-        let usage = totals.usage();
+        let usage = env.totals.usage();
 
-        shard = replay(&log);
-        let reminders = &mut Vec::new();
-        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        shard = replay(&fixture.log);
+        let env = &mut fixture.env();
         shard.activate(env);
-        assert_eq!(totals.usage(), usage);
+        assert_eq!(env.totals.usage(), usage);
         shard.delete(env, &GROUP, |_| true, shard.version(&GROUP));
-        assert_eq!(totals.usage(), usage[..1]);
+        assert_eq!(env.totals.usage(), usage[..1]);
     }
 
     #[test]
     fn ranges_are_stored_beyond_the_share_and_charged_until_they_are_finished() {
         let mut shard = ShareCoordinatorShard::default();
-        let mut log: Vec<LogRecord> = Vec::new();
-        let image = Image::default();
-        let totals = &Totals::new(0, 100_000, 0);
-        let reminders = &mut Vec::new();
-        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let mut fixture = Fixture::new(Totals::new(0, 100_000, 0), Log::new());
+        let env = &mut fixture.env();
         let start = StartPosition { offset: Offset(0), epoch: LeaderEpoch(0) };
         only(shard.initialize(env, &GROUP, &Owner::new("User:mallory"), vec![(KEY, start)], None)).unwrap();
         let state = only(shard.read(env, &GROUP, vec![(KEY, 1)])).unwrap();
-        let fixed_bytes = totals.groups.used();
+        let fixed_bytes = env.totals.groups.used();
 
         let ranges: Vec<_> = (0..10_000).map(|at| (2 * at + 1, 2 * at + 1, ACKNOWLEDGED, 1)).collect();
         let stored = only(shard.write(env, &GROUP, vec![(KEY, with_batches(&state, 0, &ranges))])).unwrap();
         assert_eq!(stored.state_batches.len(), ranges.len());
-        let used = totals.groups.used();
+        let used = env.totals.groups.used();
         assert!(used >= size_of_val(&stored.state_batches[..]) as u64);
-        assert!(!may_grow(totals, &stored));
+        assert!(!may_grow(env.totals, &stored));
 
-        shard = replay(&log);
-        let reminders = &mut Vec::new();
-        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        shard = replay(&fixture.log);
+        let env = &mut fixture.env();
         shard.activate(env);
-        assert_eq!(totals.groups.used(), used);
+        assert_eq!(env.totals.groups.used(), used);
 
         let finished = only(shard.write(env, &GROUP, vec![(KEY, with_batches(&state, 20_000, &[]))])).unwrap();
-        assert_eq!(totals.groups.used(), fixed_bytes);
-        assert!(may_grow(totals, &finished));
+        assert_eq!(env.totals.groups.used(), fixed_bytes);
+        assert!(may_grow(env.totals, &finished));
     }
 
     #[test]
     fn a_reset_whose_new_state_does_not_fit_changes_no_partition() {
         let mut shard = ShareCoordinatorShard::default();
-        let mut log: Vec<LogRecord> = Vec::new();
-        let image = Image::default();
-        let totals = &Totals::new(0, 100_000, 0);
-        let reminders = &mut Vec::new();
-        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let mut fixture = Fixture::new(Totals::new(0, 100_000, 0), Log::new());
+        let env = &mut fixture.env();
         let mallory = Owner::new("User:mallory");
         let start_at = |count: i32, offset: i64| -> Vec<(PartitionKey, StartPosition)> {
             let start = StartPosition { offset: Offset(offset), epoch: LeaderEpoch(0) };
@@ -695,11 +707,8 @@ mod tests {
     #[test]
     fn uncommitted_records_are_charged_to_the_owner_of_the_state() {
         let mut shard = ShareCoordinatorShard::default();
-        let mut log = ChargedLog::default();
-        let image = Image::default();
-        let totals = &Totals::unlimited();
-        let reminders = &mut Vec::new();
-        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let mut fixture = Fixture::new(Totals::unlimited(), ChargedLog::default());
+        let env = &mut fixture.env();
         let mallory = Owner::new("User:mallory");
         let start = StartPosition { offset: Offset(0), epoch: LeaderEpoch(0) };
 
@@ -709,15 +718,14 @@ mod tests {
 
         // A leader's write does not name the owner.
         only(shard.write(env, &GROUP, vec![(KEY, StoredState { owner: Text::default(), ..state })])).unwrap();
-        assert_eq!(log.charged, vec![mallory; 3]);
+        assert_eq!(fixture.log.charged, vec![mallory; 3]);
     }
 
     #[test]
     fn a_reminder_names_the_owner_of_the_state() {
-        let (mut shard, mut log, image) = (ShareCoordinatorShard::default(), Vec::new(), Image::default());
-        let totals = &Totals::unlimited();
-        let reminders = &mut Vec::new();
-        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let mut shard = ShareCoordinatorShard::default();
+        let mut fixture = Fixture::new(Totals::unlimited(), Log::new());
+        let env = &mut fixture.env();
         let mallory = Owner::new("User:mallory");
         let start = StartPosition { offset: Offset(0), epoch: LeaderEpoch(0) };
         only(shard.initialize(env, &GROUP, &mallory, vec![(KEY, start)], None)).unwrap();
@@ -730,10 +738,9 @@ mod tests {
 
     #[test]
     fn a_new_leader_a_reset_and_a_deletion_fence_earlier_writers() {
-        let (mut shard, mut log, image) = (ShareCoordinatorShard::default(), Vec::new(), Image::default());
-        let reminders = &mut Vec::new();
-        let totals = &Totals::unlimited();
-        let env = &mut Env { now: Millis(0), wall: WallMillis(0), image: &image, totals, log: &mut log, reminders };
+        let mut shard = ShareCoordinatorShard::default();
+        let mut fixture = Fixture::new(Totals::unlimited(), Log::new());
+        let env = &mut fixture.env();
         let at = |offset| vec![(KEY, StartPosition { offset: Offset(offset), epoch: LeaderEpoch(0) })];
         assert_eq!(only(shard.read(env, &GROUP, vec![(KEY, 1)])), Err(ErrorCode::UnknownTopicOrPartition));
         shard.initialize(env, &GROUP, &Owner::CLUSTER, at(5), None);
@@ -755,7 +762,7 @@ mod tests {
         shard.read(env, &GROUP, vec![(KEY, 2)]);
         assert_eq!(only(shard.write(env, &GROUP, vec![(KEY, second)])), Err(ErrorCode::FencedStateEpoch));
 
-        let replayed = replay(&log);
+        let replayed = replay(&fixture.log);
         assert_eq!((replayed.groups, replayed.last_offset), (shard.groups, shard.last_offset));
     }
 }
