@@ -318,6 +318,10 @@ fn config(host: &NodeHost, cluster: &Cluster, workload_flags: Vec<RawSetting>) -
     ] {
         flags.push(RawSetting::from_set_arg(setting).expect("the setting is a key=value pair"));
     }
+    if cluster.workload.requires_txn_version_2 {
+        let setting = "dohle.transaction.min.version=2";
+        flags.push(RawSetting::from_set_arg(setting).expect("the setting is a key=value pair"));
+    }
     if !plan.is_compacted {
         // The main topic is not compacted, and the other compacted logs are small. Limit the cleaner, so that it still
         // needs several passes and is running when a topic is deleted.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::MIN_INSYNC;
+use super::transactions::{TxnVersions, VERSION_1, VERSION_2};
 use crate::world::rng::SharedRng;
 
 /// The work that the simulated clients do, in addition to producing and consuming records.
@@ -15,6 +16,8 @@ pub struct Workload {
     pub protection: Protection,
     /// Whether the run also draws from all operator actions, and may end with a fault still present.
     pub is_mixed: bool,
+    /// Whether the cluster refuses the older transaction protocol.
+    pub requires_txn_version_2: bool,
 }
 
 /// The clients that process the main topic.
@@ -42,7 +45,14 @@ impl Workload {
     /// Returns a workload for an open cluster whose topics do not change.
     pub fn only(processing: Processing) -> Self {
         let protection = Protection::Open;
-        Self { processing, has_topic_changes: false, has_schema_registry: false, protection, is_mixed: false }
+        Self {
+            processing,
+            has_topic_changes: false,
+            has_schema_registry: false,
+            protection,
+            is_mixed: false,
+            requires_txn_version_2: false,
+        }
     }
 
     pub fn records(has_schema_registry: bool) -> Self {
@@ -61,7 +71,14 @@ impl Workload {
         let protection = if rng.chance(12) { secured } else { Protection::Open };
         // The registry's clients do not log in.
         let has_schema_registry = rng.chance(25) && protection == Protection::Open;
-        Self { processing, has_topic_changes: rng.chance(80), has_schema_registry, protection, is_mixed: true }
+        let has_topic_changes = rng.chance(80);
+        let requires_txn_version_2 = rng.chance(15);
+        Self { processing, has_topic_changes, has_schema_registry, protection, is_mixed: true, requires_txn_version_2 }
+    }
+
+    /// Draws a version of the transaction protocol that the cluster accepts.
+    pub fn pick_txn_versions(self, rng: &SharedRng) -> TxnVersions {
+        if self.requires_txn_version_2 { VERSION_2 } else { *rng.pick(&[VERSION_1, VERSION_2]) }
     }
 
     pub fn has_transactions(self) -> bool {

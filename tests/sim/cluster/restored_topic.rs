@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 
 use super::clients::OPTIONS;
 use super::node::NAMES;
-use super::transactions::{Requester, TxnProducer, VERSION_1, VERSION_2, fetch_committed};
+use super::transactions::{Requester, TxnProducer, fetch_committed};
 use super::{Cluster, Phase};
 use crate::world::rng::SharedRng;
 
@@ -201,7 +201,7 @@ impl TestTopic<'_> {
         let mut producer = match self.producer.take() {
             Some(producer) => producer,
             None => {
-                let versions = *self.rng.pick(&[VERSION_1, VERSION_2]);
+                let versions = self.cluster.workload.pick_txn_versions(self.rng);
                 TxnProducer::init(self.client, NAME.into(), versions, TRANSACTION_TIMEOUT_MS).await.ok()?
             }
         };

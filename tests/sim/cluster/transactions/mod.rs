@@ -40,7 +40,7 @@ pub use convergence::{convergence_blocker, ends};
 pub use operator::end_hanging;
 pub use outcomes::{InputRange, STATE_PREFIX, TxnChecker};
 use processor::Processor;
-pub use producer::{GroupIdentity, TxnProducer, VERSION_1, VERSION_2};
+pub use producer::{GroupIdentity, TxnProducer, TxnVersions, VERSION_1, VERSION_2};
 pub use reader::fetch_committed;
 pub use requests::{GROUP_KEY_TYPE, Requester, TXN_KEY_TYPE, find_coordinator};
 pub use writer::TxnWriter;
@@ -103,6 +103,7 @@ async fn abandon_transactions(cluster: &Cluster, client: &Client, rng: SharedRng
 }
 
 async fn begin_and_abandon(client: &Client, id: Text, rng: &SharedRng) -> Result<(), ClientError> {
+    // No check needs these transactions to begin, so they also try the older protocol where the cluster refuses it.
     let versions = *rng.pick(&[VERSION_1, VERSION_2]);
     let mut producer = TxnProducer::init(client, id, versions, ABANDONED_TIMEOUT_MS).await?;
     for output in (0..OUTPUT_PARTITIONS).map(PartitionIndex) {

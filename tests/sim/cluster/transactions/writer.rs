@@ -10,7 +10,7 @@ use dohle::kafka_wire::Text;
 use tokio::time::sleep;
 
 use super::outcomes::{InputRange, STATE_PREFIX, TxnNumber, encode_value, result_partition, state_partition};
-use super::producer::{GroupIdentity, TxnProducer, VERSION_1, VERSION_2};
+use super::producer::{GroupIdentity, TxnProducer};
 use super::{OUTPUT, OUTPUT_PARTITIONS};
 use crate::cluster::{Cluster, Phase};
 use crate::world::rng::SharedRng;
@@ -32,7 +32,7 @@ impl<'a> TxnWriter<'a> {
         id: Text,
         timeout_ms: i32,
     ) -> Result<Self, ClientError> {
-        let versions = *rng.pick(&[VERSION_1, VERSION_2]);
+        let versions = cluster.workload.pick_txn_versions(rng);
         let producer = TxnProducer::init(client, id, versions, timeout_ms).await?;
         cluster.outcomes().on_initialized(producer.identity());
         let writer = Self { cluster, rng, producer };
