@@ -272,19 +272,24 @@ impl Partition {
 
     /// Returns the offset range that has not been compacted yet, if the topic is compacted and a pass is worthwhile.
     pub fn dirty_range(&self) -> Result<Option<DirtyRange>, PartitionError> {
+        self.dirty_range_below(Offset(i64::MAX))
+    }
+
+    /// Like `dirty_range`, but the range ends at or before `limit`.
+    pub(crate) fn dirty_range_below(&self, limit: Offset) -> Result<Option<DirtyRange>, PartitionError> {
         let wall = self.context.wall();
         let mut state = self.lock();
         let Some(rules) = state.settings.cleanup.compact else { return Ok(None) };
         if state.log.is_moving() || state.maintenance.compaction_stalled_at == Some(state.log.active_base()) {
             return Ok(None);
         }
-        let bound = state.last_stable_offset();
+        let bound = state.last_stable_offset().min(limit);
         let dirty = state.log.dirty_range(&rules, bound, wall).map_err(|error| self.on_locked_read_failed(error))?;
         Ok(dirty.should_compact(&rules).then_some(dirty))
     }
 
-    /// Starts compacting the offsets in `dirty`, or returns `None` if the topic is no longer compacted. The caller must
-    /// first call `dirty_range`, and then sync the recovery point checkpoint to disk.
+    /// Starts compacting the offsets in `dirty`, or returns `None` if the topic is no longer compacted. The range must
+    /// come from `dirty_range`, and must not exceed the recovery point in the checkpoint on disk.
     pub fn begin_compaction(
         &self,
         dirty: &DirtyRange,

@@ -3,6 +3,10 @@
 //!
 //! Log maintenance (`maintenance.rs`) finds the dirty logs, and checks each again after a pass because one pass may not
 //! be enough. A log whose compaction failed is not retried until it has changed.
+//!
+//! A pass covers only records below the recovery point in the disk's checkpoint, which lists all logs and is replaced
+//! as a whole. One write serves all logs that are queued by then, so there is at most one for each round of
+//! maintenance, however many logs that round has found.
 
 use std::fmt::Display;
 use std::sync::{Arc, Weak};
@@ -16,9 +20,10 @@ use super::compaction_schedule::{CompactionSchedule, Turn};
 use super::log_dirs::DiskIndex;
 use crate::base::error::HintedError;
 use crate::base::executor::Worker;
+use crate::base::ids::Offset;
 use crate::broker::Broker;
 use crate::config::key;
-use crate::log::{Compaction, CompactionStep, DeletedFiles};
+use crate::log::{Compaction, CompactionStep, DeletedFiles, DirtyRange};
 use crate::metadata::configs::ConfigScope;
 use crate::partition::Partition;
 
@@ -33,8 +38,15 @@ struct AfterStep {
 
 /// The compaction of one log, between two steps.
 enum Job {
-    Queued(Weak<Partition>),
-    Started { partition: Arc<Partition>, pass: Box<Compaction> },
+    /// `until` is the end of the range that was dirty when the log was queued.
+    Queued {
+        partition: Weak<Partition>,
+        until: Offset,
+    },
+    Started {
+        partition: Arc<Partition>,
+        pass: Box<Compaction>,
+    },
 }
 
 /// The queue of logs to compact, and the compaction passes in progress.
@@ -54,10 +66,11 @@ impl CompactionQueue {
     }
 
     /// Queues a log for compaction, replacing any earlier entry for it.
-    pub(crate) fn enqueue(&mut self, partition: &Arc<Partition>, dirty_ppm: u32) {
+    pub(crate) fn enqueue(&mut self, partition: &Arc<Partition>, range: &DirtyRange) {
         let owner = self.broker.image().owners().of(&ConfigScope::Topic(partition.topic));
         let log = (partition.topic, partition.index);
-        self.schedule.enqueue(owner, log, dirty_ppm, Job::Queued(Arc::downgrade(partition)));
+        let job = Job::Queued { partition: Arc::downgrade(partition), until: range.until };
+        self.schedule.enqueue(owner, log, range.dirty_ppm(), job);
     }
 
     /// Runs steps until one replaces segments. Returns their files, with the delay before they may be deleted.
@@ -98,7 +111,7 @@ async fn take_turn(
 
     let started_at = Instant::now();
     let after = match job {
-        Job::Queued(partition) => begin_pass(broker.clone(), disk, worker, partition, key_bytes).await,
+        Job::Queued { partition, until } => begin_pass(broker.clone(), disk, worker, partition, until, key_bytes).await,
         Job::Started { partition, pass } => continue_pass(worker, partition, pass, bytes_per_second).await,
     };
     (turn, started_at.elapsed(), after)
@@ -109,6 +122,7 @@ async fn begin_pass(
     disk: DiskIndex,
     worker: Arc<dyn Worker>,
     partition: Weak<Partition>,
+    until: Offset,
     key_bytes: usize,
 ) -> AfterStep {
     let Some(partition) = partition.upgrade().filter(|it| broker.has_partition(it)) else {
@@ -117,12 +131,20 @@ async fn begin_pass(
     let started = {
         let partition = Arc::clone(&partition);
         let begin = move || {
-            let Some(dirty_range) = partition.dirty_range()? else { return Ok(None) };
-            // `begin_compaction` requires that the recovery point has been checkpointed.
-            let written = broker.storage().log_dirs.checkpoint(disk, std::iter::once(&partition));
-            let is_written = broker.storage().check_checkpoint(disk, written)
-                && broker.storage().log_dirs.disk_of(&partition) == disk;
-            if is_written { partition.begin_compaction(&dirty_range, key_bytes) } else { Ok(None) }
+            let log_dirs = &broker.storage().log_dirs;
+            let Some(current) = partition.dirty_range()?.filter(|_| log_dirs.disk_of(&partition) == disk) else {
+                return Ok(None);
+            };
+
+            // The log may have grown or been truncated while it was queued. Newer records must not cause a write of the
+            // checkpoint, or every pass over a busy log would need one.
+            let written = log_dirs.checkpoint_through(disk, &partition, until.min(current.until));
+            if !broker.storage().check_checkpoint(disk, written) {
+                return Ok(None);
+            }
+            let Some(limit) = log_dirs.checkpointed_recovery_point(disk, &partition) else { return Ok(None) };
+            let Some(dirty_range) = partition.dirty_range_below(limit)? else { return Ok(None) };
+            partition.begin_compaction(&dirty_range, key_bytes)
         };
         worker.call(begin).await
     };

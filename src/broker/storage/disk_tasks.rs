@@ -129,7 +129,7 @@ async fn maintain_logs(broker: Broker, disk: DiskIndex) {
             }
             Some(mut outcome) = OptionFuture::from(round.as_mut()) => {
                 round = None;
-                outcome.dirty.iter().for_each(|(partition, ppm)| compactions.enqueue(partition, *ppm));
+                outcome.dirty.iter().for_each(|(partition, range)| compactions.enqueue(partition, range));
                 follow_ups.extend(start_follow_ups(&broker, &mut outcome));
                 maintenance.finish_round(outcome);
             }

@@ -478,6 +478,29 @@ impl LogDirs {
         self.write_locked(disk, &guard)
     }
 
+    /// Makes sure that a disk's checkpoint has a partition's recovery point, unless it has one of at least `needed`
+    /// already. Blocks on disk I/O.
+    ///
+    /// A write costs as much for one replica as for all, so it includes all. Later calls for other replicas then need
+    /// no write, if their records were flushed before this one.
+    pub fn checkpoint_through(&self, disk: DiskIndex, partition: &Partition, needed: Offset) -> Result<(), LogError> {
+        if self.checkpointed_recovery_point(disk, partition).is_some_and(|saved| saved >= needed) {
+            return self.dirs[disk].check_usable();
+        }
+        self.checkpoint(disk, self.replicas_on(disk).iter())
+    }
+
+    /// Returns the recovery point that a disk's checkpoint file is known to have for an open replica on that disk.
+    /// Waits for a checkpoint that is being written.
+    pub fn checkpointed_recovery_point(&self, disk: DiskIndex, partition: &Partition) -> Option<Offset> {
+        let dir = &self.dirs[disk];
+        let _guard = dir.lock_checkpoint();
+        let id = self.catalog().used_by(partition).filter(|(_, entry)| entry.disk == disk).map(|(id, _)| id)?;
+        let saved = dir.recovery_points.lock();
+        let position = saved.binary_search_by_key(&id, |(copy, _)| *copy).ok()?;
+        Some(saved[position].1)
+    }
+
     /// Writes a disk's checkpoint if it has changed. On success, all earlier changes are durable.
     fn write_checkpoint(&self, disk: DiskIndex) -> Result<(), LogError> {
         self.checkpoint(disk, std::iter::empty())
@@ -486,16 +509,19 @@ impl LogDirs {
     fn write_locked(&self, disk: DiskIndex, _guard: &MutexGuard<'_, ()>) -> Result<(), LogError> {
         let dir = &self.dirs[disk];
         dir.check_usable()?;
-        let entries: Vec<Entry> = {
+        let entries: Vec<(CopyId, Entry)> = {
             let mut catalog = self.catalog();
             if !catalog.take_dirty(disk) {
                 return Ok(());
             }
-            catalog.on_disk(disk).map(|(_, entry)| entry.clone()).collect()
+            catalog.on_disk(disk).map(|(id, entry)| (id, entry.clone())).collect()
         };
         let stamp = self.stamp().clone();
-        let text = checkpoint::encode(&stamp, entries.iter());
-        dir.write_checkpoint(&text).inspect_err(|_| self.catalog().mark_dirty(disk))
+        let text = checkpoint::encode(&stamp, entries.iter().map(|(_, entry)| entry));
+        dir.recovery_points.lock().clear();
+        dir.write_checkpoint(&text).inspect_err(|_| self.catalog().mark_dirty(disk))?;
+        dir.recovery_points.lock().extend(entries.iter().map(|(id, entry)| (*id, entry.offsets.recovery_point)));
+        Ok(())
     }
 
     /// Durably lowers a partition's checkpointed offsets to `to`. Must be called before truncating the log to `to`.

@@ -21,7 +21,7 @@ use crate::base::ids::Offset;
 use crate::broker::Broker;
 use crate::broker::transactions::LocalTransaction;
 use crate::config::key;
-use crate::log::DeletedFiles;
+use crate::log::{DeletedFiles, DirtyRange};
 use crate::partition::{Partition, Recheck};
 
 /// Pause between two rounds of partition maintenance, so that work which arrives together is batched.
@@ -48,8 +48,8 @@ pub(crate) struct MaintenanceOutcome {
     obsolete: Vec<(DeletedFiles, Duration)>,
     /// Idle logs that have unflushed data.
     pub(crate) unflushed: Vec<Arc<Partition>>,
-    /// Logs that need compaction, with their dirty ratio in parts per million.
-    pub(crate) dirty: Vec<(Arc<Partition>, u32)>,
+    /// Logs that need compaction, with the range to compact.
+    pub(crate) dirty: Vec<(Arc<Partition>, DirtyRange)>,
     /// Transactions that have been open for so long that they may hang.
     pub(in crate::broker) old_transactions: Vec<LocalTransaction>,
 }
@@ -191,7 +191,7 @@ fn run_round(
         (Arc::clone(partition), delays.into_iter().flatten().min())
     };
     let checked = due.iter().map(finish).collect();
-    let dirty = if compacts { due.iter().filter_map(dirty_ratio).collect() } else { Vec::new() };
+    let dirty = if compacts { due.iter().filter_map(dirty_range).collect() } else { Vec::new() };
     let mut old_transactions = Vec::new();
     for partition in &due {
         old_transactions.extend(partition.old_transactions().into_iter().map(|open| (Arc::clone(partition), open)));
@@ -226,9 +226,9 @@ fn expire(partition: &Arc<Partition>) -> bool {
     })
 }
 
-fn dirty_ratio(partition: &Arc<Partition>) -> Option<(Arc<Partition>, u32)> {
+fn dirty_range(partition: &Arc<Partition>) -> Option<(Arc<Partition>, DirtyRange)> {
     match partition.dirty_range() {
-        Ok(range) => range.map(|range| (Arc::clone(partition), range.dirty_ppm())),
+        Ok(range) => range.map(|range| (Arc::clone(partition), range)),
         Err(error) => {
             let topic = &partition.name;
             let index = partition.index;

@@ -265,6 +265,50 @@ fn a_failed_dir_is_no_longer_used() {
     assert!(node.log_dirs.all_failed() && node.partitions.all().is_empty() && dirs.locations(2).is_empty());
 }
 
+/// Each compaction pass needs its log's recovery point in the checkpoint, whose size grows with the number of logs.
+#[test]
+fn one_checkpoint_serves_the_compaction_of_all_flushed_logs() {
+    let root = TempDir::new().unwrap();
+    let image = with_records(&Image::default(), &topic_records(TOPIC, NAME, vec![leaderless(); 20]));
+    let node = Setup::new(root.path(), &["a"]).start(dohle::host::world(), &image);
+    let partitions = node.partitions.all();
+    for partition in &partitions {
+        lead_and_append(partition, 0, 3);
+        flush(partition);
+    }
+
+    // The file is removed after each write, so that the next write is noticed.
+    let file = root.path().join("a").join("checkpoint");
+    std::fs::remove_file(&file).unwrap();
+    let mut writes = 0;
+    for partition in &partitions {
+        lead_and_append(partition, 1, 1);
+        flush(partition);
+        node.log_dirs.checkpoint_through(0, partition, Offset(3)).unwrap();
+        assert!(node.log_dirs.checkpointed_recovery_point(0, partition) >= Some(Offset(3)));
+        writes += usize::from(std::fs::remove_file(&file).is_ok());
+    }
+    assert_eq!((partitions.len(), writes), (20, 1));
+}
+
+#[test]
+fn a_recovery_point_counts_for_compaction_only_once_it_is_written() {
+    let machine = new_machine(1);
+    let node = start_simulated(&machine, &image_of(TOPIC, NAME, leaderless()));
+    let partition = node.replica(TOPIC);
+    lead_and_append(&partition, 0, 3);
+    flush(&partition);
+    let saved = || node.log_dirs.checkpointed_recovery_point(0, &partition);
+
+    machine.disk.fail_next(DiskOp::Open);
+    assert!(node.log_dirs.checkpoint_through(0, &partition, Offset(3)).is_err());
+    assert_eq!(saved(), None);
+    node.log_dirs.checkpoint_through(0, &partition, Offset(3)).unwrap();
+    assert_eq!(saved(), Some(Offset(3)));
+    node.log_dirs.lower_recovery_point(&partition, Offset(1)).unwrap();
+    assert_eq!(saved(), Some(Offset(1)));
+}
+
 /// A checkpoint written while a truncation is pending must not count the records to be truncated as flushed.
 #[test]
 fn the_recovery_point_excludes_records_that_are_about_to_be_truncated() {

@@ -9,8 +9,9 @@ use std::sync::{Arc, MutexGuard, OnceLock};
 
 use tokio::sync::Notify;
 
+use super::catalog::CopyId;
 use crate::base::disk::{Disk, DiskSpace, OpenMode};
-use crate::base::ids::DirectoryId;
+use crate::base::ids::{DirectoryId, Offset};
 use crate::base::limits::{MIN_FREE_BYTES, MIN_FREE_PERCENT};
 use crate::base::sync::Mutex;
 use crate::base::world::World;
@@ -38,6 +39,9 @@ pub(crate) struct Dir {
     spare_file_bytes: Mutex<u64>,
     /// Held while the checkpoint is prepared and written. Older offsets can therefore never overwrite newer ones.
     checkpoint_lock: Mutex<()>,
+    /// The recovery points in the checkpoint file, sorted by copy. The list is empty after a failed write, which may
+    /// have left either version of the file. It is used only under the checkpoint lock.
+    pub(super) recovery_points: Mutex<Vec<(CopyId, Offset)>>,
     /// The reason that the directory failed, if it has.
     failure: OnceLock<Arc<str>>,
 }
@@ -58,6 +62,7 @@ impl Dir {
             space: Mutex::default(),
             spare_file_bytes: Mutex::default(),
             checkpoint_lock: Mutex::default(),
+            recovery_points: Mutex::default(),
             failure: OnceLock::new(),
         }
     }
