@@ -21,6 +21,7 @@ use super::share::ShareGroupSet;
 use super::storage::Storage;
 use super::storage::directory_queue::DirectoryQueue;
 use super::storage::log_dirs::{DiskStatus, LogDirReport};
+use super::task_thread::TaskThread;
 use crate::base::World;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
 use crate::base::fair_workers::FairWorkers;
@@ -70,6 +71,7 @@ pub(super) struct Inner {
     /// The workers that apply metadata to the partitions. At startup, they also open the logs.
     pub(super) openers: Vec<Arc<dyn Worker>>,
     pub(super) storage: Storage,
+    pub(super) task_thread: TaskThread,
 }
 
 impl Broker {
@@ -135,7 +137,7 @@ impl Broker {
     }
 
     /// Runs `task` on one of the threads that serve clients, if there are any. A background task uses this for work
-    /// that can wait for a lock or a disk, because its own thread also runs Raft. Dropping the future cancels `task`.
+    /// that can wait for a lock or a disk, because other tasks share its thread. Dropping the future cancels `task`.
     pub(super) async fn run_on_reactor(&self, task: BoxFuture<'static, ()>) {
         let Some(reactor) = self.reactor() else { return task.await };
         let (mut running, stopped) = oneshot::channel::<()>();
@@ -307,7 +309,8 @@ impl Broker {
         self.publish(Some(new), &topics);
     }
 
-    /// Publishes the `new` metadata image, if any, and updates the coordinators and replication.
+    /// Publishes the `new` metadata image, if any, and updates the coordinators and replication. Only the task thread
+    /// may call this, so that the coordinators are never updated from an image that is out of date.
     pub(super) fn publish(&self, new: Option<Arc<Image>>, topics: &ChangedTopics) {
         let image = new.clone().unwrap_or_else(|| self.image());
         self.0.coordinators.sync_shards(&image, &self.0.partitions, &self.0.image);

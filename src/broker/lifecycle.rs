@@ -18,6 +18,7 @@ use super::peers::state::PeerState;
 use super::share::{ReminderQueue, ShareCoordinatorContext, ShareGroupSet, expire_groups, send_reminders};
 use super::storage::log_dirs::{LogDirs, LogDirsOwner, PreviousRun};
 use super::storage::{Storage, disk_tasks, log_moves};
+use super::task_thread::TaskThread;
 use super::transactions::{CompletionQueue, TransactionContext, transaction_settings};
 use super::{coordinators, effects, transactions};
 use crate::base::World;
@@ -56,7 +57,7 @@ pub struct BrokerIdentity {
 pub struct RunningBroker {
     pub broker: Broker,
     session: Task,
-    _tasks: [Task; 11],
+    _tasks: [Task; 12],
 }
 
 impl RunningBroker {
@@ -120,6 +121,7 @@ impl RunningBroker {
             settings: node.clone(),
             openers: (0..LOG_RECOVERY_THREADS).map(|_| world.executor.worker("log-open")).collect(),
             storage: Storage::new(Arc::clone(&context), log_dirs, Arc::clone(&partitions)),
+            task_thread: TaskThread::start(&*world.executor),
             context,
             partitions,
         }));
@@ -128,15 +130,21 @@ impl RunningBroker {
         let on_reactor = |name: &'static str, task: BoxFuture<'static, ()>| {
             world.executor.spawn_essential(name, Box::pin(serve_on_reactor(broker.clone(), task)))
         };
+        let on_task_thread = |name: &'static str, task: BoxFuture<'static, ()>| {
+            let handle = broker.clone();
+            world.executor.spawn_essential(name, Box::pin(async move { handle.0.task_thread.run(task).await }))
+        };
         let handle = broker.clone();
         let refill_producer_ids = async move { handle.controller().refill_producer_ids().await };
+        // A task may stay on this thread, which runs Raft, only if no tenant can raise its cost.
         let tasks = [
-            essential("broker.feed", Box::pin(metadata_feed::follow(broker.clone()))),
-            essential("broker.disks", Box::pin(disk_tasks::run(broker.clone()))),
-            essential("broker.log_moves", Box::pin(log_moves::run(broker.clone()))),
-            essential("broker.effects", Box::pin(effects::run(broker.clone()))),
-            essential("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
+            on_task_thread("broker.feed", Box::pin(metadata_feed::follow(broker.clone()))),
+            on_task_thread("broker.disks", Box::pin(disk_tasks::run(broker.clone()))),
+            on_task_thread("broker.log_moves", Box::pin(log_moves::run(broker.clone()))),
+            on_task_thread("broker.effects", Box::pin(effects::run(broker.clone()))),
+            on_task_thread("broker.coordinators", Box::pin(coordinators::run(broker.clone()))),
             on_reactor("broker.transactions", Box::pin(transactions::run(broker.clone(), completions))),
+            essential("broker.watchdogs", Box::pin(disk_tasks::watch_disks(broker.clone()))),
             essential("broker.producer_ids", Box::pin(refill_producer_ids)),
             on_reactor("broker.shared_syncs", Box::pin(metadata_feed::serve_shared_syncs(broker.clone()))),
             on_reactor("broker.internal_topics", Box::pin(internal_topics::create_on_demand(broker.clone()))),

@@ -26,6 +26,7 @@ mod coordinators;
 mod effects;
 mod handle;
 mod share;
+mod task_thread;
 mod timers;
 mod transactions;
 

@@ -8,7 +8,7 @@ use tempfile::TempDir;
 use crate::process::{DOHLE, Server, http_get, poll_until, send_signal};
 
 /// The most threads that an idle node may keep, apart from those whose number depends on the cores.
-const MAX_IDLE_THREADS: usize = 25;
+const MAX_IDLE_THREADS: usize = 26;
 
 pub fn server(data: &TempDir) -> Command {
     let mut command = Command::new(DOHLE);

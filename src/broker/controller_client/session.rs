@@ -3,7 +3,7 @@
 //! All messages in a session belong to one broker epoch. `Goodbye` is sent only when the broker stops.
 
 use std::collections::BTreeMap;
-use std::future::pending;
+use std::future::{pending, ready};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -64,9 +64,7 @@ pub(crate) async fn run(broker: Broker, previous_epoch: Option<BrokerEpoch>) {
             sessions.entry(address).or_insert_with(start);
         }
         let update = async {
-            // Use the same image for both steps, so that the disk reports are current when unfencing is requested.
-            let image = broker.image();
-            match report_and_unfence(&broker, &image, epoch, &mut was_unfenced).await {
+            match report_on_task_thread(&broker, epoch, &mut was_unfenced).await {
                 Ok(()) => tokio::select! {
                     biased;
                     changed = offline.changed() => changed,
@@ -145,6 +143,25 @@ fn is_fatal(broker: &Broker, rejection: &Rejection, duplicate_since: &mut Option
         }
         _ => true,
     }
+}
+
+/// Runs `report_and_unfence` on the task thread, because it visits every replica that is offline or has no leader.
+async fn report_on_task_thread(
+    broker: &Broker,
+    epoch: BrokerEpoch,
+    was_unfenced: &mut bool,
+) -> Result<(), SubmitError> {
+    let handle = broker.clone();
+    let mut is_unfence_seen = *was_unfenced;
+    let report = async move {
+        // Use the same image for both steps, so that the disk reports are current when unfencing is requested.
+        let image = handle.image();
+        let result = report_and_unfence(&handle, &image, epoch, &mut is_unfence_seen).await;
+        (result, is_unfence_seen)
+    };
+    let (result, is_unfence_seen) = broker.0.task_thread.run(Box::pin(report)).await;
+    *was_unfenced = is_unfence_seen;
+    result
 }
 
 /// Reports the state of replicas and disks to the controller, and requests unfencing if needed. Stops the node instead
@@ -385,6 +402,8 @@ async fn run_session(
 async fn wait_while_blocked(broker: &Broker) {
     let is_successor = |node: &Node| node.id != broker.node() && node.is_broker() && node.is_active();
     if broker.storage().log_dirs.is_any_stalled() && broker.image().nodes().iter().any(is_successor) {
+        // The call may also block the task thread, which applies the metadata, between two changes.
+        broker.0.task_thread.run(Box::pin(ready(()))).await;
         drop(broker.0.applied.lock().await);
     }
 }

@@ -58,7 +58,7 @@ impl<'a, C: ShardStateMachine> Driver<'a, C> {
     /// Updates the coordinators after a metadata change, such as a new partition leader or a deleted topic.
     async fn on_metadata(&self) {
         let topics = Arc::new(std::mem::take(&mut *self.coordinators.topics.lock()));
-        // Use a worker, because a shard may stay locked for a while and this thread also runs the controller sessions.
+        // Use a worker, because a shard may stay locked for a while and this thread also applies the metadata.
         for shard in self.coordinators.all().iter().filter(|shard| !shard.is_leader()) {
             self.run_job(shard, Shard::fail_waiting_requests).await;
         }

@@ -34,7 +34,7 @@ const MAX_WATCHDOG_TICK: Duration = Duration::from_secs(1);
 /// A deadline lasts at least this many ticks, which bounds how much later than the deadline a stall is noticed.
 const MIN_TICKS_PER_DEADLINE: u32 = 4;
 
-/// Runs the tasks of all disks, for as long as the broker runs.
+/// Runs the tasks of all disks, apart from their watchdogs, for as long as the broker runs.
 pub(crate) async fn run(broker: Broker) {
     // The broker is fenced until its logs are loaded, so no client or leader depends on these tasks before that.
     broker.wait_until_caught_up().await;
@@ -45,11 +45,18 @@ pub(crate) async fn run(broker: Broker) {
             remove_discarded(broker.clone(), disk).boxed(),
             write_checkpoints(broker.clone(), disk).boxed(),
             maintain_logs(broker.clone(), disk).boxed(),
-            watch_disk(broker.clone(), disk).boxed(),
             purge_when_low(broker.clone(), disk).boxed(),
         ]
     });
     join_all(tasks).await;
+}
+
+/// Runs the watchdogs of all disks, for as long as the broker runs. They must not share a thread with the tasks that
+/// take partition locks, because a call that hangs may be holding one.
+pub(crate) async fn watch_disks(broker: Broker) {
+    broker.wait_until_caught_up().await;
+    let disks = 0..broker.storage().log_dirs.dirs().len();
+    join_all(disks.map(|disk| watch_disk(broker.clone(), disk).boxed())).await;
 }
 
 async fn process_directory_queue(broker: Broker, disk: DiskIndex) {
