@@ -1,5 +1,8 @@
 //! The active controller's periodic maintenance tasks, which submit the same commands as an operator would.
+//!
+//! They run on Raft's thread, so a check that visits every partition runs on a worker.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -8,7 +11,7 @@ use tracing::{info, warn};
 use super::decision_loop::internal_origin;
 use super::internal_topics::{InternalTopicExpander, REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL};
 use crate::base::World;
-use crate::base::executor::Task;
+use crate::base::executor::{Task, Worker};
 use crate::base::ids::NodeId;
 use crate::config::{KeyName, Origin, ResolvedConfig, key};
 use crate::controller::{AlterReassignments, Command, ElectLeaders, ElectionKind, Reassignment, find_imbalanced, plan};
@@ -26,13 +29,15 @@ const REBALANCE_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) fn spawn_maintenance(world: &World, controller: &Controller, settings: &ResolvedConfig) -> Vec<Task> {
     let spawn = |name, task| world.executor.spawn_essential(name, task);
     let internal_topics = InternalTopicExpander { controller: controller.clone(), settings: settings.clone() };
+    let worker = world.executor.worker("balance-check");
+    let partition_balancer = run_partition_balancer(controller.clone(), settings.clone(), Arc::clone(&worker));
     let mut tasks = vec![
         spawn("controller.internal_topics", Box::pin(internal_topics.run())),
-        spawn("controller.auto_rebalance", Box::pin(run_partition_balancer(controller.clone(), settings.clone()))),
+        spawn("controller.auto_rebalance", Box::pin(partition_balancer)),
         spawn("controller.topic_expiry", Box::pin(purge_expired_topics(world.clone(), controller.clone()))),
     ];
     if let Some(interval) = leader_balance_interval(settings) {
-        let rebalancer = LeaderBalancer { world: world.clone(), controller: controller.clone() };
+        let rebalancer = LeaderBalancer { world: world.clone(), controller: controller.clone(), worker };
         tasks.push(spawn("controller.rebalancer", Box::pin(rebalancer.run(interval))));
     }
     tasks
@@ -66,6 +71,7 @@ const LEADER_BALANCE_INTERVAL: KeyName<i64> = key!("leader.imbalance.check.inter
 struct LeaderBalancer {
     pub world: World,
     pub controller: Controller,
+    pub worker: Arc<dyn Worker>,
 }
 
 /// Returns the interval between leader balance checks, or `None` if automatic balancing is disabled.
@@ -89,7 +95,9 @@ impl LeaderBalancer {
 
     /// Elects preferred leaders for a limited number of partitions. Returns `false` on error or if there is no work.
     async fn rebalance(&self) -> bool {
-        let partitions = find_imbalanced(&self.controller.image(), self.world.clock.now());
+        let image = self.controller.image();
+        let now = self.world.clock.now();
+        let partitions = self.worker.compute(move || find_imbalanced(&image, now)).await;
         if partitions.is_empty() {
             return false;
         }
@@ -112,7 +120,7 @@ const ENABLE: KeyName<bool> = key!("dohle.auto.rebalance.enable");
 ///
 /// This does the same as `dohle rebalance apply`, and then idles until the set of brokers differs from the one that
 /// this controller last balanced. It pauses while a broker is down, because its return would upset the balance.
-async fn run_partition_balancer(controller: Controller, settings: ResolvedConfig) {
+async fn run_partition_balancer(controller: Controller, settings: ResolvedConfig, worker: Arc<dyn Worker>) {
     let mut balanced_brokers = Vec::new();
     loop {
         sleep(REBALANCE_PAUSE).await;
@@ -120,7 +128,7 @@ async fn run_partition_balancer(controller: Controller, settings: ResolvedConfig
         if controller.leader_term().is_leader
             && is_enabled(&image, &settings)
             && let Some(brokers) = eligible_brokers(&image).filter(|brokers| *brokers != balanced_brokers)
-            && start_moves(&controller, &image).await
+            && start_moves(&controller, &*worker, &image).await
         {
             balanced_brokers = brokers;
         }
@@ -139,16 +147,9 @@ fn eligible_brokers(image: &Image) -> Option<Vec<NodeId>> {
 }
 
 /// Starts reassignments, up to the concurrency limit. Returns `true` if the cluster is already balanced.
-async fn start_moves(controller: &Controller, image: &Image) -> bool {
-    let moving = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.is_reassigning()).count();
-    let is_stuck = |it: &Reassignment| {
-        let partition = image.topics().named(&it.topic).and_then(|topic| topic.partition(it.partition));
-        partition.is_some_and(|partition| partition.is_reassigning())
-    };
-    // Replanning an ongoing reassignment does not count against the limit, because `moving` already includes it.
-    let (mut partitions, new): (Vec<_>, Vec<_>) = plan(image, &Default::default()).into_iter().partition(is_stuck);
-    let left = new.len();
-    partitions.extend(new.into_iter().take(REASSIGNMENT_BATCH_SIZE.saturating_sub(moving)));
+async fn start_moves(controller: &Controller, worker: &dyn Worker, image: &Arc<Image>) -> bool {
+    let image = Arc::clone(image);
+    let (partitions, moving, left) = worker.compute(move || select_moves(&image)).await;
     if !partitions.is_empty() {
         info!(event = "partitions.rebalanced", moving, left, "started moving partitions to balance the brokers");
         let command = Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true });
@@ -158,6 +159,20 @@ async fn start_moves(controller: &Controller, image: &Image) -> bool {
         }
     }
     left + moving == 0
+}
+
+/// Returns the reassignments to start, the number that are running, and the number that have not started yet.
+fn select_moves(image: &Image) -> (Vec<Reassignment>, usize, usize) {
+    let moving = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.is_reassigning()).count();
+    let is_stuck = |it: &Reassignment| {
+        let partition = image.topics().named(&it.topic).and_then(|topic| topic.partition(it.partition));
+        partition.is_some_and(|partition| partition.is_reassigning())
+    };
+    // Replanning an ongoing reassignment does not count against the limit, because `moving` already includes it.
+    let (mut partitions, new): (Vec<_>, Vec<_>) = plan(image, &Default::default()).into_iter().partition(is_stuck);
+    let left = new.len();
+    partitions.extend(new.into_iter().take(REASSIGNMENT_BATCH_SIZE.saturating_sub(moving)));
+    (partitions, moving, left)
 }
 
 #[cfg(test)]
