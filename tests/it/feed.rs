@@ -4,11 +4,12 @@ use std::collections::VecDeque;
 use std::future::{pending, ready};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use dohle::base::World;
 use dohle::base::clock::WallMillis;
-use dohle::base::executor::BoxFuture;
+use dohle::base::executor::{BoxFuture, Executor, FailureSignal, Job, Reactor, Task, Worker};
 use dohle::base::ids::{
     BrokerEpoch, ControllerEpoch, DirectoryId, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid,
 };
@@ -36,6 +37,7 @@ use futures_util::{StreamExt, stream};
 use proto::controller_server::{Controller, ControllerServer};
 use proto::feed_frame::Frame;
 use tempfile::TempDir;
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::transport::Server;
@@ -318,6 +320,87 @@ async fn a_peer_request_overtakes_the_backlog_of_another_principal() {
     let finished = requests.join_all().await;
     let position = finished.iter().position(|owner| *owner == "User:bob").unwrap();
     assert!(position < BACKLOG / 2, "the request waited for {position} others");
+}
+
+/// The uses of workers, such as `submit log-open`, and the thread of each use.
+type WorkerUses = watch::Sender<Vec<(String, ThreadId)>>;
+
+fn record_use(uses: &WorkerUses, action: &str, worker: &str) {
+    uses.send_modify(|uses| uses.push((format!("{action} {worker}"), std::thread::current().id())));
+}
+
+/// An executor that records which threads create workers and submit jobs to them.
+struct RecordingExecutor {
+    inner: Arc<dyn Executor>,
+    uses: WorkerUses,
+}
+
+impl Executor for RecordingExecutor {
+    fn spawn(&self, name: &'static str, future: BoxFuture<'static, ()>) -> Task {
+        self.inner.spawn(name, future)
+    }
+
+    fn worker(&self, name: &'static str) -> Arc<dyn Worker> {
+        record_use(&self.uses, "create", name);
+        Arc::new(RecordingWorker { name, inner: self.inner.worker(name), uses: self.uses.clone() })
+    }
+
+    fn cores(&self) -> usize {
+        self.inner.cores()
+    }
+
+    fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
+        self.inner.reactor(name)
+    }
+
+    fn failure(&self) -> &FailureSignal {
+        self.inner.failure()
+    }
+}
+
+struct RecordingWorker {
+    name: &'static str,
+    inner: Arc<dyn Worker>,
+    uses: WorkerUses,
+}
+
+impl Worker for RecordingWorker {
+    fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
+        record_use(&self.uses, "submit", self.name);
+        self.inner.submit(job)
+    }
+}
+
+/// A node starts its broker on Raft's thread. Here, that is the test's thread.
+#[tokio::test]
+async fn tasks_whose_cost_a_tenant_chooses_do_not_run_on_rafts_thread() {
+    let node = NodeId(1);
+    let dir = TempDir::new().unwrap();
+    let registration = Box::new(identity(&dir, Vec::new()).registration);
+    let joins = vec![
+        MetadataRecord::NodeIdAllocated { node, directory: registration.directories[0] },
+        MetadataRecord::NodeRegistered { node, epoch: BrokerEpoch(7), at: WallMillis(0), registration },
+    ];
+    let entry = next_entry(&mut Image::default(), MetadataIndex(7), FeatureLevel::default(), joins);
+    let frames = vec![Frame::Batches(proto::Batches { entries: vec![entry] }), progress(false)];
+    let scripts: Scripts = Arc::new(Mutex::new([Script { frames, disconnects: false }].into_iter().collect()));
+    let on_command: CommandHandler = Arc::new(|_: Command| -> BoxFuture<'static, _> { Box::pin(pending()) });
+    let world = dohle::host::world();
+    let (_port, address) = listen(&world, &scripts, &on_command).await;
+
+    let (uses, mut recorded) = watch::channel(Vec::new());
+    let executor = Arc::new(RecordingExecutor { inner: Arc::clone(&world.executor), uses });
+    let world = World { executor, ..world };
+    let _running =
+        RunningBroker::start(&world, identity(&dir, vec![address]), &ResolvedConfig::default(), &[]).unwrap();
+
+    // These steps belong to the metadata feed, a disk's tasks, its log maintenance and the coordinators' timers.
+    for step in ["submit log-open", "submit log-remove", "create log-compaction", "create coordinator-tick"] {
+        let has_happened = recorded.wait_for(|uses| uses.iter().any(|(name, _)| name == step));
+        let uses = timeout(TIMEOUT, has_happened).await.expect("the broker should start its tasks").unwrap().clone();
+        let on_this_thread = (step.to_owned(), std::thread::current().id());
+        assert!(!uses.contains(&on_this_thread), "`{step}` ran on Raft's thread");
+    }
 }
 
 /// A broker that was removed from the cluster must shut down, not keep trying to report an offline replica.
