@@ -1,5 +1,7 @@
 //! Tests a broker against mock controllers: how it applies streamed metadata and handles lost command responses.
 
+mod heartbeats;
+
 use std::collections::VecDeque;
 use std::future::{pending, ready};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -67,6 +69,8 @@ struct MockController {
     scripts: Scripts,
     current: Mutex<Option<Script>>,
     on_command: CommandHandler,
+    /// Notified of each heartbeat.
+    heartbeats: watch::Sender<()>,
 }
 
 #[tonic::async_trait]
@@ -110,9 +114,16 @@ impl Controller for MockController {
 
     async fn session(
         &self,
-        _: Request<Streaming<proto::SessionRequest>>,
+        request: Request<Streaming<proto::SessionRequest>>,
     ) -> Result<Response<ResponseStream<proto::SessionReply>>, Status> {
-        Ok(Response::new(Box::pin(stream::pending())))
+        let heartbeats = self.heartbeats.clone();
+        let replies = request.into_inner().map(move |received| {
+            if matches!(received?.message, Some(proto::session_request::Message::Heartbeat(_))) {
+                heartbeats.send_replace(());
+            }
+            Ok::<_, Status>(proto::SessionReply::default())
+        });
+        Ok(Response::new(Box::pin(replies)))
     }
 
     async fn probe(&self, _: Request<proto::ProbeRequest>) -> Result<Response<proto::ProbeReply>, Status> {
@@ -126,10 +137,18 @@ impl Controller for MockController {
 
 /// Starts a mock controller, and returns its peer port and address.
 async fn listen(world: &World, scripts: &Scripts, on_command: &CommandHandler) -> (PeerPort, String) {
+    let controller = MockController {
+        scripts: Arc::clone(scripts),
+        current: Mutex::default(),
+        on_command: Arc::clone(on_command),
+        heartbeats: watch::Sender::new(()),
+    };
+    serve(world, controller).await
+}
+
+async fn serve(world: &World, controller: MockController) -> (PeerPort, String) {
     let listener = world.network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
-    let controller =
-        MockController { scripts: Arc::clone(scripts), current: Mutex::default(), on_command: Arc::clone(on_command) };
     let control = Server::builder().add_service(ControllerServer::new(controller));
     let services =
         PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };

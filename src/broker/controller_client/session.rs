@@ -394,14 +394,14 @@ async fn run_session(
     }
 }
 
-/// Withholds heartbeats while a stalled disk keeps this broker from applying metadata, so that it gets fenced.
+/// Withholds heartbeats while a hung disk call keeps this broker from applying metadata, so that it gets fenced.
 ///
 /// A call that hangs under a partition's lock blocks the next change of that partition, and all later metadata waits
 /// behind it. The broker could then neither take up a leadership nor shrink an ISR, even on its healthy disks. A broker
 /// that knows of no other active one keeps serving what it can.
 async fn wait_while_blocked(broker: &Broker) {
     let is_successor = |node: &Node| node.id != broker.node() && node.is_broker() && node.is_active();
-    if broker.storage().log_dirs.is_any_stalled() && broker.image().nodes().iter().any(is_successor) {
+    if broker.storage().log_dirs.has_hung_call() && broker.image().nodes().iter().any(is_successor) {
         // The call may also block the task thread, which applies the metadata, between two changes.
         broker.0.task_thread.run(Box::pin(ready(()))).await;
         drop(broker.0.applied.lock().await);

@@ -181,15 +181,22 @@ async fn watch_disk(broker: Broker, disk: DiskIndex) {
     let mut ticks = interval(tick);
     // Time is counted in ticks, so that a process that was frozen does not blame its disks.
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let check_calls = || {
+        let waited = tick * dir.gate.tick();
+        let is_hung = waited >= deadline && !Mutant::StalledDiskIgnored.is_enabled();
+        dir.has_hung_call.store(is_hung, Ordering::Relaxed);
+        (waited, is_hung)
+    };
+
     let mut running_probe: Option<BoxFuture<'static, ()>> = None;
     while dir.is_usable() {
         tokio::select! {
             biased;
             Some(()) = OptionFuture::from(running_probe.as_mut()) => running_probe = None,
             _ = ticks.tick() => {
-                let waited = tick * dir.gate.tick();
+                let (waited, is_hung) = check_calls();
                 dir.is_slow.store(!waited.is_zero(), Ordering::Relaxed);
-                let is_stalled = waited >= deadline && dir.is_usable() && !Mutant::StalledDiskIgnored.is_enabled();
+                let is_stalled = is_hung && dir.is_usable();
                 if log_dirs.set_stalled(disk, is_stalled) {
                     log_stall(&dir.path, is_stalled, waited);
                     broker.0.partitions.bypass(disk);
@@ -200,7 +207,12 @@ async fn watch_disk(broker: Broker, disk: DiskIndex) {
         }
     }
     log_dirs.set_stalled(disk, false);
-    pending().await
+
+    // A failure does not end the calls that hang, and one of them may hold a lock that the whole broker waits for.
+    loop {
+        ticks.tick().await;
+        check_calls();
+    }
 }
 
 /// Measures the disk's free space, and checks that it is still mounted. This also finds a hung disk that is idle.

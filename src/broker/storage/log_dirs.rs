@@ -289,8 +289,9 @@ impl LogDirs {
         self.stalled.borrow().contains(&*self.dirs[disk].path)
     }
 
-    pub(crate) fn is_any_stalled(&self) -> bool {
-        !self.stalled.borrow().is_empty()
+    /// Returns whether a call has exceeded its deadline and has not returned, even in a directory that has failed.
+    pub(crate) fn has_hung_call(&self) -> bool {
+        self.dirs.iter().any(|dir| dir.has_hung_call.load(Ordering::Relaxed))
     }
 
     pub(crate) fn watch_stalled(&self) -> watch::Receiver<BTreeSet<PathBuf>> {

@@ -30,6 +30,8 @@ pub(crate) struct Dir {
     pub(super) is_outdated: bool,
     /// Whether a call has been running for so long that new replicas should go to other disks.
     pub is_slow: AtomicBool,
+    /// Whether a call has exceeded its deadline and has not returned. Unlike a stall, this outlasts a failure.
+    pub has_hung_call: AtomicBool,
     /// Notified when the checkpoint should be written before its interval ends.
     pub checkpoint_due: Notify,
     /// The space that the running rebuilds will need.
@@ -57,6 +59,7 @@ impl Dir {
             is_unscanned: false,
             is_outdated: false,
             is_slow: AtomicBool::new(false),
+            has_hung_call: AtomicBool::new(false),
             checkpoint_due: Notify::new(),
             promised_bytes: AtomicU64::new(0),
             space: Mutex::default(),
