@@ -7,27 +7,28 @@ use std::ops::Deref;
 use std::str::Utf8Error;
 
 use bytes::Bytes;
+use bytestring::ByteString;
 
 /// A reference-counted UTF-8 string that dereferences to `str`.
 ///
 /// A `Text` keeps its entire frame in memory. Call [`detached`](Self::detached) to store one beyond the request.
 ///
-/// To avoid `unsafe`, every conversion to `str` validates the UTF-8 again, which takes a few nanoseconds for a name.
-/// Comparisons use the bytes directly.
+/// The UTF-8 is validated once, on construction. A conversion to `str` must take constant time, because a lookup by
+/// `&str` converts every key that it visits, and clients choose the lengths of those keys.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Text(Bytes);
+pub struct Text(ByteString);
 
 impl Text {
     pub const fn from_static(text: &'static str) -> Self {
-        Self(Bytes::from_static(text.as_bytes()))
+        Self(ByteString::from_static(text))
     }
 
     pub fn as_str(&self) -> &str {
-        std::str::from_utf8(&self.0).expect("validated on construction")
+        &self.0
     }
 
     pub fn as_bytes(&self) -> &[u8] {
-        &self.0
+        self.0.as_bytes()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -36,7 +37,7 @@ impl Text {
 
     /// Returns a copy that does not keep the frame in memory.
     pub fn detached(&self) -> Self {
-        Self(Bytes::copy_from_slice(&self.0))
+        Self::from(self.as_str())
     }
 }
 
@@ -45,14 +46,13 @@ impl TryFrom<Bytes> for Text {
 
     #[inline]
     fn try_from(bytes: Bytes) -> Result<Self, Utf8Error> {
-        std::str::from_utf8(&bytes)?;
-        Ok(Self(bytes))
+        ByteString::try_from(bytes).map(Self)
     }
 }
 
 impl From<&str> for Text {
     fn from(text: &str) -> Self {
-        Self(Bytes::copy_from_slice(text.as_bytes()))
+        Self(ByteString::from(text))
     }
 }
 
@@ -91,13 +91,13 @@ impl Hash for Text {
 
 impl PartialEq<str> for Text {
     fn eq(&self, other: &str) -> bool {
-        self.0 == other.as_bytes()
+        self.as_str() == other
     }
 }
 
 impl PartialEq<&str> for Text {
     fn eq(&self, other: &&str) -> bool {
-        self.0 == other.as_bytes()
+        self.as_str() == *other
     }
 }
 
@@ -123,6 +123,13 @@ mod tests {
         let hashed = HashMap::from([(Text::from("orders"), 1)]);
         let ordered = BTreeMap::from([(Text::from("orders"), 2)]);
         assert_eq!((hashed.get("orders"), ordered.get("orders")), (Some(&1), Some(&2)));
+    }
+
+    /// This test would run for hours if each lookup read the whole key.
+    #[test]
+    fn a_lookup_does_not_depend_on_the_length_of_the_keys() {
+        let map = BTreeMap::from([(Text::from("é".repeat(8 << 20)), ())]);
+        assert!((0..250_000).all(|_| !map.contains_key("z")));
     }
 
     #[test]
