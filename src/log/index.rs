@@ -22,6 +22,10 @@ use crate::base::ids::Offset;
 /// Once a binary search has narrowed its range to this many bytes, it reads the remaining entries in one call.
 const BLOCK_BYTES: usize = 4096;
 
+/// The number of buffered entries at which an index is due to be written. No principal is charged for the buffer, so a
+/// small `index.interval.bytes` must not make it larger than the default interval does.
+const MAX_BUFFERED_ENTRIES: usize = 256;
+
 /// A fixed-size index entry. Offsets are encoded relative to the segment's base offset.
 pub(super) trait IndexEntry: Copy {
     const SIZE: usize;
@@ -109,6 +113,10 @@ impl<E: IndexEntry> Index<E> {
         self.last = Some(entry);
     }
 
+    pub(super) fn is_buffer_full(&self) -> bool {
+        self.buffered.len() >= MAX_BUFFERED_ENTRIES
+    }
+
     /// Returns whether the index file has entries.
     pub(super) fn is_stored(&self) -> bool {
         self.stored > 0
@@ -135,6 +143,7 @@ impl<E: IndexEntry> Index<E> {
         self.unsynced.count += self.buffered.len() as u32;
         self.unsynced.crc = crc32c::crc32c_append(self.unsynced.crc, &bytes);
         self.buffered.clear();
+        self.buffered.shrink_to(MAX_BUFFERED_ENTRIES); // one append or a recovery can add any number of entries
         Ok(())
     }
 

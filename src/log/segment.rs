@@ -133,7 +133,8 @@ impl Segment {
     }
 
     pub(super) fn is_store_due(&self) -> bool {
-        self.since_store >= STORE_INTERVAL_BYTES
+        // The time index gets an entry only together with the offset index, so its buffer is never the fuller one.
+        self.since_store >= STORE_INTERVAL_BYTES || self.offsets.is_buffer_full()
     }
 
     /// Returns whether to roll before an append. As in Kafka, a segment rolls when it is too large or spans too much

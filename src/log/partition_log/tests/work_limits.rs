@@ -68,3 +68,16 @@ fn a_huge_index_interval_leaves_little_to_scan() {
         assert!(unindexed <= (64 << 10) + 1000, "a read of the last batch would scan {unindexed} bytes");
     }
 }
+
+#[test]
+fn a_dense_index_keeps_few_entries_in_memory() {
+    const MAX_RETAINED_BYTES: usize = 9 * 1024;
+    let (_, mut log) = create_on_new_disk(LogOptions { index_interval_bytes: 0, ..LogOptions::default() });
+    for number in 0..2_000 {
+        append(&mut log, batch_at(WallMillis(NOW.0 + number), 100));
+        assert!(log.segments[0].retained_bytes() <= MAX_RETAINED_BYTES, "after batch {number}");
+    }
+
+    log.append(&mut vec![batch(100); 2_000], EPOCH, NOW).expect("disk I/O succeeds");
+    assert!(log.segments[0].retained_bytes() <= MAX_RETAINED_BYTES, "after one append of many batches");
+}
