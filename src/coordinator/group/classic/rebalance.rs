@@ -240,10 +240,13 @@ impl ClassicGroup {
         let static_members: BTreeMap<&Text, &Text> = static_members.collect();
         let mut leaving = BTreeMap::new(); // the reason that the client gave for each member
         let mut results = Vec::with_capacity(identities.len());
+        let mut seen = BTreeSet::new();
         for identity in identities {
-            let mark_leaving = |id: Text| match leaving.insert(id, identity.reason.as_ref()) {
-                None => Ok(()),
-                Some(_) => Err(ErrorCode::UnknownMemberId),
+            // A repeated entry is recognized by its own strings, because the member's id can be far longer.
+            let mut is_repeated = || !seen.insert((&identity.member_id, &identity.group_instance_id));
+            let mark_leaving = |id: Text| {
+                let has_left = is_repeated() || leaving.insert(id, identity.reason.as_ref()).is_some();
+                if has_left { Err(ErrorCode::UnknownMemberId) } else { Ok(()) }
             };
             results.push(leave_result(identity, self.find_leaving(identity, &static_members).and_then(mark_leaving)));
         }

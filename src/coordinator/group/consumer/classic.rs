@@ -8,7 +8,7 @@
 //!
 //! None of these requests waits for other members, and no member is elected leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -169,23 +169,40 @@ impl ConsumerGroup {
         env: &mut Env<'_>,
         members: &[MemberIdentity],
     ) -> Result<Vec<MemberResponse>, GroupError> {
-        let found: Vec<Result<Text, ErrorCode>> = members.iter().map(|member| self.find_leaving(member)).collect();
-        let leaving = found.iter().zip(members).filter_map(|(id, it)| Some((id.clone().ok()?, it.reason.as_ref())));
-        let leaving: BTreeMap<Text, Option<&Text>> = leaving.collect();
+        let mut seen = BTreeSet::new();
+        let mut leaving: BTreeMap<Text, Option<&Text>> = BTreeMap::new();
+        let mut results = Vec::with_capacity(members.len());
+        for identity in members {
+            // A repeated entry is recognized by its own strings, because the member's id can be far longer.
+            let found = self.find_leaving(identity);
+            if let Ok(id) = found
+                && seen.insert((&identity.member_id, &identity.group_instance_id))
+            {
+                leaving.insert(id.clone(), identity.reason.as_ref());
+            }
+            results.push(leave_result(identity, found.map(|_| ())));
+        }
+
         if !leaving.is_empty() {
             let ids: Vec<Text> = leaving.keys().cloned().collect();
             self.remove_members(env, &ids, |_, id, it| Cause::new(Reason::Left, it.info.label(id), leaving[id]))?;
         }
-        Ok(members.iter().zip(found).map(|(member, found)| leave_result(member, found.map(drop))).collect())
+        Ok(results)
     }
 
     /// Returns the member id of a leaving member. Admin clients identify static members only by instance id.
-    fn find_leaving(&self, identity: &MemberIdentity) -> Result<Text, ErrorCode> {
-        let instance_id = identity.group_instance_id.as_ref();
-        if identity.member_id.is_empty() {
-            return self.static_member(instance_id).cloned().ok_or(ErrorCode::UnknownMemberId);
+    ///
+    /// Unlike `check_member`, this builds no message, which would copy stored ids for each entry of the request.
+    fn find_leaving(&self, identity: &MemberIdentity) -> Result<&Text, ErrorCode> {
+        let id = &identity.member_id;
+        let Some(instance_id) = &identity.group_instance_id else {
+            return self.state.members.get_key_value(id).map(|(id, _)| id).ok_or(ErrorCode::UnknownMemberId);
+        };
+        match self.static_member(Some(instance_id)) {
+            Some(existing) if id.is_empty() || existing == id => Ok(existing),
+            Some(_) => Err(ErrorCode::FencedInstanceId),
+            None => Err(ErrorCode::UnknownMemberId),
         }
-        self.check_member(&identity.member_id, instance_id).map_err(ErrorCode::from)
     }
 
     fn check_generation(&self, id: &Text, instance_id: Option<&Text>, generation: i32) -> Result<Text, GroupError> {

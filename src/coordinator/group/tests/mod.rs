@@ -8,6 +8,7 @@ mod descriptions;
 mod events;
 mod growth;
 mod harness;
+mod long_requests;
 mod memory;
 mod migration;
 mod mixed;
