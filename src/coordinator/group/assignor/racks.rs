@@ -37,6 +37,9 @@ pub(super) fn improve_locality(
     let bits: BTreeMap<&str, Racks> = names.into_iter().zip((0..Racks::BITS).map(|bit| 1 << bit)).collect();
     let to_racks = |name: &str| bits.get(name).copied().unwrap_or(0);
     let racks_of = |it: &TopicIdPartition| (spec.racks_of)(*it).into_iter().fold(0, |all, name| all | to_racks(name));
+
+    // A member's rack is looked up once, and not for each partition, because the client chooses its length.
+    let member_racks: Vec<Racks> = spec.members.iter().map(|member| member.rack.map_or(0, to_racks)).collect();
     let owners = assigned.iter().enumerate().flat_map(|(member, own)| own.iter().map(move |it| (*it, member)));
     let owners: BTreeMap<_, _> = owners.collect();
     let mut budget = MAX_COMPARISONS;
@@ -46,7 +49,7 @@ pub(super) fn improve_locality(
         for partitions in units {
             let owner = owners[&partitions[0]];
             let replicas = partitions.iter().fold(Racks::MAX, |common, partition| common & racks_of(partition));
-            let key = (spec.members[owner].rack.map_or(0, to_racks), replicas);
+            let key = (member_racks[owner], replicas);
             buckets.entry(key).or_default().push(Unit { owner, partitions });
         }
         while exchange(&mut buckets, &mut budget).is_some() {}

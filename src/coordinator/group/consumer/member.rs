@@ -1,8 +1,10 @@
 //! A consumer group member: its metadata, its target assignment and its current assignment.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use aws_lc_rs::digest::{self, SHA256, SHA256_OUTPUT_LEN};
 use bytes::Bytes;
 
 use crate::base::ledger::Owner;
@@ -53,11 +55,19 @@ pub struct MemberInfo {
     pub owner: Owner,
 }
 
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+/// The topics that a member wants to consume. It must not be changed after [`Subscription::new`].
+///
+/// Thousands of members can share one subscription with thousands of names. Comparing or measuring it therefore takes
+/// constant time, so that a step which visits every member does not visit every name for each of them.
+#[derive(Clone, Debug)]
 pub struct Subscription {
     pub names: BTreeSet<Text>,
     /// A regular expression. The member also subscribes to every topic that matches it.
     pub pattern: Option<Text>,
+    /// A hash of the names and the pattern. It is cryptographic, so that a client cannot choose two that collide.
+    fingerprint: [u8; SHA256_OUTPUT_LEN],
+    /// The total length of the names and the pattern.
+    text_bytes: usize,
 }
 
 impl MemberInfo {
@@ -89,18 +99,61 @@ impl MemberInfo {
 impl Subscription {
     /// Creates a subscription. An empty `pattern` is treated as `None`, so a member can use it to clear its regex.
     pub fn new(names: &[Text], pattern: Option<&Text>) -> Self {
-        let names = names.iter().map(Text::detached).collect();
-        Self { names, pattern: pattern.filter(|pattern| !pattern.is_empty()).map(Text::detached) }
+        let names: BTreeSet<Text> = names.iter().map(Text::detached).collect();
+        let pattern = pattern.filter(|pattern| !pattern.is_empty()).map(Text::detached);
+        let text_bytes: usize = names.iter().chain(&pattern).map(|text| text.len()).sum();
+
+        // Each name ends with a byte that UTF-8 never contains, so different subscriptions have different inputs.
+        let mut input = Vec::with_capacity(text_bytes + names.len());
+        for name in &names {
+            input.extend_from_slice(name.as_bytes());
+            input.push(0xff);
+        }
+        input.extend_from_slice(pattern.as_deref().unwrap_or_default().as_bytes());
+
+        let mut fingerprint = [0; SHA256_OUTPUT_LEN];
+        fingerprint.copy_from_slice(digest::digest(&SHA256, &input).as_ref());
+        Self { names, pattern, fingerprint, text_bytes }
     }
 
     /// Estimates the memory of this subscription.
     pub fn bytes(&self) -> usize {
-        self.names.iter().chain(&self.pattern).map(|text| ENTRY_OVERHEAD_BYTES + text.as_bytes().len()).sum()
+        self.text_count() * ENTRY_OVERHEAD_BYTES + self.text_bytes
     }
 
     /// Estimates the size of this subscription in the record of one member.
     pub(super) fn log_bytes(&self) -> usize {
-        self.names.iter().chain(&self.pattern).map(|text| 1 + text.as_bytes().len()).sum()
+        self.text_count() + self.text_bytes
+    }
+
+    fn text_count(&self) -> usize {
+        self.names.len() + usize::from(self.pattern.is_some())
+    }
+}
+
+impl Default for Subscription {
+    fn default() -> Self {
+        Self::new(&[], None)
+    }
+}
+
+impl PartialEq for Subscription {
+    fn eq(&self, other: &Self) -> bool {
+        self.fingerprint == other.fingerprint
+    }
+}
+
+impl Eq for Subscription {}
+
+impl PartialOrd for Subscription {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for Subscription {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.fingerprint.cmp(&other.fingerprint)
     }
 }
 
@@ -165,5 +218,44 @@ impl CurrentAssignment {
     /// Returns the partitions that the member may be consuming, including those pending revocation.
     pub(crate) fn owned(&self) -> impl Iterator<Item = &TopicIdPartition> {
         self.assigned.keys().chain(self.revoking.keys())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn subscription(names: &[&str], pattern: &str) -> Subscription {
+        let names: Vec<Text> = names.iter().copied().map(Text::from).collect();
+        Subscription::new(&names, Some(&pattern.into()))
+    }
+
+    #[test]
+    fn subscriptions_are_equal_only_if_their_names_and_patterns_are() {
+        assert_eq!(subscription(&["a", "b", "a"], "c"), subscription(&["b", "a"], "c"));
+        assert_eq!(subscription(&[], ""), Subscription::default());
+
+        let different = BTreeSet::from([
+            subscription(&[], ""),
+            subscription(&[""], ""),
+            subscription(&[], "ab"),
+            subscription(&["a"], "b"),
+            subscription(&["a", "b"], ""),
+            subscription(&["ab"], ""),
+        ]);
+        assert_eq!(different.len(), 6);
+    }
+
+    /// This test would run for an hour if each call visited the names.
+    #[test]
+    fn comparing_and_measuring_do_not_depend_on_the_number_of_names() {
+        let names: Vec<Text> = (0..100_000).map(|number| format!("{number:06}").into()).collect();
+        let first = Subscription::new(&names, None);
+        let second = Subscription::new(&names, None);
+        for _ in 0..200_000 {
+            assert_eq!(first.cmp(&second), Ordering::Equal);
+            assert_eq!(first.bytes(), names.len() * (ENTRY_OVERHEAD_BYTES + 6));
+            assert_eq!(first.log_bytes(), names.len() * 7);
+        }
     }
 }

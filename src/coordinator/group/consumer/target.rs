@@ -120,8 +120,11 @@ impl ConsumerGroup {
     }
 
     fn group_spec<'a>(&'a self, image: &'a Image) -> GroupSpec<'a> {
-        let subscriptions = self.state.index.subscriptions().keys();
-        let indexes: BTreeMap<&Subscription, usize> = subscriptions.clone().map(|it| &**it).zip(0..).collect();
+        // The assignors break ties by the order of the subscriptions, which is easier to predict if it is by name.
+        let mut subscriptions: Vec<&Subscription> = self.state.index.subscriptions().keys().map(|it| &**it).collect();
+        subscriptions.sort_by_key(|&subscription| (&subscription.names, &subscription.pattern));
+
+        let indexes: BTreeMap<&Subscription, usize> = subscriptions.iter().copied().zip(0..).collect();
         let members = self.state.members.values().map(|member| MemberSpec {
             subscription: indexes[&*member.info.subscription],
             instance_id: member.info.instance_id.as_deref(),
@@ -129,7 +132,8 @@ impl ConsumerGroup {
             partitions: &member.target,
         });
         let members = members.collect();
-        let subscriptions: Vec<_> = subscriptions.map(|subscription| self.topic_ids(subscription, image)).collect();
+        let subscriptions: Vec<_> =
+            subscriptions.into_iter().map(|subscription| self.topic_ids(subscription, image)).collect();
         let topics = subscriptions.iter().flatten().filter_map(|id| image.topics().get(*id));
         let partition_counts = topics.map(|topic| (topic.id, topic.partition_count())).collect();
         let racks_of = Box::new(|TopicIdPartition { topic, partition }| {
