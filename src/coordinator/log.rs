@@ -52,6 +52,11 @@ pub trait CoordinatorLog {
         None
     }
 
+    /// Returns the size above which [`Self::append`] fails. Use it to avoid building records that cannot be written.
+    fn max_batch_bytes(&self) -> usize {
+        MAX_BATCH_BYTES
+    }
+
     /// Appends records that take effect when the producer's transaction commits. Fails on a non-transactional log.
     fn append_in_transaction(
         &mut self,

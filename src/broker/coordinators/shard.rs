@@ -581,6 +581,10 @@ impl CoordinatorLog for PartitionLog<'_> {
         self.partition.unclean_epoch()
     }
 
+    fn max_batch_bytes(&self) -> usize {
+        self.partition.max_message_bytes()
+    }
+
     fn exempt_next_append(&mut self) {
         self.is_next_exempt = true;
     }

@@ -96,9 +96,17 @@ fn check_upgrade(
         reject("the group size exceeds the consumer group maximum size")
     } else if size == max_size && !group.contains_member(&request.member_id, request.instance_id.as_ref()) {
         Err(consumer::GroupError::max_size_reached(max_size))
+    } else if count_metadata_bytes(group) > env.log.max_batch_bytes() {
+        // An upgrade writes one batch, which includes all of this metadata. Decoding it first could take a second.
+        reject("the metadata of its members exceeds max.message.bytes of __consumer_offsets")
     } else {
         Ok(())
     }
+}
+
+fn count_metadata_bytes(group: &ClassicGroup) -> usize {
+    let protocols = group.members().flat_map(|(_, member)| &member.protocols);
+    protocols.map(|protocol| protocol.metadata.len()).sum()
 }
 
 fn memory_error(rejection: LimitExceeded) -> consumer::GroupError {

@@ -80,6 +80,10 @@ impl CoordinatorLog for TestLog {
         self.unclean_epoch
     }
 
+    fn max_batch_bytes(&self) -> usize {
+        self.max_batch_bytes
+    }
+
     fn append(&mut self, _owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.push(Origin::Plain, records)
     }

@@ -66,6 +66,11 @@ impl Partition {
         self.append_checked(epoch, batch, PartitionInner::check_size)
     }
 
+    /// Returns the size of the largest batch that [`Self::append_in_epoch`] accepts.
+    pub(crate) fn max_message_bytes(&self) -> usize {
+        self.lock().settings.max_message_bytes
+    }
+
     /// Like [`Self::append_in_epoch`], but ignores the topic's `max.message.bytes`.
     pub(crate) fn append_any_size(
         self: &Arc<Self>,

@@ -53,19 +53,34 @@ pub(super) const GROUP_DECODING_BUDGET_BYTES: usize = 384 * 1024 * 1024;
 /// The most distinct names that are collected from a group's subscriptions. A larger set makes each insertion slow.
 const MAX_TOPICS_IN_USE: usize = 50_000;
 
+/// The most names that a group's different lists of topics may have together. Members usually send the same list, which
+/// is then visited only once.
+const MAX_LISTED_TOPICS: usize = 250_000;
+
 /// Returns the topics that the encoded `subscriptions` name, or all topics if they are malformed or too large.
 pub(super) fn decode_topics_in_use(subscriptions: impl Iterator<Item = Bytes>) -> TopicsInUse {
     let mut budget_bytes = GROUP_DECODING_BUDGET_BYTES;
     let mut topics = BTreeSet::new();
+    let mut lists: BTreeSet<Vec<Text>> = BTreeSet::new();
+    let mut listed = 0;
     for metadata in subscriptions {
         let decoded = ConsumerSubscription::decode_within(metadata, &mut budget_bytes);
         let Ok(subscription) = decoded else { return TopicsInUse::All };
-        for topic in subscription.topics {
-            topics.insert(topic);
+        if lists.contains(&subscription.topics) {
+            continue;
+        }
+
+        listed += subscription.topics.len();
+        if listed > MAX_LISTED_TOPICS {
+            return TopicsInUse::All;
+        }
+        for topic in &subscription.topics {
+            topics.insert(topic.clone());
             if topics.len() > MAX_TOPICS_IN_USE {
                 return TopicsInUse::All;
             }
         }
+        lists.insert(subscription.topics);
     }
     TopicsInUse::Only(topics)
 }

@@ -58,11 +58,12 @@ fn are_all_topics_in_use(shard: &TestShard) -> bool {
 
 #[test]
 fn the_subscriptions_of_a_classic_group_share_one_decoding_budget() {
-    let topics = vec![Text::default(); 500_000];
-    assert!(!are_all_topics_in_use(&classic_group(&[topics.as_slice(); 2])));
+    let topics = vec![Text::default(); 250_000];
+    assert!(!are_all_topics_in_use(&classic_group(&[topics.as_slice(); 4])));
 
-    let mut shard = classic_group(&[topics.as_slice(); 4]);
+    let mut shard = classic_group(&[topics.as_slice(); 8]);
     assert!(are_all_topics_in_use(&shard));
+    shard.log.max_batch_bytes = usize::MAX;
     let refused = shard.consumer_heartbeat("new", 0);
     assert_eq!(refused.error_code, ErrorCode::GroupIdNotFound);
     assert!(refused.error_message.unwrap().contains("too many entries"));
@@ -75,10 +76,31 @@ fn a_classic_group_with_too_many_distinct_topics_keeps_all_offsets() {
 }
 
 #[test]
+fn a_classic_group_with_too_many_names_in_different_lists_keeps_all_offsets() {
+    let shorter = vec![Text::default(); 125_000];
+    let longer = vec![Text::default(); 125_001];
+    assert!(!are_all_topics_in_use(&classic_group(&[longer.as_slice(), longer.as_slice()])));
+    assert!(are_all_topics_in_use(&classic_group(&[shorter.as_slice(), longer.as_slice()])));
+}
+
+#[test]
+fn an_upgrade_that_cannot_fit_in_a_batch_is_refused_before_any_name_is_read() {
+    let topics = names(0, 40_000);
+    let mut shard = classic_group(&[topics.as_slice(); 4]);
+    let decisions = deny_and_count(&mut shard);
+    let refused = shard.consumer_heartbeat("new", 0);
+    assert_eq!(decisions.load(Ordering::Relaxed), 0);
+    assert_eq!(refused.error_code, ErrorCode::GroupIdNotFound);
+    assert!(refused.error_message.unwrap().contains("max.message.bytes"));
+}
+
+#[test]
 fn a_classic_group_is_upgraded_only_if_its_distinct_subscriptions_fit() {
     let lists: Vec<Vec<Text>> = (0..3).map(|prefix| names(prefix, 90_000)).collect();
     let lists: Vec<&[Text]> = lists.iter().map(Vec::as_slice).collect();
-    let refused = classic_group(&lists).consumer_heartbeat("new", 0);
+    let mut shard = classic_group(&lists);
+    shard.log.max_batch_bytes = usize::MAX;
+    let refused = shard.consumer_heartbeat("new", 0);
     assert_eq!(refused.error_code, ErrorCode::GroupIdNotFound);
     assert!(refused.error_message.unwrap().contains("250000 topics"));
 }
