@@ -130,6 +130,10 @@ pub(super) const SERVER: &[Key] = &scoped(
         list("group.coordinator.rebalance.protocols", "classic,consumer,streams")
             .one_of(&["classic", "consumer", "share", "streams"])
             .doc("Group protocols that the coordinator accepts."),
+        int("dohle.coordinator.max.id.bytes", 1024).at_least(256).doc(
+            "Maximum length of a group id or a transactional id, and of each name that a group stores for a member. \
+             Longer ones let a client slow down the other users of its coordinator.",
+        ),
         // Classic groups, where the group leader computes the assignment.
         int("group.initial.rebalance.delay.ms", 3 * SECOND)
             .at_least(0)

@@ -101,9 +101,10 @@ impl RequestContext {
         self.listener_context().raw_broker().coordinators().shard(group)
     }
 
-    /// Checks the API's permission on a group. A handler that also checks topics must call this first.
+    /// Checks the API's permission on a group, and the length of its id. A handler that also checks topics must call this first.
     pub(crate) fn authorize_group(&self, group: &str) -> Result<(), ErrorCode> {
-        self.authorize_one(Resource::Group(group)).map(drop).map_err(|error| error.code)
+        self.authorize_one(Resource::Group(group)).map_err(|error| error.code)?;
+        self.check_group_id_length(group)
     }
 
     /// Returns whether the producer id is known to belong to the transactional id, or need not be checked.
@@ -165,6 +166,7 @@ impl RequestContext {
         permission: Permission,
     ) -> Result<Arc<Shard<TxnCoordinatorShard>>, ErrorCode> {
         self.authorize_one_with(permission, Resource::TransactionalId(transactional_id)).map_err(|error| error.code)?;
+        self.check_transactional_id_length(transactional_id)?;
         self.listener_context().raw_broker().coordinators().shard(transactional_id)
     }
 

@@ -72,6 +72,8 @@ pub struct ListenerContext {
     pub(crate) schema_id_cache: SchemaIdCache,
     /// The maximum size of the records in a Fetch response (`fetch.max.bytes`).
     pub max_fetch_bytes: usize,
+    /// The value of `dohle.coordinator.max.id.bytes`.
+    pub max_id_bytes: usize,
     /// Whether Metadata requests may create missing topics (`auto.create.topics.enable`).
     pub auto_create_topics: bool,
     /// The value of `broker.rack`.
@@ -102,6 +104,7 @@ impl ListenerContext {
             login_changes: watch::Sender::new(()),
             schema_id_cache: SchemaIdCache::default(),
             max_fetch_bytes: size(key!("fetch.max.bytes")),
+            max_id_bytes: size(key!("dohle.coordinator.max.id.bytes")),
             auto_create_topics: settings.boolean(key!("auto.create.topics.enable")),
             rack: settings.optional_text(key!("broker.rack")).map(Text::from),
             is_rack_aware: selector.is_some_and(|name| name.eq_ignore_ascii_case(RACK_AWARE_SELECTOR)),

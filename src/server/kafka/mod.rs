@@ -27,6 +27,7 @@ mod coordinator;
 mod dead_letters;
 mod handshake;
 mod handshake_counts;
+mod id_lengths;
 mod limits;
 pub mod listener;
 mod long_lists;

@@ -38,7 +38,9 @@ impl RequestContext {
         if !self.view().cluster().has_share_groups() {
             return Err(ErrorCode::UnsupportedVersion);
         }
-        self.authorize_one(Resource::Group(group)).map_err(|error| error.code)
+        let authorized = self.authorize_one(Resource::Group(group)).map_err(|error| error.code)?;
+        self.check_group_id_length(group)?;
+        Ok(authorized)
     }
 
     /// Checks that the client may acquire and acknowledge the group's records.

@@ -211,6 +211,8 @@ fn allow_all(resource_type: ResourceType) -> AclCreation {
 async fn start(data: &TempDir) -> RunningNode {
     let mut flags = vec![RawSetting::flag("--data-dir", data.path().to_str().unwrap())];
     flags.extend(["--listen", "--peer-listen", "--admin-listen"].map(|flag| RawSetting::flag(flag, "127.0.0.1:0")));
+    // Only an id far above the default limit can make a pattern too expensive.
+    flags.push(RawSetting::from_set_arg("dohle.coordinator.max.id.bytes=32767").unwrap());
     let (config, problems) = NodeConfig::load(None, [], &flags);
     assert!(!has_errors(&problems), "{problems:?}");
     let node = RunningNode::start(&host::world(), &config).await.unwrap();

@@ -38,6 +38,8 @@ fn start(key_type: i8, settings: &[&str]) -> (Node, WireClient, WireClient) {
         "offsets.topic.num.partitions=1",
         "transaction.state.log.num.partitions=1",
         "group.initial.rebalance.delay.ms=0",
+        // Long ids reach the limits on memory and on writes with few requests.
+        "dohle.coordinator.max.id.bytes=32767",
     ];
     let node = Node::start(&[&common, settings].concat());
     let [mut alice, bob] = ["alice", "bob"].map(|user| node.log_in(user));

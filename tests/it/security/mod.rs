@@ -10,6 +10,7 @@ pub mod certificates;
 pub mod commands;
 mod connections;
 mod conversion;
+mod coordinator_locks;
 mod cost;
 mod fetches;
 mod groups;

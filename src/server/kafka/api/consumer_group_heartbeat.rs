@@ -4,6 +4,7 @@
 //! Errors (see `coordinator/group/consumer` for all of the coordinator's errors, which include a message):
 //! - UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, UNRELEASED_INSTANCE_ID, UNSUPPORTED_ASSIGNOR.
 //! - INVALID_REGULAR_EXPRESSION if the pattern is invalid or too large.
+//! - INVALID_GROUP_ID or INVALID_REQUEST if an id or a name is too long (`id_lengths.rs`).
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
 //! - UNSUPPORTED_VERSION if the operator has disabled the consumer group protocol.
 //! - GROUP_AUTHORIZATION_FAILED; TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it names.
@@ -120,6 +121,8 @@ fn validate(context: &RequestContext, request: &ConsumerGroupHeartbeatRequest) -
     }
     context.authorize_group(&request.group_id)?;
     context.authorize_describe(request.subscribed_topic_names.iter().flatten())?;
+    let topics = request.subscribed_topic_names.iter().flatten();
+    context.check_member_lengths(&request.member_id, topics.chain(&request.instance_id).chain(&request.rack_id))?;
     if request.member_epoch > 0 { context.group_coordinator(&request.group_id)?.check_active() } else { Ok(()) }
 }
 

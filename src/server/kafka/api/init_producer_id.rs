@@ -5,7 +5,7 @@
 //! transactional id, the coordinator bumps the epoch to fence the old producer and aborts its open transaction.
 //!
 //! Errors (see also `coordinator/transaction/init.rs`):
-//! - INVALID_REQUEST for an empty transactional id, or if only one of the producer id and epoch is set.
+//! - INVALID_REQUEST if the transactional id is empty or too long, or if only one of the producer id and epoch is set.
 //! - COORDINATOR_LOAD_IN_PROGRESS (retriable) while this broker has no producer ids from the controller.
 //! - POLICY_VIOLATION if the user has no room for a new transactional id.
 //! - NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE.

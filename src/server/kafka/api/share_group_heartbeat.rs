@@ -4,6 +4,7 @@
 //! Errors:
 //! - UNKNOWN_MEMBER_ID, FENCED_MEMBER_EPOCH, GROUP_MAX_SIZE_REACHED, INVALID_REQUEST.
 //! - GROUP_ID_NOT_FOUND, also if the id belongs to another type of group.
+//! - INVALID_GROUP_ID or INVALID_REQUEST if an id or a name is too long (`id_lengths.rs`).
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
 //! - UNSUPPORTED_VERSION if share groups are disabled.
 //! - GROUP_AUTHORIZATION_FAILED; TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it names.
@@ -52,5 +53,7 @@ pub(crate) fn handle(
 fn validate(context: &RequestContext, request: &ShareGroupHeartbeatRequest) -> Result<(), ErrorCode> {
     context.authorize_share_group(&request.group_id)?;
     check_member_id(Some(&request.member_id))?;
-    context.authorize_describe(request.subscribed_topic_names.iter().flatten())
+    context.authorize_describe(request.subscribed_topic_names.iter().flatten())?;
+    let topics = request.subscribed_topic_names.iter().flatten();
+    context.check_member_lengths(&request.member_id, topics.chain(&request.rack_id))
 }
