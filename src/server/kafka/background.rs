@@ -30,7 +30,7 @@ use super::transport::memory::ResponseCharge;
 use super::transport::response_queue::ApiResponse;
 use crate::base::executor::LocalFuture;
 use crate::base::sync::Mutex;
-use crate::kafka_wire::{Frame, RequestHeader};
+use crate::kafka_wire::{ApiKey, Frame, RequestHeader};
 
 /// The thread that handles the requests of an API.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -104,6 +104,7 @@ async fn submit(
     body: Bytes,
     has_long_list: bool,
 ) -> Result<Outcome, DisconnectReason> {
+    let api = header.api;
     let body_bytes = body.len();
     let reactors = Arc::clone(&client.listener_context.background);
     let background = reactors.select(body_bytes);
@@ -117,7 +118,7 @@ async fn submit(
     // Cancelling a change runs the code that audits it, so panics are caught around the cancellation too.
     let make_task = move || -> LocalFuture {
         Box::pin(catch_panic(from, async move {
-            let request = turns.run(&owner, Box::pin(run_metered(detached, queued, body_bytes, has_long_list)));
+            let request = turns.run(&owner, Box::pin(run_metered(detached, queued, api, body_bytes, has_long_list)));
             let outcome = tokio::select! {
                 biased;
                 () = sender.closed() => return,
@@ -134,12 +135,14 @@ async fn submit(
 async fn run_metered(
     detached: DetachedClient,
     queued: QueuedRequest,
+    api: ApiKey,
     body_bytes: usize,
     has_long_list: bool,
 ) -> Outcome {
     let client = Rc::new(detached.attach());
 
     // The request waits before it is decoded, because only its bytes are charged to its principal.
+    client.listener_context.lock_time.wait(client.owner(), api.number()).await;
     let long_lists = &client.listener_context.background.select(body_bytes).long_lists;
     let _turn = if has_long_list { Some(long_lists.wait_for_turn(client.owner()).await) } else { None };
 

@@ -7,9 +7,10 @@ use std::future::{Future, ready};
 use std::sync::Arc;
 
 use futures_util::TryFutureExt;
-use futures_util::future::join_all;
+use futures_util::future::{Either, join_all};
 
 use super::auth::{Operation, Permission, Resource, ResourceType};
+use super::lock_time::LockTimer;
 use super::request::context::RequestContext;
 use super::shared_bytes::SharedBytes;
 use crate::base::ids::{ProducerEpoch, ProducerId};
@@ -34,7 +35,12 @@ impl RequestContext {
         self.listener_context().security.authorizer.owner(self.client.principal())
     }
 
-    /// Wraps `act`, so that the group coordinator charges the client for the state that it creates.
+    /// Returns the timer that charges the client for one call into a coordinator.
+    pub(super) fn lock_timer(&self) -> LockTimer {
+        self.listener_context().lock_time.timer(self.client.owner())
+    }
+
+    /// Wraps `act`, so that the client is charged for the state that it creates, and for the time that this takes.
     pub(crate) fn charge_client<T, F>(
         &self,
         act: F,
@@ -44,9 +50,10 @@ impl RequestContext {
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
     {
         let owner = self.state_owner();
+        let timer = self.lock_timer();
         move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
             env.owner = owner;
-            act(groups, env)
+            timer.measure(|| act(groups, env))
         }
     }
 
@@ -60,6 +67,9 @@ impl RequestContext {
     }
 
     /// Like `call_group`, for a reply that holds data of the group. That data counts as memory of the request.
+    ///
+    /// One request can query many large groups, so each query waits while its principal is paused (`lock_time.rs`).
+    /// Later requests may overtake it then, so `act` must change nothing.
     pub(crate) fn query_group<T, F>(
         &self,
         group: &str,
@@ -70,11 +80,25 @@ impl RequestContext {
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
     {
         let executor = Arc::clone(&self.listener_context().world().executor);
-        self.call_group(group, move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
+        let query = self.charge_client(move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
             let reply = act(groups, env);
             executor.adopt_bytes(reply.response.shared_bytes() as i64);
             reply
-        })
+        });
+        let api = self.header.api.number();
+        let submitted = self.group_coordinator(group).map(|shard| {
+            let lock_time = &self.listener_context().lock_time;
+            if lock_time.find_pause_end(self.client.owner(), api).is_none() {
+                return Either::Left(shard.submit(query));
+            }
+            let lock_time = Arc::clone(lock_time);
+            let owner = self.client.owner().clone();
+            Either::Right(Box::pin(async move {
+                lock_time.wait(&owner, api).await;
+                shard.submit(query).await
+            }))
+        });
+        ready(submitted).try_flatten()
     }
 
     /// Like `call_group`, but the coordinator may respond later, for example when a rebalance completes.
@@ -87,9 +111,10 @@ impl RequestContext {
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>, RequestId) + Send + 'static,
     {
         let owner = self.state_owner();
+        let timer = self.lock_timer();
         let act = move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>, request: RequestId| {
             env.owner = owner;
-            act(groups, env, request);
+            timer.measure(|| act(groups, env, request));
         };
         let memory = self.client.memory.clone();
         let charge = move |response: &GroupResponse| memory.charge_pending(response.shared_bytes());
@@ -147,9 +172,10 @@ impl RequestContext {
         F: FnOnce(&mut TxnCoordinatorShard, &mut transaction::Env<'_>, RequestId) + Send + 'static,
     {
         let owner = self.state_owner();
+        let timer = self.lock_timer();
         let act = move |transactions: &mut TxnCoordinatorShard, env: &mut transaction::Env<'_>, request: RequestId| {
             env.owner = owner;
-            act(transactions, env, request);
+            timer.measure(|| act(transactions, env, request));
         };
         ready(self.txn_coordinator(transactional_id, TXN_WRITE).map(|shard| shard.submit_deferred(act))).try_flatten()
     }

@@ -24,12 +24,13 @@ use super::api::produce::ProduceGroup;
 use super::audit::{Audited, is_recorded, run_recorded};
 use super::background::{self, Placement};
 use super::client_traffic::TrafficMeter;
+use super::lock_time::ConnectionPause;
 use super::long_lists::SteppedList;
 use super::metrics::ReactorTimes;
 use super::plaintext::PlaintextConnection;
 use super::request::context::{Client, RequestContext};
 use super::sasl::session::SaslSession;
-use super::transport::connection::RequestHandler;
+use super::transport::connection::{RequestHandler, read_api_key};
 use super::transport::disconnect::DisconnectReason;
 use super::transport::response_queue::{ApiResponse, CompletedRequest, ResponseQueue};
 use crate::kafka_wire::header::HeaderError;
@@ -188,6 +189,7 @@ pub(crate) struct Dispatcher {
     times: ReactorTimes,
     traffic: TrafficMeter,
     stalled: StallDetector,
+    pause: ConnectionPause,
     /// Signals that the Kafka port has started to close.
     closing: watch::Receiver<()>,
     /// Set if the client uses a `PLAINTEXT` listener without TLS.
@@ -208,6 +210,7 @@ impl Dispatcher {
             inline_work: Cell::new(0),
             times,
             stalled: StallDetector::Idle,
+            pause: ConnectionPause::default(),
             closing,
             plaintext: None,
         }
@@ -359,11 +362,17 @@ impl RequestHandler for Dispatcher {
     }
 
     fn admit(&mut self, frame: &Bytes) -> Result<bool, DisconnectReason> {
+        // The pause comes first, because the throttle charges a request when it admits it.
+        let lock_time = &self.client.listener_context.lock_time;
+        if let Some(end) = lock_time.find_pause_end(self.client.owner(), read_api_key(frame)) {
+            self.pause.start(end);
+            return Ok(false);
+        }
         self.client.throttle.admit(self.client.principal(), frame)
     }
 
     fn is_muted(&self) -> bool {
-        self.client.throttle.is_muted()
+        self.pause.is_active() || self.client.throttle.is_muted()
     }
 
     fn on_resume(&self) {
@@ -372,6 +381,7 @@ impl RequestHandler for Dispatcher {
     }
 
     fn on_suspend(&self, cx: &mut Context<'_>) {
+        self.pause.poll(cx);
         self.client.throttle.suspend(cx);
     }
 

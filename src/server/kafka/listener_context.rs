@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::background_reactor::BackgroundReactors;
 use super::fetch::SessionCache;
+use super::lock_time::LockTime;
 use super::metrics::PortMetrics;
 use super::produce::growth::{GrowthMemory, GrowthReservation};
 use super::produce::schema_validation::SchemaIdCache;
@@ -62,6 +63,8 @@ pub struct ListenerContext {
     pub regex_worker: Arc<FairWorkers>,
     /// The reactor for requests that may be costly.
     pub(super) background: Arc<BackgroundReactors>,
+    /// The time for which each principal has held the locks of the coordinators.
+    pub(super) lock_time: Arc<LockTime>,
     /// The fetch sessions, shared by all listeners because a client may continue its session on another one.
     pub sessions: SessionCache,
     pub metrics: PortMetrics,
@@ -97,6 +100,7 @@ impl ListenerContext {
             decompression: Arc::new(DecompressionPool::new(&broker, metrics.batch_growth.clone())),
             regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),
             background: Arc::new(BackgroundReactors::start(broker.world())),
+            lock_time: Arc::default(),
             sessions: metrics.fetch_sessions.clone(),
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),

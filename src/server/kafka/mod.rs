@@ -30,6 +30,7 @@ mod handshake_counts;
 mod id_lengths;
 mod limits;
 pub mod listener;
+mod lock_time;
 mod long_lists;
 pub mod metrics;
 mod plaintext;

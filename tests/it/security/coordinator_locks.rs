@@ -1,7 +1,10 @@
 //! Tests of the limits on how long one user can hold the lock of a coordinator.
 
+use std::time::{Duration, Instant};
+
 use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::messages::heartbeat::HeartbeatRequest;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use dohle::kafka_wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
@@ -104,4 +107,35 @@ fn a_member_with_a_name_above_the_limit_is_rejected() {
     join.member_id = alice.call(5, &join).member_id;
     assert!(join.member_id.len() > MAX_ID_BYTES);
     assert_eq!(alice.call(5, &join).error_code, ErrorCode::None);
+}
+
+#[test]
+fn a_user_that_repeats_slow_requests_waits_while_another_is_served() {
+    let (node, mut alice) = start();
+    let mut bob = node.log_in("bob");
+    let names = (0..100_000).map(|number| format!("{number:06}").into()).collect();
+    let join = ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(names), ..consumer_join("large") };
+    assert_eq!(alice.call_latest(&join).error_code, ErrorCode::None);
+
+    // This request is tiny, but makes the coordinator rebuild the subscription from all of its names.
+    let slow = ConsumerGroupHeartbeatRequest {
+        subscribed_topic_names: None,
+        subscribed_topic_regex: Some(Text::default()),
+        ..consumer_join("large")
+    };
+    let quick = HeartbeatRequest { group_id: "missing".into(), ..Default::default() };
+    let measure_waits = || {
+        for _ in 0..5 {
+            assert_eq!(alice.call_latest(&slow).error_code, ErrorCode::None);
+        }
+        let sent = Instant::now();
+        alice.send(3, &quick);
+        assert_eq!(bob.call(3, &quick).error_code, ErrorCode::UnknownMemberId);
+        let bob_wait = sent.elapsed();
+        assert_eq!(alice.read_response::<HeartbeatRequest>(3).error_code, ErrorCode::UnknownMemberId);
+        (sent.elapsed(), bob_wait)
+    };
+    poll_until("only the first user waits", measure_waits, |(alice_wait, bob_wait)| {
+        *alice_wait > *bob_wait + Duration::from_millis(50)
+    });
 }

@@ -18,7 +18,7 @@ use futures_util::future::{Either, ready};
 
 use crate::base::ids::{PartitionIndex, Uuid};
 use crate::base::steps::run_each;
-use crate::coordinator::transaction::build_result;
+use crate::coordinator::transaction::{TxnResponse, build_result};
 use crate::kafka_wire::messages::add_partitions_to_txn::{
     AddPartitionsToTxnRequest, AddPartitionsToTxnResponse, AddPartitionsToTxnResult, AddPartitionsToTxnTransaction,
 };
@@ -94,10 +94,16 @@ fn add(
     }
     let original = txn.clone();
     let version = context.version();
-    let coordinator = context.txn_coordinator(&txn.transactional_id, TXN_WRITE);
-    let added = coordinator.map(|shard| shard.add_partitions(version, txn));
-    let added = async { added?.await };
-    Either::Right(async move { added.await.unwrap_or_else(|code| build_result(&original, |_, _| code)) })
+    let added = context.call_txn_coordinator(&original.transactional_id, move |transactions, env, reply_to| {
+        transactions.add_partitions(env, version, &txn, reply_to);
+    });
+    Either::Right(async move {
+        match added.await {
+            Ok(TxnResponse::AddPartitions(result)) => result,
+            Ok(other) => unreachable!("unexpected response to AddPartitionsToTxn: {other:?}"),
+            Err(code) => build_result(&original, |_, _| code),
+        }
+    })
 }
 
 /// Lists each topic and partition once, as Kafka's response does. The request may wait for a long time, together with

@@ -163,7 +163,7 @@ impl PollSlice {
 }
 
 /// Returns the API key in the first two bytes of a request, or -1 if the request is shorter.
-fn read_api_key(frame: &[u8]) -> i16 {
+pub(crate) fn read_api_key(frame: &[u8]) -> i16 {
     frame.first_chunk().map_or(-1, |number| i16::from_be_bytes(*number))
 }
 

@@ -1,0 +1,218 @@
+//! Limits the share of time for which one principal's slow requests hold the locks of the coordinators.
+//!
+//! Limits on sizes bound one call into a coordinator, but a tiny request can repeat a call that visits a whole group or
+//! transaction. Other network threads wait for the lock meanwhile, so taking turns at each thread does not help.
+//!
+//! A call that takes at least [`MIN_SLOW_CALL`] therefore adds a multiple of its time to its principal's debt, which is
+//! paid as time passes. While the debt exceeds [`CREDIT`], the principal's requests to coordinators wait before they
+//! start, and hold no lock. They wait in three places:
+//!
+//! - In their connection's read buffer ([`ConnectionPause`]), so that pipelined requests keep their order.
+//! - On a background reactor, because many requests may have been queued there before the debt arose.
+//! - Before each query of a request that reads many groups.
+//!
+//! An ordinary call costs two readings of the clock, and takes no lock here. As with turns, the cluster's own owner is
+//! exempt. In the simulator, no time passes during a call, so no request ever waits here.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Context;
+use std::time::Duration;
+
+use tokio::time::{Instant, Sleep, sleep_until};
+use tracing::warn;
+
+use crate::base::cooldown::Cooldown;
+use crate::base::ledger::Owner;
+use crate::base::sync::Mutex;
+use crate::kafka_wire::ApiKey;
+
+/// Shorter calls are free, however many there are, because others wait for only one of them at a time.
+const MIN_SLOW_CALL: Duration = Duration::from_millis(10);
+
+/// The debt for each unit of time in a slow call. A principal can thus hold the locks for a quarter of the time.
+const DEBT_FACTOR: u32 = 4;
+
+/// The debt that causes no pause. It lets a large group rebalance at full speed.
+const CREDIT: Duration = Duration::from_secs(2);
+
+/// The limit of one pause, which is below the shortest default session timeout. A call also seems slow if its append
+/// waited for the disk or the process was suspended, which must not cost the principal its members.
+const MAX_PAUSE: Duration = Duration::from_secs(3);
+
+/// The minimum time between two warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The APIs that wait during a pause. ListGroups and ListTransactions need not, because they read in short steps.
+const PAUSED_APIS: &[ApiKey] = &[
+    ApiKey::OffsetCommit,
+    ApiKey::OffsetFetch,
+    ApiKey::OffsetDelete,
+    ApiKey::JoinGroup,
+    ApiKey::SyncGroup,
+    ApiKey::Heartbeat,
+    ApiKey::LeaveGroup,
+    ApiKey::DescribeGroups,
+    ApiKey::DeleteGroups,
+    ApiKey::ConsumerGroupHeartbeat,
+    ApiKey::ConsumerGroupDescribe,
+    ApiKey::ShareGroupHeartbeat,
+    ApiKey::ShareGroupDescribe,
+    ApiKey::AlterShareGroupOffsets,
+    ApiKey::DeleteShareGroupOffsets,
+    ApiKey::InitProducerId,
+    ApiKey::AddPartitionsToTxn,
+    ApiKey::AddOffsetsToTxn,
+    ApiKey::TxnOffsetCommit,
+    ApiKey::EndTxn,
+    ApiKey::DescribeTransactions,
+];
+
+/// The debts of all principals on one broker.
+#[derive(Default)]
+pub(super) struct LockTime {
+    /// Whether `paid_at` has entries. Requests check nothing else while it is false.
+    has_debts: AtomicBool,
+    /// The time at which each principal will have paid its debt.
+    paid_at: Mutex<BTreeMap<Owner, Instant>>,
+    warnings: Mutex<Cooldown<Instant>>,
+}
+
+impl LockTime {
+    /// Returns the timer for one call that `owner` makes into a coordinator.
+    pub(super) fn timer(self: &Arc<Self>, owner: &Owner) -> LockTimer {
+        LockTimer((!owner.is_cluster()).then(|| (Arc::clone(self), owner.clone())))
+    }
+
+    /// Returns until when a request of `owner` with this API key must wait, or `None` if it may start now.
+    pub(super) fn find_pause_end(&self, owner: &Owner, api: i16) -> Option<Instant> {
+        if !self.has_debts.load(Ordering::Relaxed) || !PAUSED_APIS.iter().any(|paused| paused.number() == api) {
+            return None;
+        }
+        let now = Instant::now();
+        let mut paid_at = self.paid_at.lock();
+        paid_at.retain(|_, at| *at > now);
+        self.has_debts.store(!paid_at.is_empty(), Ordering::Relaxed);
+
+        let debt = paid_at.get(owner)?.duration_since(now);
+        (debt > CREDIT).then(|| now + (debt - CREDIT))
+    }
+
+    /// Waits until a request may start. Another request of `owner` may start first and cause a new pause.
+    pub(super) async fn wait(&self, owner: &Owner, api: i16) {
+        while let Some(end) = self.find_pause_end(owner, api) {
+            sleep_until(end).await;
+        }
+    }
+
+    fn charge(&self, owner: &Owner, held: Duration) {
+        if held < MIN_SLOW_CALL {
+            return;
+        }
+        let now = Instant::now();
+        let mut paid_at = self.paid_at.lock();
+        let old_debt = paid_at.get(owner).map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
+        let debt = (old_debt + held * DEBT_FACTOR).min(CREDIT + MAX_PAUSE);
+        paid_at.insert(owner.clone(), now + debt);
+        self.has_debts.store(true, Ordering::Relaxed);
+        drop(paid_at);
+
+        if debt > CREDIT && self.warnings.lock().try_start(now, WARNING_INTERVAL) {
+            warn!(
+                event = "coordinator.principal_paused",
+                principal = %owner.as_str().escape_debug(),
+                wait_ms = (debt - CREDIT).as_millis() as u64,
+                "delayed a principal's requests because its earlier ones kept the coordinators busy for too long"
+            );
+        }
+    }
+}
+
+/// Charges one call to its principal. It is empty if that principal is exempt.
+pub(super) struct LockTimer(Option<(Arc<LockTime>, Owner)>);
+
+impl LockTimer {
+    /// Runs `call`. The caller must hold the lock already, so that a wait for another principal is not charged.
+    pub(super) fn measure<T>(self, call: impl FnOnce() -> T) -> T {
+        let Some((lock_time, owner)) = self.0 else { return call() };
+        let started = Instant::now();
+        let outcome = call();
+        lock_time.charge(&owner, started.elapsed());
+        outcome
+    }
+}
+
+/// The wait of a connection whose next request may not start yet.
+#[derive(Default)]
+pub(super) struct ConnectionPause(RefCell<Option<Pin<Box<Sleep>>>>);
+
+impl ConnectionPause {
+    pub(super) fn start(&self, end: Instant) {
+        *self.0.borrow_mut() = Some(Box::pin(sleep_until(end)));
+    }
+
+    pub(super) fn is_active(&self) -> bool {
+        self.0.borrow().is_some()
+    }
+
+    /// Ends the pause if its time has come, and arranges for the connection's task to be polled after that.
+    pub(super) fn poll(&self, cx: &mut Context<'_>) {
+        let ended = self.0.borrow_mut().take_if(|timer| timer.as_mut().poll(cx).is_ready());
+        if ended.is_some() {
+            cx.waker().wake_by_ref();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    const COMMIT: i16 = ApiKey::OffsetCommit.number();
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_calls_get_a_quarter_of_the_time() {
+        const CALL: Duration = Duration::from_millis(100);
+        let lock_time = LockTime::default();
+        let eve = Owner::new("User:eve");
+        let started = Instant::now();
+        for _ in 0..100 {
+            lock_time.wait(&eve, COMMIT).await;
+            advance(CALL).await;
+            lock_time.charge(&eve, CALL);
+        }
+        assert!((37..=40).contains(&started.elapsed().as_secs()), "the calls took {:?}", started.elapsed());
+
+        assert!(lock_time.find_pause_end(&eve, COMMIT).is_some());
+        assert_eq!(lock_time.find_pause_end(&eve, ApiKey::Produce.number()), None);
+        assert_eq!(lock_time.find_pause_end(&Owner::new("User:bob"), COMMIT), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn short_calls_are_free() {
+        let lock_time = LockTime::default();
+        let owner = Owner::new("User:ada");
+        for _ in 0..10_000 {
+            lock_time.charge(&owner, MIN_SLOW_CALL / 2);
+        }
+        assert_eq!(lock_time.find_pause_end(&owner, COMMIT), None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stall_causes_one_limited_pause_and_is_then_forgotten() {
+        let lock_time = LockTime::default();
+        let owner = Owner::new("User:ada");
+        lock_time.charge(&owner, Duration::from_secs(60));
+        assert_eq!(lock_time.find_pause_end(&owner, COMMIT), Some(Instant::now() + MAX_PAUSE));
+
+        advance(MAX_PAUSE + CREDIT).await;
+        assert_eq!(lock_time.find_pause_end(&owner, COMMIT), None);
+        assert!(!lock_time.has_debts.load(Ordering::Relaxed));
+    }
+}
