@@ -126,7 +126,8 @@ impl RequestContext {
         self.listener_context().raw_broker().coordinators().shard(group)
     }
 
-    /// Checks the API's permission on a group, and the length of its id. A handler that also checks topics must call this first.
+    /// Checks the API's permission on a group, and the length of its id. A handler that also checks topics must call
+    /// this first.
     pub(crate) fn authorize_group(&self, group: &str) -> Result<(), ErrorCode> {
         self.authorize_one(Resource::Group(group)).map_err(|error| error.code)?;
         self.check_group_id_length(group)

@@ -1,7 +1,7 @@
 //! Limits the length of the ids and names that coordinators store (`dohle.coordinator.max.id.bytes`).
 //!
-//! A coordinator compares a stored id, or repeats it in a record, for each of many partitions or members, and holds its
-//! shard's lock meanwhile. Kafka's limit of 32,767 bytes would make such a step hundreds of times as slow as usual.
+//! A coordinator compares a stored id, or repeats it in a record, for each of many partitions or members, under its
+//! shard's lock. Kafka's limit of 32,767 bytes would make such a step hundreds of times as slow as usual.
 //!
 //! A member's strings are checked only in the requests that store them. In any other request, a long string just
 //! matches nothing.

@@ -1,7 +1,7 @@
 //! Limits the share of time for which one principal's slow requests hold the locks of the coordinators.
 //!
 //! Limits on sizes bound one call into a coordinator, but a tiny request can repeat a call that visits a whole group or
-//! transaction. Other network threads wait for the lock meanwhile, so taking turns at each thread does not help.
+//! transaction. Other network threads wait for that lock, so taking turns at each thread does not help.
 //!
 //! A call that takes at least [`MIN_SLOW_CALL`] therefore adds a multiple of its time to its principal's debt, which is
 //! paid as time passes. While the debt exceeds [`CREDIT`], the principal's requests to coordinators wait before they
