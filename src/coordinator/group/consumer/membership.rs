@@ -102,7 +102,7 @@ impl ConsumerGroup {
         let resubscribed = old.is_none_or(|old| old.subscription != info.subscription);
         if resubscribed {
             let removed: Vec<_> = old.iter().map(|old| old.subscription.clone()).collect();
-            changes.extend(self.bump_epoch(env, &removed, Some(&info.subscription)));
+            changes.extend(self.bump_epoch(Some(env.image), &removed, Some(&info.subscription)));
         }
         let join_reason = match (&replaced, old) {
             (Some(_), _) => Some(Reason::StaticMemberReplaced),
@@ -219,7 +219,7 @@ impl ConsumerGroup {
         write_in_chunks(ids, |part| {
             let causes: Vec<Cause> =
                 part.iter().filter_map(|id| Some(cause_for(self, id, self.state.members.get(id)?))).collect();
-            self.remove_batch(env, part)?;
+            self.remove_batch(env, part, part.len() == ids.len())?;
             let epoch = self.state.group.epoch;
             env.events.extend(causes.iter().map(|cause| GroupEvent::removal(&self.id, epoch, cause.clone())));
             if let Some(first) = causes.into_iter().next() {
@@ -230,11 +230,13 @@ impl ConsumerGroup {
         })
     }
 
-    fn remove_batch(&mut self, env: &mut Env<'_>, ids: &[Text]) -> Result<(), AppendError> {
+    fn remove_batch(&mut self, env: &mut Env<'_>, ids: &[Text], is_only_batch: bool) -> Result<(), AppendError> {
         let removed: Vec<Arc<Subscription>> =
             ids.iter().filter_map(|id| Some(self.state.members.get(id)?.info.subscription.clone())).collect();
         let mut changes: Vec<Change> = ids.iter().flat_map(member_tombstones).collect();
-        changes.extend(self.bump_epoch(env, &removed, None));
+
+        // A large removal takes dozens of batches, which must not each visit all topics of the remaining members.
+        changes.extend(self.bump_epoch(is_only_batch.then_some(env.image), &removed, None));
         if removed.len() == self.state.members.len() {
             // The last member is leaving. Write an empty assignment, whose timestamp records when the group emptied.
             let emptied = AssignmentEpoch { epoch: self.state.group.next(), timestamp: env.wall };

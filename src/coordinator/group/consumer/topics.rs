@@ -35,9 +35,12 @@ impl ConsumerGroup {
     /// Returns the changes that bump the group epoch when the `removed` subscriptions are replaced by `added`.
     ///
     /// Write them in the same batch as the member change, or a failure could leave a member permanently unassigned.
+    ///
+    /// Without an `image`, the hash of the subscribed topics stays as it is. That saves visiting all of them, and only
+    /// makes the next refresh bump the epoch once more.
     pub(super) fn bump_epoch(
         &self,
-        env: &Env<'_>,
+        image: Option<&Image>,
         removed: &[Arc<Subscription>],
         added: Option<&Arc<Subscription>>,
     ) -> Vec<Change> {
@@ -49,8 +52,10 @@ impl ConsumerGroup {
             let patterns: BTreeSet<&Text> = subscriptions.iter().filter_map(|it| it.pattern.as_ref()).collect();
             let unused = self.state.patterns.keys().filter(|pattern| !patterns.contains(pattern));
             changes.extend(unused.map(|pattern| Change::Regex(pattern.clone(), None)));
-            let names: BTreeSet<&Text> = subscriptions.iter().flat_map(|it| self.subscribed_names(it)).collect();
-            topics_hash = hash_topics(names, env.image);
+            if let Some(image) = image {
+                let names: BTreeSet<&Text> = subscriptions.iter().flat_map(|it| self.subscribed_names(it)).collect();
+                topics_hash = hash_topics(names, image);
+            }
         }
         changes.push(Change::Group(Some(GroupEpoch { epoch: self.state.group.next(), topics_hash })));
         changes

@@ -1,5 +1,6 @@
-//! Tests of LeaveGroup requests that repeat one entry as often as a request can.
+//! Tests of LeaveGroup requests with many entries.
 
+use super::growth::subscribe;
 use super::harness::*;
 use crate::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use crate::kafka_wire::messages::leave_group::{LeaveGroupRequest, MemberIdentity};
@@ -49,4 +50,27 @@ fn a_member_leaves_a_classic_group_only_once_in_one_request() {
     shard.join(&static_member("static"));
     let results = leave_repeatedly(&mut shard, &"g".into(), identity("", Some("static")));
     assert_eq!(results, [ErrorCode::None, ErrorCode::UnknownMemberId]);
+}
+
+#[test]
+fn a_removal_in_several_batches_leaves_the_subscribed_topics_to_the_next_refresh() {
+    let mut shard = TestShard::new();
+    shard.create_topic(20, "other", 1);
+    assert_eq!(shard.consumer_heartbeat("staying", 0).error_code, ErrorCode::None);
+    let ids: Vec<String> = (0..50).map(|number| format!("leaving-{number}")).collect();
+    for id in &ids {
+        assert_eq!(shard.send_heartbeat(&subscribe(id, 0, &["other"])).error_code, ErrorCode::None);
+    }
+
+    shard.log.max_batch_bytes = 1_000;
+    let members = ids.iter().map(|id| identity(id, None)).collect();
+    let request = LeaveGroupRequest { group_id: "g".into(), members, ..Default::default() };
+    assert_eq!(shard.with(|groups, env| groups.leave(env, 5, &request)).response.error_code, ErrorCode::None);
+    let epoch = shard.consumer_heartbeat("staying", 0).member_epoch;
+
+    // No member subscribes to the new topic, so only the outdated hash can bump the epoch.
+    shard.create_topic(21, "unrelated", 1);
+    let refreshed = shard.consumer_heartbeat("staying", 0);
+    assert_eq!(refreshed.member_epoch, epoch + 1);
+    assert_eq!(assigned_partitions(&refreshed).len(), 3);
 }
