@@ -16,6 +16,7 @@ pub mod limits;
 pub mod login;
 pub mod peer_port;
 pub mod peer_services;
+pub mod plaintext;
 pub mod registry;
 pub(crate) mod relay;
 pub mod security;

@@ -27,7 +27,6 @@ use super::client_traffic::TrafficMeter;
 use super::lock_time::ConnectionPause;
 use super::long_lists::SteppedList;
 use super::metrics::ReactorTimes;
-use super::plaintext::PlaintextConnection;
 use super::request::context::{Client, RequestContext};
 use super::sasl::session::SaslSession;
 use super::transport::connection::{RequestHandler, read_api_key};
@@ -37,6 +36,7 @@ use crate::kafka_wire::header::HeaderError;
 use crate::kafka_wire::messages::produce::ProduceRequest;
 use crate::kafka_wire::{ApiKey, Request, RequestHeader};
 use crate::record::check::{INLINE_BUDGET_BYTES, InlineBudget};
+use crate::server::plaintext::PlaintextConnection;
 
 /// Declares the handlers. An `immediate` handler returns its response, a `deferred` one returns a future, and a
 /// `custom` one chooses between the two. A `change` handler is a deferred one that the audit log records. A `command`

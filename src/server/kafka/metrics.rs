@@ -11,7 +11,6 @@ use super::client_traffic::ClientTable;
 use super::fetch::SessionCache;
 use super::handshake_counts::HandshakeCounts;
 use super::listener_context::MAX_BATCH_GROWTH_BYTES;
-use super::plaintext::{PlaintextClient, PlaintextClients};
 use super::quotas::ClientQuotas;
 use super::transport::connection_quotas::ConnectionQuotas;
 use super::transport::memory::MemoryBudget;
@@ -21,6 +20,7 @@ use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::server::handshake_slots::HandshakeSlots;
+use crate::server::plaintext::{PlaintextClient, PlaintextClients};
 use crate::telemetry::Latencies;
 use crate::tls::ServerTls;
 

@@ -33,7 +33,6 @@ pub mod listener;
 mod lock_time;
 mod long_lists;
 pub mod metrics;
-mod plaintext;
 mod produce;
 mod quotas;
 mod request;
@@ -53,7 +52,6 @@ mod dispatch;
 
 pub use metrics::PortMetrics;
 pub use peer_requests::PeerRequestHandler;
-pub use plaintext::PlaintextClient;
 
 #[cfg(test)]
 mod tests {
