@@ -3,9 +3,9 @@
 //! A password is never an argument, where other users of the machine could see it. It is not sent to the cluster
 //! either: this command derives the SCRAM credentials from it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::{Args, Subcommand, ValueEnum};
 use serde::Serialize;
 
 use super::dry_run::DryRun;
@@ -29,6 +29,7 @@ pub(crate) enum UserCommand {
     #[command(after_help = "Examples:
   dohle user create alice                                      # Generate a password and print it once
   dohle user create bob --client-properties bob.properties     # Write the password to a file for Kafka's clients
+  dohle user create dave --format librdkafka                   # Print the settings for kcat and other such clients
   dohle user create carol --password-stdin < carol.txt")]
     Create(PasswordArgs),
     /// Replace a user's password
@@ -68,17 +69,38 @@ pub(crate) struct PasswordArgs {
     /// Write the user's settings for Kafka's clients and tools to this file, instead of printing the password
     #[arg(long, value_name = "FILE")]
     client_properties: Option<PathBuf>,
+    /// Print the user's settings in this format, or write them to the file in it [default for a file: java]
+    #[arg(long, value_enum)]
+    format: Option<ClientFormat>,
     #[command(flatten)]
     dry_run: DryRun,
 }
 
+/// The family of clients for which settings are written.
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq)]
+enum ClientFormat {
+    /// For Kafka's Java clients and tools, and for --command-config
+    Java,
+    /// For kcat, and for Confluent's clients for Python, Go, .NET and JavaScript
+    Librdkafka,
+}
+
+/// The name of the CA's certificate in a node's data directory.
+const CA_FILE: &str = "ca.pem";
+
 /// The output of `create` and `set-password`.
-#[derive(Serialize)]
+#[derive(Serialize, Default)]
 struct PasswordReport<'a> {
     name: &'a str,
     /// The password, unless the operator has supplied it or it is in a file.
     password: Option<&'a str>,
     client_properties: Option<String>,
+    /// The file with the CA's certificate, to which a `client_properties` file for librdkafka refers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ca_file: Option<String>,
+    /// The settings, if they were requested and are not in a file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    settings: Option<String>,
 }
 
 /// Accepts a user name with or without Kafka's `User:` prefix, and returns it without.
@@ -119,6 +141,10 @@ pub(super) async fn run(
     };
     let validate_only = args.dry_run.is_set();
     let password = if args.password_stdin { read_password()? } else { generate_password(&*world.entropy) };
+    if args.format == Some(ClientFormat::Librdkafka) {
+        check_unescaped_value("user name", &args.name)?;
+        check_unescaped_value("password", &password)?;
+    }
     let [sha256, sha512] = [ScramMechanism::Sha256, ScramMechanism::Sha512].map(|it| derive(it, &password, world));
     let credentials =
         UserCredentials { name: args.name.clone(), sha256: Some(sha256), sha512: Some(sha512), validate_only };
@@ -129,28 +155,99 @@ pub(super) async fn run(
     };
     if validate_only {
         let action = if is_new { "create" } else { "change the password of" };
-        let report = PasswordReport { name: &user.name, password: None, client_properties: None };
+        let report = PasswordReport { name: &user.name, ..PasswordReport::default() };
         return Ok(render(&report, output, |_| format!("would {action} user {}\n", printable(&user.name))));
     }
     if user.name == ADMIN_USER {
         console.eprintln("note: put the new password in the client.properties file of each node's data directory");
     }
     let done = format!("{action} user {}", printable(&user.name));
+    let ca_certificate = user.ca_certificate.as_deref();
+    let mut report = PasswordReport { name: &user.name, ..PasswordReport::default() };
     if let Some(path) = &args.client_properties {
-        let text = client_properties(&user.name, &password, user.ca_certificate.as_deref());
-        world.disk.replace_private(&host::absolute(path), text.as_bytes()).map_err(|error| {
+        let format = args.format.unwrap_or(ClientFormat::Java);
+        let written = write_settings(world, path, format, (&user.name, &password), ca_certificate);
+        report.ca_file = written.map_err(|error| {
             let hint = "run `dohle user set-password` with another file";
             let message = format!("{done}, but failed to write {}: {error}", path.display());
             CliError::failed(message).with_hint(hint)
         })?;
+        report.client_properties = Some(path.display().to_string());
+    } else {
+        report.password = Some(password.as_str()).filter(|_| !args.password_stdin);
+        report.settings = args.format.map(|format| match format {
+            ClientFormat::Java => client_properties(&user.name, &password, ca_certificate),
+            ClientFormat::Librdkafka => librdkafka_properties(&user.name, &password, ca_certificate.map(|_| CA_FILE)),
+        });
     }
-    let client_properties = args.client_properties.map(|path| path.display().to_string());
-    let password = Some(password.as_str()).filter(|_| !args.password_stdin && client_properties.is_none());
-    Ok(render(&PasswordReport { name: &user.name, password, client_properties }, output, |report| match report {
+
+    // Standard output has only the settings, so that it can be redirected to a file.
+    if report.settings.is_some() && output == Output::Table {
+        console.eprintln(&done);
+        if args.format == Some(ClientFormat::Librdkafka) && ca_certificate.is_some() {
+            console.eprintln(&format!("note: copy {CA_FILE} from a node's data directory to the client"));
+        }
+    }
+    Ok(render(&report, output, |report| format_report(&done, report)))
+}
+
+fn format_report(done: &str, report: &PasswordReport<'_>) -> String {
+    match report {
+        PasswordReport { settings: Some(settings), .. } => settings.clone(),
         PasswordReport { password: Some(password), .. } => format!("{done}\npassword (shown only once): {password}\n"),
-        PasswordReport { client_properties: Some(path), .. } => format!("{done}\nwrote {path}\n"),
-        _ => format!("{done}\n"),
-    }))
+        PasswordReport { client_properties, ca_file, .. } => {
+            let files = client_properties.iter().chain(ca_file);
+            let lines: String = files.map(|path| format!("wrote {path}\n")).collect();
+            format!("{done}\n{lines}")
+        }
+    }
+}
+
+/// Writes a user's settings to `path`. Returns the path of the CA's certificate, if that needs a file of its own.
+fn write_settings(
+    world: &World,
+    path: &Path,
+    format: ClientFormat,
+    (name, password): (&str, &str),
+    ca_certificate: Option<&str>,
+) -> std::io::Result<Option<String>> {
+    let path = host::absolute(path);
+    let mut ca_file = None;
+    let text = match format {
+        ClientFormat::Java => client_properties(name, password, ca_certificate),
+        ClientFormat::Librdkafka => {
+            // A value in kcat's file cannot have several lines, as a certificate does.
+            if let Some(pem) = ca_certificate {
+                let ca_path = format!("{}.{CA_FILE}", path.display());
+                world.disk.replace(Path::new(&ca_path), pem.as_bytes())?;
+                ca_file = Some(ca_path);
+            }
+            librdkafka_properties(name, password, ca_file.as_deref())
+        }
+    };
+    world.disk.replace_private(&path, text.as_bytes())?;
+    Ok(ca_file)
+}
+
+/// Fails if `value` would not survive in a file for librdkafka's clients, which has no escape sequences.
+fn check_unescaped_value(what: &str, value: &str) -> Result<(), CliError> {
+    if value.contains(char::is_control) || value.trim() != value {
+        let message = format!("librdkafka's format cannot hold a {what} with control characters or outer spaces");
+        return Err(CliError::usage(message).with_hint(format!("choose another {what}, or pass --format java")));
+    }
+    Ok(())
+}
+
+/// Returns the settings with which librdkafka's clients log in, as `kcat -F` reads them.
+fn librdkafka_properties(name: &str, password: &str, ca_file: Option<&str>) -> String {
+    let mut settings = vec![
+        ("security.protocol", "SASL_SSL"),
+        ("sasl.mechanism", "SCRAM-SHA-512"),
+        ("sasl.username", name),
+        ("sasl.password", password),
+    ];
+    settings.extend(ca_file.map(|path| ("ssl.ca.location", path)));
+    settings.into_iter().map(|(key, value)| format!("{key}={value}\n")).collect()
 }
 
 fn read_password() -> Result<String, CliError> {
