@@ -190,7 +190,7 @@ impl Audited for IncrementalAlterConfigsRequest {
         let results = Results::new(codes);
         for resource in &self.resources {
             let settings = resource.configs.iter().map(|it| {
-                let setting = describe_setting(&it.name, or_empty(it.value.as_ref()));
+                let setting = describe_config(resource.resource_type, &it.name, or_empty(it.value.as_ref()));
                 match it.config_operation {
                     1 => format!("unset {}", excerpt(&it.name)),
                     2 => format!("append {setting}"),
@@ -472,6 +472,12 @@ fn config_resource(resource_type: i8, name: &str) -> String {
         32 => group_resource(name),
         _ => resource_name("UNKNOWN", name),
     }
+}
+
+/// Formats a new value in a resource of the configuration APIs. The log level is in no table of keys, but is no secret.
+fn describe_config(resource_type: i8, name: &str, value: &str) -> String {
+    let is_log_level = resource_type == 8 && name == "root";
+    if is_log_level { format!("{name}={}", excerpt(value)) } else { describe_setting(name, value) }
 }
 
 fn describe_acl(principal: &str, host: &str, [effect, operation, pattern_type]: [i8; 3]) -> String {
