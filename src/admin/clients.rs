@@ -16,6 +16,7 @@ use crate::grpc::admin::{BusiestClients, ClientRates, MeasureClientsRequest};
 use crate::grpc::controller::MeasureTrafficRequest;
 use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
 use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, LOG_STATS_TIMEOUT, MAX_REPORTED_CLIENTS};
+use crate::metadata::acls::Operation;
 use crate::metadata::nodes::Node;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::{Caller, Limiter};
@@ -24,6 +25,10 @@ use crate::server::peer_services::client_traffic::{keep_busiest, keep_largest};
 /// Measurements that an admin port runs at once. Each holds a connection to every broker, and about 50 bytes there for
 /// each client.
 const MAX_CLIENT_MEASUREMENTS: usize = 16;
+
+/// The shortest measurement for a caller who may not describe the cluster. It limits how often any user can make the
+/// brokers read their tables of clients.
+const MIN_TENANT_MEASUREMENT_MS: u32 = 1_000;
 
 pub(super) struct ClientsService {
     node: NodeHandle,
@@ -50,8 +55,16 @@ impl Clients for ClientsService {
             return Err(Status::invalid_argument(format!("the duration must be from {min:?} to {max:?}")));
         }
         let _permit = self.measurements.try_acquire(&caller.principal)?;
+
+        let is_tenant = !caller.may_on_cluster(&image, Operation::Describe);
+        let only_principal = is_tenant.then(|| caller.principal.as_str().to_owned());
+        let request = MeasureTrafficRequest {
+            cluster_id: state.services.cluster.encode(),
+            duration_ms: if is_tenant { duration_ms.max(MIN_TENANT_MEASUREMENT_MS) } else { duration_ms },
+            principal: only_principal.clone(),
+        };
         let brokers: Vec<&Node> = image.nodes().iter().filter(|node| node.is_broker() && !node.is_fenced()).collect();
-        let replies = join_all(brokers.iter().map(|node| ask_broker(state, node, duration_ms))).await;
+        let replies = join_all(brokers.iter().map(|node| ask_broker(state, node, request.clone()))).await;
         let missing = brokers.iter().zip(&replies).filter(|(_, reply)| reply.is_none());
         let missing_brokers = missing.map(|(node, _)| node.id.0).collect();
         let limit = MAX_REPORTED_CLIENTS.min(limit as usize);
@@ -61,13 +74,13 @@ impl Clients for ClientsService {
 
         let mut clients = add_up(replies.into_iter().flatten().flat_map(|reply| reply.clients));
         keep_busiest(&mut clients, limit);
-        Ok(Response::new(BusiestClients { clients, missing_brokers, usage }))
+        Ok(Response::new(BusiestClients { clients, missing_brokers, usage, only_principal }))
     }
 }
 
 /// Returns the busiest clients of a broker, or `None` if it is dead or slow.
-async fn ask_broker(state: &JoinedNode, broker: &Node, duration_ms: u32) -> Option<BusiestClients> {
-    let request = MeasureTrafficRequest { cluster_id: state.services.cluster.encode(), duration_ms };
+async fn ask_broker(state: &JoinedNode, broker: &Node, request: MeasureTrafficRequest) -> Option<BusiestClients> {
+    let duration_ms = request.duration_ms;
     let measure = |channel| async move { ClientTrafficClient::new(channel).measure(request).await };
     // The catch-up lane has a thread of its own on the broker, so the request delays neither Raft nor clients.
     let peer = Peer::new(&state.world, broker.registration.peer_address.as_str(), Lane::CatchUp);
@@ -83,6 +96,7 @@ fn add_up(reports: impl Iterator<Item = ClientRates>) -> Vec<ClientRates> {
             sum.requests += report.requests;
             sum.bytes_in += report.bytes_in;
             sum.bytes_out += report.bytes_out;
+            sum.throttled_ms += report.throttled_ms;
         };
         sums.entry(key).and_modify(add).or_insert(report);
     }

@@ -27,8 +27,9 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 The rates count what clients produce and fetch at partition leaders. A ? means that a leader is missing, has changed or
 did not respond. Without a terminal, each page follows the previous one. With -o json, each page is one line.
 
-The list of clients counts whole requests and responses of all kinds. The last table shows which principals use the most
-of the totals that all users share, such as connections. Both need the Describe permission on the cluster.
+The list of clients counts whole requests and responses of all kinds, and the time for which quotas held them back. The
+last table shows which principals use the most of the totals that all users share, such as connections. Without the
+Describe permission on the cluster, both show only your own.
 
 Examples:
   dohle top                 # Press Ctrl-C to quit
@@ -172,14 +173,26 @@ fn format_page(page: &Page<'_>) -> String {
     text
 }
 
-fn format_clients(BusiestClients { clients, missing_brokers, usage }: &BusiestClients) -> String {
-    let mut table = TextTable::new(["PRINCIPAL", "CLIENT-ID", "ADDRESS", "REQUESTS/S", "BYTES-IN/S", "BYTES-OUT/S"]);
+fn format_clients(BusiestClients { clients, missing_brokers, usage, only_principal }: &BusiestClients) -> String {
+    let mut table = TextTable::new([
+        "PRINCIPAL",
+        "CLIENT-ID",
+        "ADDRESS",
+        "REQUESTS/S",
+        "BYTES-IN/S",
+        "BYTES-OUT/S",
+        "THROTTLED-MS/S",
+    ]);
     for client in clients {
         let [principal, id, address] = [&client.principal, &client.client_id, &client.address].map(|it| printable(it));
         let [bytes_in, bytes_out] = [client.bytes_in, client.bytes_out].map(format_bytes);
-        table.push([principal, id, address, format!("{:.1}", client.requests), bytes_in, bytes_out]);
+        let throttled = format!("{:.0}", client.throttled_ms);
+        table.push([principal, id, address, format!("{:.1}", client.requests), bytes_in, bytes_out, throttled]);
     }
     let mut text = format!("\n{}\n{}", table.render(), format_usage(usage));
+    if let Some(principal) = only_principal {
+        text += &format!("other users are not shown, because {} may not describe the cluster\n", printable(principal));
+    }
     if !missing_brokers.is_empty() {
         text += &format!("these brokers did not report their clients: {}\n", join_ids(missing_brokers));
     }

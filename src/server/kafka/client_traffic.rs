@@ -1,9 +1,10 @@
-//! Counts the requests and bytes of each client, for `dohle top`.
+//! Counts the requests, the bytes and the throttled time of each client, for `dohle top`.
 //!
 //! A client is a principal, a client id and an IP address. Each connection has counters that only it writes, so a
 //! request takes no lock. The connection joins its client at its first request, and leaves its totals there when it
 //! closes. A measurement therefore includes connections that open or close while it runs.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -45,8 +46,8 @@ struct TableState {
 /// A client's principal, client id and address. `None` stands for all clients that did not fit in the table.
 type ClientKey = Option<Arc<(Principal, String, IpAddr)>>;
 
-/// The number of requests, request bytes and response bytes.
-type Totals = [u64; 3];
+/// The number of requests, request bytes, response bytes, and microseconds of throttling.
+type Totals = [u64; 4];
 
 struct TrackedClient {
     /// The number of the client's first connection. A client that expires and returns gets another one.
@@ -63,6 +64,21 @@ struct Counters {
     requests: AtomicU64,
     bytes_in: AtomicU64,
     bytes_out: AtomicU64,
+    /// The connection locks this only when its throttling starts or ends.
+    throttled: Mutex<ThrottledTime>,
+}
+
+/// The time for which quotas have muted a connection. A measurement includes the current period, which can outlast it.
+#[derive(Default)]
+struct ThrottledTime {
+    ended: Duration,
+    since: Option<Instant>,
+}
+
+impl ThrottledTime {
+    fn total(&self) -> Duration {
+        self.ended + self.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
 }
 
 /// Counts the traffic of one connection. Dropping it records that the connection has closed.
@@ -72,11 +88,18 @@ pub(crate) struct TrafficMeter {
     counters: Arc<Counters>,
     /// The connection's client and number, from its first request on.
     entry: Option<(ClientKey, u64)>,
+    is_throttled: Cell<bool>,
 }
 
 impl ClientTable {
     pub fn meter(&self, address: IpAddr) -> TrafficMeter {
-        TrafficMeter { table: self.clone(), address: address.to_canonical(), counters: Arc::default(), entry: None }
+        TrafficMeter {
+            table: self.clone(),
+            address: address.to_canonical(),
+            counters: Arc::default(),
+            entry: None,
+            is_throttled: Cell::new(false),
+        }
     }
 
     /// Waits for `duration`, and returns the rates of the clients that had traffic in that time.
@@ -91,12 +114,14 @@ impl ClientTable {
             if new == old {
                 return None;
             }
-            let [requests, bytes_in, bytes_out] = std::array::from_fn(|i| (new[i] - old[i]) as f64 / seconds);
+            let [requests, bytes_in, bytes_out, throttled_micros] =
+                std::array::from_fn(|i| new[i].saturating_sub(old[i]) as f64 / seconds);
             let (principal, client_id, address) = match key.as_deref() {
                 Some((principal, id, address)) => (principal.as_str().to_owned(), id.clone(), address.to_string()),
                 None => (String::new(), "(others)".to_owned(), String::new()),
             };
-            Some(ClientRates { principal, client_id, address, requests, bytes_in, bytes_out })
+            let throttled_ms = throttled_micros / 1_000.0;
+            Some(ClientRates { principal, client_id, address, requests, bytes_in, bytes_out, throttled_ms })
         };
         after.into_iter().filter_map(to_rates).collect()
     }
@@ -113,7 +138,7 @@ impl ClientTable {
             if table.clients.len() < MAX_TRACKED_CLIENTS || table.clients.contains_key(&key) { key } else { None };
         let number = table.next_connection;
         table.next_connection += 1;
-        let new = || TrackedClient { serial: number, open: BTreeMap::new(), closed: [0; 3], last_close: now };
+        let new = || TrackedClient { serial: number, open: BTreeMap::new(), closed: [0; 4], last_close: now };
         table.clients.entry(key.clone()).or_insert_with(new).open.insert(number, counters);
         (key, number)
     }
@@ -131,8 +156,13 @@ impl TrackedClient {
 
 impl Counters {
     fn add_to(&self, totals: Totals) -> Totals {
-        let counters = [&self.requests, &self.bytes_in, &self.bytes_out];
-        std::array::from_fn(|i| totals[i] + counters[i].load(Ordering::Relaxed))
+        let own = [
+            self.requests.load(Ordering::Relaxed),
+            self.bytes_in.load(Ordering::Relaxed),
+            self.bytes_out.load(Ordering::Relaxed),
+            self.throttled.lock().total().as_micros() as u64,
+        ];
+        std::array::from_fn(|i| totals[i] + own[i])
     }
 }
 
@@ -152,6 +182,15 @@ impl TrafficMeter {
 
     pub fn on_response(&mut self, bytes: usize) {
         increase(&self.counters.bytes_out, bytes);
+    }
+
+    /// Notes whether a quota holds the connection back from now on.
+    pub fn set_throttled(&self, is_throttled: bool) {
+        if self.is_throttled.replace(is_throttled) != is_throttled {
+            let mut time = self.counters.throttled.lock();
+            let ended = time.total();
+            *time = ThrottledTime { ended, since: is_throttled.then(Instant::now) };
+        }
     }
 
     #[cold]
@@ -208,6 +247,16 @@ mod tests {
             drop(reader);
         });
         assert_eq!(rates.await, [("cron".into(), [2.0, 36.0, 200.0]), ("reader".into(), [0.0, 0.0, 25.0])]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_throttled_client_is_reported_even_without_traffic() {
+        let table = ClientTable::default();
+        let meter = connect(&table, "loader");
+        meter.set_throttled(true);
+        assert_eq!(table.measure(Duration::from_secs(2)).await[0].throttled_ms, 1_000.0);
+        meter.set_throttled(false);
+        assert_eq!(table.measure(Duration::from_secs(2)).await.len(), 0);
     }
 
     #[tokio::test(start_paused = true)]

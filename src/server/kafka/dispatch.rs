@@ -383,6 +383,7 @@ impl RequestHandler for Dispatcher {
     fn on_suspend(&self, cx: &mut Context<'_>) {
         self.pause.poll(cx);
         self.client.throttle.suspend(cx);
+        self.traffic.set_throttled(self.client.throttle.is_muted());
     }
 
     fn is_closing(&self) -> bool {

@@ -36,11 +36,14 @@ impl ClientTraffic for ClientTrafficService {
         let (min, max) = CLIENT_MEASUREMENT_TIME.into_inner();
         let duration = Duration::from_millis(request.duration_ms.into()).clamp(min, max);
         let mut clients = handler.clients().measure(duration).await;
+        let is_visible = |principal: &str| request.principal.as_deref().is_none_or(|only| only == principal);
+        clients.retain(|client| is_visible(&client.principal));
         keep_busiest(&mut clients, MAX_REPORTED_CLIENTS);
         let mut usage = describe_usage(handler.usage(), Some(handler.broker().node()));
         usage.extend(describe_usage(cluster_usage(handler.broker()), None));
+        usage.retain(|usage| is_visible(&usage.principal));
         keep_largest(&mut usage, MAX_REPORTED_CLIENTS);
-        Ok(Response::new(BusiestClients { clients, missing_brokers: Vec::new(), usage }))
+        Ok(Response::new(BusiestClients { clients, usage, ..BusiestClients::default() }))
     }
 
     async fn describe(&self, request: Request<BrokerTrafficRequest>) -> Result<Response<BrokerTraffic>, Status> {

@@ -2,7 +2,6 @@
 
 use dohle::grpc::admin::MeasureClientsRequest;
 use dohle::grpc::admin::clients_client::ClientsClient;
-use tonic::Code;
 
 use super::{SECURE, TestNode, assert_fails, request};
 
@@ -38,15 +37,15 @@ fn a_user_who_may_only_describe_is_refused_dry_runs() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn measuring_clients_needs_describe_on_the_cluster() {
+async fn measuring_other_users_clients_needs_describe_on_the_cluster() {
     let node = TestNode::start(&[SECURE]);
     let alice = node.create_user("alice");
     node.as_operator("acl grant alice --operation all --topic *");
     let mut client = ClientsClient::new(node.channel().await);
     let measure = || request(MeasureClientsRequest { duration_ms: 100, limit: 8 }, &alice);
-    assert_eq!(client.measure(measure()).await.unwrap_err().code(), Code::PermissionDenied);
+    assert_eq!(client.measure(measure()).await.unwrap().into_inner().only_principal.as_deref(), Some("User:alice"));
     let top = node.as_user("alice", "top --once --interval 1s").unwrap();
-    assert!(top.contains("clients are not shown: User:alice lacks the Describe permission"), "{top}");
+    assert!(top.contains("other users are not shown, because User:alice may not describe"), "{top}");
     node.as_operator("acl grant alice --operation describe --cluster");
-    client.measure(measure()).await.unwrap();
+    assert_eq!(client.measure(measure()).await.unwrap().into_inner().only_principal, None);
 }
