@@ -84,8 +84,10 @@ impl Cluster for ClusterService {
         &self,
         request: Request<DescribeCapabilitiesRequest>,
     ) -> Result<Response<Capabilities>, Status> {
+        let caller = Caller::of(&request)?;
         Ok(Response::new(Capabilities {
-            principal: Caller::of(&request)?.principal.as_str().to_owned(),
+            principal: caller.principal.as_str().to_owned(),
+            is_super_user: caller.is_super_user(),
             is_locked: self.node.security()?.is_admin_locked(),
             node_id: self.node.state()?.services.node.0,
         }))
@@ -104,7 +106,8 @@ impl Cluster for ClusterService {
 
     async fn secure(&self, request: Request<SecureRequest>) -> Result<Response<SecurityStatus>, Status> {
         let origin = origin(&request, "Cluster/Secure");
-        self.security.advance_security(request.into_inner(), &origin).await.map(Response::new)
+        let caller = Caller::of(&request)?;
+        self.security.advance_security(request.into_inner(), &caller, &origin).await.map(Response::new)
     }
 
     async fn describe_upgrade(&self, _: Request<DescribeUpgradeRequest>) -> Result<Response<UpgradeStatus>, Status> {

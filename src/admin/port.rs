@@ -73,7 +73,7 @@ impl Drop for ServerThread {
 impl AdminPort {
     pub async fn open(world: &World, listener: Box<dyn Listener>, health: Health, gate: AdminGate) -> Self {
         let node = NodeHandle::default();
-        let security = SecurityService::new(node.clone());
+        let security = SecurityService::new(node.clone(), gate.are_metrics_restricted);
         let scanner = AuditScanner::new(world, node.clone());
         let changes = ChangeCounter::default();
         let gate = Arc::new(gate);

@@ -36,11 +36,16 @@ use crate::metadata::security::SecurityStage;
 use crate::peer_transport::{Lane, Peer, PeerError};
 use crate::security::authorizer::Decision;
 use crate::server::authorizer::MissingAccess;
+use crate::server::http_auth::Caller;
+use crate::server::kafka::PortMetrics;
 use crate::tls::authority::generate_secret;
 
 /// How long a node waits for another node's security state. Two such waits and a controller command fit in
 /// `ADMIN_REQUEST_TIMEOUT`.
 const SECURITY_SURVEY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The `service` of a plaintext client that scrapes `/metrics`.
+const METRICS_SERVICE: &str = "metrics";
 
 /// The security status that each node reported, or the reason why it could not be obtained.
 type Survey = BTreeMap<NodeId, Result<NodeSecurityStatus, HintedError>>;
@@ -51,6 +56,7 @@ pub(super) struct SecurityService {
     node: NodeHandle,
     /// Set once the accesses of plaintext clients have been removed from the list of missing ACLs. Clones share it.
     has_forgotten_anonymous: Arc<AtomicBool>,
+    locks_metrics_at_audit: bool,
 }
 
 #[tonic::async_trait]
@@ -63,8 +69,8 @@ impl Security for SecurityService {
 }
 
 impl SecurityService {
-    pub(super) fn new(node: NodeHandle) -> Self {
-        Self { node, has_forgotten_anonymous: Arc::default() }
+    pub(super) fn new(node: NodeHandle, locks_metrics_at_audit: bool) -> Self {
+        Self { node, has_forgotten_anonymous: Arc::default(), locks_metrics_at_audit }
     }
 
     fn local_security(&self) -> Result<NodeSecurityStatus, Status> {
@@ -90,18 +96,28 @@ impl SecurityService {
             let fingerprints: Vec<_> = secret.fingerprints().iter().map(ToString::to_string).collect();
             fingerprints.join(",")
         });
-        let plaintext = services.kafka.iter().filter(|_| stage < SecurityStage::ClientTlsRequired);
-        let plaintext = plaintext.flat_map(|port| port.plaintext_clients());
+        let lists = [
+            ("kafka", services.kafka.as_ref().map(PortMetrics::plaintext_clients).unwrap_or_default()),
+            ("registry", security.anonymous_registry_clients.list()),
+            (METRICS_SERVICE, security.anonymous_scrapers.list()),
+        ];
+        let mut plaintext_clients = Vec::new();
+        for (service, clients) in lists.into_iter().filter(|_| stage < SecurityStage::ClientTlsRequired) {
+            plaintext_clients.extend(clients.into_iter().map(|client| PlaintextClient {
+                client_id: client.client_id,
+                host: client.address.to_string(),
+                service: service.to_owned(),
+            }));
+        }
         Ok(NodeSecurityStatus {
             node_id: services.node.0,
             stage: stage.name().to_owned(),
             secret_fingerprint,
             secret_file: security.secret_file.display().to_string(),
-            plaintext_clients: plaintext
-                .map(|client| PlaintextClient { client_id: client.client_id, host: client.address.to_string() })
-                .collect(),
+            plaintext_clients,
             missing_acls: authorizer.missing().iter().filter(lacks_rule).map(acls::describe_missing).collect(),
             has_unlisted_accesses: authorizer.unlisted_denials() > 0,
+            locks_metrics_at_audit: self.locks_metrics_at_audit,
         })
     }
 
@@ -157,6 +173,7 @@ impl SecurityService {
     pub(super) async fn advance_security(
         &self,
         SecureRequest { stage: goal, force, validate_only }: SecureRequest,
+        caller: &Caller,
         origin: &RecordOrigin,
     ) -> Result<SecurityStatus, Status> {
         let goal = SecurityStage::from_name(&goal).ok_or_else(|| Status::invalid_argument("unknown security stage"))?;
@@ -169,10 +186,14 @@ impl SecurityService {
         if !force {
             check_order(next, goal)?;
         }
+        if !force && goal == SecurityStage::Audit {
+            check_scrapers(survey.values().flatten())?;
+        }
         let lacks_secret = |report: &Result<NodeSecurityStatus, _>| {
             report.as_ref().is_ok_and(|status| status.secret_fingerprint.is_none())
         };
         if current == SecurityStage::Open && survey.values().all(lacks_secret) && !validate_only {
+            caller.results.set_step("create the cluster secret".to_owned());
             self.create_secret().await?;
             return self.security_status().await;
         }
@@ -183,6 +204,7 @@ impl SecurityService {
         if !force {
             check_clients(next, &status.nodes)?;
         }
+        caller.results.set_step(format!("stage {current} to {next}"));
         self.set_stage(next, origin, validate_only).await?;
         if validate_only {
             return Ok(status);
@@ -277,15 +299,31 @@ fn check_order(next: SecurityStage, goal: SecurityStage) -> Result<(), Status> {
     Err(Status::failed_precondition(join_hints("the cluster has not completed the previous step", [hint])))
 }
 
+/// Fails if the stage `Audit` would cut off monitoring, which it does only where no Kafka client is anonymous either.
+fn check_scrapers<'a>(nodes: impl Iterator<Item = &'a NodeSecurityStatus>) -> Result<(), Status> {
+    for node in nodes.filter(|node| node.locks_metrics_at_audit) {
+        if node.plaintext_clients.iter().any(|client| client.service == METRICS_SERVICE) {
+            let message = format!(
+                "node {} requires a login or ACLs for Kafka clients, so the stage audit would cut off the anonymous \
+                 callers of its /metrics",
+                node.node_id
+            );
+            let hint = "list them with `dohle cluster secure --status`, add --force, and then give them a user";
+            return Err(Status::failed_precondition(join_hints(message, [hint])));
+        }
+    }
+    Ok(())
+}
+
 /// Fails if security stage `next` would cut off clients that the nodes have seen connecting without TLS, or attempting
 /// operations that no ACL allows.
 fn check_clients(next: SecurityStage, nodes: &[NodeSecurityStatus]) -> Result<(), Status> {
     let clients = nodes.iter().flat_map(|node| &node.plaintext_clients);
-    let clients: BTreeSet<_> = clients.map(|client| (&client.client_id, &client.host)).collect();
+    let clients: BTreeSet<_> = clients.map(|client| (&client.service, &client.client_id, &client.host)).collect();
     let lacks_acls = nodes.iter().any(|node| !node.missing_acls.is_empty() || node.has_unlisted_accesses);
     match next {
         SecurityStage::ClientTlsRequired if !clients.is_empty() => {
-            let message = format!("clients have recently connected without TLS: {}", clients.len());
+            let message = format!("clients have recently connected without TLS or without a login: {}", clients.len());
             let hint = "list them with `dohle cluster secure --status`, which shows a client until a minute after it \
                         has left, or add --force to cut them off";
             Err(Status::failed_precondition(join_hints(message, [hint])))
@@ -336,6 +374,16 @@ mod tests {
         assert_eq!(awaited(Locked, &[locked, locked, None]), (false, vec![3]));
         assert_eq!(awaited(Locked, &[Some((ClientTlsRequired, Some("a"))), locked]), (false, vec![1]));
         assert_eq!(awaited(Audit, &[locked, locked]), (false, vec![]));
+    }
+
+    #[test]
+    fn a_scraper_blocks_the_audit_only_where_the_audit_would_cut_it_off() {
+        let check = |service: &str, locks_metrics_at_audit| {
+            let plaintext_clients = vec![PlaintextClient { service: service.to_owned(), ..Default::default() }];
+            let node = NodeSecurityStatus { plaintext_clients, locks_metrics_at_audit, ..Default::default() };
+            check_scrapers([node].iter()).is_ok()
+        };
+        assert_eq!([check("metrics", true), check("metrics", false), check("kafka", true)], [false, true, true]);
     }
 
     #[test]

@@ -30,7 +30,8 @@ pub(crate) enum ClusterCommand {
     /// Lock a running cluster step by step, while its clients keep working
     #[command(after_help = "\
 Run this command on a node. It can be interrupted and repeated at any time, but a completed step cannot be undone.
-Exits with status 5 if a step would cut off clients.
+Schema registry clients and Prometheus follow the same steps as Kafka clients. Exits with status 5 if a step would cut
+off clients, or the command itself.
 
 Examples:
   dohle cluster secure                 # Lock the peer and admin ports, and let clients log in

@@ -3,6 +3,7 @@
 //! The server decides whether a step is safe, so this command only repeats its request until the cluster has reached
 //! the stage. It keeps no state, and can be interrupted and run again at any time.
 
+use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
@@ -18,11 +19,12 @@ use crate::cli_core::error::CliError;
 use crate::grpc::admin::acls_client::AclsClient;
 use crate::grpc::admin::users_client::UsersClient;
 use crate::grpc::admin::{
-    AwaitedNode, DescribeSecurityRequest, ListAclsRequest, ListUsersRequest, SecureRequest, SecurityStatus,
-    SecuritySummary,
+    AwaitedNode, DescribeCapabilitiesRequest, DescribeSecurityRequest, ListAclsRequest, ListUsersRequest,
+    SecureRequest, SecurityStatus, SecuritySummary,
 };
 use crate::host;
 use crate::metadata::security::{ADMIN_USER, SecurityStage};
+use crate::security::Principal;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often a request may be rejected in a row. A request fails if the admin port locks while it is on its way.
@@ -30,10 +32,10 @@ const MAX_REJECTIONS: usize = 5;
 
 #[derive(Args)]
 pub(crate) struct SecureArgs {
-    /// Show each node's progress and the remaining plaintext clients, without changing anything
+    /// Show each node's progress and the remaining plaintext or anonymous clients, without changing anything
     #[arg(long, conflicts_with_all = ["require_tls", "enforce_acls", "force", "dry_run"])]
     status: bool,
-    /// Disconnect plaintext clients; this cannot be undone
+    /// Reject plaintext Kafka clients, and anonymous callers of the registry and /metrics; this cannot be undone
     #[arg(long)]
     require_tls: bool,
     /// Reject the requests that no ACL allows; this cannot be undone
@@ -68,28 +70,93 @@ pub(super) async fn run(
     world: &World,
     console: &mut Console,
 ) -> Result<(), CliError> {
+    let admin = connect(target, world).await?;
+    let before = describe(&admin).await?;
+    if args.status {
+        console.print(&render(&before, target.output, format_status));
+        return Ok(());
+    }
+    let was_open = !has_reached(&before, SecurityStage::Audit);
+    if was_open {
+        check_later_access(&admin, &before).await?;
+    }
     if args.dry_run.is_set() {
-        return preview(args, target, world).await.map(|text| console.print(&text));
+        return preview(args, &admin, target.output).await.map(|text| console.print(&text));
     }
-    if args.require_tls || args.enforce_acls {
-        let clients = if args.enforce_acls { "without TLS or without a matching ACL" } else { "without TLS" };
-        console.confirm(&format!("Reject clients {clients} from now on? This cannot be undone."), args.yes)?;
-    } else if !args.status {
-        console.confirm("Lock the peer and admin ports? This cannot be undone.", args.yes)?;
+    let effects = describe_effects(&before, args.goal());
+    if !effects.is_empty() {
+        console.confirm(&format!("{effects}This cannot be undone. Continue?"), args.yes)?;
     }
-    let had_admin = !args.status && has_unverified_admin(&connect(target, world).await?).await?;
-    let status = if args.status {
-        let admin = connect(target, world).await?;
-        admin.call(admin.cluster_client().describe_security(DescribeSecurityRequest {})).await?
-    } else {
-        advance(args, target, world, console).await?
-    };
-    // Only `--force` can pass through the `audit` stage without stopping there.
-    if args.force || (!args.status && status.stage == SecurityStage::Audit.name()) {
-        warn_about_existing_access(&connect(target, world).await?, had_admin, console).await?;
+
+    let had_admin = was_open && has_admin_user(&connect(target, world).await?).await?;
+    let result = advance(args, target, world, console).await;
+
+    // A later step does not repeat the warning, because it would name the users that the operator has created since.
+    // A run that fails after the `audit` stage must therefore print it too.
+    if was_open || args.goal() == SecurityStage::Audit {
+        let warned = warn_about_existing_access(target, world, was_open, had_admin, console).await;
+        if result.is_ok() {
+            warned?;
+        }
     }
-    console.print(&render(&status, target.output, format_status));
+    console.print(&render(&result?, target.output, format_status));
     Ok(())
+}
+
+async fn describe(admin: &AdminClient) -> Result<SecurityStatus, CliError> {
+    admin.call(admin.cluster_client().describe_security(DescribeSecurityRequest {})).await
+}
+
+fn has_reached(status: &SecurityStatus, stage: SecurityStage) -> bool {
+    SecurityStage::from_name(&status.stage) >= Some(stage)
+}
+
+/// Fails unless the caller can still administer the cluster after the `audit` stage, which cannot be undone.
+async fn check_later_access(admin: &AdminClient, status: &SecurityStatus) -> Result<(), CliError> {
+    let caller = admin.call(admin.cluster_client().describe_capabilities(DescribeCapabilitiesRequest {})).await?;
+    // The stage replaces the password of `admin`, so a login under that name proves nothing.
+    if caller.is_super_user && Principal::name_of(&caller.principal) != Some(ADMIN_USER) {
+        return Ok(());
+    }
+
+    // A node whose port is open has no --secret-file, so it looks for the secret in its data directory.
+    let node_id = caller.node_id;
+    let node = status.nodes.iter().find(|node| node.node_id == node_id && !caller.is_locked);
+    let data_dir = node.and_then(|node| Path::new(&node.secret_file).parent()).and_then(Path::to_str);
+    let data_dir = data_dir.map_or_else(|| "its data directory".to_owned(), printable);
+    let message = format!(
+        "this command has not found the admin.token of node {node_id}, so it could not log in once the admin port is \
+         locked; nothing was changed"
+    );
+    let hint = format!(
+        "run `dohle cluster secure` on the machine of node {node_id}, as the node's user, without --command-config, \
+         and with DOHLE_DATA_DIR set to {data_dir}"
+    );
+    Err(CliError::refused(message).with_hint(hint))
+}
+
+/// Describes whom each remaining stage up to `goal` affects.
+fn describe_effects(status: &SecurityStatus, goal: SecurityStage) -> String {
+    let is_ahead = |stage: SecurityStage| stage <= goal && !has_reached(status, stage);
+    let mut text = String::new();
+    if is_ahead(SecurityStage::Audit) {
+        text += "The peer port will accept only nodes, and the admin port will require a login.\n";
+    }
+    if is_ahead(SecurityStage::Audit) && goal == SecurityStage::Audit {
+        text += "Kafka clients, schema registry clients and Prometheus keep their access until --require-tls.\n";
+        let strict = status.nodes.iter().filter(|node| node.locks_metrics_at_audit);
+        let strict: Vec<i32> = strict.map(|node| node.node_id).collect();
+        if !strict.is_empty() {
+            text += &format!("As an exception, /metrics will require a login on these nodes: {}.\n", join_ids(&strict));
+        }
+    }
+    if is_ahead(SecurityStage::ClientTlsRequired) {
+        text += "Kafka clients, schema registry clients and Prometheus will need TLS and a login.\n";
+    }
+    if is_ahead(SecurityStage::Locked) {
+        text += "Kafka clients, schema registry clients and Prometheus will be denied what no ACL allows.\n";
+    }
+    text
 }
 
 /// Connects without failover, because the node that receives the first request may create the cluster secret.
@@ -98,13 +165,13 @@ async fn connect(target: &Target, world: &World) -> Result<AdminClient, CliError
 }
 
 /// Validates the next step, and describes what the command would do. Later steps depend on the effects of that one.
-async fn preview(args: &SecureArgs, target: &Target, world: &World) -> Result<String, CliError> {
-    let admin = connect(target, world).await?;
+async fn preview(args: &SecureArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
     let goal = args.goal();
     let validate_only = args.dry_run.is_set();
     let request = SecureRequest { stage: goal.name().to_owned(), force: args.force, validate_only };
     let status = admin.call(admin.cluster_client().secure(request)).await?;
-    Ok(render(&status, target.output, |SecurityStatus { stage, nodes, waiting_for, .. }| {
+    let effects = describe_effects(&status, goal);
+    Ok(render(&status, output, |SecurityStatus { stage, nodes, waiting_for, .. }| {
         if SecurityStage::from_name(stage) >= Some(goal) {
             return format!("the cluster is already at stage {stage}\n");
         }
@@ -112,7 +179,7 @@ async fn preview(args: &SecureArgs, target: &Target, world: &World) -> Result<St
         let secret = if is_new { "would create a cluster secret on this node, which every node needs\n" } else { "" };
         let awaited = waiting_for.iter().filter(|node| !is_new || node.hint.is_some());
         let awaited: String = awaited.map(|node| format!("{}\n", format_awaited(node))).collect();
-        format!("{secret}would advance the cluster from stage {stage} to stage {}\n{awaited}", goal.name())
+        format!("{secret}would advance the cluster from stage {stage} to stage {}\n{effects}{awaited}", goal.name())
     }))
 }
 
@@ -192,22 +259,31 @@ fn timeout_error(status: &SecurityStatus) -> CliError {
 
 /// Returns whether someone has created the user `admin` in the open cluster. The `audit` stage replaces that user with
 /// the built-in one, so this must be called before.
-async fn has_unverified_admin(admin: &AdminClient) -> Result<bool, CliError> {
+async fn has_admin_user(admin: &AdminClient) -> Result<bool, CliError> {
     let users = admin.call_stream(UsersClient::new(admin.channel()).list(ListUsersRequest {})).await?;
-    if !users.iter().any(|user| user.name == ADMIN_USER) {
-        return Ok(false);
-    }
-    let status = admin.call(admin.cluster_client().describe_security(DescribeSecurityRequest {})).await?;
-    Ok(SecurityStage::from_name(&status.stage) < Some(SecurityStage::Audit))
+    Ok(users.iter().any(|user| user.name == ADMIN_USER))
 }
 
 /// Lists the users and ACLs. From the `audit` stage on only administrators can add any, so the lists are complete.
+///
+/// If the cluster `was_open` when the command started, nothing in the lists is newer than that stage. Otherwise the
+/// command may be resuming a run that was interrupted before it could print them.
 async fn warn_about_existing_access(
-    admin: &AdminClient,
+    target: &Target,
+    world: &World,
+    was_open: bool,
     had_admin: bool,
     console: &mut Console,
 ) -> Result<(), CliError> {
     const WARNING: &str = "warning: anyone could create users and ACLs while the cluster was open; check these";
+    let admin = connect(target, world).await?;
+    let status = describe(&admin).await?;
+    let is_due =
+        if was_open { has_reached(&status, SecurityStage::Audit) } else { status.stage == SecurityStage::Audit.name() };
+    if !is_due {
+        return Ok(());
+    }
+
     let users = admin.call_stream(UsersClient::new(admin.channel()).list(ListUsersRequest {})).await?;
     let others = users.iter().filter(|user| user.name != ADMIN_USER).map(|user| printable(&user.name));
     let replaced = had_admin.then(|| format!("{ADMIN_USER} (its password was replaced, and its sessions were ended)"));
@@ -219,19 +295,22 @@ async fn warn_about_existing_access(
     if !acls.is_empty() {
         console.eprintln(&format!("\n{WARNING} ACLs:\n{}", acls::format_acls(&acls)));
     }
+    if !was_open && (!users.is_empty() || !acls.is_empty()) {
+        console.eprintln("note: this includes what you have created since the stage audit\n");
+    }
     Ok(())
 }
 
 fn format_status(status: &SecurityStatus) -> String {
     let mut nodes = TextTable::new(["NODE", "STAGE", "SECRET", "PLAINTEXT-CLIENTS", "MISSING-ACLS"]);
-    let mut clients = TextTable::new(["PLAINTEXT-CLIENT", "HOST", "NODE"]);
+    let mut clients = TextTable::new(["PLAINTEXT-CLIENT", "SERVICE", "HOST", "NODE"]);
     for node in &status.nodes {
         let id = node.node_id.to_string();
         let secret = node.secret_fingerprint.clone().unwrap_or_default();
         let [plaintext, missing] = [node.plaintext_clients.len(), node.missing_acls.len()].map(|it| it.to_string());
         nodes.push([id.clone(), node.stage.clone(), secret, plaintext, missing]);
         for client in &node.plaintext_clients {
-            clients.push([printable(&client.client_id), client.host.clone(), id.clone()]);
+            clients.push([printable(&client.client_id), client.service.clone(), client.host.clone(), id.clone()]);
         }
     }
     let mut sections = vec![nodes.render()];
@@ -255,8 +334,9 @@ fn next_step(status: &SecurityStatus) -> String {
         Some(SecurityStage::Audit) => {
             "clients can now log in with SASL_SSL, but plaintext clients still have access. Next:
   1. Create a user for each client: `dohle user create NAME --client-properties FILE`.
-  2. Restart each client with its file. `dohle cluster secure --status` lists the remaining ones.
-  3. Run `dohle cluster secure --require-tls`."
+  2. Restart each client with its file. Give schema registry clients and Prometheus a user and HTTPS too.
+  3. Check that `dohle cluster secure --status` lists no client.
+  4. Run `dohle cluster secure --require-tls`."
         }
         _ => return format!("the cluster is not locked{}", format_hint("run `dohle cluster secure`")),
     };

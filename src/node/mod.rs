@@ -143,6 +143,7 @@ impl RunningNode {
         if let Some(services) = node_services(world, &membership, data.as_ref(), &plane, security) {
             admin.attach(world, services);
         }
+        let registry = gate.guard(Vec::from_iter(registry)).pop();
         let registry = open_registry_port(registry, data.as_ref(), &admin).await;
         health.set(Condition::Started, true);
         log_started(config, &membership, admin_address, peer_bound, data.as_ref().map_or("none", DataPlane::addresses));

@@ -6,7 +6,8 @@
 //! A single node that has users or ACLs does not start with `--secure`, because an attacker may have created them.
 //!
 //! A node that has a secret may be about to learn that its cluster was locked in its absence. It therefore serves no
-//! Kafka client, and locks its admin port, until it has caught up with the metadata. We then call it *settled*.
+//! Kafka or registry client, and locks its admin port, until it has caught up with the metadata. We then call it
+//! *settled*.
 
 mod files;
 mod gate;
@@ -204,7 +205,7 @@ impl SecurityManager {
         }
     }
 
-    /// Returns a gate that holds back Kafka connections until the node knows the cluster's security stage.
+    /// Returns a gate that holds back Kafka and registry clients until the node knows the cluster's security stage.
     pub fn gate(&self) -> Gate {
         Gate(self.settled.clone())
     }
@@ -293,8 +294,9 @@ impl SecurityManager {
         }
         self.save().await?;
         if !self.is_settled() {
+            // The clients that have been waiting must find the ports in their new state.
+            self.publish_as(true);
             self.settled.set(());
-            self.publish();
         }
         // A restore or `dohle quorum recover` can bring back metadata from before the cluster was locked.
         let stage = self.state.stage;
@@ -336,15 +338,24 @@ impl SecurityManager {
         Some(SetSecurityStage { stage, admin_credentials })
     }
 
+    fn publish(&self) {
+        self.publish_as(self.is_settled());
+    }
+
     /// Applies the security settings and stage to the peer, admin and Kafka ports. The stage is published last, because
     /// `dohle cluster secure` takes it as confirmation that this node is done.
-    fn publish(&self) {
+    fn publish_as(&self, is_settled: bool) {
         let updates = self.security.updates();
         let stage = self.state.stage;
         if self.state.locks_ports() || stage >= SecurityStage::PeerTlsRequired {
             self.security.peers.require();
         }
-        let is_locked = self.needs_admin_lock() || !self.is_settled();
+
+        // This comes before the lock, so that there is no moment at which a registry client is wrongly turned away.
+        let admits_anonymous = is_settled && !self.state.locks_ports() && stage < SecurityStage::ClientTlsRequired;
+        updates.admits_anonymous_clients.send_replace(admits_anonymous);
+
+        let is_locked = self.needs_admin_lock() || !is_settled;
         updates.is_admin_locked.send_if_modified(|current| std::mem::replace(current, is_locked) != is_locked);
         updates.stage.send_if_modified(|current| std::mem::replace(current, stage) != stage);
     }

@@ -1,7 +1,8 @@
 //! Records the clients of `PLAINTEXT` listeners, so that an operator knows who must still move to TLS.
 //!
 //! A connection is recorded once, at its first request. This also happens in an open cluster, because connections can
-//! be much older than the decision to secure it.
+//! be much older than the decision to secure it. The anonymous callers of the schema registry and of `/metrics` have
+//! lists of the same kind, in which each request is recorded.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -70,6 +71,11 @@ impl PlaintextClients {
         clients.iter().map(describe).collect()
     }
 
+    /// Lists the sender of a single HTTP request, as if it had connected and left again.
+    pub fn record_request(&self, client_id: &str, address: IpAddr) {
+        self.track(address).identify(client_id);
+    }
+
     /// Counts a plaintext connection, and returns the client id and address under which it was counted. These are
     /// placeholders if the list of clients is full.
     fn add(&self, mut key: ClientKey) -> ClientKey {
@@ -94,9 +100,13 @@ impl PlaintextConnection {
     pub fn on_request(&mut self, frame: &Bytes) {
         if self.key.is_none() {
             let client_id = RequestHeader::decode(frame.clone()).ok().and_then(|(header, _)| header.client_id);
-            let client_id = client_id.as_deref().unwrap_or_default().escape_debug();
-            self.key = Some(self.clients.add((client_id.take(MAX_PLAINTEXT_CLIENT_ID_CHARS).collect(), self.address)));
+            self.identify(client_id.as_deref().unwrap_or_default());
         }
+    }
+
+    fn identify(&mut self, client_id: &str) {
+        let client_id = client_id.escape_debug().take(MAX_PLAINTEXT_CLIENT_ID_CHARS).collect();
+        self.key = Some(self.clients.add((client_id, self.address)));
     }
 }
 
@@ -128,6 +138,19 @@ mod tests {
         drop(connect(&clients, "cron\n"));
         let counts: Vec<_> = clients.list().into_iter().map(|client| (client.client_id, client.connections)).collect();
         assert_eq!(counts, [("billing".to_owned(), 2), ("cron\\n".to_owned(), 0)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn http_callers_are_bounded_and_expire() {
+        let clients = PlaintextClients::default();
+        for index in 0..2 * MAX_PLAINTEXT_CLIENTS {
+            clients.record_request(&format!("{index}{}", "x".repeat(500)), Ipv4Addr::LOCALHOST.into());
+        }
+        let listed = clients.list();
+        assert_eq!(listed.len(), MAX_PLAINTEXT_CLIENTS);
+        assert!(listed.iter().all(|client| client.client_id.len() == MAX_PLAINTEXT_CLIENT_ID_CHARS), "{listed:?}");
+        tokio::time::advance(RETENTION).await;
+        assert_eq!(clients.list().len(), 0);
     }
 
     #[test]

@@ -110,6 +110,8 @@ pub(crate) fn check_access(
         RelayAccess::Open if is_admin_locked => Err("the broker requires credentials, but this admin port does not"),
         // The admin port leaves the ACL checks of relayed requests to the broker, which would make none.
         RelayAccess::Acls if !has_authorizer => Err("this admin port enforces ACLs, but the broker does not"),
+        // Only the schema registry's leader serves such callers, and it checks them itself.
+        RelayAccess::Client => Err("the broker accepts no relayed connection from a schema registry client"),
         RelayAccess::Open | RelayAccess::Acls | RelayAccess::Login | RelayAccess::Token => Ok(()),
     }
 }
@@ -126,5 +128,6 @@ mod tests {
         };
         assert_eq!(admitted(false, false), [RelayAccess::Login, RelayAccess::Token, RelayAccess::Open]);
         assert_eq!(admitted(true, true), [RelayAccess::Acls, RelayAccess::Login, RelayAccess::Token]);
+        assert!(check_access(RelayAccess::Client, true, true).is_err());
     }
 }

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use super::audit::AuditLog;
 use super::authorizer::NodeAuthorizer;
 use super::login::Logins;
+use super::plaintext::PlaintextClients;
 use crate::base::World;
 use crate::config::ResolvedConfig;
 use crate::metadata::Image;
@@ -39,6 +40,10 @@ pub struct NodeSecurity {
     pub authorizer: NodeAuthorizer,
     pub logins: Logins,
     pub audit: AuditLog,
+    /// The callers of the schema registry's port that have recently sent a request without a login.
+    pub(crate) anonymous_registry_clients: PlaintextClients,
+    /// The callers of `/metrics` that have recently sent a request without a login.
+    pub(crate) anonymous_scrapers: PlaintextClients,
     updates: Arc<SecurityUpdates>,
 }
 
@@ -49,6 +54,8 @@ pub struct SecurityUpdates {
     pub certificate: watch::Sender<Option<Arc<CertifiedKey>>>,
     pub(crate) secret: watch::Sender<Option<Arc<ClusterSecret>>>,
     pub is_admin_locked: watch::Sender<bool>,
+    /// Whether the node knows that its cluster does not require TLS of clients yet, and was not started locked.
+    pub admits_anonymous_clients: watch::Sender<bool>,
     /// Whether the node has applied all metadata that was committed before it started.
     pub is_caught_up: watch::Sender<bool>,
 }
@@ -67,6 +74,8 @@ impl NodeSecurity {
             authorizer: NodeAuthorizer::new(settings, updates.stage.subscribe(), audit.clone()),
             logins: Logins::new(world, settings),
             audit,
+            anonymous_registry_clients: PlaintextClients::default(),
+            anonymous_scrapers: PlaintextClients::default(),
             updates,
         }
     }
@@ -74,6 +83,12 @@ impl NodeSecurity {
     /// Returns whether requests on the admin port need credentials. This can become true while the node runs.
     pub fn is_admin_locked(&self) -> bool {
         *self.updates.is_admin_locked.borrow()
+    }
+
+    /// Returns whether the security stage lets callers of the schema registry and of `/metrics` stay anonymous, even if
+    /// the admin port is locked. `known` is the stage in the node's metadata, which the applied stage can lag behind.
+    pub(crate) fn admits_anonymous_clients(&self, known: SecurityStage) -> bool {
+        known < SecurityStage::ClientTlsRequired && *self.updates.admits_anonymous_clients.borrow()
     }
 
     /// Returns a receiver for the value of [`Self::is_admin_locked`].

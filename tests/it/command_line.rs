@@ -126,6 +126,7 @@ fn a_terminal_gets_questions_and_colour() {
     let on_terminal = |no_colour: &str, args: &str, typed: &str| {
         let mut command = with_timeout("script");
         command.args(["-qec", &format!("'{DOHLE}' {args} --admin {}", cluster.admin(1)), "/dev/null"]);
+        command.env("DOHLE_DATA_DIR", cluster.data_directory(1));
         run(command.env("SHELL", "/bin/sh").env("TERM", "xterm").env("NO_COLOR", no_colour), typed)
     };
     for (create, delete) in [("topic create", "topic delete"), ("user create", "user delete")] {

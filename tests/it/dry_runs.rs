@@ -8,6 +8,7 @@ use prost::Message;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::process::poll_until;
+use crate::security::commands::shell;
 
 /// The parts of protobuf's `FileDescriptorSet` that name methods and fields.
 #[derive(Message)]
@@ -98,11 +99,16 @@ fn dry_runs_leave_the_metadata_unchanged() {
         ("rebalance apply", "1 partition(s) to move"),
         ("quorum add 2", "would add node 2"),
         ("cluster upgrade finalize", "would finalize"),
-        ("cluster secure", "would create a cluster secret"),
     ] {
         let before = index();
         let (code, output) = dohle(&cluster, 1, &format!("{command} --dry-run"));
         assert!(code == Some(0) && output.contains(expected), "`{command}` exited with {code:?}: {output}");
         assert_eq!(index(), before, "`{command}` changed the metadata");
     }
+
+    // This command checks that it has the node's token.
+    let before = index();
+    let output = shell(&cluster, 1, "dohle cluster secure --dry-run").ok();
+    assert!(output.contains("would create a cluster secret"), "{output}");
+    assert_eq!(index(), before);
 }

@@ -26,6 +26,18 @@ pub(super) const LOOKUP_STEPS: usize = 8;
 pub struct Permission<'a> {
     pub action: Action,
     pub subject: Option<&'a str>,
+    pub purpose: Purpose,
+}
+
+/// The reason for a permission check, which decides whether a denial is worth reporting.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Purpose {
+    /// The request fails without the permission.
+    Require,
+    /// A list leaves the subject out without the permission.
+    Filter,
+    /// The request needs the permission on any one of several subjects. If all are denied, it requires the first.
+    Search,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -63,11 +75,16 @@ impl<'a> Context<'a> {
     }
 
     pub fn may_read(&self, subject: &str) -> bool {
-        (self.is_allowed)(Permission { action: Action::Read, subject: Some(subject) })
+        (self.is_allowed)(Permission { action: Action::Read, subject: Some(subject), purpose: Purpose::Filter })
+    }
+
+    /// Like `may_read`, for one of several subjects of which any will do.
+    pub fn may_read_through(&self, subject: &str) -> bool {
+        (self.is_allowed)(Permission { action: Action::Read, subject: Some(subject), purpose: Purpose::Search })
     }
 
     pub fn authorize(&self, action: Action, subject: Option<&str>) -> Result<(), Response> {
-        if (self.is_allowed)(Permission { action, subject }) {
+        if (self.is_allowed)(Permission { action, subject, purpose: Purpose::Require }) {
             return Ok(());
         }
         let resource = subject.map_or_else(|| "the registry".to_owned(), |name| format!("Subject: {name}"));

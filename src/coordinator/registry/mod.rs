@@ -21,7 +21,7 @@ mod summaries;
 #[cfg(test)]
 mod tests;
 
-pub use context::{Action, Permission};
+pub use context::{Action, Permission, Purpose};
 pub use messages::{CompatibilityMessage, ErrorMessage, SchemaMessage, SchemaReference, encode_path_segment};
 pub use outcome::{Outcome, RegistryEvent, Response};
 pub use records::noop_record;

@@ -49,6 +49,7 @@ impl<'a> Context<'a> {
         };
         match self.lookup_candidates(first).find(|version| self.grants_lookup(version)) {
             Some(version) => Ok(version),
+            None if self.authorize(Action::Read, Some(&first.subject)).is_ok() => Ok(first),
             None => fail(code::FORBIDDEN, format!("User is denied operation Read on Schema: {}", name())),
         }
     }
@@ -84,7 +85,7 @@ impl<'a> Context<'a> {
     fn grants_lookup(&self, version: &Version) -> bool {
         let request = self.request;
         let is_named = request.route != Route::GetSchemaByGuid || version.guid.as_deref() == Some(&*request.guid);
-        is_named && self.may_read(&version.subject)
+        is_named && self.may_read_through(&version.subject)
     }
 
     /// Returns a version's message, with the schema in the format that the request names.

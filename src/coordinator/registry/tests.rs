@@ -39,14 +39,15 @@ fn expand(text: &str) -> String {
 struct TestRegistry {
     registry: Registry,
     log: Vec<LogRecord>,
-    denied: Vec<Permission<'static>>,
+    denied: Vec<(Action, Option<&'static str>)>,
     caller: Owner,
 }
 
 impl TestRegistry {
     fn call(&mut self, method: &str, target: &str, body: &str) -> (u16, Value) {
         let response = Request::parse(method, target, Bytes::from(body.to_owned())).map(|request| {
-            let outcome = self.registry.handle(&request, 7, &self.caller, &|it| !self.denied.contains(&it));
+            let outcome =
+                self.registry.handle(&request, 7, &self.caller, &|it| !self.denied.contains(&(it.action, it.subject)));
             assert!(outcome.records.is_empty() || request.kind() == RequestKind::Write, "{target} appended");
             assert_eq!(outcome.records.is_empty(), outcome.event.is_none(), "{target}");
             outcome.records.into_iter().for_each(|record| self.append(record).unwrap());
@@ -329,7 +330,7 @@ fn permissions_hide_subjects_and_their_schemas() {
     test.run(r#"POST /subjects/o/versions {$OUTER,$REFERENCES} -> {"id":2}"#);
     let actions = [Action::Read, Action::Register, Action::Delete, Action::Configure, Action::Import];
     for subject in [Some("r"), Some("absent"), None] {
-        test.denied.extend(actions.map(|action| Permission { action, subject }));
+        test.denied.extend(actions.map(|action| (action, subject)));
     }
     for subject in ["r", "absent"] {
         for request in [

@@ -1,4 +1,4 @@
-//! Keeps Kafka clients waiting until the node knows the cluster's security stage.
+//! Keeps Kafka and registry clients waiting until the node knows the cluster's security stage.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,7 +11,7 @@ use crate::node::ports::Port;
 use crate::quorum::SetOnce;
 use crate::server::limits::MAX_STARTUP_HOLD;
 
-/// Holds back Kafka connections at startup. It opens once the node knows the cluster's security stage.
+/// Holds back client connections at startup. It opens once the node knows the cluster's security stage.
 pub(in crate::node) struct Gate(pub(super) SetOnce<()>);
 
 impl Gate {

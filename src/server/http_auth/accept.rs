@@ -162,7 +162,7 @@ async fn wait_for_eviction(slot: Option<HandshakeSlot>, release: impl Future) {
 
 impl Server {
     fn is_on_probation(&self, info: &ConnectionInfo) -> bool {
-        info.transport.get().is_none() || (self.gate.is_locked(info.port) && !info.has_authenticated())
+        info.transport.get().is_none() || (self.gate.requires_login(info.port) && !info.has_authenticated())
     }
 
     /// Makes room for a new connection, and starts its task.
@@ -208,13 +208,14 @@ impl Server {
     }
 
     /// Returns if the connection does not finish its handshake, or a required login, within `ADMIN_LOGIN_TIMEOUT`. The
-    /// timeout starts again when the admin port begins to require credentials.
+    /// timeout starts again when the port begins to require credentials, and while anonymous scrapes are admitted.
     async fn wait_for_failed_probation(&self, info: &ConnectionInfo) {
         let mut lock = self.gate.security.watch_admin_lock();
         while !info.has_authenticated() {
-            let was_locked = self.gate.is_locked(info.port);
+            let was_locked = self.gate.requires_login(info.port);
             sleep(ADMIN_LOGIN_TIMEOUT).await;
-            if info.transport.get().is_none() || (was_locked && self.is_on_probation(info)) {
+            let was_used = info.was_admitted_anonymously.swap(false, Ordering::Relaxed);
+            if info.transport.get().is_none() || (was_locked && !was_used && self.is_on_probation(info)) {
                 return;
             }
             drop(lock.wait_for(|is_locked| *is_locked).await); // cannot fail, because the gate holds the sender

@@ -4,7 +4,6 @@
 //! change, so a new one cannot be forgotten. A test then fails until `find_recorded` or `is_unrecorded` lists it.
 
 use std::collections::BTreeMap;
-use std::mem::take;
 use std::sync::Arc;
 
 use axum::extract::Request;
@@ -19,6 +18,7 @@ use tonic::{Code, Status};
 use super::caller::Caller;
 use crate::base::quote::excerpt;
 use crate::base::sync::Mutex;
+use crate::grpc::admin::reset_group_request::Target;
 use crate::grpc::{ReceivedMessage, admin as proto};
 use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
 use crate::server::audit::{
@@ -41,6 +41,7 @@ pub(crate) struct ResourceResults(Arc<Mutex<Reported>>);
 struct Reported {
     by_key: BTreeMap<String, Outcome>,
     is_in_doubt: bool,
+    step: Option<String>,
 }
 
 impl ResourceResults {
@@ -62,6 +63,11 @@ impl ResourceResults {
     /// Reports that the request may have changed something, whichever error it returns.
     pub fn set_in_doubt(&self) {
         self.0.lock().is_in_doubt = true;
+    }
+
+    /// Reports the step that a request is about to take, if the request only names a goal.
+    pub fn set_step(&self, step: String) {
+        self.0.lock().step = Some(step);
     }
 
     fn set(&self, key: String, outcome: Outcome) {
@@ -213,7 +219,7 @@ macro_rules! recorded {
 recorded! {
     call, request;
     "Cluster/FinalizeUpgrade" => FinalizeUpgradeRequest call.add(&cluster(), "");
-    "Cluster/Secure" => SecureRequest call.add(&cluster(), &json(&request));
+    "Cluster/Secure" => SecureRequest describe_security_step(call, &request);
     "Nodes/Remove" => RemoveNodeRequest call.add(&node(request.node_id), "");
     "Nodes/Drain" => DrainNodeRequest call.add(&node(request.node_id), &format!("draining={}", request.draining));
     "Nodes/MoveReplica" => MoveReplicaRequest call.add(&topic(&request.topic), &json(&request));
@@ -226,7 +232,7 @@ recorded! {
     "Logs/Trim" => TrimTopicRequest describe_trim(call, &request);
     "Configs/Alter" => AlterConfigRequest describe_config(call, &request);
     "Partitions/Reassign" => ReassignRequest describe_reassignments(call, &request);
-    "Groups/Reset" => ResetGroupRequest describe_reset(call, request);
+    "Groups/Reset" => ResetGroupRequest describe_reset(call, &request);
     "Groups/Delete" => DeleteGroupsRequest describe_group_deletions(call, &request);
     "Transactions/Abort" => AbortTransactionRequest describe_abort(call, &request);
     "Schemas/Register" => NewSchema call.add(&subject(Some(&request.subject)), &request.schema_type);
@@ -265,6 +271,18 @@ fn describe_consume(call: &Call, bytes: &Bytes) -> Option<()> {
     let detail = if request.group.is_empty() { String::new() } else { format!("group {}", excerpt(&request.group)) };
     call.add(&topic(&request.topic), &detail);
     Some(())
+}
+
+/// Records the step that was taken. The command repeats its request while it waits for nodes, which changes nothing.
+fn describe_security_step(call: &Call, request: &proto::SecureRequest) {
+    let reported = call.results.0.lock().step.clone();
+    let step = match reported {
+        Some(step) => step,
+        None if call.outcome() == Outcome::Ok => return,
+        None => format!("advance to stage {}", excerpt(&request.stage)),
+    };
+    let forced = if request.force { " (forced)" } else { "" };
+    call.add(&cluster(), &format!("{step}{forced}"));
 }
 
 fn describe_creation(call: &Call, request: &proto::CreateTopicRequest) {
@@ -306,13 +324,26 @@ fn describe_reassignments(call: &Call, request: &proto::ReassignRequest) {
     }
 }
 
-fn describe_reset(call: &Call, mut request: proto::ResetGroupRequest) {
-    let resource = group(&take(&mut request.group));
-    let topics = take(&mut request.topics).into_iter().map(|selector| json(&selector));
-    let offsets = take(&mut request.offsets).into_iter();
+fn describe_reset(call: &Call, request: &proto::ResetGroupRequest) {
+    let target = match &request.target {
+        Some(Target::ToEarliest(_)) => "to the earliest offset".to_owned(),
+        Some(Target::ToLatest(_)) => "to the latest offset".to_owned(),
+        Some(Target::ToOffset(offset)) => format!("to offset {offset}"),
+        Some(Target::ShiftBy(count)) => format!("shifted by {count}"),
+        Some(Target::ToTimestampMs(time_ms)) => format!("to time {time_ms}"),
+        None => "without a target".to_owned(),
+    };
+    let all_topics = request.all_topics.then(|| format!("all topics {target}"));
+    let topics = request.topics.iter().map(|selector| {
+        let name = excerpt(&selector.topic);
+        if selector.partitions.is_empty() {
+            return format!("{name} {target}");
+        }
+        format!("{name} (partitions {}) {target}", join(selector.partitions.iter().map(i32::to_string)))
+    });
+    let offsets = request.offsets.iter();
     let offsets = offsets.map(|it| format!("{} to offset {}", partition_key(&it.topic, it.partition), it.offset));
-    let target = request.target.is_some().then(|| json(&request));
-    call.add_list(&resource, target.into_iter().chain(topics).chain(offsets));
+    call.add_list(&group(&request.group), all_topics.into_iter().chain(topics).chain(offsets));
 }
 
 fn describe_group_deletions(call: &Call, request: &proto::DeleteGroupsRequest) {

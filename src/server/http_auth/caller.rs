@@ -11,7 +11,7 @@ use crate::base::quote::excerpt;
 use crate::grpc::peer::{RelayAccess, RelayHeader};
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
-use crate::metadata::security::AclVersion;
+use crate::metadata::security::{ANONYMOUS_USER, AclVersion, SecurityStage};
 use crate::security::Principal;
 use crate::server::audit::Port;
 use crate::server::authorizer::NodeAuthorizer;
@@ -25,6 +25,8 @@ pub(crate) struct Caller {
     pub address: SocketAddr,
     /// Whether the caller has this node's `admin.token`, which makes it a super user.
     pub is_local_operator: bool,
+    /// Whether the request is for the registry's port or for `/metrics`, where an audit only reports ACL denials.
+    pub(super) follows_client_stages: bool,
     /// The version of the ACLs against which the request was authorized, or `None` if ACLs do not apply to the caller.
     pub acl_version: Option<AclVersion>,
     /// The results that the audit log records for single resources of the request.
@@ -49,6 +51,7 @@ impl Caller {
             principal,
             address,
             is_local_operator: true,
+            follows_client_stages: false,
             acl_version: None,
             results: ResourceResults::default(),
             authorizer: None,
@@ -72,18 +75,30 @@ impl Caller {
         security: &NodeSecurity,
         image: &Image,
     ) -> Result<Self, &'static str> {
-        let access = header.access();
-        check_access(access, security.is_admin_locked(), security.authorizer.is_enabled())?;
-        let has_logged_in = matches!(access, RelayAccess::Acls | RelayAccess::Login);
-        if has_logged_in && security.is_rolled_back(image) {
+        // A node that has not applied the audit yet takes its callers for those of an open port.
+        let is_auditing = security.is_admin_locked() && security.admits_anonymous_clients(image.security_stage());
+        let (access, principal) = match header.access() {
+            RelayAccess::Open if is_auditing => (RelayAccess::Client, Principal::anonymous()),
+            access => (access, Principal::user(&header.user)),
+        };
+
+        let stage = security.applied_stage().max(image.security_stage());
+        if access != RelayAccess::Client {
+            check_access(access, security.is_admin_locked(), security.authorizer.is_enabled())?;
+        } else if principal == Principal::anonymous() && stage >= SecurityStage::ClientTlsRequired {
+            return Err("the broker requires credentials, but the node that received the request does not");
+        }
+
+        let is_restricted = matches!(access, RelayAccess::Acls | RelayAccess::Login | RelayAccess::Client);
+        if is_restricted && security.is_rolled_back(image) {
             return Err("the broker's metadata was rolled back, so it may lack ACLs");
         }
-        let principal = Principal::user(&header.user);
-        let authorizer = has_logged_in.then(|| security.authorizer.for_client(&principal, header.is_built_in_admin));
+        let authorizer = is_restricted.then(|| security.authorizer.for_client(&principal, header.is_built_in_admin));
         Ok(Self {
             principal,
             address: header.address.parse().map_err(|_| "the caller's address is invalid")?,
             is_local_operator: access == RelayAccess::Token,
+            follows_client_stages: access == RelayAccess::Client,
             acl_version: None,
             results: ResourceResults::default(),
             authorizer: authorizer.map(|authorizer| authorizer.on_port(Port::Registry)),
@@ -93,6 +108,7 @@ impl Caller {
     /// Returns how a broker must treat the requests that this node relays for the caller.
     pub(crate) fn relay_access(&self) -> RelayAccess {
         match &self.authorizer {
+            Some(authorizer) if self.follows_client_stages && !authorizer.is_enforced() => RelayAccess::Client,
             Some(authorizer) if authorizer.is_enabled() => RelayAccess::Acls,
             Some(_) => RelayAccess::Login,
             None if self.is_local_operator => RelayAccess::Token,
@@ -105,7 +121,20 @@ impl Caller {
         self.authorizer.as_ref().map_or(Owner::CLUSTER, |authorizer| authorizer.owner(&self.principal))
     }
 
-    pub(super) fn is_super_user(&self) -> bool {
+    /// Returns whether a locked port has admitted the caller without a login.
+    pub(super) fn is_anonymous_client(&self) -> bool {
+        self.follows_client_stages && self.authorizer.is_some() && self.principal.name() == ANONYMOUS_USER
+    }
+
+    /// Returns whether the caller may perform `operation` even if no ACL allows it, because ACLs are only audited.
+    pub(crate) fn is_only_audited(&self, operation: Operation, kind: ResourceType) -> bool {
+        // Changes to the whole cluster outlast an audit, so they are protected during it, as on the Kafka port.
+        let changes_cluster = kind == ResourceType::Cluster && operation != Operation::Describe;
+        let is_enforced = self.authorizer.as_ref().is_some_and(NodeAuthorizer::is_enforced);
+        self.follows_client_stages && !changes_cluster && !is_enforced
+    }
+
+    pub(crate) fn is_super_user(&self) -> bool {
         self.is_local_operator || self.authorizer.as_ref().is_some_and(|it| it.is_super_user(&self.principal))
     }
 
@@ -125,7 +154,7 @@ impl Caller {
     }
 
     /// Fails with PERMISSION_DENIED, and logs the denial, unless the caller may perform `operation` on the resource.
-    /// This applies even in audit mode, in which Kafka clients' denials are only logged.
+    /// This applies even in audit mode, unless [`Self::is_only_audited`] is true.
     pub(crate) fn require(
         &self,
         image: &Image,
@@ -134,8 +163,14 @@ impl Caller {
         name: &str,
     ) -> Result<(), Status> {
         let Self { principal, address, authorizer, .. } = self;
-        let allows = |it: &NodeAuthorizer| it.authorize_strictly(image, principal, address.ip(), operation, kind, name);
-        if authorizer.as_ref().is_none_or(allows) {
+        let Some(authorizer) = authorizer else { return Ok(()) };
+        if self.is_only_audited(operation, kind) {
+            if !self.may(image, operation, kind, name) {
+                authorizer.report_denial(principal, address.ip(), operation, kind, name, false);
+            }
+            return Ok(());
+        }
+        if authorizer.authorize_strictly(image, principal, address.ip(), operation, kind, name) {
             return Ok(());
         }
         let resource = match kind {

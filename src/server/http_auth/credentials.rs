@@ -1,12 +1,13 @@
 //! Reads the credentials of an admin request from its headers or TLS certificate.
 
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use http::HeaderMap;
-use http::header::{AUTHORIZATION, ORIGIN};
+use http::header::{AUTHORIZATION, ORIGIN, USER_AGENT};
+use http::{HeaderMap, HeaderValue};
 use tokio::sync::{Semaphore, SetOnce};
 
 use super::unread::UnwrittenFrames;
@@ -46,6 +47,8 @@ pub(super) struct ConnectionInfo {
     pub last_login: Mutex<Option<Principal>>,
     /// The connection's place in the limit on connections. It belongs to the first user who authenticated.
     pub permit: OnceLock<Charge>,
+    /// Set whenever a locked port admits a request without a login. It renews the connection's time to log in.
+    pub was_admitted_anonymously: AtomicBool,
     pub unwritten: UnwrittenFrames,
     /// Limits how many requests may wait for a credential check while the connection is still unauthenticated.
     pub waiting_logins: Semaphore,
@@ -71,6 +74,7 @@ impl ConnectionInfo {
             owner: SetOnce::new(),
             last_login: Mutex::new(None),
             permit: OnceLock::new(),
+            was_admitted_anonymously: AtomicBool::new(false),
             unwritten: UnwrittenFrames::default(),
             waiting_logins: Semaphore::new(MAX_WAITING_ADMIN_LOGINS),
             login_turn: tokio::sync::Mutex::new(()),
@@ -97,6 +101,8 @@ pub(super) enum Credentials {
     Token(String),
     Certificate(Principal),
     Missing,
+    /// Whatever credentials the request has are not read, for the given reason. It counts as anonymous.
+    Ignored(&'static str),
     /// Credentials that are rejected without a check, for the given reason.
     Unusable(&'static str),
 }
@@ -108,7 +114,7 @@ impl Credentials {
             Self::Password { .. } => "password",
             Self::Token(_) => "token",
             Self::Certificate(_) => "certificate",
-            Self::Missing | Self::Unusable(_) => "none",
+            Self::Missing | Self::Ignored(_) | Self::Unusable(_) => "none",
         }
     }
 }
@@ -117,6 +123,8 @@ impl Credentials {
 pub(super) struct Claim {
     pub connection: Arc<ConnectionInfo>,
     pub credentials: Credentials,
+    /// The name under which the sender is listed if it is anonymous.
+    pub user_agent: Option<HeaderValue>,
 }
 
 impl Claim {
@@ -129,15 +137,20 @@ impl Claim {
         let credentials = match (header, transport) {
             // A browser adds the credentials that it remembers even to a request from a hostile web page. The
             // console's own requests arrive without the header, because `web_console` has verified and removed it.
-            _ if headers.contains_key(ORIGIN) => Credentials::Unusable("requests from web pages are not accepted"),
-            (Some(_), _) if !is_private => Credentials::Unusable("credentials from another machine require TLS"),
+            _ if headers.contains_key(ORIGIN) => Credentials::Ignored("requests from web pages are not accepted"),
+            (Some(_), _) if !is_private => Credentials::Ignored("credentials from another machine require TLS"),
             (Some(header), _) => header.to_str().ok().and_then(parse).unwrap_or(Credentials::Unusable(
                 "the Authorization header is neither valid Basic nor valid Bearer credentials",
             )),
             (None, Some(Transport::Tls(Some(principal)))) => Credentials::Certificate(principal.clone()),
             (None, _) => Credentials::Missing,
         };
-        Self { connection, credentials }
+        Self { connection, credentials, user_agent: headers.get(USER_AGENT).cloned() }
+    }
+
+    /// Returns whether the request makes no attempt to log in that the port would check.
+    pub fn is_anonymous(&self) -> bool {
+        matches!(self.credentials, Credentials::Missing | Credentials::Ignored(_))
     }
 }
 
@@ -165,6 +178,7 @@ mod tests {
             Credentials::Token(token) => format!("token {token}"),
             Credentials::Certificate(principal) => format!("certificate {principal}"),
             Credentials::Missing => "missing".to_owned(),
+            Credentials::Ignored(_) => "ignored".to_owned(),
             Credentials::Unusable(_) => "unusable".to_owned(),
         }
     }
@@ -175,7 +189,7 @@ mod tests {
         for address in ["127.0.0.1:1", "[::1]:1", "[::ffff:127.0.0.1]:1"] {
             assert_eq!(presented(address, Transport::Plaintext, &token), "token abc");
         }
-        assert_eq!(presented("10.0.0.1:1", Transport::Plaintext, &token), "unusable");
+        assert_eq!(presented("10.0.0.1:1", Transport::Plaintext, &token), "ignored");
         assert_eq!(presented("10.0.0.1:1", Transport::Tls(None), &token), "token abc");
     }
 
@@ -187,6 +201,6 @@ mod tests {
         assert_eq!(with(&[("authorization", "Digest YTpiOmM=")]), "unusable");
         assert_eq!(with(&[("authorization", "None")]), "certificate User:bob");
         assert_eq!(with(&[("authorization", "Basic !")]), "unusable");
-        assert_eq!(with(&[("origin", "https://example.com")]), "unusable");
+        assert_eq!(with(&[("origin", "https://example.com")]), "ignored");
     }
 }

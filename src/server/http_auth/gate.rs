@@ -23,7 +23,7 @@ use super::credentials::{Claim, ConnectionInfo, Credentials, PortKind, Transport
 use super::limiter::Limiter;
 use super::password_cache::PasswordCache;
 use super::permissions::Access;
-use super::registry::restricts_kafka_clients;
+use super::stages::{ClientService, restricts_all_kafka_clients, restricts_kafka_clients};
 use super::unread::ResponseBudget;
 use crate::base::World;
 use crate::base::cooldown::Cooldown;
@@ -35,8 +35,8 @@ use crate::config::listener::Protocol;
 use crate::config::{NodeConfig, Value, key};
 use crate::grpc::join_hints;
 use crate::metadata::Image;
-use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
-use crate::metadata::security::LOCAL_OPERATOR;
+use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
+use crate::metadata::security::{LOCAL_OPERATOR, SecurityStage};
 use crate::security::Principal;
 use crate::security::login::{Login, UnusableName};
 use crate::server::audit::{Actor, Category, Outcome, resource_name};
@@ -87,6 +87,10 @@ pub struct AdminGate {
     pub(super) responses: ResponseBudget,
     /// A separate budget for `/metrics` and for the holder of `admin.token`, which must work when the other is used up.
     pub(super) reserved_responses: ResponseBudget,
+    /// The budget of anonymous callers of `/metrics` on a locked port, which must not use up that of an operator.
+    pub(super) anonymous_responses: ResponseBudget,
+    /// Whether `/metrics` requires credentials as soon as the admin port does, because Kafka clients already need them.
+    pub(crate) are_metrics_restricted: bool,
     /// Whether the registry port requires credentials even while the admin port does not.
     is_registry_restricted: bool,
     registry_connections: Limiter,
@@ -133,6 +137,8 @@ impl AdminGate {
             requests: Limiter::new("admin_request_bytes", MAX_RUNNING_BYTES),
             responses: ResponseBudget::new(),
             reserved_responses: ResponseBudget::new(),
+            anonymous_responses: ResponseBudget::new(),
+            are_metrics_restricted: restricts_all_kafka_clients(config),
             is_registry_restricted: restricts_kafka_clients(config),
             registry_connections: Limiter::new(
                 "registry_connections",
@@ -205,20 +211,52 @@ impl AdminGate {
         }
     }
 
-    /// Returns whether requests on `port` need credentials.
-    pub(super) fn is_locked(&self, port: PortKind) -> bool {
+    /// Returns whether `port` checks credentials and ACLs.
+    fn is_locked(&self, port: PortKind) -> bool {
         self.security.is_admin_locked() || (port == PortKind::Registry && self.is_registry_restricted)
+    }
+
+    /// Returns whether a connection to `port` is expected to log in.
+    pub(super) fn requires_login(&self, port: PortKind) -> bool {
+        self.is_locked(port) && !(port == PortKind::Registry && self.admits_anonymous(ClientService::Registry))
+    }
+
+    /// Returns whether `service` needs no login yet, even if its port is locked.
+    fn admits_anonymous(&self, service: ClientService) -> bool {
+        let is_restricted = match service {
+            ClientService::Registry => self.is_registry_restricted,
+            ClientService::Metrics => self.are_metrics_restricted,
+        };
+        !is_restricted && self.security.admits_anonymous_clients(self.known_stage())
+    }
+
+    /// Returns the security stage in the node's metadata.
+    fn known_stage(&self) -> SecurityStage {
+        self.images().map(|images| images.borrow().security_stage()).unwrap_or_default()
+    }
+
+    /// Lists the sender of an admitted request for `dohle cluster secure --status`, if a later stage would reject it.
+    pub(super) fn list_if_anonymous(&self, claim: &Claim, access: Access) {
+        let list = match ClientService::of(claim.connection.port, access).filter(|_| claim.is_anonymous()) {
+            Some(ClientService::Registry) => &self.security.anonymous_registry_clients,
+            Some(ClientService::Metrics) => &self.security.anonymous_scrapers,
+            None => return,
+        };
+        let user_agent = claim.user_agent.as_ref().and_then(|value| value.to_str().ok());
+        list.record_request(user_agent.unwrap_or_default(), claim.connection.address.ip());
     }
 
     /// Authenticates the sender of a request, and checks that they have the permission `access`.
     pub(super) async fn admit(&self, claim: &Claim, access: Access) -> Result<Caller, Status> {
-        let Claim { connection, credentials } = claim;
+        let Claim { connection, credentials, .. } = claim;
+        let service = ClientService::of(connection.port, access);
         let is_local_operator = matches!(credentials, Credentials::Token(token)
             if verify_slices_are_equal(token.as_bytes(), self.token.as_bytes()).is_ok());
         let caller = |principal, authorizer| Caller {
             principal,
             address: connection.address,
             is_local_operator,
+            follows_client_stages: service.is_some(),
             authorizer,
             acl_version: None,
             results: ResourceResults::default(),
@@ -236,13 +274,19 @@ impl AdminGate {
             return Ok(caller(Principal::anonymous(), None));
         }
 
-        let login = self.authenticate(claim).await?;
-        let authorizer = self.security.authorizer.for_client(login.principal(), login.is_built_in_admin());
-        let authorizer = authorizer.on_port(connection.port.into());
-        self.record_login(connection, login.principal(), credentials.kind());
-        let mut caller = caller(login.principal().clone(), Some(authorizer));
+        let stays_anonymous = claim.is_anonymous() && service.is_some_and(|service| self.admits_anonymous(service));
+        let (principal, is_built_in_admin) = if stays_anonymous {
+            connection.was_admitted_anonymously.store(true, Ordering::Relaxed);
+            (Principal::anonymous(), false)
+        } else {
+            let login = self.authenticate(claim).await?;
+            self.record_login(connection, login.principal(), credentials.kind());
+            (login.principal().clone(), login.is_built_in_admin())
+        };
+        let authorizer = self.security.authorizer.for_client(&principal, is_built_in_admin);
+        let mut caller = caller(principal, Some(authorizer.on_port(connection.port.into())));
         // A connection above the limit counts as unauthenticated, so it is soon closed.
-        if !connection.has_authenticated() {
+        if !stays_anonymous && !connection.has_authenticated() {
             let permit = match connection.port {
                 PortKind::Admin => self.connections.try_acquire(&caller.principal)?,
                 PortKind::Registry => self.registry_connections.try_acquire(&caller.principal)?,
@@ -258,6 +302,7 @@ impl AdminGate {
         match access {
             Access::Open | Access::PerResource => {}
             Access::Cluster(operation) => caller.require_on_cluster(&image, operation)?,
+            Access::Metrics => caller.require_on_cluster(&image, Operation::Describe)?,
             Access::SuperUser if caller.is_super_user() => {}
             Access::SuperUser => {
                 let principal = &caller.principal;
@@ -276,7 +321,7 @@ impl AdminGate {
         Ok(caller)
     }
 
-    async fn authenticate(&self, Claim { connection, credentials }: &Claim) -> Result<Login, Status> {
+    async fn authenticate(&self, Claim { connection, credentials, .. }: &Claim) -> Result<Login, Status> {
         // HTTP/2 lets one connection send many guesses in parallel. They take turns, and a turn includes the delay
         // after a failure. A connection that has never logged in may queue only a few.
         let busy = |_| Status::unavailable("too many requests on this connection are waiting for a login");
@@ -291,7 +336,7 @@ impl AdminGate {
                 return Err(Status::unauthenticated("this schema registry requires credentials"));
             }
             Credentials::Missing => return Err(Status::unauthenticated("this admin port requires credentials")),
-            Credentials::Unusable(reason) => Err(*reason),
+            Credentials::Ignored(reason) | Credentials::Unusable(reason) => Err(*reason),
             _ if matches!(connection.transport.get(), Some(Transport::TokenTls)) => {
                 Err("this kind of connection accepts only admin.token")
             }
@@ -317,8 +362,7 @@ impl AdminGate {
     }
 
     fn accept_external(&self, principal: Principal) -> Result<Login, &'static str> {
-        let stage = self.images().map(|images| images.borrow().security_stage()).unwrap_or_default();
-        let login = self.security.accept_external(principal, stage);
+        let login = self.security.accept_external(principal, self.known_stage());
         login.map_err(|error| match error {
             UnusableName::Reserved(_) => "the user name is reserved, and super.users does not list it",
             UnusableName::TooLong => "the user name is too long for an ACL",

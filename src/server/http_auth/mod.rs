@@ -4,7 +4,8 @@
 //! `credentials` reads what it presents, and `gate` verifies both. The handler receives the result as a [`Caller`].
 //!
 //! While the port is not locked, everyone may do everything. Once it is, [`authorize`] checks each gRPC and HTTP
-//! request before its body is read. ACLs are always enforced here, even while Kafka clients are only audited.
+//! request before its body is read. ACLs are always enforced here, even while Kafka clients are only audited. The
+//! exceptions are `/metrics` and the registry, whose callers follow the stages of Kafka clients (`stages`).
 //!
 //! A request can stay open for a long time, either as a stream or because its sender holds back the body. It is
 //! therefore checked again whenever the metadata or the lock changes (`recheck`).
@@ -31,6 +32,7 @@ mod read_limit;
 mod recheck;
 mod registry;
 mod scheduler;
+mod stages;
 mod unread;
 
 #[cfg(test)]
@@ -112,7 +114,11 @@ pub(crate) async fn authorize(State(gate): State<Arc<AdminGate>>, mut request: R
     };
 
     let is_reserved = caller.is_local_operator || request.uri().path() == "/metrics";
-    let budget = if is_reserved { &gate.reserved_responses } else { &gate.responses };
+    let budget = match (caller.is_anonymous_client(), is_reserved) {
+        (true, _) => &gate.anonymous_responses,
+        (false, true) => &gate.reserved_responses,
+        (false, false) => &gate.responses,
+    };
     let principal = caller.principal.clone();
     let owner = caller.owner();
 

@@ -4,7 +4,7 @@
 //! `Describe` on the cluster reveals the names of all topics and groups. It does so in Kafka too, through
 //! DescribeLogDirs and ListGroups.
 
-use Access::{Cluster, Open, PerResource, SuperUser};
+use Access::{Cluster, Metrics, Open, PerResource, SuperUser};
 
 use crate::metadata::acls::Operation::{self, Alter, AlterConfigs, Describe, DescribeConfigs};
 
@@ -18,6 +18,8 @@ pub(super) enum Access {
     PerResource,
     /// Needs permission for this operation on the cluster resource.
     Cluster(Operation),
+    /// Needs `Describe` on the cluster, but only at the security stages at which a Kafka client would (`stages.rs`).
+    Metrics,
     SuperUser,
 }
 
@@ -28,7 +30,7 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("readyz", Open),
     ("grpc.health.v1.Health/Check", Open),
     ("grpc.health.v1.Health/Watch", Open),
-    ("metrics", Cluster(Describe)),
+    ("metrics", Metrics),
     ("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", PerResource),
     ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", PerResource),
     ("dohle.admin.v1.Cluster/Status", Cluster(Describe)),
@@ -58,7 +60,8 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.DeletedTopics/Purge", PerResource),
     ("dohle.admin.v1.Logs/Describe", PerResource),
     ("dohle.admin.v1.Logs/Trim", PerResource),
-    ("dohle.admin.v1.Clients/Measure", Cluster(Describe)),
+    // Without `Describe` on the cluster, a caller sees only its own clients.
+    ("dohle.admin.v1.Clients/Measure", PerResource),
     ("dohle.admin.v1.Configs/Describe", PerResource),
     ("dohle.admin.v1.Configs/Alter", PerResource),
     ("dohle.admin.v1.Partitions/List", PerResource),

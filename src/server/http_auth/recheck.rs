@@ -55,6 +55,15 @@ impl Recheck {
         self.ignore_past_changes();
         let caller = self.gate.admit(&self.claim, self.access).await?;
 
+        if self.is_restricted.is_none() {
+            self.gate.list_if_anonymous(&self.claim, self.access);
+        }
+
+        // An anonymous client is still welcome after the lock, so its request continues.
+        if caller.is_anonymous_client() {
+            self.is_restricted = Some(true);
+        }
+
         // A handler that started on an open port has a `Caller` who may do everything. Valid credentials cannot
         // restrict that handler afterwards, so the request must start again.
         let is_restricted = caller.authorizer.is_some();

@@ -11,30 +11,24 @@
 //! | change the configuration or mode | `AlterConfigs` | `AlterConfigs` on the cluster |
 //! | choose an id | | `Alter` on the cluster |
 
-use std::cell::Cell;
-
-use crate::coordinator::registry::{Action, Outcome, Permission, Registry, Request};
+use crate::coordinator::registry::{Action, Outcome, Permission, Purpose, Registry, Request};
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::server::http_auth::Caller;
 
-/// Handles a request with the permissions of `caller`. A denial is logged only if it fails the request, because
-/// listings check every subject.
+/// Handles a request with the permissions of `caller`. A denial is logged only if it fails the request, or would
+/// do so after an audit, because listings check every subject.
 pub(super) fn handle(registry: &Registry, request: &Request, now_ms: i64, caller: &Caller, image: &Image) -> Outcome {
-    let last_denied = Cell::new(None);
     let is_allowed = |permission: Permission<'_>| {
         let Some((operation, kind, name)) = required_access(permission) else { return true };
-        let is_allowed = caller.may(image, operation, kind, name);
-        if !is_allowed {
-            last_denied.set(Some((operation, kind, name.to_owned())));
+        match permission.purpose {
+            Purpose::Require => caller.require(image, operation, kind, name).is_ok(),
+            Purpose::Filter => caller.is_only_audited(operation, kind) || caller.may(image, operation, kind, name),
+            // An audit must search for a real grant, or it would report an unneeded rule as missing.
+            Purpose::Search => caller.may(image, operation, kind, name),
         }
-        is_allowed
     };
-    let outcome = registry.handle(request, now_ms, &caller.owner(), &is_allowed);
-    if let Some((operation, kind, name)) = last_denied.take().filter(|_| outcome.response.status == 403) {
-        drop(caller.require(image, operation, kind, &name));
-    }
-    outcome
+    registry.handle(request, now_ms, &caller.owner(), &is_allowed)
 }
 
 /// Returns whether `request` is a lookup by id that is cheap enough for the registry's thread.
@@ -46,7 +40,7 @@ pub(super) fn is_quick_lookup(registry: &Registry, request: &Request, caller: &C
 }
 
 /// Returns the operation and the resource that the ACLs must allow, or `None` if every caller has the permission.
-fn required_access(Permission { action, subject }: Permission<'_>) -> Option<(Operation, ResourceType, &str)> {
+fn required_access(Permission { action, subject, .. }: Permission<'_>) -> Option<(Operation, ResourceType, &str)> {
     let operation = match action {
         Action::Read => Operation::Describe,
         Action::Register => Operation::Write,

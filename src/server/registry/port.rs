@@ -9,7 +9,7 @@ use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, WWW_AUTHENTICATE};
-use http::{HeaderValue, StatusCode};
+use http::{HeaderValue, Method, StatusCode};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -115,7 +115,7 @@ impl Handler {
         if !is_acceptable {
             return Err(Response::error(406, "HTTP 406 Not Acceptable"));
         }
-        if !body.is_empty() {
+        if !body.is_empty() || head.method != Method::GET {
             // The sender may have held back the body until its credentials were revoked or the port was locked.
             caller = login.admit().await.map_err(from_status)?;
         }

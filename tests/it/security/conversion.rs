@@ -133,7 +133,8 @@ fn assert_first_requests_are_rejected(cluster: &Cluster, node: usize, stage: &st
             });
         }
         if matches!(stage, "audit" | "client-tls-required" | "locked") {
-            assert_eq!(eventually("the admin port responds", || http_text(admin, "/metrics")).0, 401);
+            let path = if stage == "audit" { "/dohle.admin.v1.Cluster/Status" } else { "/metrics" };
+            assert_eq!(eventually("the admin port responds", || http_text(admin, path)).0, 401);
         }
     });
 }

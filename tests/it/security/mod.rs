@@ -14,6 +14,7 @@ mod coordinator_locks;
 mod cost;
 mod fetches;
 mod groups;
+mod http_clients;
 mod markers;
 mod owners;
 mod peers;
