@@ -131,13 +131,15 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
         leaders += u64::from(partition.state.leader == Some(node.id));
         impaired_replicas += u64::from(partition.is_in(node.id, partition.state.impaired));
     }
-    let deleted = image.restorable().iter().flat_map(|it| it.topic.partitions());
-    let is_sole = |partition: &Partition| {
-        let complete = partition.state.isr.with(partition.state.elr);
-        partition.members(complete).filter(|it| image.nodes().get(*it).is_some()).eq([node.id])
-    };
+    let mut sole_deleted_replicas = 0;
+    for deleted in image.restorable().iter() {
+        for (index, partition) in deleted.topic.partitions() {
+            let holders = partition.members(deleted.complete_replicas(index, partition));
+            sole_deleted_replicas += u64::from(holders.filter(|it| image.nodes().get(*it).is_some()).eq([node.id]));
+        }
+    }
     proto::Node {
-        sole_deleted_replicas: deleted.filter(|(_, partition)| is_sole(partition)).count() as u64,
+        sole_deleted_replicas,
         node_id: node.id.0,
         broker_epoch: node.epoch.0,
         state: node_state(node.state).into(),

@@ -2,6 +2,7 @@
 //!
 //! Commands name topics by id, so that a retry cannot affect a later topic with the same name.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -10,9 +11,11 @@ use tracing::info;
 
 use super::election_wait::{self, ElectionWait, Located, reported_state};
 use super::handle::NodeHandle;
+use super::restore_access::check_access;
 use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
+use crate::config::key;
 use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
@@ -21,11 +24,14 @@ use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::deleted::RestorableTopic;
 use crate::metadata::partitions::Partition;
-use crate::metadata::topics::Topic;
+use crate::metadata::topics::{Topic, check_name};
 use crate::server::http_auth::Caller;
 
 /// How long a topic restore waits for partition leaders. The caller must get its result within `ADMIN_REQUEST_TIMEOUT`.
 const RESTORE_STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How many deleted topics with one name an error offers to choose from.
+const MAX_OFFERED_TOPICS: usize = 5;
 
 pub(super) struct DeletedTopicsService {
     pub node: NodeHandle,
@@ -46,40 +52,60 @@ impl DeletedTopics for DeletedTopicsService {
 
     async fn restore(
         &self,
-        request: Request<proto::SelectDeletedTopics>,
+        request: Request<proto::RestoreTopicRequest>,
     ) -> Result<Response<proto::RestoredTopic>, Status> {
-        let found = self.select_deleted(&request, &[Operation::Create, Operation::Delete]).await?;
-        let deleted = found.last().ok_or_else(|| Status::internal("no deleted topic was selected"))?;
-        let topic = deleted.topic.id;
-        let name = &deleted.topic.name;
-        let validate_only = request.get_ref().validate_only;
+        let caller = Caller::of(&request)?;
         let origin = origin(&request, "DeletedTopics/Restore");
-        // The controller's message would name a colliding topic, which the caller may not be allowed to see.
-        let hide_name = |status: Status| match status.code() {
-            tonic::Code::AlreadyExists | tonic::Code::InvalidArgument => {
-                let message = format!("the name {name} is in use by another topic, or collides with its name");
-                let hint = format!("delete that topic first, then restore with --id {topic}");
-                Status::already_exists(join_hints(message, [hint]))
-            }
-            _ => status,
-        };
-        let command = Command::RestoreTopic { topic };
-        self.node.submit_or_validate(command, &origin, validate_only).await.map_err(hide_name)?;
-        let waiting = if validate_only {
+        let request = request.into_inner();
+        let operations = [Operation::Create, Operation::Delete];
+        let found = self.select_deleted(&caller, &request.name, request.topic_id.as_deref(), &operations).await?;
+        let new_name = request.new_name.as_deref().filter(|new_name| *new_name != request.name);
+        let name = new_name.unwrap_or(request.name.as_str());
+        let image = self.node.image()?;
+        if let Some(new_name) = new_name {
+            check_name(new_name).map_err(|_| invalid_name(new_name))?;
+            let is_open_by_default = self.node.broker()?.settings().boolean(key!("allow.everyone.if.no.acl.found"));
+            check_access(&image, &caller, &request, new_name, is_open_by_default)?;
+        }
+        let [deleted] = found.as_slice() else { return Err(ambiguous_name(&request, &found)) };
+
+        let topic = deleted.topic.id;
+        let holder = image.topics().named(name).map(|holder| holder.id);
+        let replaced = holder.filter(|_| request.replace);
+        let command = Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced };
+        if let Err(status) = self.node.submit_or_validate(command, &origin, request.validate_only).await {
+            // The controller's message would name a colliding topic, which the caller may not be allowed to see.
+            return Err(match status.code() {
+                tonic::Code::AlreadyExists => name_in_use(deleted, name, true),
+                tonic::Code::InvalidArgument => name_in_use(deleted, name, false),
+                _ => status,
+            });
+        }
+
+        let waiting = if request.validate_only {
             predict_waiting(&*self.node.image()?, deleted)
         } else {
             let principal = &origin.principal;
             info!(event = "admin.topic_restored", topic = %name, topic_id = %topic, %principal, "restored a topic");
             self.wait_for_leaders(deleted).await?
         };
-        Ok(Response::new(proto::RestoredTopic { topic: Some(to_message(deleted)), waiting }))
+        let dropped: BTreeSet<i32> = deleted.dropped.iter().map(|(node, _)| node.0).collect();
+        Ok(Response::new(proto::RestoredTopic {
+            topic: Some(to_message(deleted)),
+            waiting,
+            name: name.to_owned(),
+            replaced_topic_id: replaced.map(|id| id.to_string()),
+            nodes_with_dropped_copies: dropped.into_iter().collect(),
+        }))
     }
 
     async fn purge(
         &self,
         request: Request<proto::SelectDeletedTopics>,
     ) -> Result<Response<proto::RestorableTopics>, Status> {
-        let found = self.select_deleted(&request, &[Operation::Delete]).await?;
+        let caller = Caller::of(&request)?;
+        let proto::SelectDeletedTopics { name, topic_id, .. } = request.get_ref();
+        let found = self.select_deleted(&caller, name, topic_id.as_deref(), &[Operation::Delete]).await?;
         let command = Command::PurgeTopics { topics: found.iter().map(|it| it.topic.id).collect() };
         let origin = origin(&request, "DeletedTopics/Purge");
         self.node.submit_or_validate(command, &origin, request.get_ref().validate_only).await?;
@@ -92,16 +118,16 @@ impl DeletedTopicsService {
     /// perform each of `operations` on the topic name or on the cluster.
     async fn select_deleted(
         &self,
-        request: &Request<proto::SelectDeletedTopics>,
+        caller: &Caller,
+        name: &str,
+        topic_id: Option<&str>,
         operations: &[Operation],
     ) -> Result<Vec<RestorableTopic>, Status> {
-        let caller = Caller::of(request)?;
         let image = self.node.image()?;
-        let proto::SelectDeletedTopics { name, topic_id, .. } = request.get_ref();
         for operation in operations.iter().filter(|operation| !caller.may_on_cluster(&image, **operation)) {
             caller.require(&image, *operation, ResourceType::Topic, name)?;
         }
-        let id = topic_id.as_deref().map(str::parse::<TopicId>).transpose();
+        let id = topic_id.map(str::parse::<TopicId>).transpose();
         let id = id.map_err(|_| {
             Status::invalid_argument(join_hints("invalid topic id", ["run `dohle topic list --deleted`"]))
         })?;
@@ -111,7 +137,7 @@ impl DeletedTopicsService {
         }
         let image = self.node.image()?;
         let mut found = image.restorable().oldest_first();
-        found.retain(|it| *it.topic.name == **name && id.is_none_or(|id| id == it.topic.id));
+        found.retain(|it| *it.topic.name == *name && id.is_none_or(|id| id == it.topic.id));
         if found.is_empty() {
             let may_describe = caller.may(&image, Operation::Describe, ResourceType::Topic, name);
             let problem = match image.topics().named(name).filter(|it| may_describe && id.is_none_or(|id| id == it.id))
@@ -145,10 +171,55 @@ impl DeletedTopicsService {
     }
 }
 
+fn invalid_name(name: &str) -> Status {
+    let hint = "use at most 249 ASCII letters, digits, dots, underscores and hyphens";
+    Status::invalid_argument(join_hints(format!("{} is not a valid topic name", excerpt(name)), [hint]))
+}
+
+/// Returns the error that asks the caller to choose. The newest topic is often one that a producer created by accident.
+fn ambiguous_name(request: &proto::RestoreTopicRequest, oldest_first: &[RestorableTopic]) -> Status {
+    let name = &request.name;
+    let mut options = request.new_name.as_ref().map(|new_name| format!(" --as {new_name}")).unwrap_or_default();
+    if request.replace {
+        options += " --replace";
+    }
+    let offer = |it: &RestorableTopic| {
+        format!(
+            "for the one that was deleted at {} (partitions {}), run `dohle topic restore {name} --id {}{options}`",
+            it.deletion.deleted_at.to_rfc3339(),
+            it.topic.partition_count(),
+            it.topic.id
+        )
+    };
+    let mut hints: Vec<String> = oldest_first.iter().take(MAX_OFFERED_TOPICS).map(offer).collect();
+    if oldest_first.len() > MAX_OFFERED_TOPICS {
+        hints.push("to see the newer ones, run `dohle topic list --deleted`".to_owned());
+    }
+    let message = format!("{} deleted topics had the name {name}, so choose one with --id", oldest_first.len());
+    Status::failed_precondition(join_hints(message, hints))
+}
+
+/// Returns the error for a name that another topic has or, unless `is_exact`, collides with.
+fn name_in_use(deleted: &RestorableTopic, name: &str, is_exact: bool) -> Status {
+    let old_name = &deleted.topic.name;
+    let restore = format!("dohle topic restore {old_name} --id {}", deleted.topic.id);
+    let rename = format!("to keep both topics, run `{restore} --as NAME`");
+    if !is_exact {
+        let message = format!("the name {name} collides with another topic's, which differs only in '.' and '_'");
+        return Status::already_exists(join_hints(message, [rename]));
+    }
+    let renaming = if name == &**old_name { String::new() } else { format!(" --as {name}") };
+    let replace = format!(
+        "to take the name from that topic, run `{restore}{renaming} --replace`; this deletes it with its records, \
+         which can be restored until its own grace period ends"
+    );
+    Status::already_exists(join_hints(format!("the name {name} is in use by another topic"), [replace, rename]))
+}
+
 /// Returns the partitions of a deleted topic that could not get a leader from the nodes that are active now.
 fn predict_waiting(image: &Image, deleted: &RestorableTopic) -> Vec<proto::WaitingPartition> {
     let predict = |(index, partition): (PartitionIndex, &Partition)| {
-        let partition = Partition { state: restored(partition), ..partition.clone() };
+        let partition = Partition { state: restored(deleted, index, partition), ..partition.clone() };
         let topic: &Topic = &deleted.topic;
         let verdict = match evaluate_leaderless(image, topic.id, index, &partition) {
             // No broker reports a log before the restore, so the prediction assumes that the logs are intact.

@@ -70,6 +70,7 @@ pub(crate) mod limits;
 mod min_isr;
 mod registry_client;
 mod relay;
+mod restore_access;
 mod session;
 
 // The parts of one service each.

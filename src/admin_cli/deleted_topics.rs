@@ -5,11 +5,14 @@ use clap::Args;
 use super::confirm::will_prompt;
 use super::dry_run::DryRun;
 use super::target::{AdminClient, render};
+use super::topic_views::parse_topic_name;
 use crate::cli_core::calendar::format_utc;
-use crate::cli_core::console::{Console, Output, TextTable, printable};
+use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::deleted_topics_client::DeletedTopicsClient;
-use crate::grpc::admin::{DeletedTopic, ListDeletedTopicsRequest, RestorableTopic, RestoredTopic, SelectDeletedTopics};
+use crate::grpc::admin::{
+    DeletedTopic, ListDeletedTopicsRequest, RestorableTopic, RestoreTopicRequest, RestoredTopic, SelectDeletedTopics,
+};
 
 #[derive(Args)]
 pub(crate) struct DeletedTopicArgs {
@@ -20,6 +23,21 @@ pub(crate) struct DeletedTopicArgs {
     id: Option<String>,
     #[command(flatten)]
     dry_run: DryRun,
+}
+
+#[derive(Args)]
+pub(crate) struct RestoreArgs {
+    #[command(flatten)]
+    deleted: DeletedTopicArgs,
+    /// Restore the topic under another name
+    #[arg(long = "as", value_name = "NAME", value_parser = parse_topic_name)]
+    new_name: Option<String>,
+    /// Delete the topic that now has the name, in the same step; that topic can then be restored too
+    #[arg(long)]
+    replace: bool,
+    /// Skip the confirmation prompt of --replace
+    #[arg(short, long)]
+    yes: bool,
 }
 
 impl DeletedTopicArgs {
@@ -46,19 +64,44 @@ fn format_list(topics: &[RestorableTopic]) -> String {
     table.render()
 }
 
-pub(super) async fn restore(args: DeletedTopicArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
-    let request = args.into_request();
-    let verb = if request.validate_only { "would restore" } else { "restored" };
-    let restored = admin.call(DeletedTopicsClient::new(admin.channel()).restore(request)).await?;
-    Ok(render(&restored, output, |restored| format_restored(verb, restored)))
+pub(super) async fn restore(
+    args: RestoreArgs,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
+    let RestoreArgs { deleted, new_name, replace, yes } = args;
+    let SelectDeletedTopics { name, topic_id, validate_only } = deleted.into_request();
+    let mut request = RestoreTopicRequest { name, topic_id, new_name, replace, validate_only };
+    let mut client = DeletedTopicsClient::new(admin.channel());
+    if replace && will_prompt(yes || validate_only) {
+        let preview =
+            admin.call(client.restore(RestoreTopicRequest { validate_only: true, ..request.clone() })).await?;
+        console.confirm(&format!("{}Continue?", format_restored(&preview, true)), false)?;
+        request.topic_id = preview.topic.map(|topic| topic.topic_id);
+        request.replace = preview.replaced_topic_id.is_some();
+    }
+    let restored = admin.call(client.restore(request)).await?;
+    Ok(render(&restored, output, |restored| format_restored(restored, validate_only)))
 }
 
-fn format_restored(verb: &str, restored: &RestoredTopic) -> String {
-    let RestorableTopic { name, topic_id, partitions, .. } = restored.topic.clone().unwrap_or_default();
-    let mut text = format!(
-        "{verb} topic {name} (partitions {partitions}, id {topic_id})\n\
-         note: committed group offsets are not restored; set them with `dohle group reset`\n"
-    );
+fn format_restored(restored: &RestoredTopic, is_dry_run: bool) -> String {
+    let RestorableTopic { name: old_name, topic_id, partitions, .. } = restored.topic.clone().unwrap_or_default();
+    let name = &restored.name;
+    let verb = if is_dry_run { "would restore" } else { "restored" };
+    let renaming = if *name == old_name { String::new() } else { format!(" as {name}") };
+    let mut text = format!("{verb} topic {old_name}{renaming} (partitions {partitions}, id {topic_id})\n");
+    if let Some(replaced) = &restored.replaced_topic_id {
+        let verb = if is_dry_run { "would delete" } else { "deleted" };
+        text += &format!(
+            "{verb} the other topic {name} (id {replaced})\n\
+             to get its records back, run `dohle topic restore {name} --id {replaced} --as NAME`\n\
+             note: a consumer that keeps running commits its position in the other topic; stop consumers first\n"
+        );
+    }
+    for node in &restored.nodes_with_dropped_copies {
+        text += &format!("note: node {node} dropped copies of the topic to free disk space, and needs room for them\n");
+    }
     if !restored.waiting.is_empty() {
         let mut table = TextTable::new(["PARTITION", "REASON"]);
         for it in &restored.waiting {
@@ -115,6 +158,15 @@ pub(super) async fn purge_deleted(deleted: &DeletedTopic, admin: &AdminClient) -
     Ok(())
 }
 
+/// Points to `dohle topic purge` if `dohle topic delete --purge` has failed because the topic is already deleted.
+pub(super) async fn suggest_purge(error: CliError, name: &str, admin: &AdminClient) -> CliError {
+    if error.exit != Exit::NotFound || !fetch_all(admin).await.is_ok_and(|all| all.iter().any(|it| it.name == name)) {
+        return error;
+    }
+    CliError::not_found(format!("topic {name} is already deleted, but its records are still kept"))
+        .with_hint(format!("to erase them now, run `dohle topic purge {name}`"))
+}
+
 /// Returns the line that explains how to undo a deletion, or nothing if it cannot be undone.
 pub(super) fn format_undo(deleted: &DeletedTopic, is_dry_run: bool) -> String {
     let undo = |until| {
@@ -123,7 +175,9 @@ pub(super) fn format_undo(deleted: &DeletedTopic, is_dry_run: bool) -> String {
         if is_dry_run {
             return format!("it could be restored until {until}, unless disk space is low\n");
         }
-        format!("to undo this, run `dohle topic restore {name}` before {until}, or sooner if disk space is low\n")
+        // The id keeps the command right even if the name is used and deleted again.
+        let restore = format!("dohle topic restore {name} --id {}", deleted.topic_id);
+        format!("to undo this, run `{restore}` before {until}, or sooner if disk space is low\n")
     };
     deleted.restorable_until_ms.map(undo).unwrap_or_default()
 }

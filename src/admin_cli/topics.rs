@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use tonic::Code;
 
 use super::confirm::will_prompt;
-use super::deleted_topics::{self, DeletedTopicArgs};
+use super::deleted_topics::{self, DeletedTopicArgs, RestoreArgs};
 use super::dry_run::DryRun;
 use super::target::AdminClient;
 use super::topic_views::{self, new_client, parse_topic_name};
@@ -54,13 +54,15 @@ Examples:
     AddPartitions(topic_changes::AddPartitionsArgs),
     /// Permanently delete a topic's oldest records
     Trim(topic_changes::TrimArgs),
-    /// Bring back a deleted topic with its records and settings, during the grace period
-    #[command(after_help = "If several deleted topics had the name, the newest is restored.
+    /// Bring back a deleted topic with its records, settings and group offsets, during the grace period
+    #[command(after_help = "If several deleted topics had the name, choose one with --id.
 
 Examples:
   dohle topic list --deleted
-  dohle topic restore orders")]
-    Restore(DeletedTopicArgs),
+  dohle topic restore orders
+  dohle topic restore orders --replace        # A producer has created the topic again
+  dohle topic restore orders --as orders-old  # Keep both topics")]
+    Restore(RestoreArgs),
     /// Permanently erase the records of all deleted topics with a name, before their grace period ends
     #[command(after_help = "Examples:\n  dohle topic purge orders")]
     Purge {
@@ -132,7 +134,7 @@ pub(super) async fn run(
         TopicCommand::Alter(args) => topic_changes::alter(args, admin, output, console).await,
         TopicCommand::AddPartitions(args) => topic_changes::add_partitions(args, admin, output).await,
         TopicCommand::Trim(args) => topic_changes::trim(args, admin, world, output, console).await,
-        TopicCommand::Restore(args) => deleted_topics::restore(args, admin, output).await,
+        TopicCommand::Restore(args) => deleted_topics::restore(args, admin, output, console).await,
         TopicCommand::Purge { args, yes } => deleted_topics::purge(args, yes, admin, output, console).await,
         TopicCommand::Delete { topic, purge, dry_run, yes } => {
             let validate_only = dry_run.is_set();
@@ -141,8 +143,11 @@ pub(super) async fn run(
             let size = if shows_size { usage::fetch_size(admin, &topic).await } else { String::new() };
             let question = format!("{action} topic {} and all of its records (size {size})?", printable(&topic));
             console.confirm(&question, yes || validate_only)?;
-            let request = DeleteTopicRequest { name: topic, topic_id: None, validate_only };
-            let mut deleted = admin.call(client.delete(request)).await?;
+            let request = DeleteTopicRequest { name: topic.clone(), topic_id: None, validate_only };
+            let mut deleted = match admin.call(client.delete(request)).await {
+                Err(error) if purge => return Err(deleted_topics::suggest_purge(error, &topic, admin).await),
+                result => result?,
+            };
             if purge && !validate_only {
                 deleted_topics::purge_deleted(&deleted, admin).await?;
             }

@@ -393,6 +393,13 @@ impl Partitions {
                 }
                 continue;
             };
+            // The topic was deleted and restored under another name meanwhile. Once closed, the log is opened again.
+            if let Ok(OpenOutcome::Opened(partition)) = &opened
+                && partition.name != topic.name
+            {
+                self.close_later(partition);
+                continue;
+            }
             let Some(partition) = self.insert(key, &topic.name, opened) else { continue };
             self.note_membership(&partition, assigned);
             let resolve = || TopicSettings::resolve(key.0, image, me, &self.node);

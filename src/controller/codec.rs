@@ -67,7 +67,12 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::DeleteTopics(it) => {
             Request::DeleteTopics(proto::DeleteTopics { topics: it.topics.iter().map(encode_topic_ref).collect() })
         }
-        Command::RestoreTopic { topic } => Request::RestoreTopic(proto::RestoreTopic { topic_id: id(topic.0) }),
+        Command::RestoreTopic { topic, name, replaced } => Request::RestoreTopic(proto::RestoreTopic {
+            topic_id: id(topic.0),
+            name: name.clone(),
+            replaced_topic_id: replaced.map(|replaced| id(replaced.0)),
+        }),
+        Command::DropDeletedCopies { node, topics } => encode_dropped_copies(*node, topics),
         Command::PurgeTopics { topics } => {
             Request::PurgeTopics(proto::PurgeTopics { topic_ids: topics.iter().map(|topic| id(topic.0)).collect() })
         }
@@ -131,7 +136,11 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
             let topics = it.topics.into_iter().map(decode_topic_ref).collect::<Result<_, _>>()?;
             Command::DeleteTopics(DeleteTopics { topics })
         }
-        Request::RestoreTopic(it) => Command::RestoreTopic { topic: topic(&it.topic_id)? },
+        Request::RestoreTopic(it) => {
+            let replaced = it.replaced_topic_id.as_ref().map(topic).transpose()?;
+            Command::RestoreTopic { topic: topic(&it.topic_id)?, name: it.name, replaced }
+        }
+        Request::DropDeletedCopies(it) => decode_dropped_copies(&it)?,
         Request::PurgeTopics(it) => {
             Command::PurgeTopics { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
         }
@@ -573,6 +582,25 @@ fn decode_reassignments(it: proto::AlterReassignments) -> Result<AlterReassignme
     };
     let partitions = it.partitions.into_iter().map(reassignment).collect::<Result<_, _>>()?;
     Ok(AlterReassignments { partitions, keeps_replication_factor: it.keeps_replication_factor })
+}
+
+fn encode_dropped_copies(node: NodeId, topics: &[(TopicId, Vec<PartitionIndex>)]) -> Request {
+    let encode = |(topic, indexes): &(TopicId, Vec<PartitionIndex>)| proto::TopicReplicas {
+        topic_id: id(topic.0),
+        partitions: indexes.iter().map(|index| index.0).collect(),
+    };
+    Request::DropDeletedCopies(proto::DropDeletedCopies {
+        node_id: node.0,
+        topics: topics.iter().map(encode).collect(),
+    })
+}
+
+fn decode_dropped_copies(request: &proto::DropDeletedCopies) -> Result<Command, MalformedRecord> {
+    let mut topics: Vec<(TopicId, Vec<PartitionIndex>)> = Vec::new();
+    for entry in &request.topics {
+        topics.push((topic(&entry.topic_id)?, entry.partitions.iter().copied().map(PartitionIndex).collect()));
+    }
+    Ok(Command::DropDeletedCopies { node: NodeId(request.node_id), topics })
 }
 
 fn topic_partition(topic: &str, partition: PartitionIndex) -> proto::TopicPartition {

@@ -96,6 +96,7 @@ impl CommandSize {
                     }
                 }
             }
+            Command::RestoreTopic { name, .. } => self.add_name(name.as_deref().unwrap_or_default()),
             Command::PurgeTopics { topics } => self.add_fields(2 * topics.len()),
             Command::ElectLeaders(request) => {
                 self.add_partition_outcomes(request.partitions.as_ref().map_or(0, Vec::len));
@@ -140,7 +141,7 @@ impl CommandSize {
             Command::Drain { .. }
             | Command::Remove { .. }
             | Command::PurgeStrays { .. }
-            | Command::RestoreTopic { .. }
+            | Command::DropDeletedCopies { .. }
             | Command::PurgeExpiredTopics
             | Command::SetSecurityStage(_)
             | Command::CreateCluster(_)

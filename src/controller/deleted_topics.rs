@@ -5,17 +5,21 @@
 //! it is like any other partition without a leader (`election_rule.rs`). Both epochs continue, so a request from before
 //! the deletion is rejected as stale.
 //!
+//! A broker that is low on space may drop its own copies, which then do not join the ELR. A topic is purged instead if
+//! that would leave a partition without a complete copy, so a restore never brings back only a part of a topic.
+//!
 //! The clock decides only when a topic is purged. A topic can be restored until its purge is committed.
 
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, topics};
 use crate::base::clock::WallMillis;
-use crate::base::ids::TopicId;
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::{Ledger, Usage};
 use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
-use crate::metadata::deleted::Deletion;
+use crate::metadata::deleted::{Deletion, RestorableTopic};
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::PartitionChange;
+use crate::metadata::topics::Topic;
 use crate::metadata::{Image, MetadataRecord};
 
 /// How many of the topics that one principal has deleted can be restored, and how many partitions they may have in
@@ -98,28 +102,133 @@ pub(super) fn purge(draft: &mut Draft<'_>, topics: &[TopicId]) -> Result<(), Rej
     Ok(())
 }
 
-pub(super) fn restore(draft: &mut Draft<'_>, topic: TopicId) -> Result<(), Rejection> {
-    // A repeated request succeeds, because the response to the first one may have been lost.
-    if draft.image().topics().get(topic).is_some() {
-        return Ok(());
+/// Orders a broker to delete its copies of some partitions of deleted topics. Skips topics that are not deleted.
+pub(super) fn drop_copies(
+    draft: &mut Draft<'_>,
+    node: NodeId,
+    topics: &[(TopicId, Vec<PartitionIndex>)],
+) -> Result<(), Rejection> {
+    draft.registered(node)?;
+    for (topic, requested) in topics {
+        let image = draft.image();
+        let Some(deleted) = image.restorable().get(*topic) else { continue };
+        let partitions: Vec<PartitionIndex> =
+            requested.iter().copied().filter(|index| !deleted.is_dropped(node, *index)).collect();
+
+        // A node that has been removed from the cluster does not bring its copy back.
+        let is_last_copy = |index: &PartitionIndex| {
+            deleted.topic.partition(*index).is_some_and(|partition| {
+                let mut holders = partition.members(deleted.complete_replicas(*index, partition));
+                !holders.any(|holder| holder != node && image.nodes().get(holder).is_some())
+            })
+        };
+        if partitions.iter().any(is_last_copy) {
+            draft.record(MetadataRecord::TopicPurged { topic: *topic });
+        } else if !partitions.is_empty() {
+            draft.record(MetadataRecord::DeletedCopiesDropped { topic: *topic, node, partitions });
+        }
     }
-    let Some(deleted) = draft.image().restorable().get(topic) else {
+    Ok(())
+}
+
+/// Restores a topic, under `new_name` if that is given. The topic `replaced`, which has the name, is deleted in the
+/// same batch of records, so no client can create another topic in between.
+pub(super) fn restore(
+    draft: &mut Draft<'_>,
+    topic: TopicId,
+    new_name: Option<&str>,
+    replaced: Option<TopicId>,
+) -> Result<(), Rejection> {
+    // A repeated request succeeds, because the response to the first one may have been lost.
+    if let Some(existing) = draft.image().topics().get(topic) {
+        if new_name.is_none_or(|name| name == &*existing.name) {
+            return Ok(());
+        }
+        let reason = format!("the topic with id {topic} has already been restored under another name");
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+    let Some(deleted) = draft.image().restorable().get(topic).cloned() else {
         return Err(RejectionCode::UnknownTopicId.because(format!("no deleted topic with id {topic} is still kept")));
     };
-    topics::check_new_name(draft, &deleted.topic.name)?;
-    let changes = deleted.topic.partitions().map(|(partition, it)| PartitionChange { partition, state: restored(it) });
-    let changes = changes.collect();
+    let old_name: &str = &deleted.topic.name;
+    let name = new_name.unwrap_or(old_name);
+
+    // A coordinator would trust a user's records as its own state, or the registry would hand out schema ids again.
+    let involves_internal = draft.image().is_internal_topic(name) || draft.image().is_internal_topic(old_name);
+    if involves_internal && (name != old_name || replaced.is_some()) {
+        let reason = "an internal topic cannot be renamed or replaced, and no other topic can take its name";
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+
+    // If the name has passed to another topic since the request was made, that one stays, and the restore fails.
+    let replaced: Option<Topic> = draft.image().topics().named(name).filter(|it| Some(it.id) == replaced).cloned();
+    if let Some(replaced) = &replaced {
+        delete_restorably(draft, replaced)?;
+    }
+    topics::check_new_name(draft, name)?;
+    if name != old_name {
+        draft.record(MetadataRecord::DeletedTopicRenamed { topic, name: name.to_owned() });
+    }
+
+    let mut changes = Vec::new();
+    for (index, partition) in deleted.topic.partitions() {
+        let mut state = restored(&deleted, index, partition);
+
+        // A client that tracks leader epochs by topic name ignores metadata with a lower epoch than it has seen.
+        if let Some(other) = replaced.as_ref().and_then(|replaced| replaced.partition(index)) {
+            state.leader_epoch = state.leader_epoch.max(other.state.leader_epoch.next());
+        }
+        changes.push(PartitionChange { partition: index, state });
+    }
     draft.record(MetadataRecord::TopicRestored { topic, changes });
+    check_complete_copies(draft.image(), &deleted)?;
+    if replaced.is_some() {
+        enforce_limits(draft);
+    }
     super::schema_registry::configure_topic(draft);
     Ok(())
 }
 
+/// Deletes a topic that a restore replaces. Fails if its records would be erased.
+fn delete_restorably(draft: &mut Draft<'_>, topic: &Topic) -> Result<(), Rejection> {
+    delete(draft, topic.id, topic.partition_count());
+    if draft.image().restorable().get(topic.id).is_some() {
+        return Ok(());
+    }
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "the existing topic {} would be erased, because {TOPIC_DELETE_GRACE} is 0 or it has more than \
+         {MAX_RESTORABLE_PARTITIONS} partitions: restore under another name with --as",
+        topic.name
+    )))
+}
+
+/// Fails if a broker that has dropped its copy could be elected with an empty log, while the complete ones are away.
+/// Only a topic that allows unclean elections does not wait for them. `image` must contain the restored topic.
+fn check_complete_copies(image: &Image, deleted: &RestorableTopic) -> Result<(), Rejection> {
+    if !image.configs().unclean_leader_election(deleted.topic.id) {
+        return Ok(());
+    }
+    for &(_, index) in deleted.dropped.iter() {
+        let Some(partition) = deleted.topic.partition(index) else { continue };
+        let mut holders = partition.members(deleted.complete_replicas(index, partition));
+        if !holders.any(|node| image.nodes().is_active(node)) {
+            return Err(RejectionCode::BrokerNotAvailable.because(format!(
+                "no active node has a complete copy of partition {index}, and the topic allows unclean elections, so \
+                 it would come back empty: start the nodes that are down first"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Returns the state in which a partition of a deleted topic is restored.
-pub(crate) fn restored(partition: &Partition) -> PartitionState {
+pub(crate) fn restored(deleted: &RestorableTopic, index: PartitionIndex, partition: &Partition) -> PartitionState {
     let old = partition.state;
+    let complete = deleted.complete_replicas(index, partition);
     PartitionState {
         isr: ReplicaSet::EMPTY,
-        elr: old.isr.with(old.elr),
+        elr: complete,
+        flushed: old.flushed.and(complete),
         // The brokers report the health of their replicas again when they open them.
         offline: ReplicaSet::EMPTY,
         impaired: ReplicaSet::EMPTY,

@@ -103,6 +103,8 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         // Groups, transactions and the schema registry do not work without their topics.
         Command::CreateTopics(request) => request.topics.iter().all(|topic| image.is_internal_topic(&topic.name)),
         Command::CreatePartitions(_) => false,
+        // A longer name makes the caller the topic's owner, which needs room for all of it.
+        Command::RestoreTopic { name, .. } => name.is_none(),
         Command::AlterConfigs(request) => {
             let mut operations = request.resources.iter().flat_map(|resource| &resource.operations);
             operations.all(|(key, operation)| is_essential_setting(key, operation))
@@ -115,7 +117,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::SetSecurityStage(_)
         | Command::DeleteAcls(_)
         | Command::DeleteTopics(_)
-        | Command::RestoreTopic { .. }
+        | Command::DropDeletedCopies { .. }
         | Command::PurgeTopics { .. }
         | Command::PurgeExpiredTopics
         | Command::AdoptStrays(_)

@@ -88,7 +88,7 @@ pub use users::{AlterUsers, SetSecurityStage, UserAlteration};
 
 use std::sync::Arc;
 
-use crate::base::ids::{BrokerEpoch, DirectoryId, NodeId, TopicId};
+use crate::base::ids::{BrokerEpoch, DirectoryId, NodeId, PartitionIndex, TopicId};
 use crate::metadata::acls::Acl;
 use crate::metadata::nodes::{LogReports, Strays};
 use crate::metadata::{Image, MetadataRecord};
@@ -166,6 +166,15 @@ pub enum Command {
     /// Brings back a deleted topic that has not been purged.
     RestoreTopic {
         topic: TopicId,
+        /// The name under which the topic is restored, or `None` for the name that it had.
+        name: Option<String>,
+        /// The topic that has that name. It is deleted in the same step, and can itself be restored.
+        replaced: Option<TopicId>,
+    },
+    /// Lets a broker whose disk is low on space delete its own copies of some partitions of deleted topics.
+    DropDeletedCopies {
+        node: NodeId,
+        topics: Vec<(TopicId, Vec<PartitionIndex>)>,
     },
     /// Ends the grace period of deleted topics, which allows brokers to delete their files.
     PurgeTopics {
@@ -296,7 +305,12 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
-        Command::RestoreTopic { topic } => deleted_topics::restore(draft, *topic).map(|()| Reply::Done),
+        Command::RestoreTopic { topic, name, replaced } => {
+            deleted_topics::restore(draft, *topic, name.as_deref(), *replaced).map(|()| Reply::Done)
+        }
+        Command::DropDeletedCopies { node, topics } => {
+            deleted_topics::drop_copies(draft, *node, topics).map(|()| Reply::Done)
+        }
         Command::PurgeTopics { topics } => deleted_topics::purge(draft, topics).map(|()| Reply::Done),
         Command::PurgeExpiredTopics => {
             deleted_topics::purge_expired(draft);

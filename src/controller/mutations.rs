@@ -45,7 +45,10 @@ impl Command {
             Self::CreateTopics(it) => it.topics.iter().map(|topic| topic.count_mutations(topics, default_count)).sum(),
             Self::CreatePartitions(it) => it.topics.iter().map(|topic| topic.count_mutations(topics)).sum(),
             Self::DeleteTopics(it) => it.topics.iter().map(|topic| topic.count_mutations(topics)).sum(),
-            Self::RestoreTopic { topic } => image.restorable().get(*topic).map_or(0, |it| it.topic.partition_count()),
+            Self::RestoreTopic { topic, replaced, .. } => {
+                let restored = image.restorable().get(*topic).map_or(0, |it| it.topic.partition_count());
+                restored + replaced.and_then(|id| topics.get(id)).map_or(0, Topic::partition_count)
+            }
             _ => 0,
         }
     }

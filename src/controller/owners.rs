@@ -40,6 +40,7 @@ fn resized_scope(record: &MetadataRecord) -> Option<ConfigScope> {
         MetadataRecord::TopicCreated { topic, .. } | MetadataRecord::PartitionsCreated { topic, .. } => {
             Some(ConfigScope::Topic(*topic))
         }
+        MetadataRecord::DeletedTopicRenamed { topic, .. } => Some(ConfigScope::Topic(*topic)),
         MetadataRecord::ConfigSet { scope, .. } | MetadataRecord::ConfigUnset { scope, .. } => Some(scope.clone()),
         _ => None,
     }

@@ -43,6 +43,7 @@ impl Command {
             | Self::CreateTopics(_)
             | Self::DeleteTopics(_)
             | Self::RestoreTopic { .. }
+            | Self::DropDeletedCopies { .. }
             | Self::PurgeTopics { .. }
             | Self::CreatePartitions(_)
             | Self::ElectLeaders(_)

@@ -116,6 +116,10 @@ impl Image {
             MetadataRecord::TopicSoftDeleted { topic, deletion } => self.soft_delete_topic(*topic, deletion.clone()),
             MetadataRecord::TopicRestored { topic, changes } => self.restore_topic(*topic, changes),
             MetadataRecord::TopicPurged { topic } => self.purge_topic(*topic),
+            MetadataRecord::DeletedTopicRenamed { topic, name } => self.rename_deleted_topic(*topic, name),
+            MetadataRecord::DeletedCopiesDropped { topic, node, partitions } => {
+                self.drop_deleted_copies(*topic, *node, partitions)
+            }
             MetadataRecord::PartitionsCreated { topic, first, partitions } => {
                 self.create_partitions(*topic, *first, partitions)
             }
@@ -280,7 +284,7 @@ impl Image {
         let entries = self.configs.entries(&ConfigScope::Topic(id));
         let configs = Arc::new(entries.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
         let topic = self.remove_topic(id)?;
-        self.put_restorable(RestorableTopic { topic, configs, deletion });
+        self.put_restorable(RestorableTopic { topic, configs, deletion, dropped: Arc::default() });
         Ok(())
     }
 
@@ -313,6 +317,20 @@ impl Image {
         self.create_topic(id, &topic.name)?;
         self.create_partitions(id, PartitionIndex(0), &partitions)?;
         configs.iter().try_for_each(|(key, value)| self.set_config(&ConfigScope::Topic(id), key, Some(value)))
+    }
+
+    fn rename_deleted_topic(&mut self, id: TopicId, name: &str) -> Result<(), Violation> {
+        let mut deleted = self.take_restorable(id)?;
+        Arc::make_mut(&mut deleted.topic).name = name.into();
+        self.put_restorable(deleted);
+        Ok(())
+    }
+
+    fn drop_deleted_copies(&mut self, id: TopicId, node: NodeId, indexes: &[PartitionIndex]) -> Result<(), Violation> {
+        let mut deleted = self.take_restorable(id)?;
+        Arc::make_mut(&mut deleted.dropped).extend(indexes.iter().map(|index| (node, *index)));
+        self.put_restorable(deleted);
+        Ok(())
     }
 
     fn purge_topic(&mut self, id: TopicId) -> Result<(), Violation> {

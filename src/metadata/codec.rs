@@ -275,6 +275,10 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         TopicSoftDeleted { topic, deletion } => Kind::TopicSoftDeleted(encode_deletion(*topic, deletion)),
         TopicRestored { topic, changes } => Kind::TopicRestored(changed(*topic, changes)),
         TopicPurged { topic } => Kind::TopicPurged(proto::TopicDeleted { topic_id: id(topic.0) }),
+        DeletedTopicRenamed { topic, name } => {
+            Kind::DeletedTopicRenamed(proto::TopicCreated { topic_id: id(topic.0), name: name.clone() })
+        }
+        DeletedCopiesDropped { topic, node, partitions } => encode_dropped_copies(*topic, *node, partitions),
         PartitionsCreated { topic, first, partitions } => {
             Kind::PartitionsCreated(columns::encode_created(id(topic.0), *first, partitions))
         }
@@ -341,6 +345,16 @@ fn decode_deletion(it: &proto::TopicSoftDeleted) -> Deletion {
     }
 }
 
+fn encode_dropped_copies(topic: TopicId, node: NodeId, partitions: &[PartitionIndex]) -> Kind {
+    let partitions = partitions.iter().map(|index| index.0).collect();
+    Kind::DeletedCopiesDropped(proto::DeletedCopiesDropped { topic_id: id(topic.0), node_id: node.0, partitions })
+}
+
+fn decode_dropped_copies(topic: TopicId, it: &proto::DeletedCopiesDropped) -> MetadataRecord {
+    let partitions = it.partitions.iter().copied().map(PartitionIndex).collect();
+    MetadataRecord::DeletedCopiesDropped { topic, node: NodeId(it.node_id), partitions }
+}
+
 fn node_logs(node: NodeId, topics: Vec<proto::TopicLogs>) -> proto::NodeLogs {
     proto::NodeLogs { node_id: node.0, topics }
 }
@@ -401,6 +415,8 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::TopicSoftDeleted(it) => TopicSoftDeleted { topic: topic(&it.topic_id)?, deletion: decode_deletion(&it) },
         Kind::TopicRestored(it) => TopicRestored { topic: topic(&it.topic_id)?, changes: columns::decode_changed(it)? },
         Kind::TopicPurged(it) => TopicPurged { topic: topic(&it.topic_id)? },
+        Kind::DeletedTopicRenamed(it) => DeletedTopicRenamed { topic: topic(&it.topic_id)?, name: it.name },
+        Kind::DeletedCopiesDropped(it) => decode_dropped_copies(topic(&it.topic_id)?, &it),
         Kind::PartitionsCreated(it) => {
             let topic = topic(&it.topic_id)?;
             let first = PartitionIndex(it.first_partition);

@@ -9,17 +9,21 @@
 //!
 //! A deleted topic is not among the image's topics, so clients cannot see it and its name is free. Its id has no
 //! tombstone yet, so brokers keep its files. `controller/deleted_topics.rs` makes the decisions.
+//!
+//! Two records change a deleted topic. `DeletedTopicRenamed` precedes a restore under another name, in the same batch.
+//! `DeletedCopiesDropped` orders one broker to delete some of its copies, because its disk is low on space.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use imbl::OrdMap;
 
 use super::configs::{self, ConfigScope};
 use super::hash::{Digest, DigestKind, StateHash};
+use super::partitions::{Partition, ReplicaSet};
 use super::topics::{Topic, partition_digest};
 use crate::base::clock::WallMillis;
-use crate::base::ids::TopicId;
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::Owner;
 
 /// The time and order of a topic's deletion, and the end of its grace period.
@@ -39,9 +43,22 @@ pub struct RestorableTopic {
     pub topic: Arc<Topic>,
     pub configs: Arc<BTreeMap<String, String>>,
     pub deletion: Deletion,
+    /// The copies that their brokers have been ordered to delete.
+    pub dropped: Arc<BTreeSet<(NodeId, PartitionIndex)>>,
 }
 
 impl RestorableTopic {
+    pub(crate) fn is_dropped(&self, node: NodeId, index: PartitionIndex) -> bool {
+        self.dropped.contains(&(node, index))
+    }
+
+    /// Returns the replicas of a partition that have received all committed records, and have not been dropped.
+    pub(crate) fn complete_replicas(&self, index: PartitionIndex, partition: &Partition) -> ReplicaSet {
+        let complete = partition.state.isr.with(partition.state.elr);
+        let dropped = partition.members(complete).filter(|node| self.is_dropped(*node, index));
+        dropped.fold(complete, |rest, node| rest.without(partition.only(node)))
+    }
+
     /// Adds this topic to `hash`, or removes it if it was added before.
     pub(super) fn toggle(&self, hash: &mut StateHash) {
         let id = self.topic.id;
@@ -50,6 +67,9 @@ impl RestorableTopic {
         let digest = digest.bytes(deleter.as_str().as_bytes());
         hash.toggle(digest.word(deleted_at.0 as u64).word(expires_at.0 as u64));
         hash.toggle(self.topic.digest());
+        for (node, index) in self.dropped.iter() {
+            hash.toggle(Digest::new(DigestKind::Deletion).bytes(&id.0.0).pair(node.0 as u32, index.0 as u32));
+        }
         for (index, partition) in self.topic.partitions() {
             hash.toggle(partition_digest(id, index, partition));
         }

@@ -25,7 +25,7 @@ pub struct Delta {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct TopicDelta {
     /// Whether the topic was deleted. If so, look it up in the older of the two metadata images. The newer image
-    /// has it too if the same batch restored it.
+    /// has it too if the topic has been restored since, perhaps under another name.
     pub deleted: bool,
     /// The partitions that were created or changed.
     pub partitions: BTreeSet<PartitionIndex>,
@@ -46,7 +46,9 @@ impl Delta {
             users: old.users() != new.users(),
             quotas: old.quotas() != new.quotas(),
         };
-        for topic in old.topics().iter().filter(|topic| new.topics().get(topic.id).is_none()) {
+        // A topic with a new name was deleted and restored in between. Its logs must be closed before they are renamed.
+        let is_deleted = |topic: &&Topic| new.topics().get(topic.id).is_none_or(|now| now.name != topic.name);
+        for topic in old.topics().iter().filter(is_deleted) {
             delta.topics.entry(topic.id).or_default().deleted = true;
         }
         for topic in new.topics().iter() {
@@ -74,6 +76,8 @@ impl Delta {
             | MetadataRecord::SecurityStageSet { .. }
             | MetadataRecord::TopicTombstones { .. }
             | MetadataRecord::TopicPurged { .. }
+            | MetadataRecord::DeletedTopicRenamed { .. }
+            | MetadataRecord::DeletedCopiesDropped { .. }
             | MetadataRecord::ProducerIdsAllocated { .. } => self.cluster = true,
             MetadataRecord::NodeIdAllocated { node, .. }
             | MetadataRecord::NodeRegistered { node, .. }

@@ -54,6 +54,8 @@ pub enum MetadataRecord {
     TopicSoftDeleted { topic: TopicId, deletion: Deletion },
     TopicRestored { topic: TopicId, changes: Vec<PartitionChange> },
     TopicPurged { topic: TopicId },
+    DeletedTopicRenamed { topic: TopicId, name: String },
+    DeletedCopiesDropped { topic: TopicId, node: NodeId, partitions: Vec<PartitionIndex> },
 
     ConfigSet { scope: ConfigScope, key: ConfigName, value: ConfigValue },
     ConfigUnset { scope: ConfigScope, key: String },
@@ -108,6 +110,8 @@ impl MetadataRecord {
             | Self::TopicSoftDeleted { .. }
             | Self::TopicRestored { .. }
             | Self::TopicPurged { .. }
+            | Self::DeletedTopicRenamed { .. }
+            | Self::DeletedCopiesDropped { .. }
             | Self::ConfigSet { .. }
             | Self::ConfigUnset { .. }
             | Self::OwnerSet { .. }

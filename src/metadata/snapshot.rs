@@ -3,6 +3,8 @@
 //! Applying the records in order reproduces the image, including its hash. A snapshot that produces a different hash
 //! than it declares is rejected.
 
+use std::collections::BTreeMap;
+
 use super::codec::MetadataError;
 use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::RestorableTopic;
@@ -105,7 +107,14 @@ fn restorable_records(it: &RestorableTopic) -> impl Iterator<Item = MetadataReco
     let topic = it.topic.id;
     let configs = it.configs.iter().map(move |(key, value)| config_record(ConfigScope::Topic(topic), key, value));
     let deleted = MetadataRecord::TopicSoftDeleted { topic, deletion: it.deletion.clone() };
-    topic_records(&it.topic).chain(configs).chain([deleted])
+    let mut by_node: BTreeMap<NodeId, Vec<PartitionIndex>> = BTreeMap::new();
+    for (node, index) in it.dropped.iter() {
+        by_node.entry(*node).or_default().push(*index);
+    }
+    let dropped = by_node.into_iter();
+    let dropped =
+        dropped.map(move |(node, partitions)| MetadataRecord::DeletedCopiesDropped { topic, node, partitions });
+    topic_records(&it.topic).chain(configs).chain([deleted]).chain(dropped)
 }
 
 fn tombstone_record(image: &Image) -> Option<MetadataRecord> {

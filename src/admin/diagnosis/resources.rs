@@ -171,6 +171,30 @@ fn explain_past(inputs: &Inputs, watch: &Watch) -> Vec<Finding> {
     inputs.events(watch).iter().skip(1).map(explain).collect()
 }
 
+/// Lists the deleted topics that had this name and can be restored, oldest first.
+fn explain_namesakes(inputs: &Inputs, name: &str) -> Vec<Finding> {
+    let mut kept = inputs.image.restorable().oldest_first();
+    kept.retain(|it| &*it.topic.name == name);
+    let mut findings = Vec::new();
+    for deleted in kept.into_iter().take(MAX_EXPLAINED_CAUSES) {
+        let sentence = format!(
+            "The topic with this name that was deleted at {} (partitions {}) can be restored until {}.",
+            deleted.deletion.deleted_at.to_rfc3339(),
+            deleted.topic.partition_count(),
+            deleted.deletion.expires_at.to_rfc3339()
+        );
+        let restore = format!("dohle topic restore {name} --id {}", deleted.topic.id);
+        let hint = match inputs.image.topics().named(name) {
+            Some(_) => {
+                format!("run `{restore} --replace`, which deletes the current topic, or keep both with --as NAME")
+            }
+            None => format!("run `{restore}`"),
+        };
+        findings.push(inputs.finding(INFO, "restorable", sentence).with_hint(hint));
+    }
+    findings
+}
+
 /// Returns no findings if the topic does not exist, and neither the metadata nor the history shows its deletion.
 pub(super) fn explain_topic(inputs: &Inputs, name: &str) -> Vec<Finding> {
     let watch = Watch::Topic(name.to_owned());
@@ -183,15 +207,17 @@ pub(super) fn explain_topic(inputs: &Inputs, name: &str) -> Vec<Finding> {
         let Some(when) = when else { return Vec::new() };
         let deleted = inputs.finding(WARNING, "deleted", format!("{name} was deleted{when}.")).with_event(event);
         let restore = match deletion {
+            Some(_) if inputs.image.restorable().named(name).nth(1).is_some() => explain_namesakes(inputs, name),
             Some(it) => {
                 let is_earlier = event.is_some_and(|event| it.sequence < event.index.0);
                 let which = if is_earlier { "An earlier topic with this name" } else { "It" };
                 let sentence = format!("{which} can be restored until {}.", it.expires_at.to_rfc3339());
-                inputs.finding(INFO, "restorable", sentence).with_hint(format!("run `dohle topic restore {name}`"))
+                let hint = format!("run `dohle topic restore {name}`");
+                vec![inputs.finding(INFO, "restorable", sentence).with_hint(hint)]
             }
-            None => inputs.finding(INFO, "not_restorable", "It cannot be restored.".to_owned()),
+            None => vec![inputs.finding(INFO, "not_restorable", "It cannot be restored.".to_owned())],
         };
-        return [vec![deleted, restore], explain_past(inputs, &watch)].concat();
+        return [vec![deleted], restore, explain_past(inputs, &watch)].concat();
     };
     let verb = if event.is_some_and(|event| event.cause == Cause::Restored) { "restored" } else { "created" };
     let sentence = match when {
@@ -201,6 +227,7 @@ pub(super) fn explain_topic(inputs: &Inputs, name: &str) -> Vec<Finding> {
     };
     let mut findings = vec![inputs.finding(INFO, verb, sentence).with_event(event)];
     findings.extend(explain_past(inputs, &watch));
+    findings.extend(explain_namesakes(inputs, name));
     for event in inputs.events(&Watch::TopicSettings(topic.id)) {
         let Cause::Configured(changes) = &event.cause else { continue };
         let sentence = format!("Its settings were changed at {}{}: {changes}.", event.time.to_rfc3339(), by(event));

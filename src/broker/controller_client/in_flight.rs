@@ -73,6 +73,7 @@ fn is_urgent(command: &Command) -> bool {
             | Command::AlterUsers(_)
             | Command::SetSecurityStage(_)
             | Command::DeleteTopics(_)
+            | Command::DropDeletedCopies { .. }
             | Command::PurgeTopics { .. }
     )
 }

@@ -4,9 +4,9 @@
 //! metadata can all leave it with several, or with a copy that it should not have. [`classify`] is the only place that
 //! decides between them. It is a pure function of the copies of one partition and the metadata.
 //!
-//! A copy is garbage only on a positive order: its topic was purged, its replica was assigned to another broker, or a
-//! move has replaced it with a copy that has all of its valid records. Any other copy may hold records that exist
-//! nowhere else.
+//! A copy is garbage only on a positive order: its topic was purged, it was dropped from a deleted topic, its replica
+//! was assigned to another broker, or a move has replaced it with a copy that has all of its valid records. Any other
+//! copy may hold records that exist nowhere else.
 
 use crate::base::ids::{LeaderEpoch, LogState, NodeId, PartitionIndex, RecoveryId, TopicId};
 use crate::base::mutants::Mutant;
@@ -25,7 +25,7 @@ pub(crate) enum Assignment<'a> {
     Elsewhere(&'a Partition),
     /// The broker has a replica, but the topic is deleted. It can still be restored.
     Deleted,
-    /// The topic has a tombstone.
+    /// The topic has a tombstone, or is deleted and this broker has been ordered to drop its copy.
     Purged,
     /// The metadata does not know the partition, perhaps because the controllers have lost their data.
     Unknown,
@@ -33,7 +33,11 @@ pub(crate) enum Assignment<'a> {
 
 impl<'a> Assignment<'a> {
     pub(crate) fn of(image: &'a Image, (topic, index): PartitionKey, me: NodeId) -> Self {
-        let deleted = image.restorable().get(topic).map(|it| &*it.topic);
+        let restorable = image.restorable().get(topic);
+        if restorable.is_some_and(|it| it.is_dropped(me, index)) {
+            return Self::Purged;
+        }
+        let deleted = restorable.map(|it| &*it.topic);
         match image.topics().get(topic).or(deleted).and_then(|topic| topic.partition(index)) {
             Some(partition) if partition.position(me).is_none() => Self::Elsewhere(partition),
             Some(_) if deleted.is_some() => Self::Deleted,

@@ -1,7 +1,8 @@
-//! Ends the grace period of deleted topics when a disk runs low, so that their files do not make producers fail.
+//! Gives up a disk's copies of deleted topics when it runs low, so that their files do not make producers fail.
 //!
-//! The broker never deletes those files by its own decision. It requests a purge from the controller, which deletes
-//! the topics' replicas on all brokers. Without an active controller, the files therefore stay.
+//! The broker never deletes those files by its own decision. It asks the controller for the order to drop them, so that
+//! a restore knows which copies are left. Without an active controller, the files therefore stay. The other brokers
+//! keep their copies, unless this one was the last complete copy of a partition. The controller then purges the topic.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -12,7 +13,7 @@ use tracing::{info, warn};
 
 use super::log_dirs::{DiskIndex, KeptSizes};
 use crate::base::disk::DiskSpace;
-use crate::base::ids::TopicId;
+use crate::base::ids::{PartitionIndex, TopicId};
 use crate::base::ledger::Owner;
 use crate::broker::Broker;
 use crate::broker::controller_client::link::broker_origin;
@@ -22,7 +23,7 @@ use crate::metadata::Image;
 use crate::metadata::limits::PURGE_CHECK_INTERVAL;
 use crate::metadata::record::RecordOrigin;
 
-/// A broker has deleted topics purged when less than this percentage of a disk and less than `PURGE_FREE_BYTES` are
+/// A broker drops its copies when less than this percentage of a disk and less than `PURGE_FREE_BYTES` are
 /// free. The margin lasts until their files are deleted.
 const PURGE_FREE_PERCENT: u64 = 10;
 
@@ -33,7 +34,7 @@ const PURGE_FREE_BYTES: u64 = 5 * 1024 * 1024 * 1024;
 /// margin before the files are deleted.
 const PURGE_LEAD_CHECKS: u64 = 10;
 
-/// Purges deleted topics whenever `disk` holds their replicas and is low on space. Never returns.
+/// Drops copies of deleted topics whenever `disk` holds some and is low on space. Never returns.
 pub(crate) async fn purge_when_low(broker: Broker, disk: DiskIndex) {
     let dir = Arc::clone(&broker.storage().log_dirs.dirs()[disk].path);
     let mut previous = None;
@@ -54,13 +55,26 @@ pub(crate) async fn purge_when_low(broker: Broker, disk: DiskIndex) {
         let is_full = broker.0.context.full_log_dirs.is_full(&dir);
         let needed = if is_full { u64::MAX } else { shortfall(&space, previous.as_ref()) };
         previous = Some(space);
+        if needed == 0 {
+            continue;
+        }
 
         let image = broker.image();
-        let topics = select(&image, &sizes, &dir, needed);
-        if !topics.is_empty() {
-            purge(&broker, &image, topics).await;
+        let remaining = |topic: TopicId| remaining_copies(&broker, &image, disk, topic);
+        let topics = select(&image, &sizes, &dir, needed, |topic| remaining(topic).is_empty());
+        let copies: Vec<_> = topics.into_iter().map(|topic| (topic, remaining(topic))).collect();
+        if !copies.is_empty() {
+            drop_copies(&broker, &image, copies).await;
         }
     }
+}
+
+/// Returns the partitions of a deleted topic that have a copy on `disk`, and have not been dropped yet.
+fn remaining_copies(broker: &Broker, image: &Image, disk: DiskIndex, topic: TopicId) -> Vec<PartitionIndex> {
+    let Some(deleted) = image.restorable().get(topic) else { return Vec::new() };
+    let log_dirs = &broker.storage().log_dirs;
+    let on_disk = log_dirs.keys(Some(topic)).into_iter().filter(|key| log_dirs.disks_with(*key).contains(&disk));
+    on_disk.map(|(_, index)| index).filter(|index| !deleted.is_dropped(broker.node(), *index)).collect()
 }
 
 /// Returns how many more bytes should be free on a disk. `previous` is its space at the last check.
@@ -81,13 +95,23 @@ struct KeptTopics {
 /// Selects deleted topics that together free `needed` bytes in `dir`. Skips those that would free nothing.
 ///
 /// Each is the oldest of the principal whose deleted topics take the most space. A user who fills a disk with deleted
-/// topics therefore loses its own first.
-fn select(image: &Image, sizes: &KeptSizes, dir: &Path, needed: u64) -> Vec<TopicId> {
+/// topics therefore loses its own first. `is_dropped` returns whether a topic's copies are about to be deleted anyway.
+fn select(
+    image: &Image,
+    sizes: &KeptSizes,
+    dir: &Path,
+    needed: u64,
+    is_dropped: impl Fn(TopicId) -> bool,
+) -> Vec<TopicId> {
     let is_purged = |(path, topic): &(PathBuf, TopicId)| path == dir && image.topics().was_deleted(*topic);
     let mut freed: u64 = sizes.iter().filter(|(key, _)| is_purged(key)).map(|(_, bytes)| bytes).sum();
     let mut by_deleter: BTreeMap<&Owner, KeptTopics> = BTreeMap::new();
     for deleted in image.restorable().oldest_first() {
         if let Some(&bytes) = sizes.get(&(dir.to_owned(), deleted.topic.id)).filter(|bytes| **bytes > 0) {
+            if is_dropped(deleted.topic.id) {
+                freed += bytes;
+                continue;
+            }
             let kept = by_deleter.entry(&deleted.deletion.deleter).or_default();
             kept.oldest_first.push_back((deleted.topic.id, bytes));
             kept.bytes += bytes;
@@ -106,21 +130,31 @@ fn select(image: &Image, sizes: &KeptSizes, dir: &Path, needed: u64) -> Vec<Topi
     selected
 }
 
-async fn purge(broker: &Broker, image: &Image, topics: Vec<TopicId>) {
+async fn drop_copies(broker: &Broker, image: &Image, topics: Vec<(TopicId, Vec<PartitionIndex>)>) {
     let reason = format!("node {} is low on disk space", broker.node());
-    let origin = RecordOrigin { reason, ..broker_origin("PurgeTopics") };
-    let command = Command::PurgeTopics { topics: topics.clone() };
+    let origin = RecordOrigin { reason, ..broker_origin("DropDeletedCopies") };
+    let command = Command::DropDeletedCopies { node: broker.node(), topics: topics.clone() };
     if let Err(error) = broker.submit(&command, &origin, COMMAND_TIMEOUT).await {
         info!(event = "topic.purge_delayed", %error, "failed to purge deleted topics to free disk space, retrying");
         return;
     }
-    for deleted in topics.iter().filter_map(|topic| image.restorable().get(*topic)) {
-        warn!(
-            event = "topic.purged_for_space",
-            topic = %deleted.topic.name,
-            topic_id = %deleted.topic.id,
-            "purged a deleted topic before the end of its grace period, because disk space is low"
-        );
+    let after = broker.image();
+    for deleted in topics.iter().filter_map(|(topic, _)| image.restorable().get(*topic)) {
+        if after.topics().was_deleted(deleted.topic.id) {
+            warn!(
+                event = "topic.purged_for_space",
+                topic = %deleted.topic.name,
+                topic_id = %deleted.topic.id,
+                "purged a deleted topic before the end of its grace period, because disk space is low"
+            );
+        } else if after.restorable().get(deleted.topic.id).is_some() {
+            warn!(
+                event = "topic.copies_dropped",
+                topic = %deleted.topic.name,
+                topic_id = %deleted.topic.id,
+                "dropped copies of a deleted topic because disk space is low. Other brokers still have the topic"
+            );
+        }
     }
 }
 
@@ -154,10 +188,15 @@ mod tests {
         }
         let dirs = ["/a", "/b", "/a", "/a"].map(PathBuf::from);
         let sizes: KeptSizes = dirs.into_iter().zip(topics).map(|key| (key, 100)).collect();
-        assert_eq!(select(&image, &sizes, dir, 0), []);
-        assert_eq!(select(&image, &sizes, dir, 150), [topics[0], topics[2]]);
+        assert_eq!(select(&image, &sizes, dir, 0, |_| false), []);
+        assert_eq!(select(&image, &sizes, dir, 150, |_| false), [topics[0], topics[2]]);
+        assert_eq!(select(&image, &sizes, dir, 150, |topic| topic == topics[0]), [topics[2]]);
         image.apply(at, &MetadataRecord::TopicPurged { topic: topics[0] });
-        assert_eq!(select(&image, &sizes, dir, 100), [], "files that are about to be deleted should count as free");
+        assert_eq!(
+            select(&image, &sizes, dir, 100, |_| false),
+            [],
+            "files that are about to be deleted should count as free"
+        );
     }
 
     #[test]
@@ -171,7 +210,7 @@ mod tests {
             image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
         }
         let sizes: KeptSizes = topics.map(|topic| (dir.to_owned(), topic)).into_iter().zip([10, 100, 100]).collect();
-        assert_eq!(select(&image, &sizes, dir, 150), [topics[1], topics[2]]);
-        assert_eq!(select(&image, &sizes, dir, u64::MAX), [topics[1], topics[2], topics[0]]);
+        assert_eq!(select(&image, &sizes, dir, 150, |_| false), [topics[1], topics[2]]);
+        assert_eq!(select(&image, &sizes, dir, u64::MAX, |_| false), [topics[1], topics[2], topics[0]]);
     }
 }

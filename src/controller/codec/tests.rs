@@ -80,6 +80,12 @@ fn commands() -> Vec<Command> {
         Command::Unfence(Unfence { node, epoch, applied: MetadataIndex(18) }),
         Command::ShutDown { node, epoch },
         Command::Drain { node, draining: true },
+        Command::RestoreTopic {
+            topic: TopicId(Uuid([1; 16])),
+            name: Some("orders".to_owned()),
+            replaced: Some(TopicId(Uuid([2; 16]))),
+        },
+        Command::DropDeletedCopies { node, topics: vec![(TopicId(Uuid([1; 16])), vec![PartitionIndex(3)])] },
         Command::ReportDiskSize { node, epoch, bytes: 1 << 40 },
         Command::ReportSchemaRegistry { node, epoch, is_enabled: true },
         Command::ReportLogDirs(ReportLogDirs {

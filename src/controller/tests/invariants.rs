@@ -87,7 +87,9 @@ impl InvariantChecker {
     fn check_deleted(&mut self, before: &Image, after: &Image, command: &Command) {
         let is_deletion = matches!(command, Command::DeleteTopics(_));
         for topic in before.topics().iter().filter(|topic| after.topics().get(topic.id).is_none()) {
-            assert!(is_deletion, "topic {} was removed by {command:?}", topic.name);
+            let is_replaced = matches!(command, Command::RestoreTopic { replaced, .. } if *replaced == Some(topic.id));
+            let is_kept = after.restorable().get(topic.id).is_some();
+            assert!(is_deletion || is_replaced && is_kept, "topic {} was removed by {command:?}", topic.name);
         }
         for topic in before.restorable().iter().map(|it| &it.topic) {
             if find_topic(after, topic.id).is_none() {
@@ -95,6 +97,7 @@ impl InvariantChecker {
                 let is_requested = match command {
                     Command::PurgeTopics { topics } => topics.contains(&topic.id),
                     Command::PurgeExpiredTopics => true,
+                    Command::DropDeletedCopies { topics, .. } => topics.iter().any(|(id, _)| *id == topic.id),
                     _ => is_deletion, // a deletion can exceed the limits on deleted topics
                 };
                 assert!(is_requested, "topic {} was purged by {command:?}", topic.name);

@@ -122,7 +122,8 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         // Without a grace period there is nothing to restore or purge, so these steps advance reassignments instead.
         85..88 if world.defaults.delete_grace_ms == 0 => reassign(rng, world),
         88..92 if world.defaults.delete_grace_ms == 0 => alter(rng, world),
-        85..88 => Command::RestoreTopic { topic: deleted_topic(rng, world) }.dry_run_if(rng.one_in(8)),
+        85..88 => Command::RestoreTopic { topic: deleted_topic(rng, world), name: None, replaced: None }
+            .dry_run_if(rng.one_in(8)),
         88..89 => Command::PurgeTopics { topics: (0..=rng.below(2)).map(|_| deleted_topic(rng, world)).collect() },
         89..90 => Command::PurgeExpiredTopics,
         90..92 => delete(rng),

@@ -186,6 +186,19 @@ impl ScriptRunner {
         self.world.image.topics().named(name).map_or_else(|| TopicId(text_id("no-such-topic")), |topic| topic.id)
     }
 
+    /// Returns the newest deleted topic with this name.
+    fn deleted_topic(&self, name: &str) -> TopicId {
+        let newest = self.world.image.restorable().oldest_first().into_iter().rfind(|it| &*it.topic.name == name);
+        newest.map_or_else(|| self.topic(name), |it| it.topic.id)
+    }
+
+    fn restore(&self, args: &Args<'_>) -> Command {
+        let name = args.named.get("as").copied();
+        let replaced = args.has("replace").then(|| self.topic(name.unwrap_or(args.plain[0])));
+        let topic = self.deleted_topic(args.plain[0]);
+        Command::RestoreTopic { topic, name: name.map(str::to_owned), replaced }.dry_run_if(args.has("validate-only"))
+    }
+
     fn partition(&self, text: &str) -> (String, PartitionIndex) {
         let (topic, index) = text.rsplit_once('-').expect("expected TOPIC-INDEX");
         (topic.to_owned(), PartitionIndex(index.parse().expect("invalid partition index")))
@@ -269,11 +282,10 @@ impl ScriptRunner {
             "delete" => {
                 Command::DeleteTopics(DeleteTopics { topics: self.names(args) }).dry_run_if(args.has("validate-only"))
             }
-            "restore" => {
-                let deleted = self.world.image.restorable().oldest_first();
-                let newest = deleted.into_iter().rfind(|it| &*it.topic.name == args.plain[0]);
-                let topic = newest.map_or_else(|| self.topic(args.plain[0]), |it| it.topic.id);
-                Command::RestoreTopic { topic }.dry_run_if(args.has("validate-only"))
+            "restore" => self.restore(args),
+            "drop" => {
+                let topics = vec![(self.deleted_topic(args.plain[1]), vec![PartitionIndex(0)])];
+                Command::DropDeletedCopies { node: args.node(), topics }
             }
             "expire" => Command::PurgeExpiredTopics,
             "grow" => self.grow(args),
@@ -538,6 +550,8 @@ impl Printer<'_> {
             MetadataRecord::TopicSoftDeleted { topic, .. } => format!("TopicSoftDeleted {}", self.name(*topic)),
             MetadataRecord::TopicRestored { topic, .. } => format!("TopicRestored {}", self.name(*topic)),
             MetadataRecord::TopicPurged { .. } => "TopicPurged".to_owned(),
+            MetadataRecord::DeletedTopicRenamed { name, .. } => format!("DeletedTopicRenamed {name}"),
+            MetadataRecord::DeletedCopiesDropped { node, .. } => format!("DeletedCopiesDropped {node}"),
             MetadataRecord::PartitionsCreated { topic, first, partitions } => {
                 let name = self.name(*topic);
                 let indexed = (first.0..).zip(partitions);

@@ -227,7 +227,8 @@ recorded! {
     "Topics/Create" => CreateTopicRequest describe_creation(call, &request);
     "Topics/Delete" => DeleteTopicRequest call.add(&topic(&request.name), "");
     "Topics/AddPartitions" => AddPartitionsRequest call.add(&topic(&request.name), &json(&request));
-    "DeletedTopics/Restore" | "DeletedTopics/Purge" => SelectDeletedTopics
+    "DeletedTopics/Restore" => RestoreTopicRequest call.add(&topic(&request.name), &json(&request));
+    "DeletedTopics/Purge" => SelectDeletedTopics
         call.add(&topic(&request.name), request.topic_id.as_deref().unwrap_or_default());
     "Logs/Trim" => TrimTopicRequest describe_trim(call, &request);
     "Configs/Alter" => AlterConfigRequest describe_config(call, &request);

@@ -442,6 +442,46 @@ fn a_power_loss_between_two_batches_of_a_deletion_leaves_the_topic_restorable() 
 }
 
 #[test]
+fn logs_follow_topics_that_have_swapped_names_without_the_broker_seeing_the_deletions() {
+    for is_down in [false, true] {
+        let (machine, mut node) = start_empty();
+        for (topic, name, count) in [(OLD, NAME, 3), (NEW, "other", 5)] {
+            node.apply(&topic_records(topic, name, vec![led_by_first(&[ME], 0)]));
+            lead_and_append(&node.replica(topic), 0, count);
+        }
+        let ends = [OLD, NEW].map(|topic| node.replica(topic).log_ends().end);
+        let rename = |topic, name: &str| MetadataRecord::DeletedTopicRenamed { topic, name: name.to_owned() };
+        let swap = [
+            soft_deletion(OLD),
+            soft_deletion(NEW),
+            rename(OLD, "other"),
+            rename(NEW, NAME),
+            restoration(OLD, 1),
+            restoration(NEW, 1),
+        ];
+        if is_down {
+            node.log_dirs.close_all();
+            node = start(&machine, &with_records(&node.image, &swap));
+        } else {
+            node.apply(&swap);
+        }
+        assert_eq!([OLD, NEW].map(|topic| node.replica(topic).log_ends().end), ends, "is_down: {is_down}");
+        assert_eq!([OLD, NEW].map(|topic| node.replica(topic).name.to_string()), ["other", NAME]);
+    }
+}
+
+#[test]
+fn a_broker_deletes_only_the_copies_that_it_was_ordered_to_drop() {
+    let (machine, mut node) = start_empty();
+    create_restorable_topic(&mut node);
+    let drop_on = |node| MetadataRecord::DeletedCopiesDropped { topic: OLD, node, partitions: vec![PARTITION] };
+    node.apply(&[drop_on(OTHER)]);
+    assert_eq!(copies(&machine).len(), 1);
+    node.apply(&[drop_on(ME)]);
+    assert!(node.log_dirs.keys(Some(OLD)).is_empty() && node.log_dirs.kept_sizes().is_empty());
+}
+
+#[test]
 fn a_restored_log_is_not_moved_onto_a_copy_that_still_has_its_name() {
     let (machine, mut node) = start_empty();
     create_restorable_topic(&mut node);

@@ -277,6 +277,8 @@ fn a_user_sees_and_changes_only_what_the_acls_allow() {
     alice("topic create alice-1").unwrap();
     alice("topic delete alice-1").unwrap();
     alice("topic restore alice-1 --dry-run").unwrap();
+    let rename = "topic restore alice-1 --as public --dry-run";
+    assert_fails(alice(rename), "User:alice lacks the");
     assert_fails(alice("topic restore orders"), "lacks the Create permission on topic orders");
     assert_fails(alice("topic purge orders"), "lacks the Delete permission on topic orders");
     node.as_operator("acl grant alice --operation create --topic pay_roll");

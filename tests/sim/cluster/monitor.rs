@@ -156,7 +156,10 @@ impl Monitor {
     /// Returns the partitions of the topic that is deleted and restored, even while it is deleted.
     pub fn restored(&self) -> impl Iterator<Item = &PartitionInfo> {
         let topics = self.newest.topics().iter().chain(self.newest.restorable().iter().map(|it| &*it.topic));
-        topics.filter(|it| &*it.name == restored_topic::NAME).flat_map(Topic::partitions).map(|(_, it)| it)
+        let partitions = topics.filter(|it| it.name.starts_with(restored_topic::NAME)).flat_map(Topic::partitions);
+
+        // The topics that it replaces have one replica and no records.
+        partitions.map(|(_, it)| it).filter(|it| it.replicas.len() > 1)
     }
 
     /// Returns the partition that allows unclean elections.

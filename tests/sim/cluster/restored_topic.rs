@@ -5,20 +5,26 @@
 //! - A restore fails only because the topic was purged or its name is in use. The client then starts a new topic.
 //! - A topic that the client has purged can be neither restored nor adopted.
 //!
+//! In the mixed suite, a topic may also replace another under a second name, and one broker may drop its copy.
+//!
 //! If a recovery of the metadata has forgotten the topic, the client adopts its logs, and the same checks apply.
 //!
 //! Restores are not part of the Kafka protocol, so a random broker submits the commands to the controller.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex, TopicId};
 use dohle::broker::SubmitError;
 use dohle::client::{KafkaCluster as Client, Producer, TopicSpec};
-use dohle::controller::{AdoptStrays, Command, DeleteTopics, Rejection, RejectionCode, TopicNameOrId};
+use dohle::controller::{
+    AdoptStrays, Command, CreateTopics, DeleteTopics, NewTopic, Rejection, RejectionCode, TopicNameOrId,
+};
 use dohle::kafka_wire::Text;
+use dohle::metadata::Image;
 use dohle::record::Record;
 use futures_util::future::{pending, try_join};
 use futures_util::stream::FuturesUnordered;
@@ -32,6 +38,8 @@ use super::{Cluster, Phase};
 use crate::world::rng::SharedRng;
 
 pub const NAME: &str = "restored";
+/// The name that the topic has between two restores. It starts with `NAME`, so that the monitor protects it.
+const ALIAS: &str = "restored-as";
 const CREATE_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 /// How long a read may return nothing before the client checks that the topic still exists.
@@ -67,7 +75,13 @@ pub async fn delete_and_restore(cluster: &Cluster, client: &Client, rng: SharedR
         let has_met_earlier_topic = Cell::new(false);
         let mut topic =
             TestTopic { cluster, client, rng: &rng, id: view.id, expected, producer: None, has_met_earlier_topic };
-        let Err(rejection) = Box::pin(topic.run()).await else { break };
+        let result = Box::pin(topic.run()).await;
+        if cluster.workload.is_mixed {
+            // A failed replacement or a recovery can leave a topic behind whose only replica is lost.
+            let topics = vec![TopicNameOrId::Name(ALIAS.to_owned())];
+            drop(topic.submit(Command::DeleteTopics(DeleteTopics { topics })).await);
+        }
+        let Err(rejection) = result else { break };
         topic.trace(format_args!("was not restored: {rejection}"));
         cluster.restores().rejected += 1;
         // A clock jump or a full disk can end the grace period early, and a delayed creation can take the name.
@@ -179,6 +193,12 @@ impl TestTopic<'_> {
         sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300, 1_500]))).await;
         let is_purged = self.purge_at_random(Command::PurgeTopics { topics: vec![self.id] }).await;
         self.cluster.restores().purged += u64::from(is_purged);
+        if self.draws(25) {
+            Box::pin(self.replace_alias()).await?;
+        }
+        if self.draws(25) {
+            self.drop_one_copy().await;
+        }
         self.restore().await?;
 
         // A purge skips a topic that a recovery has forgotten, and that topic can still be adopted.
@@ -186,6 +206,42 @@ impl TestTopic<'_> {
             self.cluster.report_violation(format!("topic {NAME} was restored after it had been purged"));
         }
         Ok(())
+    }
+
+    /// Returns whether the mixed suite takes an optional step that has this chance.
+    fn draws(&self, percent: u64) -> bool {
+        self.cluster.workload.is_mixed && self.cluster.phase() <= Phase::Faults && self.rng.chance(percent)
+    }
+
+    fn newest_image(&self) -> Arc<Image> {
+        let images = self.cluster.hosts.iter().filter_map(|host| Some(host.node()?.broker.image()));
+        images.max_by_key(|image| image.applied()).unwrap_or_default()
+    }
+
+    /// Restores the topic in place of another one that is called `ALIAS`, and deletes it again. If a step is rejected,
+    /// the restore that follows finds the reason.
+    async fn replace_alias(&self) -> Result<(), Rejection> {
+        let other = NewTopic { name: ALIAS.to_owned(), partitions: 1, replication_factor: 1, ..Default::default() };
+        drop(self.submit(Command::CreateTopics(CreateTopics { topics: vec![other] })).await);
+        let replaced = self.newest_image().topics().named(ALIAS).map(|topic| topic.id);
+        drop(self.submit(Command::RestoreTopic { topic: self.id, name: Some(ALIAS.to_owned()), replaced }).await);
+        sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300]))).await;
+        self.delete(self.id).await
+    }
+
+    /// Lets one broker drop its copy of the deleted topic, if all brokers have a complete one.
+    async fn drop_one_copy(&self) {
+        let image = self.newest_image();
+        let deleted = image.restorable().get(self.id).filter(|deleted| deleted.dropped.is_empty());
+        let Some(partition) = deleted.and_then(|deleted| deleted.topic.partition(PartitionIndex(0))) else { return };
+        let holders: Vec<_> = partition.isr().collect();
+        if holders.len() == NAMES.len() {
+            let node = *self.rng.pick(&holders);
+            drop(
+                self.submit(Command::DropDeletedCopies { node, topics: vec![(self.id, vec![PartitionIndex(0)])] })
+                    .await,
+            );
+        }
     }
 
     /// Returns a unique value. It is also used as the key, so that compaction removes no record.
@@ -261,7 +317,14 @@ impl TestTopic<'_> {
 
     async fn restore(&self) -> Result<(), Rejection> {
         loop {
-            let restored = self.submit(Command::RestoreTopic { topic: self.id }).await;
+            let name = Some(NAME.to_owned());
+            let restored = self.submit(Command::RestoreTopic { topic: self.id, name, replaced: None }).await;
+
+            // A delayed command or a recovery has brought the topic back as `ALIAS`.
+            if restored.as_ref().is_err_and(|rejection| rejection.code == RejectionCode::PolicyViolation) {
+                self.delete(self.id).await?;
+                continue;
+            }
             let Some(replaced) = self.cluster.replaced_metadata() else { return restored };
             if replaced.topics().was_deleted(self.id) {
                 // Older metadata can bring back a purged topic, but not its records.
@@ -285,8 +348,7 @@ impl TestTopic<'_> {
 
     /// Adopts the topic's logs. First deletes any earlier topic with its name that a recovery has brought back.
     async fn adopt(&self) -> Result<(), Rejection> {
-        let images = self.cluster.hosts.iter().filter_map(|host| Some(host.node()?.broker.image()));
-        let newest = images.max_by_key(|image| image.applied()).unwrap_or_default();
+        let newest = self.newest_image();
         if let Some(earlier) = newest.topics().named(NAME).filter(|topic| topic.id != self.id) {
             self.has_met_earlier_topic.set(true);
             self.delete(earlier.id).await?;
@@ -299,7 +361,7 @@ impl TestTopic<'_> {
         self.cluster.restores().purged_strays += u64::from(is_purged);
 
         let configs = self.cluster.plan.topic_configs().into_iter().map(|(key, value)| (key.to_owned(), value));
-        let adoption = AdoptStrays { topic: self.id, name: None, configs: configs.collect() };
+        let adoption = AdoptStrays { topic: self.id, name: Some(NAME.to_owned()), configs: configs.collect() };
         self.submit(Command::AdoptStrays(adoption)).await?;
         if is_purged && self.cluster.phase() != Phase::Done {
             self.cluster.report_violation(format!("topic {NAME} was adopted after it had been purged"));
@@ -310,8 +372,7 @@ impl TestTopic<'_> {
 
     /// In the mixed suite, sometimes submits a purge. Returns whether it has succeeded.
     async fn purge_at_random(&self, purge: Command) -> bool {
-        let is_chosen = self.cluster.workload.is_mixed && self.cluster.phase() <= Phase::Faults && self.rng.chance(12);
-        is_chosen && self.submit(purge).await.is_ok()
+        self.draws(12) && self.submit(purge).await.is_ok()
     }
 
     /// Submits a command through random brokers until its outcome is known or the run ends.

@@ -32,7 +32,10 @@ pub(super) struct Kept {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TopicStatus {
     Exists,
-    Deleted,
+    /// The number changes whenever the controller orders a broker to drop copies.
+    Deleted {
+        dropped_copies: usize,
+    },
     Purged,
     Unknown,
 }
@@ -41,8 +44,8 @@ impl TopicStatus {
     fn of(image: &Image, topic: TopicId) -> Self {
         if image.topics().get(topic).is_some() {
             Self::Exists
-        } else if image.restorable().get(topic).is_some() {
-            Self::Deleted
+        } else if let Some(deleted) = image.restorable().get(topic) {
+            Self::Deleted { dropped_copies: deleted.dropped.len() }
         } else if image.topics().was_deleted(topic) {
             Self::Purged
         } else {
@@ -158,6 +161,16 @@ impl LogDirs {
                     _ => continue,
                 },
             };
+
+            // Two restored topics can have swapped their names while the broker was down. Each copy would then wait for
+            // the other's directory, so a copy that has to wait gives up its own name first.
+            if let Step::Install(name) = &step
+                && entry.place == Place::Top
+                && entry.name != *name
+                && catalog.named(disk, name, key.1).next().is_some()
+            {
+                steps.push((Step::SetAside, id));
+            }
             steps.push((step, id));
         }
         steps
@@ -352,16 +365,17 @@ impl LogDirs {
         for key @ (topic, index) in unused {
             let status = TopicStatus::of(image, topic);
             kept.topics.insert(topic, status);
-            for (id, disposition) in self.classify(&mut catalog, key, Assignment::of(image, key, self.me)) {
+            let assignment = Assignment::of(image, key, self.me);
+            for (id, disposition) in self.classify(&mut catalog, key, assignment) {
                 // Until its disk has discarded it, the copy of a purged topic must count as space that is about to be
                 // freed, or a disk that is low on space would have more topics purged than necessary. One that cannot
                 // be discarded must not count, or it would prevent the purges that do free space.
-                let is_about_to_be_freed = |it: &Entry| status == TopicStatus::Purged && !it.is_undeletable;
+                let is_about_to_be_freed = |it: &Entry| matches!(assignment, Assignment::Purged) && !it.is_undeletable;
                 let is_listed = |it: &Entry| disposition == Disposition::Kept || is_about_to_be_freed(it);
                 let is_kept = |it: &&Entry| is_listed(it) && it.is_free() && self.info_of(it).access == Access::Closed;
                 let Some(entry) = catalog.get(id).filter(is_kept) else { continue };
                 let bytes = entry.bytes.unwrap_or(0);
-                if matches!(status, TopicStatus::Deleted | TopicStatus::Purged) {
+                if matches!(status, TopicStatus::Deleted { .. } | TopicStatus::Purged) {
                     *kept.sizes.entry((self.dirs[entry.disk].path.to_path_buf(), topic)).or_default() += bytes;
                     continue;
                 }
@@ -379,7 +393,9 @@ impl LogDirs {
             let Some(bytes) = entry.bytes else { continue };
             let dir = &self.dirs[entry.disk];
             let topic = entry.manifest.topic;
-            if dir.is_usable() && matches!(TopicStatus::of(image, topic), TopicStatus::Deleted | TopicStatus::Purged) {
+            if dir.is_usable()
+                && matches!(TopicStatus::of(image, topic), TopicStatus::Deleted { .. } | TopicStatus::Purged)
+            {
                 *kept.sizes.entry((dir.path.to_path_buf(), topic)).or_default() += bytes;
             }
         }
