@@ -100,9 +100,12 @@ pub struct StepContext<'a, C: ShardStateMachine> {
 /// The topic changes that coordinators must be notified of.
 #[derive(Default)]
 pub struct ChangedTopics {
-    /// Whether any topic was created, deleted or given more partitions, which may change group assignments.
+    /// Whether any topic was created, deleted, purged or given more partitions, which may change group assignments.
     pub any: bool,
-    pub deleted: Vec<(TopicId, Arc<str>)>,
+    /// The names of the topics that were deleted.
+    pub deleted: Vec<Arc<str>>,
+    /// Whether a deleted topic was restored or purged.
+    pub has_ended_grace_period: bool,
 }
 
 impl ChangedTopics {
@@ -110,9 +113,15 @@ impl ChangedTopics {
     pub(in crate::broker) fn between(old: &Image, new: &Image, delta: &Delta) -> Self {
         let count = |image: &Image, id: &TopicId| image.topics().get(*id).map(Topic::partition_count);
         let deleted = delta.topics.iter().filter(|(_, changed)| changed.deleted);
+        let deleted: Vec<Arc<str>> =
+            deleted.filter_map(|(id, _)| Some(Arc::clone(&old.topics().get(*id)?.name))).collect();
+        let is_restored = delta.topics.keys().any(|id| old.restorable().get(*id).is_some());
+        let is_purged = delta.cluster && old.restorable().iter().any(|it| new.topics().was_deleted(it.topic.id));
+        let is_resized = delta.topics.keys().any(|id| count(old, id) != count(new, id));
         Self {
-            any: delta.topics.keys().any(|id| count(old, id) != count(new, id)),
-            deleted: deleted.filter_map(|(id, _)| Some((*id, Arc::clone(&old.topics().get(*id)?.name)))).collect(),
+            any: is_resized || is_purged || !deleted.is_empty(),
+            deleted,
+            has_ended_grace_period: is_restored || is_purged,
         }
     }
 }
@@ -198,8 +207,8 @@ impl ShardStateMachine for GroupCoordinatorShard {
 
     fn on_topics_changed(&mut self, env: &mut Env<'_>, topics: &ChangedTopics) {
         self.on_topics_changed(env.now);
-        let deleted: Vec<_> = topics.deleted.iter().map(|(id, name)| (*id, name.as_ref())).collect();
-        if !deleted.is_empty() {
+        let deleted: Vec<&str> = topics.deleted.iter().map(|name| &**name).collect();
+        if !deleted.is_empty() || topics.has_ended_grace_period {
             self.on_topics_deleted(env, &deleted);
         }
     }

@@ -139,6 +139,7 @@ impl<C: ShardStateMachine> ShardTable<C> {
     fn on_metadata(&self, topics: &ChangedTopics) {
         let mut pending = self.topics.lock();
         pending.any |= topics.any;
+        pending.has_ended_grace_period |= topics.has_ended_grace_period;
         pending.deleted.extend_from_slice(&topics.deleted);
         drop(pending);
         self.metadata_changed.notify_one();

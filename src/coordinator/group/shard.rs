@@ -7,7 +7,7 @@ use super::consumer::{Change, ConsumerGroup};
 use super::diagnosis::Diagnosis;
 use super::env::Env;
 use super::kind::{Group, GroupKind};
-use super::offsets::{DeletedTopics, PendingTransaction, TopicPartition};
+use super::offsets::{DeletedTopics, PendingTransaction, TopicPartition, is_qualified};
 use super::records::{self, OffsetCommitKey, OffsetsRecord, RETRY_BACKOFF_MS};
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::quote::excerpt;
@@ -91,13 +91,14 @@ impl GroupCoordinatorShard {
     pub fn tick(&mut self, env: &mut Env<'_>) {
         self.run_timers(env);
         self.notify_groups(env.now);
-        self.sweep_deleted_topics(env);
 
         let is_cleanup_due = self.next_cleanup.is_some_and(|at| at <= env.now);
         if is_cleanup_due {
             self.next_cleanup = Some(env.now.plus(env.settings.offsets_retention_check_ms));
             self.expiry.start(env.now);
+            self.deleted_topics.request_pass(env.now); // an earlier coordinator may have missed a purge
         }
+        self.sweep_deleted_topics(env);
         self.sweep_expired_offsets(env);
         debug_assert!(
             !is_cleanup_due || self.by_id.iter().all(|(id, group)| group.is_charged(id)),
@@ -249,7 +250,7 @@ impl GroupCoordinatorShard {
         read_page(&self.by_id, first, |id, group| Some((id.clone(), group.size())))
     }
 
-    /// Returns the committed offsets of all groups.
+    /// Returns the committed offsets of all groups, apart from those that have been set aside under a qualified key.
     pub fn committed_offsets(&self, first: Option<&OffsetPosition>) -> Page<(OffsetCommitKey, i64), OffsetPosition> {
         let mut budget = Budget::for_step();
         let mut items = Vec::new();
@@ -265,6 +266,9 @@ impl GroupCoordinatorShard {
                     return Page { items, next: Some((id.clone(), Some((topic.clone(), partition)))) };
                 }
                 budget.spend(1, 0);
+                if is_qualified(topic) {
+                    continue;
+                }
                 items.push((OffsetCommitKey { group: id.clone(), topic: topic.clone(), partition }, value.offset));
             }
         }

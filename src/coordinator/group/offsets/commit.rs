@@ -49,6 +49,7 @@ impl GroupCoordinatorShard {
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
         let codes = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.error_code);
+        self.choose_keys(env, &request.group_id, &mut records);
         self.admit_offsets(env, &request.group_id, false, &mut records, codes);
 
         // There is nothing to write, but the errors may depend on a state of the group that is not committed yet.
@@ -68,6 +69,16 @@ impl GroupCoordinatorShard {
         // The client may learn of its success only once the records are committed. Otherwise a failover could lose
         // offsets that the client believes are stored.
         Reply { response, after: written.ok().filter(|_| !Mutant::OffsetsNotAwaited.is_enabled()) }
+    }
+
+    /// Gives each record the key under which the group stores the offsets of its topic id.
+    pub(super) fn choose_keys(&self, env: &Env<'_>, id: &Text, records: &mut [OffsetsRecord]) {
+        let Some(group) = self.by_id.get(id) else { return };
+        for record in records {
+            if let OffsetsRecord::OffsetCommit(key, Some(value)) = record {
+                key.topic = group.offsets.choose_key(env.image, &key.topic, value.topic_id, key.partition);
+            }
+        }
     }
 
     /// Removes the records that do not fit in the total for groups, and fails their partitions. `codes` are the results

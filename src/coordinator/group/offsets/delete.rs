@@ -1,10 +1,11 @@
-//! Handles OffsetDelete and DeleteGroups, and removes expired offsets and the offsets of deleted topics.
+//! Handles OffsetDelete and DeleteGroups, removes expired and purged offsets, and moves offsets to other keys.
 
 use std::collections::BTreeSet;
 
-use super::{CommittedOffset, TopicPartition, TopicsInUse};
+use super::keys::{TopicState, id_or_zero, is_purged, visible_name};
+use super::{CommittedOffset, GroupOffsets, TopicPartition, TopicsInUse, offset_bytes};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{PartitionIndex, TopicId};
+use crate::base::ids::PartitionIndex;
 use crate::base::time::Millis;
 use crate::coordinator::group::env::Env;
 use crate::coordinator::group::kind::{Group, GroupKind};
@@ -18,6 +19,7 @@ use crate::kafka_wire::messages::offset_delete::{
     OffsetDeleteResponseTopic,
 };
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::Image;
 
 /// How long a group stays closed after a step of its deletion. This exceeds the wait for that step's commit, and it
 /// ends so that an abandoned deletion does not close the group forever.
@@ -122,9 +124,8 @@ impl GroupCoordinatorShard {
         let mut partitions = Vec::new();
         let mut result = Ok(());
         for (topic, partition) in requested {
-            if offsets.get(&topic, partition).is_none() && !offsets.is_pending(&topic, partition) {
-                continue;
-            }
+            let topic_id = id_or_zero(env.image, &topic);
+            let Some(topic) = offsets.find_visible_key(env.image, &topic, topic_id, partition) else { continue };
             if budget.is_spent() {
                 result = Err(AppendError::NotAvailable);
                 break;
@@ -136,36 +137,91 @@ impl GroupCoordinatorShard {
         result
     }
 
-    /// Hides the offsets of deleted topics at once, and starts to delete them.
-    pub(crate) fn on_topics_deleted(&mut self, env: &mut Env<'_>, topics: &[(TopicId, &str)]) {
+    /// Starts a sweep over all offsets, because topics were deleted, restored or purged. `deleted` names the first.
+    pub(crate) fn on_topics_deleted(&mut self, env: &mut Env<'_>, deleted: &[&str]) {
         let Some(last_record) = self.last_offset_record else { return };
-        for (id, name) in topics {
-            self.deleted_topics.add(*id, name, last_record);
+        for name in deleted {
+            self.deleted_topics.add(name, last_record);
         }
-        self.deleted_topics.start_next_pass(env.now);
+        self.deleted_topics.request_pass(env.now);
         self.sweep_deleted_topics(env);
     }
 
-    /// Takes the next step of deleting the offsets of deleted topics, if one is due.
+    /// Takes the next step of deleting the offsets of purged topics and moving misplaced ones, if one is due.
     pub(in crate::coordinator::group) fn sweep_deleted_topics(&mut self, env: &mut Env<'_>) {
+        let image = env.image;
         let mut budget = Budget::for_step();
         while let Some((id, first)) = self.deleted_topics.sweep.next_entry(&self.by_id, env.now, &budget) {
-            budget.spend(1, id.as_bytes().len());
-            let Some(group) = self.by_id.get(&id) else { continue };
-            let is_deleted = |topic: &Text, offset: &CommittedOffset| self.deleted_topics.covers(topic, offset);
-            let page = group.offsets.find_obsolete(first.as_ref(), &mut budget, is_deleted);
+            let id_bytes = id.as_bytes().len();
+            budget.spend(1, id_bytes);
+            let Some(offsets) = self.by_id.get(&id).map(|group| &group.offsets) else { continue };
+            let page = offsets.find_keys(first.as_ref(), &mut budget, |key, partition| {
+                if self.is_garbage(image, offsets, key, partition) {
+                    return Some(id_bytes);
+                }
+                // A move writes the offset and a tombstone.
+                offsets.find_misplaced(image, key, partition).map(|it| 2 * offset_bytes(id_bytes, key, &it.value))
+            });
             if !page.items.is_empty() {
                 budget.spend_on_append();
             }
 
-            // A tombstone that is too large would fail again, so it must not hold up the other groups.
-            if self.delete_committed(env, &id, &page.items).is_err_and(|error| error != AppendError::TooLarge) {
+            // A record that is too large would fail again, so it must not hold up the other groups.
+            if self.tidy_offsets(env, &id, &page.items).is_err_and(|error| error != AppendError::TooLarge) {
                 self.deleted_topics.sweep.resume_at(id, first, env.now.plus(RETRY_BACKOFF_MS));
             } else if page.next.is_some() {
                 self.deleted_topics.sweep.resume_at(id, page.next, env.now);
             }
         }
         self.deleted_topics.start_next_pass(env.now);
+    }
+
+    /// Returns whether there are offsets under a key, and no topic can ever use one of them again.
+    fn is_garbage(&self, image: &Image, offsets: &GroupOffsets, key: &Text, partition: i32) -> bool {
+        let mut stored = offsets.stored_under(key, partition).peekable();
+        stored.peek().is_some() && stored.all(|it| is_purged(image, it) || self.deleted_topics.covers(key, it))
+    }
+
+    /// Deletes those of a group's offsets under `keys` whose topics were purged, and moves the misplaced ones.
+    pub(super) fn tidy_offsets(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        keys: &[TopicPartition],
+    ) -> Result<(), AppendError> {
+        let image = env.image;
+        let Some(offsets) = self.by_id.get(id).map(|group| &group.offsets) else { return Ok(()) };
+        let garbage = keys.iter().filter(|(key, partition)| self.is_garbage(image, offsets, key, *partition));
+        let garbage: Vec<TopicPartition> = garbage.cloned().collect();
+        self.delete_committed(env, id, &garbage)?;
+
+        // The first round frees the plain keys of deleted topics, and the second gives them to their successors.
+        self.move_offsets(env, id, keys)?;
+        self.move_offsets(env, id, keys)
+    }
+
+    /// Moves each misplaced offset under `keys` to a better key, if one is free. Its value, and so its owner and its
+    /// expiry, stay the same.
+    fn move_offsets(&mut self, env: &mut Env<'_>, id: &Text, keys: &[TopicPartition]) -> Result<(), AppendError> {
+        let Some(offsets) = self.by_id.get(id).map(|group| &group.offsets) else { return Ok(()) };
+        let mut moves: Vec<[OffsetsRecord; 2]> = Vec::new();
+        for (key, partition) in keys {
+            let Some(offset) = offsets.find_misplaced(env.image, key, *partition) else { continue };
+            let Some(better) = offsets.find_better_key(env.image, key, *partition, offset) else { continue };
+            let record_key = |topic: Text| OffsetCommitKey { group: id.clone(), topic, partition: *partition };
+
+            // Both records are in one batch. The tombstone comes second, or it could remove the group for a moment.
+            moves.push([
+                OffsetsRecord::OffsetCommit(record_key(better), Some(offset.value.clone())),
+                OffsetsRecord::OffsetCommit(record_key(key.clone()), None),
+            ]);
+        }
+        write_in_chunks(&moves, |chunk| {
+            env.log.exempt_next_append();
+            self.write(env, chunk.iter().flatten().cloned().collect())?;
+            self.charge_offsets(env, id);
+            Ok(())
+        })
     }
 
     fn delete_committed(
@@ -217,7 +273,13 @@ impl GroupCoordinatorShard {
         };
         let now = env.wall;
         let retention_ms = env.settings.offsets_retention_ms;
-        let has_expired = |_: &Text, offset: &CommittedOffset| is_expired(group, &offset.value, now, retention_ms);
+        let image = env.image;
+
+        // A group cannot commit for a deleted topic, so those offsets are kept for as long as the topic is.
+        let has_expired = |_: &Text, offset: &CommittedOffset| {
+            is_expired(group, &offset.value, now, retention_ms)
+                && !matches!(TopicState::of(image, offset), TopicState::Restorable(_))
+        };
         let mut page = group.offsets.find_obsolete(first, budget, has_expired);
         if !page.items.is_empty() {
             budget.spend(group.size(), 0);
@@ -230,7 +292,10 @@ impl GroupCoordinatorShard {
             }
             budget.spend_on_append();
             let in_use = group.topics_in_use();
-            page.items.retain(|(topic, index)| !in_use.contains(topic) && !group.offsets.is_pending(topic, *index));
+            page.items.retain(|(key, index)| {
+                let name = group.offsets.get(key, *index).and_then(|offset| visible_name(image, key, offset));
+                !name.is_some_and(|name| in_use.contains(name)) && !group.offsets.is_pending(key, *index)
+            });
         }
         self.delete_committed(env, id, &page.items)?;
 

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{CommittedOffset, DeletedTopics, GroupOffsets, has_stale_topic_id};
+use super::keys::{id_or_zero, visible_name};
+use super::{CommittedOffset, DeletedTopics, GroupOffsets};
 use crate::base::ids::{TopicId, Uuid};
 use crate::base::mutants::Mutant;
 use crate::coordinator::Reply;
@@ -16,7 +17,7 @@ use crate::kafka_wire::messages::offset_fetch::{
     OffsetFetchResponseTopics,
 };
 use crate::kafka_wire::{ErrorCode, Text};
-use crate::metadata::topics::{Topic, Topics};
+use crate::metadata::Image;
 
 /// The first OffsetFetch version that identifies topics by ID.
 const MIN_TOPIC_ID_VERSION: i16 = 10;
@@ -47,7 +48,7 @@ impl GroupCoordinatorShard {
         }
         let offsets = group.map(|group| &group.offsets);
         let lookup = OffsetLookup {
-            topics: env.image.topics(),
+            image: env.image,
             deleted: &self.deleted_topics,
             by_id: version >= MIN_TOPIC_ID_VERSION,
             require_stable,
@@ -64,7 +65,7 @@ impl GroupCoordinatorShard {
 
 /// The parameters of one OffsetFetch request.
 struct OffsetLookup<'a> {
-    topics: &'a Topics,
+    image: &'a Image,
     deleted: &'a DeletedTopics,
     by_id: bool,
     require_stable: bool,
@@ -92,18 +93,19 @@ impl OffsetLookup<'_> {
         offsets: Option<&GroupOffsets>,
         seen: &mut BTreeSet<i32>,
     ) -> OffsetFetchResponseTopics {
-        let topic =
-            if self.by_id { self.topics.get(TopicId(request.topic_id)) } else { self.topics.named(&request.name) };
-        let name = topic.map_or(request.name.as_str(), |topic| topic.name.as_ref());
-        let found = |index: i32| {
-            let committed = offsets.and_then(|offsets| offsets.get(name, index));
-            committed.filter(|committed| self.is_current(name, id_or_zero(topic), committed)).map(|it| &it.value)
+        let name = if self.by_id {
+            self.image.topics().get(TopicId(request.topic_id)).map(|topic| Text::from(&*topic.name))
+        } else {
+            Some(request.name.clone())
         };
-        let partition = |index: &i32| match topic {
-            None if self.by_id => no_offset(*index, ErrorCode::UnknownTopicId),
-            _ if self.is_unstable(offsets, name, *index) => no_offset(*index, ErrorCode::UnstableOffsetCommit),
-            _ => found(*index)
-                .map_or_else(|| no_offset(*index, ErrorCode::None), |committed| with_offset(*index, committed)),
+        let id = name.as_ref().map_or(Uuid::ZERO, |name| id_or_zero(self.image, name));
+        let partition = |index: &i32| {
+            let Some(name) = &name else { return no_offset(*index, ErrorCode::UnknownTopicId) };
+            let key = offsets.and_then(|offsets| offsets.find_visible_key(self.image, name, id, *index));
+            match offsets.zip(key) {
+                Some((offsets, key)) => self.fetch_partition(offsets, &key, *index, name),
+                None => no_offset(*index, ErrorCode::None),
+            }
         };
         OffsetFetchResponseTopics {
             name: request.name.clone(),
@@ -113,48 +115,59 @@ impl OffsetLookup<'_> {
         }
     }
 
-    /// Returns a group's offsets from the topic `first` on. If topics are identified by ID, deleted topics are omitted.
+    /// Returns a group's offsets from the key `first` on. If topics are identified by ID, unknown topics are omitted.
     fn fetch_all(&self, offsets: &GroupOffsets, first: Option<&Text>) -> Page<OffsetFetchResponseTopics> {
         let mut budget = Budget::for_request();
-        let mut topics = Vec::new();
-        for (name, partitions) in entries_from(&offsets.by_topic, first) {
-            if budget.is_spent() {
-                return Page { items: topics, next: Some(name.clone()) };
-            }
-            budget.spend(partitions.len(), name.as_bytes().len());
+        let mut next = None;
 
-            let id = id_or_zero(self.topics.named(name));
-            let current = partitions.iter().filter(|(_, committed)| self.is_current(name, id, committed));
-            let current = current.map(|(index, committed)| (*index, &committed.value));
-            let partition = |(index, committed)| {
-                if self.is_unstable(Some(offsets), name, index) {
-                    no_offset(index, ErrorCode::UnstableOffsetCommit)
-                } else {
-                    with_offset(index, committed)
+        // While a sweep moves them, the offsets of one topic can be under several keys.
+        let mut by_name: BTreeMap<&str, Vec<OffsetFetchResponsePartitions>> = BTreeMap::new();
+        for (key, partitions) in entries_from(&offsets.by_topic, first) {
+            if budget.is_spent() {
+                next = Some(key.clone());
+                break;
+            }
+            budget.spend(partitions.len(), key.as_bytes().len());
+
+            for (index, committed) in partitions {
+                let name = visible_name(self.image, key, committed).filter(|_| !self.deleted.covers(key, committed));
+                if let Some(name) = name {
+                    by_name.entry(name).or_default().push(self.fetch_partition(offsets, key, *index, name));
                 }
-            };
-            let partitions: Vec<_> = current.map(partition).collect();
-            if !partitions.is_empty() && (!self.by_id || !id.is_zero()) {
-                let name = name.clone();
-                topics.push(OffsetFetchResponseTopics { name, topic_id: id, partitions, ..Default::default() });
             }
         }
-        Page { items: topics, next: None }
+
+        let mut topics = Vec::new();
+        for (name, partitions) in by_name {
+            let topic_id = id_or_zero(self.image, name);
+            if !self.by_id || !topic_id.is_zero() {
+                let name = Text::from(name);
+                topics.push(OffsetFetchResponseTopics { name, topic_id, partitions, ..Default::default() });
+            }
+        }
+        Page { items: topics, next }
     }
 
-    /// Returns whether an offset belongs to the topic that now has this name and `id`, and has not been deleted.
-    fn is_current(&self, topic: &str, id: Uuid, committed: &CommittedOffset) -> bool {
-        !has_stale_topic_id(&committed.value, id) && !self.deleted.covers(topic, committed)
+    /// Returns the offset that is stored under `key`, if it belongs to the topic that now has this `name`.
+    fn fetch_partition(
+        &self,
+        offsets: &GroupOffsets,
+        key: &Text,
+        index: i32,
+        name: &str,
+    ) -> OffsetFetchResponsePartitions {
+        let is_current = |offset: &CommittedOffset| {
+            visible_name(self.image, key, offset) == Some(name) && !self.deleted.covers(key, offset)
+        };
+        let must_be_stable = self.require_stable && !Mutant::PendingOffsetsIgnored.is_enabled();
+        if must_be_stable && offsets.pending_under(key, index).any(is_current) {
+            return no_offset(index, ErrorCode::UnstableOffsetCommit);
+        }
+        match offsets.get(key, index) {
+            Some(committed) if is_current(committed) => with_offset(index, &committed.value),
+            _ => no_offset(index, ErrorCode::None),
+        }
     }
-
-    fn is_unstable(&self, offsets: Option<&GroupOffsets>, topic: &str, partition: i32) -> bool {
-        let is_required = self.require_stable && !Mutant::PendingOffsetsIgnored.is_enabled();
-        is_required && offsets.is_some_and(|offsets| offsets.is_pending(topic, partition))
-    }
-}
-
-fn id_or_zero(topic: Option<&Topic>) -> Uuid {
-    topic.map_or(Uuid::ZERO, |topic| topic.id.0)
 }
 
 fn with_offset(partition_index: i32, committed: &OffsetCommitValue) -> OffsetFetchResponsePartitions {

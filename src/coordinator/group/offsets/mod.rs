@@ -3,11 +3,14 @@
 //! An offset committed in a transaction is pending until a marker ends the transaction. If the same partition gets
 //! another commit before then, the record that is later in the log wins, regardless of when the marker arrives.
 //! Compaction keeps only that record, so a replay could not give any other result.
+//!
+//! An offset belongs to a topic id, but is stored under the topic name in its record's key. `keys.rs` relates the two.
 
 mod commit;
 mod delete;
 mod deleted_topics;
 mod fetch;
+mod keys;
 mod transaction;
 
 use std::collections::btree_map::Entry;
@@ -29,7 +32,10 @@ const OFFSET_OVERHEAD_BYTES: usize = 384;
 /// indexes of its group and of its transaction.
 const PENDING_OVERHEAD_BYTES: usize = 512;
 
-/// A topic's name and a partition's index.
+/// Separates a topic's name from its id in a qualified key. No topic name contains this character.
+const ID_SEPARATOR: char = ':';
+
+/// The topic name in the key of an offset's record, and a partition's index.
 pub(crate) type TopicPartition = (Text, i32);
 
 /// The offsets of one group.
@@ -43,10 +49,38 @@ pub(crate) struct GroupOffsets {
     pending: BTreeMap<TopicPartition, BTreeMap<ProducerId, Box<CommittedOffset>>>,
     /// The partitions in which each producer has a pending offset, so that a marker visits only its own.
     by_producer: BTreeSet<(ProducerId, TopicPartition)>,
+    key_names: KeyNames,
     /// The log offset of the latest record that changed the group's offsets, including those in open transactions.
     written_at: Option<Offset>,
     /// The charges for the committed and pending offsets.
     bytes: Amounts,
+}
+
+/// For a topic id and a name, the number of that topic's committed and pending offsets that are stored under the name.
+#[derive(Default)]
+struct KeyNames(BTreeMap<(Uuid, Text), usize>);
+
+impl KeyNames {
+    fn add(&mut self, topic: Uuid, name: &Text) {
+        if !topic.is_zero() {
+            *self.0.entry((topic, name.clone())).or_default() += 1;
+        }
+    }
+
+    fn remove(&mut self, topic: Uuid, name: &Text) {
+        if let Entry::Occupied(mut count) = self.0.entry((topic, name.clone())) {
+            *count.get_mut() -= 1;
+            if *count.get() == 0 {
+                count.remove();
+            }
+        }
+    }
+
+    /// Returns the names under which a topic has offsets. There is nearly always at most one.
+    fn of(&self, topic: Uuid) -> impl Iterator<Item = &Text> {
+        let keys = self.0.range((topic, Text::default())..).map(|(key, _)| key);
+        keys.take_while(move |key| key.0 == topic).map(|key| &key.1)
+    }
 }
 
 /// A committed offset and the log offset of its record.
@@ -86,6 +120,7 @@ impl GroupOffsets {
         if let Some(partitions) = self.by_topic.get_mut(&topic) {
             if let Some(removed) = partitions.remove(&partition) {
                 release(&mut self.bytes, self.group_id_bytes, &topic, &removed.value);
+                self.key_names.remove(removed.value.topic_id, &topic);
             }
             if partitions.is_empty() {
                 self.by_topic.remove(&topic);
@@ -94,6 +129,7 @@ impl GroupOffsets {
         let key = (topic.clone(), partition);
         for (producer, removed) in self.pending.remove(&key).unwrap_or_default() {
             release_pending(&mut self.bytes, self.group_id_bytes, &topic, &removed.value);
+            self.key_names.remove(removed.value.topic_id, &topic);
             self.by_producer.remove(&(producer, key.clone()));
         }
     }
@@ -110,10 +146,15 @@ impl GroupOffsets {
                     release(&mut self.bytes, id_bytes, &topic, old);
                     hold(&mut self.bytes, id_bytes, &topic, new);
                 }
+                if old.topic_id != new.topic_id {
+                    self.key_names.remove(old.topic_id, &topic);
+                    self.key_names.add(new.topic_id, &topic);
+                }
                 **entry.get_mut() = committed;
             }
             Entry::Vacant(entry) => {
                 hold(&mut self.bytes, self.group_id_bytes, &topic, &committed.value);
+                self.key_names.add(committed.value.topic_id, &topic);
                 entry.insert(Box::new(committed));
             }
         }
@@ -144,6 +185,17 @@ impl GroupOffsets {
         self.by_topic.get(topic)?.get(&partition).map(Box::as_ref)
     }
 
+    /// Returns the pending offsets that are stored under a key.
+    fn pending_under<'a>(&'a self, key: &Text, partition: i32) -> impl Iterator<Item = &'a CommittedOffset> + use<'a> {
+        let by_producer = self.pending.get(&(key.clone(), partition));
+        by_producer.into_iter().flat_map(BTreeMap::values).map(Box::as_ref)
+    }
+
+    /// Returns the committed and pending offsets that are stored under a key.
+    fn stored_under<'a>(&'a self, key: &Text, partition: i32) -> impl Iterator<Item = &'a CommittedOffset> + use<'a> {
+        self.get(key, partition).into_iter().chain(self.pending_under(key, partition))
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (&Text, i32, &OffsetCommitValue)> {
         self.iter_from(None)
     }
@@ -167,6 +219,20 @@ impl GroupOffsets {
         budget: &mut Budget,
         is_obsolete: impl Fn(&Text, &CommittedOffset) -> bool,
     ) -> Page<TopicPartition, TopicPartition> {
+        self.find_keys(first, budget, |topic, partition| {
+            let mut offsets = self.stored_under(topic, partition);
+            offsets.all(|offset| is_obsolete(topic, offset)).then_some(self.group_id_bytes)
+        })
+    }
+
+    /// Returns the keys from `first` on for which records must be written, as far as `budget` allows. For such a key,
+    /// `bytes_to_write` returns the size of those records.
+    fn find_keys(
+        &self,
+        first: Option<&TopicPartition>,
+        budget: &mut Budget,
+        bytes_to_write: impl Fn(&Text, i32) -> Option<usize>,
+    ) -> Page<TopicPartition, TopicPartition> {
         // The two maps are read in one order, because a marker can move an offset between them before the next step.
         let mut committed = self.iter_from(first).map(|(topic, partition, _)| (topic.clone(), partition)).peekable();
         let mut pending = entries_from(&self.pending, first).map(|(key, _)| key.clone()).peekable();
@@ -183,10 +249,8 @@ impl GroupOffsets {
             let (topic, partition) = &key;
             let in_transactions = self.pending.get(&key);
             budget.spend(1 + in_transactions.map_or(0, BTreeMap::len), topic.as_bytes().len());
-            let in_transactions = in_transactions.into_iter().flat_map(BTreeMap::values).map(Box::as_ref);
-            let mut offsets = self.get(topic, *partition).into_iter().chain(in_transactions);
-            if offsets.all(|offset| is_obsolete(topic, offset)) {
-                budget.spend(1, self.group_id_bytes);
+            if let Some(bytes) = bytes_to_write(topic, *partition) {
+                budget.spend(1, bytes);
                 items.push(key.clone());
             }
         }
@@ -202,9 +266,9 @@ impl TopicsInUse {
     }
 }
 
-/// Returns whether the offset was committed for a topic ID other than `topic`. False if either ID is unset (zero).
-fn has_stale_topic_id(committed: &OffsetCommitValue, topic: Uuid) -> bool {
-    !committed.topic_id.is_zero() && !topic.is_zero() && committed.topic_id != topic
+/// Returns whether the topic name in a record's key has a topic id appended to it.
+pub(super) fn is_qualified(key: &str) -> bool {
+    key.contains(ID_SEPARATOR)
 }
 
 /// Estimates the size of one offset in memory or in the log, whichever is larger. Only its record has the group's id.

@@ -3,7 +3,7 @@
 use std::collections::btree_map::Entry;
 
 use super::commit::{CommitContext, PartitionOffset};
-use super::{CommittedOffset, GroupOffsets, hold_pending, offset_bytes, release_pending};
+use super::{CommittedOffset, GroupOffsets, TopicPartition, hold_pending, offset_bytes, release_pending};
 use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
@@ -38,6 +38,7 @@ impl GroupCoordinatorShard {
         let topics = request.topics.iter().map(|topic| commit_topic(env, &commit, topic, &mut records));
         let mut response = TxnOffsetCommitResponse { topics: topics.collect(), ..Default::default() };
         let codes = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.error_code);
+        self.choose_keys(env, &request.group_id, &mut records);
         self.admit_offsets(env, &request.group_id, true, &mut records, codes);
         if records.is_empty() {
             return Reply { response, after: self.written_at(&request.group_id) };
@@ -127,9 +128,14 @@ impl GroupCoordinatorShard {
     ) -> Result<Offset, AppendError> {
         let log_offset = env.log.append_marker(marker)?;
         let groups = self.open_transactions.get(&marker.producer).map(|open| open.groups.clone()).unwrap_or_default();
+        let keys_in = |id: &Text| self.by_id.get(id).map(|group| group.offsets.pending_keys(marker.producer));
+        let keys: Vec<Vec<TopicPartition>> = groups.iter().map(|id| keys_in(id).unwrap_or_default()).collect();
         self.replay_marker(log_offset, marker.producer, marker.is_commit);
-        for id in &groups {
+        for (id, keys) in groups.iter().zip(keys) {
             self.charge_offsets(env, id);
+
+            // A sweep cannot move an offset while another is pending, which in a busy application is nearly always.
+            let _ = self.tidy_offsets(env, id, &keys); // the next marker or sweep tries again
         }
         Ok(log_offset)
     }
@@ -191,29 +197,35 @@ impl GroupOffsets {
         self.written_at = Some(log_offset);
         let bytes = offset_bytes(self.group_id_bytes, &topic, &value);
         hold_pending(&mut self.bytes, self.group_id_bytes, &topic, &value);
+        self.key_names.add(value.topic_id, &topic);
         let by_producer = self.pending.entry((topic.clone(), partition)).or_default();
         if let Some(replaced) = by_producer.insert(producer, Box::new(CommittedOffset { log_offset, value })) {
             release_pending(&mut self.bytes, self.group_id_bytes, &topic, &replaced.value);
+            self.key_names.remove(replaced.value.topic_id, &topic);
             return 0;
         }
         self.by_producer.insert((producer, (topic, partition)));
         bytes
     }
 
-    fn end_transaction(&mut self, log_offset: Offset, producer: ProducerId, is_commit: bool) {
-        self.written_at = Some(log_offset);
+    /// Returns the keys under which a producer has pending offsets.
+    fn pending_keys(&self, producer: ProducerId) -> Vec<TopicPartition> {
         let first = (producer, (Text::default(), i32::MIN));
         let own = self.by_producer.range(first..).take_while(|(other, _)| *other == producer);
-        let keys: Vec<_> = own.cloned().collect();
-        for key in keys {
-            self.by_producer.remove(&key);
-            let (_, (topic, partition)) = key;
+        own.map(|(_, key)| key.clone()).collect()
+    }
+
+    fn end_transaction(&mut self, log_offset: Offset, producer: ProducerId, is_commit: bool) {
+        self.written_at = Some(log_offset);
+        for (topic, partition) in self.pending_keys(producer) {
+            self.by_producer.remove(&(producer, (topic.clone(), partition)));
             let Entry::Occupied(mut entry) = self.pending.entry((topic.clone(), partition)) else { continue };
             let Some(committed) = entry.get_mut().remove(&producer) else { continue };
             if entry.get().is_empty() {
                 entry.remove();
             }
             release_pending(&mut self.bytes, self.group_id_bytes, &topic, &committed.value);
+            self.key_names.remove(committed.value.topic_id, &topic);
 
             // The order of the offset records decides which offset wins, not the time of the marker. Compaction keeps
             // only the last record of each key, so any other rule could give another offset after the log is reloaded.

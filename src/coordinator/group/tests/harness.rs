@@ -111,6 +111,14 @@ impl TestShard {
         self.groups.on_topics_changed(Millis(self.now));
     }
 
+    /// Lets the coordinator see a purge of the topic `orders`, and then resets the metadata so that a test can go on.
+    pub fn erase_offsets_of_orders(&mut self) {
+        let image = self.image.clone();
+        self.image.apply(MetadataIndex(1), &MetadataRecord::TopicDeleted { topic: ORDERS });
+        self.with(|groups, env| groups.on_topics_deleted(env, &["orders"]));
+        self.image = image;
+    }
+
     /// Replaces the coordinator with a new one that has replayed the log.
     pub fn fail_over(&mut self) {
         self.groups = replay_log(&self.log.records);

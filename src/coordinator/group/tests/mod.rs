@@ -14,6 +14,7 @@ mod migration;
 mod mixed;
 mod offsets;
 mod random;
+mod restored_topics;
 mod steps;
 mod subscriptions;
 mod transactions;

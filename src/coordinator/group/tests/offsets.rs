@@ -154,10 +154,9 @@ fn offsets_are_deleted_unless_they_are_in_use() {
 fn offsets_are_deleted_with_their_topic() {
     let mut shard = TestShard::new();
     shard.commit(None, 5);
-    let other = TopicId(Uuid([1; 16]));
-    shard.with(|groups, env| groups.on_topics_deleted(env, &[(other, "orders")]));
+    shard.with(|groups, env| groups.on_topics_deleted(env, &["orders"]));
     assert_eq!(shard.committed(), 5, "the deleted topic had the same name but a different ID");
-    shard.with(|groups, env| groups.on_topics_deleted(env, &[(ORDERS, "orders")]));
+    shard.erase_offsets_of_orders();
     assert_eq!(shard.committed(), -1);
 }
 

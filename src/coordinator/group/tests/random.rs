@@ -174,7 +174,7 @@ impl World {
     /// Deletes the topic, which deletes its committed and pending offsets.
     fn delete_topic(&mut self) {
         if self.shard.log.error.is_none() {
-            self.shard.with(|groups, env| groups.on_topics_deleted(env, &[(ORDERS, "orders")]));
+            self.shard.erase_offsets_of_orders();
             self.committed = (self.commits, -1);
             self.pending.clear();
         }

@@ -72,7 +72,7 @@ fn finish(shard: &mut TestShard) -> usize {
 }
 
 fn delete_orders(shard: &mut TestShard) {
-    step(shard, |shard| shard.with(|groups, env| groups.on_topics_deleted(env, &[(ORDERS, "orders")])));
+    step(shard, |shard| shard.with(|groups, env| groups.on_topics_deleted(env, &["orders"])));
 }
 
 fn count_offsets(shard: &TestShard) -> usize {
@@ -95,7 +95,7 @@ fn offsets_of_a_deleted_topic_are_hidden_at_once_and_deleted_in_steps() {
 #[test]
 fn deleting_unrelated_topics_visits_the_offsets_in_steps() {
     let mut shard = large_shard();
-    shard.with(|groups, env| groups.on_topics_deleted(env, &[(TRACES, "traces")]));
+    shard.with(|groups, env| groups.on_topics_deleted(env, &["traces"]));
     assert!(finish(&mut shard) >= 2);
     assert_eq!(count_offsets(&shard), 100 + MANY as usize);
 }
@@ -123,7 +123,7 @@ fn a_sweep_survives_failed_appends_and_is_repeated_for_a_later_deletion() {
     shard.fail_over();
     shard.log.error = Some(AppendError::NotAvailable);
     delete_orders(&mut shard);
-    shard.with(|groups, env| groups.on_topics_deleted(env, &[(TRACES, "traces")]));
+    shard.with(|groups, env| groups.on_topics_deleted(env, &["traces"]));
     assert_eq!(finish(&mut shard), 0);
 
     shard.log.error = None;

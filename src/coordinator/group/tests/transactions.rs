@@ -71,8 +71,7 @@ fn commit_marker_does_not_restore_deleted_offsets() {
     let delete_group = |shard: &mut TestShard| {
         assert_eq!(shard.with(|groups, env| groups.delete(env, "g")).response, Ok(Progress::Done));
     };
-    let delete_topic =
-        |shard: &mut TestShard| shard.with(|groups, env| groups.on_topics_deleted(env, &[(ORDERS, "orders")]));
+    let delete_topic = |shard: &mut TestShard| shard.erase_offsets_of_orders();
     for (delete, has_offset) in [delete_group as fn(&mut TestShard), delete_topic].into_iter().zip([true, false]) {
         let mut shard = TestShard::new();
         if has_offset {
