@@ -180,3 +180,67 @@ fn deleting_a_topic_frees_a_full_disk() {
     cluster.wait_for_event(1, "topic.purged_for_space");
     cluster.wait_until("the files are deleted", || dirs.iter().all(|dir| !dir.exists()));
 }
+
+#[test]
+fn a_topic_that_was_created_again_is_replaced_and_each_topic_keeps_its_records_and_offsets() {
+    let mut cluster = Cluster::start(1, &[]);
+    let create = |cluster: &Cluster, records, offset: i64| {
+        create_topic(&cluster.client(), "orders", (1, 1), &[]);
+        produce_numbers(&cluster.client(), "orders", 0..records);
+        json(cluster, 1, &format!("group reset billing --topic orders --to-offset {offset} --execute --yes"));
+        json(cluster, 1, "topic describe orders")["summary"]["topic_id"].as_str().unwrap().to_owned()
+    };
+    let offsets = |cluster: &Cluster| {
+        let described = json(cluster, 1, "group describe billing");
+        let partitions = described["partitions"].as_array().unwrap().iter();
+        partitions.map(|it| json!([it["topic"], it["committed"]])).collect::<Vec<_>>()
+    };
+    let original = create(&cluster, 100, 60);
+    delete(&mut cluster, 1);
+    assert!(dohle(&cluster, 1, "topic delete orders --purge").1.contains("run `dohle topic purge orders`"));
+    let accidental = create(&cluster, 5, 2);
+    assert_eq!(offsets(&cluster), [json!(["orders", 2])]);
+
+    let replace = format!("topic restore orders --id {original} --replace");
+    for command in ["topic restore orders", "explain topic orders"] {
+        let (_, text) = dohle(&cluster, 1, command);
+        assert!(text.contains(&replace), "{text}");
+    }
+    assert_eq!(json(&cluster, 1, &replace)["replaced_topic_id"], accidental.as_str());
+    assert_eq!((count(&cluster), offsets(&cluster)), (100, vec![json!(["orders", 60])]));
+
+    delete(&mut cluster, 1);
+    let (_, text) = dohle(&cluster, 1, "topic restore orders");
+    assert!(text.contains("2 deleted topics") && text.contains(&original) && text.contains(&accidental), "{text}");
+    json(&cluster, 1, &format!("topic restore orders --id {accidental} --as mistake"));
+    json(&cluster, 1, "topic restore orders");
+    cluster.kill(1);
+    cluster.restart(1);
+    assert_eq!(count(&cluster), 100);
+    assert_eq!(payload_counts(&cluster.client(), "mistake", "read_committed").into_values().sum::<usize>(), 5);
+    assert_eq!(offsets(&cluster), [json!(["mistake", 2]), json!(["orders", 60])]);
+
+    json(&cluster, 1, "topic delete mistake");
+    json(&cluster, 1, "config set dohle.topic.delete.grace.ms=0");
+    let (_, text) = dohle(&cluster, 1, "topic restore mistake --as orders --replace");
+    assert!(text.contains("would be erased"), "{text}");
+}
+
+#[test]
+fn a_full_disk_drops_only_its_own_copy() {
+    if !mounts::enter_namespace("clients::topic_restore::a_full_disk_drops_only_its_own_copy") {
+        return;
+    }
+    let mut cluster = Cluster::start_with(3, &[], |_, dir| mounts::mount(dir, 200));
+    create_topic(&cluster.client(), "orders", (1, 3), &[]);
+    produce_numbers(&cluster.client(), "orders", 0..100);
+    let kept = delete(&mut cluster, 3);
+    let ballast = cluster.data_directory(3).join("ballast");
+    mounts::fill(&ballast);
+    cluster.wait_for_event(3, "topic.copies_dropped");
+    cluster.wait_until("the copy is deleted", || !kept[2].join("orders-0").exists());
+    std::fs::remove_file(ballast).unwrap();
+
+    assert_eq!(json(&cluster, 1, "topic restore orders")["nodes_with_dropped_copies"], json!([3]));
+    assert_eq!(count(&cluster), 100);
+}
