@@ -182,6 +182,7 @@ fn node_properties(old: &Image, new: &Image, id: NodeId) -> Vec<Kind> {
     let both = [before, after];
     let properties = [
         property("draining", both.map(|it| it.draining), false),
+        property("awaits_readmission", both.map(|it| it.awaits_readmission), false),
         property("full_log_dirs", both.map(|it| it.full_log_dirs.join(",")), false),
         property("version", both.map(|it| &it.registration.version), false),
         property("rack", both.map(|it| it.registration.rack.clone().unwrap_or_default()), false),

@@ -144,6 +144,7 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
         broker_epoch: node.epoch.0,
         state: node_state(node.state).into(),
         draining: node.draining,
+        awaits_readmission: node.awaits_readmission,
         is_controller: registration.roles.controller,
         is_broker: registration.roles.broker,
         listeners: listeners.map(|endpoint| listener(image, endpoint)).collect(),

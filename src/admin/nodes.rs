@@ -13,7 +13,7 @@ use crate::controller::Command;
 use crate::grpc::admin::nodes_server::Nodes;
 use crate::grpc::admin::{
     CanStopReply, CanStopRequest, DescribeNodeRequest, DrainNodeRequest, ListNodesReply, ListNodesRequest,
-    MoveReplicaRequest, Node, NodeDisks, NodeState, RemoveNodeRequest, RemovedNode, ReplicaMove,
+    MoveReplicaRequest, Node, NodeDisks, NodeState, ReadmitNodeRequest, RemoveNodeRequest, RemovedNode, ReplicaMove,
 };
 use crate::grpc::join_hints;
 use crate::metadata::Image;
@@ -67,6 +67,25 @@ impl Nodes for NodesService {
             .read_on_worker(&image, move |image| convert::removal_impact(image, NodeId(node_id)))
             .await
             .map(Response::new)
+    }
+
+    async fn readmit(&self, request: Request<ReadmitNodeRequest>) -> Result<Response<Node>, Status> {
+        let caller = Caller::of(&request)?;
+        let origin = origin(&request, "Nodes/Readmit");
+        let ReadmitNodeRequest { node_id, validate_only } = request.into_inner();
+        let node = NodeId(node_id);
+        let image = self.node.image()?;
+        if image.nodes().get(node).is_none() && image.nodes().last_registration(node).is_some() {
+            let message = format!("node {node_id} has not started since it was removed");
+            let hint = format!("start it, and then run `dohle node readmit {node_id}` again");
+            return Err(Status::failed_precondition(join_hints(message, [hint])));
+        }
+        find_node(&image, node_id)?;
+        self.node.submit_or_validate(Command::Readmit { node }, &origin, validate_only).await?;
+
+        // The change is committed, but the request still fails if the node has been removed since.
+        caller.results.set_in_doubt();
+        self.describe_node(node_id).await.map(Response::new)
     }
 
     async fn drain(&self, request: Request<DrainNodeRequest>) -> Result<Response<Node>, Status> {

@@ -8,6 +8,7 @@ use crate::base::ids::NodeId;
 use crate::controller::{AlterConfigs, Command, ConfigAlteration, ConfigOperation, ConfigTarget, Reply};
 use crate::grpc::admin::quorum_server::Quorum;
 use crate::grpc::admin::{ChangeQuorumRequest, QuorumStatus, QuorumStatusRequest};
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::configs::QUORUM_MEMBER;
 use crate::server::http_auth::Caller;
@@ -62,6 +63,11 @@ fn validate_change(change: &ChangeQuorumRequest, image: &Image, quorum: &QuorumS
     for node in change.add.iter().filter(|node| !image.nodes().is_allocated_only(NodeId(**node))) {
         let registered = image.nodes().get(NodeId(*node));
         let registered = registered.ok_or_else(|| Status::not_found(format!("node {node} is not registered")))?;
+        if registered.awaits_readmission {
+            let message = format!("node {node} was removed from the cluster");
+            let hint = format!("run `dohle node readmit {node}` first");
+            return Err(Status::failed_precondition(join_hints(message, [hint])));
+        }
         if !registered.registration.roles.controller {
             let message = format!("node {node} lacks the controller role; start it with --roles controller,broker");
             return Err(Status::failed_precondition(message));

@@ -1,4 +1,4 @@
-//! `dohle node list|disks|move-replica|can-stop|drain|undrain|decommission|remove`.
+//! `dohle node list|disks|move-replica|can-stop|drain|undrain|decommission|remove|readmit`.
 
 use std::time::Duration;
 
@@ -10,12 +10,13 @@ use super::dry_run::DryRun;
 use super::rebalance::{MoveLimit, Progress, reassign, validate_emptying};
 use super::target::AdminClient;
 use super::{quorum, render};
+use crate::base::error::format_hint;
 use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::{
     CanStopReply, CanStopRequest, ChangeQuorumRequest, ClusterStatusRequest, DescribeNodeRequest, DrainNodeRequest,
-    ListNodesRequest, Node, NodeState, RemoveNodeRequest, RemovedNode,
+    ListNodesRequest, Node, NodeState, ReadmitNodeRequest, RemoveNodeRequest, RemovedNode,
 };
 use crate::grpc::words;
 
@@ -31,6 +32,7 @@ pub(crate) enum NodeCommand {
 
 Flags shown after the state:
   draining       The node gets no new replicas, and leads only partitions that no other node can lead
+  removed        The node was removed and has started again. It is drained until you run `dohle node readmit`
   full           A log directory is out of space, so the node leads only partitions that no other node can lead
 
 Examples:
@@ -104,6 +106,19 @@ Examples:
   dohle node remove 3
   dohle node remove 3 --yes  # Remove the node even if it still has replicas")]
     Remove(RemoveArgs),
+    /// Let a removed node that has started again take replicas and become a voter
+    #[command(after_help = "\
+A node that was decommissioned or removed, and then starts with its old disks, serves only the replicas that are still
+assigned to it. A node with the same id and empty disks needs no readmission.
+
+Examples:
+  dohle node readmit 4")]
+    Readmit {
+        /// Id of the removed node
+        node: i32,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
 }
 
 #[derive(Args)]
@@ -184,11 +199,12 @@ pub(super) async fn run(
         }
         NodeCommand::List => {
             let reply = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?;
-            Ok(render(&reply.nodes, output, |nodes| format_nodes(nodes)))
+            Ok(render(&reply.nodes, output, |nodes| format_nodes(nodes) + &format_returned(nodes)))
         }
         NodeCommand::Disks(args) => disks::describe(args, admin, output).await,
         NodeCommand::MoveReplica(args) => disks::move_replica(args, admin, output, console).await,
         NodeCommand::Remove(args) => remove(args, admin, output, console).await,
+        NodeCommand::Readmit { node, dry_run } => readmit(admin, node, dry_run, output).await,
     }
 }
 
@@ -210,6 +226,20 @@ async fn remove(
     console.confirm(&format!("Remove node {node_id} from the cluster?"), yes)?;
     let removed = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: false })).await?;
     Ok(render(&removed, output, format_removed))
+}
+
+async fn readmit(admin: &AdminClient, node_id: i32, dry_run: DryRun, output: Output) -> Result<String, CliError> {
+    let was_awaited = describe(admin, node_id).await?.awaits_readmission;
+    let request = ReadmitNodeRequest { node_id, validate_only: dry_run.is_set() };
+    let node = admin.call(NodesClient::new(admin.channel()).readmit(request)).await?;
+    let text = if !was_awaited {
+        format!("node {node_id} needs no readmission\n")
+    } else if dry_run.is_set() {
+        format!("would readmit node {node_id}\n")
+    } else {
+        format!("readmitted node {node_id}{}\n", format_hint("run `dohle rebalance apply` to move replicas to it"))
+    };
+    Ok(render(&node, output, |_| text))
 }
 
 /// Validates draining a node, and returns the unchanged node with a description. The node must support dry runs.
@@ -420,8 +450,24 @@ pub(super) fn format_nodes(nodes: &[Node]) -> String {
     table.render()
 }
 
+/// Explains why the removed nodes that have started again are idle.
+fn format_returned(nodes: &[Node]) -> String {
+    let mut text = String::new();
+    for Node { node_id, .. } in nodes.iter().filter(|node| node.awaits_readmission) {
+        let hint = format_hint(&format!(
+            "run `dohle node readmit {node_id}` to use it, or `dohle node decommission {node_id}` to remove it again"
+        ));
+        text += &format!("\nnode {node_id} was removed and has started again, so it takes no new replicas{hint}\n");
+    }
+    text
+}
+
 fn state(node: &Node) -> String {
-    let draining = if node.draining { ",draining" } else { "" };
+    let draining = match (node.awaits_readmission, node.draining) {
+        (true, _) => ",removed",
+        (false, true) => ",draining",
+        (false, false) => "",
+    };
     let full = if node.full_log_dirs.is_empty() { "" } else { ",full" };
     words::node_state(node.state) + draining + full
 }

@@ -287,6 +287,7 @@ impl Broker {
         let new = Arc::new(image);
         self.0.controller.link.update_addresses(&new);
         self.0.peers.recently_fenced.on_metadata(&old, &new, &delta, self.now());
+        self.log_readmission(&old, &new);
         let is_registered = |image: &Image| self.registration_in(image).is_some();
         let topics = ChangedTopics::between(&old, &new, &delta);
         if is_registered(&new) {
@@ -307,6 +308,22 @@ impl Broker {
             }
         }
         self.publish(Some(new), &topics);
+    }
+
+    /// Logs why this broker is idle if it was removed and has started again, and logs when that ends.
+    fn log_readmission(&self, old: &Image, new: &Image) {
+        let is_awaited = |image: &Image| self.registration_in(image).is_some_and(|me| me.awaits_readmission);
+        let node = self.node();
+        if is_awaited(new) && !is_awaited(old) {
+            warn!(
+                event = "broker.awaiting_readmission",
+                %node,
+                "this node was removed from the cluster, so it takes no new replicas and does not become a voter. \
+                 Stop it, or run `dohle node readmit`"
+            );
+        } else if is_awaited(old) && !is_awaited(new) && self.registration_in(new).is_some() {
+            info!(event = "broker.readmitted", %node, "an operator readmitted this node");
+        }
     }
 
     /// Publishes the `new` metadata image, if any, and updates the coordinators and replication. Only the task thread

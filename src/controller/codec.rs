@@ -45,6 +45,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         }
         Command::Drain { node, draining } => Request::Drain(proto::Drain { node_id: node.0, draining: *draining }),
         Command::Remove { node } => Request::Remove(proto::Remove { node_id: node.0 }),
+        Command::Readmit { node } => Request::Readmit(proto::Readmit { node_id: node.0 }),
         Command::ReportHealth(it) => Request::ReportHealth(encode_report_health(it)),
         Command::ReportDiskSize { node, epoch, bytes } => {
             Request::ReportDiskSize(proto::ReportDiskSize { node_id: node.0, broker_epoch: epoch.0, bytes: *bytes })
@@ -107,6 +108,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::ShutDown(it) => Command::ShutDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
         Request::Drain(it) => Command::Drain { node: NodeId(it.node_id), draining: it.draining },
         Request::Remove(it) => Command::Remove { node: NodeId(it.node_id) },
+        Request::Readmit(it) => Command::Readmit { node: NodeId(it.node_id) },
         Request::ReportHealth(it) => Command::ReportHealth(decode_report_health(it)?),
         Request::ReportDiskSize(it) => {
             Command::ReportDiskSize { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), bytes: it.bytes }

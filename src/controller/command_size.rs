@@ -140,6 +140,7 @@ impl CommandSize {
             // These commands have a fixed size, or a node chooses their contents.
             Command::Drain { .. }
             | Command::Remove { .. }
+            | Command::Readmit { .. }
             | Command::PurgeStrays { .. }
             | Command::DropDeletedCopies { .. }
             | Command::PurgeExpiredTopics

@@ -130,6 +130,10 @@ pub enum Command {
     Remove {
         node: NodeId,
     },
+    /// Lets a removed node that has started again take replicas and vote.
+    Readmit {
+        node: NodeId,
+    },
     ReportHealth(ReportHealth),
     ReportLogDirs(ReportLogDirs),
     /// Reports the total size of the disks that hold a node's log directories.
@@ -287,6 +291,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         }
         Command::Drain { node, draining } => nodes::drain(draft, *node, *draining).map(|()| Reply::Done),
         Command::Remove { node } => nodes::remove(draft, *node).map(|()| Reply::Done),
+        Command::Readmit { node } => nodes::readmit(draft, *node).map(|()| Reply::Done),
         Command::ReportHealth(request) => isr::report_health(draft, request).map(|()| Reply::Done),
         Command::ReportLogDirs(request) => nodes::report_log_dirs(draft, request).map(|()| Reply::Done),
         Command::ReportSchemaRegistry { node, epoch, is_enabled } => {

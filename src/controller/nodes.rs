@@ -7,6 +7,10 @@
 //!
 //! As in Kafka, removing a node does not move its replicas, and a node that later registers with the same id takes them
 //! over. `liveness.rs` decides when to fence a node.
+//!
+//! A service manager may start a removed node again. That node registers, because it may have the only copy of a
+//! partition, but it stays drained until an operator readmits it. A node with other disks is a new one, and is not held
+//! back.
 
 use super::draft::Draft;
 use super::elections::{self, ChangePlan, Election, update_hosted};
@@ -95,10 +99,15 @@ pub(super) fn register(draft: &mut Draft<'_>, request: &Register) -> Result<Brok
         replace_incarnation(draft, before);
     }
     let index = BrokerEpoch(draft.env.index.0 as i64);
-    let epoch = before.map_or(index, |before| index.max(BrokerEpoch(before.epoch.0 + 1)));
+    let epoch = before.as_ref().map_or(index, |before| index.max(BrokerEpoch(before.epoch.0 + 1)));
+    let replaces_removed_node =
+        before.is_some_and(|it| it.awaits_readmission && !it.registration.shares_disk_with(&registration));
     let at = draft.env.now;
     let registration = Box::new(registration);
     draft.record(MetadataRecord::NodeRegistered { node: *node, epoch, at, registration });
+    if replaces_removed_node {
+        draft.record(MetadataRecord::NodeReadmission { node: *node, is_awaited: false });
+    }
     Ok(epoch)
 }
 
@@ -132,8 +141,7 @@ fn validate(draft: &Draft<'_>, request: &Register) -> Result<(), Rejection> {
         return Err(RejectionCode::InvalidRegistration.because(reason));
     }
     let Some(before) = image.nodes().get(*node) else { return Ok(()) };
-    let same_disk = before.registration.directories.iter().any(|directory| distinct.contains(directory));
-    if is_alive(draft, before) && !same_disk {
+    if is_alive(draft, before) && !before.registration.shares_disk_with(registration) {
         return Err(RejectionCode::DuplicateBrokerRegistration.because(describe_duplicate_id(before)));
     }
     Ok(())
@@ -254,6 +262,9 @@ pub(super) fn drain(draft: &mut Draft<'_>, node: NodeId, draining: bool) -> Resu
     if draft.registered(node)?.draining == draining {
         return Ok(());
     }
+    if draft.registered(node)?.awaits_readmission {
+        return Err(RejectionCode::InvalidRequest.because(describe_awaited_readmission(node)));
+    }
     draft.record(MetadataRecord::NodeDraining { node, draining });
     if draining {
         update_hosted(draft, node, |_, _, partition| {
@@ -302,10 +313,24 @@ pub(super) fn remove(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Rejectio
     if is_alive(draft, draft.registered(node)?) {
         return Err(RejectionCode::InvalidRequest.because(format!("node {node} is still running; stop it first")));
     }
+    draft.record(MetadataRecord::NodeReadmission { node, is_awaited: true });
     draft.record(MetadataRecord::NodeRemoved { node });
     elections::resume_after_recovery(draft);
     elections::retry_leaderless(draft, node);
     Ok(())
+}
+
+/// Lets a removed node that has started again take replicas and vote. Does nothing for any other node.
+pub(super) fn readmit(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Rejection> {
+    if draft.registered(node)?.awaits_readmission {
+        draft.record(MetadataRecord::NodeReadmission { node, is_awaited: false });
+    }
+    Ok(())
+}
+
+/// Returns the error message for a request that would give work to a node that awaits readmission.
+pub(super) fn describe_awaited_readmission(node: NodeId) -> String {
+    format!("node {node} was removed from the cluster: run `dohle node readmit {node}` first")
 }
 
 /// The number of producer ids in a block, as in Kafka. When a broker stops, the rest of its block is discarded.

@@ -17,6 +17,7 @@
 //! used. A fenced node is never the leader. Draining nodes get no replicas. Nodes that are shutting down get none
 //! either, unless the topic needs them to reach a replication factor that the cluster has chosen by itself.
 
+use super::nodes::describe_awaited_readmission;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{NodeId, TopicId};
 use crate::metadata::Image;
@@ -98,6 +99,7 @@ impl Assignment {
         let mut partitions = Vec::with_capacity(replicas.len());
         for nodes in replicas {
             check_replicas(image, nodes, factor)?;
+            check_admitted(image, nodes.iter().copied())?;
             let no_leader = || RejectionCode::InvalidReplicaAssignment.because(ALL_BROKERS_FENCED);
             partitions.push(new_partition(image, nodes).ok_or_else(no_leader)?);
         }
@@ -161,6 +163,15 @@ pub(super) fn check_replicas(image: &Image, replicas: &[NodeId], factor: usize) 
         return Ok(());
     };
     Err(RejectionCode::InvalidReplicaAssignment.because(reason))
+}
+
+/// Fails if one of the nodes that are to get a new replica awaits readmission. Unlike a drain, that also overrides a
+/// manual assignment, because tools build theirs from the list of running brokers.
+pub(super) fn check_admitted(image: &Image, mut nodes: impl Iterator<Item = NodeId>) -> Result<(), Rejection> {
+    match nodes.find(|node| image.nodes().get(*node).is_some_and(|it| it.awaits_readmission)) {
+        Some(node) => Err(RejectionCode::InvalidReplicaAssignment.because(describe_awaited_readmission(node))),
+        None => Ok(()),
+    }
 }
 
 /// Creates an empty partition with all active replicas in the ISR. Returns `None` if no replica is active.

@@ -38,6 +38,7 @@ impl Command {
             Self::DryRun(_)
             | Self::Drain { .. }
             | Self::Remove { .. }
+            | Self::Readmit { .. }
             | Self::AdoptStrays(_)
             | Self::PurgeStrays { .. }
             | Self::CreateTopics(_)

@@ -61,6 +61,8 @@ fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_fact
     let target = match &change.replicas {
         Some(replicas) => {
             placement::check_replicas(draft.image(), replicas, replicas.len())?;
+            let added = replicas.iter().copied().filter(|node| partition.position(*node).is_none());
+            placement::check_admitted(draft.image(), added)?;
             replicas.clone()
         }
         None if partition.is_reassigning() => original.clone(),

@@ -98,6 +98,7 @@ impl Image {
                 self.transition_node(*node, *epoch, NodeState::ShuttingDown)
             }
             MetadataRecord::NodeDraining { node, draining } => self.change_node(*node, |it| it.draining = *draining),
+            MetadataRecord::NodeReadmission { node, is_awaited } => self.set_readmission(*node, *is_awaited),
             MetadataRecord::NodeLogDirs { node, epoch, full, failed } => self.set_log_dirs(*node, *epoch, full, failed),
             MetadataRecord::NodeDiskSize { node, bytes } => self.change_node(*node, |it| it.disk_bytes = Some(*bytes)),
             MetadataRecord::NodeSchemaRegistry { node, is_enabled } => {
@@ -196,6 +197,7 @@ impl Image {
             registration,
             state,
             draining,
+            awaits_readmission: before.is_some_and(|it| it.awaits_readmission),
             full_log_dirs: Vec::new(),
             failed_log_dirs: Vec::new(),
             disk_bytes,
@@ -216,6 +218,13 @@ impl Image {
         };
         require(is_valid, "invalid node state transition")?;
         self.change_node(id, |it| it.state = state)
+    }
+
+    fn set_readmission(&mut self, id: NodeId, is_awaited: bool) -> Result<(), Violation> {
+        self.change_node(id, |it| {
+            it.awaits_readmission = is_awaited;
+            it.draining = is_awaited;
+        })
     }
 
     fn set_log_dirs(

@@ -259,6 +259,9 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         NodeDraining { node, draining } => {
             Kind::NodeDraining(proto::NodeDraining { node_id: node.0, draining: *draining })
         }
+        NodeReadmission { node, is_awaited } => {
+            Kind::NodeReadmission(proto::NodeReadmission { node_id: node.0, is_awaited: *is_awaited })
+        }
         NodeLogDirs { node, epoch, full, failed } => encode_log_dirs(*node, *epoch, full, failed),
         NodeDiskSize { node, bytes } => Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes }),
         NodeSchemaRegistry { node, is_enabled } => {
@@ -397,6 +400,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
             NodeShuttingDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) }
         }
         Kind::NodeDraining(it) => NodeDraining { node: NodeId(it.node_id), draining: it.draining },
+        Kind::NodeReadmission(it) => NodeReadmission { node: NodeId(it.node_id), is_awaited: it.is_awaited },
         Kind::NodeLogDirs(proto::NodeLogDirs { node_id, broker_epoch, full, failed }) => {
             NodeLogDirs { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), full, failed }
         }

@@ -85,6 +85,7 @@ impl Delta {
             | MetadataRecord::NodeUnfenced { node, .. }
             | MetadataRecord::NodeShuttingDown { node, .. }
             | MetadataRecord::NodeDraining { node, .. }
+            | MetadataRecord::NodeReadmission { node, .. }
             | MetadataRecord::NodeLogDirs { node, .. }
             | MetadataRecord::NodeDiskSize { node, .. }
             | MetadataRecord::NodeSchemaRegistry { node, .. }

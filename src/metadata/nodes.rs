@@ -9,6 +9,7 @@
 //! ```
 //!
 //! A removed node keeps its replica assignments. If the node returns, it reports those logs as after any other restart.
+//! If an operator had removed it, it also awaits readmission, unless it returns with other disks.
 //!
 //! A node id stays allocated even after its node is removed. Only an active node can become a leader or join an ISR.
 
@@ -38,6 +39,9 @@ pub struct Node {
     /// Whether the node is being drained. A draining node gets no new partitions, and leads only if no other replica
     /// can. The flag survives re-registration.
     pub draining: bool,
+    /// Whether an operator has removed the node and not readmitted it. Such a node is always draining, and does not
+    /// become a voter. The flag survives the removal and re-registration.
+    pub awaits_readmission: bool,
     /// The log directories reported full since registration. If any is full, other nodes are preferred as leaders.
     pub full_log_dirs: Vec<String>,
     /// The log directories reported as failed since registration. The logs on them are missing from `strays`.
@@ -137,6 +141,7 @@ impl Node {
         let digest = self.full_log_dirs.iter().fold(digest, |digest, dir| digest.bytes(dir.as_bytes()));
         let digest = self.failed_log_dirs.iter().fold(digest, |it, dir| it.bytes(b"failed").bytes(dir.as_bytes()));
         let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
+        let digest = if self.awaits_readmission { digest.bytes(b"awaits readmission") } else { digest };
         let digest = if self.has_schema_registry { digest.bytes(b"schema registry") } else { digest };
         self.registration.digest(digest_reports(digest, &self.strays, &self.log_reports))
     }
@@ -167,6 +172,11 @@ impl Registration {
 }
 
 impl Registration {
+    /// Returns whether both registrations have a directory in common, and therefore belong to the same node.
+    pub(crate) fn shares_disk_with(&self, other: &Self) -> bool {
+        self.directories.iter().any(|directory| other.directories.contains(directory))
+    }
+
     fn digest(&self, digest: Digest) -> Digest {
         let roles = u32::from(self.roles.controller) << 1 | u32::from(self.roles.broker);
         let digest = digest.bytes(&self.incarnation.0.0).pair(self.boot as u32, roles);
@@ -188,7 +198,7 @@ pub struct Nodes {
     /// Every node id that was ever allocated, with the data directory that owns it.
     ids: OrdMap<NodeId, DirectoryId>,
     registered: OrdMap<NodeId, Arc<Node>>,
-    /// The last registration of each removed node. It is kept only as history, and the metadata checksum omits it.
+    /// The last registration of each removed node, until its id registers again. The metadata checksum omits it.
     removed: OrdMap<NodeId, Arc<Node>>,
     /// The number of registered nodes that serve the schema registry.
     pub(super) schema_registry_count: usize,
@@ -267,7 +277,8 @@ impl Nodes {
     pub(super) fn remove(&mut self, id: NodeId) -> Option<Arc<Node>> {
         let node = self.registered.remove(&id)?;
         self.schema_registry_count -= usize::from(node.has_schema_registry);
-        self.removed.insert(id, Arc::new(Node { draining: false, has_schema_registry: false, ..Node::clone(&node) }));
+        let last = Node { draining: node.awaits_readmission, has_schema_registry: false, ..Node::clone(&node) };
+        self.removed.insert(id, Arc::new(last));
         Some(node)
     }
 }

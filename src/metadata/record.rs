@@ -36,6 +36,7 @@ pub enum MetadataRecord {
     NodeUnfenced { node: NodeId, epoch: BrokerEpoch },
     NodeShuttingDown { node: NodeId, epoch: BrokerEpoch },
     NodeDraining { node: NodeId, draining: bool },
+    NodeReadmission { node: NodeId, is_awaited: bool },
     NodeLogDirs { node: NodeId, epoch: BrokerEpoch, full: Vec<String>, failed: Vec<String> },
     NodeDiskSize { node: NodeId, bytes: u64 },
     NodeSchemaRegistry { node: NodeId, is_enabled: bool },
@@ -95,6 +96,7 @@ impl MetadataRecord {
             | Self::NodeUnfenced { .. }
             | Self::NodeShuttingDown { .. }
             | Self::NodeDraining { .. }
+            | Self::NodeReadmission { .. }
             | Self::NodeLogDirs { .. }
             | Self::NodeDiskSize { .. }
             | Self::NodeSchemaRegistry { .. }

@@ -78,6 +78,7 @@ fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
     let shutting_down =
         (it.state == NodeState::ShuttingDown).then_some(MetadataRecord::NodeShuttingDown { node, epoch });
     let draining = it.draining.then_some(MetadataRecord::NodeDraining { node, draining: true });
+    let readmission = it.awaits_readmission.then_some(MetadataRecord::NodeReadmission { node, is_awaited: true });
     let full = it.full_log_dirs.clone();
     let failed = it.failed_log_dirs.clone();
     let has_bad_dir = !full.is_empty() || !failed.is_empty();
@@ -87,7 +88,7 @@ fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
     let strays = (!it.strays.is_empty()).then(|| MetadataRecord::NodeStrays { node, strays: it.strays.clone() });
     let log_reports = (!it.log_reports.is_empty())
         .then(|| MetadataRecord::NodeLogReports { node, log_reports: it.log_reports.clone() });
-    [Some(registered), unfenced, shutting_down, draining, log_dirs, size, registry, strays, log_reports]
+    [Some(registered), unfenced, shutting_down, draining, readmission, log_dirs, size, registry, strays, log_reports]
         .into_iter()
         .flatten()
 }

@@ -90,6 +90,7 @@ fn cluster_history() -> Vec<MetadataRecord> {
     let ((leaving, leaving_epoch), (removed, removed_epoch)) = (node(3), node(4));
     records.extend([
         MetadataRecord::NodeFenced { node: removed, epoch: removed_epoch },
+        MetadataRecord::NodeReadmission { node: removed, is_awaited: true },
         MetadataRecord::NodeRemoved { node: removed },
         MetadataRecord::NodeDraining { node: NodeId(2), draining: true },
         MetadataRecord::NodeDiskSize { node: leaving, bytes: 1 << 40 },

@@ -74,7 +74,8 @@ fn explain_load(inputs: &Inputs, node: &Node) -> Vec<Finding> {
     let mut findings = Vec::new();
     if node.draining {
         let watch = Watch::Draining(id);
-        let hint = format!("to end this, run `dohle node undrain {id}`");
+        let command = if node.awaits_readmission { "readmit" } else { "undrain" };
+        let hint = format!("to end this, run `dohle node {command} {id}`");
         let event = inputs.events(&watch).first();
         let who = event.map(by).filter(|by| !by.is_empty()).map(|by| format!(", as requested{by}"));
         let since = inputs.since(&watch);

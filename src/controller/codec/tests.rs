@@ -95,6 +95,7 @@ fn commands() -> Vec<Command> {
             failed: vec!["/b".to_owned()],
         }),
         Command::Remove { node },
+        Command::Readmit { node },
         Command::DryRun(Box::new(Command::Remove { node })),
         Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()] }).dry_run_if(true),
         Command::DeleteTopics(DeleteTopics { topics: deleted }).dry_run_if(true),

@@ -97,11 +97,13 @@ fn snapshots_match_after_random_security_commands() {
 fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
     let node = NodeId(1 + rng.below(NODES as usize) as i32);
     let epoch = world.epoch(node);
+    let awaits_readmission = world.image.nodes().get(node).is_some_and(|it| it.awaits_readmission);
     match rng.below(105) {
         0..14 => Command::Fence(Fence { node, epoch }),
         14..28 => register(rng, world, node, restarts),
         28..44 => Command::Unfence(Unfence { node, epoch, applied: world.index }),
         44..48 => Command::ShutDown { node, epoch },
+        48..51 if awaits_readmission => Command::Readmit { node },
         48..51 => Command::Drain { node, draining: rng.one_in(2) },
         51..52 => Command::Remove { node },
         71..74 => {

@@ -275,6 +275,7 @@ impl ScriptRunner {
             }
             "log-ends" | "strays" | "adopt" | "purge" => self.log_command(verb, args),
             "remove" => Command::Remove { node: args.node() },
+            "readmit" => Command::Readmit { node: args.node() },
             "online" => self.report_health(args, ReplicaHealth::Online),
             "impaired" => self.report_health(args, ReplicaHealth::Impaired),
             "offline" => self.report_health(args, ReplicaHealth::Offline),
@@ -534,6 +535,7 @@ impl Printer<'_> {
             MetadataRecord::NodeUnfenced { node, .. } => format!("NodeUnfenced {node}"),
             MetadataRecord::NodeShuttingDown { node, .. } => format!("NodeShuttingDown {node}"),
             MetadataRecord::NodeDraining { node, draining } => format!("NodeDraining {node} {draining}"),
+            MetadataRecord::NodeReadmission { node, is_awaited } => format!("NodeReadmission {node} {is_awaited}"),
             MetadataRecord::NodeDiskSize { node, bytes } => format!("NodeDiskSize {node} {bytes}"),
             MetadataRecord::NodeSchemaRegistry { node, is_enabled } => {
                 format!("NodeSchemaRegistry {node} {is_enabled}")

@@ -87,11 +87,15 @@ impl VoterReconciler {
         let configured = || usize::try_from(self.settings.number(key!(QUORUM_VOTERS))).unwrap_or(1);
         let lost_after_ms = u64::try_from(self.settings.number(LOST_AFTER)).unwrap_or(u64::MAX);
         let is_removed = |node| image.nodes().get(node).is_none() && image.nodes().last_registration(node).is_some();
+        let has_returned = |node| image.nodes().get(node).is_some_and(|it| it.awaits_readmission);
+        let has_no_vote = |node: NodeId| self.quorum.voters().iter().all(|voter| voter.node != node);
         let mode = |node: NodeId| match configs.value(&ConfigScope::Node(node), QUORUM_MEMBER) {
+            // A removed node that was never replaced as a voter keeps its vote, because the quorum may depend on it.
+            _ if has_returned(node) && has_no_vote(node) => VoterMode::Never,
             Some("always") => VoterMode::Always,
             Some("never") => VoterMode::Never,
             // Never promote a removed node. Any `never` setting it had is gone, and it briefly still looks responsive.
-            _ if is_removed(node) && self.quorum.voters().iter().all(|voter| voter.node != node) => VoterMode::Never,
+            _ if is_removed(node) && has_no_vote(node) => VoterMode::Never,
             _ => VoterMode::Auto,
         };
         let unwanted_for = self.state().unwanted_since.map_or(Duration::ZERO, |since| since.elapsed());

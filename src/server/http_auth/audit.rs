@@ -221,6 +221,7 @@ recorded! {
     "Cluster/FinalizeUpgrade" => FinalizeUpgradeRequest call.add(&cluster(), "");
     "Cluster/Secure" => SecureRequest describe_security_step(call, &request);
     "Nodes/Remove" => RemoveNodeRequest call.add(&node(request.node_id), "");
+    "Nodes/Readmit" => ReadmitNodeRequest call.add(&node(request.node_id), "");
     "Nodes/Drain" => DrainNodeRequest call.add(&node(request.node_id), &format!("draining={}", request.draining));
     "Nodes/MoveReplica" => MoveReplicaRequest call.add(&topic(&request.topic), &json(&request));
     "Quorum/Change" => ChangeQuorumRequest call.add(&cluster(), &json(&request));

@@ -44,6 +44,7 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.Nodes/List", PerResource),
     ("dohle.admin.v1.Nodes/Describe", Cluster(Describe)),
     ("dohle.admin.v1.Nodes/Remove", Cluster(Alter)),
+    ("dohle.admin.v1.Nodes/Readmit", Cluster(Alter)),
     ("dohle.admin.v1.Nodes/Drain", Cluster(Alter)),
     ("dohle.admin.v1.Nodes/CanStop", Cluster(Describe)),
     ("dohle.admin.v1.Nodes/DescribeDisks", Cluster(Describe)),

@@ -7,6 +7,7 @@
 //! - `disks.rs`, `file_systems.rs`, `recovery.rs`: failed and full disks, other file systems, and crash recovery.
 //! - `storage_faults.rs`: elections and repairs after lost writes, damaged segments and hung disks.
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
+//! - `readmission.rs`: a removed node that starts again.
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
 //! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
 //! - `security.rs`: every client over TLS and SASL, and Kafka's tools for users, ACLs and quotas.
@@ -34,6 +35,7 @@ mod load;
 mod logs;
 mod migration;
 mod older_protocol;
+mod readmission;
 mod reassignments;
 mod records;
 mod recovery;

@@ -105,6 +105,8 @@ pub enum AdminOp {
     Vote { node: NodeId, votes: bool },
     /// Removes a node from the cluster, unless it is running.
     Remove { node: NodeId },
+    /// Lets a removed node that has started again take replicas and vote.
+    Readmit { node: NodeId },
     /// Reassigns a partition to these replicas. `None` cancels its reassignment.
     Reassign { topic: &'static str, partition: PartitionIndex, replicas: Option<Vec<NodeId>> },
 }
@@ -125,6 +127,7 @@ impl AdminOp {
                 vec![Command::AlterConfigs(AlterConfigs { resources })]
             }
             Self::Remove { node } => vec![Command::Remove { node }],
+            Self::Readmit { node } => vec![Command::Readmit { node }],
             Self::Reassign { topic, partition, replicas } => {
                 let change = Reassignment { topic: topic.to_owned(), partition, replicas };
                 let partitions = vec![change];

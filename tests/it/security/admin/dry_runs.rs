@@ -26,6 +26,7 @@ fn a_user_who_may_only_describe_is_refused_dry_runs() {
         ("node drain 1 --leaders-only", "Alter"),
         ("node undrain 1", "Alter"),
         ("node remove 1", "Alter"),
+        ("node readmit 1", "Alter"),
         ("cluster upgrade finalize", "Alter"),
         ("cluster secure", "Alter"),
     ] {

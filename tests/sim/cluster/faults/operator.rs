@@ -16,9 +16,9 @@ use dohle::quorum::{Backup, StoredMetadata};
 use turmoil::Sim;
 
 use super::disks::DiskAction;
-use super::{Action, FaultInjector, Schedule, all_nodes_vote, on_all_hosts};
+use super::{Action, FaultInjector, Schedule, all_nodes_vote, on_all_hosts, submit};
 use crate::cluster::monitor::{DURABLE_TOPICS, Monitor, host_of};
-use crate::cluster::node::NAMES;
+use crate::cluster::node::{AdminOp, NAMES};
 use crate::cluster::recovery::Recovery;
 use crate::cluster::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, restored_topic};
 use crate::hosts::node_at;
@@ -29,6 +29,8 @@ const LATEST_RECOVERY: Duration = Duration::from_secs(14);
 const SETTLING_MS: u64 = 2_000;
 /// The time between killing a node and removing it. The node is normally fenced by then.
 const REMOVAL_DELAY: Duration = Duration::from_millis(700);
+/// How often the operator readmits the removed nodes that have started again.
+const READMISSION_INTERVAL_MS: u128 = 2_000;
 /// How long the cluster must depend on the host with the lasting fault before that fault is repaired.
 const REPAIR_DELAY: Duration = Duration::from_secs(5);
 /// How often that dependency is checked. Checking at every step would slow the simulation down.
@@ -92,6 +94,18 @@ impl FaultInjector {
             return self.log(sim, "skipped the removal: it could lose the quorum or committed records");
         }
         self.pending.push((sim.elapsed() + REMOVAL_DELAY, Action::RemoveNode(host)));
+    }
+
+    /// Readmits the removed nodes that have started again. Call this after every step. The request is repeated, because
+    /// a fault can lose it, and because a delayed removal can take effect at any time.
+    pub fn readmit_nodes(&self, sim: &Sim<'_>, cluster: &Cluster, monitor: &Monitor) {
+        if !sim.elapsed().as_millis().is_multiple_of(READMISSION_INTERVAL_MS) {
+            return;
+        }
+        for node in monitor.newest().nodes().iter().filter(|node| node.awaits_readmission) {
+            self.log(sim, format_args!("readmitting node {}", node.id));
+            submit(cluster, monitor, AdminOp::Readmit { node: node.id });
+        }
     }
 
     /// Sometimes replaces the backup with the current metadata. Always does so if it lacks a topic that must survive.
