@@ -177,21 +177,30 @@ pub(super) fn removal_impact(image: &Image, id: NodeId) -> proto::RemovedNode {
 
 /// Predicts which new problems stopping a node would cause for partitions and the quorum.
 pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatus) -> proto::CanStopReply {
-    let is_voter = quorum.voters.iter().any(|voter| voter.node_id == id.0 && voter.problem.is_none());
-    let keeps_quorum =
-        quorum.leader.is_some() && !quorum.is_reconfiguring && (!is_voter || quorum.failure_tolerance > 0);
-    let failure_tolerance = quorum.failure_tolerance.saturating_sub(is_voter.into());
+    // Another node cannot be relied on while it is starting or stopping, even if it is still a voter or in an ISR.
+    let is_down = |node: NodeId| {
+        let is_inactive = image.nodes().get(node).is_some_and(|it| !it.is_active());
+        node != id && (is_inactive || quorum.unreachable.contains(&node.0))
+    };
+    let counted_voters = || quorum.voters.iter().filter(|voter| voter.problem.is_none()).map(|it| NodeId(it.node_id));
+    let down_voters = counted_voters().filter(|node| is_down(*node)).count() as u32;
+    let tolerance = quorum.failure_tolerance.saturating_sub(down_voters);
+    let is_voter = counted_voters().any(|node| node == id);
+    let keeps_quorum = quorum.leader.is_some() && !quorum.is_reconfiguring && (!is_voter || tolerance > 0);
+    let failure_tolerance = tolerance.saturating_sub(is_voter.into());
+
     let mut impact = proto::CanStopReply { node_id: id.0, keeps_quorum, failure_tolerance, ..Default::default() };
     for (topic, _, partition) in image.topics().hosted_by(id) {
         let state = &partition.state;
-        let own = partition.only(id);
-        let min_isr = partition.effective_min_isr(image.configs().min_insync_replicas(topic.id));
-        let falls_below = state.isr.len() >= min_isr && state.isr.without(own).len() < min_isr;
+        if !partition.is_in(id, state.isr) {
+            continue;
+        }
         // An ELR member may have lost records since it left the ISR, so only the ISR is sure to have a successor.
-        let mut others = partition.members(state.isr.without(own).without(state.offline));
-        let goes_offline = state.leader == Some(id) && !others.any(|node| image.nodes().is_active(node));
-        impact.under_min_isr += u64::from(falls_below);
-        impact.offline += u64::from(goes_offline);
+        let others = state.isr.without(partition.only(id)).without(state.offline);
+        let remaining = partition.members(others).filter(|node| !is_down(*node)).count();
+        let min_isr = partition.effective_min_isr(image.configs().min_insync_replicas(topic.id));
+        impact.under_min_isr += u64::from(state.isr.len() >= min_isr && remaining < min_isr);
+        impact.offline += u64::from(remaining == 0);
     }
     impact
 }

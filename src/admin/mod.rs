@@ -78,6 +78,7 @@ mod diagnosis;
 mod disks;
 mod record_decoder;
 mod search;
+mod stop_check;
 
 #[cfg(test)]
 mod tests;

@@ -7,7 +7,7 @@ use tonic::{Request, Response, Status};
 use super::handle::NodeHandle;
 use super::relay::Relay;
 use super::topics::origin;
-use super::{convert, disks};
+use super::{convert, disks, stop_check};
 use crate::base::ids::NodeId;
 use crate::controller::Command;
 use crate::grpc::admin::nodes_server::Nodes;
@@ -103,8 +103,7 @@ impl Nodes for NodesService {
     }
 
     async fn can_stop(&self, request: Request<CanStopRequest>) -> Result<Response<CanStopReply>, Status> {
-        let quorum = self.node.quorum_status().await?;
-        let image = self.node.image()?;
+        let (image, quorum) = stop_check::collect_evidence(&self.node).await?;
         let node = find_node(&image, request.into_inner().node_id)?.id;
         self.node
             .read_on_worker(&image, move |image| convert::stop_impact(image, node, &quorum))

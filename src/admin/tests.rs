@@ -222,6 +222,25 @@ fn quorum_status_has_sorted_voters_and_failure_tolerance() {
 }
 
 #[test]
+fn stopping_is_unsafe_while_another_node_only_seems_to_be_running() {
+    let state = quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(20), 3, "")]);
+    let check = |image: &Image, node, unreachable: &[i32]| {
+        let quorum = proto::QuorumStatus { unreachable: unreachable.to_vec(), ..convert::quorum(image, &state) };
+        let impact = convert::stop_impact(image, NodeId(node), &quorum);
+        (impact.keeps_quorum, impact.under_min_isr, impact.offline)
+    };
+    assert_eq!(check(&healthy_image(), 2, &[]), (true, 0, 0));
+
+    // Node 3 has just died, so it is still in every ISR and has had recent contact with the controller.
+    assert_eq!(check(&healthy_image(), 2, &[3]), (false, 3, 0));
+    assert_eq!(check(&healthy_image(), 2, &[1, 3]), (false, 3, 3));
+    assert_eq!(check(&healthy_image(), 3, &[3]), (true, 0, 0));
+
+    // Node 3 has been fenced, and its new process responds to probes before it runs Raft.
+    assert_eq!(check(&degraded_image(), 2, &[]), (false, 1, 1));
+}
+
+#[test]
 fn old_disk_of_a_voter_is_not_listed_as_a_learner() {
     let mut state = quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(0), 3, ""), (3, None, 9, "")]);
     state.learners.extend(state.voters.pop());

@@ -223,6 +223,10 @@ fn dead_node_is_decommissioned_using_the_remaining_replicas() {
     let mut wire = WireClient::connect(cluster.kafka(1));
     create(&mut wire, vec![topic_on("shared", &[4, 1])], false);
     produce_numbers(&cluster.client(), "shared", 0..1_000);
+
+    // A frozen node stays in the ISR for a moment, but must not count as a successor.
+    cluster.freeze(4);
+    assert_eq!(dohle(&cluster, 1, "node can-stop 1").0, Some(5), "node 1 has the last replica that responds");
     cluster.kill(4);
     let address = cluster.admin(1).to_owned();
     cluster.wait_until("node 4 is fenced", || {
