@@ -183,6 +183,7 @@ fn node_properties(old: &Image, new: &Image, id: NodeId) -> Vec<Kind> {
     let properties = [
         property("draining", both.map(|it| it.draining), false),
         property("awaits_readmission", both.map(|it| it.awaits_readmission), false),
+        property("cordoned", both.map(|it| it.is_cordoned), false),
         property("full_log_dirs", both.map(|it| it.full_log_dirs.join(",")), false),
         property("version", both.map(|it| &it.registration.version), false),
         property("rack", both.map(|it| it.registration.rack.clone().unwrap_or_default()), false),

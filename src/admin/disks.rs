@@ -1,27 +1,72 @@
 //! Describes a broker's log directories and moves replicas between them, with Kafka requests that are relayed as the
-//! caller.
+//! caller. Kafka's APIs list only the open replicas, so a directory's other contents come from a peer service.
 
 use std::path::Path;
+use std::time::Duration;
 
+use bytes::Bytes;
 use tonic::Status;
 use tracing::info;
 
+use super::handle::NodeHandle;
 use super::limits::RELAY_RETRY_TIMEOUT;
 use super::session::{RelaySession, log_outcome};
 use crate::base::ids::NodeId;
 use crate::base::quote::excerpt;
 use crate::client::{BrokerConnection, ClientError};
-use crate::grpc::admin::{DescribeNodeRequest, Disk, DiskReplica, MoveReplicaRequest, NodeDisks, ReplicaMove};
+use crate::grpc::admin::{
+    DescribeDiskContentsRequest, DescribeNodeRequest, Disk, DiskContents, DiskReplica, MoveReplicaRequest, NodeDisks,
+    ReplicaMove,
+};
 use crate::grpc::join_hints;
+use crate::grpc::peer::ListDiskRequest;
+use crate::grpc::peer::leader_logs_client::LeaderLogsClient;
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
 };
 use crate::kafka_wire::messages::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
+use crate::metadata::nodes::Node;
+use crate::peer_transport::{Lane, Peer};
+
+/// How long a broker may take to list a log directory. It has to wait for the disk once.
+const LIST_DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) async fn describe(session: RelaySession, request: DescribeNodeRequest) -> Result<NodeDisks, Status> {
     let disks = fetch_disks(&connect(&session, request.node_id).await?).await?;
     Ok(NodeDisks { node_id: request.node_id, disks })
+}
+
+pub(super) async fn describe_contents(
+    node: NodeHandle,
+    session: RelaySession,
+    DescribeDiskContentsRequest { node_id, path }: DescribeDiskContentsRequest,
+) -> Result<DiskContents, Status> {
+    let state = node.state()?;
+    let address = &find_running_broker(&session, node_id)?.registration.peer_address;
+    let cluster_id = Bytes::copy_from_slice(&state.services.cluster.id.0.0);
+    let request = ListDiskRequest { cluster_id, path: path.clone() };
+    let list = |channel| async move { LeaderLogsClient::new(channel).list_disk(request).await };
+    let peer = Peer::new(&state.world, address.as_str(), Lane::CatchUp);
+
+    let hint = format!("run `dohle node disks {node_id}`");
+    let reply = peer.call(LIST_DISK_TIMEOUT, list).await.map_err(|error| {
+        Status::unavailable(join_hints(format!("node {node_id} failed to list {}: {error}", excerpt(&path)), [&hint]))
+    })?;
+    if !reply.is_found {
+        let message = format!("node {node_id} has no log directory {}", excerpt(&path));
+        return Err(Status::not_found(join_hints(message, [&hint])));
+    }
+    Ok(DiskContents {
+        replicas: reply.replicas,
+        offline_replicas: reply.offline_replicas,
+        deleted_replicas: reply.deleted_replicas,
+        deleted_topics: reply.deleted_topics,
+        stray_replicas: reply.stray_replicas,
+        archives: reply.archives,
+        has_data_dir: Path::new(&reply.data_dir).starts_with(&path),
+        data_dir: reply.data_dir,
+    })
 }
 
 pub(super) async fn move_replica(session: RelaySession, request: MoveReplicaRequest) -> Result<ReplicaMove, Status> {
@@ -65,6 +110,11 @@ fn plan(disks: &[Disk], request: &MoveReplicaRequest) -> Result<ReplicaMove, Sta
     let is_requested = |it: &&DiskReplica| (&it.topic, it.partition, it.is_incoming) == (topic, *partition, false);
     let source = disks.iter().find_map(|disk| Some((disk, disk.replicas.iter().find(is_requested)?)));
     let (source, replica) = source.ok_or_else(|| missing(format!("replica {}-{partition}", excerpt(topic))))?;
+    if source.path != target.path && target.is_cordoned {
+        let message = format!("{} is cordoned, so it takes no replicas", target.path);
+        let hint = format!("run `dohle node undrain-disk {node_id} {}` first", target.path);
+        return Err(Status::failed_precondition(join_hints(message, [hint])));
+    }
     if source.path != target.path && target.free_bytes < replica.size_bytes {
         let size = replica.size_bytes;
         let free = target.free_bytes;
@@ -75,13 +125,19 @@ fn plan(disks: &[Disk], request: &MoveReplicaRequest) -> Result<ReplicaMove, Sta
     Ok(ReplicaMove { from: source.path.clone(), to: target.path.clone(), size_bytes: replica.size_bytes })
 }
 
-async fn connect(session: &RelaySession, node_id: i32) -> Result<BrokerConnection, Status> {
+fn find_running_broker(session: &RelaySession, node_id: i32) -> Result<&Node, Status> {
     let hint = "run `dohle node list`";
     let broker = session.image.nodes().get(NodeId(node_id)).filter(|node| node.is_broker());
     let unknown = || Status::not_found(join_hints(format!("there is no broker {node_id}"), [hint]));
-    if broker.ok_or_else(unknown)?.is_fenced() {
+    let broker = broker.ok_or_else(unknown)?;
+    if broker.is_fenced() {
         return Err(Status::unavailable(join_hints(format!("broker {node_id} is not running"), [hint])));
     }
+    Ok(broker)
+}
+
+async fn connect(session: &RelaySession, node_id: i32) -> Result<BrokerConnection, Status> {
+    find_running_broker(session, node_id)?;
     session.cluster.refresh(&[]).await?;
     Ok(session.cluster.dial(NodeId(node_id)).await?)
 }
@@ -104,6 +160,7 @@ fn to_disk(dir: DescribeLogDirsResult) -> Disk {
     Disk {
         path: dir.log_dir.to_string(),
         is_failed: dir.error_code.is_error(),
+        is_cordoned: dir.is_cordoned,
         total_bytes: bytes(dir.total_bytes),
         free_bytes: bytes(dir.usable_bytes),
         replicas: replicas.collect(),

@@ -12,8 +12,9 @@ use crate::base::ids::NodeId;
 use crate::controller::Command;
 use crate::grpc::admin::nodes_server::Nodes;
 use crate::grpc::admin::{
-    CanStopReply, CanStopRequest, DescribeNodeRequest, DrainNodeRequest, ListNodesReply, ListNodesRequest,
-    MoveReplicaRequest, Node, NodeDisks, NodeState, ReadmitNodeRequest, RemoveNodeRequest, RemovedNode, ReplicaMove,
+    CanStopReply, CanStopRequest, DescribeDiskContentsRequest, DescribeNodeRequest, DiskContents, DrainNodeRequest,
+    ListNodesReply, ListNodesRequest, MoveReplicaRequest, Node, NodeDisks, NodeState, ReadmitNodeRequest,
+    RemoveNodeRequest, RemovedNode, ReplicaMove,
 };
 use crate::grpc::join_hints;
 use crate::metadata::Image;
@@ -44,6 +45,17 @@ impl Nodes for NodesService {
 
     async fn describe_disks(&self, request: Request<DescribeNodeRequest>) -> Result<Response<NodeDisks>, Status> {
         self.relay.run_session(request, disks::describe).await.map(Response::new)
+    }
+
+    async fn describe_disk_contents(
+        &self,
+        request: Request<DescribeDiskContentsRequest>,
+    ) -> Result<Response<DiskContents>, Status> {
+        let node = self.node.clone();
+        self.relay
+            .run_session(request, move |session, request| disks::describe_contents(node, session, request))
+            .await
+            .map(Response::new)
     }
 
     async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Result<Response<ReplicaMove>, Status> {

@@ -59,15 +59,16 @@ pub(super) async fn describe(args: DisksArgs, admin: &AdminClient, output: Outpu
 
 fn format_disks(disks: &[Disk]) -> String {
     let mut table = TextTable::new(["DIRECTORY", "STATE", "REPLICAS", "INCOMING", "USED", "FREE", "TOTAL"]);
-    for Disk { path, is_failed, total_bytes, free_bytes, replicas } in disks {
+    for Disk { path, is_failed, is_cordoned, total_bytes, free_bytes, replicas } in disks {
         let incoming = replicas.iter().filter(|replica| replica.is_incoming).count();
         let used = replicas.iter().map(|replica| replica.size_bytes).sum();
         let size = |bytes: u64| if *is_failed { String::new() } else { format_bytes(bytes as f64) };
         let [used, free, total] = [used, *free_bytes, *total_bytes].map(size);
         let count = |count: usize| if *is_failed { String::new() } else { count.to_string() };
-        let state = if *is_failed { "failed" } else { "online" };
+        let health = if *is_failed { "failed" } else { "online" };
+        let state = if *is_cordoned { format!("{health},cordoned") } else { health.to_owned() };
         let held = count(replicas.len() - incoming);
-        table.push([printable(path), state.to_owned(), held, count(incoming), used, free, total]);
+        table.push([printable(path), state, held, count(incoming), used, free, total]);
     }
     table.render()
 }

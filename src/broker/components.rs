@@ -11,9 +11,11 @@ use super::coordinators::Coordinators;
 use super::peers::Peers;
 use super::share::ShareGroups;
 use super::storage::Storage;
+use super::storage::log_dirs::DiskContents;
 use super::storage::relocation_state::MoveError;
 use super::transactions::Transactions;
 use crate::base::ids::PartitionIndex;
+use crate::log::LogError;
 
 impl Broker {
     pub(crate) fn controller(&self) -> &ControllerAccess {
@@ -28,6 +30,12 @@ impl Broker {
     /// read the whole metadata image themselves.
     pub(crate) fn move_replica(&self, topic: &str, index: PartitionIndex, target: &Path) -> Result<(), MoveError> {
         self.storage().move_replica(&self.image(), topic, index, target)
+    }
+
+    /// Lists the data that would be lost with the log directory `path`. Returns `None` if there is no such directory.
+    pub(crate) async fn list_disk_contents(&self, path: &Path) -> Option<Result<DiskContents, LogError>> {
+        let disk = self.storage().log_dirs.disk_at(path)?;
+        Some(self.storage().list_contents(disk, self.image()).await)
     }
 
     pub(crate) fn peers(&self) -> Peers<'_> {

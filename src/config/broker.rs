@@ -133,6 +133,10 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
         long("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX)
             .at_least(0)
             .doc("Maximum bytes per second for moving replicas between the log directories of a broker."),
+        list("cordoned.log.dirs", "").doc(
+            "Log directories that receive no new replicas, or * for all directories. Their replicas stay in use. A \
+             broker whose usable directories are all cordoned is left out when replicas are placed.",
+        ),
     ],
 );
 

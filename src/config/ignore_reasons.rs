@@ -38,8 +38,6 @@ pub(super) const LIVENESS_FROM_CONNECTIONS: IgnoreReason =
     note("the controller detects live brokers by their open connections");
 pub(super) const METRICS_ON_ADMIN_PORT: IgnoreReason = note("metrics are exposed at /metrics on the admin port");
 pub(super) const NO_CLIENT_TELEMETRY: IgnoreReason = note("client telemetry is not supported");
-pub(super) const NO_CORDONING: IgnoreReason =
-    warning("Dohle cannot exclude a log directory from receiving new partitions");
 pub(super) const NO_FOLLOWER_FETCHES: IgnoreReason =
     note("the leader pushes records over long-lived streams, so followers do not fetch");
 pub(super) const NO_JAVA_CLASSES: IgnoreReason = warning("Dohle cannot load Java classes");

@@ -453,9 +453,6 @@ pub(super) const STATIC: &[Key] = &scoped(
 pub(super) const PER_BROKER: &[Key] = &scoped(
     Scope::PerBroker,
     [
-        list("cordoned.log.dirs", "")
-            .doc("Log directories that receive no new partitions, or * for all directories.")
-            .ignored(reason::NO_CORDONING),
         text("sasl.kerberos.kinit.cmd", "/usr/bin/kinit")
             .doc("Command that obtains a Kerberos ticket.")
             .ignored(reason::NO_KERBEROS),

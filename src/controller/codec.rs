@@ -50,6 +50,9 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::ReportDiskSize { node, epoch, bytes } => {
             Request::ReportDiskSize(proto::ReportDiskSize { node_id: node.0, broker_epoch: epoch.0, bytes: *bytes })
         }
+        &Command::ReportCordoned { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), is_cordoned } => {
+            Request::ReportCordoned(proto::ReportCordoned { node_id, broker_epoch, is_cordoned })
+        }
         &Command::ReportSchemaRegistry { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), is_enabled } => {
             Request::ReportSchemaRegistry(proto::ReportSchemaRegistry { node_id, broker_epoch, is_enabled })
         }
@@ -112,6 +115,9 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::ReportHealth(it) => Command::ReportHealth(decode_report_health(it)?),
         Request::ReportDiskSize(it) => {
             Command::ReportDiskSize { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch), bytes: it.bytes }
+        }
+        Request::ReportCordoned(proto::ReportCordoned { node_id, broker_epoch, is_cordoned }) => {
+            Command::ReportCordoned { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), is_cordoned }
         }
         Request::ReportSchemaRegistry(proto::ReportSchemaRegistry { node_id, broker_epoch, is_enabled }) => {
             Command::ReportSchemaRegistry { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), is_enabled }

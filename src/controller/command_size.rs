@@ -156,6 +156,7 @@ impl CommandSize {
             | Command::ReportHealth(_)
             | Command::ReportLogDirs(_)
             | Command::ReportDiskSize { .. }
+            | Command::ReportCordoned { .. }
             | Command::ReportSchemaRegistry { .. }
             | Command::ReportLogs { .. }
             | Command::ReportStrays { .. }

@@ -140,6 +140,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::ReportHealth(_)
         | Command::ReportLogDirs(_)
         | Command::ReportDiskSize { .. }
+        | Command::ReportCordoned { .. }
         | Command::ReportSchemaRegistry { .. }
         | Command::ReportLogs { .. }
         | Command::ReportStrays { .. }

@@ -142,6 +142,12 @@ pub enum Command {
         epoch: BrokerEpoch,
         bytes: u64,
     },
+    /// Reports whether all of a broker's usable log directories are cordoned.
+    ReportCordoned {
+        node: NodeId,
+        epoch: BrokerEpoch,
+        is_cordoned: bool,
+    },
     /// Reports whether a broker is configured to serve the schema registry.
     ReportSchemaRegistry {
         node: NodeId,
@@ -299,6 +305,9 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         }
         Command::ReportDiskSize { node, epoch, bytes } => {
             nodes::report_disk_size(draft, *node, *epoch, *bytes).map(|()| Reply::Done)
+        }
+        Command::ReportCordoned { node, epoch, is_cordoned } => {
+            nodes::report_cordoned(draft, *node, *epoch, *is_cordoned).map(|()| Reply::Done)
         }
         Command::ReportLogs { node, epoch, log_reports } => {
             elections::report_logs(draft, *node, *epoch, log_reports).map(|()| Reply::Done)

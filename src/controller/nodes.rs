@@ -309,6 +309,18 @@ pub(super) fn report_disk_size(
     Ok(())
 }
 
+pub(super) fn report_cordoned(
+    draft: &mut Draft<'_>,
+    node: NodeId,
+    epoch: BrokerEpoch,
+    is_cordoned: bool,
+) -> Result<(), Rejection> {
+    if draft.node(node, epoch)?.is_cordoned != is_cordoned {
+        draft.record(MetadataRecord::NodeCordoned { node, is_cordoned });
+    }
+    Ok(())
+}
+
 pub(super) fn remove(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Rejection> {
     if is_alive(draft, draft.registered(node)?) {
         return Err(RejectionCode::InvalidRequest.because(format!("node {node} is still running; stop it first")));

@@ -14,8 +14,9 @@
 //! different nodes and added partitions continue the sequence.
 //!
 //! Nodes without a rack are treated as one rack. If there are enough active nodes with free disk space, only those are
-//! used. A fenced node is never the leader. Draining nodes get no replicas. Nodes that are shutting down get none
-//! either, unless the topic needs them to reach a replication factor that the cluster has chosen by itself.
+//! used. A fenced node is never the leader. Draining and cordoned nodes get no replicas. Nodes that are shutting
+//! down get none either, unless the topic needs them to reach a replication factor that the cluster has chosen by
+//! itself.
 
 use super::nodes::describe_awaited_readmission;
 use super::{Rejection, RejectionCode};

@@ -80,7 +80,7 @@ pub(crate) fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -
 
 /// Returns the brokers that may receive new replicas.
 fn eligible_brokers(image: &Image) -> impl Iterator<Item = &Node> {
-    image.nodes().iter().filter(|node| node.is_broker() && node.accepts_load())
+    image.nodes().iter().filter(|node| node.is_broker() && node.accepts_load() && !node.is_cordoned)
 }
 
 /// Returns the replica list that a rebalance starts from, or `None` if the partition must not be moved. A reassignment

@@ -29,6 +29,7 @@ impl Command {
             Self::AllocateNodeId { .. }
             | Self::ReserveNodeId { .. }
             | Self::ReportDiskSize { .. }
+            | Self::ReportCordoned { .. }
             | Self::ReportSchemaRegistry { .. }
             | Self::ReportStrays { .. }
             | Self::PurgeExpiredTopics

@@ -31,6 +31,15 @@ impl LogDir {
         Self::new(self.disk.clone(), &self.path().join(TRUNCATED_DIR).join(name))
     }
 
+    /// Returns the number of entries under `truncated/`.
+    pub fn count_archives(&self) -> Result<usize, LogError> {
+        let path = self.path().join(TRUNCATED_DIR);
+        match self.disk.list(&path) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+            entries => entries.map(|entries| entries.len()).map_err(LogError::io(path)),
+        }
+    }
+
     /// Durably creates a directory that `stray_dir` or `archive_dir` has returned.
     pub fn create_nested(&self) -> Result<(), LogError> {
         let create = || {

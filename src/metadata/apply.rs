@@ -101,6 +101,9 @@ impl Image {
             MetadataRecord::NodeReadmission { node, is_awaited } => self.set_readmission(*node, *is_awaited),
             MetadataRecord::NodeLogDirs { node, epoch, full, failed } => self.set_log_dirs(*node, *epoch, full, failed),
             MetadataRecord::NodeDiskSize { node, bytes } => self.change_node(*node, |it| it.disk_bytes = Some(*bytes)),
+            MetadataRecord::NodeCordoned { node, is_cordoned } => {
+                self.change_node(*node, |it| it.is_cordoned = *is_cordoned)
+            }
             MetadataRecord::NodeSchemaRegistry { node, is_enabled } => {
                 self.change_node(*node, |it| it.has_schema_registry = *is_enabled)
             }
@@ -201,6 +204,7 @@ impl Image {
             full_log_dirs: Vec::new(),
             failed_log_dirs: Vec::new(),
             disk_bytes,
+            is_cordoned: before.is_some_and(|it| it.is_cordoned),
             has_schema_registry: before.is_some_and(|it| it.has_schema_registry),
             strays,
             log_reports,

@@ -264,6 +264,9 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         }
         NodeLogDirs { node, epoch, full, failed } => encode_log_dirs(*node, *epoch, full, failed),
         NodeDiskSize { node, bytes } => Kind::NodeDiskSize(proto::NodeDiskSize { node_id: node.0, bytes: *bytes }),
+        NodeCordoned { node, is_cordoned } => {
+            Kind::NodeCordoned(proto::NodeCordoned { node_id: node.0, is_cordoned: *is_cordoned })
+        }
         NodeSchemaRegistry { node, is_enabled } => {
             Kind::NodeSchemaRegistry(proto::NodeSchemaRegistry { node_id: node.0, is_enabled: *is_enabled })
         }
@@ -405,6 +408,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
             NodeLogDirs { node: NodeId(node_id), epoch: BrokerEpoch(broker_epoch), full, failed }
         }
         Kind::NodeDiskSize(it) => NodeDiskSize { node: NodeId(it.node_id), bytes: it.bytes },
+        Kind::NodeCordoned(it) => NodeCordoned { node: NodeId(it.node_id), is_cordoned: it.is_cordoned },
         Kind::NodeSchemaRegistry(it) => NodeSchemaRegistry { node: NodeId(it.node_id), is_enabled: it.is_enabled },
         Kind::NodeStrays(it) => NodeStrays { node: NodeId(it.node_id), strays: decode_strays(it.topics)?.into() },
         Kind::NodeLogReports(it) => {

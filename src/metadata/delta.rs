@@ -87,6 +87,7 @@ impl Delta {
             | MetadataRecord::NodeDraining { node, .. }
             | MetadataRecord::NodeReadmission { node, .. }
             | MetadataRecord::NodeLogDirs { node, .. }
+            | MetadataRecord::NodeCordoned { node, .. }
             | MetadataRecord::NodeDiskSize { node, .. }
             | MetadataRecord::NodeSchemaRegistry { node, .. }
             | MetadataRecord::NodeStrays { node, .. }

@@ -46,6 +46,8 @@ pub struct Node {
     pub full_log_dirs: Vec<String>,
     /// The log directories reported as failed since registration. The logs on them are missing from `strays`.
     pub failed_log_dirs: Vec<String>,
+    /// Whether the broker has reported that all of its usable log directories are cordoned. Survives re-registration.
+    pub is_cordoned: bool,
     /// The total size of the node's log disks, if it has been reported. Survives re-registration.
     pub disk_bytes: Option<u64>,
     /// Whether the broker has reported that it serves the schema registry. The flag survives re-registration, so that
@@ -142,6 +144,7 @@ impl Node {
         let digest = self.failed_log_dirs.iter().fold(digest, |it, dir| it.bytes(b"failed").bytes(dir.as_bytes()));
         let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
         let digest = if self.awaits_readmission { digest.bytes(b"awaits readmission") } else { digest };
+        let digest = if self.is_cordoned { digest.bytes(b"cordoned") } else { digest };
         let digest = if self.has_schema_registry { digest.bytes(b"schema registry") } else { digest };
         self.registration.digest(digest_reports(digest, &self.strays, &self.log_reports))
     }
@@ -207,7 +210,7 @@ pub struct Nodes {
 impl Nodes {
     /// Returns the brokers that may be assigned new replicas, including those that are down.
     pub(crate) fn assignable(&self) -> impl Iterator<Item = &Node> {
-        self.iter().filter(|node| node.is_broker() && !node.draining)
+        self.iter().filter(|node| node.is_broker() && !node.draining && !node.is_cordoned)
     }
 
     /// Lowers a replication factor to the number of [assignable](Self::assignable) brokers, but not below 1.

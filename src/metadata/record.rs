@@ -38,6 +38,7 @@ pub enum MetadataRecord {
     NodeDraining { node: NodeId, draining: bool },
     NodeReadmission { node: NodeId, is_awaited: bool },
     NodeLogDirs { node: NodeId, epoch: BrokerEpoch, full: Vec<String>, failed: Vec<String> },
+    NodeCordoned { node: NodeId, is_cordoned: bool },
     NodeDiskSize { node: NodeId, bytes: u64 },
     NodeSchemaRegistry { node: NodeId, is_enabled: bool },
     NodeStrays { node: NodeId, strays: Arc<Strays> },
@@ -98,6 +99,7 @@ impl MetadataRecord {
             | Self::NodeDraining { .. }
             | Self::NodeReadmission { .. }
             | Self::NodeLogDirs { .. }
+            | Self::NodeCordoned { .. }
             | Self::NodeDiskSize { .. }
             | Self::NodeSchemaRegistry { .. }
             | Self::NodeStrays { .. }

@@ -84,13 +84,26 @@ fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
     let has_bad_dir = !full.is_empty() || !failed.is_empty();
     let log_dirs = has_bad_dir.then_some(MetadataRecord::NodeLogDirs { node, epoch, full, failed });
     let size = it.disk_bytes.map(|bytes| MetadataRecord::NodeDiskSize { node, bytes });
+    let cordoned = it.is_cordoned.then_some(MetadataRecord::NodeCordoned { node, is_cordoned: true });
     let registry = it.has_schema_registry.then_some(MetadataRecord::NodeSchemaRegistry { node, is_enabled: true });
     let strays = (!it.strays.is_empty()).then(|| MetadataRecord::NodeStrays { node, strays: it.strays.clone() });
     let log_reports = (!it.log_reports.is_empty())
         .then(|| MetadataRecord::NodeLogReports { node, log_reports: it.log_reports.clone() });
-    [Some(registered), unfenced, shutting_down, draining, readmission, log_dirs, size, registry, strays, log_reports]
-        .into_iter()
-        .flatten()
+    [
+        Some(registered),
+        unfenced,
+        shutting_down,
+        draining,
+        readmission,
+        log_dirs,
+        size,
+        cordoned,
+        registry,
+        strays,
+        log_reports,
+    ]
+    .into_iter()
+    .flatten()
 }
 
 fn topic_records(it: &Topic) -> impl Iterator<Item = MetadataRecord> + '_ {

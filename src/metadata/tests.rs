@@ -94,6 +94,7 @@ fn cluster_history() -> Vec<MetadataRecord> {
         MetadataRecord::NodeRemoved { node: removed },
         MetadataRecord::NodeDraining { node: NodeId(2), draining: true },
         MetadataRecord::NodeDiskSize { node: leaving, bytes: 1 << 40 },
+        MetadataRecord::NodeCordoned { node: leaving, is_cordoned: true },
         MetadataRecord::NodeSchemaRegistry { node: leaving, is_enabled: true },
         MetadataRecord::NodeSchemaRegistry { node: NodeId(2), is_enabled: true },
         MetadataRecord::NodeLogReports { node: NodeId(2), log_reports: Arc::new(log_reports()) },

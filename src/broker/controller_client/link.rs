@@ -554,6 +554,7 @@ pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
         "ReportOffline" => "the node could not read or write the replicas",
         "ReportLogDirs" => "a log directory failed, became full, or has free space again",
         "ReportDiskSize" => "the node measured its disks",
+        "ReportCordoned" => "the node has no log directory left for new replicas, or has one again",
         "ReportSchemaRegistry" => "the node's configuration turns the schema registry on or off",
         "ReportStrays" => "the node compared the replicas on its disks with the metadata",
         "ReportLogs" => "the node reported its logs for partitions without a leader",

@@ -181,6 +181,7 @@ async fn report_and_unfence(
     report_health(broker, image, epoch).await?;
     report_log_dirs(broker, image, epoch).await?;
     report_disk_size(broker, image, epoch).await?;
+    report_cordoned(broker, image, epoch).await?;
     report_schema_registry(broker, image, epoch).await?;
     // Report stray replicas before unfencing, so that adopting strays never misses those of an active broker.
     if report_strays(broker, image, epoch).await? {
@@ -256,6 +257,15 @@ async fn report_disk_size(broker: &Broker, image: &Image, epoch: BrokerEpoch) ->
     }
     let request = Command::ReportDiskSize { node: broker.node(), epoch, bytes };
     broker.submit(&request, &broker_origin("ReportDiskSize"), COMMAND_TIMEOUT).await.map(drop)
+}
+
+/// Reports whether all usable log directories are cordoned, so that the controller places new replicas elsewhere.
+async fn report_cordoned(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
+    let is_cordoned = broker.storage().log_dirs.are_all_cordoned();
+    let me = own_registration(broker, image, epoch);
+    let Some(me) = me.filter(|me| me.is_cordoned != is_cordoned) else { return Ok(()) };
+    let request = Command::ReportCordoned { node: me.id, epoch, is_cordoned };
+    broker.submit(&request, &broker_origin("ReportCordoned"), COMMAND_TIMEOUT).await.map(drop)
 }
 
 /// Reports whether this broker serves the schema registry.

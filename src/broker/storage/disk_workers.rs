@@ -25,6 +25,8 @@ pub(crate) struct DiskWorkers {
     pub failures: Arc<dyn Worker>,
     /// Closes, moves and opens logs (`directory_queue.rs`).
     pub directories: Arc<dyn Worker>,
+    /// Lists the directory's contents for an operator. It shares its threads with `directories`, but not its queue.
+    pub inspector: Arc<dyn Worker>,
     /// Deletes the files of removed replicas, which can be slow.
     pub remover: Arc<dyn Worker>,
     /// Notified when there are new files for `remover` to delete.
@@ -42,6 +44,7 @@ impl DiskWorkers {
             probe: executor.disk_worker("log-checkpoint", dir),
             failures: executor.worker("log-checkpoint"),
             directories: executor.disk_worker("log-directories", dir),
+            inspector: executor.disk_worker("log-directories", dir),
             remover: executor.background_disk_worker("log-remove", dir),
             removal_requested: Notify::new(),
             maintenance: Mutex::default(),

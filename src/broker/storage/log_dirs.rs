@@ -9,6 +9,7 @@
 
 mod catalog;
 mod checkpoint;
+mod cordon;
 mod dir;
 mod last_run;
 mod open;
@@ -38,6 +39,7 @@ use crate::partition::{Partition, PartitionError};
 pub use catalog::DiskIndex;
 use catalog::{Catalog, CopyId, Entry, Place, SavedOffsets, User};
 use checkpoint::RunStamp;
+pub(crate) use cordon::DiskContents;
 pub(crate) use dir::Dir;
 pub use last_run::PreviousRun;
 pub use open::{OpenError, OpenOutcome, OpenRequest};
@@ -77,6 +79,8 @@ pub struct LogDirs {
     kept: Mutex<settle::Kept>,
     /// The directories in which a call has exceeded its deadline and has not returned yet.
     stalled: watch::Sender<BTreeSet<PathBuf>>,
+    /// The entries of `cordoned.log.dirs` that are in effect.
+    cordon_entries: Mutex<Vec<String>>,
 }
 
 /// The disk usage and partitions of one log directory.
@@ -87,6 +91,7 @@ pub(crate) struct LogDirReport {
     pub partitions: Vec<Arc<Partition>>,
     /// The replicas that are moving to this directory.
     pub incoming: Vec<LogMove>,
+    pub is_cordoned: bool,
 }
 
 /// The health and the I/O statistics of one log directory.
@@ -138,6 +143,7 @@ impl LogDirs {
             strays: watch::Sender::new(None),
             kept: Mutex::default(),
             stalled: watch::Sender::default(),
+            cordon_entries: Mutex::default(),
         };
         for (disk, contents) in disks.into_iter().enumerate() {
             if let Some(bootstrap) = contents.other_bootstrap {
@@ -592,6 +598,7 @@ impl LogDirs {
             space: dir.space(),
             partitions: by_disk.remove(&disk).unwrap_or_default(),
             incoming: moves.iter().filter(|it| it.target == dir.path).cloned().collect(),
+            is_cordoned: dir.is_cordoned(),
         };
         self.dirs.iter().enumerate().map(report).collect()
     }

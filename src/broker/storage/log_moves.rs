@@ -42,7 +42,7 @@ impl Storage {
         index: PartitionIndex,
         target: &Path,
     ) -> Result<(), MoveError> {
-        self.log_dirs.check_target(target, 0)?;
+        let disk = self.log_dirs.check_target(target, 0)?;
         let topic = image.topics().named(topic).ok_or(MoveError::NoReplica)?.id;
         let partition =
             self.partitions.get(topic, index).ok_or_else(|| match self.partitions.offline_reason(topic, index) {
@@ -54,6 +54,7 @@ impl Storage {
             return Ok(());
         }
         if *partition.log_dir() != *target {
+            self.log_dirs.check_not_cordoned(disk)?;
             self.log_dirs.check_target(target, partition.size())?;
         }
         // A cancellation is queued too. If the canceled move finishes at this moment, the replica moves back.

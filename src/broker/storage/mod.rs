@@ -22,9 +22,10 @@ use tracing::{error, warn};
 
 use super::Partitions;
 use crate::log::LogError;
+use crate::metadata::Image;
 use crate::partition::{BrokerContext, Partition, PartitionError};
 use disk_workers::DiskWorkers;
-use log_dirs::{DiskIndex, LogDirs};
+use log_dirs::{DiskContents, DiskIndex, LogDirs};
 use relocation_state::LogMoves;
 
 /// A broker's disks, with their workers and the moves of replicas between them. It handles full and failed disks.
@@ -64,6 +65,12 @@ impl Storage {
     /// Returns the workers of the disk that holds a partition.
     pub(super) fn workers_of(&self, partition: &Partition) -> &DiskWorkers {
         &self.disks[self.log_dirs.disk_of(partition)]
+    }
+
+    /// Lists the data that would be lost with a log directory.
+    pub(super) async fn list_contents(&self, disk: DiskIndex, image: Arc<Image>) -> Result<DiskContents, LogError> {
+        let log_dirs = Arc::clone(&self.log_dirs);
+        self.disks[disk].inspector.call(move || log_dirs.list_contents(disk, &image)).await
     }
 
     /// Fails if the partition's log directory is full. Call this before work that must not fail halfway.

@@ -31,6 +31,8 @@ pub enum MoveError {
     UnknownDir,
     #[error("the broker has no replica of the partition")]
     NoReplica,
+    #[error("the target is cordoned")]
+    Cordoned,
     #[error("the target needs {needed} free bytes but has only {free}")]
     NoSpace { needed: u64, free: u64 },
     #[error("{0}")]

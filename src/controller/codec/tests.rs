@@ -87,6 +87,7 @@ fn commands() -> Vec<Command> {
         },
         Command::DropDeletedCopies { node, topics: vec![(TopicId(Uuid([1; 16])), vec![PartitionIndex(3)])] },
         Command::ReportDiskSize { node, epoch, bytes: 1 << 40 },
+        Command::ReportCordoned { node, epoch, is_cordoned: true },
         Command::ReportSchemaRegistry { node, epoch, is_enabled: true },
         Command::ReportLogDirs(ReportLogDirs {
             node,

@@ -269,6 +269,10 @@ impl ScriptRunner {
                 let node = args.node();
                 Command::ReportDiskSize { node, epoch: epoch_of(node), bytes: args.number("bytes")? }
             }
+            "cordon" | "uncordon" => {
+                let node = args.node();
+                Command::ReportCordoned { node, epoch: epoch_of(node), is_cordoned: verb == "cordon" }
+            }
             "registry" => {
                 let node = args.node();
                 Command::ReportSchemaRegistry { node, epoch: epoch_of(node), is_enabled: args.plain[1] == "on" }
@@ -537,6 +541,7 @@ impl Printer<'_> {
             MetadataRecord::NodeDraining { node, draining } => format!("NodeDraining {node} {draining}"),
             MetadataRecord::NodeReadmission { node, is_awaited } => format!("NodeReadmission {node} {is_awaited}"),
             MetadataRecord::NodeDiskSize { node, bytes } => format!("NodeDiskSize {node} {bytes}"),
+            MetadataRecord::NodeCordoned { node, is_cordoned } => format!("NodeCordoned {node} {is_cordoned}"),
             MetadataRecord::NodeSchemaRegistry { node, is_enabled } => {
                 format!("NodeSchemaRegistry {node} {is_enabled}")
             }

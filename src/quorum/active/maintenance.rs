@@ -140,9 +140,9 @@ fn is_enabled(image: &Image, settings: &ResolvedConfig) -> bool {
     set.map_or_else(|| settings.boolean(ENABLE), |value| value.trim().eq_ignore_ascii_case("true"))
 }
 
-/// Returns all brokers that are not being drained. Returns `None` if any of them is fenced or shutting down.
+/// Returns all brokers that may get new replicas. Returns `None` if any of them is fenced or shutting down.
 fn eligible_brokers(image: &Image) -> Option<Vec<NodeId>> {
-    let brokers = image.nodes().iter().filter(|node| node.is_broker() && !node.draining);
+    let brokers = image.nodes().assignable();
     brokers.map(|node| node.is_active().then_some(node.id)).collect()
 }
 

@@ -48,6 +48,7 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.Nodes/Drain", Cluster(Alter)),
     ("dohle.admin.v1.Nodes/CanStop", Cluster(Describe)),
     ("dohle.admin.v1.Nodes/DescribeDisks", Cluster(Describe)),
+    ("dohle.admin.v1.Nodes/DescribeDiskContents", Cluster(Describe)),
     ("dohle.admin.v1.Nodes/MoveReplica", Cluster(Alter)),
     ("dohle.admin.v1.Quorum/Status", Cluster(Describe)),
     ("dohle.admin.v1.Quorum/Change", Cluster(Alter)),

@@ -1,9 +1,11 @@
 //! The peer service through which a broker reports the sizes, offsets and traffic of the partitions that it leads.
+//! It also lists what remains on a disk that is being drained.
 //!
 //! Kafka's APIs cannot do this for the admin port: DescribeLogDirs needs a permission on the whole cluster, and no API
 //! returns traffic counters. The calling node has already checked its caller's ACLs (`admin/logs.rs`).
 
 use std::collections::BTreeSet;
+use std::path::Path;
 
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
@@ -11,7 +13,9 @@ use tonic::{Request, Response, Status};
 use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::leader_logs_server::{LeaderLogs, LeaderLogsServer};
-use crate::grpc::peer::{FollowersReply, FollowersRequest, LeaderLog, LeaderLogsReply, LeaderLogsRequest};
+use crate::grpc::peer::{
+    FollowersReply, FollowersRequest, LeaderLog, LeaderLogsReply, LeaderLogsRequest, ListDiskReply, ListDiskRequest,
+};
 use crate::partition::{Isolation, Partition, TrafficKind};
 use crate::quorum::SetOnce;
 use crate::server::kafka::PeerRequestHandler;
@@ -40,6 +44,25 @@ impl LeaderLogs for LeaderLogsService {
             progress.ok_or_else(|| Status::unavailable("this node does not lead the partition"))?;
         let end_offsets = ends.into_iter().map(|(node, end)| (node.0, end.0)).collect();
         Ok(Response::new(FollowersReply { end_offset: end.0, epoch_start_offset: start.0, end_offsets }))
+    }
+
+    async fn list_disk(&self, request: Request<ListDiskRequest>) -> Result<Response<ListDiskReply>, Status> {
+        let request = request.into_inner();
+        let broker = self.0.get()?.broker_for(&request.cluster_id)?.clone();
+        let Some(listed) = broker.list_disk_contents(Path::new(&request.path)).await else {
+            return Ok(Response::new(ListDiskReply::default()));
+        };
+        let contents = listed.map_err(|error| Status::failed_precondition(error.to_string()))?;
+        Ok(Response::new(ListDiskReply {
+            is_found: true,
+            replicas: contents.replicas,
+            offline_replicas: contents.offline_replicas,
+            deleted_replicas: contents.deleted_replicas,
+            deleted_topics: contents.deleted_topics.iter().map(ToString::to_string).collect(),
+            stray_replicas: contents.stray_replicas,
+            archives: contents.archives,
+            data_dir: contents.data_dir.display().to_string(),
+        }))
     }
 
     async fn describe(&self, request: Request<LeaderLogsRequest>) -> Result<Response<LeaderLogsReply>, Status> {

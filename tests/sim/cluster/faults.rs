@@ -191,9 +191,10 @@ const WEIGHTS: [(u64, FaultKind); 36] = [
 ];
 
 /// The weights of the faults that only the mixed suite has.
-const MIXED_WEIGHTS: [(u64, FaultKind); 5] = [
+const MIXED_WEIGHTS: [(u64, FaultKind); 6] = [
     (8, FaultKind::RemountedLeader),
     (8, FaultKind::RepairedDisk),
+    (5, FaultKind::Disk(DiskFault::Cordon)),
     (6, FaultKind::OtherMove),
     (10, FaultKind::Recovery),
     (6, FaultKind::Removal),
@@ -641,7 +642,7 @@ impl Action {
             self,
             Self::Start(_)
                 | Self::FreeDisk(_)
-                | Self::Disk(DiskAction::Respond(..) | DiskAction::Repair(_))
+                | Self::Disk(DiskAction::Respond(..) | DiskAction::Repair(_) | DiskAction::Uncordon(_))
                 | Self::Repair(_)
                 | Self::Release(_)
                 | Self::ResetLatency(_)

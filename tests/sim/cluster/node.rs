@@ -107,6 +107,8 @@ pub enum AdminOp {
     Remove { node: NodeId },
     /// Lets a removed node that has started again take replicas and vote.
     Readmit { node: NodeId },
+    /// Cordons one log directory of a node. `None` uncordons all of them.
+    Cordon { node: NodeId, dir: Option<&'static str> },
     /// Reassigns a partition to these replicas. `None` cancels its reassignment.
     Reassign { topic: &'static str, partition: PartitionIndex, replicas: Option<Vec<NodeId>> },
 }
@@ -128,6 +130,11 @@ impl AdminOp {
             }
             Self::Remove { node } => vec![Command::Remove { node }],
             Self::Readmit { node } => vec![Command::Readmit { node }],
+            Self::Cordon { node, dir } => {
+                let change = dir.map_or(ConfigOperation::Delete, |dir| ConfigOperation::Set(dir.to_owned()));
+                let operations = vec![("cordoned.log.dirs".to_owned(), change)];
+                vec![Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Node(node), operations))]
+            }
             Self::Reassign { topic, partition, replicas } => {
                 let change = Reassignment { topic: topic.to_owned(), partition, replicas };
                 let partitions = vec![change];

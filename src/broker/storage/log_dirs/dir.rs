@@ -30,6 +30,8 @@ pub(crate) struct Dir {
     pub(super) is_outdated: bool,
     /// Whether a call has been running for so long that new replicas should go to other disks.
     pub is_slow: AtomicBool,
+    /// Whether `cordoned.log.dirs` names the directory.
+    pub(super) is_cordoned: AtomicBool,
     /// Whether a call has exceeded its deadline and has not returned. Unlike a stall, this outlasts a failure.
     pub has_hung_call: AtomicBool,
     /// Notified when the checkpoint should be written before its interval ends.
@@ -59,6 +61,7 @@ impl Dir {
             is_unscanned: false,
             is_outdated: false,
             is_slow: AtomicBool::new(false),
+            is_cordoned: AtomicBool::new(false),
             has_hung_call: AtomicBool::new(false),
             checkpoint_due: Notify::new(),
             promised_bytes: AtomicU64::new(0),
@@ -85,6 +88,10 @@ impl Dir {
 
     pub fn is_usable(&self) -> bool {
         self.failure.get().is_none()
+    }
+
+    pub fn is_cordoned(&self) -> bool {
+        self.is_cordoned.load(Ordering::SeqCst)
     }
 
     pub(super) fn check_usable(&self) -> Result<(), LogError> {

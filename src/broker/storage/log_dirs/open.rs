@@ -101,7 +101,8 @@ impl LogDirs {
     /// Returns whether a copy is damaged and there is room to rebuild it. A copy that is itself an unfinished rebuild
     /// is not replaced, because a bad disk would otherwise fill up with attempts.
     fn can_replace(&self, entry: &Entry) -> bool {
-        let has_room = self.usable().any(|(_, dir)| dir.spare_bytes() > entry.bytes.unwrap_or(u64::MAX));
+        let needed = entry.bytes.unwrap_or(u64::MAX);
+        let has_room = self.usable().any(|(disk, dir)| self.takes_new_logs(disk) && dir.spare_bytes() > needed);
         entry.is_damaged && entry.state != LogState::Missing && has_room
     }
 
@@ -368,7 +369,8 @@ impl LogDirs {
         self.choose_in(&self.catalog(), full, 0, queued)
     }
 
-    /// Chooses the disk with the fewest logs, among those that respond and have room for `needed` bytes.
+    /// Chooses the disk with the fewest logs, among those that respond, are not cordoned and have room for `needed`
+    /// bytes.
     fn choose_in(
         &self,
         catalog: &Catalog,
@@ -386,7 +388,7 @@ impl LogDirs {
 
     fn has_room(&self, disk: DiskIndex, needed: u64) -> bool {
         let dir = &self.dirs[disk];
-        dir.is_usable() && (needed == 0 || dir.spare_bytes() > needed)
+        dir.is_usable() && self.takes_new_logs(disk) && (needed == 0 || dir.spare_bytes() > needed)
     }
 }
 

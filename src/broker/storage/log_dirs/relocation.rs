@@ -52,6 +52,7 @@ impl LogDirs {
     pub fn move_step(&self, relocation: &mut Relocation, max_bytes: u64) -> Result<Option<u64>, MoveError> {
         let target = &self.dirs[relocation.to];
         let partition = &relocation.partition;
+        self.check_not_cordoned(relocation.to)?;
         target.check_usable()?;
         target.check_present()?;
         target.measure_space();

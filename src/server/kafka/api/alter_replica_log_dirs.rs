@@ -5,6 +5,7 @@
 //! Errors (per partition):
 //! - LOG_DIR_NOT_FOUND: the path is not in `log.dirs`.
 //! - REPLICA_NOT_AVAILABLE: this broker has no replica of the partition.
+//! - INVALID_REPLICA_ASSIGNMENT: the target is in `cordoned.log.dirs`.
 //! - KAFKA_STORAGE_ERROR: the replica is offline, or the target has failed or lacks space.
 
 use std::collections::BTreeMap;
@@ -35,6 +36,7 @@ pub(crate) async fn handle(
         Ok(()) => ErrorCode::None,
         Err(MoveError::UnknownDir) => ErrorCode::LogDirNotFound,
         Err(MoveError::NoReplica) => ErrorCode::ReplicaNotAvailable,
+        Err(MoveError::Cordoned) => ErrorCode::InvalidReplicaAssignment,
         Err(MoveError::NoSpace { .. } | MoveError::Storage(_)) => ErrorCode::KafkaStorageError,
     };
     context.listener_context().cold_reads.call(move || respond(&request, start)).await

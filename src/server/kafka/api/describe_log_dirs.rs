@@ -1,7 +1,7 @@
 //! DescribeLogDirs (35), versions 1-5. Lists this broker's log directories and the sizes of their partitions.
 //!
 //! Both leader and follower replicas are listed, and a null topic list means all partitions. A replica that is moving
-//! is also listed under its target, as a future replica. No directory is reported as cordoned.
+//! is also listed under its target, as a future replica.
 //!
 //! Errors (per directory): KAFKA_STORAGE_ERROR if the directory has failed or its disk is unresponsive.
 
@@ -55,6 +55,7 @@ fn describe(dir: &LogDirReport, filter: Option<&BTreeSet<(&str, i32)>>) -> Descr
         topics: topics.collect(),
         total_bytes: dir.space.map_or(-1, |space| bytes(space.total)),
         usable_bytes: dir.space.map_or(-1, |space| bytes(space.free)),
+        is_cordoned: dir.is_cordoned,
         ..Default::default()
     }
 }

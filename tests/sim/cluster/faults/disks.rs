@@ -7,11 +7,12 @@ use std::path::Path;
 
 use turmoil::Sim;
 
-use super::{Action, FaultInjector, Schedule};
+use super::{Action, FaultInjector, Schedule, submit};
 use crate::cluster::Cluster;
 use crate::cluster::liveness::MAX_REACTION_TIME;
 use crate::cluster::monitor::{Loss, Monitor, host_of};
-use crate::cluster::node::{NAMES, SPARE_LOG_DIR};
+use crate::cluster::node::{AdminOp, NAMES, SPARE_LOG_DIR};
+use crate::hosts::node_at;
 use crate::world::rng::SharedRng;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -24,6 +25,8 @@ pub enum DiskFault {
     /// A disk fails, is still unreadable at the next start, and is repaired at a later one.
     LastingFailure,
     LogDirsChange,
+    /// An operator cordons a disk, which then takes no new logs, rebuilds or moves.
+    Cordon,
 }
 
 /// One step of a disk fault. The fields are the host and the log directory.
@@ -39,6 +42,8 @@ pub enum DiskAction {
     Add(usize),
     /// Kills the node and takes a disk out of its `log.dirs` for good.
     Remove(usize, &'static str),
+    Cordon(usize, &'static str),
+    Uncordon(usize),
 }
 
 impl FaultInjector {
@@ -82,6 +87,11 @@ impl FaultInjector {
             }
             DiskFault::LogDirsChange if self.rng.chance(40) => restart_after(DiskAction::Add(host)),
             DiskFault::LogDirsChange => restart_after(DiskAction::Remove(host, dir)),
+            DiskFault::Cordon => {
+                // The cordon lasts long enough for other faults to meet it.
+                let uncordon = Action::Disk(DiskAction::Uncordon(host));
+                vec![(0, Action::Disk(DiskAction::Cordon(host, dir))), (duration_ms + 5_000, uncordon)]
+            }
         }
     }
 
@@ -110,6 +120,11 @@ impl FaultInjector {
             DiskAction::Repair(host) => cluster.hosts[host].machine.disk.repair_dir(),
             DiskAction::Add(host) => self.change_log_dirs(sim, cluster, monitor, host, None),
             DiskAction::Remove(host, dir) => self.change_log_dirs(sim, cluster, monitor, host, Some(dir)),
+            DiskAction::Cordon(host, dir) => {
+                submit(cluster, monitor, AdminOp::Cordon { node: node_at(host), dir: Some(dir) });
+                *self.counts.entry("cordoned disks").or_default() += 1;
+            }
+            DiskAction::Uncordon(host) => submit(cluster, monitor, AdminOp::Cordon { node: node_at(host), dir: None }),
         }
     }
 
