@@ -5,6 +5,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::time::sleep;
 
+use super::disk_moves::fetch;
 use super::dry_run::DryRun;
 use super::rebalance::Progress;
 use super::render;
@@ -13,7 +14,7 @@ use super::usage::format_bytes;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
-use crate::grpc::admin::{DescribeNodeRequest, Disk, MoveReplicaRequest, NodeDisks};
+use crate::grpc::admin::{Disk, MoveReplicaRequest, NodeDisks};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
@@ -42,11 +43,6 @@ pub(crate) struct MoveReplicaArgs {
     no_wait: bool,
     #[command(flatten)]
     dry_run: DryRun,
-}
-
-async fn fetch(admin: &AdminClient, node_id: i32) -> Result<NodeDisks, CliError> {
-    let mut client = NodesClient::new(admin.channel()).max_decoding_message_size(usize::MAX);
-    admin.call(client.describe_disks(DescribeNodeRequest { node_id })).await
 }
 
 pub(super) async fn describe(args: DisksArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {

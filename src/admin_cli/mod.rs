@@ -4,6 +4,9 @@
 
 mod confirm;
 mod deleted_topics;
+mod disk_commands;
+mod disk_moves;
+mod disk_planner;
 mod disks;
 mod dry_run;
 mod failover;

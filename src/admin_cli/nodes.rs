@@ -1,10 +1,12 @@
-//! `dohle node list|disks|move-replica|can-stop|drain|undrain|decommission|remove|readmit`.
+//! `dohle node list|disks|move-replica|can-stop|drain|undrain|decommission|remove|readmit`. The commands that balance
+//! and drain disks are in `disk_commands.rs`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use tokio::time::sleep;
 
+use super::disk_commands::{self, BalanceDisksArgs, DrainDiskArgs};
 use super::disks::{self, DisksArgs, MoveReplicaArgs};
 use super::dry_run::DryRun;
 use super::rebalance::{MoveLimit, Progress, reassign, validate_emptying};
@@ -53,6 +55,29 @@ the replica is in. A restart of the broker also cancels it.
 Examples:
   dohle node move-replica 3 orders 0 --to /disk2/dohle")]
     MoveReplica(MoveReplicaArgs),
+    /// Move replicas between a broker's log directories until they are about equally full
+    #[command(after_help = "\
+Use this after you have added or replaced a disk. Partitions stay available. It is safe to press Ctrl-C and rerun.
+To limit the speed, set replica.alter.log.dirs.io.max.bytes.per.second for the node.
+
+Examples:
+  dohle node balance-disks 3 --dry-run
+  dohle node balance-disks 3")]
+    BalanceDisks(BalanceDisksArgs),
+    /// Move all replicas off a log directory; exit with status 5 if it is still not safe to remove
+    #[command(after_help = "\
+The directory is added to the node's cordoned.log.dirs, so it gets no new replicas, even after a restart, until you
+run `dohle node undrain-disk`. Partitions stay available. It is safe to press Ctrl-C and rerun.
+To limit the speed, set replica.alter.log.dirs.io.max.bytes.per.second for the node.
+
+Examples:
+  dohle node drain-disk 3 /disk2/dohle --dry-run
+  dohle node drain-disk 3 /disk2/dohle")]
+    DrainDisk(DrainDiskArgs),
+    /// Allow a drained log directory to take replicas again
+    #[command(after_help = "Examples:
+  dohle node undrain-disk 3 /disk2/dohle && dohle node balance-disks 3")]
+    UndrainDisk(DrainDiskArgs),
     /// Check whether a node can be stopped safely; exit with status 5 if it cannot
     #[command(after_help = "\
 Use this in scripts, Kubernetes hooks and systemd units. If the check fails, wait and try again.
@@ -203,6 +228,9 @@ pub(super) async fn run(
         }
         NodeCommand::Disks(args) => disks::describe(args, admin, output).await,
         NodeCommand::MoveReplica(args) => disks::move_replica(args, admin, output, console).await,
+        NodeCommand::BalanceDisks(args) => disk_commands::balance(args, admin, output, console).await,
+        NodeCommand::DrainDisk(args) => disk_commands::drain(args, admin, output, console).await,
+        NodeCommand::UndrainDisk(args) => disk_commands::undrain(args, admin, output).await,
         NodeCommand::Remove(args) => remove(args, admin, output, console).await,
         NodeCommand::Readmit { node, dry_run } => readmit(admin, node, dry_run, output).await,
     }

@@ -11,6 +11,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use tokio::time::sleep;
 
+use super::disk_moves::{DiskRebalance, WithDisks};
 use super::dry_run::DryRun;
 use super::target::AdminClient;
 use super::{join_ids, render};
@@ -144,12 +145,15 @@ pub(super) async fn run(
                 Sizes::new()
             });
             let first_plan = fetch_plan(admin, &[], &sizes).await?;
-            let moved = reassign(admin, &[], first_plan, limit, &mut Progress::new(console, output)).await?;
+            let mut progress = Progress::new(console, output);
+            let moved = reassign(admin, &[], first_plan, limit, &mut progress).await?;
+            let disks = DiskRebalance::apply(admin, &mut |line: &str| progress.report(line)).await?;
             let text = |moved: &RebalanceResult| match moved.partitions {
                 0 => "the cluster is already balanced\n".to_owned(),
                 count => format!("moved {count} partition(s); the cluster is balanced\n"),
             };
-            Ok(render(&moved, output, text))
+            let text = disks.format_result(text(&moved), moved.partitions > 0);
+            Ok(render(&WithDisks { brokers: moved, disks }, output, |_| text))
         }
     }
 }
@@ -163,7 +167,10 @@ async fn preview(dry_run: DryRun, admin: &AdminClient, output: Output) -> Result
     }
     let moves: Vec<PlannedMove> = plan.into_iter().map(|m| PlannedMove::new(m, &sizes)).collect();
     let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
-    Ok(render(&RebalancePlan::new(moves, &nodes), output, format_plan))
+    let brokers = RebalancePlan::new(moves, &nodes);
+    let disks = DiskRebalance::plan(admin).await?;
+    let text = disks.format_plan(format_plan(&brokers), !brokers.moves.is_empty());
+    Ok(render(&WithDisks { brokers, disks }, output, |_| text))
 }
 
 /// Validates the moves that would empty a broker. Returns the number of its replicas that would leave it or are already

@@ -5,6 +5,7 @@
 //! - `hanging_transactions.rs`, `topic_restore.rs`: transactions and topics after accidents.
 //! - `older_protocol.rs`: a cluster that accepts only transaction version 2.
 //! - `disks.rs`, `file_systems.rs`, `recovery.rs`: failed and full disks, other file systems, and crash recovery.
+//! - `disk_commands.rs`: balancing, draining and removing disks.
 //! - `storage_faults.rs`: elections and repairs after lost writes, damaged segments and hung disks.
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
 //! - `readmission.rs`: a removed node that starts again.
@@ -20,6 +21,7 @@
 mod checker;
 mod connect;
 mod console;
+mod disk_commands;
 mod disks;
 mod exactly_once;
 mod failover;

@@ -1,0 +1,294 @@
+//! `dohle node balance-disks|drain-disk|undrain-disk`.
+//!
+//! Draining a disk adds it to the node's `cordoned.log.dirs`, which survives restarts, and then moves its replicas. The
+//! command succeeds only if nothing is left that the node needs, so that a script can remove the disk afterwards.
+
+use std::path::Path;
+use std::slice;
+use std::time::Duration;
+
+use clap::Args;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use super::disk_moves::{NodeMoves, POLL_INTERVAL, fetch, format_moves, request_move, run_plans};
+use super::disk_planner::{plan_balance, plan_drain, takes_replicas};
+use super::dry_run::DryRun;
+use super::rebalance::Progress;
+use super::target::{AdminClient, render};
+use crate::base::error::format_hint;
+use crate::cli_core::console::{Console, Output, printable};
+use crate::cli_core::error::CliError;
+use crate::grpc::admin::configs_client::ConfigsClient;
+use crate::grpc::admin::nodes_client::NodesClient;
+use crate::grpc::admin::{AlterConfigRequest, DescribeDiskContentsRequest, Disk, DiskContents};
+
+const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
+
+/// How long a broker may take to apply a cordon, or to sync a moved log and release the old one.
+const BROKER_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[derive(Args)]
+pub(crate) struct BalanceDisksArgs {
+    /// Id of the broker
+    node: i32,
+    #[command(flatten)]
+    dry_run: DryRun,
+}
+
+#[derive(Args)]
+pub(crate) struct DrainDiskArgs {
+    /// Id of the broker
+    node: i32,
+    /// Log directory, as `dohle node disks` shows it
+    dir: String,
+    #[command(flatten)]
+    dry_run: DryRun,
+}
+
+/// The output of `dohle node drain-disk`.
+#[derive(Serialize)]
+struct DrainedDisk {
+    #[serde(flatten)]
+    moves: NodeMoves,
+    path: String,
+    /// The data in the directory after the moves or, in a dry run, before them.
+    contents: DiskContents,
+}
+
+/// The output of `dohle node undrain-disk`.
+#[derive(Serialize)]
+struct UndrainedDisk {
+    node_id: i32,
+    path: String,
+}
+
+pub(super) async fn balance(
+    BalanceDisksArgs { node: node_id, dry_run }: BalanceDisksArgs,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
+    let moves = if dry_run.is_set() {
+        let planned = NodeMoves { node_id, moves: plan_balance(&fetch(admin, node_id).await?.disks) };
+        validate_first_move(admin, &planned).await?;
+        planned
+    } else {
+        let mut progress = Progress::new(console, output);
+        run_plans(admin, node_id, &plan_balance, &mut |line: &str| progress.report(line)).await?
+    };
+    let text = if moves.moves.is_empty() {
+        format!("the disks of node {node_id} are already balanced\n")
+    } else if dry_run.is_set() {
+        format!("{}would move {} between the disks of node {node_id}\n", format_preview(&moves), moves.summarize())
+    } else {
+        format!("moved {} between the disks of node {node_id}\n", moves.summarize())
+    };
+    Ok(render(&moves, output, |_| text))
+}
+
+pub(super) async fn drain(
+    DrainDiskArgs { node: node_id, dir, dry_run }: DrainDiskArgs,
+    admin: &AdminClient,
+    output: Output,
+    console: &mut Console,
+) -> Result<String, CliError> {
+    let disks = fetch(admin, node_id).await?.disks;
+    let path = find_disk(node_id, &disks, &dir)?.path.clone();
+    let planned = plan_checked_drain(node_id, &disks, &path)?;
+    set_cordoned(admin, node_id, &disks, &path, true, dry_run).await?;
+    let name = printable(&path);
+    if dry_run.is_set() {
+        validate_first_move(admin, &planned).await?;
+        let contents = fetch_contents(admin, node_id, &path).await?;
+        let mut text = format!("{}would cordon {name} and move {}\n", format_preview(&planned), planned.summarize());
+        for (leftover, _) in list_leftovers(node_id, &name, &contents) {
+            text += &format!("it would still hold {leftover}\n");
+        }
+        return Ok(render(&DrainedDisk { moves: planned, path, contents }, output, |_| text));
+    }
+
+    let mut progress = Progress::new(console, output);
+    let plan = |disks: &[Disk]| plan_drain(disks, &path).moves;
+    let moves = run_plans(admin, node_id, &plan, &mut |line: &str| progress.report(line)).await?;
+    let contents = wait_for_release(admin, node_id, &path, &mut progress).await?;
+    check_removable(&moves, &name, &contents)?;
+
+    let hint = format_hint(&format!(
+        "remove it from log.dirs and restart the node. Make sure that the data directory, {}, is on another disk",
+        printable(&contents.data_dir)
+    ));
+    let text = format!("moved {}; {name} of node {node_id} is cordoned and empty{hint}\n", moves.summarize());
+    Ok(render(&DrainedDisk { moves, path, contents }, output, |_| text))
+}
+
+pub(super) async fn undrain(
+    DrainDiskArgs { node: node_id, dir, dry_run }: DrainDiskArgs,
+    admin: &AdminClient,
+    output: Output,
+) -> Result<String, CliError> {
+    let disks = fetch(admin, node_id).await?.disks;
+    let path = find_disk(node_id, &disks, &dir)?.path.clone();
+    set_cordoned(admin, node_id, &disks, &path, false, dry_run).await?;
+    let name = printable(&path);
+    let text = if dry_run.is_set() {
+        format!("{name} of node {node_id} would take replicas again\n")
+    } else {
+        let hint = format_hint(&format!("run `dohle node balance-disks {node_id}` to move some to it"));
+        format!("{name} of node {node_id} takes replicas again{hint}\n")
+    };
+    Ok(render(&UndrainedDisk { node_id, path }, output, |_| text))
+}
+
+fn format_preview(planned: &NodeMoves) -> String {
+    if planned.moves.is_empty() { String::new() } else { format_moves(slice::from_ref(planned)) + "\n" }
+}
+
+/// Checks that the caller may move replicas. One move is enough, because all of them need the same permission.
+async fn validate_first_move(admin: &AdminClient, planned: &NodeMoves) -> Result<(), CliError> {
+    let Some(first) = planned.moves.first() else { return Ok(()) };
+    request_move(admin, planned.node_id, first, true).await.map(drop)
+}
+
+fn find_disk<'a>(node_id: i32, disks: &'a [Disk], dir: &str) -> Result<&'a Disk, CliError> {
+    disks.iter().find(|disk| Path::new(&disk.path) == Path::new(dir)).ok_or_else(|| {
+        let message = format!("node {node_id} has no log directory {}", printable(dir));
+        CliError::not_found(message).with_hint(format!("run `dohle node disks {node_id}`"))
+    })
+}
+
+/// Plans the moves that empty a directory. Fails if the broker's other directories cannot take all of its replicas.
+fn plan_checked_drain(node_id: i32, disks: &[Disk], path: &str) -> Result<NodeMoves, CliError> {
+    let name = printable(path);
+    if find_disk(node_id, disks, path)?.is_failed {
+        let message = format!("{name} has failed, so nothing can be moved off it");
+        return Err(CliError::refused(message).with_hint(format!("run `dohle explain node {node_id}`")));
+    }
+    let plan = plan_drain(disks, path);
+    let has_other_disk = disks.iter().any(|disk| takes_replicas(disk) && disk.path != path);
+    let message = if !has_other_disk {
+        format!("node {node_id} has no log directory other than {name} that takes replicas")
+    } else if plan.unplaced > 0 {
+        format!("the other log directories of node {node_id} have no room for {} replica(s) of {name}", plan.unplaced)
+    } else {
+        return Ok(NodeMoves { node_id, moves: plan.moves });
+    };
+    let hint = format!("add a disk, or run `dohle node drain {node_id}` to move the replicas to other brokers");
+    Err(CliError::refused(message).with_hint(hint))
+}
+
+/// Cordons or uncordons one directory, and waits until the broker has applied that.
+async fn set_cordoned(
+    admin: &AdminClient,
+    node_id: i32,
+    disks: &[Disk],
+    path: &str,
+    is_cordoned: bool,
+    dry_run: DryRun,
+) -> Result<(), CliError> {
+    // The list comes from the broker, so it covers a startup value or a `*`. An empty list is stored too, because
+    // unsetting the key would bring the startup value back.
+    let cordoned = disks.iter().filter(|disk| if disk.path == path { is_cordoned } else { disk.is_cordoned });
+    let list = cordoned.map(|disk| disk.path.as_str()).collect::<Vec<_>>().join(",");
+    let request = AlterConfigRequest {
+        node_id: Some(node_id),
+        set: [(CORDONED_LOG_DIRS.to_owned(), list)].into(),
+        validate_only: dry_run.is_set(),
+        ..AlterConfigRequest::default()
+    };
+    admin.call(ConfigsClient::new(admin.channel()).alter(request)).await?;
+    if dry_run.is_set() {
+        return Ok(());
+    }
+
+    let deadline = Instant::now() + BROKER_TIMEOUT;
+    while find_disk(node_id, &fetch(admin, node_id).await?.disks, path)?.is_cordoned != is_cordoned {
+        if Instant::now() >= deadline {
+            let message = format!("node {node_id} has not applied the new value of {CORDONED_LOG_DIRS}");
+            let hint = format!("run `dohle config get {CORDONED_LOG_DIRS} --node {node_id}`");
+            return Err(CliError::failed(message).with_hint(hint));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+async fn fetch_contents(admin: &AdminClient, node_id: i32, path: &str) -> Result<DiskContents, CliError> {
+    let request = DescribeDiskContentsRequest { node_id, path: path.to_owned() };
+    admin.call(NodesClient::new(admin.channel()).describe_disk_contents(request)).await
+}
+
+/// Returns a directory's contents once the broker no longer uses a log in it. The source of a move stays in use until
+/// the target is synced, because it has the only durable copy of some records.
+async fn wait_for_release(
+    admin: &AdminClient,
+    node_id: i32,
+    path: &str,
+    progress: &mut Progress<'_>,
+) -> Result<DiskContents, CliError> {
+    let deadline = Instant::now() + BROKER_TIMEOUT;
+    loop {
+        let contents = fetch_contents(admin, node_id, path).await?;
+
+        // The directory must still be cordoned after it was listed, or it could have received a replica since.
+        let disks = fetch(admin, node_id).await?.disks;
+        let disk = find_disk(node_id, &disks, path)?;
+        plan_checked_drain(node_id, &disks, path)?;
+        let is_interrupted = !disk.is_cordoned || !disk.replicas.is_empty();
+        if contents.replicas == 0 && !is_interrupted {
+            return Ok(contents);
+        }
+        if is_interrupted || Instant::now() >= deadline {
+            let name = printable(path);
+            let message = format!("{name} of node {node_id} is still in use, or is no longer cordoned");
+            let hint = format!("run `dohle node drain-disk {node_id} {name}` again");
+            return Err(CliError::failed(message).with_hint(hint));
+        }
+        progress.report(&format!("node {node_id}: waiting for the moved logs to be synced"));
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Fails if the drained directory still has data that moves do not cover.
+fn check_removable(moves: &NodeMoves, name: &str, contents: &DiskContents) -> Result<(), CliError> {
+    let node_id = moves.node_id;
+    let (leftovers, hints): (Vec<String>, Vec<String>) = list_leftovers(node_id, name, contents).into_iter().unzip();
+    if leftovers.is_empty() {
+        return Ok(());
+    }
+    let message = format!(
+        "moved {}, but {name} of node {node_id} is not safe to remove, because it still holds {}",
+        moves.summarize(),
+        leftovers.join(" and ")
+    );
+    let error = hints.into_iter().fold(CliError::refused(message), |error, hint| error.with_hint(hint));
+    Err(error.with_hint(format!("run `dohle node drain-disk {node_id} {name}` to check again")))
+}
+
+/// Describes each kind of data in a directory that cannot be moved, with the way to deal with it.
+fn list_leftovers(node_id: i32, name: &str, contents: &DiskContents) -> Vec<(String, String)> {
+    let DiskContents { offline_replicas, deleted_replicas, stray_replicas, archives, .. } = *contents;
+    let mut leftovers = Vec::new();
+    if offline_replicas > 0 {
+        let hint = format!("run `dohle explain node {node_id}` to see why they are offline");
+        leftovers.push((format!("{offline_replicas} offline replica(s)"), hint));
+    }
+    if deleted_replicas > 0 {
+        let topics = contents.deleted_topics.join(", ");
+        let hint = "restore or purge the deleted topics, or wait until they expire; see `dohle topic list --deleted`";
+        leftovers.push((format!("{deleted_replicas} replica(s) of deleted topics ({topics})"), hint.to_owned()));
+    }
+    if stray_replicas > 0 {
+        let hint = "adopt or purge the strays; see `dohle stray list`";
+        leftovers.push((format!("{stray_replicas} stray replica(s)"), hint.to_owned()));
+    }
+    if archives > 0 {
+        let hint = format!("delete {name}/truncated once all partitions are healthy, or copy it to another disk");
+        leftovers.push((format!("{archives} archived log(s)"), hint));
+    }
+    if contents.has_data_dir {
+        let hint = format!("run `dohle node decommission {node_id}`, and replace the whole node");
+        leftovers.push(("the node's data directory".to_owned(), hint));
+    }
+    leftovers
+}
