@@ -67,7 +67,17 @@ pub(super) fn cluster(
         strays: strays(image),
         security: None,
         election_waits: election_waits(image),
+        displaced_leaders: count_displaced_leaders(image),
     }
+}
+
+/// Counts the partitions that should return to their preferred leader. A draining or full node gets none back.
+fn count_displaced_leaders(image: &Image) -> u64 {
+    let is_displaced = |partition: &Partition| {
+        let preferred = partition.preferred_leader();
+        partition.state.leader != Some(preferred) && image.nodes().get(preferred).is_some_and(Node::accepts_load)
+    };
+    image.topics().iter().flat_map(Topic::partitions).filter(|(_, partition)| is_displaced(partition)).count() as u64
 }
 
 /// The most partitions whose wait a status explains. `dohle explain cluster` groups all of them by their cause.
@@ -302,9 +312,9 @@ pub(super) fn summary(image: &Image, topic: &Topic) -> proto::TopicSummary {
     }
 }
 
-/// Returns the replication factor of the topic's first partition.
+/// Returns the replication factor of the topic's first partition. Replicas that are being added do not count yet.
 pub(super) fn replication_factor(topic: &Topic) -> u32 {
-    topic.partition(PartitionIndex(0)).map_or(0, |partition| partition.replicas.len() as u32)
+    topic.partition(PartitionIndex(0)).map_or(0, |partition| partition.original_replicas().count() as u32)
 }
 
 pub(super) fn topic(image: &Image, topic: &Topic) -> proto::Topic {

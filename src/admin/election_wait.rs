@@ -134,6 +134,6 @@ fn suggest_remedy(image: &Image, located: Located<'_>, reason: WaitReason, nodes
     if !partition.replicas.iter().copied().any(can_lead) {
         return Some(safe);
     }
-    let command = "kafka-leader-election --bootstrap-server HOST:PORT --election-type unclean";
-    Some(format!("{safe}; or, to accept a loss of records, run `{command} --topic {} --partition {index}`", topic.name))
+    let command = format!("dohle partition elect {}-{index} --unclean", topic.name);
+    Some(format!("{safe}; or, to accept a loss of records, run `{command}`"))
 }

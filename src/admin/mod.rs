@@ -63,6 +63,7 @@ mod users;
 mod changes;
 mod convert;
 mod election_wait;
+mod elections;
 mod handle;
 mod held_lists;
 mod history;

@@ -1,22 +1,29 @@
-//! The `Partitions` service, which lists partitions, and plans and starts their reassignment.
+//! The `Partitions` service, which lists partitions, plans and starts their reassignment, and elects their leaders.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
 
 use super::handle::NodeHandle;
 use super::topics::{origin, unexpected_reply};
-use super::{convert, topics};
+use super::{convert, elections, topics};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::config::ResolvedConfig;
+use crate::config::internal_topics::InternalTopic;
 use crate::controller;
 use crate::controller::{AlterReassignments, Command, PartitionOutcome, Reply};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::partitions_server::Partitions;
 use crate::grpc::admin::{
-    ListPartitionsRequest, Partition, PlanRequest, ReassignReply, ReassignRequest, Reassignment, RejectedReassignment,
+    ElectReply, ElectRequest, ListPartitionsRequest, Partition, PlanReplicationRequest, PlanRequest, ReassignReply,
+    ReassignRequest, Reassignment, RejectedReassignment,
 };
+use crate::grpc::join_hints;
 use crate::grpc::limits::MAX_REBALANCE_SIZES;
 use crate::metadata::Image;
+use crate::metadata::partitions::MAX_REPLICAS;
+use crate::metadata::topics::Topic;
 use crate::server::audit::Outcome;
 use crate::server::http_auth::Caller;
 
@@ -64,34 +71,116 @@ impl Partitions for PartitionsService {
         self.node.stream_from_worker(planned.into_iter()).map(Response::new)
     }
 
+    async fn plan_replication(
+        &self,
+        request: Request<PlanReplicationRequest>,
+    ) -> Result<Response<ResponseStream<Reassignment>>, Status> {
+        let caller = Caller::of(&request)?;
+        let PlanReplicationRequest { topic: name, replicas } = request.into_inner();
+        let replicas = replicas as usize;
+        if !(1..=MAX_REPLICAS).contains(&replicas) {
+            return Err(Status::invalid_argument(format!("a partition must have 1 to {MAX_REPLICAS} replicas")));
+        }
+        let image = self.node.image()?;
+        let topic = topics::find_topic(&image, &caller, &name)?;
+        check_replication_factor(&image, topic, replicas, self.node.broker()?.settings())?;
+
+        let plan = move |image: &Image| -> Result<Vec<Reassignment>, Status> {
+            let Some(topic) = image.topics().named(&name) else { return Ok(Vec::new()) };
+            let moves = controller::plan_replication_factor(image, topic, replicas);
+            let moves = moves.map_err(|index| cannot_replicate(topic, index, replicas))?;
+            Ok(moves.into_iter().map(|it| to_reassignment(image, it)).collect())
+        };
+        let planned = self.node.read_on_worker(&image, plan).await??;
+        self.node.stream_from_worker(planned.into_iter()).map(Response::new)
+    }
+
+    async fn elect(&self, request: Request<ElectRequest>) -> Result<Response<ElectReply>, Status> {
+        elections::elect(&self.node, request).await
+    }
+
     async fn reassign(&self, request: Request<ReassignRequest>) -> Result<Response<ReassignReply>, Status> {
         let origin = origin(&request, "Partitions/Reassign");
         let caller = Caller::of(&request)?;
         let image = self.node.image()?;
-        let ReassignRequest { partitions, validate_only } = request.into_inner();
-        let (outdated, partitions): (Vec<_>, Vec<_>) = partitions.into_iter().partition(|it| is_outdated(&image, it));
-        let partitions = partitions.into_iter().map(|it| controller::Reassignment {
-            topic: it.topic,
-            partition: PartitionIndex(it.partition),
-            replicas: Some(it.replicas.into_iter().map(NodeId).collect()),
-        });
-        let alter = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor: false };
+        let ReassignRequest { partitions: requested, throttle, cancel, validate_only } = request.into_inner();
+        let mut rejected = Vec::new();
+        let mut partitions = Vec::new();
+        for it in requested {
+            if let Some(reason) = find_objection(&image, &it, cancel) {
+                rejected.push(RejectedReassignment { topic: it.topic, partition: it.partition, reason });
+                continue;
+            }
+            let replicas = (!cancel).then(|| it.replicas.iter().copied().map(NodeId).collect());
+            let partition = PartitionIndex(it.partition);
+            partitions.push(controller::Reassignment { topic: it.topic, partition, replicas });
+        }
+        let throttle = NonZeroU64::new(throttle);
+        let alter = AlterReassignments { partitions, keeps_replication_factor: false, throttle };
         let reply = self.node.submit_or_validate(Command::AlterReassignments(alter), &origin, validate_only).await?;
         let Reply::PartitionOutcomes(outcomes) = reply else { return Err(unexpected_reply()) };
         for accepted in outcomes.iter().filter(|it| it.outcome.is_ok()) {
             caller.results.set_partition(&accepted.topic, accepted.partition.0, Outcome::Ok);
         }
-        let outdated = outdated.into_iter().map(|it| RejectedReassignment {
-            topic: it.topic,
-            partition: it.partition,
-            reason: "the partition's replicas have changed since the plan was made".to_owned(),
-        });
-        let rejected: Vec<_> = outdated.chain(outcomes.into_iter().filter_map(to_rejection)).collect();
+        rejected.extend(outcomes.into_iter().filter_map(to_rejection));
         for rejection in &rejected {
             caller.results.set_partition(&rejection.topic, rejection.partition, Outcome::Failed);
         }
         Ok(Response::new(ReassignReply { rejected }))
     }
+}
+
+/// Fails if a topic must not be given as few as `replicas` replicas.
+fn check_replication_factor(
+    image: &Image,
+    topic: &Topic,
+    replicas: usize,
+    settings: &ResolvedConfig,
+) -> Result<(), Status> {
+    if topic.partitions().all(|(_, partition)| partition.original_replicas().count() <= replicas) {
+        return Ok(());
+    }
+    let name = &topic.name;
+    if let Some(min_isr) = image.configs().min_insync_replicas(topic.id).filter(|min_isr| *min_isr > replicas) {
+        let message = format!("topic {name} needs {min_isr} replicas, because min.insync.replicas is {min_isr}");
+        let hint = format!("to accept fewer copies, run `dohle topic alter {name} -c min.insync.replicas={replicas}`");
+        return Err(Status::failed_precondition(join_hints(message, [hint])));
+    }
+
+    // The controller adds replicas to an internal topic until it has the configured number, and would undo the change.
+    let internal = InternalTopic::ALL.into_iter().find(|it| it.name == &**name && image.is_internal_topic(name));
+    let configured = internal.map_or(0, |internal| settings.number(internal.replicas));
+    if configured > replicas as i64 {
+        let message = format!("the nodes are configured to keep {configured} replicas of the internal topic {name}");
+        let hint = "lower that setting on all nodes first; run `dohle config list` to find its name";
+        return Err(Status::failed_precondition(join_hints(message, [hint])));
+    }
+    Ok(())
+}
+
+fn cannot_replicate(topic: &Topic, index: PartitionIndex, replicas: usize) -> Status {
+    let name = format!("{}-{index}", topic.name);
+    let message = format!(
+        "cannot give {name} {replicas} replica(s): too few brokers are active and not draining, or the partition is \
+         waiting for a recovery or has a replica on a removed node"
+    );
+    let hint = format!("run `dohle node list` and `dohle explain partition {name}`");
+    Status::failed_precondition(join_hints(message, [hint]))
+}
+
+/// Returns why a reassignment is not passed on to the controller, if there is a reason.
+fn find_objection(image: &Image, requested: &Reassignment, cancel: bool) -> Option<String> {
+    if is_outdated(image, requested) {
+        return Some("the partition's replicas have changed since the plan was made".to_owned());
+    }
+
+    // The controller would cap `min.insync.replicas` at the new number of replicas, and so weaken it without notice.
+    let topic = image.topics().named(&requested.topic).filter(|_| !cancel)?;
+    let partition = topic.partition(PartitionIndex(requested.partition))?;
+    let min_isr = image.configs().min_insync_replicas(topic.id)?;
+    let present = partition.original_replicas().count().min(partition.after_reassignment().replicas.len());
+    let is_too_few = requested.replicas.len() < min_isr.min(present);
+    is_too_few.then(|| format!("it would have fewer replicas than min.insync.replicas, which is {min_isr}"))
 }
 
 /// Returns whether the partition's replicas have changed since the reassignment was planned.

@@ -52,6 +52,9 @@ pub(crate) struct StatusArgs {
     /// Also wait until at least this many brokers have joined
     #[arg(long, value_name = "N", default_value_t = 1, requires = "wait")]
     brokers: usize,
+    /// Also wait until partitions have returned to their preferred leaders
+    #[arg(long, requires = "wait")]
+    leaders: bool,
 }
 
 #[derive(Args)]
@@ -97,7 +100,10 @@ pub(super) async fn print_status(
 ) -> Result<(), CliError> {
     let address = target.address(host::environment());
     let status = if args.wait {
-        let broker_check = |status: &ClusterStatus| readiness::check_broker_count(status, args.brokers);
+        let broker_check = |status: &ClusterStatus| {
+            let leaders = readiness::check_leaders(status).filter(|_| args.leaders);
+            readiness::check_broker_count(status, args.brokers).or(leaders)
+        };
         readiness::wait(&address, world, Duration::from_secs(args.timeout.into()), broker_check).await?
     } else {
         readiness::fetch_status(&address, world).await?

@@ -13,6 +13,7 @@ mod failover;
 mod listing;
 mod login;
 mod target;
+mod throttle;
 
 mod acls;
 mod audit;
@@ -24,6 +25,7 @@ mod groups;
 mod health;
 mod nodes;
 mod operator;
+mod partitions;
 mod quorum;
 mod quotas;
 mod readiness;
@@ -79,6 +81,8 @@ pub(crate) enum AdminCommand {
     Node(WithTarget<nodes::NodeCommand>),
     /// Balance partition replicas across brokers
     Rebalance(WithTarget<rebalance::RebalanceCommand>),
+    /// Move a partition, or elect partition leaders
+    Partition(WithTarget<partitions::PartitionCommand>),
     /// Create, list, describe, alter and delete topics
     Topic(WithTarget<topics::TopicCommand>),
     /// List, register, check and delete the schemas in the built-in schema registry
@@ -181,6 +185,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Quorum(args) => quorum::run(args.command, &admin, output, console).await?,
         AdminCommand::Node(args) => nodes::run(args.command, &admin, output, console).await?,
         AdminCommand::Rebalance(args) => rebalance::run(args.command, &admin, output, console).await?,
+        AdminCommand::Partition(args) => partitions::run(args.command, &admin, output, console).await?,
         AdminCommand::Topic(args) => topics::run(args.command, &admin, world, output, console).await?,
         AdminCommand::Schema(args) => schemas::run(args.command, &admin, world, output, console).await?,
         AdminCommand::Top(args) => return top::run(&args, &admin, world, console).await,
@@ -214,7 +219,7 @@ impl AdminCommand {
             Self::Group(_) => Some("group"),
             Self::Explain(args) => Some(args.command.resource()),
             Self::Schema(_) => Some("schema"),
-            Self::Top(_) => Some("topic"),
+            Self::Top(_) | Self::Partition(_) => Some("topic"),
             Self::Stray(_) => Some("stray"),
             Self::Transaction(_) => Some("transaction"),
             Self::User(_) => Some("user"),
@@ -234,6 +239,7 @@ impl AdminCommand {
             Self::Metadata(args) => &args.target,
             Self::Node(args) => &args.target,
             Self::Rebalance(args) => &args.target,
+            Self::Partition(args) => &args.target,
             Self::Topic(args) => &args.target,
             Self::Schema(args) => &args.target,
             Self::Top(args) => &args.target,

@@ -95,6 +95,7 @@ The node gets no new replicas, even after a restart, until you run `dohle node u
 
 Examples:
   dohle node drain 3
+  dohle node drain 3 --throttle 50MB/s
   dohle node drain 3 --leaders-only  # Prepare for a restart or an upgrade")]
     Drain(DrainArgs),
     /// Allow a drained node to take leaders and replicas again; run `dohle rebalance apply` to move some back
@@ -281,7 +282,7 @@ async fn preview_drain(admin: &AdminClient, node_id: i32, leaders_only: bool) ->
                 "{stuck} replica(s) would remain on node {node_id}: every eligible broker already has a replica of \
                  those partitions"
             );
-            let hint = "add a broker or lower the replication factor of those topics";
+            let hint = "add a broker, or run `dohle topic set-replication-factor TOPIC N` for those topics";
             return Err(CliError::refused(message).with_hint(hint));
         }
         text += &format!("would move {} replica(s) to other brokers\n", node.replicas);
@@ -360,7 +361,7 @@ async fn move_replicas(
          partitions",
         node.replicas
     );
-    let remedy = "add a broker or lower the replication factor of those topics";
+    let remedy = "add a broker, or run `dohle topic set-replication-factor TOPIC N` for those topics";
     let meanwhile = format!(
         "until you run `dohle node undrain {node_id}`, the node leads only partitions that no other node can lead"
     );

@@ -55,6 +55,13 @@ pub(super) fn check_broker_count(status: &ClusterStatus, expected: usize) -> Opt
     (joined < expected).then(|| format!("only {joined} of {expected} brokers have joined"))
 }
 
+/// Returns a problem description if some partitions have yet to return to their preferred leaders.
+pub(super) fn check_leaders(status: &ClusterStatus) -> Option<String> {
+    let count = status.displaced_leaders;
+    let remedy = "`dohle partition elect --all` returns them at once";
+    (count > 0).then(|| format!("{count} partition(s) are not led by their preferred leader; {remedy}"))
+}
+
 /// Polls until the cluster is healthy and `extra_check` reports no problem. Connection errors are retried.
 pub(super) async fn wait(
     address: &AdminAddress,

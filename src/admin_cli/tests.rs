@@ -165,6 +165,7 @@ fn formats_cluster_status() {
         partitions_awaiting_recovery: 0,
         awaited_brokers: Vec::new(),
         election_waits: Vec::new(),
+        displaced_leaders: 0,
         security: Some(proto::SecuritySummary { stage: "locked".into(), unconfirmed: vec![2], ..Default::default() }),
         responder_id: Some(1),
         applied_index: 1234,

@@ -52,6 +52,8 @@ Examples:
     Alter(topic_changes::AlterArgs),
     /// Add partitions to a topic
     AddPartitions(topic_changes::AddPartitionsArgs),
+    /// Change the number of replicas of a topic's partitions
+    SetReplicationFactor(super::partitions::ReplicationFactorArgs),
     /// Permanently delete a topic's oldest records
     Trim(topic_changes::TrimArgs),
     /// Bring back a deleted topic with its records, settings and group offsets, during the grace period
@@ -133,6 +135,9 @@ pub(super) async fn run(
         }
         TopicCommand::Alter(args) => topic_changes::alter(args, admin, output, console).await,
         TopicCommand::AddPartitions(args) => topic_changes::add_partitions(args, admin, output).await,
+        TopicCommand::SetReplicationFactor(args) => {
+            super::partitions::set_replication_factor(args, admin, output, console).await
+        }
         TopicCommand::Trim(args) => topic_changes::trim(args, admin, world, output, console).await,
         TopicCommand::Restore(args) => deleted_topics::restore(args, admin, output, console).await,
         TopicCommand::Purge { args, yes } => deleted_topics::purge(args, yes, admin, output, console).await,

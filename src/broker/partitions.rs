@@ -203,7 +203,7 @@ impl Partitions {
 
     /// Passes changed topic settings to the local partitions, along with their leader or follower roles.
     pub(crate) fn configure(&self, image: &Image, delta: &Delta) {
-        self.context.copy_throttle.on_metadata(image, self.context.me);
+        self.context.copy_throttle.on_metadata(image, delta, self.context.me);
         self.log_dirs.update_cordons(image, &self.node);
         if delta.configs.is_empty() {
             return;

@@ -124,12 +124,6 @@ pub(super) const STATIC: &[Key] = &scoped(
 pub(super) const PER_BROKER: &[Key] = &scoped(
     Scope::PerBroker,
     [
-        long("leader.replication.throttled.rate", LONG_MAX)
-            .at_least(0)
-            .doc("Maximum bytes per second that a broker sends to replicas being added by a reassignment."),
-        long("follower.replication.throttled.rate", LONG_MAX)
-            .at_least(0)
-            .doc("Maximum bytes per second that a broker receives for replicas being added by a reassignment."),
         long("replica.alter.log.dirs.io.max.bytes.per.second", LONG_MAX)
             .at_least(0)
             .doc("Maximum bytes per second for moving replicas between the log directories of a broker."),
@@ -144,6 +138,14 @@ pub(super) const PER_BROKER: &[Key] = &scoped(
 pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
     Scope::ClusterWide,
     [
+        long("leader.replication.throttled.rate", LONG_MAX).at_least(0).doc(
+            "Maximum bytes per second that a broker sends to replicas that are not in sync, because they are being \
+             added, rebuilt or are catching up. Partitions below min.insync.replicas are exempt.",
+        ),
+        long("follower.replication.throttled.rate", LONG_MAX).at_least(0).doc(
+            "Maximum bytes per second that a broker receives for replicas that are not in sync, because they are \
+             being added, rebuilt or are catching up. Partitions below min.insync.replicas are exempt.",
+        ),
         text("dohle.durability", "replicated").one_of(DURABILITY).doc(
             "Default durability of acknowledged writes, for topics that do not set their own: replicated, interval \
              or fsync.",

@@ -697,12 +697,10 @@ fn explain_outputs_json() {
 fn list_shows_every_key_with_an_effect_in_aligned_columns() {
     let report = list(Some(Scope::PerBroker), Format::Text);
     assert_eq!(
-        report.output.lines().take(4).collect::<Vec<_>>().join("\n"),
+        report.output.lines().take(2).collect::<Vec<_>>().join("\n"),
         "\
 NAME                                            TYPE      SCOPE       DYNAMIC  DEFAULT
-dohle.quorum.member                             string    per-broker  yes      auto
-follower.replication.throttled.rate             long      per-broker  yes      9223372036854775807
-leader.replication.throttled.rate               long      per-broker  yes      9223372036854775807"
+dohle.quorum.member                             string    per-broker  yes      auto"
     );
     let with_effect = table::all().count() - table::ignored_keys().count();
     assert_eq!(list(None, Format::Text).output.lines().count(), with_effect + 1);

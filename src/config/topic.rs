@@ -148,10 +148,10 @@ pub(super) const KEYS: &[Key] = &scoped(
         // Replication throttling.
         list("leader.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Replicas to throttle in Kafka. Dohle always throttles the replicas that a reassignment adds."),
+            .doc("Replicas to throttle in Kafka. Dohle always throttles the replicas that are not in sync."),
         list("follower.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Replicas to throttle in Kafka. Dohle always throttles the replicas that a reassignment adds."),
+            .doc("Replicas to throttle in Kafka. Dohle always throttles the replicas that are not in sync."),
         // Dohle has no tiered storage. These keys are declared because Kafka's tools request every topic key.
         boolean("remote.storage.enable", false)
             .one_of(&["false"])

@@ -26,6 +26,7 @@ use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, Rep
 use bytes::Bytes;
 use proto::submit_reply::Result as Kind;
 use proto::submit_request::Command as Request;
+use std::num::NonZeroU64;
 
 /// Encodes a command for the active controller. Returns `None` for commands that are internal to the controller.
 pub(crate) fn encode_command(command: &Command) -> Option<Request> {
@@ -546,6 +547,7 @@ fn decode_partition(it: proto::Partition) -> Partition {
         flushed: ReplicaSet(it.flushed),
         adding: ReplicaSet(it.adding),
         removing: ReplicaSet(it.removing),
+        throttle: None, // leaders take it from the metadata
     };
     Partition { replicas: nodes(it.replicas).into(), state }
 }
@@ -579,7 +581,8 @@ fn encode_reassignments(it: &AlterReassignments) -> proto::AlterReassignments {
         replicas: it.replicas.as_ref().map(|replicas| proto::ReplicaList { replicas: node_ids(replicas) }),
     };
     let partitions = it.partitions.iter().map(reassignment).collect();
-    proto::AlterReassignments { partitions, keeps_replication_factor: it.keeps_replication_factor }
+    let throttle = it.throttle.map_or(0, NonZeroU64::get);
+    proto::AlterReassignments { partitions, keeps_replication_factor: it.keeps_replication_factor, throttle }
 }
 
 fn decode_reassignments(it: proto::AlterReassignments) -> Result<AlterReassignments, MalformedRecord> {
@@ -589,7 +592,8 @@ fn decode_reassignments(it: proto::AlterReassignments) -> Result<AlterReassignme
         Ok(Reassignment { topic, partition: PartitionIndex(partition), replicas })
     };
     let partitions = it.partitions.into_iter().map(reassignment).collect::<Result<_, _>>()?;
-    Ok(AlterReassignments { partitions, keeps_replication_factor: it.keeps_replication_factor })
+    let throttle = NonZeroU64::new(it.throttle);
+    Ok(AlterReassignments { partitions, keeps_replication_factor: it.keeps_replication_factor, throttle })
 }
 
 fn encode_dropped_copies(node: NodeId, topics: &[(TopicId, Vec<PartitionIndex>)]) -> Request {

@@ -4,20 +4,22 @@
 //! finish and plans again. A rebalance can therefore be paused at any time, and adapts when brokers fail or join.
 //!
 //! ```text
-//!   evacuate          move each replica to the broker with the fewest, preferring a rack new to the partition
+//!   evacuate          move each replica to the broker with the fewest of its topic, preferring a new rack
 //!   spread_topics     give every broker its share of each topic, rounded up or down
 //!   balance_replicas  move from the broker with the most to the one with the fewest, keeping topics as even
 //!   balance_bytes     swap large replicas for small ones, until no broker is 10 % above its share of the bytes
-//!   balance_leaders   even out the preferred leaders, without moving any data
+//!   balance_leaders   even out each topic's preferred leaders, then the totals, without moving any data
 //! ```
 //!
 //! Once all brokers have reported their disk size, replica counts are weighted by it: a broker with twice the capacity
 //! gets twice the replicas.
 //!
-//! Any prefix of a plan brings the cluster closer to the goal. Swaps are the exception: half a swap makes the replica
-//! counts uneven, so the caller must complete both moves.
+//! Any prefix of the moves that copy data brings the cluster closer to the goal. Swaps are the exception: half a swap
+//! makes the replica counts uneven, so the caller must complete both moves. The moves that only reorder replicas come
+//! last. They depend on each other, so the caller must submit them together, or the next plan may undo some of them.
 
 use super::Reassignment;
+use super::leader_balance::{self, LeaderChoice};
 use super::reassignments::can_cancel;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::metadata::Image;
@@ -48,11 +50,10 @@ pub(crate) fn plan_with_sizes(
     let mut planner = Planner::new(image, evacuated);
     evacuated.iter().for_each(|node| planner.evacuate(*node));
     if evacuated.is_empty() {
-        planner.spread_topics();
-        planner.balance_replicas();
+        planner.balance_counts();
         planner.balance_bytes(sizes);
     }
-    planner.balance_leaders(evacuated.is_empty());
+    planner.balance_leaders();
     planner.into_reassignments()
 }
 
@@ -63,19 +64,44 @@ pub(crate) fn plan_replication(image: &Image, topic: TopicId, replicas: usize) -
     if partitions.all(|(_, partition)| partition.original_replicas().count() >= replicas) {
         return Vec::new(); // usually no replica is missing, so skip scanning the whole cluster
     }
-    let mut planner = Planner::new(image, &BTreeSet::new());
-    let lacking =
-        |(key, target): (&PartitionKey, &Vec<NodeId>)| (key.0 == topic && target.len() < replicas).then_some(*key);
-    let lacking: Vec<PartitionKey> = planner.targets.iter().filter_map(lacking).collect();
-    for key in lacking {
-        while planner.targets[&key].len() < replicas
-            && let Some(node) = planner.pick_dest(key, |_| true)
-        {
-            planner.targets.get_mut(&key).expect("the partition should still have target replicas").push(node);
-            *planner.loads.entry(node).or_default() += 1;
-        }
+    let mut planner = Planner::for_topic(image, topic);
+    for key in planner.keys() {
+        planner.add_replicas(key, replicas);
     }
     planner.into_reassignments()
+}
+
+/// Plans reassignments that give each partition of a topic exactly `replicas` replicas. A reassignment in progress is
+/// left alone, so the caller must plan again when it has finished.
+///
+/// # Errors
+///
+/// Returns the first partition for which there are too few brokers, or which cannot be reassigned at present.
+pub(crate) fn plan_replication_factor(
+    image: &Image,
+    topic: &Topic,
+    replicas: usize,
+) -> Result<Vec<Reassignment>, PartitionIndex> {
+    let mut planner = Planner::for_topic(image, topic.id);
+    for (index, partition) in topic.partitions() {
+        let key = (topic.id, index);
+        if !planner.targets.contains_key(&key) {
+            if partition.state.awaits_recovery && partition.replicas.len() != replicas {
+                return Err(index);
+            }
+            continue;
+        }
+        planner.add_replicas(key, replicas);
+        planner.remove_replicas(key, partition, replicas);
+
+        // The controller rejects a new replica list that still has a removed node.
+        let target = &planner.targets[&key];
+        let has_removed_node = target.iter().any(|node| image.nodes().get(*node).is_none());
+        if target.len() != replicas || (has_removed_node && partition.replicas.len() != replicas) {
+            return Err(index);
+        }
+    }
+    Ok(planner.into_reassignments())
 }
 
 /// Returns the brokers that may receive new replicas.
@@ -112,23 +138,23 @@ type PartitionKey = (TopicId, PartitionIndex);
 /// The simulated replica assignment from which a plan is built.
 struct Planner<'a> {
     image: &'a Image,
+    evacuated: BTreeSet<NodeId>,
     /// The replica count of each broker that may receive replicas.
     loads: BTreeMap<NodeId, usize>,
     /// The replica count of each broker that may receive replicas, per topic.
     topic_loads: BTreeMap<TopicId, BTreeMap<NodeId, usize>>,
     /// The disk size of each broker that may receive replicas. Empty unless all of them have reported their size.
     sizes: BTreeMap<NodeId, u64>,
-    /// The number of partitions for which each broker is the preferred leader.
-    leaders: BTreeMap<NodeId, usize>,
     /// The planned replica list of each partition that may be moved.
     targets: BTreeMap<PartitionKey, Vec<NodeId>>,
+    /// The order in which the partitions had their first replica moved.
+    move_order: BTreeMap<PartitionKey, usize>,
 }
 
 impl<'a> Planner<'a> {
     fn new(image: &'a Image, evacuated: &BTreeSet<NodeId>) -> Self {
         let brokers = || eligible_brokers(image).filter(|node| !evacuated.contains(&node.id)).map(|node| (node.id, 0));
         let mut loads: BTreeMap<_, _> = brokers().collect();
-        let mut leaders: BTreeMap<_, _> = brokers().collect();
         let mut targets = BTreeMap::new();
         let mut topic_loads = BTreeMap::new();
         for topic in image.topics().iter() {
@@ -137,7 +163,6 @@ impl<'a> Planner<'a> {
                 let replicas = partition.after_reassignment().replicas;
                 replicas.iter().for_each(|node| adjust(&mut loads, *node, 1));
                 replicas.iter().for_each(|node| adjust(topic_load, *node, 1));
-                adjust(&mut leaders, replicas[0], 1);
                 targets.extend(
                     initial_replicas(image, topic.id, partition, evacuated).map(|target| ((topic.id, index), target)),
                 );
@@ -145,14 +170,28 @@ impl<'a> Planner<'a> {
         }
         let size = |node: &NodeId| Some((*node, image.nodes().get(*node)?.disk_bytes.filter(|bytes| *bytes > 0)?));
         let sizes = loads.keys().map(size).collect::<Option<_>>().unwrap_or_default();
-        Self { image, loads, topic_loads, sizes, leaders, targets }
+        Self { image, evacuated: evacuated.clone(), loads, topic_loads, sizes, targets, move_order: BTreeMap::new() }
+    }
+
+    /// Creates a planner that changes only one topic.
+    fn for_topic(image: &'a Image, topic: TopicId) -> Self {
+        let mut planner = Self::new(image, &BTreeSet::new());
+        planner.targets.retain(|key, _| key.0 == topic);
+        planner
+    }
+
+    fn keys(&self) -> Vec<PartitionKey> {
+        self.targets.keys().copied().collect()
     }
 
     /// Returns the load that a broker would have with `extra` more replicas. Load is replica count divided by disk
     /// size.
     fn load(&self, node: NodeId, extra: usize) -> u128 {
-        let replicas = (self.loads[&node] + extra) as u128;
-        (replicas << 96) / u128::from(self.sizes.get(&node).copied().unwrap_or(1))
+        self.weigh(node, self.loads[&node] + extra)
+    }
+
+    fn weigh(&self, node: NodeId, replicas: usize) -> u128 {
+        ((replicas as u128) << 96) / u128::from(self.sizes.get(&node).copied().unwrap_or(1))
     }
 
     /// Moves each replica on `node` to another broker, if a suitable one exists.
@@ -161,14 +200,63 @@ impl<'a> Planner<'a> {
         for (topic, index, _) in image.topics().hosted_by(node) {
             let key = (topic.id, index);
             let is_movable = self.targets.get(&key).is_some_and(|target| target.contains(&node));
-            if is_movable && let Some(dest) = self.pick_dest(key, |_| true) {
+            if is_movable && let Some(dest) = self.pick_new_replica(key) {
                 self.move_replica(key, node, dest);
             }
         }
     }
 
-    /// Moves each topic's replicas between brokers until no move would spread the topic more evenly.
-    fn spread_topics(&mut self) {
+    /// Adds replicas to a partition until it has `replicas` of them, or no broker is left.
+    fn add_replicas(&mut self, key: PartitionKey, replicas: usize) {
+        while self.targets[&key].len() < replicas
+            && let Some(node) = self.pick_new_replica(key)
+        {
+            self.targets.entry(key).or_default().push(node);
+            self.count_replica(key.0, node, 1);
+        }
+    }
+
+    /// Removes replicas from a partition until it has `replicas` of them.
+    fn remove_replicas(&mut self, key: PartitionKey, partition: &Partition, replicas: usize) {
+        while self.targets[&key].len() > replicas
+            && let Some(node) = self.pick_surplus_replica(key, partition)
+        {
+            self.targets.entry(key).or_default().retain(|other| *other != node);
+            self.count_replica(key.0, node, -1);
+        }
+    }
+
+    /// Picks the replica that a partition needs least.
+    fn pick_surplus_replica(&self, key: PartitionKey, partition: &Partition) -> Option<NodeId> {
+        let target = &self.targets[&key];
+        target.iter().copied().max_by_key(|node| {
+            // The reassignment completes only when all remaining replicas are in sync, so the others go first.
+            let is_behind = !partition.is_in(*node, partition.state.isr);
+            let is_unwanted = !self.loads.contains_key(node);
+            let shares_rack = target.iter().any(|other| other != node && self.rack(*other) == self.rack(*node));
+
+            // Keeping the preferred leader keeps the topic's leaders as even as they were.
+            let is_follower = *node != target[0];
+            let load = (!is_unwanted).then(|| (self.weigh(*node, self.topic_loads[&key.0][node]), self.load(*node, 0)));
+            (is_behind, is_unwanted, shares_rack, is_follower, load)
+        })
+    }
+
+    /// Evens out the replica counts of each topic and of each broker. A move can make room for one that was rejected
+    /// before, so this repeats until nothing changes. Otherwise, the next plan would not be empty.
+    fn balance_counts(&mut self) {
+        loop {
+            let has_spread = self.spread_topics();
+            let has_balanced = self.balance_replicas();
+            if !has_spread && !has_balanced {
+                return;
+            }
+        }
+    }
+
+    /// Moves each replica to another broker if that spreads its topic more evenly. Returns whether any has moved.
+    fn spread_topics(&mut self) -> bool {
+        let mut has_moved = false;
         for (key, mut sources) in self.targets.clone() {
             sources.retain(|source| self.loads.contains_key(source));
             sources.sort_by_key(|source| Reverse((self.topic_loads[&key.0][source], self.load(*source, 0))));
@@ -176,9 +264,11 @@ impl<'a> Planner<'a> {
                 let is_better = |dest| self.imbalance_change(key.0, source, dest) < 0;
                 if let Some(dest) = self.pick_dest(key, |dest| is_better(dest) && self.keeps_racks(key, source, dest)) {
                     self.move_replica(key, source, dest);
+                    has_moved = true;
                 }
             }
         }
+        has_moved
     }
 
     /// Returns how moving one replica from `source` to `dest` changes the topic's imbalance. Negative means more even.
@@ -205,16 +295,27 @@ impl<'a> Planner<'a> {
 
     /// Evens out the replica counts by repeatedly moving one replica off the most loaded broker. Moving several
     /// replicas at once could overshoot the balance, and the next plan would have to undo those moves.
-    fn balance_replicas(&mut self) {
-        let topics = self.image.topics();
-        let mut pending: BTreeMap<_, _> = self.loads.keys().map(|node| (*node, topics.hosted_by(*node))).collect();
-        while let Some((&source, hosted)) = pending.iter_mut().max_by_key(|(node, _)| self.load(**node, 0)) {
-            let mut keys = hosted.map(|(topic, index, _)| (topic.id, index));
+    /// Returns whether any replica has moved.
+    fn balance_replicas(&mut self) -> bool {
+        let mut hosted: BTreeMap<NodeId, Vec<PartitionKey>> = BTreeMap::new();
+        for (key, target) in &self.targets {
+            for node in target.iter().filter(|node| self.loads.contains_key(*node)) {
+                hosted.entry(*node).or_default().push(*key);
+            }
+        }
+        let mut pending: BTreeMap<_, _> = hosted.into_iter().map(|(node, keys)| (node, keys.into_iter())).collect();
+
+        let mut has_moved = false;
+        while let Some((&source, keys)) = pending.iter_mut().max_by_key(|(node, _)| self.load(**node, 0)) {
             match keys.find_map(|key| Some((key, self.pick_less_loaded(key, source)?))) {
-                Some((key, dest)) => self.move_replica(key, source, dest),
+                Some((key, dest)) => {
+                    self.move_replica(key, source, dest);
+                    has_moved = true;
+                }
                 None => drop(pending.remove(&source)),
             }
         }
+        has_moved
     }
 
     /// Picks a less loaded broker for a replica. The move must not unbalance the topic or reduce rack diversity.
@@ -304,29 +405,67 @@ impl<'a> Planner<'a> {
         candidates.max_by_key(gain).filter(|best| gain(best) >= MIN_REBALANCE_GAIN_BYTES)
     }
 
-    /// Reorders replica lists so that preferred leaders are spread evenly across brokers. Unless `all` is set, only
-    /// reorders partitions to which the plan already adds a replica.
-    fn balance_leaders(&mut self, all: bool) {
-        let image = self.image;
-        for (_, target) in self.targets.iter_mut().filter(|(key, target)| all || adds_replica(image, **key, target)) {
-            let leaders = &self.leaders;
-            let current = self.leaders.get(&target[0]).copied().unwrap_or(0);
-            let least = (1..target.len()).filter_map(|slot| Some((*leaders.get(&target[slot])?, slot))).min();
-            let Some((_, slot)) = least.filter(|(count, _)| count + 1 < current) else { continue };
-            adjust(&mut self.leaders, target[0], -1);
-            adjust(&mut self.leaders, target[slot], 1);
-            target.swap(0, slot);
+    /// Reorders replica lists so that preferred leaders are spread evenly across brokers.
+    fn balance_leaders(&mut self) {
+        let mut keys = Vec::new();
+        let mut choices = Vec::new();
+        for topic in self.image.topics().iter() {
+            for (index, partition) in topic.partitions() {
+                let key = (topic.id, index);
+                if let Some(choice) = self.leader_choice(key, partition) {
+                    keys.push(key);
+                    choices.push(choice);
+                }
+            }
         }
+        leader_balance::balance(&mut choices);
+        for (key, choice) in keys.iter().zip(choices) {
+            let Some(target) = self.targets.get_mut(key) else { continue };
+            let slot = target.iter().position(|node| *node == choice.leader);
+            target.swap(0, slot.expect("the chosen leader should be a replica"));
+        }
+    }
+
+    /// Lists the brokers that could be a partition's preferred leader. Returns `None` if the present one is down or
+    /// draining. It keeps its place, so that it gets its leaderships back when it returns.
+    fn leader_choice(&self, key: PartitionKey, partition: &Partition) -> Option<LeaderChoice> {
+        // A replica list that includes a removed node cannot be submitted, so it cannot be reordered either.
+        let is_valid = |target: &&Vec<NodeId>| target.iter().all(|node| self.image.nodes().get(*node).is_some());
+        let (mut candidates, is_changing) = match self.targets.get(&key).filter(is_valid) {
+            Some(target) => (target.clone(), target[..] != partition.replicas[..]),
+            // A partition that must be left alone still counts. Its first replica is that of its target.
+            None => (vec![partition.preferred_leader()], false),
+        };
+        let leader = candidates[0];
+        candidates.retain(|node| self.loads.contains_key(node));
+        self.loads.contains_key(&leader).then_some(LeaderChoice { topic: key.0, leader, candidates, is_changing })
     }
 
     /// Picks the least loaded broker for a new replica, preferring racks that the partition does not use yet.
     fn pick_dest(&self, key: PartitionKey, allows: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let target = self.targets.get(&key)?;
-        let partition = self.image.topics().get(key.0)?.partition(key.1)?;
-        let allows = |node| allows(node) && partition.only(node).and(partition.state.offline).is_empty();
-        let candidates = self.loads.keys().copied().filter(|node| !target.contains(node) && allows(*node));
+        let candidates = self.free_brokers(key)?.filter(|node| allows(*node));
         let shares_rack = |node: NodeId| target.iter().any(|other| self.rack(*other) == self.rack(node));
         candidates.min_by_key(|node| (shares_rack(*node), self.load(*node, 1), *node))
+    }
+
+    /// Picks the broker for a replica that must go somewhere: in a new rack if possible, and then the one with the
+    /// fewest replicas of the topic.
+    fn pick_new_replica(&self, key: PartitionKey) -> Option<NodeId> {
+        // A replica that is being evacuated does not occupy its rack. That rack is often the only free one.
+        let target = self.targets.get(&key)?;
+        let staying = || target.iter().filter(|node| !self.evacuated.contains(*node));
+        let shares_rack = |node: NodeId| staying().any(|other| self.rack(*other) == self.rack(node));
+        let topic_load = |node: NodeId| self.weigh(node, self.topic_loads[&key.0][&node] + 1);
+        self.free_brokers(key)?.min_by_key(|node| (shares_rack(*node), topic_load(*node), self.load(*node, 1), *node))
+    }
+
+    /// Returns the brokers that could take another replica of a partition.
+    fn free_brokers(&self, key: PartitionKey) -> Option<impl Iterator<Item = NodeId>> {
+        let target = self.targets.get(&key)?;
+        let partition = self.image.topics().get(key.0)?.partition(key.1)?;
+        let is_free = move |node: &NodeId| !target.contains(node) && !partition.is_in(*node, partition.state.offline);
+        Some(self.loads.keys().copied().filter(is_free))
     }
 
     fn move_replica(&mut self, key: PartitionKey, from: NodeId, to: NodeId) {
@@ -334,15 +473,15 @@ impl<'a> Planner<'a> {
         let slot = target.iter().position(|node| *node == from);
         let slot = slot.expect("the source broker should hold a replica of the partition to move");
         target[slot] = to;
-        adjust(&mut self.loads, from, -1);
-        adjust(&mut self.loads, to, 1);
-        let topic_load = self.topic_loads.entry(key.0).or_default();
-        adjust(topic_load, from, -1);
-        adjust(topic_load, to, 1);
-        if slot == 0 {
-            adjust(&mut self.leaders, from, -1);
-            adjust(&mut self.leaders, to, 1);
-        }
+        self.count_replica(key.0, from, -1);
+        self.count_replica(key.0, to, 1);
+        let position = self.move_order.len();
+        self.move_order.entry(key).or_insert(position);
+    }
+
+    fn count_replica(&mut self, topic: TopicId, node: NodeId, change: isize) {
+        adjust(&mut self.loads, node, change);
+        adjust(self.topic_loads.entry(topic).or_default(), node, change);
     }
 
     fn rack(&self, node: NodeId) -> Option<&'a str> {
@@ -365,8 +504,12 @@ impl<'a> Planner<'a> {
             (is_changed && is_valid).then(|| Reassignment { topic: topic.name.to_string(), partition, replicas })
         };
         // List the moves that copy data first, because the best preferred leaders elsewhere depend on their outcome.
-        let (copied, others): (Vec<_>, Vec<_>) =
+        let (mut copied, others): (Vec<_>, Vec<_>) =
             self.targets.into_iter().partition(|(key, target)| adds_replica(self.image, *key, target));
+
+        // A move may only be an improvement after those that were planned before it. In any other order, a caller that
+        // plans again after each small batch could move the same replica back and forth forever.
+        copied.sort_by_key(|(key, _)| self.move_order.get(key).copied());
         copied.into_iter().chain(others).filter_map(reassignment).collect()
     }
 }

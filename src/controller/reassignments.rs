@@ -23,6 +23,7 @@ use super::{PartitionOutcome, Rejection, RejectionCode, placement};
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::mutants::Mutant;
 use crate::metadata::partitions::{Partition, PartitionState, effective_min_isr};
+use std::num::NonZeroU64;
 
 /// A request to start, replace or cancel partition reassignments.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -30,6 +31,9 @@ pub struct AlterReassignments {
     pub partitions: Vec<Reassignment>,
     /// Whether to reject reassignments that would change the replication factor.
     pub keeps_replication_factor: bool,
+    /// The limit on the traffic of these reassignments, in bytes per second for each broker. Without one, a
+    /// reassignment that replaces another keeps that one's limit.
+    pub throttle: Option<NonZeroU64>,
 }
 
 /// The requested replicas for one partition.
@@ -44,13 +48,13 @@ pub struct Reassignment {
 pub(super) fn alter(draft: &mut Draft<'_>, request: &AlterReassignments) -> Vec<PartitionOutcome> {
     let mut results = Vec::with_capacity(request.partitions.len());
     for change in &request.partitions {
-        let outcome = reassign(draft, change, request.keeps_replication_factor);
+        let outcome = reassign(draft, change, request);
         results.push(PartitionOutcome { topic: change.topic.clone(), partition: change.partition, outcome });
     }
     results
 }
 
-fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_factor: bool) -> Result<(), Rejection> {
+fn reassign(draft: &mut Draft<'_>, change: &Reassignment, request: &AlterReassignments) -> Result<(), Rejection> {
     let (topic, partition) = draft.find_partition(&change.topic, change.partition)?;
     // After a metadata recovery, any replica may hold the only copy of the records, even one that is being added.
     if partition.state.awaits_recovery {
@@ -70,14 +74,16 @@ fn reassign(draft: &mut Draft<'_>, change: &Reassignment, keeps_replication_fact
             return Err(RejectionCode::NoReassignmentInProgress.because("No partition reassignment is in progress."));
         }
     };
-    if keeps_replication_factor && target.len() != original.len() {
+    if request.keeps_replication_factor && target.len() != original.len() {
         let from = original.len();
         let to = target.len();
         let reason = format!("The replication factor is changed from {from} to {to}");
         return Err(RejectionCode::InvalidReplicationFactor.because(reason));
     }
     let before = partition.clone();
-    let merged = merge_replicas(&before, &original, &target)?;
+    let mut merged = merge_replicas(&before, &original, &target)?;
+    let throttle = request.throttle.or(before.state.throttle);
+    merged.state.throttle = throttle.filter(|_| merged.is_reassigning());
     check_safety(&before, &merged, draft.image().configs().min_insync_replicas(topic))?;
     let plan = ChangePlan::new(&merged, Election::Keep);
     let after = resolve(&Elector::new(draft, topic), change.partition, &before, &merged, plan);

@@ -531,6 +531,7 @@ fn validate_partition(partition: &Partition) -> Result<(), Violation> {
     let moving = state.adding.is_subset_of(all) && state.removing.is_subset_of(all) && state.adding != all;
     require(moving, "invalid set of adding or removing replicas")?;
     require(state.adding.and(state.removing).is_empty(), "a replica is being both added and removed")?;
+    require(state.throttle.is_none() || partition.is_reassigning(), "a throttle has outlived its reassignment")?;
     require(state.offline.is_subset_of(all), "the offline set contains a node that is not a replica")?;
     require(state.offline.and(state.isr).is_empty(), "an offline replica is in the ISR")?;
     require(state.impaired.is_subset_of(all.without(state.offline)), "invalid set of impaired replicas")?;

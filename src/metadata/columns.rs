@@ -16,6 +16,7 @@ use super::record::PartitionChange;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex};
 use crate::grpc::metadata as proto;
 use bytes::Bytes;
+use std::num::NonZeroU64;
 
 const NO_NODE: i32 = -1;
 
@@ -113,6 +114,7 @@ fn encode_states<'a>(states: impl Iterator<Item = &'a PartitionState> + Clone) -
         impaired: encode_column(states.clone().map(|it| it.impaired.0), 0),
         flushed: encode_column(states.clone().map(|it| it.flushed.0), 0),
         adding: encode_column(states.clone().map(|it| it.adding.0), 0),
+        throttle: encode_column(states.clone().map(|it| it.throttle.map_or(0, NonZeroU64::get)), 0),
         removing: encode_column(states.map(|it| it.removing.0), 0),
     }
 }
@@ -133,6 +135,7 @@ fn decode_states(states: Option<proto::PartitionStates>, count: usize) -> Result
     let flushed = decode_column(it.flushed, 0, count, "states.flushed")?;
     let adding = decode_column(it.adding, 0, count, "states.adding")?;
     let removing = decode_column(it.removing, 0, count, "states.removing")?;
+    let throttle = decode_column(it.throttle, 0, count, "states.throttle")?;
     let node = |node: i32| (node != NO_NODE).then_some(NodeId(node));
     let state = |row: usize| {
         Ok(PartitionState {
@@ -150,6 +153,7 @@ fn decode_states(states: Option<proto::PartitionStates>, count: usize) -> Result
             flushed: ReplicaSet(flushed[row]),
             adding: ReplicaSet(adding[row]),
             removing: ReplicaSet(removing[row]),
+            throttle: NonZeroU64::new(throttle[row]),
         })
     };
     (0..count).map(state).collect()

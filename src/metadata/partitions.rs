@@ -5,6 +5,7 @@
 
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionEpoch};
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 /// The maximum number of replicas per partition, which is the bit width of a [`ReplicaSet`].
@@ -62,6 +63,9 @@ pub struct PartitionState {
     pub adding: ReplicaSet,
     /// The replicas that will be removed when the reassignment completes.
     pub removing: ReplicaSet,
+    /// The limit on the reassignment's traffic, in bytes per second for each broker. It is stored here and not in the
+    /// configuration, so that it ends with the reassignment and cannot replace an operator's setting.
+    pub throttle: Option<NonZeroU64>,
 }
 
 /// The leader recovery state, which shows whether the leader may lack committed records.
@@ -177,6 +181,7 @@ impl Partition {
         let replicas: Vec<NodeId> = self.members(self.all().without(self.state.removing)).collect();
         let mut completed = self.with_replicas(&replicas);
         completed.state.adding = ReplicaSet::EMPTY;
+        completed.state.throttle = None;
         completed
     }
 

@@ -187,6 +187,7 @@ fn topic_history() -> Vec<MetadataRecord> {
     };
     let mut moving = partition(&[3, 1, 2], 1);
     moving.state.partition_epoch = PartitionEpoch(1);
+    moving.state.throttle = std::num::NonZeroU64::new(50_000_000);
     (moving.state.adding, moving.state.removing) = (ReplicaSet(0b001), ReplicaSet(0b100));
     let three = |count| (0..count).map(|index| partition(&[1, 2, 3], index % 3 + 1)).collect();
     vec![

@@ -108,6 +108,7 @@ pub(super) fn partition_digest(topic: TopicId, index: PartitionIndex, partition:
     let digest = if state.awaits_recovery { digest.pair(4, 1) } else { digest };
     let digest = if state.impaired.is_empty() { digest } else { digest.pair(5, state.impaired.0) };
     let digest = if state.flushed.is_empty() { digest } else { digest.pair(2, state.flushed.0) };
+    let digest = state.throttle.map_or(digest, |rate| digest.word(6).word(rate.get()));
     if partition.is_reassigning() { digest.word(3).pair(state.adding.0, state.removing.0) } else { digest }
 }
 

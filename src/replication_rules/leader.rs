@@ -382,11 +382,13 @@ impl Leader {
         candidates.peek().is_some() && !candidates.any(RemoteReplica::is_live)
     }
 
-    /// Returns whether the follower on this replication stream is being added by a reassignment and does not hold back
-    /// the high watermark yet.
-    pub fn is_being_added(&self, stream: StreamId, now: Millis) -> bool {
+    /// Returns whether a throttle may delay the records on this replication stream.
+    ///
+    /// A throttle must never delay a commit. That exempts a follower for which the high watermark waits. It also
+    /// exempts all followers while the ISR is too small, because nothing is committed until one of them has caught up.
+    pub fn may_throttle(&self, stream: StreamId, now: Millis) -> bool {
         let is_awaited = |f: &RemoteReplica| f.holds_high_watermark(self.log.end, now, &self.policy);
-        self.followers.iter().any(|f| f.owns_stream(stream) && f.adding && !is_awaited(f))
+        self.has_enough_replicas() && self.followers.iter().any(|f| f.owns_stream(stream) && !is_awaited(f))
     }
 
     pub fn leader_epoch(&self) -> LeaderEpoch {

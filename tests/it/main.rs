@@ -28,6 +28,7 @@ mod kafka_api;
 mod kafka_tools;
 mod lab;
 mod mounts;
+mod partition_commands;
 mod process;
 mod programs;
 mod quorum;

@@ -38,7 +38,8 @@ fn registration() -> Registration {
 fn reassignments() -> Command {
     let reassigned = |replicas| Reassignment { topic: "a".to_owned(), partition: PartitionIndex(1), replicas };
     let partitions = vec![reassigned(None), reassigned(Some(vec![NodeId(1), NodeId(3)]))];
-    Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true })
+    let throttle = std::num::NonZeroU64::new(50_000_000);
+    Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true, throttle })
 }
 
 fn new_topic() -> NewTopic {
@@ -179,6 +180,7 @@ fn replies() -> Vec<Result<Reply, Rejection>> {
         flushed: ReplicaSet(0b100),
         adding: ReplicaSet(0b001),
         removing: ReplicaSet(0b010),
+        throttle: None,
     };
     let partition = Partition { replicas: [NodeId(0), NodeId(1), NodeId(2)].into(), state };
     let altered = |outcome| AlteredPartition { topic: TOPIC, partition: PartitionIndex(1), outcome };

@@ -2,6 +2,7 @@
 //! invariants, with a table of the election rule, and with checks of placement and rebalancing.
 
 mod invariants;
+mod leaders;
 mod model;
 mod placement;
 mod plans;

@@ -77,21 +77,27 @@ fn large_partitions_are_spread_without_changing_the_replica_counts() {
 }
 
 /// Runs planned partition reassignments until none remain, and returns the number of replicas copied.
-fn rebalance(world: &mut World, at_once: usize) -> usize {
+pub(super) fn rebalance(world: &mut World, at_once: usize) -> usize {
     let mut copied = 0;
     for _ in 0..3 * PARTITIONS {
         let planned = plan(&world.image, &Default::default());
         if planned.is_empty() {
             return copied;
         }
-        copied += planned.into_iter().take(at_once).map(|next| execute(world, next)).sum::<usize>();
+        // The moves that only reorder replicas are executed together, as the planner requires.
+        let adds_replica = |next: &&Reassignment| {
+            let partition = world.image.topics().named(&next.topic).unwrap().partition(next.partition).unwrap();
+            next.replicas.iter().flatten().any(|node| partition.position(*node).is_none())
+        };
+        let count = if planned.iter().filter(adds_replica).count() > at_once { at_once } else { planned.len() };
+        copied += planned.into_iter().take(count).map(|next| execute(world, next)).sum::<usize>();
     }
     panic!("rebalancing did not converge");
 }
 
-fn execute(world: &mut World, next: Reassignment) -> usize {
+pub(super) fn execute(world: &mut World, next: Reassignment) -> usize {
     let (name, index) = (next.topic.clone(), next.partition);
-    let request = AlterReassignments { partitions: vec![next], keeps_replication_factor: true };
+    let request = AlterReassignments { partitions: vec![next], keeps_replication_factor: true, throttle: None };
     world.run_ok(Command::AlterReassignments(request));
     let topic = world.image.topics().named(&name).unwrap();
     let partition = topic.partition(index).unwrap();

@@ -243,7 +243,9 @@ fn reassign(rng: &mut Rng, world: &World) -> Command {
     }
     let topic = world.image.topics().get(topic).map_or_else(String::new, |topic| topic.name.to_string());
     let change = Reassignment { topic, partition, replicas: (!rng.one_in(5)).then_some(nodes) };
-    Command::AlterReassignments(AlterReassignments { partitions: vec![change], keeps_replication_factor: false })
+    let throttle = std::num::NonZeroU64::new(other.0 as u64 % 3);
+    let partitions = vec![change];
+    Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: false, throttle })
 }
 
 fn any_partition<'a>(rng: &mut Rng, world: &'a World) -> Option<(TopicId, PartitionIndex, &'a Partition)> {

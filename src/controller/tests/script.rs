@@ -301,7 +301,8 @@ impl ScriptRunner {
                 let replicas = args.named.get("to").map(|list| nodes(list));
                 let partitions = vec![Reassignment { topic, partition, replicas }];
                 let keeps_replication_factor = args.has("same-factor");
-                Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor })
+                let throttle = args.number("throttle");
+                Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor, throttle })
             }
             "rebalance" => {
                 let partitions = Some(find_imbalanced(&self.world.image, self.world.now));
@@ -687,6 +688,9 @@ fn describe(partition: &Partition) -> String {
     }
     if !state.removing.is_empty() {
         let _ = write!(line, " removing={}", list(&mut partition.members(state.removing)));
+    }
+    if let Some(rate) = state.throttle {
+        let _ = write!(line, " throttle={rate}");
     }
     if let Some(last) = state.last_known_leader {
         let _ = write!(line, " last={last}");

@@ -86,7 +86,7 @@ fn large_requests_of_administrators_pass() {
         create_topics(&"t".repeat(249), 10_000),
         Command::CreateAcls(CreateAcls { acls }),
         elect_leaders(&name, 100_000),
-        Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true }),
+        Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true, throttle: None }),
     ];
     for command in commands {
         assert_eq!(command.check_size(), Ok(()));

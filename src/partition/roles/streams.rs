@@ -95,9 +95,9 @@ impl Partition {
         });
     }
 
-    /// Returns whether the stream's follower is being added by a reassignment and is not yet in sync.
-    pub(crate) fn is_being_added(&self, stream: StreamId) -> bool {
-        matches!(&self.lock().role, Role::Leading(leader) if leader.core.is_being_added(stream, self.context.now()))
+    /// Returns whether the stream's records can be delayed without delaying a commit.
+    pub(crate) fn may_throttle(&self, stream: StreamId) -> bool {
+        matches!(&self.lock().role, Role::Leading(leader) if leader.core.may_throttle(stream, self.context.now()))
     }
 
     /// Returns the next data to send on `stream`, or `None` if the stream is closed or up to date.

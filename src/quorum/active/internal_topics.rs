@@ -74,7 +74,11 @@ fn next_step(image: &Image, internal: &InternalTopic, settings: &ResolvedConfig)
         return raise_min_isr(image, internal, topic, settings);
     }
     partitions.truncate(REASSIGNMENT_BATCH_SIZE);
-    Some(Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: false }))
+    Some(Command::AlterReassignments(AlterReassignments {
+        partitions,
+        keeps_replication_factor: false,
+        throttle: None,
+    }))
 }
 
 fn raise_min_isr(image: &Image, internal: &InternalTopic, topic: &Topic, settings: &ResolvedConfig) -> Option<Command> {

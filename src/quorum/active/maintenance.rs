@@ -22,6 +22,9 @@ use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
 
+/// The most replica lists that one step of an automatic rebalance reorders, which limits the size of its log entry.
+const MAX_REORDERS_PER_STEP: usize = 2_000;
+
 /// Pause between the steps of a preferred leader election.
 const REBALANCE_PAUSE: Duration = Duration::from_secs(1);
 
@@ -152,7 +155,11 @@ async fn start_moves(controller: &Controller, worker: &dyn Worker, image: &Arc<I
     let (partitions, moving, left) = worker.compute(move || select_moves(&image)).await;
     if !partitions.is_empty() {
         info!(event = "partitions.rebalanced", moving, left, "started moving partitions to balance the brokers");
-        let command = Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true });
+        let command = Command::AlterReassignments(AlterReassignments {
+            partitions,
+            keeps_replication_factor: true,
+            throttle: None,
+        });
         // If the command fails, the next check plans the same moves.
         if let Err(error) = controller.submit(command, internal_origin("AutoRebalance")).await {
             warn!(event = "partitions.rebalance_failed", %error, "failed to start rebalancing partitions");
@@ -171,8 +178,18 @@ fn select_moves(image: &Image) -> (Vec<Reassignment>, usize, usize) {
     // Replanning an ongoing reassignment does not count against the limit, because `moving` already includes it.
     let (mut partitions, new): (Vec<_>, Vec<_>) = plan(image, &Default::default()).into_iter().partition(is_stuck);
     let left = new.len();
-    partitions.extend(new.into_iter().take(REASSIGNMENT_BATCH_SIZE.saturating_sub(moving)));
+
+    // The moves that only reorder replicas come last. They copy nothing, and must start together.
+    let free = REASSIGNMENT_BATCH_SIZE.saturating_sub(moving);
+    let copies = new.iter().filter(|it| adds_replica(image, it)).count();
+    let count = if copies > free { free } else { copies + MAX_REORDERS_PER_STEP };
+    partitions.extend(new.into_iter().take(count));
     (partitions, moving, left)
+}
+
+fn adds_replica(image: &Image, planned: &Reassignment) -> bool {
+    let partition = image.topics().named(&planned.topic).and_then(|topic| topic.partition(planned.partition));
+    partition.is_some_and(|partition| planned.replicas.iter().flatten().any(|node| partition.position(*node).is_none()))
 }
 
 #[cfg(test)]

@@ -70,7 +70,7 @@ pub(super) struct FrameSender {
     disks: BTreeMap<Arc<Path>, DiskReads>,
     marks: BTreeMap<StreamHandle, Watermarks>,
     marks_due: Option<Instant>,
-    /// The streams paused by the reassignment throttle. They return to the send queue at `throttled_until`.
+    /// The streams paused by the throttle. They return to the send queue at `throttled_until`.
     throttled: Vec<(StreamId, Arc<Partition>)>,
     throttled_until: Option<Instant>,
     _receive_task: Task,
@@ -264,8 +264,9 @@ impl FrameSender {
             return None;
         }
         let throttle = &self.leader.context.copy_throttle;
-        let is_throttled = throttle.is_enabled() && partition.is_being_added(stream);
-        if is_throttled && let Some(at) = throttle.throttled_until(self.connection.follower.id) {
+        let (key, follower) = ((partition.topic, partition.index), self.connection.follower.id);
+        let is_throttled = throttle.applies_to(key, follower) && partition.may_throttle(stream);
+        if is_throttled && let Some(at) = throttle.throttled_until(key, follower) {
             // Recheck the throttle soon, because its rate may be raised or commits may start to wait for this replica.
             let soon = Instant::now() + MAX_THROTTLE_DELAY;
             self.throttled_until.get_or_insert(at.min(soon));
@@ -317,7 +318,8 @@ impl FrameSender {
         slice: LogSlice,
     ) -> OutgoingFrame {
         if header.is_throttled {
-            self.leader.context.copy_throttle.record_sent(self.connection.follower.id, slice.size);
+            let key = (partition.topic, partition.index);
+            self.leader.context.copy_throttle.record_sent(key, self.connection.follower.id, slice.size);
         }
         self.marks.remove(&handle);
 

@@ -189,6 +189,7 @@ pub(super) fn is_unrecorded(method: &str) -> bool {
     let only_describes = service == "Explain"
         || name.starts_with("List")
         || name.starts_with("Describe")
+        || name == "PlanReplication"
         || ["Status", "CanStop", "Measure", "Plan", "Check", "Missing", "Watch", "Log", "Diff", "At"].contains(&name);
     // These are the admin port's forms of ordinary produce and commit requests.
     only_describes || ["Records/Produce", "Records/Commit"].contains(&method)
@@ -234,6 +235,7 @@ recorded! {
     "Logs/Trim" => TrimTopicRequest describe_trim(call, &request);
     "Configs/Alter" => AlterConfigRequest describe_config(call, &request);
     "Partitions/Reassign" => ReassignRequest describe_reassignments(call, &request);
+    "Partitions/Elect" => ElectRequest describe_elections(call, &request);
     "Groups/Reset" => ResetGroupRequest describe_reset(call, &request);
     "Groups/Delete" => DeleteGroupsRequest describe_group_deletions(call, &request);
     "Transactions/Abort" => AbortTransactionRequest describe_abort(call, &request);
@@ -321,7 +323,19 @@ fn describe_trim(call: &Call, request: &proto::TrimTopicRequest) {
 
 fn describe_reassignments(call: &Call, request: &proto::ReassignRequest) {
     for it in &request.partitions {
-        let detail = format!("partition {} to nodes {}", it.partition, join(it.replicas.iter().map(i32::to_string)));
+        let detail = if request.cancel {
+            format!("cancel the move of partition {}", it.partition)
+        } else {
+            format!("partition {} to nodes {}", it.partition, join(it.replicas.iter().map(i32::to_string)))
+        };
+        call.add_part(&partition_key(&it.topic, it.partition), &topic(&it.topic), &detail);
+    }
+}
+
+fn describe_elections(call: &Call, request: &proto::ElectRequest) {
+    let kind = if request.unclean { "unclean" } else { "preferred" };
+    for it in &request.partitions {
+        let detail = format!("{kind} election for partition {}", it.partition);
         call.add_part(&partition_key(&it.topic, it.partition), &topic(&it.topic), &detail);
     }
 }

@@ -190,7 +190,7 @@ async fn a_failing_entry_hides_no_change_and_a_connection_hides_no_login() {
 
     let id = i32::try_from(read_events(&audit)[0]["node"].as_i64().unwrap()).unwrap();
     let plan = |before| Reassignment { topic: "orders".into(), partition: 0, before, replicas: vec![id] };
-    let twice = ReassignRequest { partitions: vec![plan(vec![id]), plan(vec![id + 1])], validate_only: false };
+    let twice = ReassignRequest { partitions: vec![plan(vec![id]), plan(vec![id + 1])], ..Default::default() };
     PartitionsClient::new(channel.clone()).reassign(request(twice, &mallory)).await.unwrap();
     wait_for(&audit, "User:mallory admin change Partitions/Reassign TOPIC:orders ok");
 

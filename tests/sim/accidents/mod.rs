@@ -194,7 +194,7 @@ fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
     let new =
         (0..cluster.size).rev().map(node_at).filter(|node| old.position(*node).is_none()).take(old.replicas.len());
     let moved = Reassignment { topic: TOPIC.to_owned(), partition: PartitionIndex(0), replicas: Some(new.collect()) };
-    let reassignments = AlterReassignments { partitions: vec![moved], keeps_replication_factor: true };
+    let reassignments = AlterReassignments { partitions: vec![moved], keeps_replication_factor: true, throttle: None };
     cluster.submit(Command::AlterReassignments(reassignments))?;
     let grown = NewPartitions { name: TOPIC.to_owned(), count: PARTITIONS + 1, assignments: None };
     cluster.submit(Command::CreatePartitions(CreatePartitions { topics: vec![grown] }))?;
@@ -488,7 +488,11 @@ fn voters_are_restored_from_old_copies(cluster: &mut TestCluster<'_>) -> Outcome
     let copies = Vec::from_iter((0..VOTERS).map(|index| cluster.copy(index, &METADATA_FILES)));
     let replicas = Some(vec![node_at(VOTERS)]);
     let partitions = vec![Reassignment { topic: TOPIC.to_owned(), partition: PartitionIndex(0), replicas }];
-    cluster.submit(Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true }))?;
+    cluster.submit(Command::AlterReassignments(AlterReassignments {
+        partitions,
+        keeps_replication_factor: true,
+        throttle: None,
+    }))?;
     cluster.hosts.advance(Duration::from_secs(6))?;
     cluster.write(TOPIC, 1)?;
 

@@ -138,7 +138,10 @@ impl AdminOp {
             Self::Reassign { topic, partition, replicas } => {
                 let change = Reassignment { topic: topic.to_owned(), partition, replicas };
                 let partitions = vec![change];
-                vec![Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: false })]
+                // Every other partition moves under a throttle, which is high enough for the move to finish in time.
+                let throttle = std::num::NonZeroU64::new(2_000_000).filter(|_| partition.0 % 2 == 0);
+                let request = AlterReassignments { partitions, keeps_replication_factor: false, throttle };
+                vec![Command::AlterReassignments(request)]
             }
         }
     }

@@ -63,7 +63,7 @@ async fn alter(
         })
     });
     let keeps_replication_factor = !request.allow_replication_factor_change;
-    let changes = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor };
+    let changes = AlterReassignments { partitions: partitions.collect(), keeps_replication_factor, throttle: None };
     match context.submit(&Command::AlterReassignments(changes), authorized, client_timeout(request.timeout_ms)).await? {
         Reply::PartitionOutcomes(altered) => Ok(altered),
         other => unreachable!("unexpected response to AlterReassignments: {other:?}"),

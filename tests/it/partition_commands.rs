@@ -1,0 +1,127 @@
+//! Tests the commands that move partitions, change replication factors, throttle copies and elect leaders.
+
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::cluster::Cluster;
+use crate::health::{dohle, json};
+use crate::kafka_api::{WireClient, create, topic_on};
+use crate::process::{DOHLE, poll_until};
+
+/// Runs a command against node 1, and checks its exit code and a part of its output.
+fn expect(cluster: &Cluster, command: &str, code: i32, part: &str) {
+    let (actual, output) = dohle(cluster, 1, command);
+    assert!(actual == Some(code) && output.contains(part), "`{command}` exited with {actual:?}: {output}");
+}
+
+fn first_partition(cluster: &Cluster, topic: &str) -> Value {
+    json(cluster, 1, &format!("topic describe {topic}"))["partitions"][0].take()
+}
+
+fn wait_for_field(cluster: &Cluster, topic: &str, field: &str, expected: &Value) {
+    let what = format!("{field} of {topic}-0 is {expected}");
+    poll_until(&what, || first_partition(cluster, topic), |partition| partition[field] == *expected);
+}
+
+/// Appends 4 MB to a topic whose first partition node 1 leads.
+fn fill(wire: &mut WireClient, topic: &'static str) {
+    let topic_id = wire.topic_id(topic);
+    let value = vec![7; 200_000];
+    (0..20).for_each(|_| wire.produce(topic_id, 0, &value));
+}
+
+#[test]
+fn partitions_are_moved_throttled_cancelled_and_replicated() {
+    let cluster = Cluster::start(3, &["auto.leader.rebalance.enable=false"]);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic_on("orders", &[1])], false);
+    fill(&mut wire, "orders");
+
+    expect(&cluster, "partition move orders-0 --replicas 1,2 --dry-run", 0, "would move orders-0 from 1 to 1,2");
+    expect(&cluster, "topic set-replication-factor orders 3 --dry-run", 0, "1 partition(s) to move");
+    expect(&cluster, "topic set-replication-factor orders 4", 5, "cannot give orders-0 4 replica(s)");
+    expect(&cluster, "partition move orders-0 --replicas 1,9", 5, "node 9 is not an active broker");
+    expect(&cluster, "partition move orders-7 --replicas 1", 4, "has no partition 7");
+    assert_eq!(first_partition(&cluster, "orders")["replicas"], json!([1]));
+
+    // At this rate, the copy would take an hour. The command that waits for it must notice that it is cancelled.
+    let mut slow = Command::new(DOHLE);
+    slow.args("topic set-replication-factor orders 2 --throttle 1KB/s --admin".split(' ')).arg(cluster.admin(1));
+    let slow = slow.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    poll_until("the move has started", || first_partition(&cluster, "orders"), |it| it["adding"] != json!([]));
+    expect(&cluster, "rebalance plan", 0, "1 partition(s) are still moving");
+    expect(&cluster, "rebalance cancel --dry-run", 0, "would cancel 1 move(s)");
+    let described = json(&cluster, 1, "topic describe orders");
+    assert_eq!(described["partitions"][0]["replicas"].as_array().unwrap().len(), 2);
+    assert_eq!(described["summary"]["replication_factor"], 1);
+    expect(&cluster, "rebalance cancel", 0, "cancelled 1 move(s)");
+    let stopped = slow.wait_with_output().unwrap();
+    let error = String::from_utf8(stopped.stderr).unwrap();
+    assert!(stopped.status.code() == Some(1) && error.contains("was cancelled or replaced"), "{error}");
+
+    // The throttle has ended with its move, or this would not finish.
+    expect(&cluster, "partition move orders-0 --replicas 1,2", 0, "moved orders-0 from 1 to 1,2");
+    expect(&cluster, "topic set-replication-factor orders 3", 0, "has replication factor 3");
+    assert_eq!(first_partition(&cluster, "orders")["isr"], json!([1, 2, 3]));
+
+    expect(&cluster, "partition move orders-0 --replicas 2,1,3", 0, "moved orders-0");
+    json(&cluster, 1, "status --wait");
+    expect(&cluster, "status --wait --leaders --timeout 0", 1, "not led by their preferred leader");
+    expect(&cluster, "partition elect --all --dry-run", 0, "would return orders-0");
+    expect(&cluster, "partition elect --topic orders", 0, "elected node 2 as the leader of orders-0");
+    expect(&cluster, "partition elect orders-0", 0, "already has its preferred leader");
+    json(&cluster, 1, "status --wait --leaders");
+
+    expect(&cluster, "topic alter orders -c min.insync.replicas=2", 0, "");
+    expect(&cluster, "topic set-replication-factor orders 1", 5, "min.insync.replicas");
+    expect(&cluster, "partition move orders-0 --replicas 2", 1, "min.insync.replicas");
+    expect(&cluster, "topic set-replication-factor orders 2", 0, "has replication factor 2");
+    let partition = first_partition(&cluster, "orders");
+    assert_eq!((partition["replicas"].as_array().unwrap().len(), &partition["leader"]), (2, &json!(2)));
+}
+
+#[test]
+fn the_clusters_rate_limits_a_rebuild_and_an_unclean_election_names_its_loss() {
+    let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1"]);
+    cluster.join();
+    json(&cluster, 1, "status --wait --brokers 2");
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic_on("orders", &[1, 2]), topic_on("events", &[1, 2])], false);
+
+    // A follower that is in sync is not throttled. Otherwise, these writes would take an hour.
+    let rates = "leader.replication.throttled.rate=1000 follower.replication.throttled.rate=1000";
+    expect(&cluster, &format!("config set {rates}"), 0, "");
+    fill(&mut wire, "orders");
+
+    // A rebuild is throttled, until the partition cannot commit without it.
+    cluster.stop(2);
+    std::fs::remove_dir_all(cluster.partition_dir(2, "orders-0")).unwrap();
+    cluster.restart(2);
+    wait_for_field(&cluster, "events", "isr", &json!([1, 2]));
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(1) {
+        assert_eq!(first_partition(&cluster, "orders")["isr"], json!([1]));
+    }
+    expect(&cluster, "topic alter orders -c min.insync.replicas=2", 0, "");
+    wait_for_field(&cluster, "orders", "isr", &json!([1, 2]));
+
+    // The only replica of a partition is first unavailable, and then returns without its log.
+    let mut second = WireClient::connect(cluster.kafka(2));
+    create(&mut second, vec![topic_on("ledger", &[2])], false);
+    let ledger = second.topic_id("ledger");
+    second.produce(ledger, 0, b"entry");
+    cluster.stop(2);
+    wait_for_field(&cluster, "ledger", "leader", &Value::Null);
+    expect(&cluster, "partition elect ledger-0 --unclean --yes", 1, "cannot elect a leader for ledger-0");
+    std::fs::remove_dir_all(cluster.partition_dir(2, "ledger-0")).unwrap();
+    cluster.restart(2);
+    let preview = || dohle(&cluster, 1, "partition elect ledger-0 --unclean --dry-run");
+    poll_until("node 2 has reported its log", preview, |(_, output)| output.contains("would elect a leader"));
+    let (_, explanation) = dohle(&cluster, 1, "explain partition ledger-0");
+    assert!(explanation.contains("dohle partition elect ledger-0 --unclean"), "{explanation}");
+    expect(&cluster, "partition elect ledger-0 --unclean", 5, "ledger-0 loses ");
+    assert_eq!(first_partition(&cluster, "ledger")["leader"], Value::Null);
+    expect(&cluster, "partition elect --all --unclean --yes", 0, "elected node 2 as the leader of ledger-0");
+}
