@@ -6,6 +6,7 @@ use futures_util::future::{join_all, try_join};
 use tonic::{Request, Response, Status};
 
 use super::convert;
+use super::findings::{self, Surveyor};
 use super::handle::{JoinedNode, NodeHandle};
 use super::security::SecurityService;
 use super::topics::origin;
@@ -20,7 +21,6 @@ use crate::grpc::admin::{
 use crate::grpc::controller::BrokerTrafficRequest;
 use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
 use crate::grpc::limits::PRODUCE_LATENCY_BOUNDS_SECONDS;
-use crate::metadata::Image;
 use crate::metadata::features::DOHLE_VERSION;
 use crate::metadata::nodes::Node;
 use crate::peer_transport::{Lane, Peer};
@@ -35,13 +35,14 @@ const BROKER_TRAFFIC_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct ClusterService {
     node: NodeHandle,
     security: SecurityService,
+    surveyor: Surveyor,
     traffic_readers: Limiter,
 }
 
 impl ClusterService {
-    pub fn new(node: NodeHandle, security: SecurityService) -> Self {
+    pub fn new(node: NodeHandle, security: SecurityService, surveyor: Surveyor) -> Self {
         let traffic_readers = Limiter::new("requests_for_traffic", MAX_TRAFFIC_READERS);
-        Self { node, security, traffic_readers }
+        Self { node, security, surveyor, traffic_readers }
     }
 
     async fn upgrade_status(&self) -> Result<UpgradeStatus, Status> {
@@ -69,14 +70,23 @@ impl ClusterService {
 
 #[tonic::async_trait]
 impl Cluster for ClusterService {
-    async fn status(&self, _: Request<ClusterStatusRequest>) -> Result<Response<ClusterStatus>, Status> {
+    async fn status(&self, request: Request<ClusterStatusRequest>) -> Result<Response<ClusterStatus>, Status> {
+        let caller = Caller::of(&request)?;
+        self.surveyor.require_started().await?;
         let broker = self.node.state()?.services.broker.as_ref();
         let responder_id = broker.map(Broker::node);
         let offline = broker.map(Broker::offline_replicas).unwrap_or_default();
         // Both wait for unresponsive nodes, so they run concurrently.
-        let (quorum, security) = try_join(self.node.quorum_status(), self.security.security_summary()).await?;
-        let describe = move |image: &Image| convert::cluster(image, quorum, responder_id, offline);
-        let status = self.node.read_on_worker(&self.node.image()?, describe).await?;
+        let (mut state, security) =
+            try_join(Box::pin(self.surveyor.gather()), self.security.security_summary()).await?;
+        let surveyor = self.surveyor.clone();
+        let describe = move || {
+            let mut found = surveyor.diagnose(&mut state);
+            found.retain(|finding| findings::is_visible(finding, &caller, &state.image));
+            let status = convert::cluster(&state.image, state.quorum, responder_id, offline);
+            ClusterStatus { findings: findings::to_messages(&found), ..status }
+        };
+        let status = self.node.state()?.worker.call(describe).await;
         Ok(Response::new(ClusterStatus { security: Some(security), ..status }))
     }
 

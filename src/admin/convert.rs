@@ -3,7 +3,6 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use super::election_wait;
 use crate::base::ids::{DirectoryId, NodeId, PartitionIndex, TopicId, Uuid};
 use crate::broker::OfflineReplica;
 use crate::config::listener::Protocol;
@@ -50,6 +49,9 @@ pub(super) fn cluster(
     for node in nodes.iter_mut().filter(|node| quorum.unreachable.contains(&node.node_id)) {
         node.set_state(proto::NodeState::Unreachable);
     }
+    for node in nodes.iter_mut().filter(|node| quorum.wiped.contains(&node.node_id)) {
+        node.set_state(proto::NodeState::Wiped);
+    }
     let awaiting = image.topics().iter().flat_map(Topic::partitions).filter(|(_, it)| it.state.awaits_recovery).count();
     proto::ClusterStatus {
         partitions_awaiting_recovery: awaiting as u64,
@@ -66,7 +68,7 @@ pub(super) fn cluster(
         quorum: Some(quorum),
         strays: strays(image),
         security: None,
-        election_waits: election_waits(image),
+        findings: Vec::new(),
         displaced_leaders: count_displaced_leaders(image),
     }
 }
@@ -78,21 +80,6 @@ fn count_displaced_leaders(image: &Image) -> u64 {
         partition.state.leader != Some(preferred) && image.nodes().get(preferred).is_some_and(Node::accepts_load)
     };
     image.topics().iter().flat_map(Topic::partitions).filter(|(_, partition)| is_displaced(partition)).count() as u64
-}
-
-/// The most partitions whose wait a status explains. `dohle explain cluster` groups all of them by their cause.
-const MAX_ELECTION_WAITS: usize = 3;
-
-/// Explains the first few partitions that have no leader.
-fn election_waits(image: &Image) -> Vec<String> {
-    let topics = image.topics().iter_by_name();
-    let partitions = topics.flat_map(|topic| topic.partitions().map(move |(index, it)| (topic, index, it)));
-    let leaderless = partitions.filter(|(_, _, partition)| partition.state.leader.is_none());
-    let describe = |located: election_wait::Located<'_>| {
-        let (topic, index, _) = located;
-        format!("{}-{index}: {}", topic.name, election_wait::explain(image, located).description)
-    };
-    leaderless.take(MAX_ELECTION_WAITS).map(describe).collect()
 }
 
 pub(super) fn strays(image: &Image) -> Vec<proto::StrayTopic> {
@@ -121,7 +108,7 @@ pub(super) fn upgrade(image: &Image, quorum: &QuorumState) -> proto::UpgradeStat
     proto::UpgradeStatus { feature_level: image.cluster().feature_level.0, nodes: nodes.collect() }
 }
 
-fn offline_replica(replica: OfflineReplica) -> proto::OfflineReplica {
+pub(super) fn offline_replica(replica: OfflineReplica) -> proto::OfflineReplica {
     let OfflineReplica { topic, index, reason, .. } = replica;
     proto::OfflineReplica { topic: topic.to_string(), partition: index.0, reason: reason.to_string() }
 }
@@ -244,6 +231,7 @@ pub(super) fn quorum(image: &Image, state: &QuorumState) -> proto::QuorumStatus 
         failure_tolerance: if state.is_reconfiguring { 0 } else { available.saturating_sub(majority) as u32 },
         is_reconfiguring: state.is_reconfiguring,
         unreachable: Vec::new(),
+        wiped: Vec::new(),
         election_micros: state.election_micros.clone(),
     }
 }

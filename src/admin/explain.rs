@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
 
 use super::diagnosis::{Diagnoser, Subject};
+use super::findings::Surveyor;
 use super::handle::{JoinedNode, NodeHandle};
 use super::history::replay::History;
 use super::relay::Relay;
@@ -25,9 +26,9 @@ use crate::coordinator::group::{AwaitedAction, Cause, GroupEvent, MemberLabel, M
 use crate::coordinator::partition_for;
 use crate::grpc::admin::explain_server::Explain;
 use crate::grpc::admin::{self as proto, ExplainGroupRequest, GroupExplanation};
-use crate::grpc::controller::DiagnoseGroupRequest;
 use crate::grpc::controller::diagnostics_client::DiagnosticsClient;
 use crate::grpc::controller::diagnostics_server::Diagnostics;
+use crate::grpc::controller::{DiagnoseGroupRequest, NodeReport, NodeReportRequest};
 use crate::grpc::join_hints;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::limits::MAX_KAFKA_STRING_BYTES;
@@ -49,11 +50,16 @@ pub(super) struct ExplainService {
 }
 
 impl ExplainService {
-    pub fn new(node: NodeHandle, relay: Arc<Relay>, history: History) -> Self {
+    pub fn new(node: NodeHandle, relay: Arc<Relay>, history: History, surveyor: Surveyor) -> Self {
         let explanations = Limiter::new("explanations", MAX_EXPLANATIONS);
-        let diagnoser =
-            Diagnoser { node: node.clone(), relay: Arc::clone(&relay), history, explanations: explanations.clone() };
-        let diagnostics = DiagnosticsService { node: node.clone() };
+        let diagnoser = Diagnoser {
+            node: node.clone(),
+            relay: Arc::clone(&relay),
+            history,
+            explanations: explanations.clone(),
+            surveyor: surveyor.clone(),
+        };
+        let diagnostics = DiagnosticsService { node: node.clone(), surveyor };
         Self { node, relay, explanations, diagnoser, diagnostics }
     }
 }
@@ -164,9 +170,10 @@ impl Explain for ExplainService {
     }
 }
 
-/// Answers questions about the groups that this node coordinates.
+/// Answers questions about this node, and about the groups that it coordinates.
 pub(super) struct DiagnosticsService {
     pub node: NodeHandle,
+    pub surveyor: Surveyor,
 }
 
 #[tonic::async_trait]
@@ -178,6 +185,10 @@ impl Diagnostics for DiagnosticsService {
         let DiagnoseGroupRequest { cluster_id, group } = request.into_inner();
         self.node.state()?.services.cluster.check_peer(&cluster_id)?;
         self.explain_local_group(group).await.map(Response::new)
+    }
+
+    async fn report(&self, request: Request<NodeReportRequest>) -> Result<Response<NodeReport>, Status> {
+        self.surveyor.report(request.into_inner()).await.map(Response::new)
     }
 }
 

@@ -147,7 +147,8 @@ impl NodeHandle {
             let (node, outcome) = probes.next().await;
             unreachable.extend((outcome != LivenessResult::Alive).then_some(node.0));
         }
-        Ok(convert::leaderless_quorum(&image, voters, unreachable))
+        let term = services.controller.get().map_or(0, |controller| controller.leader_term().term);
+        Ok(proto::QuorumStatus { term, ..convert::leaderless_quorum(&image, voters, unreachable) })
     }
 
     /// Calls `read` with `image` on the worker.

@@ -41,6 +41,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 use tokio::time::Instant;
 
+use super::findings::{self, ClusterState, Surveyor};
 use super::handle::{JoinedNode, NodeHandle, NodeServices};
 use crate::base::World;
 use crate::base::disk::{Disk, OpenMode};
@@ -72,6 +73,7 @@ const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 struct MetricSources {
     node: NodeHandle,
     changes: ChangeCounter,
+    surveyor: Surveyor,
     gate: Arc<AdminGate>,
     disk: Arc<dyn Disk>,
     executor: Arc<dyn Executor>,
@@ -97,11 +99,17 @@ struct Scrape {
     reactor_busy: Option<Duration>,
 }
 
-pub(super) fn routes(node: NodeHandle, changes: ChangeCounter, gate: Arc<AdminGate>, world: &World) -> Router {
+pub(super) fn routes(
+    node: NodeHandle,
+    changes: ChangeCounter,
+    surveyor: Surveyor,
+    gate: Arc<AdminGate>,
+    world: &World,
+) -> Router {
     let worker = world.executor.background_worker("metrics");
     let disk = Arc::clone(&world.disk);
     let executor = Arc::clone(&world.executor);
-    let sources = MetricSources { node, changes, gate, disk, executor, worker, scrapes: Arc::default() };
+    let sources = MetricSources { node, changes, surveyor, gate, disk, executor, worker, scrapes: Arc::default() };
     Router::new().route("/metrics", get(scrape)).with_state(sources)
 }
 
@@ -113,6 +121,8 @@ async fn scrape(State(sources): State<MetricSources>) -> Response {
 }
 
 async fn run_scrape(sources: MetricSources) -> Response {
+    // This can wait for frozen nodes, so it comes before the lock that other scrapes wait for.
+    let surveyed = Box::pin(sources.surveyor.gather()).await.ok();
     let state = Arc::clone(&sources.scrapes).lock_owned().await;
     let mut scrape = Scrape { state, snapshot: CoordinatorSnapshot::default(), end_offsets: None, reactor_busy: None };
     let worker = Arc::clone(&sources.worker);
@@ -130,7 +140,7 @@ async fn run_scrape(sources: MetricSources) -> Response {
         }
         scrape.reactor_busy = measure_reactors(broker).await;
     }
-    ([(CONTENT_TYPE, TEXT_FORMAT)], worker.call(move || gather(&sources, scrape)).await).into_response()
+    ([(CONTENT_TYPE, TEXT_FORMAT)], worker.call(move || gather(&sources, scrape, surveyed)).await).into_response()
 }
 
 /// Sends the queries to all leaders at once, and returns the responses that arrived in time.
@@ -166,14 +176,21 @@ where
     receiver.await.ok()
 }
 
-/// Renders all metrics of this node. Only process metrics exist until the node has joined its cluster.
-fn gather(sources: &MetricSources, Scrape { mut state, snapshot, end_offsets, reactor_busy }: Scrape) -> String {
+/// Renders all metrics of this node. Only process metrics and findings exist until the node has joined its cluster.
+fn gather(
+    sources: &MetricSources,
+    Scrape { mut state, snapshot, end_offsets, reactor_busy }: Scrape,
+    surveyed: Option<ClusterState>,
+) -> String {
     if let Some(responses) = end_offsets {
         state.end_offsets.store(responses);
     }
     let mut out = Exposition::default();
     write_process(&*sources.disk, &mut out);
     sources.gate.write_metrics(&mut out);
+    if let Some(mut surveyed) = surveyed {
+        findings::write_metric(&sources.surveyor.diagnose(&mut surveyed), &mut out);
+    }
     if let Ok(JoinedNode { services, .. }) = sources.node.state() {
         let changes = sources.changes.counts();
         let image = Arc::clone(&services.images.borrow());

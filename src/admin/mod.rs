@@ -23,6 +23,7 @@
 //! - `relay.rs` and `session.rs` send Kafka requests to the brokers on behalf of the caller. `registry_client.rs` does
 //!   the same for the schema registry.
 //! - `held_lists.rs` limits the memory of the lists that those two return, until the callers have read them.
+//! - `findings/` decides what is wrong with the cluster, for `Cluster`, `Explain` and the metrics.
 //! - `history/` replays the metadata history for `Metadata`, `Events` and `Explain`.
 //! - `convert.rs` turns an image into messages, and `changes.rs` turns the difference between two images into events.
 //!
@@ -64,6 +65,7 @@ mod changes;
 mod convert;
 mod election_wait;
 mod elections;
+mod findings;
 mod handle;
 mod held_lists;
 mod history;

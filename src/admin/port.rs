@@ -15,6 +15,7 @@ use axum::middleware::from_fn_with_state;
 
 use super::audit::AuditScanner;
 use super::explain::DiagnosticsService;
+use super::findings::Surveyor;
 use super::handle::NodeHandle;
 use super::metrics::change_counts::ChangeCounter;
 use super::security::SecurityService;
@@ -30,6 +31,7 @@ use crate::server::http_auth;
 use crate::telemetry::Health;
 use crate::web_console;
 
+pub(crate) use super::findings::StartingNode;
 pub use super::{NodeServices, QuorumQuery};
 pub use crate::server::http_auth::AdminGate;
 
@@ -38,6 +40,7 @@ pub struct AdminPort {
     node: NodeHandle,
     security: SecurityService,
     scanner: AuditScanner,
+    surveyor: Surveyor,
     changes: ChangeCounter,
     gate: Arc<AdminGate>,
     _server: ServerThread,
@@ -77,14 +80,17 @@ impl AdminPort {
         let scanner = AuditScanner::new(world, node.clone());
         let changes = ChangeCounter::default();
         let gate = Arc::new(gate);
-        let routes = routes::routes(world, &node, &security, &scanner, health.clone()).merge(probes::routes(health));
-        let routes = routes.merge(metrics::routes(node.clone(), changes.clone(), Arc::clone(&gate), world));
+        let surveyor = Surveyor::new(node.clone(), health.clone(), Arc::clone(&gate));
+        let routes = routes::routes(world, &node, &security, &scanner, &surveyor, health.clone());
+        let routes = routes.merge(probes::routes(health, node.clone(), surveyor.clone()));
+        let routes =
+            routes.merge(metrics::routes(node.clone(), changes.clone(), surveyor.clone(), Arc::clone(&gate), world));
         // A layer covers only the routes that exist already, so this must come last.
         let routes = routes.layer(from_fn_with_state(Arc::clone(&gate), http_auth::authorize));
         let routes = web_console::with_console(routes, gate.console_hosts.clone());
         let serve = http_auth::serve(listener, Arc::clone(&gate), routes, http_auth::PortKind::Admin);
         let server = ServerThread::start(world, Box::pin(serve)).await;
-        Self { node, security, scanner, changes, gate, _server: server, _recorder: None }
+        Self { node, security, scanner, surveyor, changes, gate, _server: server, _recorder: None }
     }
 
     /// Returns the gate, which the schema registry's port shares.
@@ -97,14 +103,19 @@ impl AdminPort {
         SecurityServer::new(self.security.clone())
     }
 
-    /// Returns the service for the peer port through which other nodes ask about the groups that this node coordinates.
+    /// Returns the service for the peer port through which other nodes ask about this node and its groups.
     pub(crate) fn diagnostics_service(&self) -> DiagnosticsServer<impl Diagnostics + use<>> {
-        DiagnosticsServer::new(DiagnosticsService { node: self.node.clone() })
+        DiagnosticsServer::new(DiagnosticsService { node: self.node.clone(), surveyor: self.surveyor.clone() })
     }
 
     /// Returns the service for the peer port through which other nodes read this node's audit log.
     pub(crate) fn audit_service(&self) -> AuditStoreServer<impl AuditStore + use<>> {
         AuditStoreServer::new(self.scanner.clone())
+    }
+
+    /// Lets the port report why the node has not joined its cluster yet.
+    pub(crate) fn attach_starting(&self, starting: StartingNode) {
+        self.surveyor.attach_starting(starting);
     }
 
     /// Connects the admin services to the node's components and starts counting metadata changes.
@@ -113,7 +124,9 @@ impl AdminPort {
     /// Panics if called twice.
     pub fn attach(&mut self, world: &World, services: NodeServices) {
         self.gate.attach(services.images.clone(), services.broker.clone());
-        let recorder = self.changes.clone().run(services.node, services.broker.clone(), services.images.clone());
+        let elections = (self.surveyor.elections(), world.clone());
+        let images = services.images.clone();
+        let recorder = self.changes.clone().run(services.node, services.broker.clone(), images, elections);
         self.node.attach(world, services);
         self._recorder = Some(world.executor.spawn_essential("admin.events", Box::pin(recorder)));
     }

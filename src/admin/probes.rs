@@ -10,32 +10,56 @@ use axum::routing::get;
 use axum::{Json, Router};
 use serde::Serialize;
 
+use super::findings::Surveyor;
+use super::handle::NodeHandle;
 use crate::telemetry::{Condition, Health};
 
+/// The node stays ready, because a restart would not repair the disk, and the node might not start without it.
+const FAILED_DISK: &str = "a log directory has failed; the node serves clients from its others (see `dohle status`)";
+
+/// The parts of a node that its readiness probe reads. None of them does I/O.
+#[derive(Clone)]
+struct Probed {
+    health: Health,
+    node: NodeHandle,
+    surveyor: Surveyor,
+}
+
 /// The JSON body of both probes.
-#[derive(Serialize)]
+#[derive(Serialize, Default)]
 struct HealthResponse {
     status: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missing: Vec<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     degraded: Vec<&'static str>,
+    /// The reason why a new node cannot form or join a cluster, such as a missing seed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    waiting_for: Option<String>,
 }
 
-pub(crate) fn routes(health: Health) -> Router {
-    Router::new().route("/livez", get(livez)).route("/readyz", get(readyz)).with_state(health)
+pub(super) fn routes(health: Health, node: NodeHandle, surveyor: Surveyor) -> Router {
+    Router::new().route("/livez", get(livez)).route("/readyz", get(readyz)).with_state(Probed {
+        health,
+        node,
+        surveyor,
+    })
 }
 
 async fn livez() -> Json<HealthResponse> {
-    Json(HealthResponse { status: "alive", missing: Vec::new(), degraded: Vec::new() })
+    Json(HealthResponse { status: "alive", ..HealthResponse::default() })
 }
 
-async fn readyz(State(health): State<Health>) -> (StatusCode, Json<HealthResponse>) {
+async fn readyz(State(Probed { health, node, surveyor }): State<Probed>) -> (StatusCode, Json<HealthResponse>) {
     let missing: Vec<_> = health.missing().into_iter().map(Condition::name).collect();
-    let degraded = health.degraded();
-    if missing.is_empty() {
-        (StatusCode::OK, Json(HealthResponse { status: "ready", missing, degraded }))
-    } else {
-        (StatusCode::SERVICE_UNAVAILABLE, Json(HealthResponse { status: "not ready", missing, degraded }))
+    let mut degraded = health.degraded();
+    let broker = node.state().ok().and_then(|node| node.services.broker.as_ref());
+    if broker.is_some_and(|broker| broker.failed_log_dirs() > 0) {
+        degraded.push(FAILED_DISK);
     }
+    let (code, status) = match missing.is_empty() {
+        true => (StatusCode::OK, "ready"),
+        false => (StatusCode::SERVICE_UNAVAILABLE, "not ready"),
+    };
+    (code, Json(HealthResponse { status, missing, degraded, waiting_for: surveyor.seed_obstacle() }))
 }

@@ -2,6 +2,8 @@
 
 use tonic::{Request, Response, Status};
 
+use super::convert;
+use super::findings::Surveyor;
 use super::handle::NodeHandle;
 use super::topics::origin;
 use crate::base::ids::NodeId;
@@ -15,12 +17,19 @@ use crate::server::http_auth::Caller;
 
 pub(super) struct QuorumService {
     pub node: NodeHandle,
+    pub surveyor: Surveyor,
 }
 
 #[tonic::async_trait]
 impl Quorum for QuorumService {
     async fn status(&self, _: Request<QuorumStatusRequest>) -> Result<Response<QuorumStatus>, Status> {
-        self.node.quorum_status().await.map(Response::new)
+        self.surveyor.require_started().await?;
+        // Only the other nodes know whether they have kept their data, which matters once no controller is active.
+        let status = match (self.node.state()?.services.quorum)().await {
+            Some(state) => convert::quorum(&*self.node.image()?, &state),
+            None => Box::pin(self.surveyor.gather()).await?.quorum,
+        };
+        Ok(Response::new(status))
     }
 
     async fn change(&self, request: Request<ChangeQuorumRequest>) -> Result<Response<QuorumStatus>, Status> {

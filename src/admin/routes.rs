@@ -16,6 +16,7 @@ use super::configs::ConfigsService;
 use super::deleted_topics::DeletedTopicsService;
 use super::events::EventsService;
 use super::explain::ExplainService;
+use super::findings::Surveyor;
 use super::groups::GroupsService;
 use super::grpc_health;
 use super::handle::NodeHandle;
@@ -77,6 +78,7 @@ pub(super) fn routes(
     node: &NodeHandle,
     security: &SecurityService,
     scanner: &AuditScanner,
+    surveyor: &Surveyor,
     health: Health,
 ) -> Router {
     // Several services share each of these, and thus its threads and limits. A thread starts with its first request.
@@ -92,29 +94,30 @@ pub(super) fn routes(
     let transactions = TransactionsService { relay: Arc::clone(&relay), lists: lists.clone() };
     let records = RecordsService::new(world, node.clone(), Arc::clone(&relay), Arc::clone(&registry));
     let schemas = SchemasService { registry, lists };
-    let explain = ExplainService::new(node.clone(), Arc::clone(&relay), history);
-    let services = Routes::new(ClusterServer::new(ClusterService::new(node.clone(), security.clone())))
-        .add_service(NodesServer::new(NodesService { node: node.clone(), relay: Arc::clone(&relay) }))
-        .add_service(QuorumServer::new(QuorumService { node: node.clone() }))
-        .add_service(TopicsServer::new(TopicsService { node: node.clone() }))
-        .add_service(PartitionsServer::new(PartitionsService { node: node.clone() }))
-        .add_service(LogsServer::new(LogsService::new(node.clone(), relay)))
-        .add_service(ClientsServer::new(ClientsService::new(node.clone())))
-        .add_service(ConfigsServer::new(configs).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(GroupsServer::new(groups).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(TransactionsServer::new(transactions).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(RecordsServer::new(records.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
-        .add_service(SchemasServer::new(schemas).max_decoding_message_size(MAX_ADMIN_SCHEMA_BYTES))
-        .add_service(StraysServer::new(StraysService { node: node.clone() }))
-        .add_service(DeletedTopicsServer::new(DeletedTopicsService { node: node.clone() }))
-        .add_service(MetadataServer::new(MetadataService { node: node.clone(), queries: Arc::clone(&queries) }))
-        .add_service(EventsServer::new(EventsService { node: node.clone(), queries }))
-        .add_service(ExplainServer::new(explain).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-        .add_service(UsersServer::new(UsersService { node: node.clone() }))
-        .add_service(AclsServer::new(AclsService { node: node.clone(), security: security.clone() }))
-        .add_service(QuotasServer::new(QuotasService { node: node.clone() }))
-        .add_service(AuditServer::new(audit).max_decoding_message_size(MAX_AUDIT_REQUEST_BYTES))
-        .add_service(grpc_health::service(health.clone(), &SERVICES));
+    let explain = ExplainService::new(node.clone(), Arc::clone(&relay), history, surveyor.clone());
+    let services =
+        Routes::new(ClusterServer::new(ClusterService::new(node.clone(), security.clone(), surveyor.clone())))
+            .add_service(NodesServer::new(NodesService { node: node.clone(), relay: Arc::clone(&relay) }))
+            .add_service(QuorumServer::new(QuorumService { node: node.clone(), surveyor: surveyor.clone() }))
+            .add_service(TopicsServer::new(TopicsService { node: node.clone() }))
+            .add_service(PartitionsServer::new(PartitionsService { node: node.clone() }))
+            .add_service(LogsServer::new(LogsService::new(node.clone(), relay)))
+            .add_service(ClientsServer::new(ClientsService::new(node.clone())))
+            .add_service(ConfigsServer::new(configs).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+            .add_service(GroupsServer::new(groups).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+            .add_service(TransactionsServer::new(transactions).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+            .add_service(RecordsServer::new(records.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
+            .add_service(SchemasServer::new(schemas).max_decoding_message_size(MAX_ADMIN_SCHEMA_BYTES))
+            .add_service(StraysServer::new(StraysService { node: node.clone() }))
+            .add_service(DeletedTopicsServer::new(DeletedTopicsService { node: node.clone() }))
+            .add_service(MetadataServer::new(MetadataService { node: node.clone(), queries: Arc::clone(&queries) }))
+            .add_service(EventsServer::new(EventsService { node: node.clone(), queries }))
+            .add_service(ExplainServer::new(explain).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
+            .add_service(UsersServer::new(UsersService { node: node.clone() }))
+            .add_service(AclsServer::new(AclsService { node: node.clone(), security: security.clone() }))
+            .add_service(QuotasServer::new(QuotasService { node: node.clone() }))
+            .add_service(AuditServer::new(audit).max_decoding_message_size(MAX_AUDIT_REQUEST_BYTES))
+            .add_service(grpc_health::service(health.clone(), &SERVICES));
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(ADMIN_DESCRIPTORS)

@@ -5,19 +5,19 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 
 use super::dry_run::DryRun;
+use super::findings::format_finding;
 use super::nodes::format_nodes;
 use super::target::{AdminClient, Target};
 use super::{join_ids, quorum, readiness, render, secure};
 use crate::base::World;
-use crate::base::error::format_hint;
 use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
-use crate::grpc::admin::{ClusterStatus, DescribeUpgradeRequest, FinalizeUpgradeRequest, NodeState, UpgradeStatus};
+use crate::grpc::admin::{ClusterStatus, DescribeUpgradeRequest, FinalizeUpgradeRequest, UpgradeStatus};
 use crate::host;
 
 #[derive(Subcommand)]
 pub(crate) enum ClusterCommand {
-    /// Show the cluster's nodes, active controller and partition health
+    /// Show the cluster's nodes and partition health, and what is wrong with them
     #[command(after_help = "Examples:
   dohle cluster status                                   # Query the local node
   dohle cluster status --admin node-2:9094               # Query another node
@@ -43,7 +43,7 @@ Examples:
 
 #[derive(Args)]
 pub(crate) struct StatusArgs {
-    /// Wait until all voters and brokers are active and all replicas are in sync; exit with status 1 on timeout
+    /// Wait until all nodes and disks work and all replicas are in sync; exit with status 1 on timeout
     #[arg(long)]
     wait: bool,
     /// Maximum time to wait, in seconds
@@ -112,9 +112,6 @@ pub(super) async fn print_status(
     status.quorum.as_ref().map_or(Ok(()), quorum::check_leader)
 }
 
-/// Maximum number of offline replicas to print. One failed disk can take many replicas offline for the same reason.
-const MAX_OFFLINE_SHOWN: usize = 10;
-
 pub(super) fn format_status(status: &ClusterStatus) -> String {
     let controller = status.controller.as_ref();
     let none = || "no active controller (showing the last known state of nodes and partitions)".to_owned();
@@ -124,11 +121,6 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     info.push(["cluster id".into(), status.cluster_id.clone()]);
     info.push(["controller".into(), controller]);
     info.push(["  failure tolerance".into(), status.quorum.as_ref().map(quorum::format_tolerance).unwrap_or_default()]);
-    for voter in status.quorum.iter().flat_map(|quorum| &quorum.voters) {
-        if let Some(problem) = &voter.problem {
-            info.push(["  unavailable voter".into(), format!("node {}: {problem}", voter.node_id)]);
-        }
-    }
     let index = status.applied_index;
     let level = status.feature_level;
     info.push(["metadata".into(), format!("applied index {index}, feature level {level}")]);
@@ -140,52 +132,12 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     info.push(["  under-replicated".into(), counts.under_replicated.to_string()]);
     info.push(["  under min ISR".into(), counts.under_min_isr.to_string()]);
     info.push(["  offline".into(), counts.offline.to_string()]);
-    for wait in &status.election_waits {
-        info.push(["  no leader".into(), wait.clone()]);
-    }
     if status.partitions_awaiting_recovery > 0 {
-        let hint = match status.awaited_brokers.as_slice() {
-            [] => "if this persists, see docs/recovery.md".to_owned(),
-            nodes => format!("start, repair or remove these brokers: {}", join_ids(nodes)),
-        };
-        info.push(["  awaiting recovery".into(), format!("{} ({hint})", status.partitions_awaiting_recovery)]);
+        info.push(["  awaiting recovery".into(), status.partitions_awaiting_recovery.to_string()]);
     }
-    for replica in status.offline_replicas.iter().take(MAX_OFFLINE_SHOWN) {
-        let topic = &replica.topic;
-        let partition = replica.partition;
-        let reason = &replica.reason;
-        info.push(["  offline replica".into(), format!("{topic}-{partition} on this node: {reason}")]);
-    }
-    if let Some(more) = status.offline_replicas.len().checked_sub(MAX_OFFLINE_SHOWN).filter(|more| *more > 0) {
-        info.push(["".into(), format!("and {more} more offline replicas (use -o json to list all)")]);
-    }
-    if !status.strays.is_empty() {
-        let count: usize = status.strays.iter().map(|topic| topic.partitions.len()).sum();
-        info.push(["stray replicas".into(), format!("{count} (run `dohle stray list`)")]);
-    }
-    for node in status.nodes.iter().filter(|node| !node.full_log_dirs.is_empty()) {
-        info.push(["full log dirs".into(), format!("node {}: {}", node.node_id, node.full_log_dirs.join(", "))]);
-    }
-    for node in status.nodes.iter().filter(|node| node.impaired_replicas > 0) {
-        let id = node.node_id;
-        let count = node.impaired_replicas;
-        info.push(["impaired replicas".into(), format!("node {id}: {count} (a stalled disk or a damaged log)")]);
-    }
-    let mut hint = rebalance_hint(status).unwrap_or_default();
-    let has_impaired = status.nodes.iter().any(|node| node.impaired_replicas > 0);
-    if counts.under_replicated + counts.offline > 0 || has_impaired {
-        hint += &format_hint("run `dohle explain cluster` to see why partitions are unhealthy");
-        hint.push('\n');
-    }
-    format!("{}\n{}{hint}", info.render(), format_nodes(&status.nodes))
-}
-
-/// If one active broker has no replicas while another has several, returns a hint that suggests rebalancing.
-fn rebalance_hint(status: &ClusterStatus) -> Option<String> {
-    let mut eligible = status.nodes.iter().filter(|node| node.state() == NodeState::Active && !node.draining);
-    let idle = eligible.clone().find(|node| node.replicas == 0)?.node_id;
-    let hint = format_hint("run `dohle rebalance plan` to preview moving replicas to it");
-    eligible.any(|node| node.replicas > 1).then(|| format!("\nnode {idle} has no replicas{hint}\n"))
+    let findings: String = status.findings.iter().map(format_finding).collect();
+    let gap = if findings.is_empty() { "" } else { "\n" };
+    format!("{}\n{}{gap}{findings}", info.render(), format_nodes(&status.nodes))
 }
 
 #[derive(Subcommand)]

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
+use futures_util::future::join_all;
+use serde::Serialize;
 use tokio::time::sleep;
 
 use super::disk_moves::fetch;
@@ -11,17 +13,21 @@ use super::rebalance::Progress;
 use super::render;
 use super::target::AdminClient;
 use super::usage::format_bytes;
-use crate::cli_core::console::{Console, Output, TextTable, printable};
+use crate::base::error::HintedError;
+use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
-use crate::grpc::admin::{Disk, MoveReplicaRequest, NodeDisks};
+use crate::grpc::admin::{Disk, ListNodesRequest, MoveReplicaRequest, NodeDisks};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The brokers that are queried at once. An admin port runs only a few such requests for one user.
+const MAX_CONCURRENT_QUERIES: usize = 4;
+
 #[derive(Args)]
 pub(crate) struct DisksArgs {
-    /// Id of the broker
-    node: i32,
+    /// Id of the broker [default: all brokers]
+    node: Option<i32>,
     /// List every replica with its directory and size
     #[arg(long)]
     replicas: bool,
@@ -47,10 +53,52 @@ pub(crate) struct MoveReplicaArgs {
 
 pub(super) async fn describe(args: DisksArgs, admin: &AdminClient, output: Output) -> Result<String, CliError> {
     let format = if args.replicas { format_replicas } else { format_disks };
-    let note = "\nA failed directory may hold the only copy of a partition. `dohle status` on that node lists its \
-                offline replicas.\n";
+    let note = "\nA failed directory may hold the only copy of a partition. `dohle status` shows the partitions \
+                that have no leader.\n";
     let note = |node: &NodeDisks| if node.disks.iter().any(|disk| disk.is_failed) { note } else { "" };
-    Ok(render(&fetch(admin, args.node).await?, output, |node| format(&node.disks) + note(node)))
+    let Some(node_id) = args.node else {
+        let all = fetch_all(admin).await?;
+        return Ok(render(&all, output, |all| format_all(all, format)));
+    };
+    Ok(render(&fetch(admin, node_id).await?, output, |node| format(&node.disks) + note(node)))
+}
+
+/// The disks of one broker among all, or the reason why they are unknown.
+#[derive(Serialize)]
+struct BrokerDisks {
+    node_id: i32,
+    disks: Vec<Disk>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    error: Option<String>,
+}
+
+/// Queries every broker. One that is down must not hide the disks of the others.
+async fn fetch_all(admin: &AdminClient) -> Result<Vec<BrokerDisks>, CliError> {
+    let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
+    let brokers: Vec<i32> = nodes.iter().filter(|node| node.is_broker).map(|node| node.node_id).collect();
+    let mut all = Vec::new();
+    for batch in brokers.chunks(MAX_CONCURRENT_QUERIES) {
+        let queries: Vec<_> = batch.iter().map(|node_id| Box::pin(fetch(admin, *node_id))).collect();
+        for (&node_id, result) in batch.iter().zip(join_all(queries).await) {
+            all.push(match result {
+                Ok(node) => BrokerDisks { node_id, disks: node.disks, error: None },
+                Err(error) if matches!(error.exit, Exit::CannotConnect | Exit::NotFound) => {
+                    let reason = HintedError::from(error).to_string().lines().next().map(str::to_owned);
+                    BrokerDisks { node_id, disks: Vec::new(), error: reason }
+                }
+                Err(error) => return Err(error),
+            });
+        }
+    }
+    Ok(all)
+}
+
+fn format_all(brokers: &[BrokerDisks], format: fn(&[Disk]) -> String) -> String {
+    let format_one = |broker: &BrokerDisks| match &broker.error {
+        Some(error) => format!("node {}: {}\n", broker.node_id, printable(error)),
+        None => format!("node {}\n{}", broker.node_id, format(&broker.disks)),
+    };
+    brokers.iter().map(format_one).collect::<Vec<_>>().join("\n")
 }
 
 fn format_disks(disks: &[Disk]) -> String {

@@ -9,6 +9,7 @@ use tower::ServiceExt;
 
 use super::render;
 use super::target::{AdminClient, Target};
+use crate::cli_core::console::printable;
 use crate::cli_core::error::CliError;
 
 #[derive(Args)]
@@ -34,6 +35,9 @@ pub(super) struct Readiness {
     /// Problems that do not prevent the node from being ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) degraded: Vec<String>,
+    /// The reason why a new node cannot form or join a cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) waiting_for: Option<String>,
 }
 
 /// The size limit for a `/readyz` response. Valid responses are much smaller.
@@ -54,7 +58,8 @@ fn format_ready(Readiness { status, degraded, .. }: &Readiness) -> String {
 
 pub(super) fn format_not_ready(readiness: &Readiness) -> String {
     let conditions = readiness.missing.join(", ");
-    format!("node is {status}; unmet conditions: {conditions}", status = readiness.status)
+    let cause = readiness.waiting_for.as_ref().map(|cause| format!("; {}", printable(cause))).unwrap_or_default();
+    format!("node is {status}; unmet conditions: {conditions}{cause}", status = readiness.status)
 }
 
 /// Requests `/readyz` over the existing gRPC connection. The admin port serves both gRPC and plain HTTP.

@@ -10,6 +10,7 @@ mod disk_planner;
 mod disks;
 mod dry_run;
 mod failover;
+mod findings;
 mod listing;
 mod login;
 mod target;

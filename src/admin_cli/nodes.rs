@@ -42,8 +42,9 @@ Examples:
   dohle node list -o json | jq '.[] | select(.state == \"fenced\")'"
     )]
     List,
-    /// Show a broker's log directories, with their free space and replicas
+    /// Show the log directories of one broker or of all, with their free space and replicas
     #[command(after_help = "Examples:
+  dohle node disks
   dohle node disks 3
   dohle node disks 3 --replicas")]
     Disks(DisksArgs),

@@ -119,6 +119,11 @@ pub(super) fn check_leader(status: &QuorumStatus) -> Result<(), CliError> {
     if status.leader.is_some() {
         return Ok(());
     }
+    if !status.wiped.is_empty() && 2 * status.wiped.len() >= status.voters.len() {
+        let message =
+            format!("no controller is active, and these voters have lost their data: {}", join_ids(&status.wiped));
+        return Err(CliError::failed(message).with_hint("run `dohle explain cluster` for the steps of a recovery"));
+    }
     let unreachable = if status.unreachable.is_empty() { "none".to_owned() } else { join_ids(&status.unreachable) };
     let message = format!("no controller is active, so this data may be stale (unreachable nodes: {unreachable})");
     Err(CliError::failed(message)
@@ -168,7 +173,7 @@ fn pending_step(change: &ChangeQuorumRequest, status: &QuorumStatus) -> Option<S
 pub(super) fn format_quorum(status: &QuorumStatus) -> String {
     let mut info = TextTable::default();
     info.push(["leader".into(), id_or_none(status.leader)]);
-    info.push(["term".into(), status.term.to_string()]);
+    info.push(["term".into(), if status.term == 0 { "unknown".to_owned() } else { status.term.to_string() }]);
     info.push(["applied index".into(), status.applied_index.to_string()]);
     info.push(["failure tolerance".into(), format_tolerance(status)]);
     let mut voters = TextTable::new(["NODE", "ROLE", "PEER", "DIRECTORY-ID", "PROBLEM"]);

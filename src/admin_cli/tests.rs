@@ -159,13 +159,22 @@ fn formats_cluster_status() {
     second.is_controller = false;
     let offline = proto::OfflineReplica { topic: "orders".into(), partition: 4, reason: "corrupt log".into() };
     let voters = vec![proto::Voter { node_id: 3, problem: Some("unreachable".into()), ..Default::default() }];
+    let full = proto::Finding {
+        severity: "critical".into(),
+        id: "disk_full".into(),
+        sentence: "Node 2 is out of disk space.".into(),
+        evidence: vec![proto::Evidence { name: "directory".into(), value: "/data\n".into() }],
+        hint: Some("enlarge the disk".into()),
+        command: Some("dohle topic list --sort size".into()),
+        ..Default::default()
+    };
     let status = proto::ClusterStatus {
         cluster_id: "TWtVM09FVkJOVGN3TlRKRQ".into(),
         strays: Vec::new(),
         partitions_awaiting_recovery: 0,
         awaited_brokers: Vec::new(),
-        election_waits: Vec::new(),
         displaced_leaders: 0,
+        findings: vec![full],
         security: Some(proto::SecuritySummary { stage: "locked".into(), unconfirmed: vec![2], ..Default::default() }),
         responder_id: Some(1),
         applied_index: 1234,
@@ -181,7 +190,6 @@ fn formats_cluster_status() {
 cluster id           TWtVM09FVkJOVGN3TlRKRQ
 controller           1 (epoch 42)
   failure tolerance  none (one more controller failure would lose the quorum)
-  unavailable voter  node 3: unreachable
 metadata             applied index 1234, feature level 1
 security             unconfirmed by nodes 2 (run `dohle cluster secure --status`)
 topics               3
@@ -189,14 +197,15 @@ partitions           12
   under-replicated   4
   under min ISR      1
   offline            0
-  offline replica    orders-4 on this node: corrupt log
-full log dirs        node 2: /data
 
 NODE  STATE                 ROLES              KAFKA        PEER         ADMIN        RACK    REPLICAS  LEADERS
 1     active                controller,broker  node-1:9092  node-1:9093  node-1:9094  -       12        4
 2     fenced,draining,full  broker             node-2:9092  node-2:9093  node-2:9094  cellar  12        4
 
-hint: run `dohle explain cluster` to see why partitions are unhealthy
+critical: Node 2 is out of disk space. [disk_full]
+  directory: /data\\n
+  hint: enlarge the disk
+  run: dohle topic list --sort size
 ";
     assert_eq!(cluster::format_status(&status), expected);
 }
@@ -211,6 +220,7 @@ fn formats_quorum_status() {
     };
     let status = proto::QuorumStatus {
         unreachable: Vec::new(),
+        wiped: Vec::new(),
         election_micros: Default::default(),
         is_reconfiguring: false,
         leader: Some(2),

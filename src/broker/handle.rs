@@ -20,7 +20,7 @@ use super::peers::suspect_wait::wait_for_suspects;
 use super::share::ShareGroupSet;
 use super::storage::Storage;
 use super::storage::directory_queue::DirectoryQueue;
-use super::storage::log_dirs::{DiskStatus, LogDirReport};
+use super::storage::log_dirs::{DiskCondition, DiskStatus, LogDirReport};
 use super::task_thread::TaskThread;
 use crate::base::World;
 use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
@@ -433,6 +433,11 @@ impl Broker {
         self.0.partitions.all_offline()
     }
 
+    /// Returns the number of offline replicas, and at most `limit` of them.
+    pub(crate) fn sample_offline_replicas(&self, limit: usize) -> (usize, Vec<OfflineReplica>) {
+        self.0.partitions.sample_offline(limit)
+    }
+
     /// Returns the partitions for which this broker has a usable replica.
     pub fn partitions(&self) -> Vec<Arc<Partition>> {
         self.0.partitions.all()
@@ -460,6 +465,11 @@ impl Broker {
     /// Returns the health of each log directory. Does no I/O and takes no partition lock.
     pub(crate) fn disk_statuses(&self) -> Vec<DiskStatus> {
         self.storage().log_dirs.statuses()
+    }
+
+    /// Returns the failure and the space of each log directory. Does no I/O and takes no partition lock.
+    pub(crate) fn disk_conditions(&self) -> Vec<DiskCondition> {
+        self.storage().log_dirs.conditions()
     }
 
     pub(crate) fn watch_stalled_disks(&self) -> watch::Receiver<BTreeSet<PathBuf>> {

@@ -114,6 +114,11 @@ impl Partitions {
         self.offline.borrow().values().cloned().collect()
     }
 
+    pub(crate) fn sample_offline(&self, limit: usize) -> (usize, Vec<OfflineReplica>) {
+        let offline = self.offline.borrow();
+        (offline.len(), offline.values().take(limit).cloned().collect())
+    }
+
     /// Queues the replicas whose opening was delayed.
     pub fn retry_delayed_opens(&self) {
         let offline = self.offline.borrow();

@@ -51,7 +51,7 @@ fn paint_state(line: &str, column: usize) -> Option<String> {
     let style = match state {
         "active" | "Stable" => GREEN,
         "shutting_down" | "PreparingRebalance" | "CompletingRebalance" | "Assigning" | "Reconciling" => YELLOW,
-        "fenced" | "unreachable" => RED,
+        "fenced" | "unreachable" | "wiped" => RED,
         _ => return None,
     };
     Some(format!("{before}{}{after}", paint(state, style)))

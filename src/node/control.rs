@@ -439,8 +439,8 @@ fn check_roles(config: &NodeConfig, identity: &NodeIdentity) -> Result<(), Start
             warn!(
                 event = "node.vote_lost",
                 node = %identity.node,
-                "this node was a voter, but with a different data directory. The quorum tolerates one fewer failure \
-                 until the node becomes a voter again"
+                "this node was a voter, but with a different data directory. It can vote again only if a majority of \
+                 the voters have kept their data. Run `dohle status` to see whether the quorum needs a recovery"
             );
             Ok(())
         }

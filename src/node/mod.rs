@@ -28,7 +28,7 @@ use std::time::Duration;
 use tonic::transport::server::Router;
 use tracing::info;
 
-use crate::admin::port::{AdminGate, AdminPort, NodeServices, QuorumQuery};
+use crate::admin::port::{AdminGate, AdminPort, NodeServices, QuorumQuery, StartingNode};
 use crate::base::World;
 use crate::base::disk::FileLock;
 use crate::base::error::HintedError;
@@ -107,6 +107,8 @@ impl RunningNode {
         let started = SetOnce::default();
         let startup = Startup { world, config, health: &health, peer_address: &peer_address, initial_stage };
         let plane = startup.control_services(known.as_ref())?;
+        let data_dir = config.data_dir.clone();
+        admin.attach_starting(StartingNode { world: world.clone(), bootstrap: plane.bootstrap.clone(), data_dir });
         let control = control_router(&plane, &admin);
         let leading = SetOnce::default();
         let broker = SetOnce::default();

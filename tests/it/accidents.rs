@@ -119,7 +119,7 @@ fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
     let id_of = |name: &str| {
         found.as_array().unwrap().iter().find(|it| it["name"] == name).unwrap()["topic_id"].as_str().unwrap()
     };
-    assert!(dohle(&cluster, 1, "cluster status").1.contains("stray replicas"));
+    assert!(dohle(&cluster, 1, "cluster status").1.contains("run: dohle stray list"));
 
     // Simulate an application that recreates the topic before the stray replicas are adopted.
     create_and_fill(&cluster, "orders");

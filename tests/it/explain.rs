@@ -29,7 +29,7 @@ fn a_killed_leader_and_a_lost_quorum_are_explained() {
     let survivor = leader % 3 + 1;
     cluster.kill(leader);
     wait_for(&cluster, survivor, "explain partition orders-0", &format!("because node {leader} was fenced ("));
-    wait_for(&cluster, survivor, "explain cluster", &format!("because node {leader} has been fenced since "));
+    wait_for(&cluster, survivor, "explain cluster", &format!("history: node {leader} has been fenced since "));
     wait_for(&cluster, survivor, &format!("explain node {leader}"), "1 partition is under-replicated");
 
     cluster.kill(survivor % 3 + 1);
@@ -56,7 +56,7 @@ fn a_restored_topic_a_drained_node_and_frozen_nodes_are_explained() {
     // A frozen process accepts connections, but never responds.
     cluster.freeze(3);
     wait_for(&cluster, 1, "explain partition orders-0", "because node 3 was fenced (");
-    wait_for(&cluster, 1, "status", "hint: run `dohle explain cluster`");
+    wait_for(&cluster, 1, "status", "run: dohle explain node 3");
     cluster.freeze(2);
     let has_both = |(_, text): &(Option<i32>, String)| {
         text.contains("finds no active controller") && text.contains("node 3 has been fenced since ")

@@ -96,7 +96,7 @@ fn a_dead_controller_is_reported_as_unavailable() {
     cluster.kill(3);
     wait_for_unavailable(&cluster, 1, 3);
     let (code, text) = dohle(&cluster, 1, "cluster status --wait --timeout 0");
-    for reason in ["voter 3 is unavailable: ", "failure tolerance: none"] {
+    for reason in ["Voter 3 is unavailable: ", "[voter_unavailable]"] {
         assert!(code == Some(1) && text.contains(reason), "{text}");
     }
 }
@@ -134,7 +134,7 @@ fn a_node_without_an_active_controller_is_not_ready_and_warns() {
     let unmet = unmet_conditions(cluster.admin(1));
     assert!(unmet.as_array().unwrap().contains(&json!("quorum has a leader")), "{unmet}");
     let (code, text) = dohle(&cluster, 1, "cluster status --wait --timeout 0");
-    assert!(code == Some(1) && text.contains("no controller is active"), "{text}");
+    assert!(code == Some(1) && text.contains("[no_controller]"), "{text}");
     for command in ["cluster status", "quorum status"] {
         let (code, output) = dohle(&cluster, 1, command);
         assert!(code == Some(1) && output.contains("unreachable nodes: 2,3"), "{output}");

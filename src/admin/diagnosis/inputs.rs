@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::timeline::{Cause, Event, Timeline, Watch};
+use crate::admin::findings;
 use crate::base::clock::WallMillis;
 use crate::base::ids::NodeId;
 use crate::grpc::admin::{Finding, QuorumStatus};
@@ -11,7 +12,7 @@ use crate::grpc::words;
 use crate::metadata::Image;
 use crate::metadata::nodes::{BootKind, NodeState};
 
-/// The severities of a finding, as the API spells them.
+/// The severities of the statements that an explanation adds to the findings, as the API spells them.
 pub(super) const INFO: &str = "info";
 pub(super) const WARNING: &str = "warning";
 pub(super) const CRITICAL: &str = "critical";
@@ -29,6 +30,8 @@ pub(super) struct Inputs {
     pub sees_settings: bool,
     pub timeline: Timeline,
     pub quorum: QuorumStatus,
+    /// The findings that the caller may see, and the one about a lost quorum.
+    pub findings: Vec<findings::Finding>,
     /// The reply of the explained partition's leader, or `None` if it gave none.
     pub followers: Option<FollowersReply>,
 }
@@ -38,10 +41,10 @@ impl Inputs {
         self.timeline.events.get(watch).map(Vec::as_slice).unwrap_or_default()
     }
 
-    pub fn finding(&self, severity: &str, kind: &str, sentence: String) -> Finding {
+    pub fn finding(&self, severity: &str, id: &str, sentence: String) -> Finding {
         let severity = severity.to_owned();
-        let kind = kind.to_owned();
-        Finding { severity, kind, subject: self.subject.clone(), sentence, ..Default::default() }
+        let id = id.to_owned();
+        Finding { severity, id, subject: self.subject.clone(), sentence, ..Default::default() }
     }
 
     /// Returns " since TIME", or as much of that as the history shows.
@@ -158,18 +161,4 @@ pub(super) fn describe_boot(boot: BootKind) -> &'static str {
         BootKind::MachineCrash => " without a record of a clean shutdown",
         BootKind::Outdated => " with a data directory that is new or an older copy",
     }
-}
-
-pub(super) fn list_nodes(nodes: &[NodeId]) -> String {
-    let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
-    format!("{} {}", if ids.len() == 1 { "node" } else { "nodes" }, ids.join(", "))
-}
-
-/// Formats a number with a noun, as in "1,200 records".
-pub(super) fn count(number: u64, noun: &str) -> String {
-    let mut digits = number.to_string();
-    for position in (1..digits.len()).rev().skip(2).step_by(3) {
-        digits.insert(position, ',');
-    }
-    format!("{digits} {noun}{}", if number == 1 { "" } else { "s" })
 }

@@ -1,8 +1,8 @@
 //! Explains the state of the cluster, a node, a topic, a partition or a setting.
 //!
-//! This file gathers the `Inputs`: the current image, the quorum's status, the leader's view of its followers, and the
-//! relevant changes in the metadata history. The sources are queried at the same time, each with a time limit. Pure
-//! functions in `resources.rs` and `partition.rs` then turn the inputs into findings.
+//! This file gathers the `Inputs`: the state of the cluster with its findings, the leader's view of its followers, and
+//! the relevant changes in the metadata history. The sources are queried at the same time, each with a time limit. Pure
+//! functions in `resources.rs` and `partition.rs` then turn the inputs into an explanation.
 
 mod inputs;
 mod partition;
@@ -19,12 +19,13 @@ use tokio::time::{Instant, timeout, timeout_at};
 use tonic::Status;
 
 use super::convert;
+use super::findings::{self, ClusterState, Surveyor};
 use super::handle::NodeHandle;
 use super::history::replay::{History, Reader, Segment, Step};
 use super::relay::Relay;
 use crate::admin::limits::MAX_EXPLAINED_CAUSES;
 use crate::base::clock::WallMillis;
-use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
 use crate::grpc::admin::{ChangeOrigin, Explanation, Finding};
 use crate::grpc::join_hints;
@@ -39,6 +40,7 @@ use crate::metadata::record::RecordOrigin;
 use crate::peer_transport::{Lane, Peer};
 use crate::server::http_auth::{Caller, Limiter};
 use inputs::{INFO, Inputs};
+use resources::is_about_lost_quorum;
 use timeline::{Timeline, Watch};
 
 /// How long an explanation searches the metadata history, or waits for a partition's leader. Nodes may be frozen, so a
@@ -70,6 +72,12 @@ impl Subject {
             Self::Partition(name, index) => format!("partition {name}-{index}"),
             Self::Setting(_, key) => format!("setting {key}"),
         }
+    }
+
+    /// Returns the topic that the explanation is confined to.
+    fn topic(&self, image: &Image) -> Option<TopicId> {
+        let (Self::Topic(name) | Self::Partition(name, _)) = self else { return None };
+        image.topics().named(name).map(|topic| topic.id)
     }
 
     /// Lists the values whose history the explanation needs.
@@ -138,10 +146,15 @@ pub(super) struct Diagnoser {
     pub relay: Arc<Relay>,
     pub history: History,
     pub explanations: Limiter,
+    pub surveyor: Surveyor,
 }
 
 impl Diagnoser {
     pub async fn diagnose(&self, caller: Caller, subject: Subject) -> Result<Explanation, Status> {
+        // The reason why a node has not started names other nodes, so it is only for those who describe the cluster.
+        if matches!(subject, Subject::Cluster) {
+            self.surveyor.require_started().await?;
+        }
         let state = self.node.state()?;
         let image = self.node.image()?;
         let permit = self.explanations.try_acquire(&caller.principal)?;
@@ -155,16 +168,22 @@ impl Diagnoser {
             ..Inputs::default()
         };
         let search = Search { watches: subject.watches(&inputs), image: Arc::clone(&image), caller: caller.clone() };
-        let (timeline, quorum, followers) = futures_util::future::join3(
+        let (timeline, cluster, followers) = futures_util::future::join3(
             Box::pin(self.search_history(search, inputs.now)),
-            Box::pin(self.node.quorum_status()),
+            Box::pin(self.surveyor.gather()),
             Box::pin(self.ask_leader(&caller, &image, &subject)),
         )
         .await;
-        (inputs.timeline, inputs.quorum, inputs.followers) = (timeline, quorum?, followers);
+        // The findings must be those of the image whose history was searched.
+        let focus = subject.topic(&image);
+        let mut cluster = ClusterState { image, focus, ..cluster? };
+        (inputs.timeline, inputs.quorum, inputs.followers) = (timeline, cluster.quorum.clone(), followers);
+        let surveyor = self.surveyor.clone();
         // Visiting every partition of a large cluster must not delay the other callers, who share this thread.
         let explain = move || {
             let _permit = permit; // A cancelled request counts until the worker has finished it.
+            inputs.findings = surveyor.diagnose(&mut cluster);
+            inputs.findings.retain(|it| is_about_lost_quorum(it) || findings::is_visible(it, &caller, &cluster.image));
             subject.explain(&inputs)
         };
         let findings = state.worker.call(explain).await?;

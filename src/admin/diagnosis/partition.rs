@@ -1,23 +1,12 @@
-//! Explains one partition, and groups the problems of many partitions by their cause.
+//! Explains one partition.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
-
-use super::inputs::{CRITICAL, INFO, Inputs, WARNING, count, list_nodes, verb_before};
+use super::inputs::{CRITICAL, INFO, Inputs, WARNING, verb_before};
 use super::timeline::Watch;
 use crate::admin::election_wait::{self, Located, reported_state, suggest_inspection};
-use crate::admin::limits::MAX_EXPLAINED_CAUSES;
+use crate::admin::findings::{IMPAIRMENT, count, is_under_min_isr, list_nodes};
 use crate::base::ids::NodeId;
 use crate::controller::WaitReason;
 use crate::grpc::admin::Finding;
-use crate::metadata::Image;
-
-/// What is wrong with the node of an impaired replica. The metadata does not say which of the two it is.
-const IMPAIRMENT: &str = "has a stalled disk or a damaged log";
-
-fn is_under_min_isr(image: &Image, (topic, _, partition): Located<'_>) -> bool {
-    partition.state.isr.len() < partition.effective_min_isr(image.configs().min_insync_replicas(topic.id))
-}
 
 pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
     let (topic, index, partition) = located;
@@ -116,90 +105,4 @@ fn explain_replica(inputs: &Inputs, located: Located<'_>, id: NodeId) -> Finding
     let finding = inputs.finding(severity, "out_of_sync", sentence).with_event(inputs.events(&watch).first());
     let hint = (inputs.sees_cluster && severity == WARNING).then(|| suggest_inspection(&inputs.image, located, id));
     Finding { count: lag, hint, ..finding.with_nodes(&[id]) }
-}
-
-/// A cause that unhealthy partitions can share.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Problem {
-    NoLeader(String, Vec<NodeId>),
-    NodeDown(NodeId),
-    ReplicaOffline(NodeId),
-    ReplicaImpaired(NodeId),
-    Behind(NodeId),
-}
-
-pub(super) struct Affected {
-    partitions: u64,
-    /// The partitions that reject writes with `acks=all`.
-    under_min_isr: u64,
-    example: String,
-}
-
-/// Groups unhealthy partitions by cause. A partition that lacks two replicas counts for both causes.
-pub(super) fn group<'a>(image: &Image, partitions: impl Iterator<Item = Located<'a>>) -> Vec<(Problem, Affected)> {
-    let mut groups: BTreeMap<Problem, Affected> = BTreeMap::new();
-    for located in partitions {
-        let (topic, index, partition) = located;
-        let mut add = |problem| {
-            let new = || Affected { partitions: 0, under_min_isr: 0, example: format!("{}-{index}", topic.name) };
-            let affected = groups.entry(problem).or_insert_with(new);
-            affected.partitions += 1;
-            affected.under_min_isr += u64::from(partition.state.leader.is_none() || is_under_min_isr(image, located));
-        };
-        let state = &partition.state;
-        if state.leader.is_none() {
-            let wait = election_wait::explain(image, located);
-            add(Problem::NoLeader(wait.description, wait.nodes));
-            continue;
-        }
-        // An impaired replica is a problem even while it is in the ISR.
-        let out_of_sync = partition.all().without(state.isr).without(state.adding);
-        for id in partition.members(out_of_sync.with(state.impaired)) {
-            add(match image.nodes().is_active(id) {
-                false => Problem::NodeDown(id),
-                true if partition.only(id).is_subset_of(state.offline) => Problem::ReplicaOffline(id),
-                true if partition.is_in(id, state.impaired) => Problem::ReplicaImpaired(id),
-                true => Problem::Behind(id),
-            });
-        }
-    }
-    let mut groups: Vec<_> = groups.into_iter().collect();
-    groups.sort_by_key(|(problem, it)| {
-        (!matches!(problem, Problem::NoLeader(..)), Reverse(it.under_min_isr), Reverse(it.partitions))
-    });
-    groups
-}
-
-pub(super) fn explain_groups(inputs: &Inputs, groups: &[(Problem, Affected)]) -> Vec<Finding> {
-    let explain_one = |(problem, affected): &(Problem, Affected)| {
-        let Affected { partitions, under_min_isr, example } = affected;
-        let (kind, cause, nodes) = match problem {
-            Problem::NoLeader(wait, nodes) => ("no_leader", wait.clone(), nodes.clone()),
-            Problem::NodeDown(id) => ("node_down", inputs.describe_node(*id), vec![*id]),
-            Problem::ReplicaOffline(id) => {
-                ("replica_offline", format!("node {id} has a failed disk or a corrupt log"), vec![*id])
-            }
-            Problem::ReplicaImpaired(id) => ("replica_impaired", format!("node {id} {IMPAIRMENT}"), vec![*id]),
-            Problem::Behind(id) => ("behind", format!("node {id} has not caught up"), vec![*id]),
-        };
-        let number = count(*partitions, "partition");
-        let verb = if *partitions == 1 { "is" } else { "are" };
-        let condition = if matches!(problem, Problem::ReplicaImpaired(_)) { "impaired" } else { "under-replicated" };
-        let sentence = match (problem, *under_min_isr) {
-            (Problem::NoLeader(..), _) => format!("{number} {verb} without a leader: {cause}."),
-            (_, 0) => format!("{number} {verb} {condition}, because {cause}."),
-            (_, rejecting) => format!(
-                "{number} {verb} {condition}, because {cause}. Writes with acks=all fail for {rejecting} of them."
-            ),
-        };
-        let finding = inputs.finding(if *under_min_isr > 0 { CRITICAL } else { WARNING }, kind, sentence);
-        let finding = finding.with_nodes(&nodes).with_hint(format!("run `dohle explain partition {example}`"));
-        Finding { count: Some(*partitions), ..finding }
-    };
-    let mut findings: Vec<Finding> = groups.iter().take(MAX_EXPLAINED_CAUSES).map(explain_one).collect();
-    if groups.len() > findings.len() {
-        let more = count((groups.len() - findings.len()) as u64, "further cause");
-        findings.push(inputs.finding(WARNING, "omitted", format!("This list omits {more}.")));
-    }
-    findings
 }

@@ -1,24 +1,49 @@
 //! Explains the cluster, a node, a topic and a setting.
+//!
+//! What is wrong with a resource is decided in `admin/findings/`. This file selects those findings, and adds plain
+//! statements and what the history shows.
 
-use super::inputs::{CRITICAL, INFO, Inputs, WARNING, by, count, describe_boot, list_nodes, verb_before};
-use super::partition::{Problem, explain_groups, group};
+use super::inputs::{INFO, Inputs, WARNING, by, describe_boot, verb_before};
 use super::timeline::{Cause, Event, Watch};
 use crate::admin::convert;
+use crate::admin::findings::{self, Id, Resource, Severity, count};
 use crate::admin::limits::MAX_EXPLAINED_CAUSES;
 use crate::base::ids::NodeId;
-use crate::grpc::admin::Finding;
+use crate::grpc::admin::{Evidence, Finding};
 use crate::metadata::nodes::Node;
 use crate::metadata::topics::Topic;
 
-/// Reports that no controller is active, if that is so.
+pub(super) fn is_about_lost_quorum(finding: &findings::Finding) -> bool {
+    matches!(finding.id, Id::NoController | Id::MajorityWiped)
+}
+
+/// Reports that no controller is active, if that is so. Every caller must learn that the explanation may be outdated,
+/// but only those who may describe the cluster learn why.
 pub(super) fn explain_lost_quorum(inputs: &Inputs) -> Option<Finding> {
-    let nodes: Vec<NodeId> =
-        inputs.quorum.unreachable.iter().filter(|_| inputs.sees_cluster).map(|id| NodeId(*id)).collect();
-    let silent = if nodes.is_empty() { String::new() } else { format!(" It cannot reach {}.", list_nodes(&nodes)) };
-    let sentence = format!("This node finds no active controller, so it reports the last known state.{silent}");
-    let hint = "run `dohle quorum status`, and start a majority of the voters".to_owned();
-    let finding = inputs.finding(CRITICAL, "no_controller", sentence).with_nodes(&nodes).with_hint(hint);
-    inputs.quorum.leader.is_none().then_some(finding)
+    let finding = inputs.findings.iter().find(|finding| is_about_lost_quorum(finding))?;
+    Some(if inputs.sees_cluster { finding.to_message() } else { findings::describe_outdated_state().to_message() })
+}
+
+/// Returns the selected findings, except for a lost quorum. Adds since when and why a node that they blame is down.
+fn select_findings(inputs: &Inputs, is_selected: impl Fn(&findings::Finding) -> bool) -> Vec<Finding> {
+    let selected = inputs.findings.iter().filter(|finding| !is_about_lost_quorum(finding) && is_selected(finding));
+    let add_history = |mut finding: Finding| {
+        if let [id] = finding.node_ids[..]
+            && inputs.sees_cluster
+            && !inputs.image.nodes().is_active(NodeId(id))
+            && let Some(event) = inputs.events(&Watch::NodeState(NodeId(id))).first()
+        {
+            finding.evidence.push(Evidence { name: "history".to_owned(), value: inputs.describe_node(NodeId(id)) });
+            return finding.with_event(Some(event));
+        }
+        finding
+    };
+    findings::to_messages(&selected.cloned().collect::<Vec<_>>()).into_iter().map(add_history).collect()
+}
+
+/// Returns whether the findings are at most advice.
+fn is_healthy(findings: &[Finding]) -> bool {
+    findings.iter().all(|finding| finding.severity == INFO || finding.severity == Severity::Advice.name())
 }
 
 pub(super) fn explain_cluster(inputs: &Inputs) -> Vec<Finding> {
@@ -36,23 +61,13 @@ pub(super) fn explain_cluster(inputs: &Inputs) -> Vec<Finding> {
         );
         let event = inputs.events(&Watch::Controller).first().filter(|_| is_applied);
         findings.push(inputs.finding(INFO, "controller", sentence).with_nodes(&[NodeId(leader)]).with_event(event));
-        for (id, problem) in quorum.voters.iter().filter_map(|it| Some((it.node_id, it.problem.as_ref()?))) {
-            let sentence = format!("Voter {id} is unavailable: {problem}.");
-            findings.push(inputs.finding(WARNING, "voter_unavailable", sentence).with_nodes(&[NodeId(id)]));
-        }
     }
-    let partitions = || image.topics().iter_by_name().flat_map(|it| it.partitions().map(move |(i, p)| (it, i, p)));
-    let groups = group(image, partitions());
-    findings.extend(explain_groups(inputs, &groups));
-    for node in image.nodes().iter().filter(|node| node.is_broker() && !node.accepts_load()).take(MAX_EXPLAINED_CAUSES)
-    {
-        if !node.is_active() && !groups.iter().any(|(problem, _)| *problem == Problem::NodeDown(node.id)) {
-            findings.push(explain_state(inputs, node.id).with_hint(format!("run `dohle explain node {}`", node.id)));
-        }
-        findings.extend(explain_load(inputs, node));
-    }
-    if quorum.leader.is_some() && findings.iter().all(|finding| finding.severity == INFO) {
-        let total = count(partitions().count() as u64, "partition");
+    let draining = image.nodes().iter().filter_map(|node| explain_draining(inputs, node));
+    findings.extend(draining.take(MAX_EXPLAINED_CAUSES));
+    findings.extend(select_findings(inputs, |_| true));
+    if quorum.leader.is_some() && is_healthy(&findings) {
+        let partitions: usize = image.topics().iter().map(Topic::partition_count).sum();
+        let total = count(partitions as u64, "partition");
         let sentence = format!("The cluster is healthy: it has {total}, and all brokers are active and in sync.");
         findings.push(inputs.finding(INFO, "healthy", sentence));
     }
@@ -60,34 +75,26 @@ pub(super) fn explain_cluster(inputs: &Inputs) -> Vec<Finding> {
 }
 
 fn explain_state(inputs: &Inputs, id: NodeId) -> Finding {
-    let severity = if inputs.image.nodes().is_active(id) { INFO } else { WARNING };
     let sentence = inputs.describe_node(id).replacen("node", "Node", 1) + ".";
     inputs
-        .finding(severity, "node_state", sentence)
+        .finding(INFO, "node_state", sentence)
         .with_nodes(&[id])
         .with_event(inputs.events(&Watch::NodeState(id)).first())
 }
 
-/// Explains why a node avoids new load.
-fn explain_load(inputs: &Inputs, node: &Node) -> Vec<Finding> {
+fn explain_draining(inputs: &Inputs, node: &Node) -> Option<Finding> {
+    if !node.draining {
+        return None;
+    }
     let id = node.id;
-    let mut findings = Vec::new();
-    if node.draining {
-        let watch = Watch::Draining(id);
-        let command = if node.awaits_readmission { "readmit" } else { "undrain" };
-        let hint = format!("to end this, run `dohle node {command} {id}`");
-        let event = inputs.events(&watch).first();
-        let who = event.map(by).filter(|by| !by.is_empty()).map(|by| format!(", as requested{by}"));
-        let since = inputs.since(&watch);
-        let sentence = format!("Node {id} {} draining{since}{}.", verb_before(&since), who.unwrap_or_default());
-        findings.push(inputs.finding(INFO, "draining", sentence).with_nodes(&[id]).with_event(event).with_hint(hint));
-    }
-    if node.is_full() {
-        let sentence = format!("Node {id} is out of disk space in {}.", node.full_log_dirs.join(", "));
-        let hint = "run `dohle topic list --sort size` to find the largest topics".to_owned();
-        findings.push(inputs.finding(CRITICAL, "disk_full", sentence).with_nodes(&[id]).with_hint(hint));
-    }
-    findings
+    let watch = Watch::Draining(id);
+    let command = if node.awaits_readmission { "readmit" } else { "undrain" };
+    let hint = format!("to end this, run `dohle node {command} {id}`");
+    let event = inputs.events(&watch).first();
+    let who = event.map(by).filter(|by| !by.is_empty()).map(|by| format!(", as requested{by}"));
+    let since = inputs.since(&watch);
+    let sentence = format!("Node {id} {} draining{since}{}.", verb_before(&since), who.unwrap_or_default());
+    Some(inputs.finding(INFO, "draining", sentence).with_nodes(&[id]).with_event(event).with_hint(hint))
 }
 
 /// Returns no findings if the cluster does not know the node.
@@ -105,12 +112,8 @@ pub(super) fn explain_node(inputs: &Inputs, id: NodeId) -> Vec<Finding> {
         voters.chain(quorum.learners.iter().map(|it| (it, "a learner"))).filter(|(it, _)| it.node_id == id.0)
     {
         let role = if quorum.leader == Some(id.0) { "the active controller" } else { role };
-        findings.push(match &member.problem {
-            Some(problem) => {
-                inputs.finding(WARNING, "quorum_role", format!("It is {role} of the quorum, but {problem}."))
-            }
-            None => inputs.finding(INFO, "quorum_role", format!("It is {role} of the quorum.")),
-        });
+        let problem = member.problem.as_ref().map(|problem| format!(", but {problem}")).unwrap_or_default();
+        findings.push(inputs.finding(INFO, "quorum_role", format!("It is {role} of the quorum{problem}.")));
     }
     if findings.is_empty() {
         return findings;
@@ -125,17 +128,9 @@ pub(super) fn explain_node(inputs: &Inputs, id: NodeId) -> Vec<Finding> {
         let totals = convert::node(image, node);
         let sentence = format!("It has {}, and leads {}.", count(totals.replicas, "replica"), totals.leaders);
         findings.push(inputs.finding(INFO, "replicas", sentence));
-        findings.extend(explain_load(inputs, node));
+        findings.extend(explain_draining(inputs, node));
     }
-    let mut groups = group(image, image.topics().hosted_by(id));
-    groups.retain(|(problem, _)| match problem {
-        Problem::NoLeader(..) => true,
-        Problem::NodeDown(node)
-        | Problem::ReplicaOffline(node)
-        | Problem::ReplicaImpaired(node)
-        | Problem::Behind(node) => *node == id,
-    });
-    findings.extend(explain_groups(inputs, &groups));
+    findings.extend(select_findings(inputs, |finding| finding.nodes.contains(&id)));
     if quorum.leader.is_some() && (image.nodes().is_active(id) || image.nodes().last_registration(id).is_none()) {
         findings.push(explain_stop(inputs, id));
     }
@@ -234,31 +229,24 @@ pub(super) fn explain_topic(inputs: &Inputs, name: &str) -> Vec<Finding> {
         let sentence = format!("Its settings were changed at {}{}: {changes}.", event.time.to_rfc3339(), by(event));
         findings.push(inputs.finding(INFO, "settings_changed", sentence).with_event(Some(event)));
     }
-    let groups = group(&inputs.image, topic.partitions().map(|(index, it)| (topic, index, it)));
-    findings.extend(explain_groups(inputs, &groups));
-    if groups.is_empty() {
+    let resource = Resource::Topic(name.to_owned());
+    let problems = select_findings(inputs, |finding| finding.resource == resource);
+    if !problems.iter().any(|finding| finding.blocks_wait) {
         findings.push(inputs.finding(INFO, "healthy", "All partitions have a leader and are in sync.".to_owned()));
     }
-    findings.extend(explain_risks(inputs, topic));
+    findings.extend(problems);
+    findings.extend(explain_capped_min_isr(inputs, topic));
     findings
 }
 
-fn explain_risks(inputs: &Inputs, topic: &Topic) -> Vec<Finding> {
+fn explain_capped_min_isr(inputs: &Inputs, topic: &Topic) -> Option<Finding> {
     let factor = topic.partitions().map(|(_, it)| it.original_replicas().count()).min().unwrap_or_default();
-    let mut findings = Vec::new();
-    if factor == 1 {
-        let sentence = "It has a partition with one replica, so the loss of one disk can lose records.";
-        findings.push(inputs.finding(WARNING, "one_replica", sentence.to_owned()));
-    }
     // Only a configured value can be capped, because the default follows the replication factor.
     let configured = inputs.image.configs().min_insync_replicas(topic.id);
-    if let Some(min_isr) = configured.filter(|min_isr| inputs.sees_settings && *min_isr > factor) {
-        let sentence =
-            format!("min.insync.replicas is {min_isr}, but it is capped at the replication factor, {factor}.");
-        let hint = format!("run `dohle config explain min.insync.replicas --topic {}`", topic.name);
-        findings.push(inputs.finding(WARNING, "min_isr_capped", sentence).with_hint(hint));
-    }
-    findings
+    let min_isr = configured.filter(|min_isr| inputs.sees_settings && *min_isr > factor)?;
+    let sentence = format!("min.insync.replicas is {min_isr}, but it is capped at the replication factor, {factor}.");
+    let hint = format!("run `dohle config explain min.insync.replicas --topic {}`", topic.name);
+    Some(inputs.finding(INFO, "min_isr_capped", sentence).with_hint(hint))
 }
 
 /// Reports who set a dynamic setting, and when.

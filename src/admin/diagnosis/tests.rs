@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use super::Subject;
-use super::inputs::{Inputs, count};
+use super::inputs::Inputs;
+use crate::admin::findings::{ClusterState, count, diagnose};
 use crate::admin::history::replay::Change;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, LogEnd, LogState, MetadataIndex, NodeId, PartitionIndex, TopicId,
     Uuid,
 };
+use crate::grpc::admin::Finding;
 use crate::grpc::peer::FollowersReply;
 use crate::metadata::nodes::{LogReport, LogReports, Registration};
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
@@ -48,7 +50,13 @@ fn explain(subject: &Subject, mut inputs: Inputs, change: Option<&Change>) -> St
         inputs.timeline.record(&watches, change, || (&change.origin).into());
     }
     inputs.quorum.leader = Some(2);
-    subject.explain(&inputs).unwrap().into_iter().map(|finding| finding.sentence + "\n").collect()
+    let (image, quorum) = (Arc::clone(&inputs.image), inputs.quorum.clone());
+    inputs.findings = diagnose(&ClusterState { focus: subject.topic(&image), image, quorum, ..Default::default() });
+    let format = |finding: Finding| {
+        let history = finding.evidence.into_iter().filter(|it| it.name == "history").map(|it| it.value + "\n");
+        finding.sentence + "\n" + &history.collect::<String>()
+    };
+    subject.explain(&inputs).unwrap().into_iter().map(format).collect()
 }
 
 fn partition() -> Subject {
@@ -73,7 +81,7 @@ fn a_failover_is_explained_with_its_time_cause_and_lag() {
         (
             Subject::Cluster,
             true,
-            format!("under-replicated, because node 1 has been fenced {since} (connection refused)."),
+            format!("because node 1 is unavailable.\nnode 1 has been fenced {since} (connection refused)\n"),
         ),
         (Subject::Topic("orders".into()), false, "under-replicated, because node 1 is unavailable.".to_owned()),
         (Subject::Node(NodeId(1)), true, format!("Node 1 has been fenced {since} (connection refused).\n")),
@@ -120,7 +128,7 @@ fn missing_logs_are_explained_with_both_remedies() {
     let removal = MetadataRecord::NodeRemoved { node: NodeId(1) };
     Arc::make_mut(&mut image).apply(MetadataIndex(3), &removal);
     let findings = partition().explain(&Inputs { image, ..Default::default() }).unwrap();
-    let blocked = findings.iter().find(|finding| finding.kind == "election_blocked").unwrap();
+    let blocked = findings.iter().find(|finding| finding.id == "election_blocked").unwrap();
     assert!(blocked.sentence.ends_with("(waiting for node 2, whose log is missing)."), "{blocked:?}");
     assert!(blocked.hint().contains("bring back a volume") && blocked.hint().contains("unclean"), "{blocked:?}");
 }

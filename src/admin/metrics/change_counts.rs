@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 
+use crate::admin::findings::RecentElections;
+use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
@@ -19,14 +21,21 @@ impl ChangeCounter {
         *self.0.lock()
     }
 
-    /// Counts the changes that `node` observes, until the sender of `images` is dropped.
-    pub async fn run(self, node: NodeId, broker: Option<Broker>, mut images: watch::Receiver<Arc<Image>>) {
+    /// Counts the changes that `node` observes, and notes unclean elections, until `images` is closed.
+    pub async fn run(
+        self,
+        node: NodeId,
+        broker: Option<Broker>,
+        mut images: watch::Receiver<Arc<Image>>,
+        (elections, world): (RecentElections, World),
+    ) {
         let mut old = Arc::clone(&images.borrow_and_update());
         while images.changed().await.is_ok() {
             let new = Arc::clone(&images.borrow_and_update());
             if broker.as_ref().is_none_or(|broker| has_caught_up(broker, &old)) {
                 let delta = Delta::between(&old, &new);
                 self.0.lock().record(node, &old, &new, &delta);
+                elections.record(world.clock.now(), &old, &new, &delta);
             }
             old = new;
         }

@@ -5,9 +5,10 @@ mod group;
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 
+use super::findings::format_finding;
 use super::target::{AdminClient, render};
 use crate::base::error::HintedError;
-use crate::cli_core::console::{Output, printable};
+use crate::cli_core::console::Output;
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::explain_client::ExplainClient;
 use crate::grpc::admin::{
@@ -89,13 +90,5 @@ fn parse_partition(text: &str) -> Result<ExplainPartitionRequest, HintedError> {
 }
 
 fn format_findings(explanation: &Explanation) -> String {
-    let mut text = String::new();
-    for finding in &explanation.findings {
-        let label = if finding.severity == "info" { String::new() } else { format!("{}: ", finding.severity) };
-        text += &format!("{label}{}\n", printable(&finding.sentence));
-        if let Some(hint) = &finding.hint {
-            text += &format!("  hint: {}\n", printable(hint));
-        }
-    }
-    text
+    explanation.findings.iter().map(format_finding).collect()
 }

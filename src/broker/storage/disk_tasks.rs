@@ -222,7 +222,9 @@ async fn probe(broker: Broker, disk: DiskIndex) {
     let job = move || {
         let log_dirs = &handle.storage().log_dirs;
         let dir = &log_dirs.dirs()[disk];
-        dir.measure_space();
+        if let Some(space) = dir.measure_space() {
+            dir.space_trend.lock().record(handle.now(), space.free);
+        }
         let is_present = dir.check_present();
         drop(call);
         // Open files outlive an unmount, so the last directory keeps serving what it can.

@@ -17,6 +17,7 @@ mod relocation;
 mod saved_ids;
 mod scan;
 mod settle;
+mod space_trend;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -92,6 +93,16 @@ pub(crate) struct LogDirReport {
     /// The replicas that are moving to this directory.
     pub incoming: Vec<LogMove>,
     pub is_cordoned: bool,
+}
+
+/// The failure, the stall and the space of one log directory, from which findings are derived.
+pub(crate) struct DiskCondition {
+    pub path: Arc<Path>,
+    /// The reason that the directory failed, if it has.
+    pub failure: Option<Arc<str>>,
+    pub is_stalled: bool,
+    pub space: Option<DiskSpace>,
+    pub growth_bytes_per_second: u64,
 }
 
 /// The health and the I/O statistics of one log directory.
@@ -585,6 +596,17 @@ impl LogDirs {
     pub(crate) fn save_records(&self, partition: &Partition, from: Offset) -> Result<PathBuf, LogError> {
         let files = &self.dirs[self.disk_of(partition)].files;
         files.save_records(&partition.name, partition.index, from, self.world.entropy.uuid())
+    }
+
+    pub(crate) fn conditions(&self) -> Vec<DiskCondition> {
+        let condition = |(disk, dir): (DiskIndex, &Dir)| DiskCondition {
+            path: Arc::clone(&dir.path),
+            failure: dir.failure_reason().cloned(),
+            is_stalled: self.is_stalled(disk),
+            space: dir.space(),
+            growth_bytes_per_second: dir.space_trend.lock().growth(),
+        };
+        self.dirs.iter().enumerate().map(condition).collect()
     }
 
     /// Describes each log directory, listing those of `partitions` that it holds.

@@ -117,6 +117,8 @@ pub(crate) struct Bootstrap {
     early_caller: Arc<Mutex<Option<String>>>,
     /// The address of a peer that belongs to an older cluster and still treats this node as its controller.
     older_caller: watch::Sender<Option<String>>,
+    /// Why the last round of probes or proposals has not led to a cluster.
+    obstacle: Arc<Mutex<Option<String>>>,
 }
 
 impl Bootstrap {
@@ -124,7 +126,15 @@ impl Bootstrap {
         let started_empty = state == BootstrapState::Empty;
         let persist = Arc::new(persist);
         let state = Arc::new(watch::Sender::new(state));
-        Self { me, persist, state, started_empty, early_caller: Arc::default(), older_caller: watch::Sender::new(None) }
+        Self {
+            me,
+            persist,
+            state,
+            started_empty,
+            early_caller: Arc::default(),
+            older_caller: watch::Sender::new(None),
+            obstacle: Arc::default(),
+        }
     }
 
     /// Creates the identity of a new cluster.
@@ -173,6 +183,12 @@ impl Bootstrap {
             .await
             .expect("the watch channel should stay open while `self` holds its sender");
         caller.clone().unwrap_or_default()
+    }
+
+    /// Returns what keeps this node from forming or joining a cluster, such as a missing seed.
+    pub fn obstacle(&self) -> Option<String> {
+        let is_member = matches!(*self.state.borrow(), BootstrapState::Member(_));
+        self.obstacle.lock().clone().filter(|_| !is_member)
     }
 
     pub fn directory(&self) -> DirectoryId {
@@ -304,6 +320,7 @@ impl Bootstrap {
         loop {
             // A stored plan ends discovery, whether this node created it in the last round or another seed sent it.
             if let BootstrapState::Bootstrapping { plan, .. } = &*state.borrow_and_update() {
+                *self.obstacle.lock() = None;
                 return Ok(Discovery::Plan(plan.clone()));
             }
 
@@ -323,6 +340,7 @@ impl Bootstrap {
                 RoundOutcome::Discovery(found) => return Ok(found),
                 RoundOutcome::Wait(missing) => {
                     wait_log.log(&missing);
+                    *self.obstacle.lock() = Some(missing);
                     let pause = sleep(SEED_RETRY);
                     tokio::select! {
                         biased;
@@ -362,9 +380,12 @@ impl Bootstrap {
         loop {
             let missing = seeds.prepare(&prepare_request(plan)).await;
             if addresses.len() - missing.len() >= majority {
+                *self.obstacle.lock() = None;
                 return;
             }
-            wait_log.log(&missing.join("; "));
+            let missing = missing.join("; ");
+            wait_log.log(&missing);
+            *self.obstacle.lock() = Some(missing);
             sleep(SEED_RETRY).await;
         }
     }

@@ -26,6 +26,7 @@ use super::permissions::Access;
 use super::stages::{ClientService, restricts_all_kafka_clients, restricts_kafka_clients};
 use super::unread::ResponseBudget;
 use crate::base::World;
+use crate::base::clock::WallMillis;
 use crate::base::cooldown::Cooldown;
 use crate::base::fair_queue::FairQueue;
 use crate::base::ledger::Usage;
@@ -181,6 +182,11 @@ impl AdminGate {
     /// the only credential that the admin port accepts.
     pub(crate) fn attach(&self, images: watch::Receiver<Arc<Image>>, broker: Option<Broker>) {
         self.metadata.get_or_init(|| (images, broker));
+    }
+
+    /// Returns when the admin port's certificate expires, or `None` if it has none.
+    pub(crate) fn certificate_expiry(&self) -> Option<WallMillis> {
+        self.tls.expiry()
     }
 
     pub(super) fn images(&self) -> Option<&watch::Receiver<Arc<Image>>> {

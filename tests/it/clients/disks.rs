@@ -170,6 +170,7 @@ fn node_with_a_full_disk_hands_off_leadership_until_space_is_freed() {
     load.acks.wait_for_every_partition_past(load.sent());
     let gaps = load.acks.gaps(filled, Instant::now());
     println!("gaps between acks by partition, in ms: {gaps:?}");
+    super::findings::follow(&cluster, 2, "disk_full", "Node 1");
 
     std::fs::remove_file(&ballast).unwrap();
     let events = cluster.events_until(1, "log_dir.space_available");

@@ -9,6 +9,7 @@
 //! - `storage_faults.rs`: elections and repairs after lost writes, damaged segments and hung disks.
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
 //! - `readmission.rs`: a removed node that starts again.
+//! - `findings.rs`: what `dohle status` finds in a broken cluster, and the commands that it suggests.
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
 //! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
 //! - `security.rs`: every client over TLS and SASL, and Kafka's tools for users, ACLs and quotas.
@@ -26,6 +27,7 @@ mod disks;
 mod exactly_once;
 mod failover;
 mod file_systems;
+mod findings;
 mod first_programs;
 mod follower_fetch;
 mod group_commands;

@@ -250,7 +250,7 @@ fn new_broker_triggers_a_rebalance_hint_or_an_automatic_rebalance() {
     create_topic(&cluster.client(), "shared", (120, 1), &[]);
     cluster.join();
     let (_, status) = dohle(&cluster, 2, "cluster status");
-    assert!(status.contains("node 2 has no replicas"), "{status}");
+    assert!(status.contains("Node 2 has no replicas"), "{status}");
     cluster.stop(1);
     cluster.configure(1, &["dohle.auto.rebalance.enable=true"]);
     cluster.restart(1);

@@ -179,7 +179,7 @@ fn corrupt_replica_with_an_unknown_end_is_left_untouched_and_reported_offline() 
     poll_until("the other partition accepts writes", send, |code| *code == ErrorCode::None);
     assert_eq!(std::fs::read(&log).unwrap(), bytes, "the corrupt log should not be truncated");
     let status = cluster_status(&cluster);
-    let names_the_file = |line: &str| line.contains("spoilt-0 on this node: ") && line.contains(log.to_str().unwrap());
+    let names_the_file = |line: &str| line.contains("example: spoilt-0: ") && line.contains(log.to_str().unwrap());
     assert!(status.lines().any(names_the_file), "{status}");
     assert_eq!(
         offline_replicas(&mut wire, id),

@@ -238,12 +238,10 @@ mod prometheus {
 
         let killed = coordinator % 3 + 1;
         cluster.kill(killed);
-        prometheus.expect_alerts(&[
-            "DohleBrokerFenced",
-            "DohleNodeDown",
-            "DohlePartitionsOffline",
-            "DohlePartitionsUnderReplicated",
-        ]);
+        prometheus.expect_alerts(&["DohleCriticalFinding", "DohleNodeDown", "DohleWarningFinding"]);
+        for id in ["no_leader", "node_down", "under_replicated"] {
+            eventually(&format!("{id} is an alert"), || prometheus.query(&format!(r#"ALERTS{{id="{id}"}}"#)));
+        }
         let down = eventually("the alert is recorded", || prometheus.query(r#"ALERTS{alertname="DohleNodeDown"}"#));
         assert!(down.iter().any(|it| it["metric"]["instance"] == cluster.admin(killed)), "{down:?}");
     }

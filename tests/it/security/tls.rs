@@ -359,6 +359,8 @@ fn renewed_certificate_is_used_and_a_half_written_one_is_not() {
     assert!(established.is_served());
     assert_eq!(node.server.wait_for_event("tls.certificate_expiring")["days_left"], 4);
     assert_eq!(node.metric(r#"dohle_tls_certificate_expiry_seconds{listener="SSL"}"#), Some(expiry.unix_timestamp()));
+    let findings = || node.metric(r#"dohle_findings{id="certificate_expiring",severity="warning"}"#);
+    poll_until("the expiry is one finding", findings, |count| *count == Some(1));
     let failures = node.server.log().iter().filter(|line| line.contains("tls.reload_failed")).count();
     assert_eq!(failures, 1, "the admin port should share the listener's key store, and not load it again");
 }

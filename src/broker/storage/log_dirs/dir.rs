@@ -10,6 +10,7 @@ use std::sync::{Arc, MutexGuard, OnceLock};
 use tokio::sync::Notify;
 
 use super::catalog::CopyId;
+use super::space_trend::SpaceTrend;
 use crate::base::disk::{Disk, DiskSpace, OpenMode};
 use crate::base::ids::{DirectoryId, Offset};
 use crate::base::limits::{MIN_FREE_BYTES, MIN_FREE_PERCENT};
@@ -39,6 +40,7 @@ pub(crate) struct Dir {
     /// The space that the running rebuilds will need.
     pub(super) promised_bytes: AtomicU64,
     space: Mutex<Option<DiskSpace>>,
+    pub space_trend: Mutex<SpaceTrend>,
     /// The space that is reserved for a full disk. The lock is held while a write uses that space.
     spare_file_bytes: Mutex<u64>,
     /// Held while the checkpoint is prepared and written. Older offsets can therefore never overwrite newer ones.
@@ -66,6 +68,7 @@ impl Dir {
             checkpoint_due: Notify::new(),
             promised_bytes: AtomicU64::new(0),
             space: Mutex::default(),
+            space_trend: Mutex::default(),
             spare_file_bytes: Mutex::default(),
             checkpoint_lock: Mutex::default(),
             recovery_points: Mutex::default(),

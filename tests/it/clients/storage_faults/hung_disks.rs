@@ -11,6 +11,7 @@ use super::{
     MIN_ISR_OF_TWO, NO_REBALANCE, TOPIC, TWO_DISKS, append, assert_records, create_on, describe, elect_node_1,
     has_logged, place, segments, start, start_nodes, start_with_one_controller, wait_for_isr,
 };
+use crate::clients::findings::{arguments, wait_for_finding, wait_until_gone};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{WireClient, create, topic_on};
@@ -59,8 +60,11 @@ fn leader_on_a_hung_disk_is_replaced_and_rejoins_without_a_rebuild() {
     append(&cluster, TOPIC, 10..20);
     let health = || dohle(&cluster, 1, "health").1;
     poll_until("the node reports the disk", health, |health| health.contains("a log directory does not respond"));
+    let stalled = wait_for_finding(&cluster, 2, "disk_stalled", disk.to_str().unwrap());
+    assert!(matches!(dohle(&cluster, 2, arguments(&stalled)).0, Some(0 | 5)), "the command should give a verdict");
 
     let _writer = hung.release();
+    wait_until_gone(&cluster, 2, "disk_stalled");
     wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
     poll_until("the node is healthy again", health, |health| !health.contains("degraded"));
     elect_node_1(&cluster);
@@ -190,4 +194,22 @@ fn broker_that_a_hung_call_keeps_from_applying_metadata_is_fenced_and_returns() 
     wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
     assert_records(&cluster, 10);
     assert!(!has_logged(&cluster, "partition.rebuilding"), "a hang should not cause a rebuild");
+}
+
+/// The broker is fenced only once the call has exceeded its deadline, which is far away here.
+#[test]
+fn broker_that_has_stopped_applying_metadata_is_a_finding() {
+    let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO]);
+    create_on(&cluster, TOPIC, &[2, 1, 3]);
+    append(&cluster, TOPIC, 0..10);
+    place(&cluster, 1, TOPIC, "first");
+    let epochs = place(&cluster, 1, TOPIC, "second").join("orders-0/leader-epoch-checkpoint.tmp");
+    fs::write(&epochs, "").unwrap();
+    let lease = Lease::take(&epochs);
+    cluster.kill(2);
+
+    let stalled = wait_for_finding(&cluster, 3, "metadata_stalled", "Node 1");
+    assert_eq!(dohle(&cluster, 3, arguments(&stalled)).0, Some(5), "the quorum needs node 1 while node 2 is down");
+    drop(lease);
+    wait_until_gone(&cluster, 3, "metadata_stalled");
 }

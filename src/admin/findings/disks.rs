@@ -1,0 +1,100 @@
+//! The findings about log directories that have failed, hang, or run out of space.
+
+use super::finding::{Finding, Resource};
+use super::ids::Id;
+use super::phrases::{format_period, format_size};
+use super::state::ClusterState;
+use crate::base::ids::NodeId;
+use crate::grpc::controller::DiskReport;
+
+/// A disk with less than this share of free space is nearly full, however slowly it fills.
+const LOW_FREE_PERCENT: u64 = 10;
+
+/// A disk with at least this share of free space is never nearly full. Retention frees space in steps, so the growth of
+/// the last minutes says little about a disk that has much room.
+const AMPLE_FREE_PERCENT: u64 = 25;
+
+/// Between those shares, a disk is nearly full if it fills within this time.
+const FILL_WARNING_SECONDS: u64 = 6 * 60 * 60;
+
+pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
+    for node in state.image.nodes().iter() {
+        let id = node.id;
+        let report = state.report_of(id).filter(|report| !report.is_starting);
+        let disks = report.map_or(&[][..], |report| report.disks.as_slice());
+
+        // The metadata also has the failures of a node that is down, but not their causes. A node that reports is
+        // believed instead, because it cannot update the metadata without an active controller.
+        if report.is_none() {
+            findings.extend(node.failed_log_dirs.iter().map(|path| describe_failure(id, path)));
+        }
+        for path in &node.full_log_dirs {
+            let sentence = format!("Node {id} is out of disk space in {path}, so it rejects writes there.");
+            let finding = Finding::new(Id::DiskFull, Resource::Node(id), sentence).with_evidence("directory", path);
+            findings.push(suggest_room(finding, id, disks));
+        }
+
+        for disk in disks {
+            if let Some(cause) = &disk.failure {
+                findings.push(describe_failure(id, &disk.path).with_evidence("cause", cause));
+            } else if disk.is_stalled {
+                findings.push(describe_stall(id, &disk.path));
+            } else if !node.full_log_dirs.contains(&disk.path) {
+                findings.extend(check_space(id, disk).map(|finding| suggest_room(finding, id, disks)));
+            }
+        }
+    }
+}
+
+fn describe_failure(id: NodeId, path: &str) -> Finding {
+    let sentence = format!("A disk of node {id} has failed, so the node does not use the log directory {path}.");
+    Finding::new(Id::DiskFailed, Resource::Node(id), sentence)
+        .with_evidence("directory", path)
+        .with_hint("repair or replace the disk, and restart the node. See docs/disks.md")
+        .with_command(&["node", "disks", &id.to_string()])
+}
+
+fn describe_stall(id: NodeId, path: &str) -> Finding {
+    let sentence = format!("A disk of node {id} hangs: a call to the log directory {path} has not returned.");
+    // `dohle node disks` would wait for the locks of the partitions on that disk.
+    Finding::new(Id::DiskStalled, Resource::Node(id), sentence)
+        .with_evidence("directory", path)
+        .with_hint("check the device. If it never responds, stop the node once the command allows that, and replace it")
+        .with_command(&["node", "can-stop", &id.to_string()])
+}
+
+fn free_percent(disk: &DiskReport) -> Option<u64> {
+    (u128::from(disk.free_bytes) * 100).checked_div(disk.total_bytes.into()).map(|percent| percent as u64)
+}
+
+fn check_space(id: NodeId, disk: &DiskReport) -> Option<Finding> {
+    let percent = free_percent(disk)?;
+    let seconds_left = disk.free_bytes.checked_div(disk.growth_bytes_per_second);
+    let fills_soon = percent < AMPLE_FREE_PERCENT && seconds_left.is_some_and(|it| it < FILL_WARNING_SECONDS);
+    if percent >= LOW_FREE_PERCENT && !fills_soon {
+        return None;
+    }
+
+    let outlook = match seconds_left {
+        Some(seconds) => format!("At the recent rate, it is full in {}.", format_period(seconds)),
+        None => "Its use has not grown recently.".to_owned(),
+    };
+    let sentence = format!("The disk of {} on node {id} has {percent}% of its space left. {outlook}", disk.path);
+    let finding = Finding::new(Id::DiskNearlyFull, Resource::Node(id), sentence)
+        .with_evidence("directory", &disk.path)
+        .with_evidence("free", format!("{} of {}", format_size(disk.free_bytes), format_size(disk.total_bytes)));
+    Some(match seconds_left {
+        Some(seconds) => finding.with_evidence("seconds until full", seconds),
+        None => finding,
+    })
+}
+
+/// Suggests how to free space on one of a node's `disks`.
+fn suggest_room(finding: Finding, id: NodeId, disks: &[DiskReport]) -> Finding {
+    let has_room = |disk: &DiskReport| !disk.is_stalled && free_percent(disk) >= Some(AMPLE_FREE_PERCENT);
+    if disks.len() > 1 && disks.iter().any(has_room) {
+        return finding.with_command(&["node", "balance-disks", &id.to_string()]);
+    }
+    let hint = "enlarge the disk, add a node, or lower the retention of the largest topics";
+    finding.with_hint(hint).with_command(&["topic", "list", "--sort", "size"])
+}

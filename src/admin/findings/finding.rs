@@ -1,0 +1,108 @@
+//! One finding, and the shell commands that findings suggest.
+
+use std::fmt;
+
+use super::ids::Id;
+use crate::base::ids::NodeId;
+use crate::base::quote::excerpt;
+use crate::grpc::admin as proto;
+
+/// The longest name that a suggested command repeats. A group's id can have 32 KiB.
+const MAX_WORD_BYTES: usize = 1024;
+
+/// The subject of a finding. It determines who may see the finding.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Resource {
+    Cluster,
+    Node(NodeId),
+    Topic(String),
+    Group(String),
+}
+
+impl fmt::Display for Resource {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Cluster => f.write_str("cluster"),
+            Self::Node(id) => write!(f, "node {id}"),
+            Self::Topic(name) => write!(f, "topic {name}"),
+            Self::Group(name) => write!(f, "group {}", excerpt(name)),
+        }
+    }
+}
+
+/// Something that is wrong with the cluster, or that could be better.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Finding {
+    pub id: Id,
+    pub resource: Resource,
+    /// One or two full sentences that make sense without the other fields.
+    pub sentence: String,
+    pub evidence: Vec<(&'static str, String)>,
+    /// The command that fixes the problem or, if it takes more than a command, shows what to repair.
+    pub command: Option<String>,
+    /// The steps to take or to consider before running the command.
+    pub hint: Option<String>,
+    /// The nodes that cause the problem. `dohle explain node` shows the finding for each of them.
+    pub nodes: Vec<NodeId>,
+    /// The number of affected partitions.
+    pub count: Option<u64>,
+}
+
+impl Finding {
+    pub fn new(id: Id, resource: Resource, sentence: String) -> Self {
+        let nodes = if let Resource::Node(node) = &resource { vec![*node] } else { Vec::new() };
+        Self { id, resource, sentence, evidence: Vec::new(), command: None, hint: None, nodes, count: None }
+    }
+
+    pub fn with_evidence(mut self, name: &'static str, value: impl fmt::Display) -> Self {
+        self.evidence.push((name, value.to_string()));
+        self
+    }
+
+    /// Suggests `dohle` with these arguments. The finding gets no command if one of them cannot be quoted safely.
+    pub fn with_command(self, arguments: &[&str]) -> Self {
+        let words: Option<Vec<String>> = arguments.iter().copied().map(quote).collect();
+        Self { command: words.map(|words| format!("dohle {}", words.join(" "))), ..self }
+    }
+
+    /// Like `with_command`, but ends with `names` that a user has chosen, and that must not be taken for flags.
+    pub fn with_named_command(self, arguments: &[&str], names: &[&str]) -> Self {
+        let separator: &[&str] = if names.iter().any(|name| name.starts_with('-')) { &["--"] } else { &[] };
+        let words: Vec<&str> = arguments.iter().chain(separator).chain(names).copied().collect();
+        self.with_command(&words)
+    }
+
+    pub fn with_hint(self, hint: impl Into<String>) -> Self {
+        Self { hint: Some(hint.into()), ..self }
+    }
+
+    pub fn to_message(&self) -> proto::Finding {
+        let to_evidence =
+            |(name, value): &(&str, String)| proto::Evidence { name: (*name).to_owned(), value: value.clone() };
+        proto::Finding {
+            severity: self.id.severity().name().to_owned(),
+            id: self.id.name().to_owned(),
+            subject: self.resource.to_string(),
+            sentence: self.sentence.clone(),
+            hint: self.hint.clone(),
+            node_ids: self.nodes.iter().map(|node| node.0).collect(),
+            count: self.count,
+            evidence: self.evidence.iter().map(to_evidence).collect(),
+            command: self.command.clone(),
+            blocks_wait: self.id.blocks_wait(),
+            ..Default::default()
+        }
+    }
+}
+
+/// Quotes one word for a shell. Returns `None` if shells or terminals could disagree about it.
+fn quote(word: &str) -> Option<String> {
+    let is_visible = |c: char| c.is_alphanumeric() || c == ' ' || c.is_ascii_graphic() && c != '\\';
+    if word.is_empty() || word.len() > MAX_WORD_BYTES || !word.chars().all(is_visible) {
+        None
+    } else if word.chars().all(|c| c.is_ascii_alphanumeric() || "._-:,/=".contains(c)) && !word.starts_with('=') {
+        Some(word.to_owned())
+    } else {
+        Some(format!("'{}'", word.replace('\'', r"'\''")))
+    }
+}

@@ -1,0 +1,180 @@
+//! The findings about partitions. Those that share a cause make one finding, which names one of them as an example.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::finding::{Finding, Resource};
+use super::ids::Id;
+use super::phrases::{count, partitions_are};
+use super::state::ClusterState;
+use crate::admin::election_wait::{self, Located};
+use crate::base::clock::WallMillis;
+use crate::base::ids::NodeId;
+use crate::controller::WaitReason;
+use crate::metadata::Image;
+use crate::metadata::configs::FOLLOWER_THROTTLED_RATE;
+use crate::metadata::partitions::Partition;
+
+/// The problem of the node of an impaired replica. The metadata does not say which of the two it is.
+pub(crate) const IMPAIRMENT: &str = "has a stalled disk or a damaged log";
+
+/// A cause that partitions can share.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    NoLeader {
+        wait: String,
+        nodes: Vec<NodeId>,
+        are_logs_lost: bool,
+    },
+    NodeDown(NodeId),
+    ReplicaOffline(NodeId),
+    ReplicaImpaired(NodeId),
+    Behind(NodeId),
+    /// A reassignment needs the replica on this node, which cannot catch up.
+    MoveStuck(NodeId),
+    MoveRunning,
+}
+
+/// The partitions that share a cause.
+struct Affected<'a> {
+    partitions: u64,
+    /// The partitions that reject writes with `acks=all`.
+    under_min_isr: u64,
+    example: Located<'a>,
+}
+
+pub(crate) fn is_under_min_isr(image: &Image, (topic, _, partition): Located<'_>) -> bool {
+    partition.state.isr.len() < partition.effective_min_isr(image.configs().min_insync_replicas(topic.id))
+}
+
+pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
+    let image = &*state.image;
+    let focus = state.focus.and_then(|id| image.topics().get(id));
+    let resource = focus.map_or(Resource::Cluster, |topic| Resource::Topic(topic.name.to_string()));
+
+    let mut groups: BTreeMap<Cause, Affected<'_>> = BTreeMap::new();
+    for topic in state.topics() {
+        for (index, partition) in topic.partitions() {
+            let located = (topic, index, partition);
+            for cause in find_causes(image, located) {
+                let affected =
+                    groups.entry(cause).or_insert(Affected { partitions: 0, under_min_isr: 0, example: located });
+                affected.partitions += 1;
+                affected.under_min_isr += u64::from(is_under_min_isr(image, located));
+            }
+        }
+    }
+
+    let mut groups: Vec<_> = groups.into_iter().collect();
+    groups.sort_by_key(|(_, affected)| (Reverse(affected.under_min_isr), Reverse(affected.partitions)));
+    findings.extend(groups.iter().map(|(cause, affected)| describe(image, resource.clone(), cause, affected)));
+    check_unclean_elections(state, findings);
+}
+
+/// Lists what is wrong with a partition. One that lacks two replicas counts for both causes.
+fn find_causes(image: &Image, located: Located<'_>) -> Vec<Cause> {
+    let (_, _, partition) = located;
+    let state = &partition.state;
+    if state.leader.is_none() {
+        let wait = election_wait::explain(image, located);
+        let are_logs_lost = wait.reason == Some(WaitReason::LogsMissing);
+        return vec![Cause::NoLeader { wait: wait.description, nodes: wait.nodes, are_logs_lost }];
+    }
+
+    // An impaired replica is a problem even while it is in the ISR.
+    let out_of_sync = partition.all().without(state.isr).without(state.adding);
+    let blame = |id: NodeId| match image.nodes().is_active(id) {
+        false => Cause::NodeDown(id),
+        true if partition.is_in(id, state.offline) => Cause::ReplicaOffline(id),
+        true if partition.is_in(id, state.impaired) => Cause::ReplicaImpaired(id),
+        true => Cause::Behind(id),
+    };
+    let mut causes: Vec<Cause> = partition.members(out_of_sync.with(state.impaired)).map(blame).collect();
+    if partition.is_reassigning() {
+        let mut copying = partition.members(state.adding.without(state.isr));
+        let blocker = copying.find(|id| cannot_catch_up(image, partition, *id));
+        causes.push(blocker.map_or(Cause::MoveRunning, Cause::MoveStuck));
+    }
+    causes
+}
+
+fn cannot_catch_up(image: &Image, partition: &Partition, id: NodeId) -> bool {
+    let is_usable = image.nodes().get(id).is_some_and(|node| node.is_active() && !node.is_full());
+    !is_usable || partition.is_in(id, partition.state.offline.with(partition.state.impaired))
+}
+
+fn describe(image: &Image, resource: Resource, cause: &Cause, affected: &Affected<'_>) -> Finding {
+    let (topic, index, _) = affected.example;
+    let example = format!("{}-{index}", topic.name);
+    let subject = partitions_are(affected.partitions);
+    let sees_cluster = resource == Resource::Cluster;
+    let new = |id: Id, sentence: String, nodes: &[NodeId]| {
+        let finding = Finding::new(id, resource.clone(), sentence)
+            .with_evidence("example", &example)
+            .with_named_command(&["explain", "partition"], &[&example]);
+        Finding { nodes: nodes.to_vec(), count: Some(affected.partitions), ..finding }
+    };
+    let rejection = match affected.under_min_isr {
+        0 => String::new(),
+        rejecting => format!(" Writes with acks=all fail for {rejecting} of them."),
+    };
+    let describe_lag = |node: NodeId, reason: &str| {
+        let id = if affected.under_min_isr > 0 { Id::UnderMinIsr } else { Id::UnderReplicated };
+        new(id, format!("{subject} under-replicated, because node {node} {reason}.{rejection}"), &[node])
+    };
+
+    match cause {
+        Cause::NoLeader { wait, nodes, are_logs_lost } => {
+            let finding = new(Id::NoLeader, format!("{subject} without a leader: {wait}."), nodes);
+            if !are_logs_lost {
+                return finding;
+            }
+            let hint = "if a volume with the log still exists, bring it back instead. The command loses records";
+            finding.with_hint(hint).with_named_command(&["partition", "elect", "--unclean"], &[&example])
+        }
+        Cause::NodeDown(node) => describe_lag(*node, "is unavailable"),
+        Cause::ReplicaOffline(node) => describe_lag(*node, "has a failed disk or a corrupt log"),
+        Cause::Behind(node) => describe_lag(*node, "has not caught up"),
+        Cause::ReplicaImpaired(node) => {
+            let sentence = format!("{subject} impaired, because node {node} {IMPAIRMENT}.{rejection}");
+            new(Id::ReplicaImpaired, sentence, &[*node]).with_evidence("impaired replicas", affected.partitions)
+        }
+        Cause::MoveStuck(node) => {
+            let sentence = format!("{subject} stuck in a move, because node {node} cannot take the new replicas.");
+            let hint = format!("repair node {node}, or cancel all moves");
+            new(Id::MoveStuck, sentence, &[*node]).with_hint(hint).with_command(&["rebalance", "cancel"])
+        }
+        Cause::MoveRunning => {
+            let finding = new(Id::MoveRunning, format!("{subject} moving to other nodes."), &[]);
+            let rate = |id| image.configs().throttle_rate(id, FOLLOWER_THROTTLED_RATE);
+            let own = affected.example.2.state.throttle.map(u64::from);
+            let lowest = image.nodes().iter().filter_map(|node| rate(node.id)).chain(own).min();
+            match lowest.filter(|_| sees_cluster) {
+                Some(rate) => finding.with_evidence("lowest throttle", format!("{rate} bytes per second")),
+                None => finding,
+            }
+        }
+    }
+}
+
+/// Reports the recent unclean elections of each topic. Every node sees them, but forgets them when it restarts.
+fn check_unclean_elections(state: &ClusterState, findings: &mut Vec<Finding>) {
+    let mut by_topic: BTreeMap<&str, (BTreeSet<i32>, i64)> = BTreeMap::new();
+    for election in state.reports().flat_map(|(_, report)| &report.unclean_elections) {
+        let (partitions, latest_ms) = by_topic.entry(election.topic.as_str()).or_default();
+        partitions.insert(election.partition);
+        *latest_ms = election.time_ms.max(*latest_ms);
+    }
+    for (name, (partitions, latest_ms)) in by_topic {
+        let topic = state.image.topics().named(name);
+        let is_selected = topic.is_some_and(|topic| state.focus.is_none_or(|id| id == topic.id));
+        let Some(first) = partitions.first().filter(|_| is_selected) else { continue };
+        let number = count(partitions.len() as u64, "partition");
+        let sentence = format!("An unclean election in {number} of {name} may have lost committed records.");
+        let finding = Finding::new(Id::UncleanElection, Resource::Topic(name.to_owned()), sentence)
+            .with_evidence("time", WallMillis(latest_ms).to_rfc3339())
+            .with_hint("tell the owners of the topic. This finding ends by itself")
+            .with_named_command(&["explain", "partition"], &[&format!("{name}-{first}")]);
+        findings.push(Finding { count: Some(partitions.len() as u64), ..finding });
+    }
+}

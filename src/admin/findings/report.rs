@@ -1,0 +1,53 @@
+//! Describes what only this node knows, for the findings of any node.
+//!
+//! A report is built on Raft's thread, and matters most when a disk hangs. This code therefore does no I/O and takes no
+//! partition lock. Anything slower must run on another thread, and give up within `MAX_REPORT_WAIT`.
+
+use std::time::Duration;
+
+use crate::admin::handle::JoinedNode;
+use crate::admin::{NodeServices, convert};
+use crate::broker::{Broker, DiskCondition};
+use crate::config::key;
+use crate::grpc::controller::{CertificateReport, DiskReport, NodeReport};
+
+/// How long a report may wait for one of its parts. The parts wait at the same time.
+pub(super) const MAX_REPORT_WAIT: Duration = Duration::from_secs(1);
+
+/// The offline replicas that a report names. A failed disk takes many offline for the same reason.
+const MAX_OFFLINE_EXAMPLES: usize = 5;
+
+pub(super) async fn describe(node: &JoinedNode) -> NodeReport {
+    let mut report = node.services.broker.as_ref().map(describe_broker).unwrap_or_default();
+    report.certificates = describe_certificates(&node.services);
+    report.applied_index = node.services.images.borrow().applied().0;
+    report
+}
+
+fn describe_broker(broker: &Broker) -> NodeReport {
+    let (offline_replicas, examples) = broker.sample_offline_replicas(MAX_OFFLINE_EXAMPLES);
+    NodeReport {
+        disks: broker.disk_conditions().into_iter().map(describe_disk).collect(),
+        offline_replicas: offline_replicas as u64,
+        offline_examples: examples.into_iter().map(convert::offline_replica).collect(),
+        max_metadata_bytes: Some(broker.settings().number(key!("dohle.metadata.max.bytes")).unsigned_abs()),
+        ..NodeReport::default()
+    }
+}
+
+fn describe_disk(disk: DiskCondition) -> DiskReport {
+    DiskReport {
+        path: disk.path.display().to_string(),
+        failure: disk.failure.map(|cause| cause.to_string()),
+        is_stalled: disk.is_stalled,
+        free_bytes: disk.space.map_or(0, |space| space.free),
+        total_bytes: disk.space.map_or(0, |space| space.total),
+        growth_bytes_per_second: disk.growth_bytes_per_second,
+    }
+}
+
+fn describe_certificates(services: &NodeServices) -> Vec<CertificateReport> {
+    let listeners = services.kafka.iter().flat_map(|port| port.tls.iter());
+    let expiries = listeners.filter_map(|(listener, tls)| Some((listener.clone(), tls.expiry()?)));
+    expiries.map(|(listener, expiry)| CertificateReport { listener, expiry_ms: expiry.0 }).collect()
+}

@@ -1,0 +1,339 @@
+//! Tests the pure function with a table that breaks a healthy cluster in one way at a time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::ids::{Id, Severity};
+use super::state::{ClusterState, NodeResponse};
+use super::{Finding, MAX_EXPLAINED_CAUSES, Resource, balance, diagnose, to_messages};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{
+    BrokerEpoch, ClusterId, DirectoryId, LogEnd, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid,
+};
+use crate::controller;
+use crate::grpc::admin::{OfflineReplica, QuorumStatus, Voter};
+use crate::grpc::controller::{CertificateReport, DiskReport, NodeReport, UncleanElection};
+use crate::metadata::nodes::{Registration, StrayTopic, Strays};
+use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
+use crate::metadata::record::FeatureLevel;
+use crate::metadata::{Image, MetadataRecord};
+
+const EPOCH: BrokerEpoch = BrokerEpoch(1);
+const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
+const GIB: u64 = 1 << 30;
+
+/// A change that makes the cluster less than healthy.
+type Fault = fn(&mut ClusterState);
+
+fn apply(state: &mut ClusterState, record: &MetadataRecord) {
+    Arc::make_mut(&mut state.image).apply(MetadataIndex(1), record);
+}
+
+fn add_node(state: &mut ClusterState, id: u8) {
+    let node = NodeId(id.into());
+    let registration = Box::new(Registration::example(id));
+    apply(state, &MetadataRecord::NodeIdAllocated { node, directory: DirectoryId(Uuid([id; 16])) });
+    apply(state, &MetadataRecord::NodeRegistered { node, epoch: EPOCH, at: WallMillis(0), registration });
+    apply(state, &MetadataRecord::NodeUnfenced { node, epoch: EPOCH });
+    let disk = DiskReport { path: "/a".into(), free_bytes: 50 * GIB, total_bytes: 100 * GIB, ..Default::default() };
+    let report = NodeReport {
+        directory_id: format!("directory-{id}"),
+        data_dir: "/var/my data".into(),
+        is_voter: true,
+        disks: vec![disk],
+        certificates: vec![CertificateReport { listener: "SSL".into(), expiry_ms: 14 * DAY_MS }],
+        ..Default::default()
+    };
+    state.responses.insert(node, NodeResponse::Report(Arc::new(report)));
+}
+
+/// Returns a partition whose replicas are all in sync, and whose first replica leads.
+fn on(replicas: &[i32]) -> Partition {
+    let leader = Some(NodeId(replicas[0]));
+    let state = PartitionState { leader, isr: ReplicaSet::first(replicas.len()), ..Default::default() };
+    Partition { replicas: replicas.iter().copied().map(NodeId).collect(), state }
+}
+
+fn add_topic(state: &mut ClusterState, name: &str, partitions: Vec<Partition>) {
+    let topic = TopicId(Uuid([state.image.topics().count() as u8 + 1; 16]));
+    apply(state, &MetadataRecord::TopicCreated { topic, name: name.into() });
+    apply(state, &MetadataRecord::PartitionsCreated { topic, first: PartitionIndex(0), partitions });
+}
+
+/// Adds the topic `sick`, whose only partition is on nodes 1, 2 and 3 and has the changed state.
+fn add_sick(state: &mut ClusterState, change: impl FnOnce(&mut PartitionState)) {
+    let mut partition = on(&[1, 2, 3]);
+    change(&mut partition.state);
+    add_topic(state, "sick", vec![partition]);
+}
+
+fn with_nodes(count: u8) -> ClusterState {
+    let voter = |id: u8| Voter { node_id: id.into(), directory_id: format!("directory-{id}"), ..Default::default() };
+    let quorum = QuorumStatus { leader: Some(1), voters: (1..=count).map(voter).collect(), ..Default::default() };
+    let mut state = ClusterState { image: Arc::new(Image::default()), quorum, ..Default::default() };
+    apply(&mut state, &MetadataRecord::ClusterCreated { cluster: ClusterId(Uuid([9; 16])) });
+    apply(&mut state, &MetadataRecord::FeatureLevelSet { level: FeatureLevel::MAX });
+    (1..=count).for_each(|id| add_node(&mut state, id));
+    state
+}
+
+fn report(state: &mut ClusterState, id: i32) -> &mut NodeReport {
+    match state.responses.get_mut(&NodeId(id)) {
+        Some(NodeResponse::Report(report)) => Arc::make_mut(report),
+        _ => panic!("node {id} has no report"),
+    }
+}
+
+fn disk(state: &mut ClusterState) -> &mut DiskReport {
+    &mut report(state, 3).disks[0]
+}
+
+fn silence(state: &mut ClusterState) {
+    state.responses.insert(NodeId(3), NodeResponse::Silence("timed out".into()));
+}
+
+fn fence(state: &mut ClusterState) {
+    apply(state, &MetadataRecord::NodeFenced { node: NodeId(3), epoch: EPOCH });
+}
+
+fn set_log_dirs(state: &mut ClusterState, full: Vec<String>, failed: Vec<String>) {
+    apply(state, &MetadataRecord::NodeLogDirs { node: NodeId(3), epoch: EPOCH, full, failed });
+}
+
+fn wipe(state: &mut ClusterState, nodes: &[i32]) {
+    state.quorum.leader = None;
+    for id in nodes {
+        let report = report(state, *id);
+        report.directory_id = format!("new-{id}");
+        report.is_voter = false;
+    }
+}
+
+fn start_move(state: &mut ClusterState) {
+    add_sick(state, |it| (it.isr, it.adding) = (ReplicaSet(0b011), ReplicaSet(0b100)));
+}
+
+fn fill_quickly(state: &mut ClusterState) {
+    disk(state).free_bytes = 20 * GIB;
+    disk(state).growth_bytes_per_second = 20 * GIB / (3 * 3_600);
+}
+
+/// Returns the findings of a healthy cluster of three nodes after `fault`.
+fn diagnose_after(fault: Fault) -> Vec<Finding> {
+    let mut state = with_nodes(3);
+    add_topic(&mut state, "orders", vec![on(&[1, 2, 3]), on(&[2, 3, 1]), on(&[3, 1, 2])]);
+    fault(&mut state);
+    if balance::needs_plan(&state.image) {
+        state.plan = Arc::new(controller::plan(&state.image, &BTreeSet::new()));
+    }
+    diagnose(&state)
+}
+
+/// Each fault with all findings that it must cause, and the command of the last one.
+const CASES: &[(Fault, &[Id], &str)] = &[
+    (|_| {}, &[], ""),
+    // The quorum.
+    (|it| it.seed_obstacle = Some("node-3:9093 cannot be reached".into()), &[Id::SeedMissing], "status --wait"),
+    (|it| it.quorum.leader = None, &[Id::NoController], "quorum status"),
+    (|it| wipe(it, &[3]), &[Id::NoController], "quorum status"),
+    (|it| wipe(it, &[2, 3]), &[Id::MajorityWiped], "quorum recover --data-dir '/var/my data'"),
+    (|it| wipe(it, &[1, 2, 3]), &[Id::MajorityWiped], "quorum status"),
+    (
+        // This node's list of voters is outdated: node 2 has been added again with its new directory.
+        |it| {
+            wipe(it, &[2, 3]);
+            report(it, 2).is_voter = true;
+        },
+        &[Id::NoController],
+        "quorum status",
+    ),
+    (|it| it.quorum.voters[2].problem = Some("the node is down".into()), &[Id::VoterUnavailable], "quorum status"),
+    // Nodes.
+    (silence, &[Id::NodeUnresponsive], "explain node 3"),
+    (|it| report(it, 3).is_starting = true, &[Id::NodeUnresponsive], "explain node 3"),
+    (
+        |it| {
+            fence(it);
+            silence(it);
+        },
+        &[Id::NodeDown],
+        "explain node 3",
+    ),
+    (|it| report(it, 3).stalled_before_index = Some(9), &[Id::MetadataStalled], "node can-stop 3"),
+    (
+        |it| report(it, 3).certificates[0].expiry_ms -= 1,
+        &[Id::CertificateExpiring],
+        "config explain ssl.keystore.location --node 3",
+    ),
+    (
+        |it| report(it, 3).certificates[0].expiry_ms = 0,
+        &[Id::CertificateExpired],
+        "config explain ssl.keystore.location --node 3",
+    ),
+    (
+        |it| {
+            let partitions = [(PartitionIndex(0), LogEnd::EMPTY)].into();
+            let topic = StrayTopic { name: "old".into(), bytes: 1, partitions };
+            let strays = Arc::new(Strays::from([(TopicId(Uuid([99; 16])), topic)]));
+            apply(it, &MetadataRecord::NodeStrays { node: NodeId(3), strays });
+        },
+        &[Id::StrayReplicas],
+        "stray list",
+    ),
+    // Disks.
+    (|it| disk(it).failure = Some("I/O error".into()), &[Id::DiskFailed], "node disks 3"),
+    (
+        |it| {
+            set_log_dirs(it, Vec::new(), vec!["/a".into()]);
+            silence(it);
+        },
+        &[Id::DiskFailed, Id::NodeUnresponsive],
+        "explain node 3",
+    ),
+    (|it| disk(it).is_stalled = true, &[Id::DiskStalled], "node can-stop 3"),
+    (|it| set_log_dirs(it, vec!["/a".into()], Vec::new()), &[Id::DiskFull], "topic list --sort size"),
+    (|it| disk(it).free_bytes = 10 * GIB, &[], ""),
+    (|it| disk(it).free_bytes = 10 * GIB - 1, &[Id::DiskNearlyFull], "topic list --sort size"),
+    (|it| disk(it).growth_bytes_per_second = GIB, &[], ""),
+    (fill_quickly, &[Id::DiskNearlyFull], "topic list --sort size"),
+    (
+        |it| {
+            let second = DiskReport { path: "/b".into(), ..disk(it).clone() };
+            report(it, 3).disks.push(second);
+            fill_quickly(it);
+        },
+        &[Id::DiskNearlyFull],
+        "node balance-disks 3",
+    ),
+    // Partitions.
+    (|it| add_sick(it, |state| state.leader = None), &[Id::NoLeader], "explain partition sick-0"),
+    (|it| add_sick(it, |state| state.isr = ReplicaSet(0b011)), &[Id::UnderReplicated], "explain partition sick-0"),
+    (|it| add_sick(it, |state| state.isr = ReplicaSet(0b001)), &[Id::UnderMinIsr; 2], "explain partition sick-0"),
+    (|it| add_sick(it, |state| state.impaired = ReplicaSet(0b100)), &[Id::ReplicaImpaired], "explain partition sick-0"),
+    (
+        |it| {
+            let replica = OfflineReplica { topic: "orders".into(), partition: 2, reason: "corrupt log".into() };
+            report(it, 3).offline_examples.push(replica);
+        },
+        &[Id::ReplicaOffline],
+        "explain partition orders-2",
+    ),
+    (
+        |it| {
+            let election = UncleanElection { topic: "orders".into(), partition: 1, time_ms: 0 };
+            (1..=3).for_each(|id| report(it, id).unclean_elections.push(election.clone()));
+        },
+        &[Id::UncleanElection],
+        "explain partition orders-1",
+    ),
+    (start_move, &[Id::MoveRunning], "explain partition sick-0"),
+    (
+        |it| {
+            start_move(it);
+            fence(it);
+        },
+        &[Id::NodeDown, Id::MoveStuck],
+        "rebalance cancel",
+    ),
+    // Advice.
+    (|it| add_topic(it, "solo", vec![on(&[1])]), &[Id::OneReplica], "topic set-replication-factor solo 3"),
+    (|it| add_topic(it, "--yes", vec![on(&[1])]), &[Id::OneReplica], "topic set-replication-factor -- --yes 3"),
+    (|it| add_topic(it, "hot", vec![on(&[1, 2, 3]); 6]), &[Id::LeadersSkewed], "rebalance apply"),
+    (
+        |it| {
+            let mut partitions = vec![on(&[1, 2, 3]), on(&[2, 3, 1]), on(&[3, 1, 2])];
+            partitions[2].state.leader = Some(NodeId(1));
+            add_topic(it, "hot", partitions);
+        },
+        &[Id::LeadersSkewed],
+        "partition elect --all",
+    ),
+    (|it| add_node(it, 4), &[Id::NodeEmpty], "rebalance apply"),
+];
+
+#[test]
+fn each_fault_causes_exactly_its_findings() {
+    for (number, (fault, ids, command)) in CASES.iter().enumerate() {
+        let findings = diagnose_after(*fault);
+        let found: Vec<Id> = findings.iter().map(|finding| finding.id).collect();
+        assert_eq!(found, *ids, "case {number}: {findings:#?}");
+        let Some(last) = findings.last() else { continue };
+        assert_eq!(last.command, Some(format!("dohle {command}")), "case {number}");
+    }
+}
+
+#[test]
+fn nearly_full_metadata_gets_twice_the_limit() {
+    let mut state = with_nodes(1);
+    add_topic(&mut state, "solo", vec![on(&[1])]);
+    let size = state.image.size() as u64;
+    report(&mut state, 1).max_metadata_bytes = Some(2 * size);
+    assert_eq!(diagnose(&state), []);
+    report(&mut state, 1).max_metadata_bytes = Some(size + 1);
+    let command = format!("dohle config set dohle.metadata.max.bytes={}", 2 * (size + 1));
+    assert_eq!(diagnose(&state).pop().map(|it| (it.id, it.command)), Some((Id::MetadataNearlyFull, Some(command))));
+}
+
+#[test]
+fn a_filling_disk_states_when_it_is_full() {
+    let sentence = "The disk of /a on node 3 has 20% of its space left. At the recent rate, it is full in 3 hours.";
+    assert_eq!(diagnose_after(fill_quickly)[0].sentence, sentence);
+}
+
+#[test]
+fn advice_is_given_only_if_its_command_would_help() {
+    let mut single = with_nodes(1);
+    add_topic(&mut single, "solo", vec![on(&[1]); 4]);
+    assert_eq!(diagnose(&single), []);
+
+    // The plan is empty here, as it is if the racks allow no better spread.
+    let mut skewed = with_nodes(3);
+    add_topic(&mut skewed, "hot", vec![on(&[1, 2, 3]); 6]);
+    assert_eq!(diagnose(&skewed), []);
+}
+
+#[test]
+fn a_focus_hides_the_partitions_of_other_topics() {
+    let mut state = with_nodes(3);
+    let mut behind = on(&[1, 2, 3]);
+    behind.state.isr = ReplicaSet(0b011);
+    add_topic(&mut state, "hidden", vec![behind.clone()]);
+    add_topic(&mut state, "mine", vec![behind]);
+    state.focus = state.image.topics().named("mine").map(|topic| topic.id);
+    let findings = diagnose(&state);
+    assert_eq!((findings.len(), findings[0].count), (1, Some(1)));
+    assert_eq!(findings[0].resource, Resource::Topic("mine".into()));
+    assert!(!format!("{findings:?}").contains("hidden"), "{findings:?}");
+}
+
+#[test]
+fn a_list_has_a_limit_for_each_id() {
+    let mut state = with_nodes(2);
+    (0..MAX_EXPLAINED_CAUSES + 5).for_each(|number| add_topic(&mut state, &format!("t{number}"), vec![on(&[1])]));
+    let messages = to_messages(&diagnose(&state));
+    assert_eq!(messages.len(), MAX_EXPLAINED_CAUSES + 1);
+    assert_eq!(messages[MAX_EXPLAINED_CAUSES].sentence, "This list omits 5 more of this kind.");
+}
+
+#[test]
+fn a_name_cannot_inject_anything_into_a_command() {
+    let command = |name: &str| {
+        let finding = Finding::new(Id::NodeDown, Resource::Group(name.to_owned()), String::new());
+        finding.with_named_command(&["explain"], &[name]).command
+    };
+    assert_eq!(command("a'; $(b)").as_deref(), Some(r"dohle explain 'a'\''; $(b)'"));
+    for name in ["", "a\nb", "a\\", "\u{1b}[2J", "a\u{202e}b"] {
+        assert_eq!(command(name), None, "{name:?}");
+    }
+}
+
+#[test]
+fn every_id_is_documented_and_advice_blocks_nothing() {
+    let page = include_str!("../../../docs/findings.md");
+    for id in Id::ALL {
+        let blocks = if id.blocks_wait() { "Yes" } else { "No" };
+        let row = format!("| `{}` | {} | {blocks} |", id.name(), id.severity().name());
+        assert!(page.contains(&row), "docs/findings.md lacks the row {row}");
+        assert!(!id.blocks_wait() || id.severity() != Severity::Advice, "{id:?} is only advice");
+    }
+}

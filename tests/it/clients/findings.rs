@@ -1,0 +1,240 @@
+//! Causes findings on real clusters, and runs the commands that they suggest.
+//!
+//! Findings that need a special setup are checked where that setup exists: in the tests of hung disks, full disks,
+//! stray replicas and certificates.
+
+use std::fs;
+
+use dohle::kafka_wire::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
+use serde_json::{Value, json};
+
+use super::create_topic;
+use super::failover::{PARTITIONS, TOPIC};
+use super::load::Load;
+use super::reassignments::reassign;
+use crate::cluster::Cluster;
+use crate::health::{dohle, json, json_at};
+use crate::kafka_api::{WireClient, create, topic, topic_on};
+use crate::mounts;
+use crate::process::{http_text, poll_until};
+
+/// Returns the findings that `node` shows, or null if it gives no status.
+fn list(cluster: &Cluster, node: usize) -> Value {
+    json_at(cluster.admin(node), "status")["findings"].clone()
+}
+
+fn select(findings: &Value, id: &str) -> Option<Value> {
+    findings.as_array()?.iter().find(|finding| finding["id"] == id).cloned()
+}
+
+/// Waits until `node` shows a finding with this id that contains `text`, and returns it.
+#[track_caller]
+pub(super) fn wait_for_finding(cluster: &Cluster, node: usize, id: &str, text: &str) -> Value {
+    let find = |findings: &Value| {
+        findings.as_array()?.iter().find(|it| it["id"] == id && it.to_string().contains(text)).cloned()
+    };
+    let findings = poll_until(&format!("{id} is found"), || list(cluster, node), |findings| find(findings).is_some());
+    find(&findings).unwrap()
+}
+
+#[track_caller]
+pub(super) fn wait_until_gone(cluster: &Cluster, node: usize, id: &str) {
+    let is_gone = |findings: &Value| findings.is_array() && select(findings, id).is_none();
+    poll_until(&format!("{id} is gone"), || list(cluster, node), is_gone);
+}
+
+/// Returns the arguments of the command that a finding suggests.
+pub(super) fn arguments(finding: &Value) -> &str {
+    finding["command"].as_str().and_then(|command| command.strip_prefix("dohle ")).unwrap()
+}
+
+/// Waits for a finding, runs its command, which must succeed, and returns the output.
+#[track_caller]
+pub(super) fn follow(cluster: &Cluster, node: usize, id: &str, text: &str) -> String {
+    run(cluster, node, arguments(&wait_for_finding(cluster, node, id, text)))
+}
+
+#[track_caller]
+fn run(cluster: &Cluster, node: usize, args: &str) -> String {
+    let (code, output) = dohle(cluster, node, args);
+    assert_eq!(code, Some(0), "{args}: {output}");
+    output
+}
+
+#[track_caller]
+fn wait_for_metric(cluster: &Cluster, node: usize, id: &str, severity: &str) {
+    let line = format!("dohle_findings{{id=\"{id}\",severity=\"{severity}\"}} 1\n");
+    let scrape = || http_text(cluster.admin(node), "/metrics").map(|(_, text)| text).unwrap_or_default();
+    poll_until(&format!("{id} is exported"), || scrape().contains(&line), |is_exported| *is_exported);
+}
+
+#[test]
+fn a_loaded_cluster_has_no_findings_and_advice_ends_with_its_command() {
+    let mut cluster = Cluster::start(3, &[]);
+    run(&cluster, 1, "status --wait --brokers 3");
+    create_topic(&cluster.client(), TOPIC, (PARTITIONS, 3), &[]);
+    let load = Load::librdkafka(&cluster.client());
+    for node in 1..=3 {
+        load.acks.wait_for(node * 500);
+        assert_eq!(list(&cluster, node), json!([]));
+    }
+    load.finish();
+
+    run(&cluster, 1, "topic create solo --partitions 1 --replication-factor 1");
+    let single = wait_for_finding(&cluster, 1, "one_replica", "solo");
+    wait_for_metric(&cluster, 2, "one_replica", "advice");
+    for args in ["status --wait", "explain cluster", "explain topic solo"] {
+        assert_eq!(select(&json(&cluster, 1, args)["findings"], "one_replica").as_ref(), Some(&single), "{args}");
+    }
+    follow(&cluster, 1, "one_replica", "solo");
+    wait_until_gone(&cluster, 1, "one_replica");
+
+    let assign = |partition_index| CreatableReplicaAssignment {
+        partition_index,
+        broker_ids: vec![1, 2, 3],
+        ..Default::default()
+    };
+    let hot = CreatableTopic { assignments: (0..6).map(assign).collect(), ..topic("hot", -1, -1) };
+    create(&mut WireClient::connect(cluster.kafka(1)), vec![hot], false);
+    follow(&cluster, 1, "leaders_skewed", "rebalance apply");
+    wait_until_gone(&cluster, 1, "leaders_skewed");
+
+    cluster.join();
+    follow(&cluster, 1, "node_empty", "Node 4");
+    poll_until("nothing is left", || list(&cluster, 1), |findings| *findings == json!([]));
+}
+
+#[test]
+fn a_lost_node_is_found_with_all_its_effects() {
+    let mut cluster = Cluster::start(3, &["auto.leader.rebalance.enable=false"]);
+    run(&cluster, 1, "status --wait --brokers 3");
+    run(&cluster, 1, "topic create strict --partitions 6 --config min.insync.replicas=3");
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic_on("lost", &[3]), topic_on("moved", &[1])], false);
+    let moved = wire.topic_id("moved");
+    (0..8).for_each(|_| wire.produce(moved, 0, &vec![0; 1_000_000]));
+    run(&cluster, 1, "config set leader.replication.throttled.rate=1000 --node 1");
+    reassign(&mut wire, "moved", vec![vec![3]]);
+    assert!(follow(&cluster, 1, "move_running", "moved-0").contains("being reassigned"));
+
+    cluster.kill(3);
+    assert!(follow(&cluster, 1, "node_down", "start the node").contains("fenced"));
+    assert!(follow(&cluster, 1, "voter_unavailable", "Voter 3").contains("unavailable"));
+    assert!(follow(&cluster, 1, "under_min_isr", "strict-").contains("acks=all are rejected"));
+    assert!(follow(&cluster, 1, "no_leader", "lost-0").contains("the only replica is unavailable"));
+    follow(&cluster, 1, "move_stuck", "node 3");
+    wait_until_gone(&cluster, 1, "move_stuck");
+    run(&cluster, 1, "topic alter strict --config min.insync.replicas=2");
+    assert!(follow(&cluster, 1, "under_replicated", "strict-").contains("out of the ISR"));
+    let disks = json(&cluster, 1, "node disks");
+    assert!(disks[0]["disks"][0]["path"].is_string() && disks[2]["error"].is_string(), "{disks}");
+
+    run(&cluster, 1, "config set leader.replication.throttled.rate=1000000000 --node 1");
+    fs::remove_dir_all(cluster.data_directory(3)).unwrap();
+    cluster.restart(3);
+    let lost = wait_for_finding(&cluster, 1, "no_leader", "--unclean");
+    run(&cluster, 1, &format!("{} --yes", arguments(&lost)));
+    follow(&cluster, 1, "unclean_election", "lost-0");
+    run(&cluster, 1, "status --wait");
+    follow(&cluster, 1, "leaders_skewed", "partition elect --all");
+    wait_until_gone(&cluster, 1, "leaders_skewed");
+}
+
+#[test]
+fn a_missing_seed_and_a_wiped_majority_are_named() {
+    let mut cluster = Cluster::new(3, &[]);
+    (1..=2).for_each(|id| cluster.launch(id));
+    let seed = cluster.peer(3).to_owned();
+    for (args, text) in [("status", "[seed_missing]"), ("explain cluster", "[seed_missing]"), ("health", "not ready")] {
+        let is_named = |(_, output): &(Option<i32>, String)| output.contains(&seed) && output.contains(text);
+        poll_until("the seed is named", || dohle(&cluster, 2, args), is_named);
+    }
+    wait_for_metric(&cluster, 1, "seed_missing", "critical");
+    cluster.launch(3);
+    run(&cluster, 1, "status --wait --brokers 3");
+    let broker = cluster.join();
+    run(&cluster, 1, "status --wait --brokers 4");
+
+    // Without a controller, nothing fences the broker, so only its silence shows that it is gone.
+    (2..=3).for_each(|id| cluster.kill(id));
+    wait_for_finding(&cluster, 1, "no_controller", "nodes 2, 3");
+    cluster.kill(broker);
+    follow(&cluster, 1, "node_unresponsive", "Node 4");
+    wait_for_metric(&cluster, 1, "no_controller", "critical");
+    assert!(json_at(cluster.admin(1), "quorum status")["term"].as_u64() > Some(0));
+
+    for id in 2..=3 {
+        fs::remove_dir_all(cluster.data_directory(id)).unwrap();
+        cluster.launch(id);
+    }
+    let wiped = wait_for_finding(&cluster, 1, "majority_wiped", "quorum recover --data-dir");
+    wait_for_finding(&cluster, 2, "majority_wiped", "run the command on node 1");
+    assert_eq!(json_at(cluster.admin(1), "status")["nodes"][1]["state"], "wiped");
+    for args in ["status", "quorum status", "explain cluster"] {
+        let (_, output) = dohle(&cluster, 1, args);
+        assert!(output.contains("data") && !output.contains("start a majority"), "{output}");
+    }
+
+    // A survivor that restarts cannot finish starting, but must still report why.
+    cluster.kill(1);
+    cluster.launch(1);
+    poll_until("the survivor explains", || dohle(&cluster, 1, "status").1, |text| text.contains("[majority_wiped]"));
+
+    (1..=3).for_each(|id| cluster.kill(id));
+    run(&cluster, 1, &format!("{} --yes", arguments(&wiped)));
+    cluster.restart(1);
+    wait_until_gone(&cluster, 1, "no_controller");
+}
+
+#[test]
+fn a_failed_disk_and_nearly_full_metadata_are_found() {
+    let mut cluster = Cluster::start(1, &["log.dirs={data}/first,{data}/second"]);
+    let disk = cluster.data_directory(1).join("second");
+    fs::rename(&disk, disk.with_extension("away")).unwrap();
+    assert!(follow(&cluster, 1, "disk_failed", "unmounted").contains("failed"));
+    for args in ["explain cluster", "explain node 1"] {
+        let (_, output) = dohle(&cluster, 1, args);
+        assert!(output.contains("[disk_failed]") && !output.contains("is healthy"), "{output}");
+    }
+    let (code, output) = dohle(&cluster, 1, "health");
+    assert!(code == Some(0) && output.contains("a log directory has failed"), "{output}");
+    assert_eq!(dohle(&cluster, 1, "status --wait --timeout 0").0, Some(1));
+
+    cluster.stop(1);
+    fs::rename(disk.with_extension("away"), &disk).unwrap();
+    cluster.restart(1);
+    run(&cluster, 1, "topic create solo");
+    poll_until("nothing is left", || list(&cluster, 1), |findings| *findings == json!([]));
+
+    run(&cluster, 1, "config set dohle.metadata.max.bytes=1");
+    follow(&cluster, 1, "metadata_nearly_full", "limit");
+    wait_until_gone(&cluster, 1, "metadata_nearly_full");
+}
+
+#[test]
+fn a_filling_disk_is_found_with_the_time_until_it_is_full() {
+    if !mounts::enter_namespace("clients::findings::a_filling_disk_is_found_with_the_time_until_it_is_full") {
+        return;
+    }
+    let settings = ["log.dirs={data}/disk", "metadata.log.dir={data}/metadata"];
+    let cluster = Cluster::start_with(1, &settings, |_, dir| mounts::mount(&dir.join("disk"), 64));
+    let free = || json(&cluster, 1, "node disks 1")["disks"][0]["free_bytes"].as_u64().unwrap() as usize;
+    let free = poll_until("the space is measured", free, |bytes| *bytes > 0);
+
+    // The disk keeps filling, because the node may take its first sample only after the first write.
+    let ballast = cluster.data_directory(1).join("disk/ballast");
+    fs::create_dir(&ballast).unwrap();
+    fs::write(ballast.join("large"), vec![1; free - (12 << 20)]).unwrap();
+    let mut files = 0;
+    let fill_and_list = || {
+        files += 1;
+        fs::write(ballast.join(files.to_string()), [1; 16 * 1024]).unwrap();
+        list(&cluster, 1)
+    };
+    poll_until("the time is known", fill_and_list, |findings| findings.to_string().contains("it is full in"));
+    follow(&cluster, 1, "disk_nearly_full", "seconds until full");
+    run(&cluster, 1, "status --wait --timeout 0");
+
+    fs::remove_dir_all(ballast).unwrap();
+    wait_until_gone(&cluster, 1, "disk_nearly_full");
+}
