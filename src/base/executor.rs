@@ -13,6 +13,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use tokio::sync::{oneshot, watch};
@@ -79,6 +80,12 @@ pub trait Executor: Send + Sync + 'static {
     /// Adds to the calling thread's `allocated_bytes`, when it receives a value that another thread has built for it,
     /// or takes a share in a buffer.
     fn adopt_bytes(&self, _bytes: i64) {}
+
+    /// Returns the CPU time that the calling thread has used. Only the difference between two readings without an await
+    /// between them has a meaning. The default keeps the simulator deterministic.
+    fn thread_cpu_time(&self) -> Duration {
+        Duration::ZERO
+    }
 
     /// Returns the signal that fires when any task panics, or when a task that the node depends on exits.
     fn failure(&self) -> &FailureSignal;
@@ -244,6 +251,7 @@ pub(crate) mod tests {
     #[derive(Default)]
     pub(crate) struct StubExecutor {
         pub background_thread: Mutex<Option<&'static str>>,
+        pub thread_cpu_time: Mutex<Duration>,
         failure: FailureSignal,
     }
 
@@ -266,6 +274,10 @@ pub(crate) mod tests {
 
         fn background_thread(&self) -> Option<&'static str> {
             *self.background_thread.lock()
+        }
+
+        fn thread_cpu_time(&self) -> Duration {
+            *self.thread_cpu_time.lock()
         }
 
         fn failure(&self) -> &FailureSignal {

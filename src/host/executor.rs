@@ -2,8 +2,10 @@
 
 use std::path::Path;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 use std::{io, thread};
 
+use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::{Builder, LocalOptions, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::coop::consume_budget;
@@ -96,6 +98,10 @@ impl Executor for ThreadExecutor {
         allocator::adopt_bytes(bytes);
     }
 
+    fn thread_cpu_time(&self) -> Duration {
+        Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
+    }
+
     fn failure(&self) -> &FailureSignal {
         &self.failure
     }
@@ -131,7 +137,6 @@ pub(crate) fn control_runtime() -> io::Result<Runtime> {
 mod tests {
     use std::future::pending;
     use std::sync::mpsc::sync_channel;
-    use std::time::Duration;
 
     use futures_util::FutureExt;
     use tokio::sync::oneshot;
@@ -194,6 +199,19 @@ mod tests {
             is_done.await.unwrap();
         };
         timeout(Duration::from_secs(20), run_another).await.expect("the task should have run");
+    }
+
+    #[test]
+    fn cpu_time_counts_work_but_not_waiting() {
+        const WAIT: Duration = Duration::from_millis(200);
+        let executor = ThreadExecutor::default();
+        let before = executor.thread_cpu_time();
+        let (_sender, receiver) = sync_channel::<()>(1);
+        receiver.recv_timeout(WAIT).unwrap_err();
+        let after_wait = executor.thread_cpu_time();
+        assert!(after_wait < before + WAIT / 2, "the wait was counted: {before:?}, {after_wait:?}");
+
+        assert!((0..10_000_000).any(|_| executor.thread_cpu_time() > after_wait));
     }
 
     #[cfg(target_os = "linux")]

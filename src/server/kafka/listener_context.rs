@@ -100,7 +100,7 @@ impl ListenerContext {
             decompression: Arc::new(DecompressionPool::new(&broker, metrics.batch_growth.clone())),
             regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),
             background: Arc::new(BackgroundReactors::start(broker.world())),
-            lock_time: Arc::default(),
+            lock_time: Arc::new(LockTime::new(Arc::clone(executor))),
             sessions: metrics.fetch_sessions.clone(),
             metrics,
             schema_registry: SchemaRegistry::for_broker(&broker, security.clone()),

@@ -11,8 +11,11 @@
 //! - On a background reactor, because many requests may have been queued there before the debt arose.
 //! - Before each query of a request that reads many groups.
 //!
+//! Only CPU time counts. A call also takes long if its append waits for the disk, or if its thread waits for a core.
+//! The principal has not caused that, and pausing it would hold back its heartbeats until the machine has recovered.
+//!
 //! An ordinary call costs two readings of the clock, and takes no lock here. As with turns, the cluster's own owner is
-//! exempt. In the simulator, no time passes during a call, so no request ever waits here.
+//! exempt. In the simulator, a call uses no CPU time, so no request ever waits here.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -27,6 +30,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 use tracing::warn;
 
 use crate::base::cooldown::Cooldown;
+use crate::base::executor::Executor;
 use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::kafka_wire::ApiKey;
@@ -40,8 +44,8 @@ const DEBT_FACTOR: u32 = 4;
 /// The debt that causes no pause. It lets a large group rebalance at full speed.
 const CREDIT: Duration = Duration::from_secs(2);
 
-/// The limit of one pause, which is below the shortest default session timeout. A call also seems slow if its append
-/// waited for the disk or the process was suspended, which must not cost the principal its members.
+/// The limit of one pause. It is below the shortest default session timeout, so that a single slow call does not cost
+/// the principal its members.
 const MAX_PAUSE: Duration = Duration::from_secs(3);
 
 /// The minimum time between two warnings.
@@ -73,8 +77,8 @@ const PAUSED_APIS: &[ApiKey] = &[
 ];
 
 /// The debts of all principals on one broker.
-#[derive(Default)]
 pub(super) struct LockTime {
+    executor: Arc<dyn Executor>,
     /// Whether `paid_at` has entries. Requests check nothing else while it is false.
     has_debts: AtomicBool,
     /// The time at which each principal will have paid its debt.
@@ -83,6 +87,10 @@ pub(super) struct LockTime {
 }
 
 impl LockTime {
+    pub(super) fn new(executor: Arc<dyn Executor>) -> Self {
+        Self { executor, has_debts: AtomicBool::new(false), paid_at: Mutex::default(), warnings: Mutex::default() }
+    }
+
     /// Returns the timer for one call that `owner` makes into a coordinator.
     pub(super) fn timer(self: &Arc<Self>, owner: &Owner) -> LockTimer {
         LockTimer((!owner.is_cluster()).then(|| (Arc::clone(self), owner.clone())))
@@ -136,12 +144,13 @@ impl LockTime {
 pub(super) struct LockTimer(Option<(Arc<LockTime>, Owner)>);
 
 impl LockTimer {
-    /// Runs `call`. The caller must hold the lock already, so that a wait for another principal is not charged.
+    /// Runs `call`. The caller must hold the coordinator's lock already.
     pub(super) fn measure<T>(self, call: impl FnOnce() -> T) -> T {
         let Some((lock_time, owner)) = self.0 else { return call() };
-        let started = Instant::now();
+        let before = lock_time.executor.thread_cpu_time();
         let outcome = call();
-        lock_time.charge(&owner, started.elapsed());
+        let used = lock_time.executor.thread_cpu_time().saturating_sub(before);
+        lock_time.charge(&owner, used);
         outcome
     }
 }
@@ -170,16 +179,19 @@ impl ConnectionPause {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::mpsc::sync_channel;
+
     use tokio::time::advance;
 
     use super::*;
+    use crate::base::executor::tests::StubExecutor;
 
     const COMMIT: i16 = ApiKey::OffsetCommit.number();
 
     #[tokio::test(start_paused = true)]
     async fn slow_calls_get_a_quarter_of_the_time() {
         const CALL: Duration = Duration::from_millis(100);
-        let lock_time = LockTime::default();
+        let lock_time = LockTime::new(Arc::new(StubExecutor::default()));
         let eve = Owner::new("User:eve");
         let started = Instant::now();
         for _ in 0..100 {
@@ -194,9 +206,24 @@ mod tests {
         assert_eq!(lock_time.find_pause_end(&Owner::new("User:bob"), COMMIT), None);
     }
 
+    #[tokio::test]
+    async fn a_call_is_charged_for_its_work_but_not_for_waiting() {
+        let executor = Arc::new(StubExecutor::default());
+        let lock_time = Arc::new(LockTime::new(Arc::<StubExecutor>::clone(&executor)));
+        let owner = Owner::new("User:ada");
+
+        // This call blocks as an append to a stalled disk does.
+        let (_sender, receiver) = sync_channel::<()>(1);
+        lock_time.timer(&owner).measure(|| receiver.recv_timeout(MIN_SLOW_CALL * 2)).unwrap_err();
+        assert!(!lock_time.has_debts.load(Ordering::Relaxed));
+
+        lock_time.timer(&owner).measure(|| *executor.thread_cpu_time.lock() += CREDIT);
+        assert!(lock_time.find_pause_end(&owner, COMMIT).is_some());
+    }
+
     #[tokio::test(start_paused = true)]
     async fn short_calls_are_free() {
-        let lock_time = LockTime::default();
+        let lock_time = LockTime::new(Arc::new(StubExecutor::default()));
         let owner = Owner::new("User:ada");
         for _ in 0..10_000 {
             lock_time.charge(&owner, MIN_SLOW_CALL / 2);
@@ -205,8 +232,8 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_stall_causes_one_limited_pause_and_is_then_forgotten() {
-        let lock_time = LockTime::default();
+    async fn a_very_slow_call_causes_one_limited_pause_and_is_then_forgotten() {
+        let lock_time = LockTime::new(Arc::new(StubExecutor::default()));
         let owner = Owner::new("User:ada");
         lock_time.charge(&owner, Duration::from_secs(60));
         assert_eq!(lock_time.find_pause_end(&owner, COMMIT), Some(Instant::now() + MAX_PAUSE));
