@@ -5,12 +5,16 @@
 //! could not determine which clients are busy now, and would have to return all of them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::handle::{JoinedNode, NodeHandle};
+use crate::base::ledger::Charge;
+use crate::base::sync::Mutex;
 use crate::grpc::admin::clients_server::Clients;
 use crate::grpc::admin::{BusiestClients, ClientRates, MeasureClientsRequest};
 use crate::grpc::controller::MeasureTrafficRequest;
@@ -19,6 +23,7 @@ use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, LOG_STATS_TIMEOUT, MAX_REPORT
 use crate::metadata::acls::Operation;
 use crate::metadata::nodes::Node;
 use crate::peer_transport::{Lane, Peer};
+use crate::security::Principal;
 use crate::server::http_auth::{Caller, Limiter};
 use crate::server::peer_services::client_traffic::{keep_busiest, keep_largest};
 
@@ -33,12 +38,29 @@ const MIN_TENANT_MEASUREMENT_MS: u32 = 1_000;
 pub(super) struct ClientsService {
     node: NodeHandle,
     measurements: Limiter,
+    /// The permits of tenants, each with the time until which it counts even if its call has ended.
+    tenant_permits: Mutex<Vec<(Instant, Arc<Charge>)>>,
 }
 
 impl ClientsService {
     pub fn new(node: NodeHandle) -> Self {
         let measurements = Limiter::new("client_measurements", MAX_CLIENT_MEASUREMENTS);
-        Self { node, measurements }
+        Self { node, measurements, tenant_permits: Mutex::default() }
+    }
+
+    /// Counts a measurement. That of a tenant counts for its shortest duration even if the call is cancelled, because
+    /// the brokers read their tables as soon as it starts.
+    fn acquire_permit(&self, principal: &Principal, is_tenant: bool) -> Result<Arc<Charge>, Status> {
+        let now = Instant::now();
+        let mut tenant_permits = self.tenant_permits.lock();
+        tenant_permits.retain(|(until, _)| *until > now);
+
+        let permit = Arc::new(self.measurements.try_acquire(principal)?);
+        if is_tenant {
+            let until = now + Duration::from_millis(MIN_TENANT_MEASUREMENT_MS.into());
+            tenant_permits.push((until, Arc::clone(&permit)));
+        }
+        Ok(permit)
     }
 }
 
@@ -54,9 +76,9 @@ impl Clients for ClientsService {
             let max = CLIENT_MEASUREMENT_TIME.end();
             return Err(Status::invalid_argument(format!("the duration must be from {min:?} to {max:?}")));
         }
-        let _permit = self.measurements.try_acquire(&caller.principal)?;
-
         let is_tenant = !caller.may_on_cluster(&image, Operation::Describe);
+        let _permit = self.acquire_permit(&caller.principal, is_tenant)?;
+
         let only_principal = is_tenant.then(|| caller.principal.as_str().to_owned());
         let request = MeasureTrafficRequest {
             cluster_id: state.services.cluster.encode(),
@@ -106,6 +128,20 @@ fn add_up(reports: impl Iterator<Item = ClientRates>) -> Vec<ClientRates> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_tenant_cannot_start_more_measurements_by_cancelling_them() {
+        let service = ClientsService::new(NodeHandle::default());
+        let start_and_cancel = |user: &str, is_tenant: bool| {
+            (0..100).filter(|_| service.acquire_permit(&Principal::user(user), is_tenant).is_ok()).count()
+        };
+        let started = start_and_cancel("eve", true);
+        assert!((1..MAX_CLIENT_MEASUREMENTS).contains(&started), "{started} measurements started");
+        assert_eq!(start_and_cancel("operator", false), 100);
+
+        tokio::time::advance(Duration::from_millis(MIN_TENANT_MEASUREMENT_MS.into())).await;
+        assert_eq!(start_and_cancel("eve", true), started);
+    }
 
     #[test]
     fn a_client_of_several_brokers_is_ranked_by_its_total() {
