@@ -5,6 +5,7 @@
 
 use super::env::Env;
 use super::kind::{Group, GroupKind};
+use super::offsets::KEY_NAMES_OVERHEAD_BYTES;
 use super::shard::GroupCoordinatorShard;
 use crate::base::ledger::LimitExceeded;
 use crate::coordinator::totals::{Amounts, GROUP_OVERHEAD_BYTES};
@@ -79,7 +80,7 @@ impl Group {
             _ => None,
         };
         let group_bytes = fixed_bytes(id) + protocol_type.map_or(0, |name| name.len());
-        let mut amounts = self.offsets.bytes().clone().with_common_cost(group_bytes);
+        let mut amounts = self.offsets.bytes().clone().with_common_cost(group_bytes + KEY_NAMES_OVERHEAD_BYTES);
         match (&self.kind, &self.charges.last_joined) {
             (GroupKind::Share(group), _) => amounts.add(&group.owner(), group_bytes),
             (GroupKind::Consumer(group), _) if !group.is_empty() => {

@@ -25,8 +25,12 @@ use crate::kafka_wire::Text;
 
 pub(super) use deleted_topics::DeletedTopics;
 
-/// The estimated fixed memory cost of one offset, excluding its strings.
-const OFFSET_OVERHEAD_BYTES: usize = 384;
+/// The estimated fixed memory cost of one offset, excluding its strings. It may be the only one of its topic, and then
+/// has an entry in `KeyNames` to itself.
+const OFFSET_OVERHEAD_BYTES: usize = 512;
+
+/// The first B-tree node of `KeyNames`, which each group with an offset has.
+pub(super) const KEY_NAMES_OVERHEAD_BYTES: usize = 640;
 
 /// The additional memory cost of a pending offset. It covers a B-tree leaf for its partition, and its entries in the
 /// indexes of its group and of its transaction.
@@ -73,6 +77,9 @@ impl KeyNames {
             if *count.get() == 0 {
                 count.remove();
             }
+        }
+        if self.0.is_empty() {
+            self.0 = BTreeMap::new(); // an emptied B-tree would keep its first node
         }
     }
 

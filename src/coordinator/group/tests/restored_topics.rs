@@ -6,9 +6,10 @@ use crate::base::ids::{MetadataIndex, ProducerId, TopicId, Uuid};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::tests::fixtures::compact;
-use crate::kafka_wire::ErrorCode;
+use crate::coordinator::totals::GROUP_OVERHEAD_BYTES;
 use crate::kafka_wire::messages::offset_delete::*;
-use crate::kafka_wire::messages::offset_fetch::OffsetFetchRequestGroup;
+use crate::kafka_wire::messages::offset_fetch::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::MetadataRecord;
 use crate::metadata::deleted::Deletion;
 use crate::metadata::partitions::PartitionState;
@@ -150,6 +151,49 @@ fn offsets_of_a_deleted_topic_stay_charged_and_go_only_when_it_is_purged() {
     shard.image.apply(MetadataIndex(1), &MetadataRecord::TopicPurged { topic: ORDERS });
     shard.advance(shard.settings.offsets_retention_check_ms);
     assert_eq!(shard.totals.usage(), []);
+}
+
+#[test]
+fn a_client_cannot_reach_an_offset_through_its_qualified_key() {
+    let mut shard = TestShard::new();
+    shard.commit(None, 100);
+    delete(&mut shard, ORDERS);
+    sweep(&mut shard);
+    let key = format!("orders:{ORDERS}");
+    assert_eq!(stored_keys(&shard), [key.as_str()]);
+    let name = Text::from(key);
+
+    let mut request = commit_request(None, ORDERS, 0, 5);
+    request.topics[0].name = name.clone();
+    let response = shard.with(|groups, env| groups.commit_offsets(env, 9, &request)).response;
+    assert_eq!(response.topics[0].partitions[0].error_code, ErrorCode::UnknownTopicOrPartition);
+
+    let topic = OffsetFetchRequestTopics { name: name.clone(), partition_indexes: vec![0], ..Default::default() };
+    let request = OffsetFetchRequestGroup { group_id: "g".into(), topics: Some(vec![topic]), ..Default::default() };
+    let response = shard.with(|groups, env| groups.fetch_offsets(env, 9, false, &request, None)).response.0;
+    assert_eq!(response.topics[0].partitions[0].committed_offset, -1);
+
+    let partitions = vec![OffsetDeleteRequestPartition { partition_index: 0 }];
+    let topics = vec![OffsetDeleteRequestTopic { name, partitions }];
+    let request = OffsetDeleteRequest { group_id: "g".into(), topics };
+    shard.with(|groups, env| groups.delete_offsets(env, &request));
+    restore(&mut shard, ORDERS, "orders");
+    assert_eq!(shard.committed(), 100);
+}
+
+#[test]
+fn the_index_of_topic_ids_is_charged() {
+    let mut shard = TestShard::new();
+    shard.commit(None, 100);
+    let first = shard.totals.groups.used();
+    shard.create_topic(9, "second", 1);
+    commit_for(&mut shard, SUCCESSOR, 0, 5);
+    let second = shard.totals.groups.used() - first;
+    assert!(second > 500, "an offset of another topic counts as only {second} bytes");
+
+    // A B-tree node has room for eleven entries.
+    let node = 11 * size_of::<(Uuid, Text, usize)>();
+    assert!(first - second >= (GROUP_OVERHEAD_BYTES + node) as u64, "the first offset counts as only {first} bytes");
 }
 
 #[test]
