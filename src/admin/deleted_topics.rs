@@ -3,6 +3,7 @@
 //! Commands name topics by id, so that a retry cannot affect a later topic with the same name.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -10,7 +11,9 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::election_wait::{self, ElectionWait, Located, reported_state};
+use super::groups::ensure_unconsumed;
 use super::handle::NodeHandle;
+use super::relay::Relay;
 use super::restore_access::check_access;
 use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
@@ -35,6 +38,7 @@ const MAX_OFFERED_TOPICS: usize = 5;
 
 pub(super) struct DeletedTopicsService {
     pub node: NodeHandle,
+    pub relay: Arc<Relay>,
 }
 
 #[tonic::async_trait]
@@ -56,7 +60,7 @@ impl DeletedTopics for DeletedTopicsService {
     ) -> Result<Response<proto::RestoredTopic>, Status> {
         let caller = Caller::of(&request)?;
         let origin = origin(&request, "DeletedTopics/Restore");
-        let request = request.into_inner();
+        let (metadata, extensions, request) = request.into_parts();
         let operations = [Operation::Create, Operation::Delete];
         let found = self.select_deleted(&caller, &request.name, request.topic_id.as_deref(), &operations).await?;
         let new_name = request.new_name.as_deref().filter(|new_name| *new_name != request.name);
@@ -72,6 +76,12 @@ impl DeletedTopics for DeletedTopicsService {
         let topic = deleted.topic.id;
         let holder = image.topics().named(name).map(|holder| holder.id);
         let replaced = holder.filter(|_| request.replace);
+        let takes_over = replaced.is_some() || (holder.is_none() && was_used_by_another(&image, deleted, name));
+        if takes_over && !request.force {
+            let check = Request::from_parts(metadata, extensions, name.to_owned());
+            self.relay.run_session(check, ensure_unconsumed).await?;
+        }
+
         let command = Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced };
         if let Err(status) = self.node.submit_or_validate(command, &origin, request.validate_only).await {
             // The controller's message would name a colliding topic, which the caller may not be allowed to see.
@@ -171,6 +181,14 @@ impl DeletedTopicsService {
     }
 }
 
+/// Returns whether another deleted topic has had `name` since `deleted` last had it. The consumers of that topic may
+/// not have noticed its deletion yet.
+fn was_used_by_another(image: &Image, deleted: &RestorableTopic, name: &str) -> bool {
+    let is_renamed = *deleted.topic.name != *name;
+    let mut namesakes = image.restorable().iter().filter(|other| *other.topic.name == *name);
+    namesakes.any(|other| is_renamed || other.deletion.sequence > deleted.deletion.sequence)
+}
+
 fn invalid_name(name: &str) -> Status {
     let hint = "use at most 249 ASCII letters, digits, dots, underscores and hyphens";
     Status::invalid_argument(join_hints(format!("{} is not a valid topic name", excerpt(name)), [hint]))
@@ -260,5 +278,35 @@ fn to_message(deleted: &RestorableTopic) -> proto::RestorableTopic {
         partitions: deleted.topic.partition_count() as u32,
         deleted_ms: deleted.deletion.deleted_at.0,
         restorable_until_ms: deleted.deletion.expires_at.0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::ids::{MetadataIndex, Uuid};
+    use crate::base::ledger::Owner;
+    use crate::metadata::MetadataRecord;
+    use crate::metadata::deleted::Deletion;
+
+    #[test]
+    fn a_name_was_used_by_another_topic_if_that_one_had_it_last() {
+        let mut image = Image::default();
+        let id = |number: u8| TopicId(Uuid([number; 16]));
+        for (number, name) in [(1, "orders"), (2, "orders"), (3, "bills")] {
+            let topic = id(number);
+            let at = WallMillis(0);
+            let deletion =
+                Deletion { sequence: number.into(), deleted_at: at, expires_at: at, deleter: Owner::CLUSTER };
+            image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.into() });
+            image.apply(MetadataIndex(1), &MetadataRecord::TopicSoftDeleted { topic, deletion });
+        }
+        let was_used =
+            |number: u8, name: &str| was_used_by_another(&image, image.restorable().get(id(number)).unwrap(), name);
+        assert!(was_used(1, "orders"));
+        assert!(was_used(3, "orders"));
+        assert!(!was_used(2, "orders"));
+        assert!(!was_used(1, "unused"));
     }
 }

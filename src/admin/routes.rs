@@ -90,6 +90,7 @@ pub(super) fn routes(
 
     let audit = AuditService::new(node.clone(), scanner.clone());
     let configs = ConfigsService { node: node.clone(), relay: Arc::clone(&relay) };
+    let deleted_topics = DeletedTopicsService { node: node.clone(), relay: Arc::clone(&relay) };
     let groups = GroupsService { relay: Arc::clone(&relay), lists: lists.clone() };
     let transactions = TransactionsService { relay: Arc::clone(&relay), lists: lists.clone() };
     let records = RecordsService::new(world, node.clone(), Arc::clone(&relay), Arc::clone(&registry));
@@ -109,7 +110,7 @@ pub(super) fn routes(
             .add_service(RecordsServer::new(records.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
             .add_service(SchemasServer::new(schemas).max_decoding_message_size(MAX_ADMIN_SCHEMA_BYTES))
             .add_service(StraysServer::new(StraysService { node: node.clone() }))
-            .add_service(DeletedTopicsServer::new(DeletedTopicsService { node: node.clone() }))
+            .add_service(DeletedTopicsServer::new(deleted_topics))
             .add_service(MetadataServer::new(MetadataService { node: node.clone(), queries: Arc::clone(&queries) }))
             .add_service(EventsServer::new(EventsService { node: node.clone(), queries }))
             .add_service(ExplainServer::new(explain).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))

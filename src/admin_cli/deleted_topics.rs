@@ -35,6 +35,9 @@ pub(crate) struct RestoreArgs {
     /// Delete the topic that now has the name, in the same step; that topic can then be restored too
     #[arg(long)]
     replace: bool,
+    /// Restore even if consumers of another topic with the name may be running; they can skip or repeat records
+    #[arg(long)]
+    force: bool,
     /// Skip the confirmation prompt of --replace
     #[arg(short, long)]
     yes: bool,
@@ -70,9 +73,9 @@ pub(super) async fn restore(
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
-    let RestoreArgs { deleted, new_name, replace, yes } = args;
+    let RestoreArgs { deleted, new_name, replace, force, yes } = args;
     let SelectDeletedTopics { name, topic_id, validate_only } = deleted.into_request();
-    let mut request = RestoreTopicRequest { name, topic_id, new_name, replace, validate_only };
+    let mut request = RestoreTopicRequest { name, topic_id, new_name, replace, force, validate_only };
     let mut client = DeletedTopicsClient::new(admin.channel());
     if replace && will_prompt(yes || validate_only) {
         let preview =
@@ -96,7 +99,8 @@ fn format_restored(restored: &RestoredTopic, is_dry_run: bool) -> String {
         text += &format!(
             "{verb} the other topic {name} (id {replaced})\n\
              to get its records back, run `dohle topic restore {name} --id {replaced} --as NAME`\n\
-             note: a consumer that keeps running commits its position in the other topic; stop consumers first\n"
+             note: consumers that assign their own partitions cannot be detected, and must be stopped first\n\
+             note: an idempotent producer that wrote to both topics may fail, and must then be restarted\n"
         );
     }
     for node in &restored.nodes_with_dropped_copies {

@@ -2,6 +2,7 @@
 //!
 //! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`relay.rs`).
 
+mod consumers;
 mod lag;
 mod lookup;
 mod reset;
@@ -29,6 +30,8 @@ use crate::metadata::acls::{Operation, ResourceType};
 use crate::server::audit::Outcome;
 use crate::server::http_auth::Caller;
 use lookup::{ensure_inactive, require_group};
+
+pub(super) use consumers::ensure_unconsumed;
 
 pub(super) struct GroupsService {
     pub relay: Arc<Relay>,

@@ -47,6 +47,7 @@ mod security;
 mod share_groups;
 mod storage_faults;
 pub mod tools;
+mod topic_replacement;
 mod topic_restore;
 mod tour;
 mod transactions;

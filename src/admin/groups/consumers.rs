@@ -1,0 +1,137 @@
+//! Checks that no group consumes a topic name that a restore is about to give to another topic.
+//!
+//! A consumer remembers its position by name. It would continue at that offset in the restored topic and commit it, and
+//! so skip or repeat records. A coordinator cannot recognize such a commit, because both topics use the same offsets
+//! and leader epochs. Share groups are safe, because their requests and their state have topic ids.
+//!
+//! The check fails whenever it is in doubt, because the operator can override it but cannot undo a commit.
+
+use std::cell::Cell;
+use std::slice;
+
+use tonic::Status;
+
+use crate::admin::limits::RELAY_RETRY_TIMEOUT;
+use crate::admin::session::RelaySession;
+use crate::base::quote::excerpt;
+use crate::broker::CONSUMER_OFFSETS;
+use crate::client::{ClientError, Coordinator, GroupView};
+use crate::grpc::join_hints;
+use crate::kafka_wire::Text;
+use crate::metadata::acls::{Operation, ResourceType};
+
+/// A few groups are enough to find the applications, and an error must fit in an HTTP header.
+const MAX_LISTED_GROUPS: usize = 5;
+
+/// Fails unless it is certain that no member of a group holds a position in the topic `name`.
+pub(in crate::admin) async fn ensure_unconsumed(session: RelaySession, name: String) -> Result<(), Status> {
+    let Some(offsets) = session.image.topics().named(CONSUMER_OFFSETS.name) else { return Ok(()) };
+    let undecided = |reason: &str| refuse(format!("cannot check whether topic {name} has consumers: {reason}"));
+
+    // No broker lists the groups of such a partition, but their members keep running.
+    if offsets.partitions().any(|(_, partition)| partition.state.leader.is_none()) {
+        return Err(undecided("some groups have no coordinator"));
+    }
+
+    // Without `Describe` on the cluster, the brokers leave out the groups that the caller may not describe.
+    let has_hidden = Cell::new(!session.caller.may_on_cluster(&session.image, Operation::Describe));
+    let may_describe = |id: &Text| {
+        let is_allowed = session.caller.may(&session.image, Operation::Describe, ResourceType::Group, id);
+        has_hidden.set(has_hidden.get() || !is_allowed);
+        is_allowed
+    };
+    let search = async |coordinator: &Coordinator| find_consumers(coordinator, &name, &may_describe).await;
+    let found = session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, search).await;
+    let found = found.map_err(|error| undecided(&error.to_string()))?;
+
+    if !found.is_empty() {
+        let listed = found[..found.len().min(MAX_LISTED_GROUPS)].join(", ");
+        let rest = if found.len() > MAX_LISTED_GROUPS { " and others" } else { "" };
+        return Err(refuse(format!("topic {name} may be consumed by the running groups {listed}{rest}")));
+    }
+    if has_hidden.get() {
+        return Err(undecided("you may not describe all groups"));
+    }
+    Ok(())
+}
+
+/// Returns the id and state of each of a coordinator's groups that passes `filter` and may consume the topic `name`.
+async fn find_consumers(
+    coordinator: &Coordinator,
+    name: &str,
+    filter: &impl Fn(&Text) -> bool,
+) -> Result<Vec<String>, ClientError> {
+    let mut found = Vec::new();
+    for mut group in coordinator.groups_where(filter).await? {
+        // The list leaves out the assignments of classic groups.
+        if group.group_type == "classic" && !group.members.is_empty() {
+            let Some(described) = coordinator.describe(slice::from_ref(&group.id)).await?.pop() else { continue };
+            group = described;
+        }
+        if may_consume(&group, name) {
+            found.push(format!("{} ({})", excerpt(&group.id), group.state));
+        }
+    }
+    Ok(found)
+}
+
+fn may_consume(group: &GroupView, name: &str) -> bool {
+    if group.is_share_group() {
+        return false;
+    }
+    // A classic group shows no assignments during a rebalance, although its members may keep their partitions.
+    let shows_assignments = group.group_type == "consumer" || matches!(group.state.as_str(), "Stable" | "Empty");
+    let mut assigned = group.members.iter().flat_map(|member| &member.assigned);
+    !shows_assignments || assigned.any(|partition| partition.topic.as_str() == name)
+}
+
+fn refuse(message: String) -> Status {
+    let hints = [
+        "stop the topic's consumers, because they would keep their position in the other topic and skip or repeat \
+         records",
+        "if none is running, or you accept that, add --force",
+    ];
+    Status::failed_precondition(join_hints(message, hints))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::base::ids::PartitionIndex;
+    use crate::client::{MemberView, TopicPartition};
+
+    /// Returns whether a group whose member is assigned a partition of `topic` counts as a consumer of `orders`.
+    fn counts(group_type: &'static str, state: &str, topic: &str) -> bool {
+        let member = MemberView {
+            id: "m".into(),
+            instance_id: None,
+            client_id: "c".into(),
+            host: "h".into(),
+            assigned: vec![TopicPartition::new(&Text::from(topic), PartitionIndex(0))],
+        };
+        let group = GroupView {
+            id: "g".into(),
+            group_type,
+            state: Text::from(state),
+            assignor: Text::default(),
+            coordinator: String::new(),
+            members: vec![member],
+            committed: BTreeMap::new(),
+            unfinished: BTreeMap::new(),
+        };
+        may_consume(&group, "orders")
+    }
+
+    #[test]
+    fn a_group_counts_unless_its_assignments_are_known_to_be_safe() {
+        assert!(counts("classic", "Stable", "orders"));
+        assert!(counts("consumer", "Reconciling", "orders"));
+        assert!(counts("classic", "PreparingRebalance", "other"));
+        assert!(counts("unknown", "TooLargeToDescribe", "other"));
+        assert!(!counts("classic", "Stable", "other"));
+        assert!(!counts("consumer", "Reconciling", "other"));
+        assert!(!counts("share", "Stable", "orders"));
+    }
+}

@@ -1,0 +1,105 @@
+//! Tests of the clients that keep running while `dohle topic restore` replaces or renames their topic.
+
+use dohle::base::ids::{ProducerEpoch, ProducerId};
+use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
+use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::record::BatchBuilder;
+use rdkafka::consumer::{BaseConsumer, Consumer};
+use rdkafka::producer::Producer;
+
+use super::create_topic;
+use super::transactions::{begin_with, read_committed_through};
+use crate::cluster::Cluster;
+use crate::health::{dohle, json};
+use crate::kafka_api::share_groups::{Worker, start};
+use crate::kafka_api::wire::now;
+use crate::kafka_api::{WireClient, create, start_offset_and_lag, topic};
+use crate::process::{TIMEOUT, poll_until};
+
+const ACCEPT: i8 = 1;
+
+/// Sends an idempotent producer's batch to the topic that is now called `jobs`, and returns the final result.
+fn produce(cluster: &Cluster, producer: ProducerId, (epoch, sequence): (i16, i32), value: &str) -> ErrorCode {
+    let builder = BatchBuilder::idempotent(producer, ProducerEpoch(epoch), sequence);
+    let batch = builder.record(now(), None, Some(value.as_bytes()), &[]).build();
+    let bytes = batch.parts().map(|part| &part[..]).concat();
+    let send = || WireClient::connect(cluster.kafka(1)).try_produce("jobs", bytes.clone().into());
+    poll_until("the leader responds", send, |code| !code.is_retriable())
+}
+
+/// Starts a member of the group `billing`, and waits until it has a position in `jobs`. It commits nothing.
+fn start_consumer(cluster: &Cluster) -> BaseConsumer {
+    let mut config = cluster.client();
+    config.set("group.id", "billing").set("enable.auto.commit", "false").set("auto.offset.reset", "earliest");
+    let consumer: BaseConsumer = config.create().unwrap();
+    consumer.subscribe(&["jobs"]).unwrap();
+    let has_record = || consumer.poll(TIMEOUT).is_some_and(|record| record.is_ok());
+    poll_until("the consumer gets a record", has_record, |has_record| *has_record);
+    consumer
+}
+
+#[test]
+fn consumers_prevent_a_replacement_and_other_clients_stay_with_their_topic_id() {
+    let cluster = start(1, &["auto.create.topics.enable=false", "group.initial.rebalance.delay.ms=0"]);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let init = InitProducerIdRequest { transactional_id: None, ..Default::default() };
+    let init = poll_until("the producer gets an id", || wire.call(4, &init), |it| !it.error_code.is_error());
+    let producer = ProducerId(init.producer_id);
+
+    // Clients of each kind use the original topic.
+    let mut worker = Worker::join(&cluster, 1, "first");
+    let finished = worker.fetch(3).len();
+    assert_eq!(worker.acknowledge(0, &vec![ACCEPT; finished]), ErrorCode::None);
+    assert_eq!(produce(&cluster, producer, (0, 0), "first epoch"), ErrorCode::None);
+    let before = begin_with(&cluster.client(), "before", "jobs", "before");
+    let original = json(&cluster, 1, "topic delete jobs")["topic_id"].as_str().unwrap().to_owned();
+
+    // They go on with the topic that takes its name.
+    create_topic(&cluster.client(), "jobs", (1, 1), &[]);
+    assert_eq!(produce(&cluster, producer, (0, 1), "gap"), ErrorCode::None);
+    let [committed, aborted] = ["committed", "aborted"].map(|id| begin_with(&cluster.client(), id, "jobs", id));
+    let topic_id = wire.topic_id("jobs");
+    let partitions = vec![FetchPartition { fetch_offset: 3, partition_max_bytes: 1 << 20, ..Default::default() }];
+    let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
+    let session_id = wire.call_latest(&FetchRequest { session_epoch: 0, topics, ..Default::default() }).session_id;
+    let mut session_epoch = 0;
+    let mut fetch = || {
+        session_epoch += 1;
+        let response = wire.call_latest(&FetchRequest { session_id, session_epoch, ..Default::default() });
+        assert_eq!(response.error_code, ErrorCode::None);
+        response.responses.first().map(|topic| topic.partitions[0].error_code)
+    };
+
+    let consumer = start_consumer(&cluster);
+    let replace = format!("topic restore jobs --id {original} --replace --yes");
+    let (code, text) = dohle(&cluster, 1, &replace);
+    assert!(code != Some(0) && text.contains("billing") && text.contains("--force"), "{text}");
+    json(&cluster, 1, &format!("{replace} --force --dry-run"));
+    drop(consumer);
+    poll_until("the topic is replaced", || dohle(&cluster, 1, &replace), |(code, _)| *code == Some(0));
+
+    // The session must not pass on the restored topic's records as those of the replaced one.
+    poll_until("the session reports the deletion", &mut fetch, |code| *code == Some(ErrorCode::UnknownTopicId));
+    assert_eq!(start_offset_and_lag(cluster.kafka(1), "workers", "jobs").0, finished as i64);
+    assert_eq!(worker.fetch(1)[0], (finished as i64, 1));
+
+    // The restored topic has not seen the producer's last batch, so the producer needs a new epoch.
+    assert_eq!(produce(&cluster, producer, (0, 2), "rejected"), ErrorCode::OutOfOrderSequenceNumber);
+    assert_eq!(produce(&cluster, producer, (1, 0), "second epoch"), ErrorCode::None);
+
+    aborted.abort_transaction(TIMEOUT).unwrap();
+    committed.commit_transaction(TIMEOUT).unwrap();
+    before.commit_transaction(TIMEOUT).unwrap();
+    let restored = read_committed_through(&cluster.client(), "jobs", "second epoch");
+    assert_eq!(restored, ["before", "first epoch", "job", "second epoch"]);
+
+    json(&cluster, 1, "topic restore jobs --as gap");
+    poll_until("the session follows the topic", &mut fetch, |code| *code == Some(ErrorCode::None));
+    begin_with(&cluster.client(), "last", "gap", "last").commit_transaction(TIMEOUT).unwrap();
+    assert_eq!(read_committed_through(&cluster.client(), "gap", "last"), ["committed", "gap", "last"]);
+
+    // The offsets of a deleted topic are stored under such a name.
+    let reserved = format!("jobs:{original}");
+    assert_eq!(create(&mut wire, vec![topic(&reserved, 1, 1)], false)[0].1, ErrorCode::InvalidTopicException);
+}
