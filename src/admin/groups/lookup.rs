@@ -1,13 +1,16 @@
 //! Looks up consumer groups and checks whether they can be modified safely.
 
+use std::cell::Cell;
+
 use tonic::Status;
 
 use crate::admin::limits::RELAY_RETRY_TIMEOUT;
-use crate::admin::session::{RelaySession, not_found};
+use crate::admin::session::{RelaySession, log_outcome, not_found};
+use crate::base::quote::excerpt;
 use crate::broker::CONSUMER_OFFSETS;
-use crate::client::{Coordinator, GroupView, MemberView};
+use crate::client::{ClientError, Coordinator, GroupView, MemberView};
 use crate::grpc::join_hints;
-use crate::kafka_wire::Text;
+use crate::kafka_wire::{ErrorCode, Text};
 
 /// Describes the group, or returns `None` if it does not exist.
 pub(super) async fn find(session: &RelaySession, id: &str) -> Result<Option<GroupView>, Status> {
@@ -42,6 +45,60 @@ pub(super) fn ensure_inactive(group: &GroupView) -> Result<(), Status> {
     let members = members.join(", ");
     let message = format!("group {id} has active members: {members}");
     Err(Status::failed_precondition(join_hints(message, ["stop these consumers, then try again"])))
+}
+
+/// Sends a change that needs an inactive group, after `begin_change`, and calls `log` with its outcome.
+///
+/// A coordinator that refuses the change has applied none of it, so the outcome is known. That does not hold after a
+/// retry, because an earlier attempt may have succeeded.
+pub(super) async fn change_inactive(
+    session: &RelaySession,
+    id: &Text,
+    change: impl AsyncFn(&Coordinator) -> Result<(), ClientError>,
+    log: impl Fn(&'static str),
+) -> Result<(), ChangeError> {
+    let attempts = Cell::new(0_u32);
+    let is_refused = Cell::new(false);
+    let attempt = async |coordinator: &Coordinator| {
+        attempts.set(attempts.get() + 1);
+        let result = change(coordinator).await;
+        let is_in_use = result.as_ref().is_err_and(|error| error.code() == Some(ErrorCode::NonEmptyGroup));
+        is_refused.set(is_in_use && attempts.get() == 1);
+        result
+    };
+    let log = |outcome: &'static str| log(if is_refused.get() { "refused" } else { outcome });
+    let send = Box::pin(session.cluster.with_coordinator(id, RELAY_RETRY_TIMEOUT, attempt));
+    match log_outcome(send, log).await {
+        Ok(()) => Ok(()),
+        Err(_) if is_refused.get() => {
+            session.end_change();
+            Err(ChangeError::Refused)
+        }
+        Err(error) => Err(ChangeError::Failed(error.into())),
+    }
+}
+
+/// Why a change of an inactive group did not succeed.
+pub(super) enum ChangeError {
+    /// The group is still in use, and is unchanged.
+    Refused,
+    Failed(Status),
+}
+
+impl ChangeError {
+    /// `done` describes what the request has changed before, and may be empty.
+    pub fn into_status(self, id: &str, is_share_group: bool, done: &str) -> Status {
+        if let Self::Failed(status) = self {
+            return status;
+        }
+        let name = excerpt(id);
+        let reason = match is_share_group {
+            true => "its dead letters are still waiting to be written, or a member has just joined",
+            false => "a member has just joined",
+        };
+        let message = format!("group {name} was not changed, because {reason}{done}");
+        Status::failed_precondition(join_hints(message, [format!("run `dohle explain group {name}`")]))
+    }
 }
 
 fn format_member(member: &MemberView) -> String {

@@ -17,8 +17,7 @@ use tracing::info;
 
 use super::held_lists::HeldLists;
 use super::relay::Relay;
-use super::session::{RelaySession, check_name_count, list_changes, log_outcome};
-use crate::admin::limits::RELAY_RETRY_TIMEOUT;
+use super::session::{RelaySession, check_name_count, list_changes};
 use crate::client::{Coordinator, GroupView};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::groups_server::Groups;
@@ -29,7 +28,7 @@ use crate::grpc::admin::{
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::server::audit::Outcome;
 use crate::server::http_auth::Caller;
-use lookup::{ensure_inactive, require_group};
+use lookup::{change_inactive, ensure_inactive, require_group};
 
 pub(super) use consumers::ensure_unconsumed;
 
@@ -80,10 +79,11 @@ async fn delete_groups(session: RelaySession, request: DeleteGroupsRequest) -> R
             groups.push(group);
         }
     }
-    let RelaySession { cluster, caller, .. } = &session;
+    let caller = &session.caller;
     for (position, group) in groups.iter().enumerate().filter(|_| !request.validate_only) {
         let GroupView { id, committed, .. } = group;
-        session.begin_change(describe_progress(&groups[..position], id));
+        let done = describe_deleted(&groups[..position]);
+        session.begin_change(format!("group {} may or may not have been deleted{done}", shorten(id)));
         let log = |outcome| {
             info!(
                 event = "admin.group_deleted",
@@ -96,21 +96,24 @@ async fn delete_groups(session: RelaySession, request: DeleteGroupsRequest) -> R
             );
         };
         let delete = async |coordinator: &Coordinator| coordinator.delete(id).await;
-        log_outcome(cluster.with_coordinator(id, RELAY_RETRY_TIMEOUT, delete), log).await?;
+        let deleted = change_inactive(&session, id, delete, log).await;
+        deleted.map_err(|error| error.into_status(id, group.is_share_group(), &done))?;
         caller.results.set_group(id, Outcome::Ok);
     }
     Ok(groups.iter().map(to_deleted_group).collect())
 }
 
-/// Describes the state of a request that has deleted the groups in `deleted`, and is deleting `current`.
-fn describe_progress(deleted: &[GroupView], current: &str) -> String {
-    // The names are shortened, because an error must fit in an HTTP header.
-    let name = |id: &str| id.escape_debug().take(50).collect::<String>();
-    let in_doubt = format!("group {} may or may not have been deleted", name(current));
+/// Returns the end of an error message that lists the groups that the request has already deleted.
+fn describe_deleted(deleted: &[GroupView]) -> String {
     match deleted {
-        [] => in_doubt,
-        _ => format!("{in_doubt}; these groups were deleted: {}", list_changes(deleted.iter().map(|it| name(&it.id)))),
+        [] => String::new(),
+        _ => format!("; these groups were deleted: {}", list_changes(deleted.iter().map(|it| shorten(&it.id)))),
     }
+}
+
+/// Shortens a group's id, because an error must fit in an HTTP header.
+fn shorten(id: &str) -> String {
+    id.escape_debug().take(50).collect()
 }
 
 fn to_deleted_group(group: &GroupView) -> DeletedGroup {

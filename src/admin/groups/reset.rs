@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use tonic::Status;
 use tracing::info;
 
-use super::lookup::{ensure_inactive, find, require_group};
+use super::lookup::{change_inactive, ensure_inactive, find, require_group};
 use crate::admin::limits::RELAY_RETRY_TIMEOUT;
-use crate::admin::session::{RelaySession, list_changes, log_outcome};
+use crate::admin::session::{RelaySession, list_changes};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::quote::excerpt;
-use crate::client::{Coordinator, GroupView, KafkaCluster, LogRange, ResetTarget, TopicPartition};
+use crate::client::{Coordinator, GroupView, LogRange, ResetTarget, TopicPartition};
 use crate::grpc::admin::reset_group_request::Target;
 use crate::grpc::admin::{GroupOffset, GroupReset, OffsetChange, PartitionSelector, ResetGroupRequest};
 use crate::grpc::join_hints;
@@ -57,7 +57,7 @@ pub(super) async fn run(session: RelaySession, mut request: ResetGroupRequest) -
                 "reset the offsets of a consumer group"
             );
         };
-        log_outcome(execute(&session.cluster, &request.group, is_share_group, &partitions), log).await?;
+        execute(&session, &request.group, is_share_group, &partitions, log).await?;
     }
     Ok(GroupReset { group: request.group, executed: !request.validate_only, is_new_group, partitions })
 }
@@ -91,10 +91,11 @@ fn describe_change(OffsetChange { topic, partition, before, after, .. }: &Offset
 }
 
 async fn execute(
-    cluster: &KafkaCluster,
+    session: &RelaySession,
     group: &str,
     is_share_group: bool,
     changes: &[OffsetChange],
+    log: impl Fn(&'static str),
 ) -> Result<(), Status> {
     let offset = |change: &OffsetChange| {
         let partition = TopicPartition::new(&Text::from(change.topic.as_str()), PartitionIndex(change.partition));
@@ -106,7 +107,8 @@ async fn execute(
         true => coordinator.restart_at(&group, offsets.clone()).await,
         false => coordinator.commit(&group, offsets.clone()).await,
     };
-    Ok(cluster.with_coordinator(&group, RELAY_RETRY_TIMEOUT, commit).await?)
+    let result = change_inactive(session, &group, commit, log).await;
+    result.map_err(|error| error.into_status(&group, is_share_group, ""))
 }
 
 /// Returns the partitions that the request selects, and checks that the caller may read their topics.

@@ -470,8 +470,11 @@ fn dead_letters_are_written_after_their_members_and_their_leader_are_gone() {
         poll_until("the coordinator responds", send, |code| !code.is_retriable())
     };
     assert_eq!(delete(&cluster), ErrorCode::NonEmptyGroup);
-    let (_, output) = dohle(&cluster, source, "group reset workers --to-latest --topic jobs --execute --yes");
-    assert!(output.contains("must also have written its dead letters"), "{output}");
+    for command in ["group reset workers --to-latest --topic jobs --execute --yes", "group delete workers --yes"] {
+        let (_, output) = dohle(&cluster, source, command);
+        assert!(output.contains("was not changed, because its dead letters are still waiting"), "{output}");
+        assert!(!output.contains("may or may not"), "{output}");
+    }
 
     cluster.kill(source);
     [source, destination].into_iter().for_each(|node| cluster.launch(node));
