@@ -3,8 +3,10 @@
 //! It queries the coordinators and partition leaders with Kafka requests that are relayed as the caller (`relay.rs`).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use jiff::Timestamp;
+use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
@@ -27,6 +29,11 @@ use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::describe_producers::ProducerState;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::server::http_auth::Caller;
+
+/// How long an abort waits for the coordinator's response before it also looks at the transaction, and how often it
+/// then does so.
+const ABORT_CHECK_DELAY: Duration = Duration::from_secs(3);
+const ABORT_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) struct TransactionsService {
     pub relay: Arc<Relay>,
@@ -94,9 +101,43 @@ async fn abort(session: RelaySession, request: AbortTransactionRequest) -> Resul
                 "fenced a producer, which aborts its open transaction"
             );
         };
-        log_outcome(session.cluster.with_txn_coordinator(&before.id, RELAY_RETRY_TIMEOUT, fence), log).await?;
+        let describe =
+            async |coordinator: &Coordinator| coordinator.describe_transactions(vec![before.id.clone()]).await;
+        let check = async || {
+            let described = session.cluster.with_txn_coordinator(&before.id, RELAY_RETRY_TIMEOUT, &describe).await;
+            described.is_ok_and(|found| found.iter().any(|after| is_fenced(&before, after)))
+        };
+        let request = Box::pin(session.cluster.with_txn_coordinator(&before.id, RELAY_RETRY_TIMEOUT, fence));
+        log_outcome(Box::pin(wait_for_abort(request, check)), log).await?;
     }
     Ok(to_summary(&before, session.now()))
+}
+
+/// Waits until `request` ends or `is_done` confirms the abort.
+///
+/// The coordinator responds only after the decision, the markers and the new epoch have been committed in turn. With
+/// slow disks, that can exceed the time of an admin request, although the first of these commits makes the abort final.
+async fn wait_for_abort<E>(
+    request: impl Future<Output = Result<(), E>>,
+    is_done: impl AsyncFn() -> bool,
+) -> Result<(), E> {
+    let confirmation = async {
+        sleep(ABORT_CHECK_DELAY).await;
+        while !is_done().await {
+            sleep(ABORT_CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        result = request => result,
+        () = confirmation => Ok(()),
+    }
+}
+
+/// Returns whether the producer's epoch has ended without a commit. A coordinator describes only committed states.
+fn is_fenced(before: &TransactionView, after: &TransactionView) -> bool {
+    let has_new_epoch = after.producer != before.producer || after.epoch > before.epoch;
+    has_new_epoch && matches!(after.state.as_str(), "PrepareAbort" | "CompleteAbort" | "Empty")
 }
 
 /// Commits or aborts a producer's hanging transactions in all partitions of one topic.
@@ -284,6 +325,20 @@ mod tests {
             partitions: vec![partition(0), partition(1)],
             coordinator: "node-2:9092".into(),
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_abort_succeeds_once_its_decision_is_committed() {
+        let started = tokio::time::Instant::now();
+        let before = payments("Ongoing");
+        let is_done = async || {
+            // Until the sixth second, the producer commits a transaction of its own, which raises the epoch too.
+            let state = if started.elapsed() < Duration::from_secs(6) { "CompleteCommit" } else { "PrepareAbort" };
+            is_fenced(&before, &TransactionView { epoch: 4, ..payments(state) })
+        };
+        assert_eq!(wait_for_abort(std::future::pending::<Result<(), ()>>(), is_done).await, Ok(()));
+        assert_eq!(started.elapsed().as_secs(), 6);
+        assert!(!is_fenced(&before, &payments("CompleteAbort")), "an earlier abort has not fenced the producer");
     }
 
     #[test]

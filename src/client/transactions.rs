@@ -22,6 +22,10 @@ use crate::kafka_wire::{ErrorCode, Text};
 /// The timeout of a coordinator request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The timeout of the request that fences a producer, which is how long a coordinator waits for a commit. Each retry
+/// writes another record, so with a shorter timeout no attempt might ever succeed.
+const FENCE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The transaction timeout in the InitProducerId request that fences a producer. No transaction ever uses it.
 const FENCE_TXN_TIMEOUT_MS: i32 = 60_000;
 
@@ -77,7 +81,7 @@ impl Coordinator {
             transaction_timeout_ms: FENCE_TXN_TIMEOUT_MS,
             ..Default::default()
         };
-        check_code(id, self.0.call(&request, REQUEST_TIMEOUT).await?.error_code)
+        check_code(id, self.0.call(&request, FENCE_TIMEOUT).await?.error_code)
     }
 }
 
