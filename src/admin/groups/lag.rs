@@ -1,8 +1,10 @@
 //! Computes the state and lag of consumer groups.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::Duration;
 
+use futures_util::future::join;
 use tonic::Status;
 
 use super::lookup::{host, require_group};
@@ -20,8 +22,29 @@ use crate::metadata::acls::{Operation, ResourceType};
 /// that a dead leader does not fail the whole request.
 const LAG_LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The log end offset of each partition, or `None` where it is unknown.
-pub(super) type EndOffsets = BTreeMap<TopicPartition, Option<Offset>>;
+/// The offsets of all partitions of the topics that some groups consume.
+pub(super) struct LogRanges {
+    /// The offsets in each partition, or `None` where they are unknown.
+    partitions: BTreeMap<TopicPartition, Option<Range<Offset>>>,
+    /// The number of offsets in each topic, or `None` if a part of it is unknown. With these sums, the cost of a list
+    /// does not grow with the number of groups times the number of partitions.
+    topics: BTreeMap<Text, Option<i64>>,
+}
+
+impl LogRanges {
+    pub fn new(partitions: BTreeMap<TopicPartition, Option<Range<Offset>>>) -> Self {
+        let mut topics = BTreeMap::<Text, Option<i64>>::new();
+        for (partition, range) in &partitions {
+            let sum = topics.entry(partition.topic.clone()).or_insert(Some(0));
+            *sum = add(*sum, range.as_ref().map(count_records));
+        }
+        Self { partitions, topics }
+    }
+
+    fn get(&self, partition: &TopicPartition) -> Option<&Range<Offset>> {
+        self.partitions.get(partition)?.as_ref()
+    }
+}
 
 /// The lag in seconds of the partitions for which it is known.
 pub(super) type LagSeconds = BTreeMap<TopicPartition, i64>;
@@ -31,8 +54,8 @@ pub(super) async fn list(session: RelaySession, _: ListGroupsRequest) -> Result<
     let may_describe = |id: &Text| session.caller.may(&session.image, Operation::Describe, ResourceType::Group, id);
     let describe = async |coordinator: &Coordinator| coordinator.groups_where(&may_describe).await;
     let groups = session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, describe).await?;
-    let ends = fetch_ends(&session.cluster, &groups).await?;
-    let mut summaries: Vec<GroupSummary> = groups.iter().map(|group| to_summary(group, &ends)).collect();
+    let logs = fetch_ranges(&session.cluster, &groups).await?;
+    let mut summaries: Vec<GroupSummary> = groups.iter().map(|group| to_summary(group, &logs)).collect();
     summaries.sort_by(|a, b| a.group.cmp(&b.group));
     Ok(summaries)
 }
@@ -41,30 +64,28 @@ pub(super) async fn describe(session: RelaySession, request: DescribeGroupReques
     session.require(Operation::Describe, ResourceType::Group, &request.group)?;
     let mut group = require_group(&session, &request.group).await?;
     group.coordinator = session.listener_address(&group.coordinator);
-    let ends = fetch_ends(&session.cluster, std::slice::from_ref(&group)).await?;
-    Ok(to_details(&group, &ends, &fetch_lag_seconds(&session, &group, &ends).await))
+    let logs = fetch_ranges(&session.cluster, std::slice::from_ref(&group)).await?;
+    Ok(to_details(&group, &logs, &fetch_lag_seconds(&session, &group, &logs).await))
 }
 
 /// Returns the age of the first unconsumed record in each partition that the caller may read.
-async fn fetch_lag_seconds(session: &RelaySession, group: &GroupView, ends: &EndOffsets) -> LagSeconds {
+async fn fetch_lag_seconds(session: &RelaySession, group: &GroupView, logs: &LogRanges) -> LagSeconds {
     let mut seconds = LagSeconds::new();
     let mut behind = Vec::new();
-    for partition in group.committed.keys() {
-        if session.caller.may(&session.image, Operation::Read, ResourceType::Topic, &partition.topic) {
-            match lag(group, partition, ends) {
-                Some(0) => drop(seconds.insert(partition.clone(), 0)),
-                Some(_) => behind.push(partition.clone()),
-                None => {}
-            }
+    for (partition, range) in &logs.partitions {
+        let (Some(range), Some(lag)) = (range, lag(group, partition, logs)) else { continue };
+        if !session.caller.may(&session.image, Operation::Read, ResourceType::Topic, &partition.topic) {
+            continue;
+        }
+        if lag == 0 {
+            seconds.insert(partition.clone(), 0);
+        } else {
+            // Retention may have deleted the record at the committed offset.
+            let next = group.committed.get(partition).map_or(range.start, |offset| range.start.max(*offset));
+            behind.push((partition.clone(), next));
         }
     }
-    // Retention may have deleted the record at the committed offset.
-    let starts = session.cluster.try_offsets(&behind, OffsetSpec::Earliest, LAG_LOOKUP_TIMEOUT).await;
-    let offsets = starts.into_iter().filter_map(|(partition, start)| {
-        let offset = start.ok()?.max(*group.committed.get(&partition)?);
-        Some((partition, offset))
-    });
-    let timestamps = session.cluster.next_timestamps(offsets, LAG_LOOKUP_TIMEOUT).await;
+    let timestamps = session.cluster.next_timestamps(behind, LAG_LOOKUP_TIMEOUT).await;
     let now = session.now();
     for (partition, timestamp) in timestamps {
         seconds.insert(partition, timestamp.map_or(0, |timestamp| now.0.saturating_sub(timestamp.0).max(0) / 1_000));
@@ -72,14 +93,24 @@ async fn fetch_lag_seconds(session: &RelaySession, group: &GroupView, ends: &End
     seconds
 }
 
-/// Fetches the end offsets of every existing topic in which the groups have assignments or committed offsets.
-async fn fetch_ends(cluster: &KafkaCluster, groups: &[GroupView]) -> Result<EndOffsets, ClientError> {
-    let assigned = groups.iter().flat_map(|group| &group.members).flat_map(|member| &member.assigned);
-    let partitions = groups.iter().flat_map(|group| group.committed.keys()).chain(assigned);
-    let topics: BTreeSet<Text> = partitions.map(|partition| partition.topic.clone()).collect();
+/// Returns the topics in which a group has assignments or committed offsets.
+fn topics_of(group: &GroupView) -> BTreeSet<&Text> {
+    let assigned = group.members.iter().flat_map(|member| &member.assigned);
+    group.committed.keys().chain(assigned).map(|partition| &partition.topic).collect()
+}
+
+/// Fetches the offsets of every existing topic of the groups.
+async fn fetch_ranges(cluster: &KafkaCluster, groups: &[GroupView]) -> Result<LogRanges, ClientError> {
+    let topics: BTreeSet<Text> = groups.iter().flat_map(topics_of).cloned().collect();
     let partitions = list_partitions(cluster, topics.into_iter().collect()).await?;
-    let ends = cluster.try_offsets(&partitions, OffsetSpec::Latest, LAG_LOOKUP_TIMEOUT).await;
-    Ok(ends.into_iter().map(|(partition, end)| (partition, end.ok())).collect())
+    let starts = Box::pin(cluster.try_offsets(&partitions, OffsetSpec::Earliest, LAG_LOOKUP_TIMEOUT));
+    let ends = Box::pin(cluster.try_offsets(&partitions, OffsetSpec::Latest, LAG_LOOKUP_TIMEOUT));
+    let (mut starts, ends) = join(starts, ends).await;
+    let ranges = ends.into_iter().map(|(partition, end)| {
+        let start = starts.remove(&partition).and_then(Result::ok);
+        (partition, start.zip(end.ok()).map(|(start, end)| start..end))
+    });
+    Ok(LogRanges::new(ranges.collect()))
 }
 
 /// Returns all partitions of `topics`, ignoring topics that do not exist.
@@ -93,16 +124,30 @@ async fn list_partitions(cluster: &KafkaCluster, topics: Vec<Text>) -> Result<Ve
     Ok(partitions)
 }
 
-fn to_summary(group: &GroupView, ends: &EndOffsets) -> GroupSummary {
-    // A sum with an unknown part is unknown, because a partial sum would make a stuck group look healthy.
-    let add = |a: Option<i64>, b: Option<i64>| Some(a?.saturating_add(b?));
+/// A sum with an unknown part is unknown, because a partial sum would make a stuck group look healthy.
+fn add(sum: Option<i64>, part: Option<i64>) -> Option<i64> {
+    Some(sum?.saturating_add(part?))
+}
+
+/// The two offsets are fetched separately, so the start can be beyond the end.
+fn count_records(range: &Range<Offset>) -> i64 {
+    (range.end.0 - range.start.0).max(0)
+}
+
+fn to_summary(group: &GroupView, logs: &LogRanges) -> GroupSummary {
+    // Begin as if a consumer group had read nothing, so that its partitions without a commit count too. A share group
+    // has no lag in a partition until it has started there, because by default it starts at the end.
     let mut topic_lags = BTreeMap::<String, Option<i64>>::new();
+    if !group.is_share_group() {
+        let existing = topics_of(group).into_iter().filter_map(|topic| logs.topics.get_key_value(topic));
+        topic_lags.extend(existing.map(|(topic, records)| (topic.to_string(), *records)));
+    }
     for partition in group.committed.keys() {
         // A partition that no longer exists has no entry.
-        if ends.contains_key(partition) {
-            let sum = topic_lags.entry(partition.topic.to_string()).or_insert(Some(0));
-            *sum = add(*sum, lag(group, partition, ends));
-        }
+        let Some(range) = logs.partitions.get(partition) else { continue };
+        let counted = if group.is_share_group() { 0 } else { range.as_ref().map_or(0, count_records) };
+        let sum = topic_lags.entry(partition.topic.to_string()).or_insert(Some(0));
+        *sum = add(*sum, lag(group, partition, logs).map(|lag| lag - counted));
     }
     GroupSummary {
         group: group.id.to_string(),
@@ -115,37 +160,39 @@ fn to_summary(group: &GroupView, ends: &EndOffsets) -> GroupSummary {
 }
 
 /// Returns the number of records that the group has yet to consume in a partition, if that is known.
-fn lag(group: &GroupView, partition: &TopicPartition, ends: &EndOffsets) -> Option<i64> {
+fn lag(group: &GroupView, partition: &TopicPartition, logs: &LogRanges) -> Option<i64> {
     if group.is_share_group() {
         return group.unfinished.get(partition).copied();
     }
     // The end offset is fetched separately and may be out of date.
-    Some(((*ends.get(partition)?)?.0 - group.committed.get(partition)?.0).max(0))
+    let range = logs.get(partition)?;
+    let next = group.committed.get(partition).unwrap_or(&range.start);
+    Some((range.end.0 - next.0).max(0))
 }
 
-pub(super) fn to_details(group: &GroupView, ends: &EndOffsets, seconds: &LagSeconds) -> GroupDetails {
+pub(super) fn to_details(group: &GroupView, logs: &LogRanges, seconds: &LagSeconds) -> GroupDetails {
     let mut owners = BTreeMap::<_, Vec<_>>::new();
     for member in &group.members {
         member.assigned.iter().for_each(|partition| owners.entry(partition).or_default().push(member));
     }
-    let partitions: BTreeSet<&TopicPartition> = ends.keys().chain(group.committed.keys()).collect();
+    let partitions: BTreeSet<&TopicPartition> = logs.partitions.keys().chain(group.committed.keys()).collect();
     let partition = |key: &TopicPartition| {
         let committed = group.committed.get(key).copied();
-        let end = ends.get(key).copied().flatten();
+        let end = logs.get(key).map(|range| range.end);
         let mut members = owners.get(key).into_iter().flatten().copied().map(to_member);
         PartitionLag {
             topic: key.topic.to_string(),
             partition: key.index.0,
             committed: committed.map(|offset| offset.0),
             end_offset: end.map(|offset| offset.0),
-            lag: lag(group, key, ends),
+            lag: lag(group, key, logs),
             lag_seconds: seconds.get(key).copied(),
             member: members.next(),
             other_members: members.filter(|_| group.is_share_group()).collect(),
         }
     };
     GroupDetails {
-        summary: Some(to_summary(group, ends)),
+        summary: Some(to_summary(group, logs)),
         assignor: group.assignor.to_string(),
         coordinator: group.coordinator.clone(),
         partitions: partitions.into_iter().map(partition).collect(),

@@ -1,8 +1,11 @@
 //! Tests the lag, the reset plans and the safety checks of the `Groups` service.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use tonic::{Code, Status};
 
-use super::lag::{EndOffsets, LagSeconds, to_details};
+use super::lag::{LagSeconds, LogRanges, to_details};
 use super::lookup::ensure_inactive;
 use super::reset::select;
 use crate::admin::session::not_found;
@@ -40,15 +43,16 @@ fn billing() -> GroupView {
     }
 }
 
-fn ends() -> EndOffsets {
-    let ends = [Some(100), Some(0), Some(7), None];
-    ends.into_iter().zip(0..).map(|(end, index)| (orders(index), end.map(Offset))).collect()
+fn ranges() -> BTreeMap<TopicPartition, Option<Range<Offset>>> {
+    let ranges = [(0, 100), (30, 50), (0, 7), (0, 1)].into_iter().zip(0..);
+    ranges.map(|((start, end), index)| (orders(index), Some(Offset(start)..Offset(end)))).collect()
 }
 
 #[test]
 fn group_json_includes_each_partitions_member() {
-    let group = serde_json::to_value(to_details(&billing(), &ends(), &LagSeconds::from([(orders(0), 60)])))
-        .expect("the group should serialize to JSON");
+    let group =
+        serde_json::to_value(to_details(&billing(), &LogRanges::new(ranges()), &LagSeconds::from([(orders(0), 60)])))
+            .expect("the group should serialize to JSON");
     let member_json = |number| {
         let (id, client) = (format!("till-{number}-77"), format!("till-{number}"));
         serde_json::json!({
@@ -59,29 +63,31 @@ fn group_json_includes_each_partitions_member() {
         "topic": "orders", "partition": 0, "committed": 90, "end_offset": 100, "lag": 10, "lag_seconds": 60,
         "member": member_json(1),
     });
-    assert_eq!((&group["type"], &group["lag"]), (&"classic".into(), &12.into()));
+    assert_eq!((&group["type"], &group["lag"]), (&"classic".into(), &33.into()));
     assert_eq!((&group["partitions"][0], &group["idle_members"]), (&first, &vec![member_json(2)].into()));
     let lags: Vec<_> = (0..4).map(|index| group["partitions"][index]["lag"].as_i64()).collect();
-    assert_eq!(lags, [Some(10), None, Some(2), None]);
+    assert_eq!(lags, [Some(10), Some(20), Some(2), Some(1)], "partitions without a commit should count");
     assert_eq!(group["partitions"][2]["member"], serde_json::Value::Null);
 }
 
 #[test]
 fn lag_is_added_up_for_each_topic_with_known_end_offsets() {
-    let (mut group, mut ends) = (billing(), ends());
+    let (mut group, mut ranges) = (billing(), ranges());
     let first = |topic| TopicPartition::new(&Text::from_static(topic), PartitionIndex(0));
     group.committed.extend([(first("audit"), Offset(1)), (first("unknown"), Offset(1))]);
-    ends.insert(first("audit"), Some(Offset(4)));
-    let summary = to_details(&group, &ends, &LagSeconds::new()).summary.expect("the group should have a summary");
-    assert_eq!(summary.lag, Some(15));
-    assert_eq!(Vec::from_iter(summary.topic_lags), [("audit".to_owned(), 3), ("orders".to_owned(), 12)]);
+    ranges.insert(first("audit"), Some(Offset(0)..Offset(4)));
+    let logs = LogRanges::new(ranges);
+    let summary = to_details(&group, &logs, &LagSeconds::new()).summary.expect("the group should have a summary");
+    assert_eq!(summary.lag, Some(36));
+    assert_eq!(Vec::from_iter(summary.topic_lags), [("audit".to_owned(), 3), ("orders".to_owned(), 33)]);
 }
 
 #[test]
 fn lag_is_unknown_while_a_leader_is_unavailable() {
-    let mut ends = ends();
-    ends.insert(orders(0), None);
-    let summary = to_details(&billing(), &ends, &LagSeconds::new()).summary.expect("the group should have a summary");
+    let mut ranges = ranges();
+    ranges.insert(orders(3), None);
+    let logs = LogRanges::new(ranges);
+    let summary = to_details(&billing(), &logs, &LagSeconds::new()).summary.expect("the group should have a summary");
     assert_eq!((summary.lag, summary.topic_lags["orders"]), (None, -1));
 }
 

@@ -24,6 +24,7 @@ pub(crate) enum GroupCommand {
     #[command(
         visible_alias = "ls",
         after_help = "LAG is the number of records after the group's committed offsets, summed over all partitions.
+All records of a partition without a commit count.
 
 Examples:
   dohle group list
@@ -36,7 +37,7 @@ Examples:
 Columns:
   CURRENT-OFFSET  The committed offset, where the group resumes consuming
   LOG-END-OFFSET  The offset of the next record to be produced
-  LAG             The number of records between the two
+  LAG             The number of records between the two, or of all records if there is no commit
   LAG-SECONDS     The age of the first of those records; shown only if you may read the topic
 
 Examples:

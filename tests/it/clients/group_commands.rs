@@ -40,7 +40,7 @@ fn check_group_commands(protocol: &str) {
     let described = json(&cluster, 1, "group describe billing");
     let partitions = described["partitions"].as_array().unwrap();
     let offsets = partitions.iter().map(|it| json!([it["partition"], it["committed"], it["end_offset"], it["lag"]]));
-    assert_eq!(offsets.collect::<Vec<_>>(), [json!([0, 10, 15, 5]), json!([1, 10, 10, 0]), json!([2, null, 0, null])]);
+    assert_eq!(offsets.collect::<Vec<_>>(), [json!([0, 10, 15, 5]), json!([1, 10, 10, 0]), json!([2, null, 0, 0])]);
     assert!(partitions[0]["lag_seconds"].is_i64() && partitions[1]["lag_seconds"] == 0, "{described}");
     assert!((1..=3).any(|node| described["coordinator"] == cluster.kafka(node)), "{described}");
     assert!(partitions.iter().all(|partition| partition["member"]["client_id"] == "till"), "{described}");
