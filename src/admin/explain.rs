@@ -10,7 +10,7 @@ use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
 
 use super::diagnosis::{Diagnoser, Subject};
-use super::findings::Surveyor;
+use super::findings::{self, Surveyor};
 use super::handle::{JoinedNode, NodeHandle};
 use super::history::replay::History;
 use super::relay::Relay;
@@ -61,6 +61,16 @@ impl ExplainService {
         };
         let diagnostics = DiagnosticsService { node: node.clone(), surveyor };
         Self { node, relay, explanations, diagnoser, diagnostics }
+    }
+
+    async fn find_group_findings(&self, caller: Caller, group: String) -> Result<Vec<proto::Finding>, Status> {
+        let state = self.diagnoser.surveyor.gather().await?;
+        let diagnose = move || {
+            let mut found = findings::diagnose_group(&state, &group);
+            found.retain(|finding| findings::is_visible(finding, &caller, &state.image));
+            findings::to_messages(&found)
+        };
+        Ok(self.node.state()?.worker.call(diagnose).await)
     }
 }
 
@@ -145,9 +155,11 @@ impl Explain for ExplainService {
             return Err(Status::unavailable(join_hints(message, [format!("run `dohle topic describe {name}`")])));
         };
         let sees_settings = caller.may(&image, Operation::DescribeConfigs, ResourceType::Group, &group);
-        let respond = |explanation| match sees_settings {
-            true => Response::new(explanation),
+        let findings = Box::pin(self.find_group_findings(caller.clone(), group.clone())).await?;
+        let respond = |explanation: GroupExplanation| match sees_settings {
+            true => Response::new(GroupExplanation { findings, ..explanation }),
             false => Response::new(GroupExplanation {
+                findings,
                 dead_letter_topic: None,
                 dead_letter_problem: None,
                 dead_letter_denial: None,

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tonic::Status;
 
 use super::convert;
+use super::group_lag::LagMonitor;
 use super::topics::to_status;
 use crate::base::World;
 use crate::base::executor::BoxFuture;
@@ -76,6 +77,7 @@ pub(crate) struct JoinedNode {
     /// Unlike the `World` that opened the port, this one has a network that secures connections to other nodes.
     pub world: World,
     pub worker: AdminWorker,
+    pub group_lag: LagMonitor,
 }
 
 /// The worker of the admin services, at which principals take turns.
@@ -100,7 +102,8 @@ impl NodeHandle {
     /// Panics if called twice.
     pub fn attach(&self, world: &World, services: NodeServices) {
         let worker = AdminWorker(Arc::new(FairWorkers::new(vec![world.executor.background_worker("admin")])));
-        let is_first = self.0.set(JoinedNode { services, world: world.clone(), worker }).is_ok();
+        let group_lag = LagMonitor::new(world);
+        let is_first = self.0.set(JoinedNode { services, world: world.clone(), worker, group_lag }).is_ok();
         assert!(is_first, "the admin services must be attached only once");
     }
 

@@ -38,21 +38,21 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures_util::future::join_all;
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use super::findings::{self, ClusterState, Surveyor};
+use super::group_lag::{GroupLag, run_on};
 use super::handle::{JoinedNode, NodeHandle, NodeServices};
 use crate::base::World;
 use crate::base::disk::{Disk, OpenMode};
-use crate::base::executor::{Executor, LocalFuture, Reactor, Worker};
+use crate::base::executor::{Executor, Worker};
 use crate::base::ledger::Usage;
 use crate::broker::{Broker, HostedCoordinator, VersionCounts};
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::steps::Page;
 use crate::coordinator::transaction::TxnCoordinatorShard;
 use crate::kafka_wire::messages::list_groups::ListedGroup;
-use crate::kafka_wire::messages::list_offsets::ListOffsetsResponse;
 use crate::kafka_wire::{ApiKey, Text};
 use crate::metadata::Image;
 use crate::partition::{Partition, TrafficCounts, TrafficKind};
@@ -62,7 +62,6 @@ use crate::server::kafka::metrics::{ApiTimes, LoginEvent, Phase};
 use crate::server::peer_services::client_traffic::cluster_usage;
 use crate::telemetry::Exposition;
 use change_counts::ChangeCounter;
-use groups::{CommittedOffset, EndOffsetCache, LeaderQuery};
 use rates::{RateWindow, Reading};
 
 /// The content type by which Prometheus recognizes its text format.
@@ -78,15 +77,14 @@ struct MetricSources {
     disk: Arc<dyn Disk>,
     executor: Arc<dyn Executor>,
     worker: Arc<dyn Worker>,
-    /// Allows one scrape at a time, because each scrape copies all committed offsets. A waiting scrape is cancelled if
-    /// its client disconnects.
+    /// Allows one scrape at a time, because each scrape lists all groups and partitions. A waiting scrape is cancelled
+    /// if its client disconnects.
     scrapes: Arc<Mutex<ScrapeState>>,
 }
 
 /// The state that is kept from one scrape to the next.
 #[derive(Default)]
 struct ScrapeState {
-    end_offsets: EndOffsetCache,
     rates: RateWindow,
 }
 
@@ -94,8 +92,7 @@ struct ScrapeState {
 struct Scrape {
     state: OwnedMutexGuard<ScrapeState>,
     snapshot: CoordinatorSnapshot,
-    /// The end offsets that this scrape fetched, or `None` if it uses the cached ones.
-    end_offsets: Option<Vec<ListOffsetsResponse>>,
+    group_lag: Option<Arc<GroupLag>>,
     reactor_busy: Option<Duration>,
 }
 
@@ -124,35 +121,16 @@ async fn run_scrape(sources: MetricSources) -> Response {
     // This can wait for frozen nodes, so it comes before the lock that other scrapes wait for.
     let surveyed = Box::pin(sources.surveyor.gather()).await.ok();
     let state = Arc::clone(&sources.scrapes).lock_owned().await;
-    let mut scrape = Scrape { state, snapshot: CoordinatorSnapshot::default(), end_offsets: None, reactor_busy: None };
+    let mut scrape = Scrape { state, snapshot: CoordinatorSnapshot::default(), group_lag: None, reactor_busy: None };
     let worker = Arc::clone(&sources.worker);
-    if let Some(broker) = sources.node.state().ok().and_then(|state| state.services.broker.as_ref()) {
+    if let Ok(node) = sources.node.state()
+        && let Some(broker) = &node.services.broker
+    {
         scrape.snapshot = CoordinatorSnapshot::collect(broker).await;
-        let image = broker.image();
-        let plan = move || {
-            groups::apply_limits(&mut scrape.snapshot.offsets);
-            (scrape.state.end_offsets.plan(&image, &scrape.snapshot.offsets), scrape)
-        };
-        let queries;
-        (queries, scrape) = worker.call(plan).await;
-        if let Some(queries) = queries {
-            scrape.end_offsets = fetch_end_offsets(broker, queries).await;
-        }
+        scrape.group_lag = node.group_lag.measure(broker, groups::MAX_LAG_WAIT).await;
         scrape.reactor_busy = measure_reactors(broker).await;
     }
     ([(CONTENT_TYPE, TEXT_FORMAT)], worker.call(move || gather(&sources, scrape, surveyed)).await).into_response()
-}
-
-/// Sends the queries to all leaders at once, and returns the responses that arrived in time.
-async fn fetch_end_offsets(broker: &Broker, queries: Vec<LeaderQuery>) -> Option<Vec<ListOffsetsResponse>> {
-    let reactor = broker.reactor()?;
-    let broker = broker.clone();
-    let fetch = move || async move {
-        let fetches =
-            queries.into_iter().map(|(leader, partitions)| broker.peers().fetch_end_offsets(leader, partitions));
-        join_all(fetches).await.into_iter().flatten().collect::<Vec<_>>()
-    };
-    run_on(reactor, fetch).await
 }
 
 /// Returns the total time for which the average reactor has been busy.
@@ -163,28 +141,12 @@ async fn measure_reactors(broker: &Broker) -> Option<Duration> {
     times.into_iter().sum::<Option<Duration>>()?.checked_div(count)
 }
 
-/// Runs a task on a reactor and returns its result, or `None` if the reactor stops first.
-async fn run_on<T, F>(reactor: Arc<dyn Reactor>, task: impl FnOnce() -> F + Send + 'static) -> Option<T>
-where
-    T: Send + 'static,
-    F: Future<Output = T> + 'static,
-{
-    let (sender, receiver) = oneshot::channel();
-    // Sending fails if the scrape has been cancelled.
-    let start = move || -> LocalFuture { Box::pin(async move { drop(sender.send(task().await)) }) };
-    reactor.run(Box::new(start)).await;
-    receiver.await.ok()
-}
-
 /// Renders all metrics of this node. Only process metrics and findings exist until the node has joined its cluster.
 fn gather(
     sources: &MetricSources,
-    Scrape { mut state, snapshot, end_offsets, reactor_busy }: Scrape,
+    Scrape { mut state, snapshot, group_lag, reactor_busy }: Scrape,
     surveyed: Option<ClusterState>,
 ) -> String {
-    if let Some(responses) = end_offsets {
-        state.end_offsets.store(responses);
-    }
     let mut out = Exposition::default();
     write_process(&*sources.disk, &mut out);
     sources.gate.write_metrics(&mut out);
@@ -208,8 +170,7 @@ fn gather(
             write_topics(broker, &image, &mut out);
             groups::write_events(broker, &mut out);
             groups::write_members(&snapshot.sizes, &mut out);
-            groups::write_offsets(&snapshot.offsets, &state.end_offsets, &mut out);
-            groups::write_sums(&snapshot.offsets, &state.end_offsets, &mut out);
+            groups::write_lag(group_lag.as_deref(), &mut out);
             write_coordinators(snapshot, &mut out);
             write_share_groups(broker, &mut out);
             out.gauge("dohle_log_dir_moves", "Replicas that are moving, or waiting to move, to another log directory.")
@@ -509,7 +470,6 @@ pub(crate) struct CoordinatorSnapshot {
     groups: Vec<ListedGroup>,
     /// The number of members of each group.
     sizes: Vec<(Text, usize)>,
-    offsets: Vec<CommittedOffset>,
     states: Vec<&'static str>,
     /// The number of deferred markers of each transactional id that has any.
     deferred_markers: Vec<usize>,
@@ -522,7 +482,6 @@ impl CoordinatorSnapshot {
         Self {
             groups: read_all(broker, list_all_groups).await,
             sizes: read_all(broker, GroupCoordinatorShard::group_sizes).await,
-            offsets: read_all(broker, GroupCoordinatorShard::committed_offsets).await,
             states: read_all(broker, TxnCoordinatorShard::states).await,
             deferred_markers: read_all(broker, TxnCoordinatorShard::deferred_marker_counts).await,
             unknown_outcomes: broker.transactions().unknown_outcome_count(),

@@ -66,6 +66,7 @@ mod convert;
 mod election_wait;
 mod elections;
 mod findings;
+mod group_lag;
 mod handle;
 mod held_lists;
 mod history;

@@ -50,7 +50,7 @@ fn led_by(leader: i32) -> Partition {
 }
 
 /// Returns the metadata of the cluster with all nodes up.
-fn healthy_image() -> Image {
+pub(super) fn healthy_image() -> Image {
     let mut records = vec![
         MetadataRecord::ClusterCreated { cluster: CLUSTER },
         MetadataRecord::FeatureLevelSet { level: FeatureLevel(1) },

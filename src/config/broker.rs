@@ -245,6 +245,13 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .doc("Time after which the sequence numbers of an idle producer are discarded."),
         boolean("transaction.partition.verification.enable", true)
             .doc("Whether transactional writes are verified with the transaction coordinator."),
+        long("dohle.findings.group.stall.ms", 5 * MINUTE).at_least(1).doc(
+            "Time after which a group that has members and unread records, but does not advance, is reported as \
+             stalled or blocked.",
+        ),
+        long("dohle.findings.transaction.ms", 10 * SECOND)
+            .at_least(1)
+            .doc("Time after which an open transaction that a group waits for is reported as advice."),
         int("dohle.transaction.min.version", 1).allow(Constraint::Within(1, 2)).doc(
             "Lowest version of the transaction protocol that producers may use. With 2, a producer that uses the \
              older protocol gets TRANSACTIONAL_ID_AUTHORIZATION_FAILED when it begins or extends a transaction.",

@@ -31,6 +31,7 @@ pub use effects::{AckSink, Flusher, PartitionEffect, PartitionEffects};
 pub use error::{NotLeaderReason, PartitionError};
 pub use full_log_dirs::FullLogDirs;
 pub use maintenance::DeleteResult;
+pub(crate) use read::backlog::{LogBounds, NextRecord};
 pub use read::fetch::{FetchResult, FetchSpec, Isolation};
 pub(crate) use read::watch::Watches;
 pub use read::watch::{Watch, WatchQueue};

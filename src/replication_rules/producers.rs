@@ -305,6 +305,14 @@ impl Producers {
         idle.filter_map(|(id, producer)| producer.open_transaction(*id)).collect()
     }
 
+    /// Returns the producer whose open transaction holds back the last stable offset, and how long it has been idle.
+    pub(crate) fn blocker(&self, now: Millis) -> Option<(ProducerId, u64)> {
+        let first = self.transactions.first()?;
+        let (id, producer) =
+            self.by_id.iter().find(|(_, producer)| producer.current_txn_first_offset == Some(first))?;
+        Some((*id, now.ms_since(producer.appended_at)))
+    }
+
     /// Completes transactions whose markers are now committed. Returns whether the first unstable offset changed.
     pub(crate) fn on_high_watermark(&mut self, high_watermark: Offset) -> bool {
         let before = self.transactions.first();

@@ -6,6 +6,7 @@ use super::ids::Id;
 use crate::base::ids::NodeId;
 use crate::base::quote::excerpt;
 use crate::grpc::admin as proto;
+use crate::metadata::acls::ResourceType;
 
 /// The longest name that a suggested command repeats. A group's id can have 32 KiB.
 const MAX_WORD_BYTES: usize = 1024;
@@ -46,12 +47,15 @@ pub(crate) struct Finding {
     pub nodes: Vec<NodeId>,
     /// The number of affected partitions.
     pub count: Option<u64>,
+    /// The other resources that the finding names. A caller must be allowed to describe them too.
+    pub mentions: Vec<(ResourceType, String)>,
 }
 
 impl Finding {
     pub fn new(id: Id, resource: Resource, sentence: String) -> Self {
         let nodes = if let Resource::Node(node) = &resource { vec![*node] } else { Vec::new() };
-        Self { id, resource, sentence, evidence: Vec::new(), command: None, hint: None, nodes, count: None }
+        let mentions = Vec::new();
+        Self { id, resource, sentence, evidence: Vec::new(), command: None, hint: None, nodes, count: None, mentions }
     }
 
     pub fn with_evidence(mut self, name: &'static str, value: impl fmt::Display) -> Self {

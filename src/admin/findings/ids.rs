@@ -107,4 +107,9 @@ findings! {
     NodeEmpty "node_empty" Advice,
 
     // Groups.
+    GroupBlocked "group_blocked" Warning,
+    GroupStalled "group_stalled" Warning,
+    GroupRecordsLost "group_records_lost" Warning,
+    GroupRecordsExpiring "group_records_expiring" Warning,
+    GroupWaiting "group_waiting" Advice,
 }

@@ -17,6 +17,7 @@ mod balance;
 mod disks;
 mod elections;
 mod finding;
+mod groups;
 mod ids;
 mod local;
 mod nodes;
@@ -32,6 +33,7 @@ mod tests;
 
 pub(super) use elections::RecentElections;
 pub(super) use finding::{Finding, Resource};
+pub(super) use groups::diagnose_group;
 pub(super) use ids::{Id, Severity};
 pub(crate) use local::StartingNode;
 pub(super) use partitions::{IMPAIRMENT, is_under_min_isr};
@@ -56,14 +58,18 @@ pub(super) fn diagnose(state: &ClusterState) -> Vec<Finding> {
     partitions::check(state, &mut findings);
     balance::check(state, &mut findings);
     nodes::check(state, &mut findings);
+    groups::check(state, &mut findings);
 
     // The sort is stable, so findings with the same id keep the order that their rule chose.
     findings.sort_by_key(|finding| (finding.id.severity(), finding.id));
     findings
 }
 
-/// Returns whether the caller may describe the resource that a finding is about.
+/// Returns whether the caller may describe the resource that a finding is about, and all others that it names.
 pub(super) fn is_visible(finding: &Finding, caller: &Caller, image: &Image) -> bool {
+    if !finding.mentions.iter().all(|(kind, name)| caller.may(image, Operation::Describe, *kind, name)) {
+        return false;
+    }
     match &finding.resource {
         Resource::Cluster | Resource::Node(_) => caller.may_on_cluster(image, Operation::Describe),
         Resource::Topic(name) => caller.may(image, Operation::Describe, ResourceType::Topic, name),

@@ -1,5 +1,6 @@
 //! Formats the output of `dohle explain group`. Every sentence restates a field that the coordinator reported.
 
+use crate::admin_cli::findings::format_finding;
 use crate::cli_core::calendar::format_utc;
 use crate::cli_core::console::printable;
 use crate::grpc::admin::{ExplainedMember, ExplainedMemberStatus, GroupEvent, GroupEventCause, GroupExplanation};
@@ -26,7 +27,10 @@ pub(super) fn format_explanation(group: &GroupExplanation) -> String {
         lines.push(format!("Recent events on node {coordinator_id}:"));
         lines.extend(group.events.iter().map(format_event));
     }
-    lines.join("\n") + "\n"
+
+    // The findings come first, because a group that is stuck often has healthy members.
+    let findings: String = group.findings.iter().map(|finding| format_finding(finding) + "\n").collect();
+    findings + &lines.join("\n") + "\n"
 }
 
 fn format_state(group: &GroupExplanation) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! Fetches end offsets from partition leaders, to compute the lag in metrics and in DescribeShareGroupOffsets.
+//! Fetches end offsets from partition leaders, to compute the lag in DescribeShareGroupOffsets.
 //!
 //! Brokers use ListOffsets for this, but support only the query for the latest offset. The admin port's
 //! `LeaderLogs.Describe` also returns end offsets, but costs more: it measures every partition of a topic, and adds up
@@ -21,8 +21,8 @@ use crate::kafka_wire::messages::list_offsets::{
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::partition::Isolation;
 
-/// How long a scrape waits for the end offsets of other brokers. Prometheus abandons a scrape after 10 s by default.
-const METRIC_END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a request waits for the end offsets of other brokers, before it reports the lag as unknown.
+const END_OFFSETS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The timestamp that selects the latest offset.
 const LATEST: i64 = -1;
@@ -43,7 +43,7 @@ impl Peers<'_> {
         });
         let request =
             ListOffsetsRequest { replica_id: self.broker.node().0, topics: topics.collect(), ..Default::default() };
-        timeout(METRIC_END_OFFSETS_TIMEOUT, self.send(leader, &Owner::CLUSTER, request)).await.ok()?
+        timeout(END_OFFSETS_TIMEOUT, self.send(leader, &Owner::CLUSTER, request)).await.ok()?
     }
 }
 

@@ -1,5 +1,6 @@
 //! Tracks other brokers and sends requests to them.
 
+mod backlogs;
 pub(crate) mod connections;
 mod end_offsets;
 pub(crate) mod recently_fenced;

@@ -23,6 +23,8 @@ pub(crate) struct Group {
     pub charges: GroupCharges,
     /// While the group is being deleted in steps, the time until which it accepts no members and no offsets.
     pub deleting_until: Option<Millis>,
+    /// The time since which this coordinator has always seen members in the group.
+    pub occupied_since: Option<Millis>,
 }
 
 /// The charges for one group while this broker coordinates it.
@@ -52,7 +54,8 @@ impl Group {
     pub fn new(id: Text) -> Box<Self> {
         let offsets = GroupOffsets::new(&id);
         let kind = GroupKind::Classic(ClassicGroup::new(id));
-        Box::new(Self { kind, offsets, scheduled_at: None, charges: GroupCharges::default(), deleting_until: None })
+        let charges = GroupCharges::default();
+        Box::new(Self { kind, offsets, scheduled_at: None, charges, deleting_until: None, occupied_since: None })
     }
 
     /// Returns the number of members.

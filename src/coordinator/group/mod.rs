@@ -13,6 +13,7 @@ mod members;
 mod memory;
 mod migration;
 mod offsets;
+mod progress;
 mod records;
 mod shard;
 mod share;
@@ -31,6 +32,7 @@ pub use events::GroupEvent;
 #[cfg(test)]
 pub(crate) use events::Reason;
 pub(crate) use events::{Cause, GroupEventKind, MemberLabel};
+pub(crate) use progress::{GroupActivity, GroupPosition, MAX_MONITORED_ID_BYTES};
 pub use shard::GroupCoordinatorShard;
 
 pub use super::RequestId;

@@ -212,6 +212,7 @@ impl GroupCoordinatorShard {
     pub(super) fn reschedule(&mut self, env: &Env<'_>, id: &Text, not_before: Millis) {
         let Some(group) = self.by_id.get_mut(id) else { return };
         group.update_charges(env, id);
+        group.occupied_since = (group.size() > 0).then_some(group.occupied_since.unwrap_or(env.now));
         let next = group.next_deadline().map(|at| at.max(not_before));
         let previous = std::mem::replace(&mut group.scheduled_at, next);
         if previous != next {

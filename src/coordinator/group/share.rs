@@ -122,6 +122,11 @@ impl ShareGroup {
         OffsetsRecord::ShareGroupMetadata(ShareGroupMetadataKey { group_id: self.id.clone() }, None)
     }
 
+    /// Returns the subscribed topics that exist, or `None` until the next heartbeat has computed the assignment.
+    pub fn planned_topics(&self) -> Option<BTreeSet<Text>> {
+        self.plan.as_ref().map(|plan| plan.0.keys().cloned().collect())
+    }
+
     pub fn on_topics_changed(&mut self) {
         self.plan = None;
     }

@@ -5,11 +5,24 @@ use std::collections::BTreeSet;
 use super::metadata::{TxnMetadata, TxnPartition, TxnState};
 use super::shard::TxnCoordinatorShard;
 use crate::base::clock::WallMillis;
+use crate::base::ids::ProducerId;
 use crate::coordinator::Reply;
 use crate::coordinator::steps::{Page, read_page};
 use crate::kafka_wire::messages::describe_transactions::{self, TopicData};
 use crate::kafka_wire::messages::list_transactions::{self, ListTransactionsRequest};
 use crate::kafka_wire::{ErrorCode, Text};
+
+/// The longest id of a transaction that a finding names. An id can have 32 KiB.
+const MAX_NAMED_ID_BYTES: usize = 1_024;
+
+/// A transaction that has been open for a while.
+pub(crate) struct LongTransaction {
+    pub id: Text,
+    pub producer: ProducerId,
+    pub open_ms: u64,
+    /// Whether the outcome is decided, so that only markers are missing.
+    pub is_ending: bool,
+}
 
 /// The filters of a ListTransactions request, except its pattern, which is too slow to match under the lock.
 pub struct TransactionFilter {
@@ -61,6 +74,23 @@ impl TxnCoordinatorShard {
                 transaction_state: Text::from_static(txn.state.name()),
                 ..Default::default()
             })
+        })
+    }
+
+    /// Lists the transactions that have been open for at least `min_ms`.
+    pub(crate) fn long_transactions(
+        &self,
+        now: WallMillis,
+        min_ms: u64,
+        first: Option<&Text>,
+    ) -> Page<LongTransaction> {
+        read_page(&self.by_id, first, |id, entry| {
+            let txn = &entry.transaction;
+            let is_ending = matches!(txn.state, TxnState::Prepare(_));
+            let open_ms = now.0.saturating_sub(txn.started?.0).max(0) as u64;
+            let is_long = (is_ending || txn.state == TxnState::Ongoing) && open_ms >= min_ms;
+            let is_listed = is_long && id.as_bytes().len() <= MAX_NAMED_ID_BYTES;
+            is_listed.then(|| LongTransaction { id: id.clone(), producer: txn.producer.id, open_ms, is_ending })
         })
     }
 

@@ -239,7 +239,7 @@ impl Partition {
     }
 
     /// Validates a fetch and locates its records under the lock. The records are read after the lock is released.
-    fn begin_fetch(
+    pub(super) fn begin_fetch(
         &self,
         spec: &FetchSpec,
         watch: Option<&Arc<Watch>>,
@@ -293,7 +293,11 @@ impl Partition {
     }
 
     /// Finds where the requested records are stored in the log, without reading them.
-    fn finish_locate(&self, reading: LogRead, mut fetched: FetchResult) -> Result<FetchResult, PartitionError> {
+    pub(super) fn finish_locate(
+        &self,
+        reading: LogRead,
+        mut fetched: FetchResult,
+    ) -> Result<FetchResult, PartitionError> {
         let records = reading.try_locate().map_err(|error| self.on_read_failed(fetched.version, error))?;
         if matches!(&records, ReadLocation::Memory(slice) if slice.size == 0) {
             fetched.search = AbortedSearch::default(); // no records, so nothing to filter

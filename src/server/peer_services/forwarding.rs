@@ -1,6 +1,6 @@
 //! The gRPC services through which other nodes forward requests to this broker.
 //!
-//! They carry Kafka requests, schema registry requests, and calls about transactions and dead letters.
+//! They carry Kafka requests, schema registry requests, and calls about transactions, dead letters and lag.
 
 use std::pin::pin;
 
@@ -12,8 +12,8 @@ use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::peer_server::{Peer, PeerServer};
 use crate::grpc::peer::registry_leader_server::{RegistryLeader, RegistryLeaderServer};
 use crate::grpc::peer::{
-    CheckTransactionsReply, CheckTransactionsRequest, KafkaRequest, KafkaResponse, RegistryReply, RegistryRequest,
-    ResumeDeadLettersReply, ResumeDeadLettersRequest,
+    BacklogsReply, BacklogsRequest, CheckTransactionsReply, CheckTransactionsRequest, KafkaRequest, KafkaResponse,
+    RegistryReply, RegistryRequest, ResumeDeadLettersReply, ResumeDeadLettersRequest,
 };
 use crate::quorum::SetOnce;
 use crate::server::kafka::PeerRequestHandler;
@@ -46,6 +46,13 @@ impl Peer for PeerService {
         let owner = Owner::new(&request.owner);
         let reply = pin!(broker.transactions().check_open(request));
         run_for(&owner, reply).await.map(Response::new)
+    }
+
+    async fn describe_backlogs(&self, request: Request<BacklogsRequest>) -> Result<Response<BacklogsReply>, Status> {
+        let request = request.into_inner();
+        let handler = self.broker.get()?;
+        let broker = handler.broker_for(&request.cluster_id)?;
+        Ok(Response::new(broker.peers().describe_backlogs(request).await))
     }
 
     async fn resume_dead_letters(

@@ -31,6 +31,7 @@ mod findings;
 mod first_programs;
 mod follower_fetch;
 mod group_commands;
+mod group_findings;
 mod groups;
 mod hanging_transactions;
 mod languages;

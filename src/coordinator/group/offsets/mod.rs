@@ -94,6 +94,15 @@ impl KeyNames {
 struct CommittedOffset {
     log_offset: Offset,
     value: OffsetCommitValue,
+    /// The timestamp of the first commit of this offset. A consumer that is stuck can repeat its commit for ever. After
+    /// compaction has removed the earlier commits, a replay finds a later time.
+    changed_at: i64,
+}
+
+impl CommittedOffset {
+    fn new(log_offset: Offset, value: OffsetCommitValue) -> Self {
+        Self { log_offset, changed_at: value.commit_timestamp, value }
+    }
 }
 
 /// The offsets that one producer's open transaction has in a shard.
@@ -121,7 +130,7 @@ impl GroupOffsets {
     pub fn apply(&mut self, log_offset: Offset, topic: Text, partition: i32, value: Option<OffsetCommitValue>) {
         self.written_at = Some(log_offset);
         if let Some(value) = value {
-            self.insert(topic, partition, CommittedOffset { log_offset, value });
+            self.insert(topic, partition, CommittedOffset::new(log_offset, value));
             return;
         }
         if let Some(partitions) = self.by_topic.get_mut(&topic) {
@@ -141,7 +150,7 @@ impl GroupOffsets {
         }
     }
 
-    fn insert(&mut self, topic: Text, partition: i32, committed: CommittedOffset) {
+    fn insert(&mut self, topic: Text, partition: i32, mut committed: CommittedOffset) {
         match self.by_topic.entry(topic.clone()).or_default().entry(partition) {
             Entry::Occupied(mut entry) => {
                 // Nearly every commit replaces an offset with the same owner and size, which needs no accounting.
@@ -156,6 +165,9 @@ impl GroupOffsets {
                 if old.topic_id != new.topic_id {
                     self.key_names.remove(old.topic_id, &topic);
                     self.key_names.add(new.topic_id, &topic);
+                }
+                if old.offset == new.offset {
+                    committed.changed_at = entry.get().changed_at;
                 }
                 **entry.get_mut() = committed;
             }
@@ -201,6 +213,11 @@ impl GroupOffsets {
     /// Returns the committed and pending offsets that are stored under a key.
     fn stored_under<'a>(&'a self, key: &Text, partition: i32) -> impl Iterator<Item = &'a CommittedOffset> + use<'a> {
         self.get(key, partition).into_iter().chain(self.pending_under(key, partition))
+    }
+
+    /// Returns the timestamp of the last commit that changed a partition's offset.
+    pub fn changed_at(&self, topic: &str, partition: i32) -> Option<i64> {
+        self.get(topic, partition).map(|committed| committed.changed_at)
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Text, i32, &OffsetCommitValue)> {

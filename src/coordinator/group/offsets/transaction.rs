@@ -199,7 +199,7 @@ impl GroupOffsets {
         hold_pending(&mut self.bytes, self.group_id_bytes, &topic, &value);
         self.key_names.add(value.topic_id, &topic);
         let by_producer = self.pending.entry((topic.clone(), partition)).or_default();
-        if let Some(replaced) = by_producer.insert(producer, Box::new(CommittedOffset { log_offset, value })) {
+        if let Some(replaced) = by_producer.insert(producer, Box::new(CommittedOffset::new(log_offset, value))) {
             release_pending(&mut self.bytes, self.group_id_bytes, &topic, &replaced.value);
             self.key_names.remove(replaced.value.topic_id, &topic);
             return 0;

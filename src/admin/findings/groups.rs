@@ -1,0 +1,201 @@
+//! The findings about consumer groups and share groups.
+//!
+//! Each coordinator reports the problems of its own groups (`group_lag/problems.rs`). A partition knows an open
+//! transaction only by its producer id, so this file looks up the transactional id in the reports of all nodes.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::finding::{Finding, Resource};
+use super::ids::Id;
+use super::phrases::{count, format_period};
+use super::state::ClusterState;
+use crate::base::quote::excerpt;
+use crate::grpc::controller::{GroupProblem, GroupsReport, LongTransaction, ProblemKind};
+use crate::metadata::acls::ResourceType;
+
+pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
+    let reports: Vec<&GroupsReport> = state.reports().filter_map(|(_, report)| report.groups.as_ref()).collect();
+    findings.extend(check_reports(&reports));
+}
+
+/// Returns the part of `diagnose` that is about one group, without visiting every partition.
+pub(crate) fn diagnose_group(state: &ClusterState, group: &str) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    check(state, &mut findings);
+    findings.retain(|finding| matches!(&finding.resource, Resource::Group(name) if name == group));
+    findings.sort_by_key(|finding| (finding.id.severity(), finding.id));
+    findings
+}
+
+fn check_reports(reports: &[&GroupsReport]) -> Vec<Finding> {
+    let transactions: BTreeMap<i64, &LongTransaction> =
+        reports.iter().flat_map(|report| &report.transactions).map(|it| (it.producer_id, it)).collect();
+    let mut problems: Vec<(&GroupProblem, u64)> = Vec::new();
+    for report in reports {
+        problems.extend(report.problems.iter().map(|problem| (problem, report.stall_ms)));
+    }
+
+    // Only the first findings of each kind are shown, so the largest come first.
+    problems.sort_by_key(|(problem, _)| Reverse(problem.records));
+
+    // While a group moves to another coordinator, both may report it.
+    let mut seen = BTreeSet::new();
+    let mut findings = Vec::new();
+    for (problem, stall_ms) in problems {
+        if !seen.insert((&problem.group, &problem.topic, problem.kind, problem.producer_id)) {
+            continue;
+        }
+        findings.extend(match problem.kind() {
+            ProblemKind::Blocked => match transactions.get(&problem.producer_id) {
+                Some(transaction) => Some(blocked(problem, transaction, stall_ms)),
+                None => (problem.duration_ms >= stall_ms).then(|| blocked_by_unknown(problem)),
+            },
+            ProblemKind::Stalled => Some(stalled(problem)),
+            ProblemKind::Deleted => Some(deleted(problem)),
+            ProblemKind::ExpiringByTime => Some(expiring(problem, "retention.ms")),
+            ProblemKind::ExpiringBySize => Some(expiring(problem, "retention.bytes")),
+            ProblemKind::Unspecified => None,
+        });
+    }
+    findings
+}
+
+fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64) -> Finding {
+    // Some producers, such as Flink's, keep every transaction open for a minute or more.
+    let id = if transaction.open_ms >= stall_ms { Id::GroupBlocked } else { Id::GroupWaiting };
+    let name = transaction.transactional_id.as_str();
+    let predicate = format!(
+        "cannot read {} in {}, because the transaction of {} has been open for {}",
+        count(problem.records, "record"),
+        name_partitions(problem),
+        excerpt(name),
+        format_period(transaction.open_ms / 1_000)
+    );
+    let mut finding = new_finding(id, problem, &predicate)
+        .with_evidence("transactional_id", name)
+        .with_evidence("producer_id", problem.producer_id);
+    finding.mentions.push((ResourceType::TransactionalId, name.to_owned()));
+    if transaction.is_ending {
+        let hint = "the outcome is decided, and the command lists the partitions that still lack a marker";
+        return finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint);
+    }
+    let hint = "if the producer is stuck or gone, abort its transaction, which discards its records and fences it";
+    finding.with_named_command(&["transaction", "abort"], &[name]).with_hint(hint)
+}
+
+fn blocked_by_unknown(problem: &GroupProblem) -> Finding {
+    let producer = problem.producer_id.to_string();
+    let predicate = format!(
+        "cannot read {} in {}, because producer {producer} has left a transaction open that no coordinator reports",
+        count(problem.records, "record"),
+        name_partitions(problem)
+    );
+    new_finding(Id::GroupBlocked, problem, &predicate)
+        .with_evidence("producer_id", &producer)
+        .with_command(&["transaction", "abort", "--producer-id", &producer, "--topic", &problem.topic])
+        .with_hint("if the producer has committed the transaction, use `dohle transaction commit` with the same flags")
+}
+
+fn stalled(problem: &GroupProblem) -> Finding {
+    let predicate = format!(
+        "has members, but has not advanced for {} in {}, where its lag is {}",
+        format_period(problem.duration_ms / 1_000),
+        name_partitions(problem),
+        count(problem.records, "record")
+    );
+    let hint = "find the member that owns the partition, and check whether it hangs or fails on the next record";
+    new_finding(Id::GroupStalled, problem, &predicate)
+        .with_named_command(&["group", "describe"], &[&problem.group])
+        .with_hint(hint)
+}
+
+fn deleted(problem: &GroupProblem) -> Finding {
+    let predicate = format!(
+        "has missed up to {} in {}, because the log no longer reaches back to its offset",
+        count(problem.records, "record"),
+        name_partitions(problem)
+    );
+    let finding = new_finding(Id::GroupRecordsLost, problem, &predicate);
+
+    // A reset moves an offset that is out of range to the nearest one that exists, so a shift by 0 changes no other.
+    let reset = ["group", "reset", "--all-topics", "--shift-by", "0", "--execute"];
+    let hint = match problem.has_members {
+        true => "stop the group's members, then continue at the oldest records that remain",
+        false => "continue at the oldest records that remain, or delete the group if it is no longer used",
+    };
+    finding.with_named_command(&reset, &[&problem.group]).with_hint(hint)
+}
+
+fn expiring(problem: &GroupProblem, key: &'static str) -> Finding {
+    let predicate = format!(
+        "has not read {} in {} that {key} will soon delete",
+        count(problem.records, "record"),
+        name_partitions(problem)
+    );
+    let finding =
+        new_finding(Id::GroupRecordsExpiring, problem, &predicate).with_evidence(key, problem.retention_limit);
+    let setting = format!("{key}={}", problem.retention_limit.saturating_mul(2));
+    let hint = match problem.has_members {
+        true => "keep the records for longer, if the disks have room, until the group has caught up",
+        false => "keep the records for longer until the group's consumers run again, or delete the group",
+    };
+    finding.with_named_command(&["topic", "alter", "-c", &setting], &[&problem.topic]).with_hint(hint)
+}
+
+/// Starts a finding whose sentence has the group as its subject.
+fn new_finding(id: Id, problem: &GroupProblem, predicate: &str) -> Finding {
+    let sentence = format!("Group {} {predicate}.", excerpt(&problem.group));
+    let mut finding = Finding::new(id, Resource::Group(problem.group.clone()), sentence)
+        .with_evidence("partition", format!("{}-{}", problem.topic, problem.partition))
+        .with_evidence("offset", problem.offset)
+        .with_evidence("records", problem.records);
+    finding.count = Some(problem.partition_count.into());
+    finding.mentions.push((ResourceType::Topic, problem.topic.clone()));
+    finding
+}
+
+fn name_partitions(problem: &GroupProblem) -> String {
+    let first = format!("{}-{}", problem.topic, problem.partition);
+    match problem.partition_count {
+        0 | 1 => first,
+        all => format!("{first} and {}", count(u64::from(all - 1), "other partition")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the findings for a group that waits for producer 7, while another node reports `transactions`.
+    fn check_blocked(idle_ms: u64, transactions: Vec<LongTransaction>) -> Vec<(Id, String)> {
+        let problem = GroupProblem {
+            kind: ProblemKind::Blocked as i32,
+            group: "billing".to_owned(),
+            topic: "ledger".to_owned(),
+            producer_id: 7,
+            duration_ms: idle_ms,
+            ..Default::default()
+        };
+        let groups = GroupsReport { problems: vec![problem], transactions: Vec::new(), stall_ms: 300_000 };
+        let other = GroupsReport { transactions, ..Default::default() };
+        check_reports(&[&groups, &other]).into_iter().map(|it| (it.id, it.command.unwrap())).collect()
+    }
+
+    #[test]
+    fn a_transaction_becomes_advice_and_then_a_warning() {
+        let open = |id: &str, open_ms| {
+            vec![LongTransaction { transactional_id: id.to_owned(), producer_id: 7, open_ms, is_ending: false }]
+        };
+        assert!(check_blocked(50, Vec::new()).is_empty(), "a short transaction should be no finding");
+        assert_eq!(check_blocked(50, open("w", 20_000)), [(Id::GroupWaiting, "dohle transaction abort w".to_owned())]);
+        let expected = (Id::GroupBlocked, "dohle transaction abort -- --yes".to_owned());
+        assert_eq!(check_blocked(50, open("--yes", 300_000)), [expected]);
+    }
+
+    #[test]
+    fn a_transaction_without_a_coordinator_is_ended_by_its_producer_id() {
+        let expected = (Id::GroupBlocked, "dohle transaction abort --producer-id 7 --topic ledger".to_owned());
+        assert_eq!(check_blocked(300_000, Vec::new()), [expected]);
+    }
+}

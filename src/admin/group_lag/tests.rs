@@ -1,0 +1,143 @@
+//! Tests measurements and the selection of problems, with replies of leaders that the tests supply.
+
+use super::measurement::{CoordinatorState, MAX_POSITIONS, Measurement, ShareState};
+use super::problems::{Thresholds, report};
+use crate::admin::tests::healthy_image;
+use crate::base::clock::WallMillis;
+use crate::base::time::Millis;
+use crate::coordinator::group::{GroupActivity, GroupPosition};
+use crate::grpc::controller::ProblemKind;
+use crate::grpc::peer::{Backlog, BacklogQuery, BacklogsReply, Blocker, RecordSearch};
+
+const WALL: WallMillis = WallMillis(1_000_000);
+const OLD: i64 = 1;
+const LONG_MS: u64 = 500_000;
+const THRESHOLDS: Thresholds = Thresholds { stall_ms: 1_000, transaction_ms: 100 };
+
+fn position(group: &str, partition: i32, offset: i64, unchanged_ms: u64) -> GroupPosition {
+    GroupPosition { group: group.into(), topic: "orders".into(), partition, offset, unchanged_ms }
+}
+
+/// Describes a group that subscribes to `orders`, and has committed offset 4 in its first partition.
+fn billing(occupied_ms: u64, unchanged_ms: u64) -> CoordinatorState {
+    let topics = Some(["orders".into()].into());
+    let activity = GroupActivity { id: "billing".into(), is_share: false, occupied_ms: Some(occupied_ms), topics };
+    let positions = vec![position("billing", 0, 4, unchanged_ms)];
+    CoordinatorState { positions, groups: vec![activity], shares: Vec::new() }
+}
+
+/// Replies that a partition has the offsets 0 to 9. They are records if there is a timestamp, and otherwise markers.
+fn backlog(query: &BacklogQuery, timestamp_ms: Option<i64>) -> Backlog {
+    let search = |from: &i64| RecordSearch { offset: if timestamp_ms.is_some() { *from } else { 10 }, timestamp_ms };
+    Backlog {
+        topic_id: query.topic_id.clone(),
+        partition: query.partition,
+        end_offset: 10,
+        last_stable_offset: 10,
+        searches: query.offsets.iter().map(search).collect(),
+        ..Default::default()
+    }
+}
+
+fn measure(
+    state: CoordinatorState,
+    previous: Option<&Measurement>,
+    now: u64,
+    reply: impl Fn(&BacklogQuery) -> Option<Backlog>,
+) -> Measurement {
+    let (mut measurement, queries) = Measurement::plan(&healthy_image(), state, previous, Millis(now));
+    let partitions = queries.values().flatten().filter_map(reply).collect();
+    measurement.complete(vec![BacklogsReply { partitions }], WALL);
+    measurement
+}
+
+fn old_records(query: &BacklogQuery) -> Option<Backlog> {
+    Some(backlog(query, Some(OLD)))
+}
+
+fn kinds(measurement: &Measurement) -> Vec<ProblemKind> {
+    report(measurement, Vec::new(), THRESHOLDS).problems.iter().map(|problem| problem.kind()).collect()
+}
+
+#[test]
+fn a_group_is_stalled_only_if_its_members_its_offset_and_the_record_are_all_old() {
+    let check = |state, timestamp_ms| kinds(&measure(state, None, 0, |query| Some(backlog(query, timestamp_ms))));
+    assert_eq!(check(billing(LONG_MS, LONG_MS), Some(OLD)), [ProblemKind::Stalled]);
+    assert!(check(billing(5, LONG_MS), Some(OLD)).is_empty(), "the members have just started");
+    assert!(check(billing(LONG_MS, 5), Some(OLD)).is_empty(), "the group has just advanced");
+    assert!(check(billing(LONG_MS, LONG_MS), Some(WALL.0)).is_empty(), "the record has just arrived");
+    assert!(check(billing(LONG_MS, LONG_MS), None).is_empty(), "only markers are left");
+    let never_commits = CoordinatorState { positions: Vec::new(), ..billing(LONG_MS, LONG_MS) };
+    assert!(check(never_commits, Some(OLD)).is_empty(), "the position of such a group is unknown");
+}
+
+#[test]
+fn earlier_measurements_overrule_the_timestamps_of_producers() {
+    let caught_up = measure(billing(LONG_MS, LONG_MS), None, 0, |query| Some(backlog(query, None)));
+    let longer = |query: &BacklogQuery| Some(Backlog { end_offset: 20, last_stable_offset: 20, ..old_records(query)? });
+    assert!(kinds(&measure(billing(LONG_MS, LONG_MS), Some(&caught_up), 10, longer)).is_empty());
+
+    let from_the_future = |query: &BacklogQuery| Some(backlog(query, Some(i64::MAX)));
+    let first = measure(billing(LONG_MS, LONG_MS), None, 0, from_the_future);
+    let second = measure(billing(LONG_MS, LONG_MS), Some(&first), 1_000, from_the_future);
+    assert_eq!((kinds(&first), kinds(&second)), (Vec::new(), vec![ProblemKind::Stalled]));
+}
+
+#[test]
+fn a_record_is_not_read_again_for_each_measurement() {
+    let first = measure(billing(0, 0), None, 0, old_records);
+    let count_searches = |now| {
+        let (_, queries) = Measurement::plan(&healthy_image(), billing(0, 0), Some(&first), Millis(now));
+        queries.values().flatten().map(|query| query.offsets.len()).sum::<usize>()
+    };
+    assert_eq!([count_searches(1_000), count_searches(LONG_MS)], [0, 1]);
+}
+
+#[test]
+fn a_transaction_blocks_a_group_that_could_not_commit_yet() {
+    let blocked = |query: &BacklogQuery| {
+        Some(Backlog { last_stable_offset: 0, blocker: Some(Blocker::default()), ..old_records(query)? })
+    };
+    let state = CoordinatorState { positions: Vec::new(), ..billing(LONG_MS, 0) };
+    assert_eq!(kinds(&measure(state, None, 0, blocked)), [ProblemKind::Blocked]);
+}
+
+#[test]
+fn a_share_group_is_stalled_once_its_start_offset_has_been_seen_for_long() {
+    let topic = healthy_image().topics().named("orders").unwrap().id;
+    let state = || CoordinatorState {
+        positions: Vec::new(),
+        groups: vec![GroupActivity { id: "jobs".into(), is_share: true, occupied_ms: Some(LONG_MS), topics: None }],
+        shares: vec![ShareState { group: "jobs".into(), start_offsets: vec![((topic.0, 0), 4)] }],
+    };
+    let first = measure(state(), None, 0, old_records);
+    let second = measure(state(), Some(&first), 1_000, old_records);
+    assert_eq!((kinds(&first), kinds(&second)), (Vec::new(), vec![ProblemKind::Stalled]));
+}
+
+#[test]
+fn one_deleted_offset_may_have_been_a_marker() {
+    let check = |start_offset| {
+        let reply = |query: &BacklogQuery| Some(Backlog { start_offset, ..backlog(query, None) });
+        kinds(&measure(billing(0, 0), None, 0, reply))
+    };
+    assert_eq!((check(5), check(6)), (Vec::new(), vec![ProblemKind::Deleted]));
+}
+
+#[test]
+fn total_lag_includes_partitions_without_a_commit_and_needs_every_leader() {
+    let total = |measurement: Measurement| measurement.total_lag(measurement.subscriptions.values().next().unwrap());
+    let partitions = healthy_image().topics().named("orders").unwrap().partition_count() as i128;
+    assert!(partitions > 1, "the topic should have a partition without a commit");
+    assert_eq!(total(measure(billing(0, 0), None, 0, old_records)), Some(10 * partitions - 4));
+    let all_but_one = |query: &BacklogQuery| old_records(query).filter(|_| query.partition != 1);
+    assert_eq!(total(measure(billing(0, 0), None, 0, all_but_one)), None);
+}
+
+#[test]
+fn the_limit_keeps_all_offsets_of_a_topic_or_none() {
+    let mut positions = vec![position("a", 0, 0, 0)];
+    positions.extend((0..MAX_POSITIONS as i32).map(|partition| position("b", partition, 0, 0)));
+    let measurement = measure(CoordinatorState { positions, ..Default::default() }, None, 0, old_records);
+    assert_eq!(measurement.subscriptions.len(), 1);
+}

@@ -1,0 +1,98 @@
+//! Lets a coordinator query partition leaders for the records that groups have not read (`admin/group_lag/`).
+
+use std::time::Duration;
+
+use tokio::task::coop::consume_budget;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Peers;
+use super::connections::parse_topic_id;
+use crate::base::ids::{NodeId, Offset, PartitionIndex};
+use crate::grpc::peer::{Backlog, BacklogQuery, BacklogsReply, BacklogsRequest, Blocker, RecordSearch};
+use crate::partition::{LogBounds, NextRecord, Partition};
+
+/// How long a coordinator waits for a leader. Prometheus abandons a scrape after 10 s by default.
+const BACKLOGS_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The reads of one request, and the time after which it waits for none. The next request continues each search where
+/// it has stopped, so neither a long log nor a slow disk delays the offsets of the other partitions.
+const MAX_READS: usize = 2_000;
+const MAX_READ_TIME: Duration = Duration::from_millis(300);
+
+/// The reads of one search, so that a long run of aborted records leaves reads for the other searches.
+const MAX_READS_PER_SEARCH: usize = 32;
+
+/// The reading that a request may still do.
+struct ReadBudget {
+    reads: usize,
+    deadline: Instant,
+}
+
+impl Peers<'_> {
+    /// Queries `leader`, which may be this broker. Returns `None` if it does not respond in time.
+    pub(crate) async fn fetch_backlogs(self, leader: NodeId, partitions: Vec<BacklogQuery>) -> Option<BacklogsReply> {
+        let request = BacklogsRequest { cluster_id: self.cluster_id_bytes(), partitions };
+        if leader == self.broker.node() {
+            return Some(self.describe_backlogs(request).await);
+        }
+        let call = self.call(leader, |mut client| async move { client.describe_backlogs(request).await });
+        timeout(BACKLOGS_TIMEOUT, call).await.ok()?
+    }
+
+    /// Handles the queries in their order, and omits the partitions that this broker does not lead.
+    pub(crate) async fn describe_backlogs(self, request: BacklogsRequest) -> BacklogsReply {
+        let mut budget = ReadBudget { reads: MAX_READS, deadline: Instant::now() + MAX_READ_TIME };
+        let mut partitions = Vec::new();
+        for query in request.partitions {
+            // A request may list very many partitions, so let the other tasks of this thread run in between.
+            consume_budget().await;
+            let Ok(topic) = parse_topic_id(&query.topic_id) else { continue };
+            let Ok(partition) = self.broker.partition(topic, PartitionIndex(query.partition)) else { continue };
+            let Ok(bounds) = partition.bounds() else { continue };
+
+            let mut searches = Vec::with_capacity(query.offsets.len());
+            for from in &query.offsets {
+                searches.push(search(&partition, &bounds, Offset(*from), &mut budget).await);
+            }
+            partitions.push(to_backlog(query, &bounds, searches));
+        }
+        BacklogsReply { partitions }
+    }
+}
+
+/// Looks for the first record at or after `from`, as far as the budget allows.
+async fn search(partition: &Partition, bounds: &LogBounds, from: Offset, budget: &mut ReadBudget) -> RecordSearch {
+    let mut next = from.max(bounds.start).min(bounds.high_watermark);
+    for _ in 0..MAX_READS_PER_SEARCH {
+        if next >= bounds.high_watermark || budget.reads == 0 || Instant::now() >= budget.deadline {
+            break;
+        }
+        budget.reads -= 1;
+        consume_budget().await;
+        let read = Box::pin(partition.find_next_record(next, bounds.last_stable));
+        match timeout_at(budget.deadline, read).await {
+            Ok(Ok(NextRecord::Found(offset, timestamp))) => {
+                return RecordSearch { offset: offset.0, timestamp_ms: Some(timestamp.0) };
+            }
+            Ok(Ok(NextRecord::NotBefore(offset))) if offset > next => next = offset,
+            _ => break,
+        }
+    }
+    RecordSearch { offset: next.0, timestamp_ms: None }
+}
+
+fn to_backlog(query: BacklogQuery, bounds: &LogBounds, searches: Vec<RecordSearch>) -> Backlog {
+    Backlog {
+        topic_id: query.topic_id,
+        partition: query.partition,
+        start_offset: bounds.start.0,
+        end_offset: bounds.high_watermark.0,
+        last_stable_offset: bounds.last_stable.0,
+        blocker: bounds.blocker.map(|(producer, idle_ms)| Blocker { producer_id: producer.0, idle_ms }),
+        retention_ms: bounds.retention.ms.unwrap_or(-1),
+        retention_bytes: bounds.retention.bytes.and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1),
+        expiring_by_time: bounds.expiring_by_time.0,
+        expiring_by_size: bounds.expiring_by_size.0,
+        searches,
+    }
+}

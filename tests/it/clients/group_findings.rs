@@ -1,0 +1,183 @@
+//! Causes each finding about groups, and runs the command that it suggests.
+
+use std::time::{Duration, SystemTime};
+
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::{Offset, TopicPartitionList};
+use serde_json::Value;
+
+use super::create_topic;
+use crate::cluster::Cluster;
+use crate::health::{dohle, json, json_at};
+use crate::process::{TIMEOUT, eventually, http_text, poll_until};
+
+const SETTINGS: [&str; 5] = [
+    "dohle.findings.group.stall.ms=1000",
+    "dohle.findings.transaction.ms=500",
+    "group.initial.rebalance.delay.ms=0",
+    "offsets.topic.num.partitions=3",
+    "transaction.state.log.num.partitions=3",
+];
+
+const MINUTE_MS: i64 = 60_000;
+
+#[test]
+fn each_group_finding_appears_and_its_command_helps() {
+    // With three nodes, a group, a transaction and a partition can each be on a different one.
+    let cluster = Cluster::start(3, &SETTINGS);
+    check_open_transaction(&cluster);
+    check_stalled_group(&cluster);
+    check_retention(&cluster);
+}
+
+fn check_open_transaction(cluster: &Cluster) {
+    create_topic(&cluster.client(), "ledger", (1, 3), &[]);
+    let mut config = cluster.client();
+    config.set("transactional.id", "ledger-writer").set("transaction.timeout.ms", "600000");
+    let writer: BaseProducer = config.create().unwrap();
+    writer.init_transactions(TIMEOUT).unwrap();
+    produce(&cluster.client().create().unwrap(), "ledger", 0, 1, now_ms());
+    writer.begin_transaction().unwrap();
+    produce(&writer, "ledger", 0, 3, now_ms());
+    let reports = consume(cluster, "reports", "ledger", 1);
+
+    let finding = wait_for_finding(cluster, "reports", "group_blocked", || poll(&reports));
+    assert_eq!(finding["command"], "dohle transaction abort ledger-writer");
+    let (_, explanation) = dohle(cluster, 2, "explain group reports");
+    assert!(explanation.contains("cannot read 3 records in ledger-0, because the transaction of ledger-writer"));
+    run_command(cluster, &finding, " --yes");
+
+    // The group's offset stays before the aborted records and their marker, which it can never receive.
+    let lag = || json(cluster, 1, "group describe reports")["lag"].clone();
+    poll_until("the marker is written", lag, |lag| *lag == 4);
+    wait_for_sample(cluster, r#"dohle_group_lag_seconds{consumergroup="reports",topic="ledger",partition="0"} 0"#);
+    wait_for_no_finding(cluster, "reports");
+}
+
+fn check_stalled_group(cluster: &Cluster) {
+    create_topic(&cluster.client(), "orders", (2, 3), &[]);
+    let producer: BaseProducer = cluster.client().create().unwrap();
+    produce(&producer, "orders", 0, 2, now_ms());
+    let billing = consume(cluster, "billing", "orders", 2);
+    produce(&producer, "orders", 0, 5, now_ms() - 10 * MINUTE_MS);
+    produce(&producer, "orders", 1, 20, now_ms());
+
+    // Like a consumer with auto-commit that hangs on a record, the group repeats its commit.
+    let finding = wait_for_finding(cluster, "billing", "group_stalled", || commit(&billing, "orders", &[2]));
+    let output = run_command(cluster, &finding, "");
+    assert!(output.contains("billing-client"), "the command should name the member: {output}");
+
+    // The second partition has no commit, but its records count.
+    assert_eq!(json(cluster, 1, "group describe billing")["lag"], 25);
+    assert_eq!(json(cluster, 2, "group list")[0]["topic_lags"]["orders"], 25);
+    wait_for_sample(cluster, r#"kafka_consumergroup_lag_sum{consumergroup="billing",topic="orders"} 25"#);
+    wait_for_sample(cluster, r#"dohle_group_lag_seconds{consumergroup="billing",topic="orders",partition="0"} 6"#);
+
+    commit(&billing, "orders", &[7, 20]);
+    wait_for_no_finding(cluster, "billing");
+}
+
+fn check_retention(cluster: &Cluster) {
+    create_topic(&cluster.client(), "clicks", (1, 3), &[("retention.ms", "3600000")]);
+    produce(&cluster.client().create().unwrap(), "clicks", 0, 10, now_ms() - 50 * MINUTE_MS);
+    json(cluster, 1, "group reset archive --topic clicks --to-earliest --execute --yes");
+
+    let finding = wait_for_finding(cluster, "archive", "group_records_expiring", || {});
+    assert_eq!(finding["command"], "dohle topic alter -c retention.ms=7200000 clicks");
+    run_command(cluster, &finding, "");
+    wait_for_no_finding(cluster, "archive");
+
+    json(cluster, 1, "topic trim clicks --before-offset 6 --yes");
+    let finding = wait_for_finding(cluster, "archive", "group_records_lost", || {});
+    run_command(cluster, &finding, " --yes");
+    wait_for_no_finding(cluster, "archive");
+    assert_eq!(json(cluster, 1, "group describe archive")["partitions"][0]["committed"], 6);
+}
+
+fn now_ms() -> i64 {
+    SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64
+}
+
+fn produce(producer: &BaseProducer, topic: &str, partition: i32, count: usize, timestamp_ms: i64) {
+    for _ in 0..count {
+        let record = BaseRecord::<(), _>::to(topic).partition(partition).payload("a record").timestamp(timestamp_ms);
+        producer.send(record).map_err(|(error, _)| error).unwrap();
+    }
+    producer.flush(TIMEOUT).unwrap();
+}
+
+/// Returns a `read_committed` member that has consumed and committed `count` records of the first partition.
+fn consume(cluster: &Cluster, group: &str, topic: &str, count: i64) -> BaseConsumer {
+    let mut config = cluster.client();
+    config.set("group.id", group).set("client.id", format!("{group}-client"));
+    config.set("auto.offset.reset", "earliest").set("enable.auto.commit", "false");
+    let consumer: BaseConsumer = config.set("isolation.level", "read_committed").create().unwrap();
+    consumer.subscribe(&[topic]).unwrap();
+    let mut read = 0;
+    let read_more = || {
+        read += i64::from(consumer.poll(Duration::from_millis(100)).is_some_and(|record| record.is_ok()));
+        read
+    };
+    poll_until("the group has read the records", read_more, |read| *read == count);
+    commit(&consumer, topic, &[count]);
+    consumer
+}
+
+fn poll(consumer: &BaseConsumer) {
+    let has_record = consumer.poll(Duration::ZERO).is_some_and(|record| record.is_ok());
+    assert!(!has_record, "the consumer should be blocked");
+}
+
+/// Commits one offset for each of the first partitions.
+fn commit(consumer: &BaseConsumer, topic: &str, offsets: &[i64]) {
+    let mut list = TopicPartitionList::new();
+    for (partition, offset) in (0..).zip(offsets) {
+        list.add_partition_offset(topic, partition, Offset::Offset(*offset)).unwrap();
+    }
+    eventually("the offsets are committed", || consumer.commit(&list, CommitMode::Sync));
+}
+
+/// Returns the findings about `group` in the output of a command.
+fn list_findings(cluster: &Cluster, command: &str, group: &str) -> Option<Vec<Value>> {
+    let output = json_at(cluster.admin(3), command);
+    let findings = output["findings"].as_array()?.iter();
+    Some(findings.filter(|finding| finding["subject"] == format!("group {group}")).cloned().collect())
+}
+
+/// Waits until `dohle status` and `dohle explain group` both show this finding, and no other about the group.
+fn wait_for_finding(cluster: &Cluster, group: &str, id: &str, before_each_poll: impl Fn()) -> Value {
+    let wait = |command: &str| {
+        let list = || {
+            before_each_poll();
+            list_findings(cluster, command, group).unwrap_or_default()
+        };
+        poll_until(&format!("`{command}` shows {id}"), list, |found| found.len() == 1 && found[0]["id"] == id).remove(0)
+    };
+    let in_status = wait("status");
+    let explained = wait(&format!("explain group {group}"));
+    assert_eq!(in_status["command"], explained["command"]);
+    explained
+}
+
+fn wait_for_no_finding(cluster: &Cluster, group: &str) {
+    let list = || list_findings(cluster, "status", group);
+    poll_until("the group has no findings", list, |found| found.as_ref().is_some_and(Vec::is_empty));
+}
+
+/// Runs the command of a finding, which must succeed, and returns its output.
+fn run_command(cluster: &Cluster, finding: &Value, flags: &str) -> String {
+    let arguments = finding["command"].as_str().unwrap().strip_prefix("dohle ").unwrap();
+    let (code, output) = dohle(cluster, 1, &format!("{arguments}{flags}"));
+    assert_eq!(code, Some(0), "{output}");
+    output
+}
+
+/// Waits until some node exports a sample that starts with `sample`.
+fn wait_for_sample(cluster: &Cluster, sample: &str) {
+    let scrape = || {
+        let text: String = (1..=3).map(|node| http_text(cluster.admin(node), "/metrics").unwrap().1).collect();
+        text.lines().filter(|line| line.contains("consumergroup=")).map(str::to_owned).collect::<Vec<_>>()
+    };
+    poll_until(sample, scrape, |lines| lines.iter().any(|line| line.starts_with(sample)));
+}
