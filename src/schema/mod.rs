@@ -147,13 +147,21 @@ impl Schema {
     }
 
     /// Converts JSON to a key or value that starts with the schema id `id`. `message` selects a message of a Protobuf
-    /// schema, and defaults to the first.
-    pub fn encode(&self, id: i32, json: &str, message: Option<&str>) -> Result<Vec<u8>, SchemaError> {
+    /// schema, and defaults to the first. The conversion is one operation of `budget`.
+    pub fn encode(
+        &self,
+        id: i32,
+        json: &str,
+        message: Option<&str>,
+        budget: &mut Budget,
+    ) -> Result<Vec<u8>, SchemaError> {
+        budget.start_operation();
+        budget.spend(1 + json.len() / JSON_BYTES_PER_STEP)?;
         let mut output = [&[SCHEMA_ID_MAGIC][..], &id.to_be_bytes()].concat();
         match &self.format {
-            Format::Avro(schema) => schema.encode(json, &mut output)?,
-            Format::Json(schema) => schema.encode(json, &mut output)?,
-            Format::Protobuf(schema) => schema.encode(json, message, &mut output)?,
+            Format::Avro(schema) => schema.encode(json, &mut output, budget)?,
+            Format::Json(schema) => schema.encode(json, &mut output, budget)?,
+            Format::Protobuf(schema) => schema.encode(json, message, &mut output, budget)?,
         }
         Ok(output)
     }

@@ -1,5 +1,6 @@
-//! Converts a record from Avro's binary encoding to its JSON encoding.
+//! Converts a record from Avro's binary encoding to its JSON encoding, with readable logical types.
 
+use super::logical::{LogicalType, RAW_KEY};
 use super::print::{write_float, write_key, write_separator, write_string};
 use super::{AvroSchema, Kind, TypeId, descend, describe_path};
 use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
@@ -8,11 +9,7 @@ use crate::schema::{Budget, SchemaError};
 impl AvroSchema {
     pub(in crate::schema) fn decode(&self, payload: &[u8], budget: &mut Budget) -> Result<String, SchemaError> {
         let mut decoder = Decoder { schema: self, input: payload, output: String::new(), budget, path: Vec::new() };
-        let result = match self.types[self.root].kind {
-            // Confluent's serializers write no length if the entire schema is `bytes`.
-            Kind::Bytes => decoder.decode_bytes(payload.len()),
-            _ => decoder.decode_value(self.root, 0),
-        };
+        let result = decoder.decode_value(self.root, 0);
         decoder.budget.spend_on_output(decoder.output.len());
         result.map_err(|error| SchemaError(format!("at {}, {error}", describe_path(&decoder.path))))?;
         if !decoder.input.is_empty() {
@@ -60,12 +57,36 @@ impl<'a> Decoder<'a> {
             }
             Kind::Array(items) => self.decode_blocks(*items, false, depth)?,
             Kind::Map(values) => self.decode_blocks(*values, true, depth)?,
-            kind => self.decode_scalar(kind)?,
+            _ => match self.schema.types[id].logical {
+                Some(logical) => self.decode_logical(id, logical)?,
+                None => self.decode_scalar(id)?,
+            },
         }
         self.check_size(0)
     }
 
-    fn decode_scalar(&mut self, kind: &Kind) -> Result<(), SchemaError> {
+    fn decode_logical(&mut self, id: TypeId, logical: LogicalType) -> Result<(), SchemaError> {
+        self.budget.spend(logical.cost())?;
+        let start = self.input;
+        let json = match self.schema.types[id].kind {
+            Kind::Int | Kind::Long => logical.format_number(self.read_long()?),
+            _ => logical.format_bytes(self.read_bytes(id)?),
+        };
+        if let Some(json) = json {
+            self.output.push_str(&json);
+            return Ok(());
+        }
+        self.input = start;
+        self.output.push('{');
+        write_key(&mut self.output, RAW_KEY);
+        self.decode_scalar(id)?;
+        self.output.push('}');
+        Ok(())
+    }
+
+    fn decode_scalar(&mut self, id: TypeId) -> Result<(), SchemaError> {
+        let schema = self.schema;
+        let kind = &schema.types[id].kind;
         match kind {
             Kind::Boolean => match self.read_array()? {
                 [0] => self.output.push_str("false"),
@@ -81,8 +102,7 @@ impl<'a> Decoder<'a> {
             }
             Kind::Float => self.read_array().map(|bytes| write_float(&mut self.output, f32::from_le_bytes(bytes)))?,
             Kind::Double => self.read_array().map(|bytes| write_float(&mut self.output, f64::from_le_bytes(bytes)))?,
-            Kind::Bytes => self.read_length().and_then(|length| self.decode_bytes(length))?,
-            Kind::Fixed(size) => self.decode_bytes(*size)?,
+            Kind::Bytes | Kind::Fixed(_) => self.decode_bytes(id)?,
             Kind::String => self.decode_string()?,
             Kind::Enum(enumeration) => {
                 let symbol = self.read_choice(&enumeration.symbols, "enum symbol")?;
@@ -128,10 +148,21 @@ impl<'a> Decoder<'a> {
     }
 
     /// Writes each byte as the character with the same code.
-    fn decode_bytes(&mut self, length: usize) -> Result<(), SchemaError> {
-        let text: String = self.read(length)?.iter().copied().map(char::from).collect();
+    fn decode_bytes(&mut self, id: TypeId) -> Result<(), SchemaError> {
+        let text: String = self.read_bytes(id)?.iter().copied().map(char::from).collect();
         write_string(&mut self.output, &text);
         self.check_size(0)
+    }
+
+    /// Reads the content of a `bytes`, a `fixed` or a `string`.
+    fn read_bytes(&mut self, id: TypeId) -> Result<&'a [u8], SchemaError> {
+        let length = match self.schema.types[id].kind {
+            Kind::Fixed(size) => size,
+            // Confluent's serializers write no length if the entire schema is `bytes`.
+            Kind::Bytes if id == self.schema.root => self.input.len(),
+            _ => self.read_length()?,
+        };
+        self.read(length)
     }
 
     fn read_choice<'b, T>(&mut self, choices: &'b [T], noun: &str) -> Result<&'b T, SchemaError> {

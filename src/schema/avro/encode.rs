@@ -3,21 +3,26 @@
 //! Avro's JSON encoding names the branch of a union, as in `{"string": "a"}`. People rarely write that, so the plain
 //! value is accepted too if it matches exactly one branch.
 
+use super::logical::{LogicalType, RAW_KEY, Refusal, Stored};
 use super::{AvroSchema, Kind, Record, TypeId, descend, describe_path, spend_on_text};
 use crate::schema::json::Json;
 use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
 use crate::schema::{Budget, SchemaError};
 
 impl AvroSchema {
-    pub(in crate::schema) fn encode(&self, json: &str, output: &mut Vec<u8>) -> Result<(), SchemaError> {
+    pub(in crate::schema) fn encode(
+        &self,
+        json: &str,
+        output: &mut Vec<u8>,
+        budget: &mut Budget,
+    ) -> Result<(), SchemaError> {
         let value = Json::parse(json)?;
-        let mut encoder =
-            Encoder { schema: self, output, budget: Budget::default(), in_default: false, path: Vec::new() };
+        let mut encoder = Encoder { schema: self, output, budget, in_default: false, path: Vec::new() };
         let problem = match encoder.encode_value(self.root, &value, 0) {
             Ok(()) => return Ok(()),
             Err(EncodeError::Limit(error)) => error.0,
             Err(EncodeError::Mismatch(id)) => format!("expected a value of type {}", encoder.describe(id)),
-            Err(EncodeError::Other(problem)) => problem.to_owned(),
+            Err(EncodeError::Other(problem) | EncodeError::Inexact(problem)) => problem.to_owned(),
         };
         let source = if encoder.in_default { " (in a default of the schema)" } else { "" };
         Err(SchemaError(format!("at {}, {problem}{source}", describe_path(&encoder.path))))
@@ -27,9 +32,13 @@ impl AvroSchema {
 /// Trying the branches of a union discards many errors, so only those that end the conversion contain a `String`.
 enum EncodeError {
     Mismatch(TypeId),
+    /// The value has the form of a logical type, but cannot be stored exactly.
+    Inexact(&'static str),
     Other(&'static str),
     Limit(SchemaError),
 }
+
+const AMBIGUOUS: EncodeError = EncodeError::Other("the value matches several branches; write {\"TYPE\": VALUE}");
 
 impl From<SchemaError> for EncodeError {
     fn from(error: SchemaError) -> Self {
@@ -40,7 +49,7 @@ impl From<SchemaError> for EncodeError {
 struct Encoder<'a> {
     schema: &'a AvroSchema,
     output: &'a mut Vec<u8>,
-    budget: Budget,
+    budget: &'a mut Budget,
     /// Set inside a field's default, where a union has a plain value for the first branch that matches.
     in_default: bool,
     /// The names of the enclosing fields. After an error, they lead to the value that caused it.
@@ -50,7 +59,7 @@ struct Encoder<'a> {
 impl<'a> Encoder<'a> {
     fn encode_value(&mut self, id: TypeId, value: &'a Json, depth: usize) -> Result<(), EncodeError> {
         let depth = descend(depth)?;
-        spend_on_text(&mut self.budget, value.as_str().unwrap_or_default())?;
+        spend_on_text(self.budget, value.as_str().unwrap_or_default())?;
         match (&self.schema.types[id].kind, value) {
             (Kind::Union(branches), _) => self.encode_union(id, branches, value, depth)?,
             (Kind::Record(record), Json::Object(members)) => self.encode_record(record, members, depth)?,
@@ -62,16 +71,51 @@ impl<'a> Encoder<'a> {
             (Kind::Map(element), Json::Object(members)) => {
                 self.write_count(members.len());
                 for (key, value) in members {
-                    spend_on_text(&mut self.budget, key)?;
+                    spend_on_text(self.budget, key)?;
                     self.write_bytes(key.as_bytes());
                     self.encode_value(*element, value, depth)?;
                 }
                 self.output.extend((!members.is_empty()).then_some(0));
             }
-            _ => self.encode_scalar(id, value).ok_or(EncodeError::Mismatch(id))?,
+            // A default is in Avro's own JSON encoding, which ignores logical types.
+            _ => match self.schema.types[id].logical.filter(|_| !self.in_default) {
+                Some(logical) => self.encode_logical(id, logical, value)?,
+                None => self.encode_scalar(id, value).ok_or(EncodeError::Mismatch(id))?,
+            },
         }
         if self.output.len() > MAX_DECODED_RECORD_BYTES {
             return Err(SchemaError(format!("the record exceeds the limit of {MAX_DECODED_RECORD_BYTES} bytes")).into());
+        }
+        Ok(())
+    }
+
+    fn encode_logical(&mut self, id: TypeId, logical: LogicalType, value: &Json) -> Result<(), EncodeError> {
+        if let Json::Object(members) = value
+            && let [(key, raw)] = members.as_slice()
+            && key == RAW_KEY
+        {
+            spend_on_text(self.budget, raw.as_str().unwrap_or_default())?;
+            return self.encode_scalar(id, raw).ok_or(EncodeError::Mismatch(id));
+        }
+
+        // A decimal with a size has its text one level down, where the caller has not charged for it.
+        if let Json::Object(members) = value {
+            for (_, member) in members {
+                spend_on_text(self.budget, member.as_str().unwrap_or_default())?;
+            }
+        }
+        self.budget.spend(logical.cost())?;
+        let has_length = match self.schema.types[id].kind {
+            Kind::Bytes => id != self.schema.root,
+            Kind::String => true,
+            _ => false,
+        };
+        match logical.parse(value) {
+            Ok(Stored::Number(number)) => self.write_long(number),
+            Ok(Stored::Bytes(bytes)) if has_length => self.write_bytes(&bytes),
+            Ok(Stored::Bytes(bytes)) => self.output.extend(bytes),
+            Err(Refusal::WrongForm) => return Err(EncodeError::Other(logical.expected())),
+            Err(Refusal::Inexact(problem)) => return Err(EncodeError::Inexact(problem)),
         }
         Ok(())
     }
@@ -108,7 +152,7 @@ impl<'a> Encoder<'a> {
         self.budget.spend(record.fields.len() / 16)?;
         let mut values = vec![None; record.fields.len()];
         for (name, value) in members {
-            spend_on_text(&mut self.budget, name)?;
+            spend_on_text(self.budget, name)?;
             if let Some(&position) = record.positions.get(name) {
                 values[position] = Some(value);
             } else if !self.in_default {
@@ -145,20 +189,23 @@ impl<'a> Encoder<'a> {
         let in_default = self.in_default;
         let mut encoding = None;
         let mut failure = None;
+        let mut is_inexact = false;
         for (index, &branch) in branches.iter().enumerate() {
             self.write_count(index);
             match self.encode_value(branch, value, depth) {
                 Ok(()) if in_default => return Ok(()),
-                Ok(()) if encoding.is_some() => {
-                    return Err(EncodeError::Other("the value matches several branches; write {\"TYPE\": VALUE}"));
-                }
+                Ok(()) if encoding.is_some() => return Err(AMBIGUOUS),
                 Ok(()) => encoding = Some(self.output.split_off(start)),
                 Err(error @ EncodeError::Limit(_)) => return Err(error),
-                // An error inside a branch says more than the list of branches would.
-                Err(error) if failure.is_none() && self.path.len() > path_length => {
-                    failure = Some((error, self.path.split_off(path_length), self.in_default));
+                Err(error) => {
+                    is_inexact |= matches!(error, EncodeError::Inexact(_));
+
+                    // An error inside a branch, or about a logical type, says more than the list of branches would.
+                    let is_specific = self.path.len() > path_length || !matches!(error, EncodeError::Mismatch(_));
+                    if failure.is_none() && is_specific {
+                        failure = Some((error, self.path.split_off(path_length), self.in_default));
+                    }
                 }
-                Err(_) => {}
             }
             self.output.truncate(start);
             self.path.truncate(path_length);
@@ -171,6 +218,11 @@ impl<'a> Encoder<'a> {
             self.in_default = in_default;
             return Err(error);
         };
+
+        // A decimal with one digit too many must not silently become a string.
+        if is_inexact {
+            return Err(AMBIGUOUS);
+        }
         self.output.extend(encoding);
         Ok(())
     }
@@ -187,7 +239,7 @@ impl<'a> Encoder<'a> {
         let Json::Object(members) = value else { return Ok(None) };
         let [(label, value)] = members.as_slice() else { return Ok(None) };
         for (index, &branch) in branches.iter().enumerate() {
-            spend_on_text(&mut self.budget, label)?;
+            spend_on_text(self.budget, label)?;
             if self.schema.label_parts(branch).into_iter().try_fold(label.as_str(), str::strip_prefix) == Some("") {
                 return Ok(Some((index, value)));
             }

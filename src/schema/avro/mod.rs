@@ -9,6 +9,7 @@
 mod compatibility;
 mod decode;
 mod encode;
+mod logical;
 mod parse;
 mod print;
 #[cfg(test)]
@@ -19,6 +20,7 @@ use std::collections::BTreeMap;
 use super::json::Json;
 use super::{Budget, SchemaError};
 use crate::schema::limits::MAX_SCHEMA_DEPTH;
+use logical::LogicalType;
 
 /// An index into [`AvroSchema::types`].
 type TypeId = usize;
@@ -29,7 +31,7 @@ type NamespaceId = usize;
 /// The id of the empty namespace.
 const NO_NAMESPACE: NamespaceId = 0;
 
-/// The members of a JSON object that Avro does not interpret, such as `logicalType`.
+/// The members of a JSON object that do not affect the binary encoding, such as `logicalType`.
 type Properties = Vec<(String, Json)>;
 
 /// A valid Avro schema, including the types of the schemas that it references.
@@ -50,6 +52,7 @@ struct Type {
     aliases: Vec<Name>,
     doc: Option<String>,
     properties: Properties,
+    logical: Option<LogicalType>,
 }
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Number;
 
+use super::logical::LogicalType;
 use super::{
     AvroSchema, Enum, Field, Kind, NO_NAMESPACE, Name, NamespaceId, Properties, Record, Type, TypeId, abbreviate,
     descend,
@@ -81,7 +82,9 @@ impl Parser {
                 None => return Ok(self.resolve(keyword, namespace)),
             },
         };
-        Ok(self.add(Type { kind, properties: properties(json, &TYPE_KEYS), ..Type::default() }))
+        let properties = properties(json, &TYPE_KEYS);
+        let logical = LogicalType::find(&kind, &properties);
+        Ok(self.add(Type { kind, properties, logical, ..Type::default() }))
     }
 
     fn parse_union(&mut self, items: &[Json], namespace: NamespaceId, depth: usize) -> Result<TypeId, SchemaError> {
@@ -132,7 +135,8 @@ impl Parser {
         let mut properties = properties(json, &TYPE_KEYS);
         properties.retain(|(key, _)| keyword != "enum" || key != "default");
         let doc = optional_text(json, "doc").map(str::to_owned);
-        self.schema.types[id] = Type { kind, name: Some(name), aliases, doc, properties };
+        let logical = LogicalType::find(&kind, &properties);
+        self.schema.types[id] = Type { kind, name: Some(name), aliases, doc, properties, logical };
         Ok(id)
     }
 

@@ -33,7 +33,7 @@ fn list(count: usize, item: impl Fn(usize) -> String) -> String {
 
 fn encode(schema: &AvroSchema, value: &str) -> Result<Vec<u8>, SchemaError> {
     let mut output = Vec::new();
-    schema.encode(&json(value), &mut output).map(|()| output)
+    schema.encode(&json(value), &mut output, &mut Budget::default()).map(|()| output)
 }
 
 fn reasons(reader: &str, writer: &str) -> Result<Vec<String>, SchemaError> {
@@ -213,7 +213,7 @@ fn random_values_survive_a_round_trip_and_corrupt_ones_decode_to_json_or_fail() 
         let position = rng.below(bytes.len());
         bytes[position] = rng.next_u64() as u8;
         if let Ok(text) = schema.decode(&bytes, &mut Budget::default()) {
-            schema.encode(&text, &mut Vec::new()).expect(&text);
+            schema.encode(&text, &mut Vec::new(), &mut Budget::default()).expect(&text);
         }
     }
 }

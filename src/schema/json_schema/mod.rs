@@ -70,12 +70,12 @@ impl JsonSchema {
     }
 
     /// Validates a document, and appends it to `output`.
-    pub(super) fn encode(&self, json: &str, output: &mut Vec<u8>) -> Result<(), SchemaError> {
+    pub(super) fn encode(&self, json: &str, output: &mut Vec<u8>, budget: &mut Budget) -> Result<(), SchemaError> {
         if self.model.dynamic_source.is_some() {
             return Err(SchemaError("validation does not support dynamic references with several targets".to_owned()));
         }
         let line = Self::decode(json.as_bytes())?;
-        Validator::new(&mut Budget::default()).validate(self.model.root(), &Json::parse(json)?)?;
+        Validator::new(budget).validate(self.model.root(), &Json::parse(json)?)?;
         output.extend_from_slice(line.as_bytes());
         Ok(())
     }

@@ -13,7 +13,8 @@ fn parse(text: &str) -> Result<JsonSchema, SchemaError> {
 }
 
 fn validate(schema: &JsonSchema, document: &str) -> String {
-    schema.encode(&document.replace('\'', "\""), &mut Vec::new()).err().map(|error| error.0).unwrap_or_default()
+    let result = schema.encode(&document.replace('\'', "\""), &mut Vec::new(), &mut Budget::default());
+    result.err().map(|error| error.0).unwrap_or_default()
 }
 
 fn rules(reader: &JsonSchema, writer: &JsonSchema) -> String {
@@ -49,7 +50,7 @@ fn prints_and_converts_without_changing_values() {
     let (document, line) = ("{\"a \\\" \\\\\" :\n [1.10, 1e2]}", r#"{"a \" \\":[1.10,1e2]}"#);
     assert_eq!(JsonSchema::decode(document.as_bytes()).unwrap(), line);
     let mut output = vec![b'x'];
-    schema.encode(document, &mut output).unwrap();
+    schema.encode(document, &mut output, &mut Budget::default()).unwrap();
     assert_eq!(output[1..], *line.as_bytes());
     for payload in [&b"1 2"[..], b"", b"\"\xff\"", &[b'['; 100_000]] {
         assert!(JsonSchema::decode(payload).is_err());

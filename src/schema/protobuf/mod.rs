@@ -88,8 +88,14 @@ impl ProtobufSchema {
         records::decode(&self.file, payload, budget)
     }
 
-    pub(super) fn encode(&self, json: &str, message: Option<&str>, output: &mut Vec<u8>) -> Result<()> {
-        records::encode(&self.file, json, message, output)
+    pub(super) fn encode(
+        &self,
+        json: &str,
+        message: Option<&str>,
+        output: &mut Vec<u8>,
+        budget: &mut Budget,
+    ) -> Result<()> {
+        records::encode(&self.file, json, message, output, budget)
     }
 }
 

@@ -14,6 +14,9 @@ use super::compatibility::local_name;
 use super::{Budget, Result, bounds, ensure, invalid};
 use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
 
+/// Maximum nesting of the JSON of a record. The deserializer needs several large stack frames for each level.
+const MAX_JSON_NESTING: usize = 64;
+
 pub(super) fn decode(file: &FileDescriptor, mut payload: &[u8], budget: &mut Budget) -> Result<String> {
     let message = read_path(file, &mut payload).ok_or_else(|| invalid("the record's message index is invalid"))?;
     let message = decode_message(message, payload, 0, budget)?;
@@ -83,7 +86,14 @@ impl io::Write for BoundedOutput {
 }
 
 /// `name` selects a message, with or without its package.
-pub(super) fn encode(file: &FileDescriptor, json: &str, name: Option<&str>, output: &mut Vec<u8>) -> Result<()> {
+pub(super) fn encode(
+    file: &FileDescriptor,
+    json: &str,
+    name: Option<&str>,
+    output: &mut Vec<u8>,
+    budget: &mut Budget,
+) -> Result<()> {
+    charge_for_json(file, json, budget)?;
     let mut messages = file.parent_pool().all_messages().filter(|it| it.parent_file() == *file && !it.is_map_entry());
     let message = messages.find(|it| name.is_none_or(|name| name == it.full_name() || name == local_name(it)));
     let message = message.ok_or_else(|| match name {
@@ -103,6 +113,33 @@ pub(super) fn encode(file: &FileDescriptor, json: &str, name: Option<&str>, outp
     deserializer.end().map_err(invalid)?;
     check_required_fields(&value)?;
     value.encode(output).map_err(invalid)
+}
+
+/// Charges for converting `json` before `prost-reflect` sees it. For each value, the conversion may visit all fields of
+/// its message, and each enclosing message measures the value again.
+fn charge_for_json(file: &FileDescriptor, json: &str, budget: &mut Budget) -> Result<()> {
+    let mut max_fields = 0;
+    for message in file.parent_pool().all_messages() {
+        budget.spend(1)?;
+        max_fields = max_fields.max(message.fields().len());
+    }
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut is_escaped = false;
+    for byte in json.bytes() {
+        in_string ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        match byte {
+            _ if in_string => continue,
+            b'{' | b'[' => depth += 1,
+            b'}' | b']' => depth = depth.saturating_sub(1),
+            b',' => {}
+            _ => continue,
+        }
+        ensure(depth <= MAX_JSON_NESTING, || bounds::too_deep(MAX_JSON_NESTING))?;
+        budget.spend((depth + max_fields) / 16)?;
+    }
+    Ok(())
 }
 
 /// Adds the last field name before the position of an error, because `prost-reflect` reports only the position.

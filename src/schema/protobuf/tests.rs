@@ -227,11 +227,12 @@ fn records_round_trip_with_their_message_index() {
         [(None, r#"{"a":5}"#, &[0, 8, 5][..]), (Some("B.D"), r#"{"d":"x"}"#, &[4, 2, 2, 10, 1, b'x'])]
     {
         let mut record = Vec::new();
-        schema.encode(json, name, &mut record).unwrap();
+        schema.encode(json, name, &mut record, &mut Budget::default()).unwrap();
         assert_eq!((&record[..], schema.decode(&record, &mut Budget::default()).unwrap().as_str()), (expected, json));
     }
     assert!(schema.decode(&[2, 4], &mut Budget::default()).is_err());
-    assert!(parse("message A { required int32 a = 1; }").encode("{}", None, &mut Vec::new()).is_err());
+    let required = parse("message A { required int32 a = 1; }");
+    assert!(required.encode("{}", None, &mut Vec::new(), &mut Budget::default()).is_err());
 }
 
 /// Encodes a length-delimited field.
@@ -257,8 +258,20 @@ fn decoding_is_bounded() {
             .0
             .contains("steps")
     );
-    let json = format!("{}{{}}{}", r#"{"b":{"@type":"type.googleapis.com/A","a":["#.repeat(41), "]}}".repeat(41));
-    schema.encode(&json, None, &mut Vec::new()).unwrap();
+}
+
+/// Runs on a test thread, whose stack has the size of a worker's.
+#[test]
+fn encoding_is_bounded() {
+    let fields: String = (3..1_000).map(|number| format!("int32 f{number} = {number};")).collect();
+    let own_fields = "repeated A a = 1; google.protobuf.Any b = 2;";
+    let schema = proto3(&format!("import 'google/protobuf/any.proto'; message A {{ {own_fields} {fields} }}"));
+    let encode = |json: String| schema.encode(&json, None, &mut Vec::new(), &mut Budget::default());
+    let any = r#""b":{"@type":"type.googleapis.com/A","#;
+    let nest = |levels: usize| format!("{{{}\"f3\":1{}", any.repeat(levels - 1), "}".repeat(levels));
+    encode(nest(64)).unwrap();
+    assert!(encode(nest(65)).unwrap_err().0.contains("64"));
+    assert!(encode(format!("{{\"a\":[{}{{}}]}}", "{},".repeat(100_000))).unwrap_err().0.contains("steps"));
 }
 
 #[test]
