@@ -62,29 +62,13 @@ pub(super) struct FetchedBatches {
 }
 
 impl Fetched for FetchedBatches {
+    /// Keeps the batches before a corrupt one. The next fetch then starts at that batch, and fails.
     fn decode(partition: &TopicPartition, from: Offset, part: &PartitionData) -> Result<Self, ClientError> {
-        let aborted = part.aborted_transactions.iter().flatten().map(|it| (it.first_offset, it.producer_id));
-        let mut upcoming: BTreeSet<_> = aborted.collect();
-        let mut aborting = BTreeSet::new();
-        let mut batches = VecDeque::new();
-        let mut next = from;
-        let mut bytes = part.records.as_ref().map(Records::bytes).cloned().unwrap_or_default();
-        while let Some(batch) = next_batch(&mut bytes).map_err(|error| ClientError::Record(next, error))? {
-            let header = *batch.header();
-            batch.verify().map_err(|error| ClientError::Record(header.base_offset, error))?;
-            next = next.max(header.next_offset());
-            while upcoming.first().is_some_and(|(first_offset, _)| *first_offset <= header.last_offset().0) {
-                aborting.extend(upcoming.pop_first().map(|(_, producer)| producer));
-            }
-            if EndTxnMarker::from_batch(&batch).is_some_and(|marker| marker.outcome == TxnOutcome::Abort) {
-                aborting.remove(&header.producer_id.0);
-            }
-            let is_aborted = header.attributes.is_transactional() && aborting.contains(&header.producer_id.0);
-            if !header.attributes.is_control() && !is_aborted {
-                batches.push_back(batch);
-            }
+        let mut fetched = Self::new(partition, from);
+        match fetched.add_batches(part) {
+            Err(error) if fetched.is_empty() => Err(error),
+            _ => Ok(fetched),
         }
-        Ok(Self { partition: partition.clone(), from, next, batches, current: None })
     }
 
     fn next_offset(&self) -> Offset {
@@ -97,12 +81,42 @@ impl Fetched for FetchedBatches {
 }
 
 impl FetchedBatches {
+    pub(super) fn new(partition: &TopicPartition, from: Offset) -> Self {
+        Self { partition: partition.clone(), from, next: from, batches: VecDeque::new(), current: None }
+    }
+
+    /// Adds the batches of a response, up to the first that is corrupt.
+    pub(super) fn add_batches(&mut self, part: &PartitionData) -> Result<(), ClientError> {
+        let aborted = part.aborted_transactions.iter().flatten().map(|it| (it.first_offset, it.producer_id));
+        let mut upcoming: BTreeSet<_> = aborted.collect();
+        let mut aborting = BTreeSet::new();
+        let mut bytes = part.records.as_ref().map(Records::bytes).cloned().unwrap_or_default();
+        let corrupt = |offset, error| ClientError::undecodable(&self.partition, offset, error);
+        while let Some(batch) = next_batch(&mut bytes).map_err(|error| corrupt(self.next, error))? {
+            let header = *batch.header();
+            batch.verify().map_err(|error| corrupt(header.base_offset, error))?;
+            self.next = self.next.max(header.next_offset());
+            while upcoming.first().is_some_and(|(first_offset, _)| *first_offset <= header.last_offset().0) {
+                aborting.extend(upcoming.pop_first().map(|(_, producer)| producer));
+            }
+            if EndTxnMarker::from_batch(&batch).is_some_and(|marker| marker.outcome == TxnOutcome::Abort) {
+                aborting.remove(&header.producer_id.0);
+            }
+            let is_aborted = header.attributes.is_transactional() && aborting.contains(&header.producer_id.0);
+            if !header.attributes.is_control() && !is_aborted {
+                self.batches.push_back(batch);
+            }
+        }
+        Ok(())
+    }
+
     /// Returns the next record at or after the fetch offset.
     pub(super) fn next_record(&mut self) -> Result<Option<ConsumedRecord>, ClientError> {
+        let corrupt = |offset, error| ClientError::undecodable(&self.partition, offset, error);
         loop {
             if let Some((batch, records)) = &mut self.current {
                 for record in records {
-                    let record = record.map_err(|error| ClientError::Record(batch.header().base_offset, error))?;
+                    let record = record.map_err(|error| corrupt(batch.header().base_offset, error))?;
                     if record.offset >= self.from {
                         let has_append_time = batch.header().attributes.has_append_time();
                         return Ok(Some(ConsumedRecord { record, has_append_time }));
@@ -112,7 +126,7 @@ impl FetchedBatches {
             self.current = None;
             let Some(batch) = self.batches.pop_front() else { return Ok(None) };
             let records = batch.decode_records(MAX_READER_BATCH_BYTES);
-            let records = records.map_err(|error| ClientError::Record(batch.header().base_offset, error))?;
+            let records = records.map_err(|error| corrupt(batch.header().base_offset, error))?;
             self.current = Some((batch, records));
         }
     }
@@ -159,7 +173,8 @@ mod tests {
         }
         let part = PartitionData { records: Some(Bytes::from(bytes).into()), ..Default::default() };
         let partition = TopicPartition::new(&"orders".into(), PartitionIndex(0));
-        let decoded = FetchedBatches::decode(&partition, Offset(0), &part);
-        assert!(matches!(decoded, Err(ClientError::Record(Offset(1), _))));
+        assert_eq!(FetchedBatches::decode(&partition, Offset(0), &part).unwrap().next_offset(), Offset(1));
+        let error = FetchedBatches::decode(&partition, Offset(1), &part).err().unwrap();
+        assert!(error.to_string().starts_with("failed to decode the batch at offset 1 of orders-0"), "{error}");
     }
 }

@@ -14,6 +14,7 @@
 //! `TopicReader`, which fetches through this consumer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,6 +28,7 @@ use super::pool::ConnectionPool;
 use super::{BrokerConnection, ClientError, KafkaCluster, TopicPartition, backoff};
 use crate::base::executor::{BoxFuture, Task};
 use crate::base::ids::{NodeId, Offset};
+use crate::base::sync::Mutex;
 use crate::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
 use crate::kafka_wire::{ErrorCode, Records, Text};
 use crate::record::{Batch, BatchHeader, Record, RecordError};
@@ -89,7 +91,17 @@ impl Fetched for FetchedRecords {
 /// A consumer of manually assigned partitions. Dropping it stops the fetching.
 pub struct Consumer<T = FetchedRecords> {
     fetched: mpsc::Receiver<Result<T, ClientError>>,
+    status: Arc<Mutex<FetchStatus>>,
     _fetcher: Task,
+}
+
+/// The state that a consumer shares with its fetcher.
+#[derive(Default)]
+struct FetchStatus {
+    /// The last error of each partition that the fetcher is retrying.
+    failures: BTreeMap<TopicPartition, ClientError>,
+    /// The partitions that the fetcher has yet to drop.
+    stopped: Vec<TopicPartition>,
 }
 
 impl Consumer {
@@ -111,7 +123,19 @@ impl<T> Consumer<T> {
     {
         let (out, fetched) = mpsc::channel(capacity);
         let fetcher = Fetcher::new(cluster.clone(), from, is_read_committed, out);
-        Self { fetched, _fetcher: cluster.runtime().executor.spawn("client.consumer", Box::pin(fetcher.run())) }
+        let status = Arc::clone(&fetcher.status);
+        let task = cluster.runtime().executor.spawn("client.consumer", Box::pin(fetcher.run()));
+        Self { fetched, status, _fetcher: task }
+    }
+
+    /// Returns the error that the consumer is retrying for a partition, if there is one.
+    pub(super) fn failure(&self, partition: &TopicPartition) -> Option<ClientError> {
+        self.status.lock().failures.get(partition).cloned()
+    }
+
+    /// Stops fetching a partition. Records that were already fetched are still returned.
+    pub(super) fn stop(&self, partition: TopicPartition) {
+        self.status.lock().stopped.push(partition);
     }
 
     /// Returns the next records from any partition. If a partition returns an error, the consumer stops reading that
@@ -126,6 +150,7 @@ struct Fetcher<T> {
     is_read_committed: bool,
     positions: BTreeMap<TopicPartition, FetchPosition>,
     out: mpsc::Sender<Result<T, ClientError>>,
+    status: Arc<Mutex<FetchStatus>>,
     pool: ConnectionPool,
     events: FuturesUnordered<BoxFuture<'static, FetcherEvent>>,
     is_refreshing: bool,
@@ -164,6 +189,7 @@ impl<T: Fetched> Fetcher<T> {
             is_read_committed,
             positions: from.into_iter().map(|(partition, next)| (partition, position(next))).collect(),
             out,
+            status: Arc::default(),
             pool: ConnectionPool::default(),
             events: FuturesUnordered::new(),
             is_refreshing: false,
@@ -182,6 +208,10 @@ impl<T: Fetched> Fetcher<T> {
                 Some(event) = self.events.next(), if !self.events.is_empty() => self.on_event(event).await,
                 () = sleep(TICK), if has_idle => {}
             }
+            let stopped = std::mem::take(&mut self.status.lock().stopped);
+            for partition in stopped {
+                self.positions.remove(&partition);
+            }
         }
     }
 
@@ -192,7 +222,13 @@ impl<T: Fetched> Fetcher<T> {
                 self.is_refreshing = false;
                 self.refresh_at = now + REFRESH_BACKOFF;
             }
-            FetcherEvent::Connected { node, result } => self.pool.on_connected(node, result, now),
+            FetcherEvent::Connected { node, result } => {
+                if let Err(error) = &result {
+                    let is_led = |it: &&TopicPartition| self.cluster.leader(it).is_some_and(|it| it.node == node);
+                    self.positions.keys().filter(is_led).for_each(|it| self.note_failure(it, error.clone()));
+                }
+                self.pool.on_connected(node, result, now);
+            }
             FetcherEvent::Response { node, partitions, result } => {
                 self.pool.on_response(node);
                 self.on_response(partitions, result, now).await;
@@ -207,7 +243,10 @@ impl<T: Fetched> Fetcher<T> {
         for (partition, _) in self.positions.iter().filter(|(_, position)| position.is_due(now)) {
             match self.cluster.leader(partition) {
                 Some(leader) => requests.entry(leader.node).or_default().push(partition.clone()),
-                None => self.should_refresh = true,
+                None => {
+                    self.note_failure(partition, ClientError::NoLeader(partition.to_string()));
+                    self.should_refresh = true;
+                }
             }
         }
         for (node, partitions) in requests {
@@ -219,6 +258,10 @@ impl<T: Fetched> Fetcher<T> {
         if self.should_refresh && !self.is_refreshing && self.refresh_at <= now {
             self.refresh();
         }
+    }
+
+    fn note_failure(&self, partition: &TopicPartition, error: ClientError) {
+        self.status.lock().failures.insert(partition.clone(), error);
     }
 
     fn dial(&mut self, node: NodeId, now: Instant) {
@@ -291,6 +334,7 @@ impl<T: Fetched> Fetcher<T> {
             position.is_in_flight = false;
             match outcome {
                 Ok(fetched) => {
+                    self.status.lock().failures.remove(&partition);
                     position.failures = 0;
                     if fetched.next_offset() > position.next {
                         position.last_served = self.finished_fetches;
@@ -304,6 +348,7 @@ impl<T: Fetched> Fetcher<T> {
                     position.failures += 1;
                     position.retry_at = Some(now + backoff(position.failures));
                     self.should_refresh = true;
+                    self.note_failure(&partition, error);
                 }
                 Err(error) => {
                     self.positions.remove(&partition);
@@ -370,11 +415,12 @@ fn decode_records(
     let high_watermark = Offset(part.high_watermark);
     let mut fetched = FetchedRecords { partition: partition.clone(), records: Vec::new(), next: from, high_watermark };
     let mut bytes = part.records.as_ref().map(Records::bytes).cloned().unwrap_or_default();
-    while let Some(batch) = next_batch(&mut bytes).map_err(|error| ClientError::Record(fetched.next, error))? {
+    let corrupt = |offset, error| ClientError::undecodable(partition, offset, error);
+    while let Some(batch) = next_batch(&mut bytes).map_err(|error| corrupt(fetched.next, error))? {
         let is_new = |record: &Record| record.offset >= from;
         if !batch.header().attributes.is_control() {
             let records = batch.verify().and_then(|()| batch.records()?.collect::<Result<Vec<_>, _>>());
-            let records = records.map_err(|error| ClientError::Record(batch.header().base_offset, error))?;
+            let records = records.map_err(|error| corrupt(batch.header().base_offset, error))?;
             fetched.records.extend(records.into_iter().filter(is_new));
         }
         fetched.next = fetched.next.max(batch.header().next_offset());

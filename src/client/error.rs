@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::metadata::TopicPartition;
 use crate::base::error::HintedError;
 use crate::base::ids::Offset;
 use crate::kafka_wire::{ApiKey, ErrorCode};
@@ -39,8 +40,8 @@ pub enum ClientError {
     NoResponse,
     #[error("the producer's buffer is full")]
     BufferFull,
-    #[error("failed to decode the records at offset {0}: {1}")]
-    Record(Offset, RecordError),
+    #[error("failed to decode the batch at offset {1} of {0}: {2}")]
+    Record(Box<TopicPartition>, Offset, RecordError),
     #[error("the client has been closed")]
     Closed,
 }
@@ -50,6 +51,11 @@ impl ClientError {
     pub(super) fn rejected(resource: impl ToString, code: ErrorCode, message: Option<&str>) -> Self {
         let message = message.unwrap_or_else(|| code.message()).to_owned();
         Self::Rejected { resource: resource.to_string(), code, message }
+    }
+
+    /// Creates the error for a batch that is corrupt or too large.
+    pub(super) fn undecodable(partition: &TopicPartition, offset: Offset, error: RecordError) -> Self {
+        Self::Record(Box::new(partition.clone()), offset, error)
     }
 
     /// Returns whether the same request may succeed later or on another broker.

@@ -59,8 +59,11 @@ pub(crate) use batches::ReaderWorkers;
 
 mod membership;
 
+mod outages;
+pub(crate) use outages::Outage;
+
 mod reader;
-pub(crate) use reader::{ReadOptions, RecordChunk, StartPosition, TopicReader};
+pub(crate) use reader::{EndPosition, ReadOptions, ReaderEvent, RecordChunk, StartPosition, TopicReader};
 
 mod share;
 pub(crate) use share::ShareReader;

@@ -6,15 +6,20 @@
 //!
 //! Heartbeats are also sent only inside `next`. A caller that blocks for longer than the session timeout is removed
 //! from the group. It then joins again, and continues from its own position if that is ahead of the committed offset.
+//!
+//! A partition that cannot be read does not delay the others. The reader reports it, and keeps trying. It gives the
+//! partition up at a corrupt batch, or after a while if it does not follow.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::batches::{ConsumedRecord, FetchedBatches, ReaderWorkers};
 use super::consumer::Fetched;
 use super::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
 use super::membership::{Membership, PartitionOffsets};
+use super::outages::{LEADER_TIMEOUT, Outage, Outages};
 use super::{ClientError, Consumer, KafkaCluster, OffsetSpec, TopicPartition};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
@@ -23,8 +28,11 @@ use crate::kafka_wire::{ErrorCode, Text};
 /// The interval between heartbeats, and between checks for new partitions.
 const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
-/// How long the reader waits for a leader to return metadata, offsets, or records that are known to exist.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the reader waits for records before it looks at the partitions that fail.
+const IDLE_INTERVAL: Duration = Duration::from_millis(500);
+
+/// How long the first lookup of offsets retries a partition. The other partitions wait for it.
+const FIRST_LOOKUP_TIME: Duration = Duration::from_millis(200);
 
 /// Where to start in a partition without a committed offset. The result is limited to the offsets that exist.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,6 +40,15 @@ pub(crate) enum StartPosition {
     Offset(Offset),
     /// This many offsets before the end.
     BeforeEnd(u64),
+    Timestamp(WallMillis),
+}
+
+/// Where a reader that does not follow stops in a partition, if that is before the partition's end.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum EndPosition {
+    /// Before this offset.
+    Offset(Offset),
+    /// Before the first record with this timestamp or a later one.
     Timestamp(WallMillis),
 }
 
@@ -56,9 +73,36 @@ pub(crate) struct RecordChunk {
     pub records: Vec<ConsumedRecord>,
 }
 
+pub(crate) enum ReaderEvent {
+    Records(RecordChunk),
+    /// The partitions that cannot be read have changed, and are now these.
+    Outages(Vec<Outage>),
+}
+
+/// The offsets from which an assigned partition can continue, if its log still has them.
+#[derive(Clone, Copy, Default)]
+struct KnownOffsets {
+    /// The position after the records that were returned but not committed.
+    printed: Option<Offset>,
+    committed: Option<Offset>,
+    position: Option<Offset>,
+}
+
+/// The results of the offset lookups in one partition. A lookup by time is `None` if no record is that late.
+#[derive(Clone, Copy)]
+struct LogOffsets {
+    first: Offset,
+    latest: Offset,
+    /// The end of what the reader's isolation level allows.
+    readable_end: Offset,
+    start_by_time: Option<Offset>,
+    end_by_time: Option<Offset>,
+}
+
 pub(crate) struct TopicReader {
     cluster: KafkaCluster,
     options: ReadOptions,
+    until: Option<EndPosition>,
     workers: ReaderWorkers,
     membership: Option<Membership>,
     topic_id: TopicId,
@@ -75,6 +119,12 @@ pub(crate) struct TopicReader {
     uncommitted: PartitionOffsets,
     /// The offset at which to stop, for each partition that has not reached it.
     ends: PartitionOffsets,
+    /// The offset at which to stop, as it was first found. A rebalance must not move it, or a caller whose work causes
+    /// new records would never finish.
+    first_ends: PartitionOffsets,
+    /// The assigned partitions whose leaders have not returned their offsets yet.
+    unlocated: BTreeMap<PartitionIndex, KnownOffsets>,
+    outages: Outages,
     remaining_records: u64,
 }
 
@@ -88,6 +138,7 @@ impl TopicReader {
         }
         Ok(Self {
             cluster: cluster.clone(),
+            until: None,
             workers: ReaderWorkers::Inline,
             membership: options.group.clone().map(|group| Membership::new(cluster, group, options.topic.clone())),
             topic_id: topic.id,
@@ -100,6 +151,9 @@ impl TopicReader {
             positions: PartitionOffsets::new(),
             uncommitted: PartitionOffsets::new(),
             ends: PartitionOffsets::new(),
+            first_ends: PartitionOffsets::new(),
+            unlocated: BTreeMap::new(),
+            outages: Outages::default(),
             remaining_records: options.max_records.unwrap_or(u64::MAX),
             options,
         })
@@ -109,43 +163,130 @@ impl TopicReader {
         Self { workers, ..self }
     }
 
-    /// Returns the next records, or `None` at the end. The call may commit the records that earlier calls returned.
-    /// If the call is cancelled, the caller may only close the reader.
+    pub(crate) fn with_end(self, until: Option<EndPosition>) -> Self {
+        Self { until, ..self }
+    }
+
+    /// Like [`Self::next_event`], for a caller that waits for unreadable partitions, and fails if one is given up.
     pub(crate) async fn next(&mut self) -> Result<Option<RecordChunk>, ClientError> {
+        loop {
+            match Box::pin(self.next_event()).await? {
+                None => return Ok(None),
+                Some(ReaderEvent::Records(chunk)) => return Ok(Some(chunk)),
+                Some(ReaderEvent::Outages(outages)) => {
+                    if let Some(outage) = outages.into_iter().find(|outage| outage.is_final) {
+                        return Err(outage.error);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the next event, or `None` at the end. The call may commit the records that earlier calls returned.
+    /// If the call is cancelled, the caller may only close the reader.
+    pub(crate) async fn next_event(&mut self) -> Result<Option<ReaderEvent>, ClientError> {
         let mut last_progress = Instant::now();
         while self.remaining_records > 0 {
             if !self.needs_assignment && Instant::now() >= self.next_check {
                 self.check().await?;
+                Box::pin(self.update_outages()).await?;
             }
             if self.needs_assignment {
                 Box::pin(self.assign()).await?;
                 last_progress = Instant::now();
             }
+            if let Some(outages) = self.outages.take_report() {
+                return Ok(Some(ReaderEvent::Outages(outages)));
+            }
             if let Some(fetched) = self.fetched.take() {
-                if let Some(chunk) = self.take_chunk(fetched).await? {
-                    return Ok(Some(chunk));
+                if let Some(chunk) = self.take_chunk(fetched).await {
+                    return Ok(Some(ReaderEvent::Records(chunk)));
                 }
                 last_progress = Instant::now(); // the wait for a worker is not the leader's fault
             }
             self.commit().await?; // the position may have moved past transaction markers
-            let Some((unfinished, _)) = self.ends.first_key_value() else {
-                if !self.options.follow {
-                    break;
-                }
-                sleep_until(self.next_check).await; // the group has assigned no partition to this member
-                continue;
-            };
-            if !self.options.follow && last_progress.elapsed() >= LEADER_TIMEOUT {
-                let partition = TopicPartition::new(&self.options.topic, *unfinished);
-                return Err(ClientError::Expired { last: Box::new(ClientError::NoLeader(partition.to_string())) });
+
+            // A member that follows may get partitions in the next rebalance.
+            let expects_partitions = self.options.follow && !self.outages.has_final();
+            if self.ends.is_empty() && self.unlocated.is_empty() && !expects_partitions {
+                break;
             }
-            let consumer = self.consumer.as_mut().ok_or(ClientError::Closed)?;
-            if let Ok(fetched) = timeout_at(self.next_check, consumer.next()).await {
-                self.fetched = Some(fetched?).filter(|fetched| self.ends.contains_key(&fetched.partition.index));
-                last_progress = self.fetched.as_ref().map_or(last_progress, |_| Instant::now());
+            match self.wait_for_fetch().await {
+                Some(Ok(fetched)) if self.ends.contains_key(&fetched.partition.index) => self.fetched = Some(fetched),
+                Some(Ok(_)) => {}
+                Some(Err(error)) => {
+                    let ClientError::Record(partition, ..) = &error else { return Err(error) };
+                    let index = partition.index;
+                    self.give_up(index, error);
+                }
+                None => {
+                    Box::pin(self.update_outages()).await?;
+                    if !self.options.follow {
+                        self.give_up_overdue(last_progress);
+                    }
+                }
             }
         }
-        Ok(None)
+        Ok(self.outages.take_report().map(ReaderEvent::Outages))
+    }
+
+    /// Returns `None` if nothing arrives for `IDLE_INTERVAL`.
+    async fn wait_for_fetch(&mut self) -> Option<Result<FetchedBatches, ClientError>> {
+        match &mut self.consumer {
+            Some(consumer) if !self.ends.is_empty() => timeout(IDLE_INTERVAL, consumer.next()).await.ok(),
+            _ => {
+                sleep(IDLE_INTERVAL).await;
+                None
+            }
+        }
+    }
+
+    /// Notes which partitions the consumer fails to fetch, and tries again to start those that are not located.
+    async fn update_outages(&mut self) -> Result<(), ClientError> {
+        if let Some(consumer) = &self.consumer {
+            for &index in self.ends.keys() {
+                match consumer.failure(&TopicPartition::new(&self.options.topic, index)) {
+                    Some(error) => self.outages.record(index, Some(self.positions[&index]), error),
+                    None => self.outages.clear(index),
+                }
+            }
+        }
+        if self.unlocated.is_empty() || self.needs_assignment {
+            return Ok(());
+        }
+        // If the refresh fails, the lookup uses the cached leaders.
+        let _ = self.cluster.refresh(std::slice::from_ref(&self.options.topic)).await;
+        self.locate(Duration::ZERO).await
+    }
+
+    /// Gives up the partitions that have failed for too long. It is only called while no records arrive, because the
+    /// consumer makes no attempts while it waits for a slow caller.
+    fn give_up_overdue(&mut self, last_progress: Instant) {
+        self.outages.give_up_overdue();
+        self.unlocated.retain(|index, _| !self.outages.is_final(*index));
+        let is_stalled = last_progress.elapsed() >= LEADER_TIMEOUT;
+        for index in self.ends.keys().copied().collect::<Vec<_>>() {
+            if self.outages.is_final(index) {
+                self.stop_reading(index);
+            } else if is_stalled && !self.outages.has_waiting() {
+                self.give_up(index, ClientError::NoResponse);
+            }
+        }
+    }
+
+    /// Gives up a partition after an error that is not retriable, unless the reader has already reached its end.
+    fn give_up(&mut self, index: PartitionIndex, error: ClientError) {
+        if self.ends.contains_key(&index) {
+            self.outages.record(index, Some(self.positions[&index]), error);
+            self.stop_reading(index);
+        }
+    }
+
+    fn stop_reading(&mut self, index: PartitionIndex) {
+        self.ends.remove(&index);
+        if let Some(consumer) = &self.consumer {
+            consumer.stop(TopicPartition::new(&self.options.topic, index));
+        }
     }
 
     /// Commits all records that `next` has returned. Returns `false` if a rebalance prevented the commit.
@@ -159,6 +300,16 @@ impl TopicReader {
         }
         self.uncommitted.clear();
         Ok(true)
+    }
+
+    /// Commits the last chunk only up to `offset`. Afterwards, the caller may only close the reader.
+    pub(crate) async fn commit_before(
+        &mut self,
+        partition: PartitionIndex,
+        offset: Offset,
+    ) -> Result<bool, ClientError> {
+        self.uncommitted.entry(partition).and_modify(|position| *position = offset.min(*position));
+        self.commit().await
     }
 
     /// Leaves the group without committing.
@@ -198,79 +349,157 @@ impl TopicReader {
             }
             None => (self.options.partitions.clone(), PartitionOffsets::new()),
         };
-        let topic = self.options.topic.clone();
-        let is_read_committed = self.options.is_read_committed;
-        let partitions: Vec<_> = assigned.iter().map(|index| TopicPartition::new(&topic, *index)).collect();
-        let look_up = |spec| self.cluster.offsets(&partitions, spec, LEADER_TIMEOUT);
-        let earliest = look_up(OffsetSpec::Earliest).await?;
-        let latest = look_up(OffsetSpec::Latest).await?;
-        let ends = if is_read_committed { look_up(OffsetSpec::LastStable).await? } else { latest.clone() };
-        let by_time = match self.options.start {
-            StartPosition::Timestamp(time) => look_up(OffsetSpec::Timestamp(time)).await?,
-            _ => Default::default(),
-        };
         let positions = std::mem::take(&mut self.positions);
         let uncommitted = std::mem::take(&mut self.uncommitted);
+        let unlocated = std::mem::take(&mut self.unlocated);
         self.ends.clear();
-        for partition in &partitions {
-            let index = partition.index;
-            let first = earliest[partition];
-            let end = ends[partition];
-            let start = match self.options.start {
-                _ if index.0 as usize >= self.initial_partitions => first,
-                StartPosition::Offset(offset) => offset,
-                StartPosition::BeforeEnd(count) => Offset(end.0.saturating_sub_unsigned(count)),
-                StartPosition::Timestamp(_) => by_time.get(partition).copied().filter(|it| it.0 >= 0).unwrap_or(end),
+        self.outages.clear_waiting();
+        for index in assigned.into_iter().filter(|index| !self.outages.is_final(*index)) {
+            let earlier = unlocated.get(&index).copied().unwrap_or_default();
+            let known = KnownOffsets {
+                printed: uncommitted.get(&index).copied().or(earlier.printed),
+                committed: committed.get(&index).copied(),
+                position: positions.get(&index).copied().or(earlier.position),
             };
-            let exists = |offset: &&Offset| (first..=latest[partition]).contains(*offset);
-            let printed = uncommitted.get(&index).filter(exists);
-            let stored = committed.get(&index).filter(exists);
-            let resumed = printed.max(stored).or(positions.get(&index).filter(exists));
-            let position = resumed.copied().unwrap_or(start.min(end).max(first));
-            if stored != Some(&position) && (printed.is_some() || self.options.commits_start) {
-                self.uncommitted.insert(index, position);
-            }
-            self.positions.insert(index, position);
-            if self.options.follow || position < end {
-                self.ends.insert(index, if self.options.follow { Offset(i64::MAX) } else { end });
-            }
+            self.unlocated.insert(index, known);
         }
-        let from = self.ends.keys().map(|index| (TopicPartition::new(&topic, *index), self.positions[index]));
-        self.consumer = Some(Consumer::start(&self.cluster, from.collect(), is_read_committed, 1));
         self.needs_assignment = false;
+        self.locate(FIRST_LOOKUP_TIME).await
+    }
+
+    /// Looks up the offsets of the partitions that are not located, and starts to fetch those whose leaders answer.
+    async fn locate(&mut self, patience: Duration) -> Result<(), ClientError> {
+        let mut indexes: Vec<PartitionIndex> = self.unlocated.keys().copied().collect();
+        let earliest = self.look_up(&mut indexes, OffsetSpec::Earliest, patience).await?;
+        let latest = self.look_up(&mut indexes, OffsetSpec::Latest, patience).await?;
+        let mut stable = PartitionOffsets::new();
+        if self.options.is_read_committed {
+            stable = self.look_up(&mut indexes, OffsetSpec::LastStable, patience).await?;
+        }
+        let mut starts = PartitionOffsets::new();
+        if let StartPosition::Timestamp(time) = self.options.start {
+            starts = self.look_up(&mut indexes, OffsetSpec::Timestamp(time), patience).await?;
+        }
+        let mut ends = PartitionOffsets::new();
+        if let Some(EndPosition::Timestamp(time)) = self.until {
+            ends = self.look_up(&mut indexes, OffsetSpec::Timestamp(time), patience).await?;
+        }
+        if indexes.is_empty() {
+            return Ok(());
+        }
+
+        for index in indexes {
+            let log = LogOffsets {
+                first: earliest[&index],
+                latest: latest[&index],
+                readable_end: stable.get(&index).copied().unwrap_or(latest[&index]),
+                start_by_time: starts.get(&index).copied().filter(|offset| offset.0 >= 0),
+                end_by_time: ends.get(&index).copied().filter(|offset| offset.0 >= 0),
+            };
+            self.start_reading(index, log);
+        }
+
+        // The new consumer starts at the positions, so it fetches again what has not been returned yet.
+        let topic = &self.options.topic;
+        let from = self.ends.keys().map(|index| (TopicPartition::new(topic, *index), self.positions[index]));
+        self.consumer = Some(Consumer::start(&self.cluster, from.collect(), self.options.is_read_committed, 1));
+        self.fetched = None;
         Ok(())
     }
 
+    /// Looks up one offset in each partition. The partitions that fail are removed from `indexes`, and become outages.
+    async fn look_up(
+        &mut self,
+        indexes: &mut Vec<PartitionIndex>,
+        spec: OffsetSpec,
+        patience: Duration,
+    ) -> Result<PartitionOffsets, ClientError> {
+        let partitions: Vec<_> = indexes.iter().map(|index| TopicPartition::new(&self.options.topic, *index)).collect();
+        let results = Box::pin(self.cluster.try_offsets(&partitions, spec, patience)).await;
+        let mut offsets = PartitionOffsets::new();
+        for (partition, result) in results {
+            match result {
+                Ok(offset) => {
+                    offsets.insert(partition.index, offset);
+                }
+                Err(error) if error.is_retriable() => self.outages.record(partition.index, None, error),
+                Err(error) => return Err(error),
+            }
+        }
+        indexes.retain(|index| offsets.contains_key(index));
+        Ok(offsets)
+    }
+
+    /// Chooses where a partition starts and ends.
+    fn start_reading(&mut self, index: PartitionIndex, log: LogOffsets) {
+        let known = self.unlocated.remove(&index).unwrap_or_default();
+        self.outages.clear(index);
+        let start = match self.options.start {
+            _ if index.0 as usize >= self.initial_partitions => log.first,
+            StartPosition::Offset(offset) => offset,
+            StartPosition::BeforeEnd(count) => Offset(log.readable_end.0.saturating_sub_unsigned(count)),
+            StartPosition::Timestamp(_) => log.start_by_time.unwrap_or(log.readable_end),
+        };
+        let exists = |offset: &Offset| (log.first..=log.latest).contains(offset);
+        let printed = known.printed.filter(exists);
+        let stored = known.committed.filter(exists);
+        let resumed = printed.max(stored).or(known.position.filter(exists));
+        let position = resumed.unwrap_or(start.min(log.readable_end).max(log.first));
+        if stored != Some(position) && (printed.is_some() || self.options.commits_start) {
+            self.uncommitted.insert(index, position);
+        }
+        self.positions.insert(index, position);
+
+        let mut end = Offset(i64::MAX);
+        if !self.options.follow {
+            let requested = match self.until {
+                Some(EndPosition::Offset(offset)) => Some(offset),
+                _ => log.end_by_time,
+            };
+            let first_end = *self.first_ends.entry(index).or_insert(log.readable_end);
+            end = requested.unwrap_or(end).min(first_end).min(log.readable_end);
+        }
+        if position < end {
+            self.ends.insert(index, end);
+        }
+    }
+
     /// Decodes records from the current fetch, and advances the position. Returns `None` if the fetch has no more.
-    async fn take_chunk(&mut self, mut fetched: FetchedBatches) -> Result<Option<RecordChunk>, ClientError> {
+    async fn take_chunk(&mut self, mut fetched: FetchedBatches) -> Option<RecordChunk> {
         let partition = fetched.partition.index;
-        let end = self.ends[&partition];
+        let end = *self.ends.get(&partition)?;
         let mut position = self.positions[&partition];
         let max_records = self.remaining_records.min(MAX_READER_CHUNK_RECORDS as u64) as usize;
 
         // The limits of a chunk also keep the job short, because it stops before it reaches a further large batch.
-        let decode = move || -> Result<_, ClientError> {
+        let decode = move || {
             let mut records = Vec::new();
             let mut bytes = 0;
-            while records.len() < max_records && bytes < MAX_READER_CHUNK_BYTES {
-                let Some(consumed) = fetched.next_record()?.filter(|consumed| consumed.record.offset < end) else {
-                    return Ok((records, fetched.next_offset().min(end), None));
+            while records.len() < max_records && bytes < MAX_READER_CHUNK_BYTES && position < end {
+                let consumed = match fetched.next_record() {
+                    Ok(Some(consumed)) if consumed.record.offset < end => consumed,
+                    Ok(_) => return (records, fetched.next_offset().min(end), Ok(None)),
+                    Err(error) => return (records, position, Err(error)),
                 };
                 position = consumed.record.offset.plus(1);
                 bytes += consumed.size();
                 records.push(consumed);
             }
-            Ok((records, position, (position < end).then_some(fetched)))
+            (records, position, Ok((position < end).then_some(fetched)))
         };
-        let (records, position, unread) = self.workers.compute(decode).await?;
-        self.fetched = unread;
-        if position >= end {
-            self.ends.remove(&partition);
-        }
+        let (records, position, unread) = self.workers.compute(decode).await;
         if self.positions.insert(partition, position) != Some(position) {
             self.uncommitted.insert(partition, position);
         }
+        self.outages.clear(partition);
+        match unread {
+            Ok(unread) => self.fetched = unread,
+            Err(error) => self.give_up(partition, error),
+        }
+        if position >= end {
+            self.stop_reading(partition);
+        }
         self.remaining_records -= records.len() as u64;
-        Ok((!records.is_empty()).then_some(RecordChunk { partition, records }))
+        (!records.is_empty()).then_some(RecordChunk { partition, records })
     }
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::batches::{ConsumedRecord, FetchedBatches, ReaderWorkers};
-use super::consumer::Fetched;
 use super::coordinator::check_code;
 use super::limits::{MAX_READER_CHUNK_BYTES, MAX_READER_CHUNK_RECORDS};
-use super::reader::RecordChunk;
+use super::outages::Outages;
+use super::reader::{ReaderEvent, RecordChunk};
 use super::{BrokerConnection, ClientError, Coordinator, KafkaCluster, TopicPartition, backoff};
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use crate::kafka_wire::messages::fetch::PartitionData;
@@ -34,6 +34,8 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const FETCH_WAIT: Duration = Duration::from_millis(100);
 /// How long a reader that stops at the end waits for records that other members have locked.
 const DRAIN_WAIT: Duration = Duration::from_secs(2);
+/// The pause after a round of fetches in which a partition failed.
+const OUTAGE_BACKOFF: Duration = Duration::from_millis(100);
 const FETCH_BYTES: i32 = 1 << 20;
 /// The acquire mode in which `max_records` is a strict limit.
 const RECORD_LIMIT_MODE: i8 = 1;
@@ -48,6 +50,9 @@ pub enum Acknowledgement {
 
 /// The first and the last offset of a range, and the outcome of its records.
 type AcknowledgedRange = (i64, i64, Acknowledgement);
+
+/// The records that one fetch has locked, and the errors of the partitions that failed.
+type FetchOutcome = (Vec<ShareDelivery>, BTreeMap<PartitionIndex, ClientError>);
 
 /// The records that one fetch has locked in one partition.
 pub struct ShareDelivery {
@@ -170,7 +175,8 @@ impl ShareMember {
         max_records: i32,
         max_wait: Duration,
     ) -> Result<Vec<ShareDelivery>, ClientError> {
-        let result = self.try_fetch(node, max_records, max_wait).await;
+        let outcome = self.try_fetch(node, max_records, max_wait).await;
+        let result = outcome.and_then(|(deliveries, errors)| errors.into_values().next().map_or(Ok(deliveries), Err));
         if result.is_err() {
             self.end_session(node);
         }
@@ -188,7 +194,7 @@ impl ShareMember {
         node: NodeId,
         max_records: i32,
         max_wait: Duration,
-    ) -> Result<Vec<ShareDelivery>, ClientError> {
+    ) -> Result<FetchOutcome, ClientError> {
         let missing = || ClientError::rejected(&self.topic, ErrorCode::UnknownTopicOrPartition, None);
         let topic = self.cluster.topic(&self.topic).ok_or_else(missing)?;
         let mut session = match self.sessions.remove(&node).filter(|session| session.topic == topic.id) {
@@ -223,17 +229,22 @@ impl ShareMember {
         let response = session.connection.call(&request, max_wait + REQUEST_TIMEOUT).await?;
         check_code(&self.group, response.error_code)?;
         let mut deliveries = Vec::new();
+        let mut errors = BTreeMap::new();
         for data in response.responses.into_iter().flat_map(|topic| topic.partitions) {
             let partition = TopicPartition::new(&self.topic, PartitionIndex(data.partition_index));
-            check_code(&partition, data.error_code)?;
+            if let Err(error) = check_code(&partition, data.error_code) {
+                errors.insert(partition.index, error);
+                continue;
+            }
             let Some(first) = data.acquired_records.first() else { continue };
             let records = PartitionData { records: Some(data.records), ..Default::default() };
-            let batches = FetchedBatches::decode(&partition, Offset(first.first_offset), &records)?;
+            let mut batches = FetchedBatches::new(&partition, Offset(first.first_offset));
+            batches.add_batches(&records)?;
             deliveries.push(ShareDelivery { node, partition: partition.index, ranges: data.acquired_records, batches });
         }
         session.epoch += 1;
         self.sessions.insert(node, session);
-        Ok(deliveries)
+        Ok((deliveries, errors))
     }
 
     /// Acknowledges ascending ranges of locked offsets. After an error, the outcome is unknown.
@@ -275,16 +286,21 @@ impl ShareMember {
     }
 }
 
-/// Reads a topic as a member of a share group. It is used like a `TopicReader`, and a commit accepts the records.
+/// Reads a topic as a member of a share group. It is used like a `TopicReader`, and a commit acknowledges the records.
 pub(crate) struct ShareReader {
     member: ShareMember,
     workers: ReaderWorkers,
     follow: bool,
+    /// What a commit does with the records.
+    outcome: Acknowledgement,
     remaining_records: u64,
+    has_returned_records: bool,
+    is_finished: bool,
+    outages: Outages,
     /// The brokers that the current round has not fetched from yet.
     round: BTreeSet<NodeId>,
     deliveries: VecDeque<ShareDelivery>,
-    /// The ranges that the next commit accepts, and where they are locked.
+    /// The ranges that the next commit acknowledges, and where they are locked.
     uncommitted: Option<((NodeId, PartitionIndex), Vec<AcknowledgedRange>)>,
 }
 
@@ -295,29 +311,41 @@ impl ShareReader {
             member,
             workers,
             follow,
+            outcome: Acknowledgement::Accept,
             remaining_records,
+            has_returned_records: false,
+            is_finished: false,
+            outages: Outages::default(),
             round: BTreeSet::new(),
             deliveries: VecDeque::new(),
             uncommitted: None,
         }
     }
 
-    /// Returns the next records, or `None` once the group has no more for this member.
-    pub(crate) async fn next(&mut self) -> Result<Option<RecordChunk>, ClientError> {
+    pub(crate) fn with_outcome(self, outcome: Acknowledgement) -> Self {
+        Self { outcome, ..self }
+    }
+
+    /// Returns the next event, or `None` once the group has no more records for this member.
+    pub(crate) async fn next_event(&mut self) -> Result<Option<ReaderEvent>, ClientError> {
         let idle_since = Instant::now();
         let mut failing_since = None;
         let mut failures = 0;
-        while self.remaining_records > 0 {
+        while self.remaining_records > 0 && !self.is_finished {
             if !self.deliveries.is_empty() {
                 let chunk = self.take_chunk().await?;
                 if !chunk.records.is_empty() {
-                    return Ok(Some(chunk));
+                    self.has_returned_records = true;
+                    return Ok(Some(ReaderEvent::Records(chunk)));
                 }
                 self.commit().await?;
                 continue;
             }
-            match self.fetch(idle_since).await {
-                Ok(false) => break,
+            if let Some(outages) = self.outages.take_report() {
+                return Ok(Some(ReaderEvent::Outages(outages)));
+            }
+            match Box::pin(self.fetch(idle_since)).await {
+                Ok(false) => self.is_finished = true,
                 Ok(true) if self.round.is_empty() => (failing_since, failures) = (None, 0),
                 Ok(true) => {}
                 Err(error) if !error.is_retriable() => return Err(error),
@@ -330,23 +358,82 @@ impl ShareReader {
                 }
             }
         }
-        Ok(None)
+        Ok(self.outages.take_report().map(ReaderEvent::Outages))
     }
 
     /// Fetches from the next broker. Returns false if the reader has reached the end.
     async fn fetch(&mut self, idle_since: Instant) -> Result<bool, ClientError> {
+        // Released records are available again at once. A second round would use up their deliveries.
+        if self.round.is_empty() && self.has_returned_records && self.outcome == Acknowledgement::Release {
+            self.outages.give_up_all();
+            return Ok(false);
+        }
         self.member.heartbeat(RETRY_TIMEOUT).await?;
         if self.round.is_empty() {
-            self.round = self.member.leaders();
+            self.start_round()?;
         }
-        let node = self.round.pop_first().ok_or_else(|| ClientError::NoLeader(self.member.topic.to_string()))?;
+        if let Some(node) = self.round.pop_first() {
+            self.fetch_from(node).await?;
+        }
+        if !self.deliveries.is_empty() || !self.round.is_empty() {
+            return Ok(true);
+        }
+
+        if !self.follow {
+            self.outages.give_up_overdue();
+        }
+        if self.outages.has_waiting() || self.outages.has_final() {
+            sleep(OUTAGE_BACKOFF).await;
+            // If the refresh fails, the next round uses the cached leaders.
+            let _ = self.member.cluster.refresh(std::slice::from_ref(&self.member.topic)).await;
+        }
+        Ok(self.follow || self.outages.has_waiting() || !self.is_drained(idle_since).await?)
+    }
+
+    /// Lists the leaders to fetch from, and notes the partitions that have none.
+    fn start_round(&mut self) -> Result<(), ClientError> {
+        let name = &self.member.topic;
+        let topic = self.member.cluster.topic(name).ok_or_else(|| ClientError::NoLeader(name.to_string()))?;
+        for (index, _) in topic.partitions.iter().filter(|(_, partition)| partition.leader.is_none()) {
+            self.outages.record(*index, None, ClientError::NoLeader(TopicPartition::new(name, *index).to_string()));
+        }
+        self.round = self.member.leaders();
+        Ok(())
+    }
+
+    /// Locks records on one broker, and notes which of its partitions failed.
+    async fn fetch_from(&mut self, node: NodeId) -> Result<(), ClientError> {
+        let topic = self.member.cluster.topic(&self.member.topic);
+        let partitions = topic.into_iter().flat_map(|topic| topic.partitions);
+        let led: Vec<_> = partitions.filter(|(_, it)| it.leader == Some(node)).map(|(index, _)| index).collect();
         let max_records = self.remaining_records.min(MAX_READER_CHUNK_RECORDS as u64) as i32;
-        self.deliveries = self.member.fetch(node, max_records, FETCH_WAIT).await?.into();
-        Ok(self.follow || !self.deliveries.is_empty() || !self.round.is_empty() || !self.is_drained(idle_since).await?)
+        let (deliveries, mut errors) = match self.member.try_fetch(node, max_records, FETCH_WAIT).await {
+            Ok(outcome) => outcome,
+            Err(error) if error.is_retriable() => (Vec::new(), led.iter().map(|it| (*it, error.clone())).collect()),
+            Err(error) => return Err(error),
+        };
+
+        // A new session starts with the current leaders, but ending this one would release its deliveries.
+        if !errors.is_empty() && deliveries.is_empty() {
+            self.member.end_session(node);
+        }
+        for index in led {
+            match errors.remove(&index) {
+                Some(error) if !error.is_retriable() => return Err(error),
+                Some(error) => self.outages.record(index, None, error),
+                None => self.outages.clear(index),
+            }
+        }
+        self.deliveries = deliveries.into();
+        Ok(())
     }
 
     /// Returns whether every record is finished, or has been unavailable to this member for `DRAIN_WAIT`.
     async fn is_drained(&self, idle_since: Instant) -> Result<bool, ClientError> {
+        // The lag of an unreadable partition never reaches zero, and may be unknown.
+        if self.outages.has_final() {
+            return Ok(idle_since.elapsed() >= DRAIN_WAIT);
+        }
         let ShareMember { cluster, group, topic, .. } = &self.member;
         let describe = async |coordinator: &Coordinator| coordinator.describe(std::slice::from_ref(group)).await;
         let lags = cluster.with_coordinator(group, RETRY_TIMEOUT, describe).await?.pop().map(|it| it.unfinished);
@@ -370,10 +457,10 @@ impl ShareReader {
         let (mut delivery, chunk) = self.workers.compute(decode).await;
         let (records, last) = chunk?;
         let read = delivery.ranges.iter().filter(|range| range.first_offset <= last);
-        let accepted = read.map(|range| (range.first_offset, range.last_offset.min(last), Acknowledgement::Accept));
+        let read = read.map(|range| (range.first_offset, range.last_offset.min(last)));
+        let outcomes = assign_outcomes(read, records.iter().map(|consumed| consumed.record.offset.0), self.outcome);
         let partition = delivery.partition;
-        let accepted: Vec<_> = accepted.collect();
-        self.uncommitted = (!accepted.is_empty()).then_some(((delivery.node, partition), accepted));
+        self.uncommitted = (!outcomes.is_empty()).then_some(((delivery.node, partition), outcomes));
         delivery.ranges.retain(|range| range.last_offset > last);
         if let Some(range) = delivery.ranges.first_mut() {
             range.first_offset = range.first_offset.max(last + 1);
@@ -383,7 +470,7 @@ impl ShareReader {
         Ok(RecordChunk { partition, records })
     }
 
-    /// Accepts the records that `next` has returned. Returns `false` if they may be delivered again.
+    /// Acknowledges the records that `next_event` has returned. Returns `false` if their locks were lost.
     pub(crate) async fn commit(&mut self) -> Result<bool, ClientError> {
         let Some((lock, ranges)) = self.uncommitted.take() else { return Ok(true) };
         match self.member.acknowledge(lock, ranges).await {
@@ -398,5 +485,44 @@ impl ShareReader {
 
     pub(crate) async fn close(self) {
         self.member.leave().await;
+    }
+}
+
+/// Gives `outcome` to the ascending offsets of records, and accepts the other locked offsets. Those hold transaction
+/// markers or nothing, so rejecting them would write dead letters for records that do not exist.
+fn assign_outcomes(
+    locked: impl Iterator<Item = (i64, i64)>,
+    record_offsets: impl Iterator<Item = i64>,
+    outcome: Acknowledgement,
+) -> Vec<AcknowledgedRange> {
+    let mut record_offsets = record_offsets.peekable();
+    let mut ranges: Vec<AcknowledgedRange> = Vec::new();
+    let mut add = |first: i64, last: i64, kind: Acknowledgement| match ranges.last_mut() {
+        _ if first > last => {}
+        Some(previous) if previous.1 + 1 == first && previous.2 == kind => previous.1 = last,
+        _ => ranges.push((first, last, kind)),
+    };
+    for (mut next, last) in locked {
+        while let Some(offset) = record_offsets.next_if(|offset| *offset <= last) {
+            add(next, offset - 1, Acknowledgement::Accept);
+            add(offset, offset, outcome);
+            next = offset + 1;
+        }
+        add(next, last, Acknowledgement::Accept);
+    }
+    ranges
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Acknowledgement::{Accept, Reject};
+    use super::assign_outcomes;
+
+    #[test]
+    fn only_offsets_with_a_record_are_rejected() {
+        let assign = |outcome| assign_outcomes([(0, 4), (7, 8)].into_iter(), [1, 2, 4, 7].into_iter(), outcome);
+        let expected = [(0, 0, Accept), (1, 2, Reject), (3, 3, Accept), (4, 4, Reject), (7, 7, Reject), (8, 8, Accept)];
+        assert_eq!(assign(Reject), expected);
+        assert_eq!(assign(Accept), [(0, 4, Accept), (7, 8, Accept)]);
     }
 }
