@@ -81,6 +81,8 @@ mod session;
 mod diagnosis;
 mod disks;
 mod record_decoder;
+mod record_encoder;
+mod record_stream;
 mod search;
 mod stop_check;
 

@@ -136,23 +136,28 @@ impl RecordDecoder {
 async fn load(client: &RegistryClient, id: i32, budget: Arc<Mutex<Budget>>) -> Result<Arc<Schema>, Status> {
     let message: SchemaMessage = client.get(&format!("/schemas/ids/{id}")).await?;
     let dependencies = client.resolve(&message).await?;
-    let parse = move || {
-        let list: Vec<_> =
-            dependencies.iter().map(|SchemaDependency { name, text }| Dependency { name, text }).collect();
-        Schema::parse(message.schema_type, &message.schema, &list, &mut budget.lock()).map(Arc::new)
-    };
+    let parse = move || parse_schema(&message, &dependencies, &mut budget.lock()).map(Arc::new);
     let owner = client.caller.owner();
     call_catching_panic(&client.worker, &owner, parse).await.map_err(|error| Status::invalid_argument(error.0))
 }
 
+pub(super) fn parse_schema(
+    message: &SchemaMessage,
+    dependencies: &[SchemaDependency],
+    budget: &mut Budget,
+) -> Result<Schema, SchemaError> {
+    let list: Vec<_> = dependencies.iter().map(|SchemaDependency { name, text }| Dependency { name, text }).collect();
+    Schema::parse(message.schema_type, &message.schema, &list, budget)
+}
+
 /// Runs `job` on the worker, and turns a panic into an error, so that a schema or a record cannot stop the node.
-async fn call_catching_panic<T: Send + 'static>(
+pub(super) async fn call_catching_panic<T: Send + 'static>(
     worker: &FairWorkers,
     owner: &Owner,
     job: impl FnOnce() -> Result<T, SchemaError> + Send + 'static,
 ) -> Result<T, SchemaError> {
     let result = worker.compute(owner, move || catch_panic(async { job() }).now_or_never()?.ok()).await;
-    result.ok_or_else(|| SchemaError("the decoder panicked".to_owned()))?
+    result.ok_or_else(|| SchemaError("the conversion panicked".to_owned()))?
 }
 
 #[cfg(test)]

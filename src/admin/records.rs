@@ -20,40 +20,36 @@ use axum::extract::State;
 use axum::middleware::Next;
 use futures_util::stream::{self, StreamExt};
 use tokio::sync::{mpsc, oneshot};
-use tokio::task::yield_now;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
 use super::handle::NodeHandle;
-use super::record_decoder::{Part, RecordDecoder};
-use super::registry_client::{RegistryClient, RegistryClientFactory};
+use super::record_encoder::{EncodingReport, encode_records};
+use super::record_stream::{CommitCall, PendingCommits, ReaderTask};
+use super::registry_client::RegistryClientFactory;
 use super::relay::Relay;
 use super::search::Search;
 use super::topics::find_topic;
 use crate::base::World;
 use crate::base::clock::WallMillis;
-use crate::base::entropy::Entropy;
 use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::base::ledger::Charge;
 use crate::base::sync::Mutex;
-use crate::client::limits::{MAX_READER_BATCH_BYTES, MAX_READER_CHUNK_BYTES};
 use crate::client::{
-    ClientError, ConsumedRecord, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions,
-    ReaderWorkers, RecordChunk, RecordWriter, ShareMember, ShareReader, StartPosition, TopicReader, WriteSettings,
+    Acknowledgement, EndPosition, JAVA_BATCH_BYTES, KafkaCluster, NewRecord, ProducerOptions, ReadOptions,
+    ReaderWorkers, RecordWriter, StartPosition, WriteSettings,
 };
 use crate::grpc::ResponseStream;
-use crate::grpc::admin::consume_records_request::Start;
+use crate::grpc::admin::consume_records_request::{Start, Until};
 use crate::grpc::admin::records_server::Records;
 use crate::grpc::admin::{
     CommitRecordsRequest, CommitRecordsResponse, ConsumeRecordsRequest, ConsumedRecords, ProduceRecordsRequest,
-    ProducedRecord, ProducedRecords, RecordHeader, SearchProgress, TopicRecord,
+    ProducedRecord, ProducedRecords, ShareOutcome, TopicRecord,
 };
 use crate::grpc::join_hints;
-use crate::grpc::limits::{
-    ADMIN_REQUEST_TIMEOUT, ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
-};
-use crate::kafka_wire::{ErrorCode, Text};
+use crate::grpc::limits::{ADMIN_REQUEST_TIMEOUT, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS};
+use crate::kafka_wire::Text;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::security::Principal;
 use crate::server::http_auth::{Caller, Limiter};
@@ -69,9 +65,6 @@ const READER_THREADS: usize = 2;
 /// the node keeps for further calls.
 const MAX_ADMIN_PRODUCE_CALLS: usize = 16;
 
-/// How often a search reports its progress, so that the caller sees activity even if nothing matches.
-const SEARCH_PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
-
 /// The delivery timeout of a `Produce` call. With one request that is still in flight, it fits in
 /// `ADMIN_REQUEST_TIMEOUT`.
 const ADMIN_PRODUCE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -79,17 +72,8 @@ const ADMIN_PRODUCE_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long a node reuses a caller's producer, so that frequent calls do not each use up a producer id.
 const ADMIN_PRODUCER_LIFETIME: Duration = Duration::from_secs(60);
 
-/// The advice for a caller who reads with a group of the wrong type.
-const TYPE_HINT: &str = "`dohle group list` shows the type; use --share-group only for a share group";
-
 /// Everything about a caller that affects its permissions: its name, its address, and whether it has the admin token.
 type CallerKey = (Principal, IpAddr, bool);
-
-/// The channel on which a reader reports the result of a commit.
-type CommitReply = oneshot::Sender<Result<bool, Status>>;
-
-/// The readers that wait for a `Commit` call, by commit token.
-type PendingCommits = BTreeMap<String, (Principal, oneshot::Sender<CommitReply>)>;
 
 struct CachedWriter {
     cluster: KafkaCluster,
@@ -153,9 +137,14 @@ impl Records for RecordsService {
         let permit = request.extensions().get::<Arc<Charge>>().cloned(); // from `offload_produce`
         let cluster = self.relay.kafka(&request)?;
         let writers = Arc::clone(&self.writers);
-        let key = (caller.principal, caller.address.ip(), caller.is_local_operator);
+        let key = (caller.principal.clone(), caller.address.ip(), caller.is_local_operator);
         let seed = self.node.state()?.world.entropy.next_u64();
-        let request = request.into_inner();
+        let mut request = request.into_inner();
+        let mut report = EncodingReport::default();
+        if request.key_schema.is_some() || request.value_schema.is_some() {
+            let registry = self.registry.client(caller)?;
+            report = Box::pin(encode_records(&registry, &mut request)).await?;
+        }
         let (reply, response) = oneshot::channel();
         let task = move || async move {
             let (writer, is_cached_here) = find_writer(&writers, key, cluster, seed);
@@ -167,7 +156,8 @@ impl Records for RecordsService {
             }
         };
         self.reactor.spawn(task).await;
-        response.await.map_err(|_| Status::unknown("the node stopped during the write"))?.map(Response::new)
+        let results = response.await.map_err(|_| Status::unknown("the node stopped during the write"))??;
+        Ok(Response::new(report.into_reply(results)))
     }
 
     async fn consume(
@@ -183,14 +173,17 @@ impl Records for RecordsService {
         let options = read_options(message)?;
         let search = Search::from_request(message)?;
         let cluster = self.relay.kafka(&request)?;
-        let is_share_group = message.is_share_group;
+        let until = end_position(message)?;
+        let share_outcome = share_outcome(message)?;
         let (chunks, mut receiver) = mpsc::channel(1);
         let permit = Arc::new(self.readers.try_acquire(&caller.principal)?);
         let registry = message.decode.then(|| self.registry.client(caller.clone())).transpose()?;
         let task = ReaderTask {
             chunks,
+            topic: options.topic.clone(),
+            until,
             registry,
-            is_share_group,
+            share_outcome,
             workers: ReaderWorkers::Shared(Arc::clone(&self.reader_workers), caller.owner()),
             principal: caller.principal,
             commits: Arc::clone(&self.commits),
@@ -208,8 +201,11 @@ impl Records for RecordsService {
     async fn commit(&self, request: Request<CommitRecordsRequest>) -> Result<Response<CommitRecordsResponse>, Status> {
         let caller = Caller::of(&request)?;
         self.node.state()?; // a node that is still starting reports that, and not an unknown token
-        let CommitRecordsRequest { commit_token, validate_only } = request.into_inner();
+        let CommitRecordsRequest { commit_token, validate_only, before_offset } = request.into_inner();
         let ended = || Status::failed_precondition("no Consume call of this user is waiting for this commit token");
+        if before_offset.is_some_and(|offset| offset < 0) {
+            return Err(Status::invalid_argument("`before_offset` must not be negative"));
+        }
         let (reply, response) = oneshot::channel();
         {
             let mut commits = lock(&self.commits);
@@ -218,7 +214,7 @@ impl Records for RecordsService {
                 return Ok(Response::new(CommitRecordsResponse { is_committed: false }));
             }
             let (_, reader) = commits.remove(&commit_token).ok_or_else(ended)?;
-            reader.send(reply).map_err(|_| ended())?;
+            reader.send(CommitCall { before_offset: before_offset.map(Offset), reply }).map_err(|_| ended())?;
         }
         Ok(Response::new(CommitRecordsResponse { is_committed: response.await.map_err(|_| ended())?? }))
     }
@@ -294,7 +290,7 @@ fn find_writer(
     (writer, has_room)
 }
 
-async fn write(cached: &CachedWriter, request: ProduceRecordsRequest) -> Result<ProducedRecords, Status> {
+async fn write(cached: &CachedWriter, request: ProduceRecordsRequest) -> Result<Vec<ProducedRecord>, Status> {
     let CachedWriter { cluster, writer } = cached;
     let name = Text::from(request.topic);
     let topic = cluster.wait_for_topic(&name, false, ADMIN_PRODUCE_TIMEOUT / 4).await?;
@@ -315,7 +311,7 @@ async fn write(cached: &CachedWriter, request: ProduceRecordsRequest) -> Result<
             }
         }
     }
-    Ok(ProducedRecords { records: results })
+    Ok(results)
 }
 
 fn read_options(request: &ConsumeRecordsRequest) -> Result<ReadOptions, Status> {
@@ -340,221 +336,33 @@ fn read_options(request: &ConsumeRecordsRequest) -> Result<ReadOptions, Status> 
         commits_start: false,
         follow: request.follow,
         is_read_committed: request.read_committed,
-        max_records: request.max_records.filter(|_| request.search.is_none()), // a search counts its matches
+        // A search counts its matches.
+        max_records: request.max_records.filter(|_| request.search.is_none() && request.key.is_none()),
         auto_create: false,
     })
 }
 
-enum Reader {
-    Topic(Box<TopicReader>),
-    Share(Box<ShareReader>),
+fn end_position(request: &ConsumeRecordsRequest) -> Result<Option<EndPosition>, Status> {
+    if request.until.is_some() && (request.follow || request.is_share_group) {
+        return Err(Status::invalid_argument("`until` excludes `follow` and a share group"));
+    }
+    Ok(request.until.map(|until| match until {
+        Until::UntilOffset(offset) => EndPosition::Offset(Offset(offset)),
+        Until::UntilTimestampMs(time) => EndPosition::Timestamp(WallMillis(time.max(0))),
+    }))
 }
 
-impl Reader {
-    async fn next(&mut self) -> Result<Option<RecordChunk>, Status> {
-        let (result, wrong_type) = match self {
-            Self::Topic(reader) => (reader.next().await, ErrorCode::InconsistentGroupProtocol),
-            Self::Share(reader) => (reader.next().await, ErrorCode::GroupIdNotFound),
-        };
-        result.map_err(|error| match error.code() == Some(wrong_type) {
-            true => {
-                let message = format!("the group has another type or protocol ({error})");
-                Status::failed_precondition(join_hints(message, [TYPE_HINT]))
-            }
-            false => error.into(),
-        })
+/// Returns what a commit does with the records, if the request has a share group.
+fn share_outcome(request: &ConsumeRecordsRequest) -> Result<Option<Acknowledgement>, Status> {
+    let outcome = match ShareOutcome::try_from(request.share_outcome) {
+        Ok(ShareOutcome::Accept) => Acknowledgement::Accept,
+        Ok(ShareOutcome::Release) if !request.follow => Acknowledgement::Release,
+        Ok(ShareOutcome::Release) => return Err(Status::invalid_argument("releasing records excludes `follow`")),
+        Ok(ShareOutcome::Reject) => Acknowledgement::Reject,
+        Err(_) => return Err(Status::invalid_argument("`share_outcome` has an unknown value")),
+    };
+    if outcome != Acknowledgement::Accept && !request.is_share_group {
+        return Err(Status::invalid_argument("only a share group can release or reject records"));
     }
-
-    async fn commit(&mut self) -> Result<bool, ClientError> {
-        match self {
-            Self::Topic(reader) => reader.commit().await,
-            Self::Share(reader) => reader.commit().await,
-        }
-    }
-
-    async fn close(self) {
-        match self {
-            Self::Topic(reader) => reader.close().await,
-            Self::Share(reader) => reader.close().await,
-        }
-    }
-}
-
-/// The task that serves one `Consume` call.
-struct ReaderTask {
-    chunks: mpsc::Sender<Result<ConsumedRecords, Status>>,
-    /// Set if the caller wants decoded records.
-    registry: Option<RegistryClient>,
-    is_share_group: bool,
-    workers: ReaderWorkers,
-    principal: Principal,
-    commits: Arc<Mutex<PendingCommits>>,
-    entropy: Arc<dyn Entropy>,
-    _permit: Arc<Charge>,
-}
-
-impl ReaderTask {
-    /// Reads until the end, an error or the caller's disconnection, and then leaves the group.
-    async fn run(self, cluster: KafkaCluster, options: ReadOptions, search: Option<Search>) {
-        let has_group = options.group.is_some();
-        let mut reader = None;
-        let read = async {
-            let reader = reader.insert(self.open(&cluster, options).await?);
-            match search {
-                Some(search) => self.search(reader, search).await,
-                None => self.read(reader, has_group).await,
-            }
-        };
-        let result = tokio::select! {
-            biased;
-            () = self.chunks.closed() => Ok(()),
-            result = Box::pin(read) => result,
-        };
-        lock(&self.commits).retain(|_, (_, reader)| !reader.is_closed());
-        if let Some(reader) = reader {
-            Box::pin(reader.close()).await;
-        }
-        if let Err(status) = result {
-            let _ = self.chunks.send(Err(status)).await; // the caller may have disconnected
-        }
-    }
-
-    async fn open(&self, cluster: &KafkaCluster, options: ReadOptions) -> Result<Reader, ClientError> {
-        let workers = self.workers.clone();
-        Ok(match options.group.clone().filter(|_| self.is_share_group) {
-            None => Reader::Topic(Box::new(TopicReader::open(cluster, options).await?.with_workers(workers))),
-            Some(group) => {
-                let member = ShareMember::new(cluster, group, options.topic, self.entropy.uuid().to_string().into());
-                Reader::Share(Box::new(ShareReader::new(member, workers, options.follow, options.max_records)))
-            }
-        })
-    }
-
-    async fn read(&self, reader: &mut Reader, has_group: bool) -> Result<(), Status> {
-        let mut decoder = self.registry.clone().map(RecordDecoder::new);
-        while let Some(chunk) = Box::pin(reader.next()).await? {
-            let records = self.workers.compute(move || to_messages(chunk.partition, chunk.records)).await?;
-            let mut message = ConsumedRecords { records, ..Default::default() };
-            self.decode(&mut message, decoder.as_mut()).await?;
-            let (sender, commit) = oneshot::channel();
-            if has_group {
-                message.commit_token = self.entropy.uuid().to_string();
-                lock(&self.commits).insert(message.commit_token.clone(), (self.principal.clone(), sender));
-            }
-            self.send(message).await?;
-            if has_group {
-                let reply = wait_for_commit(commit).await?;
-                let result = reader.commit().await.map_err(Status::from);
-                let _ = reply.send(result.clone()); // the caller may have disconnected
-                result?;
-            }
-        }
-        Ok(())
-    }
-
-    async fn search(&self, reader: &mut Reader, mut search: Search) -> Result<(), Status> {
-        let report = |records, progress| ConsumedRecords { records, progress: Some(progress), ..Default::default() };
-        let mut report_at = Instant::now() + SEARCH_PROGRESS_INTERVAL;
-        let mut decoder = self.registry.clone().map(RecordDecoder::new);
-        'search: while !search.is_finished() {
-            // The reader cannot continue after a cancelled call, so the same call is awaited again after each report.
-            let mut next = Box::pin(reader.next());
-            let chunk = loop {
-                let now = Instant::now();
-                if search.deadline.is_some_and(|deadline| now >= deadline) {
-                    search.progress.is_limit_reached = true;
-                    break 'search;
-                }
-                if now >= report_at {
-                    drop(self.chunks.try_send(Ok(report(Vec::new(), search.progress)))); // a slow caller gets fewer
-                    report_at = now + SEARCH_PROGRESS_INTERVAL;
-                }
-                if let Ok(chunk) = timeout_at(report_at, &mut next).await {
-                    break chunk?;
-                }
-            };
-            let Some(chunk) = chunk else { break };
-            let filter = move || {
-                let matches = to_messages(chunk.partition, search.filter(chunk.records));
-                (search, matches)
-            };
-            let (advanced, matches) = self.workers.compute(filter).await;
-            search = advanced;
-            let records = matches?;
-            if !records.is_empty() {
-                let mut message = report(records, SearchProgress { is_limit_reached: false, ..search.progress });
-                self.decode(&mut message, decoder.as_mut()).await?;
-                self.send(message).await?;
-            }
-            yield_now().await; // lets other readers run, and lets `run` detect a disconnection
-        }
-        self.send(report(Vec::new(), search.progress)).await
-    }
-
-    /// Decodes the records of `message`. JSON can be far larger than a record, so the first records are sent in
-    /// separate messages if necessary.
-    async fn decode(&self, message: &mut ConsumedRecords, decoder: Option<&mut RecordDecoder>) -> Result<(), Status> {
-        let Some(decoder) = decoder else { return Ok(()) };
-        let mut json_bytes = 0;
-        for mut record in std::mem::take(&mut message.records) {
-            if json_bytes > MAX_READER_CHUNK_BYTES {
-                let records = std::mem::take(&mut message.records);
-                self.send(ConsumedRecords { records, progress: message.progress, ..Default::default() }).await?;
-                json_bytes = 0;
-            }
-            record.decoded_key = decoder.decode(Part::Key, record.key.as_ref()).await;
-            record.decoded_value = decoder.decode(Part::Value, record.value.as_ref()).await;
-            json_bytes += record.decoded_key.iter().chain(&record.decoded_value).map(|it| it.json.len()).sum::<usize>();
-            message.records.push(record);
-        }
-        Ok(())
-    }
-
-    /// Waits until the caller has room. The wait is bounded, because the admin port closes an unread connection.
-    async fn send(&self, message: ConsumedRecords) -> Result<(), Status> {
-        self.chunks.send(Ok(message)).await.map_err(|_| Status::cancelled("the caller has disconnected"))
-    }
-}
-
-/// Waits for the caller's `Commit` call. The timeout frees the reader and the group's partitions.
-async fn wait_for_commit<T>(commit: oneshot::Receiver<T>) -> Result<T, Status> {
-    let seconds = ADMIN_STALL_TIMEOUT.as_secs();
-    let timed_out = |_| Status::deadline_exceeded(format!("the records were not committed within {seconds}s"));
-    let result = timeout(ADMIN_STALL_TIMEOUT, commit).await.map_err(timed_out)?;
-    result.map_err(|_| Status::cancelled("the caller has disconnected"))
-}
-
-fn to_messages(partition: PartitionIndex, records: Vec<ConsumedRecord>) -> Result<Vec<TopicRecord>, Status> {
-    records.into_iter().map(|record| to_message(partition, record)).collect()
-}
-
-fn to_message(partition: PartitionIndex, consumed: ConsumedRecord) -> Result<TopicRecord, Status> {
-    let offset = consumed.record.offset.0;
-    if consumed.size() > MAX_READER_BATCH_BYTES {
-        return Err(Status::resource_exhausted(format!("record {offset} of partition {partition} is too large")));
-    }
-    let record = consumed.record;
-    let headers =
-        record.headers.map(|it| RecordHeader { key: String::from_utf8_lossy(&it.key).into_owned(), value: it.value });
-    Ok(TopicRecord {
-        partition: Some(partition.0),
-        offset,
-        timestamp_ms: Some(record.timestamp.0),
-        key: record.key,
-        value: record.value,
-        headers: headers.collect(),
-        ..Default::default()
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_reader_does_not_wait_for_a_commit_for_ever() {
-        let (_caller, commit) = oneshot::channel::<()>();
-        let result = timeout(2 * ADMIN_STALL_TIMEOUT, wait_for_commit(commit)).await.unwrap();
-        assert_eq!(result.unwrap_err().code(), tonic::Code::DeadlineExceeded);
-    }
+    Ok(request.is_share_group.then_some(outcome))
 }

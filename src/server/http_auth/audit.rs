@@ -269,10 +269,14 @@ pub(super) fn is_described(method: &str) -> bool {
     find_recorded(method).is_some()
 }
 
-/// Records a read. The text of a search is left out, because it is the content of the records that are found.
+/// Records a read. The text and the key of a search are left out, because they reveal the content of records.
 fn describe_consume(call: &Call, bytes: &Bytes) -> Option<()> {
     let request = proto::ConsumeRecordsRequest::decode(bytes.clone()).ok()?;
-    let detail = if request.group.is_empty() { String::new() } else { format!("group {}", excerpt(&request.group)) };
+    let mut detail =
+        if request.group.is_empty() { String::new() } else { format!("group {}", excerpt(&request.group)) };
+    if request.share_outcome() == proto::ShareOutcome::Reject {
+        detail.push_str(", rejecting its records");
+    }
     call.add(&topic(&request.topic), &detail);
     Some(())
 }
