@@ -1,5 +1,6 @@
 //! `dohle topic produce|consume`.
 
+use std::collections::BTreeSet;
 use std::io::{self, Write};
 use std::pin::pin;
 use std::time::Duration;
@@ -11,8 +12,8 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::login::AdminChannel;
-use super::record_encoder::RecordEncoder;
 use super::record_format::{Field, format_json, format_text, parse_json};
+use super::replay::{self, ReplayArgs};
 use super::schemas::parse_selector;
 use super::target::AdminClient;
 use super::to_json;
@@ -24,11 +25,11 @@ use crate::cli_core::calendar::{parse_duration, parse_time};
 use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::client::limits::MAX_READER_BATCH_BYTES;
-use crate::grpc::admin::consume_records_request::Start;
+use crate::grpc::admin::consume_records_request::{Start, Until};
 use crate::grpc::admin::records_client::RecordsClient;
 use crate::grpc::admin::{
     CommitRecordsRequest, ConsumeRecordsRequest, ConsumedRecords, DescribeSchemaRequest, LogStats,
-    ProduceRecordsRequest, RecordHeader, RecordSearch, TopicRecord,
+    ProduceRecordsRequest, RecordHeader, RecordSchema, RecordSearch, ShareOutcome, TopicRecord,
 };
 use crate::grpc::limits::{
     ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
@@ -43,7 +44,9 @@ pub(crate) enum RecordsCommand {
     /// Write each line of standard input to a topic as a record
     Produce(Box<ProduceArgs>),
     /// Print the records of a topic
-    Consume(ConsumeArgs),
+    Consume(Box<ConsumeArgs>),
+    /// Write the records that a share group has given up to their source topic again
+    Replay(ReplayArgs),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -109,7 +112,9 @@ With --share-group, the group decides where to start. A new share group starts a
 have set its share.auto.offset.reset. Use `dohle group reset` to move a group that has already started.
 
 A key or value that starts with the id of a schema in the built-in registry is printed as JSON. `-o json` prints its
-exact bytes too, and --search looks only at those.
+exact bytes too. --search and --key look at both.
+
+If a partition cannot be read, the command warns, reads the others, and then fails. With --follow, it keeps trying.
 
 Examples:
   dohle topic consume orders
@@ -117,9 +122,12 @@ Examples:
   dohle topic consume orders --offset end --follow      # Print new records until Ctrl-C
   dohle topic consume orders -p 3 --offset -5 -o json   # Print the last five records of partition 3
   dohle topic consume orders --search alice             # Print the records that contain a text
+  dohle topic consume orders --key alice                # Print the records with a key
+  dohle topic consume orders --since 2h --until 1h
   dohle topic consume orders --print timestamp,key,value
   dohle topic consume orders --group billing
-  dohle topic consume jobs --share-group workers --follow")]
+  dohle topic consume jobs --share-group workers --follow
+  dohle topic consume jobs --share-group workers --reject -n 1  # Give up the next record")]
 pub(crate) struct ConsumeArgs {
     /// Name of the topic
     topic: String,
@@ -132,6 +140,9 @@ pub(crate) struct ConsumeArgs {
     /// Start a duration ago, such as 10m, or at a UTC time, such as 2024-03-01T12:30:00
     #[arg(long, value_name = "TIME", conflicts_with = "offset", value_parser = parse_since)]
     since: Option<Since>,
+    /// Stop each partition before offset N, a duration ago, or a UTC time [default: its current end]
+    #[arg(long, value_name = "N|TIME", conflicts_with_all = ["follow", "share_group"], value_parser = parse_until)]
+    until: Option<End>,
     /// Join this consumer group, and commit the printed records
     #[arg(short, long, conflicts_with = "partition", value_parser = NonEmptyStringValueParser::new())]
     group: Option<String>,
@@ -139,6 +150,15 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, value_name = "GROUP", value_parser = NonEmptyStringValueParser::new(),
         conflicts_with_all = ["partition", "offset", "since", "group", "search", "read_committed"])]
     share_group: Option<String>,
+    /// Reject the printed records of the share group, which writes their dead letters if it has a topic for them
+    #[arg(long, requires = "share_group")]
+    reject: bool,
+    /// Release the printed records of the share group, which counts as one of their deliveries
+    #[arg(long, requires = "share_group", conflicts_with_all = ["reject", "follow"])]
+    release: bool,
+    /// Print only the records with exactly this key
+    #[arg(short, long, conflicts_with_all = ["group", "share_group"])]
+    key: Option<String>,
     /// Print only the records whose key, value or headers contain this text (case-sensitive)
     #[arg(long, value_name = "TEXT", conflicts_with = "group", value_parser = NonEmptyStringValueParser::new())]
     search: Option<String>,
@@ -165,6 +185,29 @@ enum Since {
     Timestamp(i64),
 }
 
+impl Since {
+    fn to_timestamp(self, world: &World) -> i64 {
+        match self {
+            Self::MillisAgo(ms) => world.clock.now().0.saturating_sub(ms),
+            Self::Timestamp(time) => time,
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum End {
+    Offset(i64),
+    Time(Since),
+}
+
+fn parse_until(text: &str) -> Result<End, HintedError> {
+    if let Ok(offset @ 0..) = text.parse::<i64>() {
+        return Ok(End::Offset(offset));
+    }
+    let expected = "expected an offset, a duration such as 10m, or a timestamp such as 2024-03-01T12:30:00";
+    parse_since(text).map(End::Time).map_err(|_| HintedError::new(expected))
+}
+
 fn parse_since(text: &str) -> Result<Since, HintedError> {
     let since = parse_duration(text).map(Since::MillisAgo).or_else(|_| parse_time(text).map(Since::Timestamp));
     since.map_err(|_| HintedError::new("expected a duration such as 10m, or a timestamp such as 2024-03-01T12:30:00"))
@@ -189,7 +232,8 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     match command {
         RecordsCommand::Produce(args) => produce(&args, admin, output, console).await,
-        RecordsCommand::Consume(args) => consume(args, admin, world, output, console).await,
+        RecordsCommand::Consume(args) => consume(&args, admin, world, output, console).await,
+        RecordsCommand::Replay(args) => Box::pin(replay::run(&args, admin, new_client(admin), output, console)).await,
     }
 }
 
@@ -207,12 +251,10 @@ async fn produce(
     output: Output,
     console: &mut Console,
 ) -> Result<(), CliError> {
-    let mut upload = Upload { args, admin, output, records: Vec::new(), bytes: 0, sent: 0 };
-    upload.send(console).await?; // reports a missing topic or permission before the user types anything
-    let encoders = [
-        RecordEncoder::load(args.key_schema.as_ref(), args.key_message.clone(), admin).await?,
-        RecordEncoder::load(args.value_schema.as_ref(), args.value_message.clone(), admin).await?,
-    ];
+    let key_schema = select_schema(args.key_schema.as_ref(), args.key_message.as_deref());
+    let value_schema = select_schema(args.value_schema.as_ref(), args.value_message.as_deref());
+    let mut upload = Upload { args, admin, output, key_schema, value_schema, records: Vec::new(), bytes: 0, sent: 0 };
+    upload.send(console).await?; // reports a missing topic, schema or permission before the user types anything
     if host::is_interactive() {
         console.eprintln("type one record per line, and end with Ctrl-D");
     }
@@ -220,17 +262,11 @@ async fn produce(
     let mut input = host::stdin_line_batches(MAX_ADMIN_PRODUCE_RECORDS).map_err(read_failure)?;
     while let Some(lines) = input.recv().await {
         for line in lines.map_err(read_failure)? {
-            let record = args.parse_line(line.into(), &encoders);
+            let record = args.parse_line(line.into());
             if !record.as_ref().is_ok_and(|record| upload.bytes + call_bytes(record) <= MAX_CALL_BYTES) {
                 upload.send(console).await?;
             }
-            let record = record.map_err(|problem| {
-                let hint = match upload.sent {
-                    0 => "no record was written; correct the input and try again",
-                    _ => "the lines before it were accepted; correct the input and continue from this line",
-                };
-                CliError::usage(problem.with_context(format!("line {}", upload.sent + 1))).with_hint(hint)
-            })?;
+            let record = record.map_err(|problem| upload.invalid_line(problem))?;
             upload.bytes += call_bytes(&record);
             upload.records.push(record);
         }
@@ -244,13 +280,23 @@ async fn produce(
     Ok(())
 }
 
+fn select_schema(selector: Option<&DescribeSchemaRequest>, message: Option<&str>) -> Option<RecordSchema> {
+    let DescribeSchemaRequest { subject, version, id, .. } = selector?.clone();
+    Some(RecordSchema { subject, version, id, message: message.unwrap_or_default().to_owned() })
+}
+
+/// Replaces a subject with the id that it stood for, so that a new version cannot change the encoding of later lines.
+fn pin_schema(schema: &mut Option<RecordSchema>, id: Option<i32>) {
+    *schema = schema.take().map(|schema| RecordSchema { id, message: schema.message, ..Default::default() });
+}
+
 /// Returns how much of a call a record uses. Headers count extra, so that a call also respects the limit on headers.
 fn call_bytes(record: &TopicRecord) -> usize {
     record.encoded_len() + record.headers.len() * (MAX_ADMIN_PRODUCE_BYTES / MAX_ADMIN_PRODUCE_HEADERS)
 }
 
 impl ProduceArgs {
-    fn parse_line(&self, line: Bytes, [keys, values]: &[Option<RecordEncoder>; 2]) -> Result<TopicRecord, HintedError> {
+    fn parse_line(&self, line: Bytes) -> Result<TopicRecord, HintedError> {
         let mut record = match (self.input, &self.key_separator) {
             (Input::Json, _) => parse_json(&line)?,
             (Input::Text, None) => TopicRecord { value: Some(line), ..Default::default() },
@@ -263,8 +309,6 @@ impl ProduceArgs {
             }
         };
         record.key = record.key.or_else(|| self.key.clone().map(Bytes::from));
-        keys.iter().try_for_each(|encoder| encoder.encode("key", &mut record.key))?;
-        values.iter().try_for_each(|encoder| encoder.encode("value", &mut record.value))?;
         record.partition = record.partition.or(self.partition);
         let headers = self.header.iter().cloned().map(|(key, value)| RecordHeader { key, value: Some(value.into()) });
         record.headers.extend(headers);
@@ -282,6 +326,8 @@ struct Upload<'a> {
     args: &'a ProduceArgs,
     admin: &'a AdminClient,
     output: Output,
+    key_schema: Option<RecordSchema>,
+    value_schema: Option<RecordSchema>,
     /// The records for the next call, and their size.
     records: Vec<TopicRecord>,
     bytes: usize,
@@ -289,53 +335,104 @@ struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Sends the collected records in one call. Fails if any of them was not acknowledged.
+    /// Sends the collected records. Fails if any of them was not acknowledged.
     async fn send(&mut self, console: &mut Console) -> Result<(), CliError> {
-        let topic = self.args.topic.clone();
-        let records = std::mem::take(&mut self.records);
-        let request = ProduceRecordsRequest { topic, records, validate_only: self.args.dry_run };
-        let results = self.admin.call(new_client(self.admin).produce(request)).await?.records;
+        self.bytes = 0;
+
+        // With a schema, a call may handle only the first records.
+        loop {
+            self.call(console).await?;
+            if self.records.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Makes one call, and removes the records that it has handled.
+    async fn call(&mut self, console: &mut Console) -> Result<(), CliError> {
+        let request = ProduceRecordsRequest {
+            topic: self.args.topic.clone(),
+            records: self.records.clone(),
+            validate_only: self.args.dry_run,
+            key_schema: self.key_schema.clone(),
+            value_schema: self.value_schema.clone(),
+        };
+        let reply = self.admin.call(new_client(self.admin).produce(request)).await?;
+        pin_schema(&mut self.key_schema, reply.key_schema_id);
+        pin_schema(&mut self.value_schema, reply.value_schema_id);
+        let mut results = reply.records;
+        let invalid = if reply.has_invalid_record { results.pop() } else { None };
+        self.records.drain(..results.len().min(self.records.len()));
         if self.output == Output::Json {
             console.print(&results.iter().map(|it| to_json(it, serde_json::to_string) + "\n").collect::<String>());
         }
+
         let mut failures = (self.sent + 1..).zip(&results).filter_map(|(line, it)| Some((line, it.error.as_ref()?)));
-        (self.sent, self.bytes) = (self.sent + results.len(), 0);
-        let Some((line, error)) = failures.next() else { return Ok(()) };
-        let sent = self.sent;
-        let failed = failures.count() + 1;
-        let hint = format!("{failed} of the first {sent} lines failed; `-o json` shows the result of each line");
-        Err(CliError::failed(format!("line {line}: {error}")).with_hint(hint))
+        self.sent += results.len();
+        if let Some((line, error)) = failures.next() {
+            let sent = self.sent;
+            let failed = failures.count() + 1;
+            let hint = format!("{failed} of the first {sent} lines failed; `-o json` shows the result of each line");
+            return Err(CliError::failed(format!("line {line}: {error}")).with_hint(hint));
+        }
+        match invalid.and_then(|result| result.error) {
+            Some(problem) => Err(self.invalid_line(HintedError::new(printable(&problem)))),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the error for the line after those that were sent.
+    fn invalid_line(&self, problem: HintedError) -> CliError {
+        let hint = match self.sent {
+            0 => "no record was written; correct the input and try again",
+            _ => "the lines before it were accepted; correct the input and continue from this line",
+        };
+        CliError::usage(problem.with_context(format!("line {}", self.sent + 1))).with_hint(hint)
+    }
+}
+
+impl ConsumeArgs {
+    fn to_request(&self, world: &World) -> ConsumeRecordsRequest {
+        let until = self.until.map(|end| match end {
+            End::Offset(offset) => Until::UntilOffset(offset),
+            End::Time(time) => Until::UntilTimestampMs(time.to_timestamp(world)),
+        });
+        let share_outcome = match (self.reject, self.release) {
+            (true, _) => ShareOutcome::Reject,
+            (_, true) => ShareOutcome::Release,
+            _ => ShareOutcome::Accept,
+        };
+        ConsumeRecordsRequest {
+            topic: self.topic.clone(),
+            partitions: self.partition.clone(),
+            group: self.share_group.clone().or_else(|| self.group.clone()).unwrap_or_default(),
+            is_share_group: self.share_group.is_some(),
+            share_outcome: share_outcome.into(),
+            follow: self.follow,
+            max_records: self.limit,
+            read_committed: self.read_committed,
+            start: self.since.map(|since| Start::TimestampMs(since.to_timestamp(world))).or(self.offset),
+            until,
+            search: self.search.clone().map(|text| RecordSearch { text: text.into(), ..Default::default() }),
+            key: self.key.clone().map(Bytes::from),
+            decode: !self.raw,
+        }
     }
 }
 
 async fn consume(
-    args: ConsumeArgs,
+    args: &ConsumeArgs,
     admin: &AdminClient,
     world: &World,
     output: Output,
     console: &mut Console,
 ) -> Result<(), CliError> {
-    if let Some(note) = check_offset(&args, admin).await {
+    if let Some(note) = check_offset(args, admin).await {
         console.eprintln(&note);
     }
-    let since = args.since.map(|since| match since {
-        Since::MillisAgo(ms) => Start::TimestampMs(world.clock.now().0.saturating_sub(ms)),
-        Since::Timestamp(time) => Start::TimestampMs(time),
-    });
-    let is_share_group = args.share_group.is_some();
-    let group = args.share_group.or(args.group);
-    let request = ConsumeRecordsRequest {
-        topic: args.topic,
-        partitions: args.partition,
-        group: group.clone().unwrap_or_default(),
-        is_share_group,
-        follow: args.follow,
-        max_records: args.limit,
-        read_committed: args.read_committed,
-        start: since.or(args.offset),
-        search: args.search.clone().map(|text| RecordSearch { text: text.into(), ..Default::default() }),
-        decode: !args.raw,
-    };
+    let request = args.to_request(world);
+    let is_share_group = request.is_share_group;
+    let group = args.share_group.as_ref().or(args.group.as_ref());
     let mut client = new_client(admin);
     let escapes = host::is_interactive();
     let mut chunks = admin.call(client.consume(request)).await?;
@@ -343,6 +440,7 @@ async fn consume(
     let mut stop = pin!(host::wait_for_stop_signal());
     let mut longest_pause = Duration::ZERO;
     let mut needs_hint = is_share_group && !args.follow;
+    let mut unreadable = BTreeSet::new();
     loop {
         let chunk = tokio::select! {
             biased;
@@ -350,7 +448,8 @@ async fn consume(
             chunk = chunks.message() => chunk.map_err(|it| explain_pause(admin.status_error(&it), longest_pause))?,
         };
         let Some(chunk) = chunk else { break };
-        needs_hint = false;
+        needs_hint &= chunk.records.is_empty();
+        note_unreadable(&args.topic, &chunk, &mut unreadable, console);
         note_search_limit(&chunk, console);
         let text = format_records(&chunk.records, output, &args.print, escapes);
         let started_at = Instant::now();
@@ -359,8 +458,8 @@ async fn consume(
             result => result.map_err(|error| io_failure("write standard output", &error))?,
         }
         longest_pause = longest_pause.max(started_at.elapsed());
-        let Some(group) = group.as_ref().filter(|_| !chunk.commit_token.is_empty()) else { continue };
-        let request = CommitRecordsRequest { commit_token: chunk.commit_token, validate_only: false };
+        let Some(group) = group.filter(|_| !chunk.commit_token.is_empty()) else { continue };
+        let request = CommitRecordsRequest { commit_token: chunk.commit_token, ..Default::default() };
         if !admin.call(client.commit(request)).await.map_err(|it| explain_pause(it, longest_pause))?.is_committed {
             let group = printable(group);
             let cause = if is_share_group { "lost its locks" } else { "rebalanced" };
@@ -384,6 +483,19 @@ fn format_records(records: &[TopicRecord], output: Output, fields: &[Field], esc
         text.push(b'\n');
     }
     text
+}
+
+/// Prints the changes in the partitions that cannot be read. `known` has those that were reported before.
+fn note_unreadable(topic: &str, chunk: &ConsumedRecords, known: &mut BTreeSet<i32>, console: &mut Console) {
+    let Some(unreadable) = &chunk.unreadable else { return };
+    let before = std::mem::replace(known, unreadable.partitions.iter().map(|it| it.partition).collect());
+    for it in unreadable.partitions.iter().filter(|it| !before.contains(&it.partition)) {
+        let place = it.offset.map(|offset| format!(" from offset {offset}")).unwrap_or_default();
+        console.eprintln(&format!("warning: cannot read {topic}-{}{place}: {}", it.partition, printable(&it.reason)));
+    }
+    for partition in before.difference(known) {
+        console.eprintln(&format!("note: no longer waiting for {topic}-{partition}"));
+    }
 }
 
 /// Prints a note if a search has reached its limit.

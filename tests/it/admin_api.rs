@@ -29,7 +29,7 @@ async fn write_pets(cluster: &Cluster) -> RecordsClient<Channel> {
         TopicRecord { key: Some(field(0).into()), value: Some(field(1).into()), headers, ..Default::default() }
     };
     let records = (0..5).map(record).collect();
-    let request = ProduceRecordsRequest { topic: "pets".into(), records, validate_only: false };
+    let request = ProduceRecordsRequest { topic: "pets".into(), records, ..Default::default() };
     let mut client = RecordsClient::new(connect(cluster, 1).await);
     assert!(client.produce(request).await.unwrap().into_inner().records.iter().all(|it| it.error.is_none()));
     client

@@ -32,6 +32,7 @@ mod partition_commands;
 mod process;
 mod programs;
 mod quorum;
+mod record_commands;
 mod replication;
 mod runner;
 mod schemas;

@@ -88,7 +88,8 @@ fn records_of_every_type_are_encoded_decoded_and_copied_exactly() {
     let cents = |line| serde_json::from_str::<serde_json::Value>(line).unwrap()["total"]["cents"].take();
     assert_eq!(values.lines().map(cents).collect::<Vec<_>>(), [5, 5, 5]);
     assert_eq!(sh("dohle topic consume orders -n 1 --raw").ok(), "\0\0\0\0\x02\x0a\n");
-    assert_eq!(sh("dohle topic consume orders --search cents").ok(), format!("{order}\n"));
+    assert_eq!(sh("dohle topic consume orders --search cents").ok(), values);
+    assert_eq!(sh("dohle topic consume orders --search cents --raw --print offset").ok(), "1\n");
 
     // The key has a schema. The values have an unknown id, a known id with too many bytes, and no complete id.
     let binary = r#"\0\0\0\0\143x\n\0\0\0\0\1xyz\n\0\0\n"#;

@@ -4,4 +4,5 @@ mod avro_oracle;
 mod clients;
 mod cluster;
 mod commands;
+mod logical_types;
 mod validation;

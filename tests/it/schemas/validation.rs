@@ -88,7 +88,7 @@ fn register(registry: &str, subject: &str, name: &str) -> Vec<u8> {
 fn admin_produce_error(cluster: &Cluster, topic: &str, values: &[&[u8]]) -> Option<String> {
     let record = |value: &&[u8]| TopicRecord { value: Some(value.to_vec().into()), ..Default::default() };
     let records = values.iter().map(record).collect();
-    let request = ProduceRecordsRequest { topic: topic.into(), records, validate_only: false };
+    let request = ProduceRecordsRequest { topic: topic.into(), records, ..Default::default() };
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(async {
         let channel = tonic::transport::Endpoint::from_shared(format!("http://{}", cluster.admin(1))).unwrap();
         match RecordsClient::new(channel.connect().await.unwrap()).produce(request).await {

@@ -453,7 +453,7 @@ async fn brokers_authorize_a_relayed_request_with_the_address_of_its_caller() {
         let endpoint = Endpoint::from_shared(format!("http://{}", node.admin)).unwrap();
         let channel = endpoint.local_address(Some(source.parse().unwrap())).connect().await.unwrap();
         let records = vec![TopicRecord::default()];
-        let message = ProduceRecordsRequest { topic: "orders".into(), records, validate_only: false };
+        let message = ProduceRecordsRequest { topic: "orders".into(), records, ..Default::default() };
         RecordsClient::new(channel).produce(request(message, &alice)).await
     };
     // The node connects to its broker from 127.0.0.1, which the ACL does not allow.

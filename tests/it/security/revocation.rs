@@ -124,7 +124,7 @@ async fn a_request_with_very_many_empty_items_is_not_decoded() {
     let node = start_locked_node();
     let stranger = node.create_user("stranger");
     let records = vec![TopicRecord::default(); 300_000];
-    let message = ProduceRecordsRequest { topic: "orders".into(), records, validate_only: false };
+    let message = ProduceRecordsRequest { topic: "orders".into(), records, ..Default::default() };
     let status = RecordsClient::new(node.channel().await).produce(request(message, &stranger)).await.unwrap_err();
     assert!(status.code() == Code::ResourceExhausted && status.message().contains("too many items"), "{status}");
 }

@@ -134,7 +134,7 @@ async fn a_decoding_reader_keeps_a_bounded_size_of_parsed_schemas() {
         let data = Bytes::from([&[0][..], &id.to_be_bytes(), &[0]].concat());
         TopicRecord { key: Some(data.clone()), value: Some(data), ..Default::default() }
     });
-    let produce = ProduceRecordsRequest { topic: "app".into(), records: records.collect(), validate_only: false };
+    let produce = ProduceRecordsRequest { topic: "app".into(), records: records.collect(), ..Default::default() };
     let mut client = RecordsClient::new(node.channel().await);
     client.produce(produce).await.unwrap();
 

@@ -24,7 +24,7 @@ fn start() -> (TestNode, String, String) {
 }
 
 fn produce(record: TopicRecord) -> ProduceRecordsRequest {
-    ProduceRecordsRequest { topic: "orders".into(), records: vec![record], validate_only: false }
+    ProduceRecordsRequest { topic: "orders".into(), records: vec![record], ..Default::default() }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -105,7 +105,7 @@ fn is_usually_set(filler: &Filler<'_>, path: &str, field: &FieldDescriptor) -> b
     let Some(oneof) = field.containing_oneof() else {
         // A reader either joins a group or chooses its partitions.
         let is_readers_group = filler.operation == "Records/Consume" && field.name() == "group";
-        return !is_readers_group && !matches!(field.name(), "unknown" | "search");
+        return !is_readers_group && !matches!(field.name(), "unknown" | "search" | "key_schema" | "value_schema");
     };
     let alternatives: Vec<FieldDescriptor> = if field.field_descriptor_proto().proto3_optional() {
         let is_optional_name =

@@ -1,0 +1,138 @@
+//! Tests of `dohle topic consume` with filters and unreadable partitions, and of `dohle topic replay`.
+
+use serde_json::json;
+
+use crate::cluster::Cluster;
+use crate::process::poll_until;
+use crate::security::commands::shell;
+
+const SETTINGS: [&str; 3] = [
+    "offsets.topic.num.partitions=1",
+    "share.coordinator.state.topic.num.partitions=1",
+    "group.initial.rebalance.delay.ms=0",
+];
+
+#[test]
+fn an_offline_partition_is_named_and_the_others_are_read() {
+    let mut cluster = Cluster::start(3, &SETTINGS);
+
+    // The share group reads another topic first, so that its internal topics are created on three nodes.
+    let setup = "dohle topic create payments -p 3 -r 1; dohle topic create other -p 1
+        for partition in 0 1 2; do echo paid | dohle topic produce payments -p $partition; done
+        dohle config set --group workers share.auto.offset.reset=earliest
+        dohle topic consume other --share-group workers";
+    shell(&cluster, 1, setup).ok();
+    let described = shell(&cluster, 1, "dohle topic describe payments -o json").json();
+    let offline = described["partitions"].as_array().unwrap().iter().position(|it| it["leader"] == 3).unwrap();
+    cluster.kill(3);
+
+    for flags in ["", "--search paid", "--group billing", "--share-group workers"] {
+        let outcome = shell(&cluster, 1, &format!("dohle topic consume payments {flags}"));
+        assert_eq!(outcome.out, "paid\npaid\n", "{flags}: {outcome:?}");
+        outcome.assert_fails(3, &format!("warning: cannot read payments-{offline}"));
+        outcome.assert_fails(3, &format!("dohle explain partition payments-{offline}"));
+    }
+
+    // A reader that follows reports the partition, and reads it when it returns.
+    shell(&cluster, 1, "timeout 120 dohle topic consume payments --follow -n 3 >out 2>err &").ok();
+    let read = |cluster: &Cluster, file: &str| shell(cluster, 1, &format!("cat {file}")).out;
+    poll_until("the reader warns", || read(&cluster, "err"), |err| err.contains("warning: cannot read"));
+    cluster.restart(3);
+    poll_until("the reader has all records", || read(&cluster, "out"), |out| out == "paid\npaid\npaid\n");
+}
+
+#[test]
+fn records_are_selected_by_key_and_end_and_a_corrupt_batch_is_located() {
+    let mut cluster = Cluster::start(1, &SETTINGS);
+    let setup = r#"dohle topic create a -p 2 -c retention.ms=-1; echo other | dohle topic produce a -p 1
+        write() { echo "{\"key\":\"$1\",\"value\":\"$2\",\"timestamp_ms\":$3}" | dohle topic produce a -p 0 -i json; }
+        write al first 1000000000000; write alice second 1000000001000; write al third 1000000002000"#;
+    shell(&cluster, 1, setup).ok();
+    for (flags, expected) in [
+        ("--key al", "first\nthird\n"),
+        ("--key al --search ird -n 1", "third\n"),
+        ("-p 0 --offset 1 --until 2", "second\n"),
+        ("--until 2001-09-09T01:46:42", "first\nsecond\n"),
+        ("--until 1h", "first\nsecond\nthird\n"),
+        ("--until 0", ""),
+    ] {
+        assert_eq!(shell(&cluster, 1, &format!("dohle topic consume a {flags}")).ok(), expected, "{flags}");
+    }
+
+    cluster.stop(1);
+    let segment = cluster.partition_dir(1, "a-0").join("00000000000000000000.log");
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let position = bytes.windows(6).position(|window| window == b"second").unwrap();
+    bytes[position] = b'S';
+    std::fs::write(&segment, bytes).unwrap();
+    cluster.restart(1);
+
+    let outcome = shell(&cluster, 1, "dohle topic consume a");
+    outcome.assert_fails(1, "could not read a-0 from offset 1: failed to decode the batch at offset 1 of a-0");
+    let mut printed: Vec<_> = outcome.out.lines().collect();
+    printed.sort_unstable();
+    assert_eq!(printed, ["first", "other"]);
+    assert_eq!(shell(&cluster, 1, "dohle topic consume a --partition 0 --offset 2").ok(), "third\n");
+}
+
+#[test]
+fn rejected_records_are_replayed_once_and_forged_letters_write_nothing() {
+    let cluster = Cluster::start(1, &SETTINGS);
+    let sh = |script: &str| shell(&cluster, 1, script);
+    let consume = |flags: &str| sh(&format!("dohle topic consume jobs --share-group workers {flags}")).ok();
+    let replay = |flags: &str| sh(&format!("dohle topic replay dlq.jobs --to jobs {flags}"));
+    let wait_for_letters = |count: usize| {
+        poll_until("the dead letters", || sh("dohle topic consume dlq.jobs").ok().lines().count(), |it| *it == count);
+    };
+    let forge = |topic: &str, offset: i64| {
+        let place = format!("-H __dlq.errors.partition=0 -H __dlq.errors.offset={offset}");
+        sh(&format!("echo forged | dohle topic produce dlq.jobs -H __dlq.errors.topic={topic} {place}")).ok();
+    };
+    let jobs = |offset: i64| sh(&format!("dohle topic consume jobs --offset {offset} --print key,headers,value")).ok();
+
+    // The group does not copy records, so its dead letters have only headers.
+    sh("dohle topic create jobs -p 1; dohle topic create payroll -p 1
+        dohle topic create dlq.jobs -p 1 -c errors.deadletterqueue.group.enable=true
+        dohle config set --group workers share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.jobs
+        printf 'a\\nb\\n' | dohle topic produce jobs -k k -H h=1")
+    .ok();
+    assert_eq!(consume("--release"), "a\nb\n");
+    assert_eq!(consume("--reject -n 1"), "a\n");
+    assert_eq!(consume("-n 1"), "b\n");
+    wait_for_letters(1);
+    forge("payroll", 0);
+
+    let dry_run = replay("--dry-run");
+    assert!(dry_run.err.contains("every group that reads jobs"), "{dry_run:?}");
+    assert!(dry_run.ok().starts_with("would replay 1 record(s) from dlq.jobs to jobs\n"));
+    assert_eq!(jobs(2), "");
+    let summary = json!({ "replayed": 1, "duplicates": 0, "missing": 0, "over_limit": 0, "unrelated": 1 });
+    assert_eq!(replay("-o json").json(), summary);
+    assert_eq!(jobs(2), "k\th=1,dohle.replay.count=1\ta\n");
+    assert_eq!(sh("dohle topic consume payroll").ok(), "");
+    for flags in ["--dry-run", ""] {
+        assert_eq!(replay(&format!("{flags} -o json")).json()["replayed"], 0, "{flags}");
+    }
+
+    // A replay that stops at a forged copy has committed the letter before it, and stops there again.
+    assert_eq!(consume("--reject -n 1"), "a\n");
+    wait_for_letters(3);
+    assert_eq!(replay("--dry-run --max-replays 1 -o json").json()["over_limit"], 1);
+    forge("jobs", 1);
+    for _ in 0..2 {
+        replay("").assert_fails(1, "offset 1 of jobs-0 was deleted or replaced");
+        assert_eq!(jobs(3), "k\th=1,dohle.replay.count=2\ta\n");
+    }
+    assert_eq!(replay("--skip-missing --dry-run -o json").json()["missing"], 1);
+
+    // The caller's own ACLs decide, whatever the letters say.
+    sh("dohle cluster secure --enforce-acls --force; dohle user create bob --client-properties bob
+        dohle acl grant bob --consumer --topic dlq.jobs --group replay:dlq.jobs:jobs
+        dohle acl grant bob --operation read --topic jobs")
+    .ok();
+    let as_bob = "DOHLE_DATA_DIR=elsewhere dohle topic replay dlq.jobs --to jobs --trust-copies --command-config bob";
+    sh(as_bob).assert_fails(1, "lacks the Write permission");
+    assert_eq!(jobs(4), "");
+    replay("--trust-copies").ok();
+    assert_eq!(jobs(4), "\tdohle.replay.count=1\tforged\n");
+}
