@@ -20,7 +20,7 @@ use crate::schema::{Budget, Schema, SchemaError, SchemaType};
 /// The length of the reason why a schema or a record is invalid. A reason can quote the caller's input.
 const MAX_REASON_BYTES: usize = 1024;
 
-/// What the reply must say about the encoding.
+/// The parts of the reply that describe the encoding.
 #[derive(Default)]
 pub(super) struct EncodingReport {
     key_schema_id: Option<i32>,

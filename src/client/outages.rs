@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   failing ──► reported ──► final
-//!      └───────────┴──► cleared, when the partition answers again
+//!      └───────────┴──► cleared, when the leader responds again
 //! ```
 
 use std::collections::BTreeMap;
@@ -66,8 +66,8 @@ impl Outages {
     /// Gives up the partitions that have failed for too long.
     pub(super) fn give_up_overdue(&mut self) {
         for outage in self.partitions.values_mut() {
-            let patience = if outage.has_no_leader() { FAILOVER_TIME } else { LEADER_TIMEOUT };
-            outage.is_final |= outage.since.elapsed() >= patience;
+            let limit = if outage.has_no_leader() { FAILOVER_TIME } else { LEADER_TIMEOUT };
+            outage.is_final |= outage.since.elapsed() >= limit;
         }
     }
 

@@ -367,22 +367,22 @@ impl TopicReader {
         self.locate(FIRST_LOOKUP_TIME).await
     }
 
-    /// Looks up the offsets of the partitions that are not located, and starts to fetch those whose leaders answer.
-    async fn locate(&mut self, patience: Duration) -> Result<(), ClientError> {
+    /// Looks up the offsets of the partitions that are not located, and starts to fetch those whose leaders respond.
+    async fn locate(&mut self, retry_time: Duration) -> Result<(), ClientError> {
         let mut indexes: Vec<PartitionIndex> = self.unlocated.keys().copied().collect();
-        let earliest = self.look_up(&mut indexes, OffsetSpec::Earliest, patience).await?;
-        let latest = self.look_up(&mut indexes, OffsetSpec::Latest, patience).await?;
+        let earliest = self.look_up(&mut indexes, OffsetSpec::Earliest, retry_time).await?;
+        let latest = self.look_up(&mut indexes, OffsetSpec::Latest, retry_time).await?;
         let mut stable = PartitionOffsets::new();
         if self.options.is_read_committed {
-            stable = self.look_up(&mut indexes, OffsetSpec::LastStable, patience).await?;
+            stable = self.look_up(&mut indexes, OffsetSpec::LastStable, retry_time).await?;
         }
         let mut starts = PartitionOffsets::new();
         if let StartPosition::Timestamp(time) = self.options.start {
-            starts = self.look_up(&mut indexes, OffsetSpec::Timestamp(time), patience).await?;
+            starts = self.look_up(&mut indexes, OffsetSpec::Timestamp(time), retry_time).await?;
         }
         let mut ends = PartitionOffsets::new();
         if let Some(EndPosition::Timestamp(time)) = self.until {
-            ends = self.look_up(&mut indexes, OffsetSpec::Timestamp(time), patience).await?;
+            ends = self.look_up(&mut indexes, OffsetSpec::Timestamp(time), retry_time).await?;
         }
         if indexes.is_empty() {
             return Ok(());
@@ -412,10 +412,10 @@ impl TopicReader {
         &mut self,
         indexes: &mut Vec<PartitionIndex>,
         spec: OffsetSpec,
-        patience: Duration,
+        retry_time: Duration,
     ) -> Result<PartitionOffsets, ClientError> {
         let partitions: Vec<_> = indexes.iter().map(|index| TopicPartition::new(&self.options.topic, *index)).collect();
-        let results = Box::pin(self.cluster.try_offsets(&partitions, spec, patience)).await;
+        let results = Box::pin(self.cluster.try_offsets(&partitions, spec, retry_time)).await;
         let mut offsets = PartitionOffsets::new();
         for (partition, result) in results {
             match result {

@@ -3,7 +3,7 @@
 //! Avro's JSON encoding names the branch of a union, as in `{"string": "a"}`. People rarely write that, so the plain
 //! value is accepted too if it matches exactly one branch.
 
-use super::logical::{LogicalType, RAW_KEY, Refusal, Stored};
+use super::logical::{InputError, LogicalType, RAW_KEY, Stored};
 use super::{AvroSchema, Kind, Record, TypeId, descend, describe_path, spend_on_text};
 use crate::schema::json::Json;
 use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
@@ -114,8 +114,8 @@ impl<'a> Encoder<'a> {
             Ok(Stored::Number(number)) => self.write_long(number),
             Ok(Stored::Bytes(bytes)) if has_length => self.write_bytes(&bytes),
             Ok(Stored::Bytes(bytes)) => self.output.extend(bytes),
-            Err(Refusal::WrongForm) => return Err(EncodeError::Other(logical.expected())),
-            Err(Refusal::Inexact(problem)) => return Err(EncodeError::Inexact(problem)),
+            Err(InputError::WrongForm) => return Err(EncodeError::Other(logical.expected())),
+            Err(InputError::Inexact(problem)) => return Err(EncodeError::Inexact(problem)),
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 //!
 //! The digits are converted one at a time, so no value ever passes through a floating-point number.
 
-use super::input::{Refusal, split_at_point, to_count};
+use super::input::{InputError, split_at_point, to_count};
 use crate::schema::json::Json;
 
 /// The most digits that are converted, which is also the limit of PostgreSQL's `NUMERIC(p, s)`. The time is quadratic
@@ -37,30 +37,30 @@ impl Decimal {
         1 + self.precision * self.precision / 64
     }
 
-    pub(super) fn parse(self, value: &Json) -> Result<Vec<u8>, Refusal> {
+    pub(super) fn parse(self, value: &Json) -> Result<Vec<u8>, InputError> {
         match value {
             Json::String(text) => self.parse_text(text, self.fixed_size),
             // The JSON parser has turned any other number into a float, which may have lost digits.
             Json::Number(number) if !number.is_f64() => self.parse_text(&number.to_string(), self.fixed_size),
             Json::Object(members) if members.len() == 2 && self.fixed_size.is_none() => {
-                let text = value.get(VALUE_KEY).and_then(Json::as_str).ok_or(Refusal::WrongForm)?;
+                let text = value.get(VALUE_KEY).and_then(Json::as_str).ok_or(InputError::WrongForm)?;
                 let size = value.get(SIZE_KEY).and_then(to_count).filter(|size| *size <= MAX_DECIMAL_BYTES);
-                self.parse_text(text, Some(size.ok_or(Refusal::WrongForm)?))
+                self.parse_text(text, Some(size.ok_or(InputError::WrongForm)?))
             }
-            _ => Err(Refusal::WrongForm),
+            _ => Err(InputError::WrongForm),
         }
     }
 
     /// Converts a number such as `-19.99` to `size` bytes, or else to as few as possible.
-    fn parse_text(self, text: &str, size: Option<usize>) -> Result<Vec<u8>, Refusal> {
+    fn parse_text(self, text: &str, size: Option<usize>) -> Result<Vec<u8>, InputError> {
         let unsigned = text.strip_prefix('-').unwrap_or(text);
         let (whole, fraction) = split_at_point(unsigned)?;
         let whole = whole.trim_start_matches('0');
         if fraction.len() > self.scale {
-            return Err(Refusal::Inexact("the decimal has more digits after the point than its scale allows"));
+            return Err(InputError::Inexact("the decimal has more digits after the point than its scale allows"));
         }
         if whole.len() > self.precision - self.scale {
-            return Err(Refusal::Inexact("the decimal has more digits than its precision allows"));
+            return Err(InputError::Inexact("the decimal has more digits than its precision allows"));
         }
 
         // The first byte always stays zero, which leaves room for the sign.
@@ -80,7 +80,7 @@ impl Decimal {
 
         let shortest = strip_padding(&bytes);
         let padding = size.unwrap_or(shortest.len()).checked_sub(shortest.len());
-        let padding = padding.ok_or(Refusal::Inexact("the decimal does not fit in its size"))?;
+        let padding = padding.ok_or(InputError::Inexact("the decimal does not fit in its size"))?;
         let mut stored = vec![if is_negative(shortest) { 0xff } else { 0 }; padding];
         stored.extend_from_slice(shortest);
         Ok(stored)

@@ -1,9 +1,9 @@
-//! What the parsers of logical types share: their error, and the reading of numbers.
+//! The error type and the number parsing that all logical types share.
 
 use crate::schema::json::Json;
 
 /// The reason why input was refused.
-pub(in crate::schema::avro) enum Refusal {
+pub(in crate::schema::avro) enum InputError {
     /// The input does not look like a value of the type. `LogicalType::expected` describes one.
     WrongForm,
     /// The input looks like a value of the type, but cannot be stored exactly.
@@ -21,10 +21,10 @@ pub(super) fn is_digits(text: &str) -> bool {
 }
 
 /// Splits a number such as `19.990` into the digits before its point, and those after it without trailing zeros.
-pub(super) fn split_at_point(text: &str) -> Result<(&str, &str), Refusal> {
+pub(super) fn split_at_point(text: &str) -> Result<(&str, &str), InputError> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
     if !is_digits(whole) || !is_digits(fraction) {
-        return Err(Refusal::WrongForm);
+        return Err(InputError::WrongForm);
     }
     Ok((whole, fraction.trim_end_matches('0')))
 }

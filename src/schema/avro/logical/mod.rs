@@ -18,7 +18,7 @@ use crate::schema::json::Json;
 use decimal::Decimal;
 use input::to_count;
 
-pub(super) use input::Refusal;
+pub(super) use input::InputError;
 
 /// The key of the object that holds a value in Avro's own JSON encoding.
 pub(super) const RAW_KEY: &str = "raw";
@@ -110,21 +110,21 @@ impl LogicalType {
     }
 
     /// Converts input to the value that is stored.
-    pub(super) fn parse(self, value: &Json) -> Result<Stored, Refusal> {
-        let text = || value.as_str().ok_or(Refusal::WrongForm);
+    pub(super) fn parse(self, value: &Json) -> Result<Stored, InputError> {
+        let text = || value.as_str().ok_or(InputError::WrongForm);
         match self {
             Self::Decimal(decimal) => decimal.parse(value).map(Stored::Bytes),
-            Self::RawDecimal => Err(Refusal::WrongForm),
+            Self::RawDecimal => Err(InputError::WrongForm),
             Self::UuidText => {
                 let text = text()?;
-                parse_uuid(text).map(|_| Stored::Bytes(text.as_bytes().to_vec())).ok_or(Refusal::WrongForm)
+                parse_uuid(text).map(|_| Stored::Bytes(text.as_bytes().to_vec())).ok_or(InputError::WrongForm)
             }
-            Self::UuidBytes => parse_uuid(text()?).map(Stored::Bytes).ok_or(Refusal::WrongForm),
+            Self::UuidBytes => parse_uuid(text()?).map(Stored::Bytes).ok_or(InputError::WrongForm),
             Self::Date => time::parse_date(text()?).map(Stored::Number),
             Self::Time { digits } => time::parse_time(text()?, digits).map(Stored::Number),
             Self::Timestamp { digits } => time::parse_timestamp(text()?, digits).map(Stored::Number),
             Self::LocalTimestamp { digits } => time::parse_local_timestamp(text()?, digits).map(Stored::Number),
-            Self::Duration => parse_duration(value).map(Stored::Bytes).ok_or(Refusal::WrongForm),
+            Self::Duration => parse_duration(value).map(Stored::Bytes).ok_or(InputError::WrongForm),
         }
     }
 

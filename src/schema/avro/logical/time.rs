@@ -6,7 +6,7 @@
 use jiff::SignedDuration;
 use jiff::civil::Date;
 
-use super::input::{Refusal, is_digits, split_at_point};
+use super::input::{InputError, is_digits, split_at_point};
 
 const EPOCH: Date = jiff::civil::date(1970, 1, 1);
 const DAY_SECONDS: i64 = 24 * 60 * 60;
@@ -34,65 +34,65 @@ pub(super) fn format_local_timestamp(ticks: i64, digits: u32) -> Option<String> 
     Some(format!("{date}T{}", format_time(ticks.rem_euclid(day_ticks), digits)?))
 }
 
-pub(super) fn parse_date(text: &str) -> Result<i64, Refusal> {
+pub(super) fn parse_date(text: &str) -> Result<i64, InputError> {
     let [year, month, day] = parse_fields(text, '-', [4, 2, 2])?;
     let date = Date::new(year as i16, month as i8, day as i8);
-    let date = date.map_err(|_| Refusal::Inexact("the date does not exist"))?;
+    let date = date.map_err(|_| InputError::Inexact("the date does not exist"))?;
     Ok(date.duration_since(EPOCH).as_secs() / DAY_SECONDS)
 }
 
-pub(super) fn parse_time(text: &str, digits: u32) -> Result<i64, Refusal> {
-    let (clock, seconds) = text.rsplit_once(':').ok_or(Refusal::WrongForm)?;
+pub(super) fn parse_time(text: &str, digits: u32) -> Result<i64, InputError> {
+    let (clock, seconds) = text.rsplit_once(':').ok_or(InputError::WrongForm)?;
     let (seconds, fraction) = split_at_point(seconds)?;
     let [seconds] = parse_fields(seconds, ':', [2])?;
     let minutes = parse_minutes(clock)?;
     if seconds >= 60 {
-        return Err(Refusal::Inexact("the seconds must be below 60, because Avro has no leap seconds"));
+        return Err(InputError::Inexact("the seconds must be below 60, because Avro has no leap seconds"));
     }
     if fraction.len() > digits as usize {
-        return Err(Refusal::Inexact("the seconds have more digits after the point than the type can store"));
+        return Err(InputError::Inexact("the seconds have more digits after the point than the type can store"));
     }
     let fraction_ticks = to_number(fraction) * 10_i64.pow(digits - fraction.len() as u32);
     Ok((minutes * 60 + seconds) * 10_i64.pow(digits) + fraction_ticks)
 }
 
-pub(super) fn parse_local_timestamp(text: &str, digits: u32) -> Result<i64, Refusal> {
+pub(super) fn parse_local_timestamp(text: &str, digits: u32) -> Result<i64, InputError> {
     parse_with_offset(text, digits, 0)
 }
 
 /// Parses a timestamp that ends with `Z` or with an offset such as `+02:00`.
-pub(super) fn parse_timestamp(text: &str, digits: u32) -> Result<i64, Refusal> {
+pub(super) fn parse_timestamp(text: &str, digits: u32) -> Result<i64, InputError> {
     if let Some(local) = text.strip_suffix('Z') {
         return parse_with_offset(local, digits, 0);
     }
-    let (local, zone) = text.split_at(text.rfind(['+', '-']).ok_or(Refusal::WrongForm)?);
+    let (local, zone) = text.split_at(text.rfind(['+', '-']).ok_or(InputError::WrongForm)?);
     let minutes = parse_minutes(&zone[1..])?;
     parse_with_offset(local, digits, if zone.starts_with('-') { -minutes } else { minutes })
 }
 
-fn parse_with_offset(text: &str, digits: u32, offset_minutes: i64) -> Result<i64, Refusal> {
-    let (date, time) = text.split_once('T').ok_or(Refusal::WrongForm)?;
+fn parse_with_offset(text: &str, digits: u32, offset_minutes: i64) -> Result<i64, InputError> {
+    let (date, time) = text.split_once('T').ok_or(InputError::WrongForm)?;
     let time_ticks = parse_time(time, digits)?;
     let midnight_seconds = parse_date(date)? * DAY_SECONDS - offset_minutes * 60;
 
     // The first day that nanoseconds can express starts before the smallest `long`, so the sum needs more bits.
     let ticks = i128::from(midnight_seconds) * 10_i128.pow(digits) + i128::from(time_ticks);
-    i64::try_from(ticks).map_err(|_| Refusal::Inexact("the timestamp is outside the range of its type"))
+    i64::try_from(ticks).map_err(|_| InputError::Inexact("the timestamp is outside the range of its type"))
 }
 
 /// Converts `HH:MM` to minutes.
-fn parse_minutes(text: &str) -> Result<i64, Refusal> {
+fn parse_minutes(text: &str) -> Result<i64, InputError> {
     let [hours, minutes] = parse_fields(text, ':', [2, 2])?;
     if hours >= 24 || minutes >= 60 {
-        return Err(Refusal::Inexact("the time does not exist"));
+        return Err(InputError::Inexact("the time does not exist"));
     }
     Ok(hours * 60 + minutes)
 }
 
 /// Parses numbers that have exactly the given numbers of digits.
-fn parse_fields<const N: usize>(text: &str, separator: char, widths: [usize; N]) -> Result<[i64; N], Refusal> {
+fn parse_fields<const N: usize>(text: &str, separator: char, widths: [usize; N]) -> Result<[i64; N], InputError> {
     if !text.split(separator).map(str::len).eq(widths) || !text.split(separator).all(is_digits) {
-        return Err(Refusal::WrongForm);
+        return Err(InputError::WrongForm);
     }
     let mut fields = text.split(separator);
     Ok(widths.map(|_| fields.next().map_or(0, to_number)))
