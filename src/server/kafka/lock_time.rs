@@ -14,15 +14,16 @@
 //! Only CPU time counts. A call also takes long if its append waits for the disk, or if its thread waits for a core.
 //! The principal has not caused that, and pausing it would hold back its heartbeats until the machine has recovered.
 //!
-//! An ordinary call costs two readings of the clock, and takes no lock here. As with turns, the cluster's own owner is
-//! exempt. In the simulator, a call uses no CPU time, so no request ever waits here.
+//! Reading a thread's CPU time is a system call, so the broker only does that for [`MEASURING_TIME`] after any call has
+//! taken long. An ordinary call costs two readings of the clock, and takes no lock here. As with turns, the cluster's
+//! own owner is exempt. In the simulator, a call uses no CPU time, so no request ever waits here.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::Context;
 use std::time::Duration;
 
@@ -37,6 +38,10 @@ use crate::kafka_wire::ApiKey;
 
 /// Shorter calls are free, however many there are, because others wait for only one of them at a time.
 const MIN_SLOW_CALL: Duration = Duration::from_millis(10);
+
+/// How long CPU time is measured after a call that took long. The call that starts such a period is free, so the period
+/// is far longer than any call.
+const MEASURING_TIME: Duration = Duration::from_secs(60);
 
 /// The debt for each unit of time in a slow call. A principal can thus hold the locks for a quarter of the time.
 const DEBT_FACTOR: u32 = 4;
@@ -79,6 +84,9 @@ const PAUSED_APIS: &[ApiKey] = &[
 /// The debts of all principals on one broker.
 pub(super) struct LockTime {
     executor: Arc<dyn Executor>,
+    created_at: Instant,
+    /// The second, counted from `created_at`, before which the CPU time of calls is measured.
+    measure_until: AtomicU64,
     /// Whether `paid_at` has entries. Requests check nothing else while it is false.
     has_debts: AtomicBool,
     /// The time at which each principal will have paid its debt.
@@ -88,7 +96,14 @@ pub(super) struct LockTime {
 
 impl LockTime {
     pub(super) fn new(executor: Arc<dyn Executor>) -> Self {
-        Self { executor, has_debts: AtomicBool::new(false), paid_at: Mutex::default(), warnings: Mutex::default() }
+        Self {
+            executor,
+            created_at: Instant::now(),
+            measure_until: AtomicU64::new(0),
+            has_debts: AtomicBool::new(false),
+            paid_at: Mutex::default(),
+            warnings: Mutex::default(),
+        }
     }
 
     /// Returns the timer for one call that `owner` makes into a coordinator.
@@ -115,6 +130,15 @@ impl LockTime {
         while let Some(end) = self.find_pause_end(owner, api) {
             sleep_until(end).await;
         }
+    }
+
+    fn is_measuring(&self, now: Instant) -> bool {
+        now.duration_since(self.created_at).as_secs() < self.measure_until.load(Ordering::Relaxed)
+    }
+
+    fn start_measuring(&self) {
+        let until = self.created_at.elapsed() + MEASURING_TIME;
+        self.measure_until.store(until.as_secs(), Ordering::Relaxed);
     }
 
     fn charge(&self, owner: &Owner, held: Duration) {
@@ -147,10 +171,17 @@ impl LockTimer {
     /// Runs `call`. The caller must hold the coordinator's lock already.
     pub(super) fn measure<T>(self, call: impl FnOnce() -> T) -> T {
         let Some((lock_time, owner)) = self.0 else { return call() };
-        let before = lock_time.executor.thread_cpu_time();
+        let started = Instant::now();
+        let cpu_time_before = lock_time.is_measuring(started).then(|| lock_time.executor.thread_cpu_time());
         let outcome = call();
-        let used = lock_time.executor.thread_cpu_time().saturating_sub(before);
-        lock_time.charge(&owner, used);
+
+        // A call cannot have used more CPU time than has passed.
+        if started.elapsed() >= MIN_SLOW_CALL {
+            lock_time.start_measuring();
+            if let Some(before) = cpu_time_before {
+                lock_time.charge(&owner, lock_time.executor.thread_cpu_time().saturating_sub(before));
+            }
+        }
         outcome
     }
 }
@@ -181,7 +212,7 @@ impl ConnectionPause {
 mod tests {
     use std::sync::mpsc::sync_channel;
 
-    use tokio::time::advance;
+    use tokio::time::{advance, pause};
 
     use super::*;
     use crate::base::executor::tests::StubExecutor;
@@ -207,18 +238,32 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_call_is_charged_for_its_work_but_not_for_waiting() {
+    async fn calls_after_a_slow_one_are_charged_for_work_but_not_for_waiting() {
         let executor = Arc::new(StubExecutor::default());
         let lock_time = Arc::new(LockTime::new(Arc::<StubExecutor>::clone(&executor)));
         let owner = Owner::new("User:ada");
 
-        // This call blocks as an append to a stalled disk does.
+        // Each call blocks as an append to a stalled disk does.
         let (_sender, receiver) = sync_channel::<()>(1);
-        lock_time.timer(&owner).measure(|| receiver.recv_timeout(MIN_SLOW_CALL * 2)).unwrap_err();
+        let call = |cpu_time: Duration| {
+            lock_time.timer(&owner).measure(|| {
+                *executor.thread_cpu_time.lock() += cpu_time;
+                receiver.recv_timeout(MIN_SLOW_CALL * 2).unwrap_err();
+            });
+        };
+
+        // The first call is not measured, and the second only waits.
+        call(CREDIT);
+        call(Duration::ZERO);
         assert!(!lock_time.has_debts.load(Ordering::Relaxed));
 
-        lock_time.timer(&owner).measure(|| *executor.thread_cpu_time.lock() += CREDIT);
+        call(CREDIT);
         assert!(lock_time.find_pause_end(&owner, COMMIT).is_some());
+
+        pause();
+        advance(MEASURING_TIME).await;
+        lock_time.timer(&owner).measure(|| ());
+        assert!(!lock_time.is_measuring(Instant::now()));
     }
 
     #[tokio::test(start_paused = true)]
