@@ -56,6 +56,11 @@ impl Budget {
         self.check()
     }
 
+    /// Charges for allocating `bytes`.
+    pub(super) fn spend_on_memory(&mut self, bytes: usize) -> Result<(), SchemaError> {
+        self.spend(bytes / BYTES_PER_STEP)
+    }
+
     /// Charges the request for the JSON text of a record, which can be large even if it took few steps. The text has a
     /// size limit of its own, so it does not count towards the operation.
     pub(super) fn spend_on_output(&mut self, bytes: usize) {

@@ -110,7 +110,13 @@ impl<'a> Encoder<'a> {
             Kind::String => true,
             _ => false,
         };
-        match logical.parse(value) {
+        let stored = logical.parse(value);
+
+        // Padding turns one digit into hundreds of bytes, and each enclosing union may hold an encoding of its own.
+        if let Ok(Stored::Bytes(bytes)) = &stored {
+            self.budget.spend_on_memory(bytes.len())?;
+        }
+        match stored {
             Ok(Stored::Number(number)) => self.write_long(number),
             Ok(Stored::Bytes(bytes)) if has_length => self.write_bytes(&bytes),
             Ok(Stored::Bytes(bytes)) => self.output.extend(bytes),

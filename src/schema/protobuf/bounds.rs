@@ -15,8 +15,8 @@ const MAX_PROTOBUF_RANGES: usize = 1000;
 
 const TOKEN_COST: usize = 8;
 const DEFINITION_COST: usize = 48;
-const VALUE_COST: usize = 3;
-const MESSAGE_COST: usize = 24;
+pub(super) const VALUE_COST: usize = 3;
+pub(super) const MESSAGE_COST: usize = 24;
 
 /// Checks `.proto` text, and returns it without comments and with only ASCII in its strings. The lexer of `protox`
 /// then cannot disagree with this function about where a token ends.

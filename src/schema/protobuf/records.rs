@@ -10,6 +10,7 @@ use prost::encoding::{decode_varint, encode_varint};
 use prost_reflect::prost_types::Any;
 use prost_reflect::{DescriptorPool, DynamicMessage, FileDescriptor, MessageDescriptor, ReflectMessage, Value};
 
+use super::bounds::{MESSAGE_COST, VALUE_COST};
 use super::compatibility::local_name;
 use super::{Budget, Result, bounds, ensure, invalid};
 use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
@@ -61,12 +62,20 @@ fn check_well_known_types(message: &DynamicMessage, depth: usize, budget: &mut B
         return decode_message(content, &any.value, depth + 1, budget).map(drop);
     }
     if matches!(descriptor.full_name().strip_prefix("google.protobuf."), Some("Struct" | "Value" | "ListValue"))
-        && let Some(standard) = DescriptorPool::global().get_message_by_name(descriptor.full_name())
-        && standard.parent_file().name() != descriptor.parent_file().name()
+        && let Some(standard) = find_replaced_message(&descriptor)
     {
         return bounds::check_encoded(Some(&standard), &mut &*message.encode_to_vec(), depth, false, budget);
     }
     nested_messages(message).try_for_each(|it| check_well_known_types(it, depth + 1, budget))
+}
+
+/// Returns Google's definition of a message that the schema defines itself.
+fn find_replaced_message(message: &MessageDescriptor) -> Option<MessageDescriptor> {
+    if !message.full_name().starts_with("google.protobuf.") {
+        return None;
+    }
+    let standard = DescriptorPool::global().get_message_by_name(message.full_name())?;
+    (standard.parent_file().name() != message.parent_file().name()).then_some(standard)
 }
 
 struct BoundedOutput(Vec<u8>);
@@ -115,29 +124,46 @@ pub(super) fn encode(
     value.encode(output).map_err(invalid)
 }
 
-/// Charges for converting `json` before `prost-reflect` sees it. For each value, the conversion may visit all fields of
-/// its message, and each enclosing message measures the value again.
+/// Charges for converting `json` before `prost-reflect` sees it. Each value and each message takes as much memory as in
+/// decoding. For each value, the conversion may also visit all fields of its message, and each enclosing message
+/// measures the value again.
 fn charge_for_json(file: &FileDescriptor, json: &str, budget: &mut Budget) -> Result<()> {
     let mut max_fields = 0;
     for message in file.parent_pool().all_messages() {
         budget.spend(1)?;
         max_fields = max_fields.max(message.fields().len());
+
+        // The deserializer would decode the bytes of a JSON string with the schema's definition, without any limit.
+        let is_googles = find_replaced_message(&message).is_none();
+        ensure(is_googles, || format!("the schema must import {} instead of defining it", message.full_name()))?;
     }
+
+    // Inside a `Struct`, even a number becomes a message.
+    let has_structs = file.parent_pool().get_message_by_name("google.protobuf.Value").is_some();
+    let value_cost = if has_structs { MESSAGE_COST } else { VALUE_COST };
     let mut depth = 0_usize;
     let mut in_string = false;
     let mut is_escaped = false;
     for byte in json.bytes() {
         in_string ^= byte == b'"' && !is_escaped;
         is_escaped = byte == b'\\' && !is_escaped;
-        match byte {
+        let memory_cost = match byte {
+            b',' if in_string => {
+                budget.spend(VALUE_COST)?; // a `FieldMask` is split at its commas
+                continue;
+            }
             _ if in_string => continue,
+            b'{' => MESSAGE_COST,
+            b'[' | b']' | b'}' | b',' => value_cost,
+            _ => continue,
+        };
+        match byte {
             b'{' | b'[' => depth += 1,
             b'}' | b']' => depth = depth.saturating_sub(1),
-            b',' => {}
-            _ => continue,
+            _ => {}
         }
         ensure(depth <= MAX_JSON_NESTING, || bounds::too_deep(MAX_JSON_NESTING))?;
-        budget.spend((depth + max_fields) / 16)?;
+        budget.spend(memory_cost + (depth + max_fields) / 16)?;
     }
     Ok(())
 }

@@ -275,6 +275,26 @@ fn encoding_is_bounded() {
 }
 
 #[test]
+fn short_json_cannot_become_unlimited_messages() {
+    let encode = |body: &str, json: &str| proto3(body).encode(json, None, &mut Vec::new(), &mut Budget::default());
+    let import = |file: &str, name: &str| {
+        format!("import 'google/protobuf/{file}.proto'; message A {{ google.protobuf.{name} a = 1; }}")
+    };
+    for (body, start, item, end, too_many) in [
+        ("message A { repeated A a = 1; int32 b = 2; }".to_owned(), "[", r#"{"b":1},"#, "{}]", 100_000),
+        (import("struct", "ListValue"), "[", "0,", "0]", 100_000),
+        (import("field_mask", "FieldMask"), "\"", "a,", "a\"", 700_000),
+    ] {
+        let json = |count: usize| format!("{{\"a\":{start}{}{end}}}", item.repeat(count));
+        encode(&body, &json(1_000)).unwrap();
+        assert!(encode(&body, &json(too_many)).unwrap_err().0.contains("steps"), "{body}");
+    }
+
+    let redefined = "package google.protobuf; message BytesValue { BytesValue value = 1; }";
+    assert!(encode(redefined, r#""CgA=""#).unwrap_err().0.contains("must import"));
+}
+
+#[test]
 fn a_redefined_any_cannot_hide_nested_values() {
     let schema = proto3("package google.protobuf; message Any { string u = 1; bytes v = 2; Any x = 3; } message E {}");
     let any = |name: &str, data| [wrap(10, format!("a/{name}").into_bytes()), wrap(18, data)].concat();

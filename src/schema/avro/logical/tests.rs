@@ -184,3 +184,13 @@ fn huge_decimals_and_scales_have_a_bounded_cost() {
     let huge_fixed = FIXED_MONEY.replace("'size':2", "'size':2000000000");
     assert!(encode(&huge_fixed, "'1'").unwrap_err().0.contains("cannot be converted"));
 }
+
+#[test]
+fn the_padding_of_a_decimal_is_charged_as_memory() {
+    let schema = parse(&FIXED_MONEY.replace("'size':2", "'size':512"));
+    let mut output = Vec::new();
+    let mut budget = Budget::default();
+    schema.encode(r#"{"a":0}"#, &mut output, &mut budget).unwrap();
+    assert_eq!(output.len(), 512);
+    assert!(budget.operation_bytes() >= output.len());
+}
