@@ -46,6 +46,8 @@ pub(super) enum Part {
 pub(super) struct RecordDecoder {
     client: RegistryClient,
     cache: SchemaCache,
+    /// The last lookup that failed although its schema may exist and be readable.
+    pub outage: Option<Status>,
 }
 
 #[derive(Default)]
@@ -75,7 +77,7 @@ impl SchemaCache {
 
 impl RecordDecoder {
     pub fn new(client: RegistryClient) -> Self {
-        Self { client, cache: SchemaCache::default() }
+        Self { client, cache: SchemaCache::default(), outage: None }
     }
 
     pub async fn decode(&mut self, part: Part, data: Option<&Bytes>) -> Option<DecodedData> {
@@ -112,8 +114,13 @@ impl RecordDecoder {
             }
             Err(_) => cache.failed_lookups[part as usize] += 1,
         }
-        let schema = result.ok();
+        let schema = result.as_ref().ok().cloned();
         cache.insert(id, schema.clone());
+        if let Err(status) = result
+            && matches!(status.code(), Code::Unavailable | Code::ResourceExhausted)
+        {
+            self.outage = Some(status);
+        }
         schema
     }
 

@@ -27,8 +27,8 @@ use crate::client::{
 use crate::grpc::admin::{
     ConsumedRecords, RecordHeader, SearchProgress, TopicRecord, UnreadablePartition, UnreadablePartitions,
 };
-use crate::grpc::join_hints;
 use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
+use crate::grpc::{join_hints, split_hints};
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::security::Principal;
 
@@ -210,6 +210,7 @@ impl ReaderTask {
             let mut unscanned = VecDeque::from(records);
             while !unscanned.is_empty() && !search.is_finished() && self.continue_search(&mut search, &mut report_at) {
                 let candidates = Box::pin(take_candidates(&mut unscanned, &search, decoder.as_mut(), report_at)).await;
+                check_decoded(decoder.as_ref())?;
                 let filter = move || {
                     let matches = to_messages(partition, search.filter(candidates));
                     (search, matches)
@@ -316,6 +317,13 @@ async fn take_candidates(
         }
     }
     candidates
+}
+
+/// Fails if the registry could not return a schema. A search would otherwise pass over records whose JSON matches.
+fn check_decoded(decoder: Option<&RecordDecoder>) -> Result<(), Status> {
+    let Some(status) = decoder.and_then(|decoder| decoder.outage.as_ref()) else { return Ok(()) };
+    let message = format!("the search could not fetch a record's schema: {}", split_hints(status.message()).message);
+    Err(Status::new(status.code(), join_hints(message, ["add --raw to search only the bytes"])))
 }
 
 /// Fails if the reader has given up a partition.

@@ -22,14 +22,14 @@ use crate::base::World;
 use crate::base::error::HintedError;
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::calendar::{parse_duration, parse_time};
-use crate::cli_core::console::{Console, Output, printable};
+use crate::cli_core::console::{Console, Exit, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::client::limits::MAX_READER_BATCH_BYTES;
 use crate::grpc::admin::consume_records_request::{Start, Until};
 use crate::grpc::admin::records_client::RecordsClient;
 use crate::grpc::admin::{
     CommitRecordsRequest, ConsumeRecordsRequest, ConsumedRecords, DescribeSchemaRequest, LogStats,
-    ProduceRecordsRequest, RecordHeader, RecordSchema, RecordSearch, ShareOutcome, TopicRecord,
+    ProduceRecordsRequest, RecordHeader, RecordSchema, RecordSearch, SearchProgress, ShareOutcome, TopicRecord,
 };
 use crate::grpc::limits::{
     ADMIN_STALL_TIMEOUT, MAX_ADMIN_PRODUCE_BYTES, MAX_ADMIN_PRODUCE_HEADERS, MAX_ADMIN_PRODUCE_RECORDS,
@@ -115,6 +115,7 @@ A key or value that starts with the id of a schema in the built-in registry is p
 exact bytes too. --search and --key look at both.
 
 If a partition cannot be read, the command warns, reads the others, and then fails. With --follow, it keeps trying.
+A search that stops at its limit of size or time exits with status 6.
 
 Examples:
   dohle topic consume orders
@@ -441,6 +442,7 @@ async fn consume(
     let mut longest_pause = Duration::ZERO;
     let mut needs_hint = is_share_group && !args.follow;
     let mut unreadable = BTreeSet::new();
+    let mut progress = None;
     loop {
         let chunk = tokio::select! {
             biased;
@@ -450,7 +452,7 @@ async fn consume(
         let Some(chunk) = chunk else { break };
         needs_hint &= chunk.records.is_empty();
         note_unreadable(&args.topic, &chunk, &mut unreadable, console);
-        note_search_limit(&chunk, console);
+        progress = chunk.progress.or(progress);
         let text = format_records(&chunk.records, output, &args.print, escapes);
         let started_at = Instant::now();
         match console.out.write_all(&text).and_then(|()| console.out.flush()) {
@@ -470,7 +472,7 @@ async fn consume(
         console
             .eprintln("note: no records are available; a new share group starts at the end, see `dohle group reset`");
     }
-    Ok(())
+    check_search_complete(progress)
 }
 
 fn format_records(records: &[TopicRecord], output: Output, fields: &[Field], escapes: bool) -> Vec<u8> {
@@ -498,15 +500,13 @@ fn note_unreadable(topic: &str, chunk: &ConsumedRecords, known: &mut BTreeSet<i3
     }
 }
 
-/// Prints a note if a search has reached its limit.
-fn note_search_limit(chunk: &ConsumedRecords, console: &mut Console) {
-    if let Some(progress) = chunk.progress.filter(|progress| progress.is_limit_reached) {
-        console.eprintln(&format!(
-            "note: the search reached its limit of size or time after {} records; narrow it with --since, --offset or \
-             --partition",
-            progress.scanned_records
-        ));
-    }
+/// Fails if a search has stopped at its limit. A script would otherwise conclude that no further record matches.
+fn check_search_complete(progress: Option<SearchProgress>) -> Result<(), CliError> {
+    let Some(progress) = progress.filter(|progress| progress.is_limit_reached) else { return Ok(()) };
+    let scanned = progress.scanned_records;
+    let message = format!("the search reached its limit of size or time after {scanned} records, so more may match");
+    Err(CliError::new(Exit::Inconclusive, message)
+        .with_hint("narrow it with --since, --until, --offset or --partition"))
 }
 
 /// Returns a note if `--offset` is beyond the end of a selected partition.
@@ -541,6 +541,14 @@ fn explain_pause(error: CliError, pause: Duration) -> CliError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_search_that_stops_at_its_limit_is_inconclusive() {
+        let check =
+            |is_limit_reached| check_search_complete(Some(SearchProgress { is_limit_reached, ..Default::default() }));
+        assert_eq!(check(true).unwrap_err().exit, Exit::Inconclusive);
+        assert_eq!(check(false), Ok(()));
+    }
 
     #[test]
     fn an_error_after_a_long_pause_names_the_pause() {

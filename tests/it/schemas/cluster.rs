@@ -292,9 +292,15 @@ fn a_deleted_topic_is_not_replaced_while_it_can_be_restored() {
         let (status, text) = http_text(port, "/subjects").unwrap();
         assert!(status == 500 && text.contains("dohle topic restore _schemas"), "{status} {text}");
     };
+    shell(&cluster, 1, r"dohle topic create orders -p 1; printf '\000\000\000\000\001x' | dohle topic produce orders")
+        .ok();
     delete_topic(&mut cluster);
     let event = cluster.wait_for_event(1, "registry.topic_creation_failed");
     assert!(event["error"].as_str().unwrap().contains("dohle topic purge _schemas"), "{event}");
+
+    // Without the schema, a search cannot tell whether the record's JSON matches.
+    shell(&cluster, 1, "dohle topic consume orders --search y").assert_fails(3, "could not fetch a record's schema");
+    assert_eq!(shell(&cluster, 1, "dohle topic consume orders --search y --raw").ok(), "");
     shell(&cluster, 1, "dohle topic restore _schemas").ok();
     assert_eq!(register(port, "b"), id + 1);
 
