@@ -385,6 +385,7 @@ fn to_message(partition: PartitionIndex, candidate: Candidate) -> Result<TopicRe
         headers: headers.collect(),
         decoded_key,
         decoded_value,
+        leader_epoch: consumed.leader_epoch.0,
     })
 }
 

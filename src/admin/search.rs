@@ -139,7 +139,7 @@ impl Search {
 mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
-    use crate::base::ids::{ProducerEpoch, ProducerId};
+    use crate::base::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
     use crate::record::{BatchBuilder, Record};
 
     fn record() -> Candidate {
@@ -147,7 +147,7 @@ mod tests {
         let batch = builder.record(WallMillis(0), None, None, &[]).build();
         let record = batch.decode_records(1024).unwrap().next().unwrap().unwrap();
         let record = Record { key: Some("k1".into()), value: Some("paid".into()), ..record };
-        Candidate::new(ConsumedRecord { record, has_append_time: false })
+        Candidate::new(ConsumedRecord { record, has_append_time: false, leader_epoch: LeaderEpoch(0) })
     }
 
     #[test]
@@ -172,7 +172,13 @@ mod tests {
         let headers = vec![("", None); 1000];
         let batch = BatchBuilder::new().record(WallMillis(0), None, None, &headers).build();
         let record = batch.records().unwrap().next().unwrap().unwrap();
-        let consumed = || Candidate::new(ConsumedRecord { record: record.clone(), has_append_time: false });
+        let consumed = || {
+            Candidate::new(ConsumedRecord {
+                record: record.clone(),
+                has_append_time: false,
+                leader_epoch: LeaderEpoch(0),
+            })
+        };
         let search = Some(RecordSearch { text: "ai".into(), ..Default::default() });
         let request = ConsumeRecordsRequest { search, ..Default::default() };
         let mut search = Search::from_request(&request).unwrap().unwrap();

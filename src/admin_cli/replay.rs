@@ -8,6 +8,9 @@
 //! writer. The operator therefore names the source topic, and a letter only selects one of its existing records. The
 //! copy in a letter is written only with `--trust-copies`. All steps are ordinary calls with the operator's ACLs.
 //!
+//! An offset can hold another record after a truncation, or in a new topic with the same name. A letter therefore also
+//! has the topic's id and the record's leader epoch, and a record is replayed only if both match.
+//!
 //! A consumer group remembers the progress. A letter is committed after its record is written, so a crash can repeat a
 //! record but cannot lose it. Records are written one at a time, so that a failure commits exactly those before it.
 
@@ -30,11 +33,13 @@ use super::target::AdminClient;
 use super::topic_views::{count_partitions, fetch_topic, parse_topic_name};
 use crate::cli_core::console::{Console, Exit, Output, printable};
 use crate::cli_core::error::CliError;
+use crate::grpc::admin::configs_client::ConfigsClient;
 use crate::grpc::admin::consume_records_request::{Start, Until};
 use crate::grpc::admin::groups_client::GroupsClient;
 use crate::grpc::admin::records_client::RecordsClient;
 use crate::grpc::admin::{
-    CommitRecordsRequest, ConsumeRecordsRequest, DescribeGroupRequest, ProduceRecordsRequest, RecordHeader, TopicRecord,
+    CommitRecordsRequest, ConsumeRecordsRequest, DescribeConfigRequest, DescribeGroupRequest, ProduceRecordsRequest,
+    RecordHeader, Topic, TopicRecord,
 };
 use crate::host;
 
@@ -50,7 +55,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 #[command(after_help = "\
 Each dead letter names a record of the source topic. The command reads that record, and appends it to the same
 partition with its key, value and headers. Every group that reads the source topic sees the record again, not only the
-share group that gave it up. In a compacted topic, the record replaces newer ones with its key.
+share group that gave it up. A compacted topic needs --force, because the record replaces newer ones with its key.
 
 A consumer group remembers which dead letters have been handled, so the next run continues after them. The command stops
 at the current end of the dead-letter topic, or at the first record that it cannot replay.
@@ -78,6 +83,9 @@ pub(crate) struct ReplayArgs {
     /// Skip a dead letter whose record is gone, instead of stopping
     #[arg(long)]
     skip_missing: bool,
+    /// Replay to a compacted topic, in which each record replaces the newer ones with its key
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     dry_run: DryRun,
     /// Skip the confirmation prompt
@@ -97,17 +105,27 @@ struct Summary {
     unrelated: u64,
 }
 
+/// The record that a dead letter names. The letters of other brokers have no topic id and no leader epoch.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Source {
+    partition: i32,
+    offset: i64,
+    topic_id: Option<String>,
+    leader_epoch: Option<i32>,
+}
+
 struct Replay<'a> {
     args: &'a ReplayArgs,
     admin: &'a AdminClient,
     client: RecordsClient<AdminChannel>,
     group: String,
+    source_id: String,
     source_partitions: u64,
     /// The partition and the offsets of the source topic that were read last, and the records among them.
     window: Option<(i32, RangeInclusive<i64>)>,
     window_records: BTreeMap<i64, TopicRecord>,
-    /// The partition and the offset of each record that this run has replayed.
-    replayed: BTreeSet<(i32, i64)>,
+    /// The records that this run has replayed.
+    replayed: BTreeSet<Source>,
     summary: Summary,
     progress_at: Instant,
 }
@@ -124,12 +142,17 @@ pub(super) async fn run(
         let error = CliError::usage("the source topic cannot be the dead-letter topic");
         return Err(error.with_hint(format!("run `dohle topic consume {topic} --print headers` to see the sources")));
     }
+    let source = fetch_topic(admin, to).await?;
+    if !args.force {
+        Box::pin(refuse_compacted(admin, to)).await?;
+    }
     let mut replay = Replay {
         args,
         admin,
         client,
         group: args.group.clone().unwrap_or_else(|| format!("replay:{topic}:{to}")),
-        source_partitions: count_partitions(&fetch_topic(admin, to).await?),
+        source_id: topic_id(&source).to_owned(),
+        source_partitions: count_partitions(&source),
         window: None,
         window_records: BTreeMap::new(),
         replayed: BTreeSet::new(),
@@ -145,6 +168,22 @@ pub(super) async fn run(
         console.print(&render(&replay.summary, output, |summary| format_summary(summary, args)));
     }
     result
+}
+
+fn topic_id(topic: &Topic) -> &str {
+    topic.summary.as_ref().map_or("", |summary| summary.topic_id.as_str())
+}
+
+/// Fails if the topic is compacted. An old record would undo the later updates of its key, which compaction deletes.
+async fn refuse_compacted(admin: &AdminClient, topic: &str) -> Result<(), CliError> {
+    let keys = vec!["cleanup.policy".to_owned()];
+    let request = DescribeConfigRequest { topic: Some(topic.to_owned()), keys, ..Default::default() };
+    let entries = admin.call(ConfigsClient::new(admin.channel()).describe(request)).await?.entries;
+    if entries.into_iter().filter_map(|entry| entry.value).any(|value| value.to_lowercase().contains("compact")) {
+        let message = format!("topic {topic} is compacted, so each record would replace the newer ones with its key");
+        return Err(CliError::refused(message).with_hint("add --force to replay the records anyway"));
+    }
+    Ok(())
 }
 
 fn format_summary(summary: &Summary, args: &ReplayArgs) -> String {
@@ -241,27 +280,25 @@ impl Replay<'_> {
             console.eprintln(&format!("{} record(s) so far", self.summary.replayed));
             self.progress_at = Instant::now() + PROGRESS_INTERVAL;
         }
-        let Some((partition, offset)) = self.find_source(letter) else {
+        let Some(source) = self.find_source(letter) else {
             self.summary.unrelated += 1;
             return Ok(());
         };
-        if self.replayed.contains(&(partition, offset)) {
+        if self.replayed.contains(&source) {
             self.summary.duplicates += 1;
             return Ok(());
         }
 
-        // After a truncation, or in a new topic with the same name, the offset can hold another record.
+        let Source { partition, offset, .. } = source;
         let name = format!("offset {offset} of {}-{partition}", self.args.to);
-        let original = Box::pin(self.read_source(partition, offset)).await?;
+        let original = Box::pin(self.find_original(&source)).await?;
         let original = original.filter(|record| letter.value.is_none() || record.value == letter.value);
 
         // A letter without a value may stand for a tombstone or have no copy. Writing it could delete its key.
         let has_copy = letter.value.is_some();
         let record = match original {
             Some(record) => record,
-            None if has_copy && self.args.trust_copies => {
-                TopicRecord { key: letter.key.clone(), value: letter.value.clone(), ..Default::default() }
-            }
+            None if has_copy && self.args.trust_copies => self.take_copy(letter, &source),
             None if self.args.skip_missing => {
                 console.eprintln(&format!("warning: the record at {name} is gone"));
                 self.summary.missing += 1;
@@ -276,20 +313,44 @@ impl Replay<'_> {
             self.summary.over_limit += 1;
             return Ok(());
         }
-        let result = Box::pin(self.write(to_replayed(record, partition, count + 1))).await;
+        let result = Box::pin(self.write(to_replayed(record, count + 1))).await;
         result.map_err(|error| self.explain_failed_write(error, &name, letter))?;
-        self.replayed.insert((partition, offset));
+        self.replayed.insert(source);
         self.summary.replayed += 1;
         Ok(())
     }
 
-    /// Returns the partition and the offset that a letter names, if they can exist in the source topic.
-    fn find_source(&self, letter: &TopicRecord) -> Option<(i32, i64)> {
+    /// Returns the record that a letter names, if it belongs to a topic with the source's name.
+    fn find_source(&self, letter: &TopicRecord) -> Option<Source> {
         let topic: String = parse_header(letter, "__dlq.errors.topic")?;
         let partition: i32 = parse_header(letter, "__dlq.errors.partition")?;
         let offset: i64 = parse_header(letter, "__dlq.errors.offset")?;
-        let exists = u64::try_from(partition).is_ok_and(|index| index < self.source_partitions) && offset >= 0;
-        (topic == self.args.to && exists).then_some((partition, offset))
+        let topic_id = parse_header(letter, "dohle.source.topic.id");
+        let leader_epoch = parse_header(letter, "dohle.source.leader.epoch");
+        let is_related = topic == self.args.to && partition >= 0 && offset >= 0;
+        is_related.then_some(Source { partition, offset, topic_id, leader_epoch })
+    }
+
+    fn has_partition(&self, partition: i32) -> bool {
+        u64::try_from(partition).is_ok_and(|index| index < self.source_partitions)
+    }
+
+    /// Returns the record that was given up, if the source topic still has it.
+    async fn find_original(&mut self, source: &Source) -> Result<Option<TopicRecord>, CliError> {
+        if source.topic_id.as_ref() != Some(&self.source_id) || !self.has_partition(source.partition) {
+            return Ok(None);
+        }
+        let record = Box::pin(self.read_source(source.partition, source.offset)).await?;
+        Ok(record.filter(|record| Some(record.leader_epoch) == source.leader_epoch))
+    }
+
+    /// Returns the copy in a letter as a record of the source topic.
+    fn take_copy(&self, letter: &TopicRecord, source: &Source) -> TopicRecord {
+        // A compacted dead-letter topic gives this key to a record that had none.
+        let generated_key = format!("{}-{}-{}", self.args.to, source.partition, source.offset);
+        let key = letter.key.clone().filter(|key| key[..] != *generated_key.as_bytes());
+        let partition = self.has_partition(source.partition).then_some(source.partition);
+        TopicRecord { partition, key, value: letter.value.clone(), ..Default::default() }
     }
 
     /// Reads one record of the source topic. It must be committed, or the replay would commit an aborted record.
@@ -312,6 +373,12 @@ impl Replay<'_> {
                 && let Some(chunk) = chunks.message().await.map_err(|status| admin.status_error(&status))?
             {
                 records = chunk.records;
+            }
+
+            // The records were read by the topic's name.
+            if topic_id(&fetch_topic(admin, &self.args.to).await?) != self.source_id {
+                let error = CliError::failed(format!("topic {} was replaced during the replay", self.args.to));
+                return Err(error.with_hint("run `dohle topic list --deleted`"));
             }
             let last = records.last().map_or(offset, |record| record.offset);
             self.window = Some((partition, offset..=last));
@@ -362,9 +429,9 @@ fn parse_header<T: std::str::FromStr>(record: &TopicRecord, name: &str) -> Optio
 }
 
 /// Returns the record to write. It has no timestamp, because retention might delete one with the old time at once.
-fn to_replayed(record: TopicRecord, partition: i32, count: u32) -> TopicRecord {
-    let TopicRecord { key, value, mut headers, .. } = record;
+fn to_replayed(record: TopicRecord, count: u32) -> TopicRecord {
+    let TopicRecord { partition, key, value, mut headers, .. } = record;
     headers.retain(|header| header.key != REPLAY_COUNT_HEADER);
     headers.push(RecordHeader { key: REPLAY_COUNT_HEADER.to_owned(), value: Some(Bytes::from(count.to_string())) });
-    TopicRecord { partition: Some(partition), key, value, headers, ..Default::default() }
+    TopicRecord { partition, key, value, headers, ..Default::default() }
 }

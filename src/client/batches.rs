@@ -9,17 +9,18 @@ use super::consumer::{Fetched, next_batch};
 use super::limits::MAX_READER_BATCH_BYTES;
 use super::{ClientError, TopicPartition};
 use crate::base::fair_workers::FairWorkers;
-use crate::base::ids::Offset;
+use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::ledger::Owner;
 use crate::kafka_wire::Records;
 use crate::kafka_wire::messages::fetch::PartitionData;
 use crate::record::{Batch, EndTxnMarker, Record, RecordIter, TxnOutcome};
 
-/// A record, with the type of its timestamp.
+/// A record, with what its batch says about it.
 pub struct ConsumedRecord {
     pub record: Record,
     /// Whether the broker set the timestamp, instead of the producer.
     pub has_append_time: bool,
+    pub leader_epoch: LeaderEpoch,
 }
 
 impl ConsumedRecord {
@@ -119,7 +120,8 @@ impl FetchedBatches {
                     let record = record.map_err(|error| corrupt(batch.header().base_offset, error))?;
                     if record.offset >= self.from {
                         let has_append_time = batch.header().attributes.has_append_time();
-                        return Ok(Some(ConsumedRecord { record, has_append_time }));
+                        let leader_epoch = batch.header().leader_epoch;
+                        return Ok(Some(ConsumedRecord { record, has_append_time, leader_epoch }));
                     }
                 }
             }

@@ -75,7 +75,7 @@ impl Columns {
     }
 
     fn format(&self, partition: PartitionIndex, consumed: &ConsumedRecord) -> Vec<u8> {
-        let ConsumedRecord { record, has_append_time } = consumed;
+        let ConsumedRecord { record, has_append_time, .. } = consumed;
         let or_null = |bytes: &Option<Bytes>| bytes.as_deref().unwrap_or(self.null_literal.as_bytes()).to_vec();
         let headers = record.headers.clone().map(|it| [&it.key[..], b":", &or_null(&it.value)[..]].concat());
         let headers: Vec<_> = headers.collect();

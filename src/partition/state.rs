@@ -337,6 +337,12 @@ impl Partition {
         log_ends(&self.lock().log)
     }
 
+    /// Returns the leader epoch in which `offset` was written, if that offset is within the log.
+    pub(crate) fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let state = self.lock();
+        state.log.epoch_at(offset).filter(|_| offset < state.log.log_end())
+    }
+
     /// Returns the log's last leader epoch and end offset. Leader elections use these values to compare replicas.
     pub fn end_with_epoch(&self) -> LogEnd {
         let state = self.lock();

@@ -130,9 +130,45 @@ fn rejected_records_are_replayed_once_and_forged_letters_write_nothing() {
         dohle acl grant bob --consumer --topic dlq.jobs --group replay:dlq.jobs:jobs
         dohle acl grant bob --operation read --topic jobs")
     .ok();
-    let as_bob = "DOHLE_DATA_DIR=elsewhere dohle topic replay dlq.jobs --to jobs --trust-copies --command-config bob";
-    sh(as_bob).assert_fails(1, "lacks the Write permission");
+    let as_bob = "DOHLE_DATA_DIR=elsewhere dohle topic replay dlq.jobs --to jobs --command-config bob";
+    sh(&format!("{as_bob} --trust-copies --force")).assert_fails(1, "lacks the Write permission");
     assert_eq!(jobs(4), "");
     replay("--trust-copies").ok();
     assert_eq!(jobs(4), "\tdohle.replay.count=1\tforged\n");
+}
+
+#[test]
+fn another_record_at_the_offset_of_a_dead_letter_is_not_replayed() {
+    let cluster = Cluster::start(1, &SETTINGS);
+    let setup = "dohle topic create jobs -p 1
+        dohle topic create dlq.jobs -p 1 -c errors.deadletterqueue.group.enable=true
+        dohle config set --group workers share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.jobs
+        echo failed | dohle topic produce jobs
+        dohle topic consume jobs --share-group workers --reject -n 1";
+    shell(&cluster, 1, setup).ok();
+    let letters = || shell(&cluster, 1, "dohle topic consume dlq.jobs --print headers").ok();
+    poll_until("the dead letter", letters, |headers| headers.contains("dohle.source.leader.epoch=0"));
+    let replay = "dohle topic replay dlq.jobs --to jobs --dry-run";
+    assert!(shell(&cluster, 1, replay).ok().starts_with("would replay 1 record(s)"));
+
+    // Only its epoch distinguishes a record that was truncated from the one that a later leader wrote at its offset.
+    let copy_letter = r#"dohle topic create dlq.other -p 1
+        id=$(dohle topic consume dlq.jobs --print headers | sed 's/.*dohle.source.topic.id=\([^,]*\),.*/\1/')
+        place="-H __dlq.errors.topic=jobs -H __dlq.errors.partition=0 -H __dlq.errors.offset=0"
+        for epoch in 0 1; do
+            source="-H dohle.source.topic.id=$id -H dohle.source.leader.epoch=$epoch"
+            echo failed | dohle topic produce dlq.other $place $source
+        done"#;
+    shell(&cluster, 1, copy_letter).ok();
+    let summary = shell(&cluster, 1, "dohle topic replay dlq.other --to jobs --dry-run --skip-missing -o json").json();
+    assert_eq!(summary, json!({ "replayed": 1, "duplicates": 0, "missing": 1, "over_limit": 0, "unrelated": 0 }));
+
+    // The record of the new topic has the same offset and the same epoch.
+    let recreate = "dohle topic delete jobs --yes; dohle topic create jobs -p 1; echo paid | dohle topic produce jobs";
+    shell(&cluster, 1, recreate).ok();
+    shell(&cluster, 1, replay).assert_fails(1, "offset 0 of jobs-0 was deleted or replaced");
+
+    shell(&cluster, 1, "dohle config set --topic jobs cleanup.policy=compact").ok();
+    shell(&cluster, 1, replay).assert_fails(5, "topic jobs is compacted");
+    shell(&cluster, 1, &format!("{replay} --force --skip-missing")).ok();
 }

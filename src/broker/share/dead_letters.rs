@@ -13,7 +13,7 @@
 //! copying of records may not write to the topic. The Kafka port keeps members that an ACL denies the topic from
 //! acquiring records, so they cannot cause dead letters.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ use super::session::MAX_SHARE_READ_BYTES;
 use super::{ShareGroups, task};
 use crate::base::clock::WallMillis;
 use crate::base::cooldown::Cooldown;
-use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::quote::excerpt;
 use crate::broker::controller_client::link::broker_origin;
@@ -76,7 +76,7 @@ const REJECTED: &str = "Offset rejected by client.";
 const EXHAUSTED: &str = "Offset delivery count exceeded the threshold.";
 
 /// An upper bound for the size of a dead letter without its key, its value and the names of its topic and group.
-const OVERHEAD_BYTES: usize = 340;
+const OVERHEAD_BYTES: usize = 430;
 
 /// How often dead letters that wait for a permission or a quota look for a change of either.
 const DEAD_LETTER_PERMISSION_RETRY: Duration = Duration::from_secs(1);
@@ -275,6 +275,7 @@ async fn send(
         max_bytes,
         is_compacted,
         letters: letters.iter().cloned().collect(),
+        epochs: BTreeMap::new(),
         batches: VecDeque::new(),
         builder: BatchBuilder::new(),
     };
@@ -408,6 +409,8 @@ struct BatchWriter {
     is_compacted: bool,
     /// The dead letters that have yet to be added, in the order of their offsets.
     letters: VecDeque<DeadLetter>,
+    /// The leader epoch of each offset of `letters` that the log still has.
+    epochs: BTreeMap<i64, LeaderEpoch>,
     /// The stored batches that have the records of `letters`.
     batches: VecDeque<Batch>,
     builder: BatchBuilder,
@@ -428,6 +431,10 @@ impl BatchWriter {
 
     /// Reads the batches that are needed, and drops the dead letters beyond that read. Blocks on disk I/O.
     fn read(mut self, copies_records: bool) -> Result<Self, PartitionError> {
+        // The epochs are looked up here, because the shared workers must not wait for the lock of a stalled partition.
+        let find_epoch = |letter: &DeadLetter| Some((letter.offset, self.source.epoch_at(Offset(letter.offset))?));
+        self.epochs = self.letters.iter().filter_map(find_epoch).collect();
+
         let log = self.source.log_ends();
         let from = Offset(self.letters[0].offset).max(log.log_start);
         if !copies_records || from >= log.end {
@@ -466,6 +473,7 @@ impl BatchWriter {
     fn fill(&mut self, last_offset: i64, records: impl Iterator<Item = Record>) {
         let mut records = records.peekable();
         let partition = self.source.index.to_string();
+        let topic_id = self.source.topic.to_string();
         let overhead = OVERHEAD_BYTES + 2 * self.source.name.len() + self.group.len();
         let count = self.letters.partition_point(|letter| letter.offset <= last_offset);
         let letters: Vec<DeadLetter> = self.letters.drain(..count).collect();
@@ -483,6 +491,7 @@ impl BatchWriter {
             }
             let offset = letter.offset.to_string();
             let count = letter.delivery_count.to_string();
+            let epoch = self.epochs.get(&letter.offset).map_or(-1, |epoch| epoch.0).to_string();
             // A compacted topic would reject the whole batch if one record had no key.
             let key =
                 key.or_else(|| self.is_compacted.then(|| format!("{}-{partition}-{offset}", self.source.name).into()));
@@ -493,6 +502,9 @@ impl BatchWriter {
                 ("__dlq.errors.group", &self.group),
                 ("__dlq.errors.delivery.count", &count),
                 ("__dlq.errors.message", if letter.is_rejected { REJECTED } else { EXHAUSTED }),
+                // An offset is used again after a truncation, and a name after a deletion, but these two are not.
+                ("dohle.source.topic.id", &topic_id),
+                ("dohle.source.leader.epoch", &epoch),
             ];
             let headers = headers.map(|(name, text)| (name, Some(text.as_bytes())));
             self.builder.push(self.now, key.as_deref(), value.as_deref(), &headers);

@@ -1,5 +1,6 @@
 // Rejects and releases records in share groups with various dead-letter settings, and prints the records that arrive in
-// the dead-letter topics. `dead_letters.txt` holds the output with Apache Kafka 4.4.0.
+// the dead-letter topics. `dead_letters.txt` holds the output with Apache Kafka 4.4.0. Dohle's own headers are
+// left out.
 //
 // Usage: DeadLetters BOOTSTRAP
 
@@ -118,7 +119,9 @@ public class DeadLetters {
                             record.partition(), record.key(), record.value(),
                             record.timestamp() == 1000 ? "original" : "new"));
                     for (var header : record.headers()) {
-                        line.append("\n    " + header.key() + ": " + new String(header.value(), UTF_8));
+                        if (!header.key().startsWith("dohle.")) {
+                            line.append("\n    " + header.key() + ": " + new String(header.value(), UTF_8));
+                        }
                     }
                     lines.add(line.toString());
                 }
