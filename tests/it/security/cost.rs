@@ -9,6 +9,7 @@
 //! `DOHLE_FUZZ_SECONDS`, both grow to the limits of the ports until the time is up. `DOHLE_SEED` then selects the first
 //! operation.
 
+mod encoding;
 mod filler;
 mod grpc;
 mod kafka;
@@ -118,6 +119,9 @@ impl Sweep {
         let outcome = self.measure(operation, User::Tenant, &Fill::default());
         if outcome == Outcome::Closed {
             self.violations.push(format!("{name} is not covered, because the node cannot read its smallest request"));
+        }
+        if encoding::find_format(name).is_some() && outcome != Outcome::Accepted && !self.is_out_of_time() {
+            self.violations.push(format!("{name} is not covered, because the node did not encode its smallest record"));
         }
         self.measure(operation, User::Outsider, &Fill::default());
 

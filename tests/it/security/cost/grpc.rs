@@ -1,9 +1,12 @@
 //! Builds admin requests from the Protobuf descriptors, and sends them with gRPC-Web.
 
 use dohle::grpc::ADMIN_DESCRIPTORS;
+use dohle::grpc::admin::ProducedRecords;
+use prost::Message;
 use prost::encoding::encode_varint;
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor, MethodDescriptor};
 
+use super::encoding::{FORMATS, encode_request, find_format};
 use super::filler::{Filler, Selection, join};
 use super::node::{LockedNode, User};
 use super::{LENGTHS, Operation, Outcome, Reply, Request, values};
@@ -29,7 +32,7 @@ pub fn operations() -> Vec<Rpc> {
         tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
         tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
     ];
-    let mut operations = Vec::new();
+    let mut operations: Vec<Rpc> = Vec::new();
     for descriptors in descriptor_sets {
         let pool = DescriptorPool::decode(descriptors).unwrap();
         for service in pool.services() {
@@ -38,7 +41,11 @@ pub fn operations() -> Vec<Rpc> {
             operations.extend(rpcs);
         }
     }
-    operations
+
+    // These come first, because other operations may leave the registry unable to accept their schemas.
+    let produce = operations.iter().find(|rpc| rpc.name == "Records/Produce").unwrap().method.clone();
+    let encoding = FORMATS.iter().map(|format| Rpc { name: format.operation.to_owned(), method: produce.clone() });
+    encoding.chain(operations).collect()
 }
 
 impl Operation for Rpc {
@@ -48,7 +55,11 @@ impl Operation for Rpc {
 
     fn encode(&self, filler: &mut Filler<'_>) -> Request {
         let target = format!("/{}/{}", self.method.parent_service().full_name(), self.method.name());
-        Request { target, body: frame(&encode_message(filler, "", &self.method.input())) }
+        let message = match find_format(&self.name) {
+            Some(format) => encode_request(format, filler),
+            None => encode_message(filler, "", &self.method.input()),
+        };
+        Request { target, body: frame(&message) }
     }
 
     fn send(&self, node: &mut LockedNode, user: User, request: &Request) -> Reply {
@@ -58,17 +69,20 @@ impl Operation for Rpc {
 
         // The status is in the head if there is no message, and otherwise in the last frame.
         let mut headers = response.head.clone();
+        let mut has_invalid_record = false;
         let mut frames = if headers.contains("application/grpc") { &response.body[..] } else { &[] };
         while let Some((&[flags, a, b, c, d], rest)) = frames.split_first_chunk::<5>() {
             let Some((payload, rest)) = rest.split_at_checked(u32::from_be_bytes([a, b, c, d]) as usize) else { break };
             if flags == 0x80 {
                 headers += &String::from_utf8_lossy(payload);
+            } else if find_format(&self.name).is_some() {
+                has_invalid_record = ProducedRecords::decode(payload).unwrap().has_invalid_record;
             }
             frames = rest;
         }
         let header = |name: &str| headers.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
         let outcome = match header("grpc-status:") {
-            Some("0") => Outcome::Accepted,
+            Some("0") if !has_invalid_record => Outcome::Accepted,
             Some(PERMISSION_DENIED) => Outcome::Denied,
             _ => Outcome::Rejected,
         };

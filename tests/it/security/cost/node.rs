@@ -19,7 +19,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::{Request, grpc};
+use super::{Request, encoding, grpc};
 use crate::cluster::{free_address, server_override};
 use crate::harness;
 use crate::kafka_api::wire::{batch, produce_request};
@@ -223,6 +223,9 @@ impl LockedNode {
         if operation.starts_with("Schemas/") || operation.contains(" /") {
             self.register_schema();
         }
+        if let Some(format) = encoding::find_format(operation) {
+            self.register(format.subject, &json!({ "schemaType": format.schema_type, "schema": format.schema }));
+        }
         self.has_metadata_changed();
     }
 
@@ -287,8 +290,11 @@ impl LockedNode {
 
     fn register_schema(&self) {
         let schema = json!({ "type": "record", "name": "Order", "fields": [] });
-        let body = json!({ "schema": schema.to_string() }).to_string().into_bytes();
-        let request = Request { target: format!("/subjects/{SUBJECT}/versions"), body };
+        self.register(SUBJECT, &json!({ "schema": schema.to_string() }));
+    }
+
+    fn register(&self, subject: &str, body: &serde_json::Value) {
+        let request = Request { target: format!("/subjects/{subject}/versions"), body: body.to_string().into_bytes() };
         // A conflict means that the subject exists, and has a schema from one of the test's requests.
         let register = || self.call_registry(User::Tenant, "POST", &request).map(|response| response.status);
         poll_until("the tenant's subject exists", register, |status| matches!(status, Some(200 | 409)));
