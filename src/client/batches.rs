@@ -15,7 +15,7 @@ use crate::kafka_wire::Records;
 use crate::kafka_wire::messages::fetch::PartitionData;
 use crate::record::{Batch, EndTxnMarker, Record, RecordIter, TxnOutcome};
 
-/// A record, with what its batch says about it.
+/// A record, with the type of its timestamp and the leader epoch of its batch.
 pub struct ConsumedRecord {
     pub record: Record,
     /// Whether the broker set the timestamp, instead of the producer.

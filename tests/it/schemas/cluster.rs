@@ -298,7 +298,7 @@ fn a_deleted_topic_is_not_replaced_while_it_can_be_restored() {
     let event = cluster.wait_for_event(1, "registry.topic_creation_failed");
     assert!(event["error"].as_str().unwrap().contains("dohle topic purge _schemas"), "{event}");
 
-    // Without the schema, a search cannot tell whether the record's JSON matches.
+    // Without the schema, a search cannot check the record's JSON.
     shell(&cluster, 1, "dohle topic consume orders --search y").assert_fails(3, "could not fetch a record's schema");
     assert_eq!(shell(&cluster, 1, "dohle topic consume orders --search y --raw").ok(), "");
     shell(&cluster, 1, "dohle topic restore _schemas").ok();
