@@ -64,6 +64,7 @@ pub(super) async fn describe_contents(
         deleted_topics: reply.deleted_topics,
         stray_replicas: reply.stray_replicas,
         archives: reply.archives,
+        unknown_dirs: reply.unknown_dirs,
         has_data_dir: Path::new(&reply.data_dir).starts_with(&path),
         data_dir: reply.data_dir,
     })

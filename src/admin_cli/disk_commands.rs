@@ -279,7 +279,8 @@ fn list_leftovers(node_id: i32, name: &str, contents: &DiskContents) -> Vec<(Str
         leftovers.push((format!("{deleted_replicas} replica(s) of deleted topics ({topics})"), hint.to_owned()));
     }
     if stray_replicas > 0 {
-        let hint = "adopt or purge the strays; see `dohle stray list`";
+        let hint = "adopt or purge the strays; see `dohle stray list`. For a stray of a partition that exists, see \
+                    \"Why strays remain\" in docs/recovery-background.md";
         leftovers.push((format!("{stray_replicas} stray replica(s)"), hint.to_owned()));
     }
     if archives > 0 {
@@ -289,6 +290,11 @@ fn list_leftovers(node_id: i32, name: &str, contents: &DiskContents) -> Vec<(Str
     if contents.has_data_dir {
         let hint = format!("run `dohle node decommission {node_id}`, and replace the whole node");
         leftovers.push(("the node's data directory".to_owned(), hint));
+    } else if !contents.unknown_dirs.is_empty() {
+        let paths = printable(&contents.unknown_dirs.join(", "));
+        let hint = "check what the unknown directories hold before you move them away. One may be an unreadable log, \
+                    another log directory, or the data directory under another path";
+        leftovers.push((format!("unknown directories ({paths})"), hint.to_owned()));
     }
     leftovers
 }

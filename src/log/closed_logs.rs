@@ -7,8 +7,9 @@ use std::io::{self, ErrorKind, IoSlice};
 use std::path::{Path, PathBuf};
 
 use super::LogError;
+use super::copy::FUTURE_DIR;
 use super::inspection::{EndEstimate, inspect, read_epochs};
-use super::log_dir::{LogDir, PartitionDirEntry};
+use super::log_dir::{DELETE_SUFFIX, LogDir, PartitionDirEntry};
 use super::manifest::{FoundManifest, MANIFEST_FILE, Manifest};
 use super::recovery::last_copy::InvalidTail;
 use super::segment::scan::BatchScanner;
@@ -18,6 +19,9 @@ use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
 const STRAY_DIR: &str = "stray";
 const TRUNCATED_DIR: &str = "truncated";
 const COPY_BUFFER_BYTES: usize = 1 << 20;
+
+/// The directories that file systems create at the top of a volume.
+const FILE_SYSTEM_DIRS: [&str; 2] = ["lost+found", ".snapshot"];
 
 impl LogDir {
     /// Returns the directory that holds the stray logs of a topic.
@@ -38,6 +42,33 @@ impl LogDir {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
             entries => entries.map(|entries| entries.len()).map_err(LogError::io(path)),
         }
+    }
+
+    /// Lists the logs, including the strays, and every other directory that may hold data, whatever its name. Leaves
+    /// out `truncated/`, unfinished copies and discarded logs.
+    pub fn list_occupied_dirs(&self) -> Result<Vec<PathBuf>, LogError> {
+        let mut occupied = Vec::new();
+        for path in self.list_subdirs(self.path())? {
+            let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+            let is_unneeded = name == FUTURE_DIR || name.ends_with(DELETE_SUFFIX) || FILE_SYSTEM_DIRS.contains(&name);
+            if name == STRAY_DIR {
+                for topic_dir in self.list_subdirs(&path)? {
+                    occupied.extend(self.list_subdirs(&topic_dir)?);
+                }
+            } else if name != TRUNCATED_DIR && !is_unneeded {
+                occupied.push(path);
+            }
+        }
+        Ok(occupied)
+    }
+
+    /// Returns the directories in `parent`, which may have been removed since it was listed.
+    fn list_subdirs(&self, parent: &Path) -> Result<Vec<PathBuf>, LogError> {
+        let entries = match self.disk.list(parent) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Vec::new(),
+            entries => entries.map_err(LogError::io(parent))?,
+        };
+        Ok(entries.iter().filter(|entry| entry.is_dir).map(|entry| parent.join(&entry.name)).collect())
     }
 
     /// Durably creates a directory that `stray_dir` or `archive_dir` has returned.

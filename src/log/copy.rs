@@ -31,7 +31,7 @@ pub(crate) const MAX_LOG_MOVE_STEP_BYTES: u64 = 4 << 20;
 /// A small file counts as this many bytes of a step, because each file needs a sync.
 const LOG_MOVE_FILE_COST: u64 = 256 << 10;
 
-const FUTURE_DIR: &str = "future";
+pub(super) const FUTURE_DIR: &str = "future";
 /// The number of files that may be left to copy when the partition is paused.
 const MAX_FILES_AT_SWITCH: usize = 4;
 const BUFFER_BYTES: u64 = 1 << 20;

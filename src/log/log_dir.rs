@@ -12,7 +12,7 @@ const META_FILE: &str = "meta.properties";
 /// The data format that is reported for a valid `meta.properties` that names none.
 const UNMARKED_FORMAT: u32 = 1;
 /// The name suffix of a partition directory that is waiting to be deleted.
-const DELETE_SUFFIX: &str = "-delete";
+pub(super) const DELETE_SUFFIX: &str = "-delete";
 /// The maximum length of a file name on most file systems.
 const MAX_NAME_BYTES: usize = 255;
 const CHECKPOINT_FILE: &str = "checkpoint";

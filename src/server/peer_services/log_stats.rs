@@ -61,6 +61,7 @@ impl LeaderLogs for LeaderLogsService {
             deleted_topics: contents.deleted_topics.iter().map(ToString::to_string).collect(),
             stray_replicas: contents.stray_replicas,
             archives: contents.archives,
+            unknown_dirs: contents.unknown_dirs.iter().map(|path| path.display().to_string()).collect(),
             data_dir: contents.data_dir.display().to_string(),
         }))
     }

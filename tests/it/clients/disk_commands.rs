@@ -83,6 +83,14 @@ fn added_disk_fills_and_drained_disk_can_be_removed() {
     wait_for_counts(&cluster, &[0, 6]);
     json(&cluster, 1, "topic purge gone --yes");
     std::fs::remove_dir_all(first.join("truncated")).unwrap();
+
+    // It also reports the directories that the broker does not know as logs, apart from those of the file system.
+    std::fs::create_dir(first.join("lost+found")).unwrap();
+    for unknown in ["unread-0", "stray/renamed/orders-0", "audit"] {
+        std::fs::create_dir_all(first.join(unknown)).unwrap();
+        expect(&cluster, &drain_first, 5, &format!("unknown directories ({})", first.join(unknown).display()));
+        std::fs::remove_dir(first.join(unknown)).unwrap();
+    }
     expect(&cluster, &drain_first, 0, "is cordoned and empty");
 
     // The disk takes no replica, also after a restart, although it is the emptier one.

@@ -26,8 +26,8 @@ const CORDONED_LOG_DIRS: KeyName<Vec<String>> = key!("cordoned.log.dirs");
 /// The entry of `cordoned.log.dirs` that stands for every directory.
 const ALL_DIRS: &str = "*";
 
-/// The most deleted topics that a report names, so that it fits in one line of output.
-const MAX_NAMED_TOPICS: usize = 10;
+/// The most deleted topics or unknown directories that a report names, so that it fits in one line of output.
+const MAX_NAMES: usize = 10;
 
 /// The data that would be lost with a log directory.
 #[derive(Default)]
@@ -42,6 +42,8 @@ pub(crate) struct DiskContents {
     pub stray_replicas: u64,
     /// The directories under `truncated/`.
     pub archives: u64,
+    /// The first few directories that are not among the broker's logs.
+    pub unknown_dirs: Vec<PathBuf>,
     /// The node's data directory, which may be on this disk too.
     pub data_dir: PathBuf,
 }
@@ -103,8 +105,10 @@ impl LogDirs {
     /// Lists the data in a log directory, apart from logs that are about to be deleted. Blocks on disk I/O.
     pub(crate) fn list_contents(&self, disk: DiskIndex, image: &Image) -> Result<DiskContents, LogError> {
         let mut contents = DiskContents { data_dir: self.data_dir.clone(), ..DiskContents::default() };
+        let mut known = BTreeSet::new();
         let catalog = self.catalog();
         for (id, entry) in catalog.on_disk(disk).filter(|(_, entry)| entry.place != Place::Gone) {
+            known.insert(self.locate(entry).path);
             if !entry.is_free() {
                 contents.replicas += 1;
                 continue;
@@ -113,7 +117,7 @@ impl LogDirs {
                 Disposition::Live { .. } => contents.offline_replicas += 1,
                 Disposition::Kept if image.restorable().get(entry.manifest.topic).is_some() => {
                     contents.deleted_replicas += 1;
-                    if contents.deleted_topics.len() < MAX_NAMED_TOPICS {
+                    if contents.deleted_topics.len() < MAX_NAMES {
                         contents.deleted_topics.insert(Arc::clone(&entry.name));
                     }
                 }
@@ -127,6 +131,11 @@ impl LogDirs {
         // A copy leaves the catalog only after it has been archived, so in this order none is missed.
         self.dirs[disk].check_usable()?;
         contents.archives += self.dirs[disk].files.count_archives()? as u64;
+
+        // The catalog lacks a log that could not be read at startup. The directory may also contain another log
+        // directory, the audit log, or a data directory that is configured through a link.
+        let occupied = self.dirs[disk].files.list_occupied_dirs()?;
+        contents.unknown_dirs = occupied.into_iter().filter(|path| !known.contains(path)).take(MAX_NAMES).collect();
         Ok(contents)
     }
 
