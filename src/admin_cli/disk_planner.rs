@@ -10,7 +10,7 @@
 
 use serde::Serialize;
 
-use crate::base::limits::{MIN_FREE_BYTES, MIN_FREE_PERCENT};
+use crate::base::limits::purge_margin;
 use crate::grpc::admin::{Disk, DiskReplica};
 
 /// The weight that a replica has in addition to its size. It spreads the empty replicas, which will grow.
@@ -47,7 +47,7 @@ struct PlannedDisk<'a> {
     path: &'a str,
     capacity: f64,
     load: f64,
-    /// The bytes that the broker would still let moves write to the disk.
+    /// The bytes that moves may still write to the disk.
     room: u64,
     /// The replicas that have not been moved, from the smallest to the largest.
     replicas: Vec<&'a DiskReplica>,
@@ -57,7 +57,10 @@ impl<'a> PlannedDisk<'a> {
     fn new(disk: &'a Disk) -> Self {
         let replicas = sort_by_size(disk);
         let used: u64 = disk.replicas.iter().map(|replica| replica.size_bytes).sum();
-        let reserve = MIN_FREE_BYTES.min(disk.total_bytes / 100 * MIN_FREE_PERCENT);
+
+        // The broker would accept moves until the disk is almost full. By then, it would have dropped its copies of
+        // deleted topics, and producers would be about to fail.
+        let reserve = purge_margin(disk.total_bytes);
         Self {
             path: &disk.path,
             capacity: used.saturating_add(disk.free_bytes).max(1) as f64,
@@ -188,7 +191,7 @@ mod tests {
         }
     }
 
-    /// Runs the moves in order, and checks each as the broker would. The sources are deleted only at the end.
+    /// Runs the moves in order, and checks that each leaves its target enough room. The sources are deleted last.
     fn apply(disks: &mut [Disk], moves: &[DiskMove]) {
         let position = |disks: &[Disk], path: &str| disks.iter().position(|disk| disk.path == path).unwrap();
         for it in moves {
@@ -199,7 +202,7 @@ mod tests {
 
             let target = &mut disks[position(disks, &it.to)];
             assert!(!target.is_failed && !target.is_cordoned, "{it:?} has an unusable target");
-            let reserve = (64 * MIB).min(target.total_bytes / 20 - 5);
+            let reserve = purge_margin(target.total_bytes);
             assert!(target.free_bytes >= replica.size_bytes + reserve, "{it:?} fills its target");
             target.free_bytes -= replica.size_bytes;
             target.replicas.push(replica);
@@ -238,6 +241,15 @@ mod tests {
         let plan = plan_drain(&[disk("/a", 100 * GIB, &[GIB, 20 * GIB]), disk("/b", 10 * GIB, &[])], "/a");
         assert_eq!(plan.moves.iter().map(|it| it.size_bytes).collect::<Vec<_>>(), [GIB]);
         assert_eq!(plan.unplaced, 1);
+    }
+
+    #[test]
+    fn a_plan_does_not_make_a_disk_drop_its_deleted_topics() {
+        let source = disk("/a", 100 * GIB, &[2 * GIB; 49]);
+        let has_deleted_topics = Disk { free_bytes: 6 * GIB, ..disk("/b", 100 * GIB, &[]) };
+        let disks = [source, has_deleted_topics];
+        assert_eq!(plan_balance(&disks), []);
+        assert_eq!(plan_drain(&disks, "/a").unplaced, 49);
     }
 
     fn random_disks(rng: &mut Rng) -> Vec<Disk> {
@@ -296,7 +308,7 @@ mod tests {
                 let Some(smallest) = source.replicas.iter().map(|replica| replica.size_bytes).min() else { continue };
                 let weight = (smallest + MIB) as f64;
                 for (target, (target_load, target_capacity)) in usable() {
-                    let fits = target.free_bytes > smallest + 64 * MIB;
+                    let fits = target.free_bytes > smallest + purge_margin(target.total_bytes);
                     let is_emptier = (target_load + weight) / target_capacity * 1.1 < (load - weight) / capacity;
                     assert!(!(fits && is_emptier), "seed {seed} left {} emptier than {}", target.path, source.path);
                 }
@@ -313,7 +325,9 @@ mod tests {
             apply(&mut disks, &plan.moves);
             assert_eq!(disks[0].replicas.len(), plan.unplaced, "seed {seed}");
             for replica in &disks[0].replicas {
-                let has_room = |disk: &Disk| takes_replicas(disk) && disk.free_bytes > replica.size_bytes + 64 * MIB;
+                let has_room = |disk: &Disk| {
+                    takes_replicas(disk) && disk.free_bytes > replica.size_bytes + purge_margin(disk.total_bytes)
+                };
                 assert!(!disks[1..].iter().any(has_room), "seed {seed} left {replica:?} behind");
             }
         }

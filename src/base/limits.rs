@@ -21,3 +21,15 @@ pub(crate) const MAX_INITIAL_VOTERS: usize = 15;
 /// A full log directory becomes usable again once this percentage of its disk, or `MIN_FREE_BYTES`, is free.
 pub(crate) const MIN_FREE_PERCENT: u64 = 5;
 pub(crate) const MIN_FREE_BYTES: u64 = 64 * 1024 * 1024;
+
+/// A broker drops its copies of deleted topics when less than this percentage of a disk and less than
+/// `PURGE_FREE_BYTES` are free. The margin lasts until their files are deleted.
+const PURGE_FREE_PERCENT: u64 = 10;
+
+/// The largest margin of free space. On a large disk, the percentage alone would purge topics much too early.
+pub(crate) const PURGE_FREE_BYTES: u64 = 5 * 1024 * 1024 * 1024;
+
+/// Returns the free space below which a disk of this size loses its copies of deleted topics.
+pub(crate) fn purge_margin(total_bytes: u64) -> u64 {
+    PURGE_FREE_BYTES.min(total_bytes / 100 * PURGE_FREE_PERCENT)
+}

@@ -15,6 +15,7 @@ use super::log_dirs::{DiskIndex, KeptSizes};
 use crate::base::disk::DiskSpace;
 use crate::base::ids::{PartitionIndex, TopicId};
 use crate::base::ledger::Owner;
+use crate::base::limits::purge_margin;
 use crate::broker::Broker;
 use crate::broker::controller_client::link::broker_origin;
 use crate::broker::limits::COMMAND_TIMEOUT;
@@ -22,13 +23,6 @@ use crate::controller::Command;
 use crate::metadata::Image;
 use crate::metadata::limits::PURGE_CHECK_INTERVAL;
 use crate::metadata::record::RecordOrigin;
-
-/// A broker drops its copies when less than this percentage of a disk and less than `PURGE_FREE_BYTES` are
-/// free. The margin lasts until their files are deleted.
-const PURGE_FREE_PERCENT: u64 = 10;
-
-/// The largest margin of free space. On a large disk, the percentage alone would purge topics much too early.
-const PURGE_FREE_BYTES: u64 = 5 * 1024 * 1024 * 1024;
 
 /// Deleted topics are also purged if the disk would fill within this many checks, because fast writes could use up the
 /// margin before the files are deleted.
@@ -79,7 +73,7 @@ fn remaining_copies(broker: &Broker, image: &Image, disk: DiskIndex, topic: Topi
 
 /// Returns how many more bytes should be free on a disk. `previous` is its space at the last check.
 fn shortfall(space: &DiskSpace, previous: Option<&DiskSpace>) -> u64 {
-    let margin = PURGE_FREE_BYTES.min(space.total / 100 * PURGE_FREE_PERCENT);
+    let margin = purge_margin(space.total);
     let growth = previous.map_or(0, |previous| previous.free.saturating_sub(space.free));
     margin.max(growth.saturating_mul(PURGE_LEAD_CHECKS)).saturating_sub(space.free)
 }
@@ -163,6 +157,7 @@ mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
     use crate::base::ids::{MetadataIndex, Uuid};
+    use crate::base::limits::PURGE_FREE_BYTES;
     use crate::metadata::MetadataRecord;
     use crate::metadata::deleted::Deletion;
 
