@@ -38,6 +38,10 @@ pub struct MemberView {
     pub host: Text,
     /// The partitions assigned to the member.
     pub assigned: Vec<TopicPartition>,
+    /// The topics that a member of a KIP-848 group subscribes to by name. Empty for other groups.
+    pub subscribed: Vec<Text>,
+    /// Whether a member of a KIP-848 group subscribes to a regular expression.
+    pub has_pattern: bool,
 }
 
 impl GroupView {
@@ -73,6 +77,8 @@ impl GroupView {
                 client_id: member.client_id,
                 host: member.client_host,
                 assigned: assigned.into_iter().flat_map(partitions).collect(),
+                subscribed: Vec::new(),
+                has_pattern: false,
             }
         };
         Self {
@@ -95,6 +101,8 @@ impl GroupView {
             client_id: member.client_id,
             host: member.client_host,
             assigned: member.assignment.topic_partitions.into_iter().flat_map(assigned).collect(),
+            subscribed: member.subscribed_topic_names,
+            has_pattern: member.subscribed_topic_regex.is_some_and(|pattern| !pattern.is_empty()),
         };
         Self {
             id: group.group_id,
@@ -116,6 +124,8 @@ impl GroupView {
             client_id: member.client_id,
             host: member.client_host,
             assigned: member.assignment.topic_partitions.into_iter().flat_map(assigned).collect(),
+            subscribed: Vec::new(),
+            has_pattern: false,
         };
         let started = offsets.topics.iter().flat_map(|topic| {
             let started = topic.partitions.iter().filter(|it| it.start_offset >= 0);

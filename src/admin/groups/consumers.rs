@@ -40,7 +40,8 @@ pub(in crate::admin) async fn ensure_unconsumed(session: RelaySession, name: Str
         has_hidden.set(has_hidden.get() || !is_allowed);
         is_allowed
     };
-    let search = async |coordinator: &Coordinator| find_consumers(coordinator, &name, &may_describe).await;
+    let is_deleted = session.image.topics().named(&name).is_none();
+    let search = async |coordinator: &Coordinator| find_consumers(coordinator, &name, is_deleted, &may_describe).await;
     let found = session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, search).await;
     let found = found.map_err(|error| undecided(&error.to_string()))?;
 
@@ -59,6 +60,7 @@ pub(in crate::admin) async fn ensure_unconsumed(session: RelaySession, name: Str
 async fn find_consumers(
     coordinator: &Coordinator,
     name: &str,
+    is_deleted: bool,
     filter: &impl Fn(&Text) -> bool,
 ) -> Result<Vec<String>, ClientError> {
     let mut found = Vec::new();
@@ -68,17 +70,27 @@ async fn find_consumers(
             let Some(described) = coordinator.describe(slice::from_ref(&group.id)).await?.pop() else { continue };
             group = described;
         }
-        if may_consume(&group, name) {
+        if may_consume(&group, name, is_deleted) {
             found.push(format!("{} ({})", excerpt(&group.id), group.state));
         }
     }
     Ok(found)
 }
 
-fn may_consume(group: &GroupView, name: &str) -> bool {
+/// If `is_deleted` is set, no topic has the name now, and the check concerns the one that had it last.
+fn may_consume(group: &GroupView, name: &str, is_deleted: bool) -> bool {
     if group.is_share_group() {
         return false;
     }
+
+    // The assignments of a KIP-848 group leave out deleted topics, although its members keep their positions until a
+    // later heartbeat. Only the subscriptions still show who may have one.
+    for member in &group.members {
+        if member.subscribed.iter().any(|topic| topic.as_str() == name) || (is_deleted && member.has_pattern) {
+            return true;
+        }
+    }
+
     // A classic group shows no assignments during a rebalance, although its members may keep their partitions.
     let shows_assignments = group.group_type == "consumer" || matches!(group.state.as_str(), "Stable" | "Empty");
     let mut assigned = group.members.iter().flat_map(|member| &member.assigned);
@@ -102,16 +114,18 @@ mod tests {
     use crate::base::ids::PartitionIndex;
     use crate::client::{MemberView, TopicPartition};
 
-    /// Returns whether a group whose member is assigned a partition of `topic` counts as a consumer of `orders`.
-    fn counts(group_type: &'static str, state: &str, topic: &str) -> bool {
+    /// Returns a group whose member is assigned a partition of `topic`.
+    fn group_on(group_type: &'static str, state: &str, topic: &str) -> GroupView {
         let member = MemberView {
             id: "m".into(),
             instance_id: None,
             client_id: "c".into(),
             host: "h".into(),
             assigned: vec![TopicPartition::new(&Text::from(topic), PartitionIndex(0))],
+            subscribed: Vec::new(),
+            has_pattern: false,
         };
-        let group = GroupView {
+        GroupView {
             id: "g".into(),
             group_type,
             state: Text::from(state),
@@ -120,8 +134,24 @@ mod tests {
             members: vec![member],
             committed: BTreeMap::new(),
             unfinished: BTreeMap::new(),
-        };
-        may_consume(&group, "orders")
+        }
+    }
+
+    /// Returns whether such a group counts as a consumer of the existing topic `orders`.
+    fn counts(group_type: &'static str, state: &str, topic: &str) -> bool {
+        may_consume(&group_on(group_type, state, topic), "orders", false)
+    }
+
+    #[test]
+    fn subscriptions_reveal_the_consumers_of_a_deleted_topic() {
+        let mut group = group_on("consumer", "Stable", "other");
+        group.members[0].subscribed = vec![Text::from("other"), Text::from("orders")];
+        assert!(may_consume(&group, "orders", true));
+        assert!(!may_consume(&group, "bills", true));
+
+        group.members[0].has_pattern = true;
+        assert!(may_consume(&group, "bills", true));
+        assert!(!may_consume(&group, "bills", false));
     }
 
     #[test]
