@@ -63,7 +63,7 @@ fn is_settled(image: &Image) -> bool {
 }
 
 fn find_eligible_brokers(image: &Image) -> Vec<NodeId> {
-    image.nodes().iter().filter(|node| node.is_broker() && node.accepts_load()).map(|node| node.id).collect()
+    image.nodes().assignable().filter(|node| node.accepts_load()).map(|node| node.id).collect()
 }
 
 fn is_empty(image: &Image, id: NodeId) -> bool {

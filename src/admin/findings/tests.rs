@@ -286,6 +286,11 @@ fn advice_is_given_only_if_its_command_would_help() {
     add_topic(&mut single, "solo", vec![on(&[1]); 4]);
     assert_eq!(diagnose(&single), []);
 
+    // A cordoned broker cannot take the second replica.
+    add_node(&mut single, 2);
+    apply(&mut single, &MetadataRecord::NodeCordoned { node: NodeId(2), is_cordoned: true });
+    assert!(diagnose(&single).iter().all(|finding| finding.id != Id::OneReplica));
+
     // The plan is empty here, as it is if the racks allow no better spread.
     let mut skewed = with_nodes(3);
     add_topic(&mut skewed, "hot", vec![on(&[1, 2, 3]); 6]);
