@@ -139,12 +139,12 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
     Scope::ClusterWide,
     [
         long("leader.replication.throttled.rate", LONG_MAX).at_least(0).doc(
-            "Maximum bytes per second that a broker sends to replicas that are not in sync, because they are being \
-             added, rebuilt or are catching up. Partitions below min.insync.replicas are exempt.",
+            "Maximum bytes per second that a broker sends to replicas that are being added or rebuilt. 0 pauses \
+             them. Partitions below min.insync.replicas are exempt.",
         ),
         long("follower.replication.throttled.rate", LONG_MAX).at_least(0).doc(
-            "Maximum bytes per second that a broker receives for replicas that are not in sync, because they are \
-             being added, rebuilt or are catching up. Partitions below min.insync.replicas are exempt.",
+            "Maximum bytes per second that a broker receives for replicas that are being added or rebuilt. 0 \
+             pauses them. Partitions below min.insync.replicas are exempt.",
         ),
         text("dohle.durability", "replicated").one_of(DURABILITY).doc(
             "Default durability of acknowledged writes, for topics that do not set their own: replicated, interval \

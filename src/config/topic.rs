@@ -148,10 +148,10 @@ pub(super) const KEYS: &[Key] = &scoped(
         // Replication throttling.
         list("leader.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Replicas to throttle in Kafka. Dohle always throttles the replicas that are not in sync."),
+            .doc("Replicas to throttle in Kafka. Dohle always throttles those that are being added or rebuilt."),
         list("follower.replication.throttled.replicas", "")
             .allow(THROTTLED)
-            .doc("Replicas to throttle in Kafka. Dohle always throttles the replicas that are not in sync."),
+            .doc("Replicas to throttle in Kafka. Dohle always throttles those that are being added or rebuilt."),
         // Dohle has no tiered storage. These keys are declared because Kafka's tools request every topic key.
         boolean("remote.storage.enable", false)
             .one_of(&["false"])

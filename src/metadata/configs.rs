@@ -69,7 +69,7 @@ pub(crate) const QUORUM_VOTERS: &str = "dohle.quorum.voters";
 /// The key that controls whether a node votes in the controller quorum: always, never, or only when needed.
 pub const QUORUM_MEMBER: &str = "dohle.quorum.member";
 
-/// The keys that limit how fast a node sends and receives the data of replicas that are not in sync.
+/// The keys that limit how fast a node sends and receives the data of replicas that are being added or rebuilt.
 pub(crate) const LEADER_THROTTLED_RATE: &str = "leader.replication.throttled.rate";
 pub(crate) const FOLLOWER_THROTTLED_RATE: &str = "follower.replication.throttled.rate";
 

@@ -89,6 +89,9 @@ pub(super) struct RemoteReplica {
     lag: LagClock,
     /// The offset up to which a newly assigned replica must flush to join the ISR. `None` while it is lagging.
     flush_target: Option<Offset>,
+    /// The leader's log end when the follower last connected with an empty log. The follower is being rebuilt until it
+    /// has reached this offset.
+    rebuild_end: Option<Offset>,
 }
 
 impl RemoteReplica {
@@ -105,6 +108,7 @@ impl RemoteReplica {
             offsets: None,
             lag: LagClock { caught_up_at: replica.in_isr.then_some(now), sampled_end: log_end, sampled_at: now },
             flush_target: None,
+            rebuild_end: None,
         }
     }
 
@@ -147,6 +151,12 @@ impl RemoteReplica {
     pub(super) fn open(&mut self, stream: StreamId, offsets: LogOffsets, log_end: Offset, now: Millis) {
         self.stream = Some(stream);
         self.offsets = Some(offsets);
+        if offsets.end == offsets.log_start {
+            self.rebuild_end = Some(log_end);
+
+            // The follower may have been caught up just before it lost its log. Commits must not wait for the rebuild.
+            self.lag.caught_up_at = self.lag.caught_up_at.filter(|_| self.in_isr);
+        }
         self.lag.advance(offsets.end, log_end, now);
         self.flush_target = None;
     }
@@ -188,6 +198,12 @@ impl RemoteReplica {
     /// replication rule R7.
     pub(super) fn holds_high_watermark(&self, log_end: Offset, now: Millis, policy: &IsrPolicy) -> bool {
         self.in_isr || self.proposed || (self.is_live() && self.in_sync(log_end, now, policy))
+    }
+
+    /// Returns whether the follower is copying the whole log, because a reassignment adds it or it is being rebuilt.
+    pub(super) fn is_copying(&self) -> bool {
+        let is_rebuilding = self.offsets.zip(self.rebuild_end).is_some_and(|(offsets, end)| offsets.end < end);
+        self.adding || is_rebuilding
     }
 
     /// Returns the offset up to which the follower's log counts towards the high watermark. Returns `None` if the

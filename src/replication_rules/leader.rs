@@ -384,11 +384,15 @@ impl Leader {
 
     /// Returns whether a throttle may delay the records on this replication stream.
     ///
+    /// Only moves and rebuilds are throttled. A follower that has merely fallen behind would never return to the ISR if
+    /// its partition were written faster than the throttle allows.
+    ///
     /// A throttle must never delay a commit. That exempts a follower for which the high watermark waits. It also
     /// exempts all followers while the ISR is too small, because nothing is committed until one of them has caught up.
     pub fn may_throttle(&self, stream: StreamId, now: Millis) -> bool {
         let is_awaited = |f: &RemoteReplica| f.holds_high_watermark(self.log.end, now, &self.policy);
-        self.has_enough_replicas() && self.followers.iter().any(|f| f.owns_stream(stream) && !is_awaited(f))
+        let follower = self.followers.iter().find(|follower| follower.owns_stream(stream));
+        self.has_enough_replicas() && follower.is_some_and(|follower| follower.is_copying() && !is_awaited(follower))
     }
 
     pub fn leader_epoch(&self) -> LeaderEpoch {

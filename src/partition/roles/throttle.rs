@@ -1,4 +1,4 @@
-//! Throttles replication to replicas that are not in sync, because they are being added, rebuilt or are catching up.
+//! Throttles replication to replicas that are being added or rebuilt. `Leader::may_throttle` recognizes them.
 //!
 //! `leader.replication.throttled.rate` limits the sender and `follower.replication.throttled.rate` the receiver. A
 //! reassignment can also have a rate of its own, which limits both. Such reassignments share their brokers' lowest
@@ -25,7 +25,7 @@ const BURST: Duration = Duration::from_millis(50);
 
 type PartitionKey = (TopicId, PartitionIndex);
 
-/// The broker-wide rate limiter for data sent to replicas that are not in sync.
+/// The broker-wide rate limiter for data sent to replicas that are being added or rebuilt.
 #[derive(Default)]
 pub struct ReassignmentThrottle {
     is_enabled: AtomicBool,
@@ -129,7 +129,7 @@ impl ReassignmentThrottle {
         self.is_enabled.store(!limits.by_scope.is_empty(), Ordering::Relaxed);
     }
 
-    /// Returns whether any rate would limit a partition's replica on `to` if it were not in sync.
+    /// Returns whether any rate would limit a partition's replica on `to` if it were being added or rebuilt.
     pub(crate) fn applies_to(&self, key: PartitionKey, to: NodeId) -> bool {
         if !self.is_enabled.load(Ordering::Relaxed) {
             return false;

@@ -182,7 +182,9 @@ impl Harness {
             "lead" => self.lead(args),
             "append" | "flush" | "open" | "ack" | "close" | "tick" | "metadata" | "broker" | "policy" | "outcome"
             | "log_start" => self.leader_event(args),
-            "may_append" | "latest" | "low_watermark" | "isr" | "isolated" | "resign" => self.leader_query(args),
+            "may_append" | "latest" | "low_watermark" | "isr" | "isolated" | "may_throttle" | "resign" => {
+                self.leader_query(args)
+            }
             "follow" | "detach" | "connect" | "opened" | "data" | "flushed" | "watermarks" | "moved_start"
             | "closed" | "truncated" | "restarted" => self.follower_event(args),
             "producers" | "produce" | "replicate" | "marker" | "offsets" | "truncate" | "expire" | "restart"
@@ -320,6 +322,7 @@ impl Harness {
             "low_watermark" => leader.low_watermark().to_string(),
             "isr" => format!("{} under min isr: {}", list(&leader.isr()), leader.is_under_min_isr()),
             "isolated" => leader.is_isolated().to_string(),
+            "may_throttle" => leader.may_throttle(StreamId(args.position(1) as u64), self.now).to_string(),
             _ => {
                 let follower = self.leader.take().unwrap().resign();
                 let text = format!("replica end={} hw={}", follower.log().end, follower.high_watermark());
