@@ -232,13 +232,14 @@ impl<'a> Planner<'a> {
         target.iter().copied().max_by_key(|node| {
             // The reassignment completes only when all remaining replicas are in sync, so the others go first.
             let is_behind = !partition.is_in(*node, partition.state.isr);
+            let is_impaired = partition.is_in(*node, partition.state.impaired);
             let is_unwanted = !self.loads.contains_key(node);
             let shares_rack = target.iter().any(|other| other != node && self.rack(*other) == self.rack(*node));
 
             // Keeping the preferred leader keeps the topic's leaders as even as they were.
             let is_follower = *node != target[0];
             let load = (!is_unwanted).then(|| (self.weigh(*node, self.topic_loads[&key.0][node]), self.load(*node, 0)));
-            (is_behind, is_unwanted, shares_rack, is_follower, load)
+            (is_behind, is_impaired, is_unwanted, shares_rack, is_follower, load)
         })
     }
 

@@ -87,6 +87,7 @@ fn reassign(draft: &mut Draft<'_>, change: &Reassignment, request: &AlterReassig
     check_safety(&before, &merged, draft.image().configs().min_insync_replicas(topic))?;
     let plan = ChangePlan::new(&merged, Election::Keep);
     let after = resolve(&Elector::new(draft, topic), change.partition, &before, &merged, plan);
+    check_healthy_replica_remains(&before, &after)?;
     let mut changes = Changes::default();
     changes.replace(topic, change.partition, &before, after);
     draft.record_changes(changes);
@@ -133,6 +134,19 @@ fn check_safety(before: &Partition, merged: &Partition, min_insync_replicas: Opt
     )))
 }
 
+/// Checks that a change which removes an in-sync replica keeps a healthy one. An impaired replica can stay in the ISR
+/// although its log is damaged, so the size of the ISR does not prove that the records survive.
+fn check_healthy_replica_remains(before: &Partition, after: &Partition) -> Result<(), Rejection> {
+    let has_healthy_replica = !after.state.isr.without(after.state.impaired).is_empty();
+    match before.isr().find(|node| after.position(*node).is_none()) {
+        Some(node) if !has_healthy_replica => Err(RejectionCode::InvalidReplicaAssignment.because(format!(
+            "Cannot remove the replica on node {node}, because the remaining ones are unavailable, damaged or on a \
+             stalled disk"
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Applies the ISR and leader change in `plan`, and completes the partition's reassignment if enough target replicas
 /// are now in sync. Always bumps the partition epoch (see [`Elector::resolve_and_bump`]).
 pub(super) fn resolve(
@@ -168,7 +182,7 @@ fn is_complete(partition: &Partition, plan: &ChangePlan, min_insync_replicas: Op
 /// Returns whether the reassignment in progress can be cancelled safely.
 pub(super) fn can_cancel(partition: &Partition, min_insync_replicas: Option<usize>) -> bool {
     let original: Vec<NodeId> = partition.original_replicas().collect();
-    merge_replicas(partition, &original, &original)
-        .and_then(|it| check_safety(partition, &it, min_insync_replicas))
-        .is_ok()
+    let Ok(after) = merge_replicas(partition, &original, &original) else { return false };
+    check_safety(partition, &after, min_insync_replicas).is_ok()
+        && check_healthy_replica_remains(partition, &after).is_ok()
 }

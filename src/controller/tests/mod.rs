@@ -7,6 +7,7 @@ mod model;
 mod placement;
 mod plans;
 mod random;
+mod reassignments;
 mod rule;
 mod script;
 pub(super) mod security;
