@@ -54,6 +54,9 @@ pub(crate) struct MoveArgs {
     throttle: Throttle,
     #[command(flatten)]
     dry_run: DryRun,
+    /// Accept a lower replication factor without a confirmation prompt
+    #[arg(short, long)]
+    yes: bool,
 }
 
 #[derive(Args)]
@@ -146,16 +149,26 @@ pub(super) async fn set_replication_factor(
 }
 
 async fn move_partition(
-    MoveArgs { partition: name, replicas, throttle, dry_run }: MoveArgs,
+    MoveArgs { partition: name, replicas, throttle, dry_run, yes }: MoveArgs,
     admin: &AdminClient,
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
     let label = format!("{}-{}", name.topic, name.partition);
-    let before = fetch_partition(admin, &name).await?.replicas;
+    let Partition { replicas: before, adding, .. } = fetch_partition(admin, &name).await?;
+    let present = before.len() - adding.len();
     ensure_active(admin, replicas.iter().copied().filter(|node| !before.contains(node))).await?;
     let change = Reassignment { topic: name.topic.clone(), partition: name.partition, before, replicas };
-    rebalance::submit_moves(admin, std::slice::from_ref(&change), throttle, dry_run.is_set()).await?;
+    let moves = std::slice::from_ref(&change);
+
+    // `--replicas 3` is easily meant as a number of replicas, and would delete all copies but the one on node 3.
+    if change.replicas.len() < present && !dry_run.is_set() {
+        rebalance::submit_moves(admin, moves, throttle, true).await?;
+        let nodes = join_ids(&change.replicas);
+        let warning = format!("{label} has {present} replicas, and would be only on node(s) {nodes}");
+        console.confirm_always(&warning, yes)?;
+    }
+    rebalance::submit_moves(admin, moves, throttle, dry_run.is_set()).await?;
 
     let route = format!("{label} from {} to {}", join_ids(&change.before), join_ids(&change.replicas));
     if dry_run.is_set() {

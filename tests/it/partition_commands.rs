@@ -74,6 +74,7 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
     expect(&cluster, "partition elect orders-0", 0, "already has its preferred leader");
     json(&cluster, 1, "status --wait --leaders");
 
+    expect(&cluster, "partition move orders-0 --replicas 3", 5, "has 3 replicas, and would be only on node(s) 3");
     expect(&cluster, "topic alter orders -c min.insync.replicas=2", 0, "");
     expect(&cluster, "topic set-replication-factor orders 1", 5, "min.insync.replicas");
     expect(&cluster, "partition move orders-0 --replicas 2", 1, "min.insync.replicas");
