@@ -145,6 +145,8 @@ struct Planner<'a> {
     topic_loads: BTreeMap<TopicId, BTreeMap<NodeId, usize>>,
     /// The disk size of each broker that may receive replicas. Empty unless all of them have reported their size.
     sizes: BTreeMap<NodeId, u64>,
+    /// The sum of `sizes`, or the number of those brokers if the sizes are unknown.
+    total_size: i128,
     /// The planned replica list of each partition that may be moved.
     targets: BTreeMap<PartitionKey, Vec<NodeId>>,
     /// The order in which the partitions had their first replica moved.
@@ -169,8 +171,18 @@ impl<'a> Planner<'a> {
             }
         }
         let size = |node: &NodeId| Some((*node, image.nodes().get(*node)?.disk_bytes.filter(|bytes| *bytes > 0)?));
-        let sizes = loads.keys().map(size).collect::<Option<_>>().unwrap_or_default();
-        Self { image, evacuated: evacuated.clone(), loads, topic_loads, sizes, targets, move_order: BTreeMap::new() }
+        let sizes: BTreeMap<NodeId, u64> = loads.keys().map(size).collect::<Option<_>>().unwrap_or_default();
+        let total_size: i128 = loads.keys().map(|node| i128::from(sizes.get(node).copied().unwrap_or(1))).sum();
+        Self {
+            image,
+            evacuated: evacuated.clone(),
+            loads,
+            topic_loads,
+            sizes,
+            total_size,
+            targets,
+            move_order: BTreeMap::new(),
+        }
     }
 
     /// Creates a planner that changes only one topic.
@@ -258,7 +270,13 @@ impl<'a> Planner<'a> {
     /// Moves each replica to another broker if that spreads its topic more evenly. Returns whether any has moved.
     fn spread_topics(&mut self) -> bool {
         let mut has_moved = false;
+        let mut even_topic = None;
         for (key, mut sources) in self.targets.clone() {
+            // Trying every broker for every replica is slow, and no move can improve a topic that is already even.
+            if even_topic == Some(key.0) || self.is_even(key.0) {
+                even_topic = Some(key.0);
+                continue;
+            }
             sources.retain(|source| self.loads.contains_key(source));
             sources.sort_by_key(|source| Reverse((self.topic_loads[&key.0][source], self.load(*source, 0))));
             for source in sources {
@@ -275,17 +293,27 @@ impl<'a> Planner<'a> {
     /// Returns how moving one replica from `source` to `dest` changes the topic's imbalance. Negative means more even.
     fn imbalance_change(&self, topic: TopicId, source: NodeId, dest: NodeId) -> i128 {
         let loads = &self.topic_loads[&topic];
-        let size = |node: &NodeId| i128::from(self.sizes.get(node).copied().unwrap_or(1));
-        let replicas = loads.values().sum::<usize>() as i128;
-        let total_size = loads.keys().map(size).sum::<i128>();
+        let replicas: usize = loads.values().sum();
         let change = |node: NodeId, added: i128| {
-            let share = replicas * size(&node);
-            let least = share / total_size;
-            let most = (share + total_size - 1) / total_size;
-            let distance = |count: i128| (count - count.clamp(least, most)).abs();
-            distance(loads[&node] as i128 + added) - distance(loads[&node] as i128)
+            let count = loads[&node] as i128;
+            self.distance_from_share(node, count + added, replicas) - self.distance_from_share(node, count, replicas)
         };
         change(source, -1) + change(dest, 1)
+    }
+
+    /// Returns whether every broker has its share of a topic's replicas.
+    fn is_even(&self, topic: TopicId) -> bool {
+        let loads = &self.topic_loads[&topic];
+        let replicas: usize = loads.values().sum();
+        loads.iter().all(|(node, count)| self.distance_from_share(*node, *count as i128, replicas) == 0)
+    }
+
+    /// Returns how far `count` is from a broker's share of `replicas`, which may be rounded up or down.
+    fn distance_from_share(&self, node: NodeId, count: i128, replicas: usize) -> i128 {
+        let share = replicas as i128 * i128::from(self.sizes.get(&node).copied().unwrap_or(1));
+        let least = share / self.total_size;
+        let most = (share + self.total_size - 1) / self.total_size;
+        (count - count.clamp(least, most)).abs()
     }
 
     /// Returns whether a partition would span at least as many racks after a replica move as before.
@@ -308,6 +336,11 @@ impl<'a> Planner<'a> {
 
         let mut has_moved = false;
         while let Some((&source, keys)) = pending.iter_mut().max_by_key(|(node, _)| self.load(**node, 0)) {
+            // A broker that has no more than its share is dismissed without a scan of its replicas.
+            if self.loads.keys().all(|dest| self.load(*dest, 1) >= self.load(source, 0)) {
+                pending.remove(&source);
+                continue;
+            }
             match keys.find_map(|key| Some((key, self.pick_less_loaded(key, source)?))) {
                 Some((key, dest)) => {
                     self.move_replica(key, source, dest);

@@ -1,14 +1,18 @@
 //! Tests that rebalancing converges and copies few replicas when the plan is recomputed every few moves.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::world::{World, registration};
-use crate::base::ids::NodeId;
+use crate::base::ids::{NodeId, PartitionIndex, TopicId, Uuid};
 use crate::controller::{
     AlterPartition, AlterPartitions, AlterReassignments, Command, CreateTopics, IsrMember, NewTopic, Reassignment,
     plan, plan_with_sizes,
 };
-use crate::metadata::partitions::LeaderRecovery;
+use crate::metadata::MetadataRecord;
+use crate::metadata::partitions::{LeaderRecovery, Partition};
 
 const PARTITIONS: usize = 60;
 
@@ -74,6 +78,28 @@ fn large_partitions_are_spread_without_changing_the_replica_counts() {
         assert!((1..=4).all(|node| hosted(node).count() == 6 * replication_factor as usize));
         assert_eq!(planned(&world, &sizes), [], "the next plan should be empty");
     }
+}
+
+#[test]
+fn a_large_balanced_cluster_is_planned_without_trying_each_broker_for_each_replica() {
+    const BROKERS: i32 = 100;
+    let mut world = World::with_nodes(BROKERS);
+    for number in 1..=40_u8 {
+        let partition = |index: i32| {
+            let replicas = [0, 1, 2].map(|slot| NodeId(1 + (index + slot) % BROKERS));
+            Partition { replicas: replicas.into(), state: Default::default() }
+        };
+        let topic = TopicId(Uuid([number; 16]));
+        let partitions = (0..5 * BROKERS).map(partition).collect();
+        let first = PartitionIndex(0);
+        world.image.apply(world.index, &MetadataRecord::TopicCreated { topic, name: format!("t{number}") });
+        world.image.apply(world.index, &MetadataRecord::PartitionsCreated { topic, first, partitions });
+    }
+
+    // The limit is generous. Trying each broker for each replica would take minutes.
+    let started = Instant::now();
+    assert_eq!(plan(&world.image, &Default::default()), []);
+    assert!(started.elapsed() < Duration::from_secs(20), "planning took {:?}", started.elapsed());
 }
 
 /// Runs planned partition reassignments until none remain, and returns the number of replicas copied.
