@@ -87,6 +87,9 @@ pub enum Action {
     },
     /// Cancels the reassignment of this partition of the main topic.
     CancelMove(usize),
+    /// Limits all moves and rebuilds to this many bytes per second.
+    Throttle(u64),
+    Unthrottle,
     RepairAll,
     /// Stops all nodes, and recovers the metadata on this one.
     Recover(usize),
@@ -145,6 +148,8 @@ enum FaultKind {
     RepairedDisk,
     /// Like `Move`, for any other topic.
     OtherMove,
+    /// Sets the cluster's rates for long enough that other faults start moves and rebuilds under them.
+    Throttle,
     Recovery,
     /// An operator removes a node that is down. It later returns with its disk.
     Removal,
@@ -191,11 +196,12 @@ const WEIGHTS: [(u64, FaultKind); 36] = [
 ];
 
 /// The weights of the faults that only the mixed suite has.
-const MIXED_WEIGHTS: [(u64, FaultKind); 6] = [
+const MIXED_WEIGHTS: [(u64, FaultKind); 7] = [
     (8, FaultKind::RemountedLeader),
     (8, FaultKind::RepairedDisk),
     (5, FaultKind::Disk(DiskFault::Cordon)),
     (6, FaultKind::OtherMove),
+    (6, FaultKind::Throttle),
     (10, FaultKind::Recovery),
     (6, FaultKind::Removal),
 ];
@@ -419,6 +425,10 @@ impl FaultInjector {
             FaultKind::RemountedLeader => disks::remounted_leader(&self.rng, monitor),
             FaultKind::RepairedDisk => disks::repaired_disk(&self.rng, cluster, monitor),
             FaultKind::OtherMove => self.schedule_other_move(monitor, host, duration_ms),
+            FaultKind::Throttle => {
+                let rate = *self.rng.pick(&[0, 20_000, 2_000_000]);
+                vec![(0, Action::Throttle(rate)), (duration_ms + 10_000, Action::Unthrottle)]
+            }
             FaultKind::Recovery => self.schedule_recovery(sim, cluster, host),
             FaultKind::Removal => vec![(0, Action::Retire(host)), (duration_ms + 1_000, Action::Start(host))],
         }
@@ -481,6 +491,8 @@ impl FaultInjector {
                 let partition = PartitionIndex(partition as i32);
                 submit(cluster, monitor, AdminOp::Reassign { topic: TOPIC, partition, replicas: None });
             }
+            Action::Throttle(rate) => submit(cluster, monitor, AdminOp::Throttle { rate: Some(rate) }),
+            Action::Unthrottle => submit(cluster, monitor, AdminOp::Throttle { rate: None }),
             Action::RepairAll => self.heal(sim, cluster, monitor),
             Action::Recover(host) => self.recover(sim, cluster, monitor, host),
             Action::Retire(host) => self.retire(sim, cluster, monitor, host),
@@ -624,6 +636,7 @@ impl FaultInjector {
             Action::RemoveVoter(_) => "voter removals",
             Action::Reassign { without: Some(_), .. } => "reassignments",
             Action::CancelMove(_) => "cancelled moves",
+            Action::Throttle(_) => "throttles",
             Action::FillDisk(..) => "full disks",
             _ => return,
         };
@@ -649,6 +662,7 @@ impl Action {
                 | Self::Resume(_)
                 | Self::SetSyncLatency(_, 0)
                 | Self::Undrain(_)
+                | Self::Unthrottle
                 | Self::AddVoter(_)
         )
     }

@@ -444,6 +444,7 @@ impl Driver {
         if let Some(faults) = self.faults.as_mut().filter(|_| self.cluster.phase() <= Phase::Draining) {
             faults.review_lasting_fault(sim, &self.cluster, &mut self.monitor);
             faults.readmit_nodes(sim, &self.cluster, &self.monitor);
+            faults.remove_leftover_throttle(sim, &self.cluster, &self.monitor);
         }
         let elapsed = now - self.cluster.phase_start();
         match self.cluster.phase() {

@@ -36,6 +36,8 @@ pub const REGISTRY_PORT: u16 = 8081;
 const LOG_DIRS: [&str; 2] = ["/data/log/a", "/data/log/b"];
 /// The log directory that a fault may add.
 pub const SPARE_LOG_DIR: &str = "/data/log/c";
+/// The settings that limit the traffic of moves and rebuilds.
+pub const THROTTLE_KEYS: [&str; 2] = ["leader.replication.throttled.rate", "follower.replication.throttled.rate"];
 
 /// A simulated machine that runs a node, with the state of its current process.
 pub struct NodeHost {
@@ -109,6 +111,8 @@ pub enum AdminOp {
     Readmit { node: NodeId },
     /// Cordons one log directory of a node. `None` uncordons all of them.
     Cordon { node: NodeId, dir: Option<&'static str> },
+    /// Sets the cluster's rates for moves and rebuilds, in bytes per second. `None` removes them.
+    Throttle { rate: Option<u64> },
     /// Reassigns a partition to these replicas. `None` cancels its reassignment.
     Reassign { topic: &'static str, partition: PartitionIndex, replicas: Option<Vec<NodeId>> },
 }
@@ -134,6 +138,11 @@ impl AdminOp {
                 let change = dir.map_or(ConfigOperation::Delete, |dir| ConfigOperation::Set(dir.to_owned()));
                 let operations = vec![("cordoned.log.dirs".to_owned(), change)];
                 vec![Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Node(node), operations))]
+            }
+            Self::Throttle { rate } => {
+                let change = rate.map_or(ConfigOperation::Delete, |rate| ConfigOperation::Set(rate.to_string()));
+                let operations = THROTTLE_KEYS.map(|key| (key.to_owned(), change.clone())).into();
+                vec![Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Cluster, operations))]
             }
             Self::Reassign { topic, partition, replicas } => {
                 let change = Reassignment { topic: topic.to_owned(), partition, replicas };

@@ -1,5 +1,5 @@
 //! The faults and operator actions that only the mixed suite has: recoveries of the metadata, removals of nodes,
-//! reassignments of any topic, and a fault that is still present at the end.
+//! reassignments of any topic, throttles, and a fault that is still present at the end.
 //!
 //! The cluster must converge without the host that has the lasting fault. The fault is repaired only if the cluster
 //! cannot do without that host by its own rules, for example because it has the only complete log of a partition.
@@ -10,6 +10,7 @@ use std::time::Duration;
 use dohle::base::ids::{PartitionIndex, TopicId};
 use dohle::controller::{Verdict, WaitReason, evaluate_leaderless};
 use dohle::metadata::Image;
+use dohle::metadata::configs::ConfigScope;
 use dohle::metadata::partitions::Partition;
 use dohle::metadata::topics::Topic;
 use dohle::quorum::{Backup, StoredMetadata};
@@ -18,7 +19,7 @@ use turmoil::Sim;
 use super::disks::DiskAction;
 use super::{Action, FaultInjector, Schedule, all_nodes_vote, on_all_hosts, submit};
 use crate::cluster::monitor::{DURABLE_TOPICS, Monitor, host_of};
-use crate::cluster::node::{AdminOp, NAMES};
+use crate::cluster::node::{AdminOp, NAMES, THROTTLE_KEYS};
 use crate::cluster::recovery::Recovery;
 use crate::cluster::{CLIENTS, Cluster, MIN_INSYNC, TOPIC, restored_topic};
 use crate::hosts::node_at;
@@ -29,8 +30,8 @@ const LATEST_RECOVERY: Duration = Duration::from_secs(14);
 const SETTLING_MS: u64 = 2_000;
 /// The time between killing a node and removing it. The node is normally fenced by then.
 const REMOVAL_DELAY: Duration = Duration::from_millis(700);
-/// How often the operator readmits the removed nodes that have started again.
-const READMISSION_INTERVAL_MS: u128 = 2_000;
+/// How often the operator readmits the removed nodes that have started again, and looks for a leftover throttle.
+const FOLLOW_UP_INTERVAL_MS: u128 = 2_000;
 /// How long the cluster must depend on the host with the lasting fault before that fault is repaired.
 const REPAIR_DELAY: Duration = Duration::from_secs(5);
 /// How often that dependency is checked. Checking at every step would slow the simulation down.
@@ -99,12 +100,25 @@ impl FaultInjector {
     /// Readmits the removed nodes that have started again. Call this after every step. The request is repeated, because
     /// a fault can lose it, and because a delayed removal can take effect at any time.
     pub fn readmit_nodes(&self, sim: &Sim<'_>, cluster: &Cluster, monitor: &Monitor) {
-        if !sim.elapsed().as_millis().is_multiple_of(READMISSION_INTERVAL_MS) {
+        if !sim.elapsed().as_millis().is_multiple_of(FOLLOW_UP_INTERVAL_MS) {
             return;
         }
         for node in monitor.newest().nodes().iter().filter(|node| node.awaits_readmission) {
             self.log(sim, format_args!("readmitting node {}", node.id));
             submit(cluster, monitor, AdminOp::Readmit { node: node.id });
+        }
+    }
+
+    /// Removes a throttle that should have ended. Call this after every step. A fault can lose the request to remove
+    /// it, and a restored backup can bring it back.
+    pub fn remove_leftover_throttle(&self, sim: &Sim<'_>, cluster: &Cluster, monitor: &Monitor) {
+        if !sim.elapsed().as_millis().is_multiple_of(FOLLOW_UP_INTERVAL_MS) {
+            return;
+        }
+        let is_set = monitor.newest().configs().value(&ConfigScope::Cluster, THROTTLE_KEYS[0]).is_some();
+        if is_set && !self.pending.iter().any(|(_, action)| *action == Action::Unthrottle) {
+            self.log(sim, "removing a leftover throttle");
+            submit(cluster, monitor, AdminOp::Throttle { rate: None });
         }
     }
 
