@@ -77,7 +77,10 @@ fn check_replicas(topic: &Topic, brokers: usize) -> Option<Finding> {
     }
     let name = &*topic.name;
     let sentence = format!("{name} has only one replica, so the loss of one disk loses records.");
-    let factor = SUGGESTED_REPLICAS.min(brokers).to_string();
+
+    // The command sets the factor of every partition, and must not take replicas from those that have more.
+    let highest = topic.partitions().map(|(_, partition)| partition.original_replicas().count()).max()?;
+    let factor = SUGGESTED_REPLICAS.min(brokers).max(highest).to_string();
     let finding = Finding::new(Id::OneReplica, Resource::Topic(name.to_owned()), sentence)
         .with_evidence("partitions with one replica", single)
         .with_named_command(&["topic", "set-replication-factor"], &[name, &factor]);

@@ -80,21 +80,35 @@ fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64)
         let hint = "the outcome is decided, and the command lists the partitions that still lack a marker";
         return finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint);
     }
+    // An abort discards records that a healthy producer is about to commit, so mere advice must not suggest one.
+    if id == Id::GroupWaiting {
+        let hint = "if the producer is stuck or gone, end its transaction with `dohle transaction abort`";
+        return finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint);
+    }
     let hint = "if the producer is stuck or gone, abort its transaction, which discards its records and fences it";
     finding.with_named_command(&["transaction", "abort"], &[name]).with_hint(hint)
 }
 
+/// The producer may have committed such a transaction, so the command shows its records instead of aborting it.
 fn blocked_by_unknown(problem: &GroupProblem) -> Finding {
-    let producer = problem.producer_id.to_string();
+    let producer = problem.producer_id;
     let predicate = format!(
         "cannot read {} in {}, because producer {producer} has left a transaction open that no coordinator reports",
         count(problem.records, "record"),
         name_partitions(problem)
     );
+    let hint = format!(
+        "check whether the application has committed these records. Then run `dohle transaction commit` or \
+         `dohle transaction abort` with `--producer-id {producer} --topic={}`. See docs/troubleshoot.md",
+        problem.topic
+    );
+    let partition = problem.partition.to_string();
+    let offset = problem.offset.to_string();
+    let consume = ["topic", "consume", "--partition", partition.as_str(), "--offset", offset.as_str(), "--limit", "10"];
     new_finding(Id::GroupBlocked, problem, &predicate)
-        .with_evidence("producer_id", &producer)
-        .with_command(&["transaction", "abort", "--producer-id", &producer, "--topic", &problem.topic])
-        .with_hint("if the producer has committed the transaction, use `dohle transaction commit` with the same flags")
+        .with_evidence("producer_id", producer)
+        .with_named_command(&consume, &[&problem.topic])
+        .with_hint(hint)
 }
 
 fn stalled(problem: &GroupProblem) -> Finding {
@@ -188,14 +202,17 @@ mod tests {
             vec![LongTransaction { transactional_id: id.to_owned(), producer_id: 7, open_ms, is_ending: false }]
         };
         assert!(check_blocked(50, Vec::new()).is_empty(), "a short transaction should be no finding");
-        assert_eq!(check_blocked(50, open("w", 20_000)), [(Id::GroupWaiting, "dohle transaction abort w".to_owned())]);
+        assert_eq!(
+            check_blocked(50, open("w", 20_000)),
+            [(Id::GroupWaiting, "dohle transaction describe w".to_owned())]
+        );
         let expected = (Id::GroupBlocked, "dohle transaction abort -- --yes".to_owned());
         assert_eq!(check_blocked(50, open("--yes", 300_000)), [expected]);
     }
 
     #[test]
-    fn a_transaction_without_a_coordinator_is_ended_by_its_producer_id() {
-        let expected = (Id::GroupBlocked, "dohle transaction abort --producer-id 7 --topic ledger".to_owned());
+    fn a_transaction_that_may_have_been_committed_is_shown_and_not_aborted() {
+        let expected = (Id::GroupBlocked, "dohle topic consume --partition 0 --offset 0 --limit 10 ledger".to_owned());
         assert_eq!(check_blocked(300_000, Vec::new()), [expected]);
     }
 }

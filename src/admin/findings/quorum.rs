@@ -60,20 +60,26 @@ fn check_wiped_majority(state: &ClusterState) -> Option<Finding> {
     // A recovery keeps only the chosen voter's metadata, so the one that has applied the most loses the least.
     let reports = survivors.iter().filter_map(|node| Some((*node, state.report_of(*node)?)));
     let remount = "if the old volumes still exist, mount them and restart those nodes";
-    Some(match reports.max_by_key(|(_, report)| report.applied_index) {
-        Some((node, report)) => finding
-            .with_hint(format!(
-                "{remount}. Otherwise stop {}, and run the command on node {node}. See docs/recovery.md",
-                list_nodes(&survivors)
-            ))
-            .with_command(&["quorum", "recover", "--data-dir", &report.data_dir]),
-        None => finding
-            .with_hint(format!(
-                "{remount}. Otherwise run `dohle quorum recover` on a voter that has its data, or restore a backup. \
-                 See docs/recovery.md"
-            ))
-            .with_command(&["quorum", "status"]),
-    })
+    let Some((node, report)) = reports.max_by_key(|(_, report)| report.applied_index) else {
+        let hint = format!(
+            "{remount}. Otherwise run `dohle quorum recover` on a voter that has its data, or restore a backup. \
+             See docs/recovery.md"
+        );
+        return Some(finding.with_hint(hint).with_command(&["quorum", "status"]));
+    };
+    let hint = format!("{remount}. Otherwise stop {}, and run the command on node {node}", list_nodes(&survivors));
+    let mut command = vec!["quorum", "recover", "--data-dir", report.data_dir.as_str()];
+    let others: Vec<String> = survivors.iter().filter(|other| **other != node).map(NodeId::to_string).collect();
+    if others.is_empty() {
+        return Some(finding.with_hint(format!("{hint}. See docs/recovery.md")).with_command(&command));
+    }
+
+    // Unless the recovery waits for the other survivors, partitions resume without their records. A survivor that is
+    // down or still starting reports no index, so only the previews show for certain which one is the most recent.
+    let others = others.join(",");
+    command.extend(["--wait-for", others.as_str()]);
+    let hint = format!("{hint}, unless the preview on another one shows a higher metadata index. See docs/recovery.md");
+    Some(finding.with_hint(hint).with_command(&command))
 }
 
 /// Returns the part of the finding about a lost quorum that any caller may see.

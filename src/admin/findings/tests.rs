@@ -275,6 +275,22 @@ fn nearly_full_metadata_gets_twice_the_limit() {
 }
 
 #[test]
+fn a_recovery_waits_for_the_other_survivors() {
+    let mut state = with_nodes(5);
+    wipe(&mut state, &[3, 4, 5]);
+    report(&mut state, 1).applied_index = 9;
+    let command = "dohle quorum recover --data-dir '/var/my data' --wait-for 2";
+    assert_eq!(diagnose(&state)[0].command.as_deref(), Some(command));
+}
+
+#[test]
+fn the_suggested_replication_factor_removes_no_replica() {
+    let mut state = with_nodes(4);
+    add_topic(&mut state, "mixed", vec![on(&[1]), on(&[2, 1, 3, 4])]);
+    assert_eq!(diagnose(&state)[0].command.as_deref(), Some("dohle topic set-replication-factor mixed 4"));
+}
+
+#[test]
 fn a_filling_disk_states_when_it_is_full() {
     let sentence = "The disk of /a on node 3 has 20% of its space left. At the recent rate, it is full in 3 hours.";
     assert_eq!(diagnose_after(fill_quickly)[0].sentence, sentence);
