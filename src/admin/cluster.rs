@@ -81,8 +81,8 @@ impl Cluster for ClusterService {
             try_join(Box::pin(self.surveyor.gather()), self.security.security_summary()).await?;
         let surveyor = self.surveyor.clone();
         let describe = move || {
-            let mut found = surveyor.diagnose(&mut state);
-            found.retain(|finding| findings::is_visible(finding, &caller, &state.image));
+            let found = surveyor.diagnose(&mut state).into_iter();
+            let found: Vec<_> = found.filter_map(|it| findings::to_visible(it, &caller, &state.image)).collect();
             let status = convert::cluster(&state.image, state.quorum, responder_id, offline);
             ClusterStatus { findings: findings::to_messages(&found), ..status }
         };

@@ -66,8 +66,8 @@ impl ExplainService {
     async fn find_group_findings(&self, caller: Caller, group: String) -> Result<Vec<proto::Finding>, Status> {
         let state = self.diagnoser.surveyor.gather().await?;
         let diagnose = move || {
-            let mut found = findings::diagnose_group(&state, &group);
-            found.retain(|finding| findings::is_visible(finding, &caller, &state.image));
+            let found = findings::diagnose_group(&state, &group).into_iter();
+            let found: Vec<_> = found.filter_map(|it| findings::to_visible(it, &caller, &state.image)).collect();
             findings::to_messages(&found)
         };
         Ok(self.node.state()?.worker.call(diagnose).await)

@@ -182,8 +182,13 @@ impl Diagnoser {
         // Visiting every partition of a large cluster must not delay the other callers, who share this thread.
         let explain = move || {
             let _permit = permit; // A cancelled request counts until the worker has finished it.
-            inputs.findings = surveyor.diagnose(&mut cluster);
-            inputs.findings.retain(|it| is_about_lost_quorum(it) || findings::is_visible(it, &caller, &cluster.image));
+            for finding in surveyor.diagnose(&mut cluster) {
+                if is_about_lost_quorum(&finding) {
+                    inputs.findings.push(finding);
+                } else {
+                    inputs.findings.extend(findings::to_visible(finding, &caller, &cluster.image));
+                }
+            }
             subject.explain(&inputs)
         };
         let findings = state.worker.call(explain).await?;

@@ -6,7 +6,7 @@ use super::ids::Id;
 use crate::base::ids::NodeId;
 use crate::base::quote::excerpt;
 use crate::grpc::admin as proto;
-use crate::metadata::acls::ResourceType;
+use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
 
 /// The longest name that a suggested command repeats. A group's id can have 32 KiB.
 const MAX_WORD_BYTES: usize = 1024;
@@ -49,13 +49,39 @@ pub(crate) struct Finding {
     pub count: Option<u64>,
     /// The other resources that the finding names. A caller must be allowed to describe them too.
     pub mentions: Vec<(ResourceType, String)>,
+    /// The same finding with fewer names, for a caller who may not see this one.
+    pub redacted: Option<Box<Self>>,
 }
 
 impl Finding {
     pub fn new(id: Id, resource: Resource, sentence: String) -> Self {
         let nodes = if let Resource::Node(node) = &resource { vec![*node] } else { Vec::new() };
-        let mentions = Vec::new();
-        Self { id, resource, sentence, evidence: Vec::new(), command: None, hint: None, nodes, count: None, mentions }
+        Self {
+            id,
+            resource,
+            sentence,
+            evidence: Vec::new(),
+            command: None,
+            hint: None,
+            nodes,
+            count: None,
+            mentions: Vec::new(),
+            redacted: None,
+        }
+    }
+
+    /// Returns the form of the finding that names only resources which the caller may describe, if there is one.
+    pub fn restrict(self, may_describe: &dyn Fn(ResourceType, &str) -> bool) -> Option<Self> {
+        let sees_resource = match &self.resource {
+            Resource::Cluster | Resource::Node(_) => may_describe(ResourceType::Cluster, CLUSTER_NAME),
+            Resource::Topic(name) => may_describe(ResourceType::Topic, name),
+            Resource::Group(name) => may_describe(ResourceType::Group, name),
+        };
+        if sees_resource && self.mentions.iter().all(|(kind, name)| may_describe(*kind, name)) {
+            return Some(self);
+        }
+        let redacted = *self.redacted?;
+        redacted.restrict(may_describe)
     }
 
     pub fn with_evidence(mut self, name: &'static str, value: impl fmt::Display) -> Self {

@@ -65,17 +65,24 @@ fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64)
     // Some producers, such as Flink's, keep every transaction open for a minute or more.
     let id = if transaction.open_ms >= stall_ms { Id::GroupBlocked } else { Id::GroupWaiting };
     let name = transaction.transactional_id.as_str();
-    let predicate = format!(
-        "cannot read {} in {}, because the transaction of {} has been open for {}",
-        count(problem.records, "record"),
-        name_partitions(problem),
-        excerpt(name),
-        format_period(transaction.open_ms / 1_000)
-    );
-    let mut finding = new_finding(id, problem, &predicate)
+    let describe = |cause: &str| {
+        let predicate = format!(
+            "cannot read {} in {}, because {cause} has been open for {}",
+            count(problem.records, "record"),
+            name_partitions(problem),
+            format_period(transaction.open_ms / 1_000)
+        );
+        new_finding(id, problem, &predicate)
+    };
+    let mut finding = describe(&format!("the transaction of {}", excerpt(name)))
         .with_evidence("transactional_id", name)
         .with_evidence("producer_id", problem.producer_id);
     finding.mentions.push((ResourceType::TransactionalId, name.to_owned()));
+
+    // The owner of a group seldom may describe the producer's id, but must still learn why the group does not advance.
+    let redacted = describe("a transaction").with_hint("tell the topic's owner, or an operator");
+    finding.redacted = Some(Box::new(redacted));
+
     if transaction.is_ending {
         let hint = "the outcome is decided, and the command lists the partitions that still lack a marker";
         return finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint);
@@ -182,7 +189,7 @@ mod tests {
     use super::*;
 
     /// Returns the findings for a group that waits for producer 7, while another node reports `transactions`.
-    fn check_blocked(idle_ms: u64, transactions: Vec<LongTransaction>) -> Vec<(Id, String)> {
+    fn find_blocked(idle_ms: u64, transactions: Vec<LongTransaction>) -> Vec<Finding> {
         let problem = GroupProblem {
             kind: ProblemKind::Blocked as i32,
             group: "billing".to_owned(),
@@ -193,7 +200,25 @@ mod tests {
         };
         let groups = GroupsReport { problems: vec![problem], transactions: Vec::new(), stall_ms: 300_000 };
         let other = GroupsReport { transactions, ..Default::default() };
-        check_reports(&[&groups, &other]).into_iter().map(|it| (it.id, it.command.unwrap())).collect()
+        check_reports(&[&groups, &other])
+    }
+
+    fn check_blocked(idle_ms: u64, transactions: Vec<LongTransaction>) -> Vec<(Id, String)> {
+        find_blocked(idle_ms, transactions).into_iter().map(|it| (it.id, it.command.unwrap())).collect()
+    }
+
+    #[test]
+    fn a_finding_names_nothing_that_the_caller_may_not_describe() {
+        let transaction = LongTransaction { transactional_id: "secret".into(), producer_id: 7, ..Default::default() };
+        let finding = find_blocked(0, vec![transaction]).remove(0);
+        let view_without = |hidden: ResourceType| {
+            let visible = finding.clone().restrict(&|kind: ResourceType, _: &str| kind != hidden);
+            visible.map(|it| format!("{:?}", it.to_message()))
+        };
+        assert_eq!([view_without(ResourceType::Group), view_without(ResourceType::Topic)], [None, None]);
+        assert!(view_without(ResourceType::Cluster).unwrap().contains("secret"), "nothing here needs the cluster");
+        let redacted = view_without(ResourceType::TransactionalId).unwrap();
+        assert!(redacted.contains("because a transaction has been open") && !redacted.contains("secret"), "{redacted}");
     }
 
     #[test]

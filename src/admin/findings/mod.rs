@@ -65,16 +65,9 @@ pub(super) fn diagnose(state: &ClusterState) -> Vec<Finding> {
     findings
 }
 
-/// Returns whether the caller may describe the resource that a finding is about, and all others that it names.
-pub(super) fn is_visible(finding: &Finding, caller: &Caller, image: &Image) -> bool {
-    if !finding.mentions.iter().all(|(kind, name)| caller.may(image, Operation::Describe, *kind, name)) {
-        return false;
-    }
-    match &finding.resource {
-        Resource::Cluster | Resource::Node(_) => caller.may_on_cluster(image, Operation::Describe),
-        Resource::Topic(name) => caller.may(image, Operation::Describe, ResourceType::Topic, name),
-        Resource::Group(name) => caller.may(image, Operation::Describe, ResourceType::Group, name),
-    }
+/// Returns as much of a finding as the caller may see.
+pub(super) fn to_visible(finding: Finding, caller: &Caller, image: &Image) -> Option<Finding> {
+    finding.restrict(&|kind: ResourceType, name: &str| caller.may(image, Operation::Describe, kind, name))
 }
 
 /// Converts sorted findings into messages. Those beyond the limit for one id are summed up in one message, because
