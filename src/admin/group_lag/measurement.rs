@@ -8,8 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use super::fair_shares::{FairShares, truncate_fairly};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, TopicId, Uuid};
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::group::{GroupActivity, GroupPosition};
 use crate::coordinator::share::PartitionKey;
@@ -17,7 +19,8 @@ use crate::grpc::peer::{Backlog, BacklogQuery, BacklogsReply, RecordSearch};
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
 
-/// The positions in a measurement. Clients create them, and could otherwise make a scrape arbitrarily large.
+/// The limit for each of the commits, the start offsets and the subscriptions without a commit in a measurement.
+/// Clients create them, and could otherwise make a scrape arbitrarily large.
 pub(super) const MAX_POSITIONS: usize = 100_000;
 
 /// How long a record that was found is assumed to stay. Compaction can remove it.
@@ -33,6 +36,7 @@ pub(super) struct CoordinatorState {
 
 pub(super) struct ShareState {
     pub group: Text,
+    pub owner: Owner,
     pub start_offsets: Vec<(PartitionKey, i64)>,
 }
 
@@ -41,6 +45,8 @@ pub(super) struct ShareState {
 pub(crate) struct Subscription {
     /// The topic's id, or `None` if it no longer exists.
     pub(super) topic_id: Option<TopicId>,
+    /// The principal in whose share of the limits this counts.
+    pub(super) owner: Owner,
     pub is_share: bool,
     /// How long the group has had members, if they subscribe to the topic.
     pub(super) consuming_ms: Option<u64>,
@@ -107,42 +113,46 @@ impl Measurement {
         now: Millis,
     ) -> (Self, BTreeMap<NodeId, Vec<BacklogQuery>>) {
         let mut measurement = Self { now, ..Self::default() };
-        let room = measurement.add_commits(state.positions);
-        let room = measurement.add_shares(image, state.shares, previous, room);
-        measurement.add_members(&state.groups, room);
+        let omitted = measurement.add_commits(&state.positions);
+        measurement.add_shares(image, state.shares, previous);
+        measurement.add_members(&state.groups, &omitted);
         let ages = measurement.add_cursors(image, previous);
         let queries = measurement.build_queries(image, &ages);
         (measurement, queries)
     }
 
-    /// Adds the committed offsets, and returns the room that is left. A group keeps all of its offsets in a topic or
-    /// none, so that sums are complete.
-    fn add_commits(&mut self, positions: Vec<GroupPosition>) -> usize {
-        let mut room = MAX_POSITIONS;
-        for GroupPosition { group, topic, partition, offset, unchanged_ms } in positions {
-            if room == 0 {
-                self.subscriptions.remove(&(group, topic));
-                break;
+    /// Adds the committed offsets. A group keeps all of its offsets in a topic or none, so that sums are complete.
+    /// Returns the groups and topics that were omitted, which must not be taken for ones without a commit.
+    fn add_commits(&mut self, positions: &[GroupPosition]) -> BTreeSet<(Text, Text)> {
+        let by_topic: Vec<&[GroupPosition]> =
+            positions.chunk_by(|one, other| one.group == other.group && one.topic == other.topic).collect();
+        let mut room =
+            FairShares::new(MAX_POSITIONS, by_topic.iter().map(|commits| (&commits[0].owner, commits.len())));
+        let mut omitted = BTreeSet::new();
+        for commits in by_topic {
+            let GroupPosition { group, topic, owner, .. } = &commits[0];
+            if !room.try_take(owner, commits.len()) {
+                omitted.insert((group.clone(), topic.clone()));
+                continue;
             }
-            room -= 1;
-            let subscription = self.subscriptions.entry((group, topic)).or_default();
-            subscription.positions.insert(partition, Position { offset, unchanged_ms });
+            let subscription = self.subscriptions.entry((group.clone(), topic.clone())).or_default();
+            subscription.owner = owner.clone();
+            for commit in commits {
+                let position = Position { offset: commit.offset, unchanged_ms: commit.unchanged_ms };
+                subscription.positions.insert(commit.partition, position);
+            }
         }
-        room
+        omitted
     }
 
     /// Adds the start offsets of share groups. Their coordinator does not know when one has changed, so its age counts
     /// from the first measurement that saw it.
-    fn add_shares(
-        &mut self,
-        image: &Image,
-        shares: Vec<ShareState>,
-        previous: Option<&Self>,
-        mut room: usize,
-    ) -> usize {
-        for ShareState { group, start_offsets } in shares {
-            let Some(left) = room.checked_sub(start_offsets.len()) else { continue };
-            room = left;
+    fn add_shares(&mut self, image: &Image, shares: Vec<ShareState>, previous: Option<&Self>) {
+        let mut room = FairShares::new(MAX_POSITIONS, shares.iter().map(|it| (&it.owner, it.start_offsets.len())));
+        for ShareState { group, owner, start_offsets } in shares {
+            if !room.try_take(&owner, start_offsets.len()) {
+                continue;
+            }
             for ((topic_id, partition), offset) in start_offsets {
                 let Some(topic) = image.topics().get(TopicId(topic_id)) else { continue };
                 let key = (group.clone(), Text::from(&*topic.name));
@@ -151,20 +161,25 @@ impl Measurement {
                     (earlier.offset == offset).then(|| earlier.unchanged_ms + self.now.ms_since(previous.now))
                 });
                 let subscription = self.subscriptions.entry(key).or_default();
+                subscription.owner = owner.clone();
                 subscription.is_share = true;
                 subscription.positions.insert(partition, Position { offset, unchanged_ms: unchanged_ms.unwrap_or(0) });
             }
         }
-        room
     }
 
     /// Notes which topics have members, and adds the subscribed topics in which a group has committed nothing.
-    fn add_members(&mut self, groups: &[GroupActivity], room: usize) {
-        let consumer_groups = groups.iter().filter(|group| !group.is_share);
-        let subscribed = consumer_groups
-            .flat_map(|group| group.topics.iter().flatten().map(move |topic| (group.id.clone(), topic.clone())));
-        let uncommitted: Vec<_> = subscribed.filter(|key| !self.subscriptions.contains_key(key)).take(room).collect();
-        self.subscriptions.extend(uncommitted.into_iter().map(|key| (key, Subscription::default())));
+    fn add_members(&mut self, groups: &[GroupActivity], omitted: &BTreeSet<(Text, Text)>) {
+        let mut uncommitted: Vec<((Text, Text), Owner)> = Vec::new();
+        for group in groups.iter().filter(|group| !group.is_share) {
+            let keys = group.topics.iter().flatten().map(|topic| (group.id.clone(), topic.clone()));
+            let keys = keys.filter(|key| !self.subscriptions.contains_key(key) && !omitted.contains(key));
+            uncommitted.extend(keys.map(|key| (key, group.owner.clone())));
+        }
+        truncate_fairly(&mut uncommitted, MAX_POSITIONS, |(_, owner)| owner);
+        for (key, owner) in uncommitted {
+            self.subscriptions.insert(key, Subscription { owner, ..Subscription::default() });
+        }
 
         let by_id: BTreeMap<&Text, &GroupActivity> = groups.iter().map(|group| (&group.id, group)).collect();
         for ((group, topic), subscription) in &mut self.subscriptions {

@@ -8,6 +8,7 @@
 //! fetch. `measurement.rs` and `problems.rs` are pure, and run on a worker, because their cost grows with the number of
 //! committed offsets.
 
+mod fair_shares;
 mod measurement;
 mod problems;
 
@@ -38,6 +39,7 @@ use crate::grpc::controller::GroupsReport;
 use crate::grpc::peer::{BacklogQuery, BacklogsReply};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
+use fair_shares::truncate_fairly;
 use measurement::{CoordinatorState, ShareState};
 use problems::Thresholds;
 
@@ -176,12 +178,13 @@ where
 
 async fn read_share_states(broker: &Broker, groups: &[GroupActivity]) -> Vec<ShareState> {
     let owner = &Owner::CLUSTER;
-    let shares = groups.iter().filter(|group| group.is_share).take(MAX_SHARE_GROUPS);
-    let summaries = shares.map(|group| async move {
+    let mut shares: Vec<&GroupActivity> = groups.iter().filter(|group| group.is_share).collect();
+    truncate_fairly(&mut shares, MAX_SHARE_GROUPS, |group| &group.owner);
+    let summaries = shares.into_iter().map(|group| async move {
         let summary = timeout(SHARE_STATE_TIMEOUT, broker.share_groups().summarize_state(&group.id, owner));
         let (states, _) = summary.await.ok()??;
         let start_offsets = states.into_iter().map(|(key, state)| (key, state.start_offset)).collect();
-        Some(ShareState { group: group.id.clone(), start_offsets })
+        Some(ShareState { group: group.id.clone(), owner: group.owner.clone(), start_offsets })
     });
     join_all(summaries).await.into_iter().flatten().collect()
 }

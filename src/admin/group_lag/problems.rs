@@ -6,10 +6,12 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use super::fair_shares::truncate_fairly;
 use super::measurement::{Measurement, Position, Subscription};
 use crate::coordinator::transaction::LongTransaction;
 use crate::grpc::controller::{self as proto, GroupProblem, GroupsReport, ProblemKind};
 use crate::grpc::peer::Backlog;
+use crate::kafka_wire::Text;
 
 /// The problems of each kind, and the transactions, in one report. Each has up to about a kilobyte.
 const MAX_REPORTED: usize = 500;
@@ -30,33 +32,34 @@ pub(super) fn report(
     mut transactions: Vec<LongTransaction>,
     thresholds: Thresholds,
 ) -> GroupsReport {
-    let mut by_kind = BTreeMap::<i32, Vec<GroupProblem>>::new();
-    for ((group, topic), subscription) in &measurement.subscriptions {
+    let mut by_kind = BTreeMap::<i32, Vec<(&(Text, Text), &Subscription, GroupProblem)>>::new();
+    for (key, subscription) in &measurement.subscriptions {
         for problem in check_subscription(measurement, subscription, thresholds) {
-            let listed = by_kind.entry(problem.kind).or_default();
-            if listed.len() < MAX_REPORTED {
-                listed.push(GroupProblem {
-                    group: group.to_string(),
-                    topic: topic.to_string(),
-                    has_members: subscription.consuming_ms.is_some(),
-                    ..problem
-                });
-            }
+            by_kind.entry(problem.kind).or_default().push((key, subscription, problem));
         }
+    }
+    let mut problems = Vec::new();
+    for mut found in by_kind.into_values() {
+        // Groups wait for short transactions all the time, so the problems that have lasted longest come first.
+        found.sort_by_key(|(_, _, problem)| Reverse((problem.duration_ms, problem.records)));
+        truncate_fairly(&mut found, MAX_REPORTED, |(_, subscription, _)| &subscription.owner);
+        problems.extend(found.into_iter().map(|((group, topic), subscription, problem)| GroupProblem {
+            group: group.to_string(),
+            topic: topic.to_string(),
+            has_members: subscription.consuming_ms.is_some(),
+            ..problem
+        }));
     }
 
     transactions.sort_by_key(|transaction| Reverse(transaction.open_ms));
-    let transactions = transactions.into_iter().take(MAX_REPORTED).map(|transaction| proto::LongTransaction {
+    truncate_fairly(&mut transactions, MAX_REPORTED, |transaction| &transaction.owner);
+    let transactions = transactions.into_iter().map(|transaction| proto::LongTransaction {
         transactional_id: transaction.id.to_string(),
         producer_id: transaction.producer.0,
         open_ms: transaction.open_ms,
         is_ending: transaction.is_ending,
     });
-    GroupsReport {
-        problems: by_kind.into_values().flatten().collect(),
-        transactions: transactions.collect(),
-        stall_ms: thresholds.stall_ms,
-    }
+    GroupsReport { problems, transactions: transactions.collect(), stall_ms: thresholds.stall_ms }
 }
 
 /// Returns one problem for each kind and blocking producer. It describes the first partition, and counts all of them.

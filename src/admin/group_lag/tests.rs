@@ -4,6 +4,7 @@ use super::measurement::{CoordinatorState, MAX_POSITIONS, Measurement, ShareStat
 use super::problems::{Thresholds, report};
 use crate::admin::tests::healthy_image;
 use crate::base::clock::WallMillis;
+use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::group::{GroupActivity, GroupPosition};
 use crate::grpc::controller::ProblemKind;
@@ -15,13 +16,26 @@ const LONG_MS: u64 = 500_000;
 const THRESHOLDS: Thresholds = Thresholds { stall_ms: 1_000, transaction_ms: 100 };
 
 fn position(group: &str, partition: i32, offset: i64, unchanged_ms: u64) -> GroupPosition {
-    GroupPosition { group: group.into(), topic: "orders".into(), partition, offset, unchanged_ms }
+    GroupPosition {
+        group: group.into(),
+        topic: "orders".into(),
+        partition,
+        offset,
+        unchanged_ms,
+        owner: Owner::CLUSTER,
+    }
 }
 
 /// Describes a group that subscribes to `orders`, and has committed offset 4 in its first partition.
 fn billing(occupied_ms: u64, unchanged_ms: u64) -> CoordinatorState {
     let topics = Some(["orders".into()].into());
-    let activity = GroupActivity { id: "billing".into(), is_share: false, occupied_ms: Some(occupied_ms), topics };
+    let activity = GroupActivity {
+        id: "billing".into(),
+        owner: Owner::CLUSTER,
+        is_share: false,
+        occupied_ms: Some(occupied_ms),
+        topics,
+    };
     let positions = vec![position("billing", 0, 4, unchanged_ms)];
     CoordinatorState { positions, groups: vec![activity], shares: Vec::new() }
 }
@@ -107,8 +121,18 @@ fn a_share_group_is_stalled_once_its_start_offset_has_been_seen_for_long() {
     let topic = healthy_image().topics().named("orders").unwrap().id;
     let state = || CoordinatorState {
         positions: Vec::new(),
-        groups: vec![GroupActivity { id: "jobs".into(), is_share: true, occupied_ms: Some(LONG_MS), topics: None }],
-        shares: vec![ShareState { group: "jobs".into(), start_offsets: vec![((topic.0, 0), 4)] }],
+        groups: vec![GroupActivity {
+            id: "jobs".into(),
+            owner: Owner::CLUSTER,
+            is_share: true,
+            occupied_ms: Some(LONG_MS),
+            topics: None,
+        }],
+        shares: vec![ShareState {
+            group: "jobs".into(),
+            owner: Owner::CLUSTER,
+            start_offsets: vec![((topic.0, 0), 4)],
+        }],
     };
     let first = measure(state(), None, 0, old_records);
     let second = measure(state(), Some(&first), 1_000, old_records);
@@ -140,4 +164,17 @@ fn the_limit_keeps_all_offsets_of_a_topic_or_none() {
     positions.extend((0..MAX_POSITIONS as i32).map(|partition| position("b", partition, 0, 0)));
     let measurement = measure(CoordinatorState { positions, ..Default::default() }, None, 0, old_records);
     assert_eq!(measurement.subscriptions.len(), 1);
+}
+
+#[test]
+fn a_tenant_cannot_crowd_out_the_problems_of_another() {
+    let owned = |group: &str, owner: &str| GroupPosition { owner: Owner::new(owner), ..position(group, 0, 0, 0) };
+    let mut positions: Vec<_> = (0..MAX_POSITIONS).map(|number| owned(&format!("a{number}"), "User:mallory")).collect();
+    positions.push(owned("billing", "User:alice"));
+    let trimmed = |query: &BacklogQuery| Some(Backlog { start_offset: 6, ..backlog(query, None) });
+    let measurement = measure(CoordinatorState { positions, ..Default::default() }, None, 0, trimmed);
+    assert_eq!(measurement.subscriptions.len(), MAX_POSITIONS);
+    let problems = report(&measurement, Vec::new(), THRESHOLDS).problems;
+    assert_eq!(problems.len(), 500);
+    assert!(problems.iter().any(|problem| problem.group == "billing"), "alice's group should be reported");
 }

@@ -6,6 +6,7 @@ use super::env::Env;
 use super::kind::{Group, GroupKind};
 use super::offsets::TopicsInUse;
 use super::shard::{GroupCoordinatorShard, OffsetPosition};
+use crate::base::ledger::Owner;
 use crate::coordinator::steps::{Budget, Page, entries_from};
 use crate::kafka_wire::Text;
 
@@ -20,11 +21,15 @@ pub(crate) struct GroupPosition {
     pub offset: i64,
     /// How long the offset has had this value. A commit that repeats the value does not count as a change.
     pub unchanged_ms: u64,
+    /// The principal that has committed the offset.
+    pub owner: Owner,
 }
 
 /// A group that has members, or any share group.
 pub(crate) struct GroupActivity {
     pub id: Text,
+    /// The owner of a share group, or the principal that last tried to join another group.
+    pub owner: Owner,
     pub is_share: bool,
     /// How long the group has had members without an interruption, as far as this coordinator has seen.
     pub occupied_ms: Option<u64>,
@@ -42,9 +47,16 @@ impl GroupCoordinatorShard {
         let page = self.committed_offsets(first);
         let monitored = page.items.into_iter().filter(|(key, _)| key.group.as_bytes().len() <= MAX_MONITORED_ID_BYTES);
         let positions = monitored.filter_map(|(key, offset)| {
-            let changed_at = self.by_id.get(&key.group)?.offsets.changed_at(&key.topic, key.partition)?;
+            let (changed_at, owner) = self.by_id.get(&key.group)?.offsets.last_change(&key.topic, key.partition)?;
             let unchanged_ms = env.wall.0.saturating_sub(changed_at).max(0) as u64;
-            Some(GroupPosition { group: key.group, topic: key.topic, partition: key.partition, offset, unchanged_ms })
+            Some(GroupPosition {
+                group: key.group,
+                topic: key.topic,
+                partition: key.partition,
+                offset,
+                unchanged_ms,
+                owner,
+            })
         });
         Page { items: positions.collect(), next: page.next }
     }
@@ -62,7 +74,11 @@ impl GroupCoordinatorShard {
             if id.as_bytes().len() <= MAX_MONITORED_ID_BYTES && (is_share || group.occupied_since.is_some()) {
                 let occupied_ms = group.occupied_since.map(|since| env.now.ms_since(since));
                 let topics = subscribed_topics(env, group, &mut budget);
-                items.push(GroupActivity { id: id.clone(), is_share, occupied_ms, topics });
+                let owner = match &group.kind {
+                    GroupKind::Share(share) => share.owner(),
+                    _ => group.charges.last_joined.clone().unwrap_or_default(),
+                };
+                items.push(GroupActivity { id: id.clone(), owner, is_share, occupied_ms, topics });
             }
         }
         Page { items, next: None }

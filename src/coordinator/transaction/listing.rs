@@ -6,6 +6,7 @@ use super::metadata::{TxnMetadata, TxnPartition, TxnState};
 use super::shard::TxnCoordinatorShard;
 use crate::base::clock::WallMillis;
 use crate::base::ids::ProducerId;
+use crate::base::ledger::Owner;
 use crate::coordinator::Reply;
 use crate::coordinator::steps::{Page, read_page};
 use crate::kafka_wire::messages::describe_transactions::{self, TopicData};
@@ -18,6 +19,7 @@ const MAX_NAMED_ID_BYTES: usize = 1_024;
 /// A transaction that has been open for a while.
 pub(crate) struct LongTransaction {
     pub id: Text,
+    pub owner: Owner,
     pub producer: ProducerId,
     pub open_ms: u64,
     /// Whether the outcome is decided, so that only markers are missing.
@@ -90,7 +92,13 @@ impl TxnCoordinatorShard {
             let open_ms = now.0.saturating_sub(txn.started?.0).max(0) as u64;
             let is_long = (is_ending || txn.state == TxnState::Ongoing) && open_ms >= min_ms;
             let is_listed = is_long && id.as_bytes().len() <= MAX_NAMED_ID_BYTES;
-            is_listed.then(|| LongTransaction { id: id.clone(), producer: txn.producer.id, open_ms, is_ending })
+            is_listed.then(|| LongTransaction {
+                id: id.clone(),
+                owner: txn.owner.clone(),
+                producer: txn.producer.id,
+                open_ms,
+                is_ending,
+            })
         })
     }
 

@@ -215,9 +215,9 @@ impl GroupOffsets {
         self.get(key, partition).into_iter().chain(self.pending_under(key, partition))
     }
 
-    /// Returns the timestamp of the last commit that changed a partition's offset.
-    pub fn changed_at(&self, topic: &str, partition: i32) -> Option<i64> {
-        self.get(topic, partition).map(|committed| committed.changed_at)
+    /// Returns the timestamp of the last commit that changed a partition's offset, and the offset's owner.
+    pub fn last_change(&self, topic: &str, partition: i32) -> Option<(i64, Owner)> {
+        self.get(topic, partition).map(|committed| (committed.changed_at, Owner::new(&committed.value.owner)))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&Text, i32, &OffsetCommitValue)> {
