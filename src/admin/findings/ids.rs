@@ -34,6 +34,7 @@ impl Id {
                 | Self::NodeDown
                 | Self::NodeUnresponsive
                 | Self::MetadataStalled
+                | Self::MetadataBehind
                 | Self::DiskFailed
                 | Self::DiskStalled
                 | Self::DiskFull
@@ -85,6 +86,7 @@ findings! {
     NodeDown "node_down" Warning,
     NodeUnresponsive "node_unresponsive" Warning,
     MetadataStalled "metadata_stalled" Critical,
+    MetadataBehind "metadata_behind" Warning,
     DiskFailed "disk_failed" Critical,
     DiskStalled "disk_stalled" Critical,
     DiskFull "disk_full" Critical,

@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::elections::RecentElections;
@@ -17,6 +17,8 @@ use super::state::NodeResponse;
 use crate::admin::handle::{JoinedNode, NodeHandle};
 use crate::base::World;
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
+use crate::base::sync::Mutex;
+use crate::base::time::to_millis;
 use crate::grpc::controller::diagnostics_client::DiagnosticsClient;
 use crate::grpc::controller::{CertificateReport, NodeReport, NodeReportRequest};
 use crate::peer_transport::{Lane, Peer};
@@ -49,6 +51,21 @@ pub(super) struct LocalNode {
     pub starting: OnceLock<StartingNode>,
     pub gate: Arc<AdminGate>,
     pub elections: RecentElections,
+    /// The last applied index at which a report has found the node waiting, and when one first did.
+    pub last_stall: Mutex<Option<(u64, Instant)>>,
+}
+
+/// The state of a node that lacks committed metadata, and applies none.
+struct Stall {
+    committed_index: u64,
+    duration: Duration,
+}
+
+impl Stall {
+    fn add_to(self, report: &mut NodeReport) {
+        report.stalled_before_index = Some(self.committed_index);
+        report.stalled_ms = to_millis(self.duration);
+    }
 }
 
 impl LocalNode {
@@ -77,10 +94,12 @@ impl LocalNode {
     }
 
     async fn describe_joined(&self, node: &JoinedNode, committed_index: u64) -> NodeReport {
-        let (mut report, stalled_before_index) =
-            join(Box::pin(report::describe(node)), check_progress(node, committed_index)).await;
+        let (mut report, stall) =
+            join(Box::pin(report::describe(node)), self.check_progress(node, committed_index)).await;
         report.node_id = Some(node.services.node.0);
-        report.stalled_before_index = stalled_before_index;
+        if let Some(stall) = stall {
+            stall.add_to(&mut report);
+        }
         report.unclean_elections = self.elections.list(node.world.clock.now());
 
         // The admin port usually shares a listener's certificate, which is then reported once.
@@ -116,11 +135,27 @@ impl LocalNode {
         if let (Some(node), Some(own)) = (node, own)
             && let NodeResponse::Report(report) = &mut responses[own]
             && report.stalled_before_index.is_none()
+            && let Some(stall) = self.check_progress(node, highest).await
         {
-            let stalled_before_index = check_progress(node, highest).await;
-            Arc::make_mut(report).stalled_before_index = stalled_before_index;
+            stall.add_to(Arc::make_mut(report));
         }
         responses
+    }
+
+    /// Returns a stall if the node lacks `committed_index`, and applies no entry at all within `MAX_REPORT_WAIT`.
+    ///
+    /// Comparing the indexes alone would blame every node that is a few milliseconds behind a busy controller.
+    async fn check_progress(&self, node: &JoinedNode, committed_index: u64) -> Option<Stall> {
+        let started_at = Instant::now();
+        let mut images = node.services.images.clone();
+        let applied = images.borrow_and_update().applied().0;
+        if applied >= committed_index || timeout(MAX_REPORT_WAIT, images.changed()).await.is_ok() {
+            return None;
+        }
+        let mut last_stall = self.last_stall.lock();
+        let since = last_stall.filter(|(index, _)| *index == applied).map_or(started_at, |(_, since)| since);
+        *last_stall = Some((applied, since));
+        Some(Stall { committed_index, duration: since.elapsed() })
     }
 
     async fn query(&self, world: &World, target: &Target, request: NodeReportRequest, is_own: bool) -> NodeResponse {
@@ -146,16 +181,4 @@ impl LocalNode {
 fn find_committed_index(node: &JoinedNode) -> u64 {
     let applied = node.services.images.borrow().applied().0;
     node.services.controller.get().map_or(applied, |controller| controller.image().applied().0.max(applied))
-}
-
-/// Returns `committed_index` if the node lacks that entry, and applies no entry at all within `MAX_REPORT_WAIT`.
-///
-/// Comparing the indexes alone would blame every node that is a few milliseconds behind a busy controller.
-async fn check_progress(node: &JoinedNode, committed_index: u64) -> Option<u64> {
-    let mut images = node.services.images.clone();
-    let applied = images.borrow_and_update().applied().0;
-    if applied >= committed_index {
-        return None;
-    }
-    timeout(MAX_REPORT_WAIT, images.changed()).await.is_err().then_some(committed_index)
 }

@@ -12,6 +12,9 @@ use crate::metadata::nodes::{Node, NodeState};
 /// How long before its expiry a certificate becomes a finding. Those that a node issues itself are renewed earlier.
 const CERTIFICATE_WARNING_MS: i64 = 14 * 24 * 60 * 60 * 1_000;
 
+/// How long a node must have applied no metadata before that is critical. A busy node can take seconds for one entry.
+const METADATA_STALL_MS: u64 = 10_000;
+
 pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     for node in state.image.nodes().iter().filter(|node| node.is_broker()) {
         findings.extend(check_state(state, node));
@@ -69,13 +72,18 @@ fn check_response(state: &ClusterState, id: NodeId, response: &NodeResponse) -> 
 fn check_metadata(state: &ClusterState, id: NodeId, report: &NodeReport) -> Option<Finding> {
     // Without an active controller, a node may have no source for the entries that another one has.
     let awaited = report.stalled_before_index.filter(|_| state.quorum.leader.is_some())?;
-    let sentence = format!("Node {id} has stopped applying metadata, so it does not notice new leaders or topics.");
-    let finding = Finding::new(Id::MetadataStalled, Resource::Node(id), sentence)
-        .with_evidence("applied index", report.applied_index)
-        .with_evidence("committed index", awaited)
-        .with_hint("a disk call may hang. If the node does not resume, restart it once the command allows that")
-        .with_command(&["node", "can-stop", &id.to_string()]);
-    Some(finding)
+    let finding = if report.stalled_ms < METADATA_STALL_MS {
+        let sentence = format!("Node {id} is behind on the metadata, and has applied none in the last second.");
+        Finding::new(Id::MetadataBehind, Resource::Node(id), sentence)
+            .with_hint("a busy node catches up by itself, and the command waits for that")
+            .with_command(&["status", "--wait"])
+    } else {
+        let sentence = format!("Node {id} has stopped applying metadata, so it does not notice new leaders or topics.");
+        Finding::new(Id::MetadataStalled, Resource::Node(id), sentence)
+            .with_hint("a disk call may hang. If the node does not resume, restart it once the command allows that")
+            .with_command(&["node", "can-stop", &id.to_string()])
+    };
+    Some(finding.with_evidence("applied index", report.applied_index).with_evidence("committed index", awaited))
 }
 
 fn check_offline_replicas(state: &ClusterState, id: NodeId, report: &NodeReport) -> Option<Finding> {

@@ -76,7 +76,13 @@ struct Plan {
 
 impl Surveyor {
     pub fn new(node: NodeHandle, health: Health, gate: Arc<AdminGate>) -> Self {
-        let local = LocalNode { node, starting: OnceLock::new(), gate, elections: RecentElections::default() };
+        let local = LocalNode {
+            node,
+            starting: OnceLock::new(),
+            gate,
+            elections: RecentElections::default(),
+            last_stall: Mutex::new(None),
+        };
         let latest = watch::Sender::new(None);
         Self(Arc::new(Shared { local, health, latest, running: Mutex::new(None), plan: Mutex::new(None) }))
     }

@@ -159,7 +159,15 @@ const CASES: &[(Fault, &[Id], &str)] = &[
         &[Id::NodeDown],
         "explain node 3",
     ),
-    (|it| report(it, 3).stalled_before_index = Some(9), &[Id::MetadataStalled], "node can-stop 3"),
+    (|it| report(it, 3).stalled_before_index = Some(9), &[Id::MetadataBehind], "status --wait"),
+    (
+        |it| {
+            report(it, 3).stalled_before_index = Some(9);
+            report(it, 3).stalled_ms = 10_000;
+        },
+        &[Id::MetadataStalled],
+        "node can-stop 3",
+    ),
     (
         |it| report(it, 3).certificates[0].expiry_ms -= 1,
         &[Id::CertificateExpiring],

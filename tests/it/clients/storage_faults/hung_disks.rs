@@ -208,6 +208,7 @@ fn broker_that_has_stopped_applying_metadata_is_a_finding() {
     let lease = Lease::take(&epochs);
     cluster.kill(2);
 
+    wait_for_finding(&cluster, 3, "metadata_behind", "Node 1");
     let stalled = wait_for_finding(&cluster, 3, "metadata_stalled", "Node 1");
     assert_eq!(dohle(&cluster, 3, arguments(&stalled)).0, Some(5), "the quorum needs node 1 while node 2 is down");
     drop(lease);
