@@ -249,6 +249,9 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             "Time after which a group that has members and unread records, but does not advance, is reported as \
              stalled or blocked.",
         ),
+        long("dohle.findings.move.stall.ms", 5 * MINUTE)
+            .at_least(1)
+            .doc("Time after which the moves to a node are reported as stuck if none of them has gained ground."),
         long("dohle.findings.transaction.ms", 10 * SECOND)
             .at_least(1)
             .doc("Time after which an open transaction that a group waits for is reported as advice."),

@@ -12,7 +12,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::NodeId;
 use crate::controller::WaitReason;
 use crate::metadata::Image;
-use crate::metadata::configs::FOLLOWER_THROTTLED_RATE;
+use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
 use crate::metadata::partitions::Partition;
 
 /// The problem of the node of an impaired replica. The metadata does not say which of the two it is.
@@ -32,6 +32,8 @@ enum Cause {
     Behind(NodeId),
     /// A reassignment needs the replica on this node, which cannot catch up.
     MoveStuck(NodeId),
+    /// The new replica on this node could catch up, but its leader reports that it gains no ground.
+    MoveTooSlow(NodeId),
     MoveRunning,
 }
 
@@ -56,7 +58,7 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     for topic in state.topics() {
         for (index, partition) in topic.partitions() {
             let located = (topic, index, partition);
-            for cause in find_causes(image, located) {
+            for cause in find_causes(state, located) {
                 let affected =
                     groups.entry(cause).or_insert(Affected { partitions: 0, under_min_isr: 0, example: located });
                 affected.partitions += 1;
@@ -72,7 +74,8 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
 }
 
 /// Lists what is wrong with a partition. One that lacks two replicas counts for both causes.
-fn find_causes(image: &Image, located: Located<'_>) -> Vec<Cause> {
+fn find_causes(cluster: &ClusterState, located: Located<'_>) -> Vec<Cause> {
+    let image = &*cluster.image;
     let (_, _, partition) = located;
     let state = &partition.state;
     if state.leader.is_none() {
@@ -91,9 +94,15 @@ fn find_causes(image: &Image, located: Located<'_>) -> Vec<Cause> {
     };
     let mut causes: Vec<Cause> = partition.members(out_of_sync.with(state.impaired)).map(blame).collect();
     if partition.is_reassigning() {
-        let mut copying = partition.members(state.adding.without(state.isr));
-        let blocker = copying.find(|id| cannot_catch_up(image, partition, *id));
-        causes.push(blocker.map_or(Cause::MoveRunning, Cause::MoveStuck));
+        let copying = || partition.members(state.adding.without(state.isr));
+        let report = state.leader.and_then(|leader| cluster.report_of(leader));
+        let unable = copying().find(|id| cannot_catch_up(image, partition, *id));
+        let slow = copying().find(|id| report.is_some_and(|report| report.stuck_move_targets.contains(&id.0)));
+        causes.push(match (unable, slow) {
+            (Some(node), _) => Cause::MoveStuck(node),
+            (None, Some(node)) => Cause::MoveTooSlow(node),
+            (None, None) => Cause::MoveRunning,
+        });
     }
     causes
 }
@@ -123,6 +132,11 @@ fn describe(image: &Image, resource: Resource, cause: &Cause, affected: &Affecte
         new(id, format!("{subject} under-replicated, because node {node} {reason}.{rejection}"), &[node])
     };
 
+    let add_throttle = |finding: Finding| match find_lowest_throttle(image, affected.example.2) {
+        Some(rate) if sees_cluster => finding.with_evidence("lowest throttle", format!("{rate} bytes per second")),
+        _ => finding,
+    };
+
     match cause {
         Cause::NoLeader { wait, nodes, are_logs_lost } => {
             let finding = new(Id::NoLeader, format!("{subject} without a leader: {wait}."), nodes);
@@ -144,17 +158,22 @@ fn describe(image: &Image, resource: Resource, cause: &Cause, affected: &Affecte
             let hint = format!("repair node {node}, or cancel all moves");
             new(Id::MoveStuck, sentence, &[*node]).with_hint(hint).with_command(&["rebalance", "cancel"])
         }
-        Cause::MoveRunning => {
-            let finding = new(Id::MoveRunning, format!("{subject} moving to other nodes."), &[]);
-            let rate = |id| image.configs().throttle_rate(id, FOLLOWER_THROTTLED_RATE);
-            let own = affected.example.2.state.throttle.map(u64::from);
-            let lowest = image.nodes().iter().filter_map(|node| rate(node.id)).chain(own).min();
-            match lowest.filter(|_| sees_cluster) {
-                Some(rate) => finding.with_evidence("lowest throttle", format!("{rate} bytes per second")),
-                None => finding,
-            }
+        Cause::MoveTooSlow(node) => {
+            let sentence = format!("{subject} stuck in a move, because the copies on node {node} gain no ground.");
+            let hint = "raise the throttle above the rate of the producers, or cancel all moves. See docs/scale.md";
+            add_throttle(new(Id::MoveStuck, sentence, &[*node])).with_hint(hint).with_command(&["rebalance", "cancel"])
         }
+        Cause::MoveRunning => add_throttle(new(Id::MoveRunning, format!("{subject} moving to other nodes."), &[])),
     }
+}
+
+/// Returns the lowest rate that limits the move of a partition: its own, its leader's or that of a receiver.
+fn find_lowest_throttle(image: &Image, partition: &Partition) -> Option<u64> {
+    let configs = image.configs();
+    let own = partition.state.throttle.map(u64::from);
+    let sending = partition.state.leader.and_then(|leader| configs.throttle_rate(leader, LEADER_THROTTLED_RATE));
+    let receivers = partition.members(partition.state.adding);
+    receivers.filter_map(|node| configs.throttle_rate(node, FOLLOWER_THROTTLED_RATE)).chain(sending).chain(own).min()
 }
 
 /// Reports the recent unclean elections of each topic. Every node sees them, but forgets them when it restarts.

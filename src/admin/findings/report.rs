@@ -19,8 +19,11 @@ const MAX_OFFLINE_EXAMPLES: usize = 5;
 
 pub(super) async fn describe(node: &JoinedNode) -> NodeReport {
     let mut report = node.services.broker.as_ref().map(describe_broker).unwrap_or_default();
-    if let Some(broker) = &node.services.broker {
-        report.groups = node.group_lag.measure(broker, MAX_REPORT_WAIT).await.map(|lag| lag.report.clone());
+    if let Some(broker) = &node.services.broker
+        && let Some(lag) = node.group_lag.measure(broker, MAX_REPORT_WAIT).await
+    {
+        report.groups = Some(lag.report.clone());
+        report.stuck_move_targets = lag.moves.stuck_nodes().map(|target| target.0).collect();
     }
     report.certificates = describe_certificates(&node.services);
     report.applied_index = node.services.images.borrow().applied().0;

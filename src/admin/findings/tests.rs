@@ -243,6 +243,14 @@ const CASES: &[(Fault, &[Id], &str)] = &[
         &[Id::NodeDown, Id::MoveStuck],
         "rebalance cancel",
     ),
+    (
+        |it| {
+            start_move(it);
+            report(it, 1).stuck_move_targets = vec![3];
+        },
+        &[Id::MoveStuck],
+        "rebalance cancel",
+    ),
     // Advice.
     (|it| add_topic(it, "solo", vec![on(&[1])]), &[Id::OneReplica], "topic set-replication-factor solo 3"),
     (|it| add_topic(it, "--yes", vec![on(&[1])]), &[Id::OneReplica], "topic set-replication-factor -- --yes 3"),

@@ -7,9 +7,13 @@
 //! A measurement starts only on request, and all callers share it. Nothing is counted while clients produce or
 //! fetch. `measurement.rs` and `problems.rs` are pure, and run on a worker, because their cost grows with the number of
 //! committed offsets.
+//!
+//! The same task measures how far behind the new replicas of moves are (`moves.rs`), because that also needs the locks
+//! of partitions and the last measurement.
 
 mod fair_shares;
 mod measurement;
+mod moves;
 mod problems;
 
 #[cfg(test)]
@@ -41,6 +45,7 @@ use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use fair_shares::truncate_fairly;
 use measurement::{CoordinatorState, ShareState};
+use moves::MoveProgress;
 use problems::Thresholds;
 
 /// How long callers share a measurement, so that frequent requests put little load on the leaders.
@@ -57,6 +62,7 @@ const SHARE_STATE_TIMEOUT: Duration = Duration::from_millis(500);
 pub(super) struct GroupLag {
     pub measurement: Measurement,
     pub report: GroupsReport,
+    pub moves: MoveProgress,
     finished_at: Instant,
 }
 
@@ -112,8 +118,9 @@ async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sende
     let (state, transactions) = read_coordinators(&broker, thresholds).await;
 
     let previous = progress.borrow().latest.clone();
+    let earlier = previous.clone();
     let now = broker.now();
-    let plan = move || Measurement::plan(&image, state, previous.as_ref().map(|it| &it.measurement), now);
+    let plan = move || Measurement::plan(&image, state, earlier.as_ref().map(|it| &it.measurement), now);
     let (mut measurement, queries) = worker.call(plan).await;
     let replies = query_leaders(&broker, queries).await;
 
@@ -121,7 +128,8 @@ async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sende
     let finish = move || {
         measurement.complete(replies, wall);
         let report = problems::report(&measurement, transactions, thresholds);
-        let latest = Some(Arc::new(GroupLag { measurement, report, finished_at: Instant::now() }));
+        let moves = MoveProgress::measure(&broker, previous.as_ref().map(|it| &it.moves), thresholds.move_ms);
+        let latest = Some(Arc::new(GroupLag { measurement, report, moves, finished_at: Instant::now() }));
         progress.send_replace(Progress { latest, is_running: false });
     };
     worker.call(finish).await;
@@ -137,6 +145,7 @@ fn read_thresholds(broker: &Broker, image: &Image) -> Thresholds {
     Thresholds {
         stall_ms: read("dohle.findings.group.stall.ms", settings.number(key!("dohle.findings.group.stall.ms"))),
         transaction_ms: read("dohle.findings.transaction.ms", settings.number(key!("dohle.findings.transaction.ms"))),
+        move_ms: read("dohle.findings.move.stall.ms", settings.number(key!("dohle.findings.move.stall.ms"))),
     }
 }
 

@@ -25,6 +25,8 @@ pub(super) struct Thresholds {
     pub stall_ms: u64,
     /// The time after which an open transaction is long.
     pub transaction_ms: u64,
+    /// The time after which moves that gain no ground are stuck.
+    pub move_ms: u64,
 }
 
 pub(super) fn report(

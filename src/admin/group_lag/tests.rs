@@ -13,7 +13,7 @@ use crate::grpc::peer::{Backlog, BacklogQuery, BacklogsReply, Blocker, RecordSea
 const WALL: WallMillis = WallMillis(1_000_000);
 const OLD: i64 = 1;
 const LONG_MS: u64 = 500_000;
-const THRESHOLDS: Thresholds = Thresholds { stall_ms: 1_000, transaction_ms: 100 };
+const THRESHOLDS: Thresholds = Thresholds { stall_ms: 1_000, transaction_ms: 100, move_ms: 1_000 };
 
 fn position(group: &str, partition: i32, offset: i64, unchanged_ms: u64) -> GroupPosition {
     GroupPosition {

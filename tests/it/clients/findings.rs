@@ -116,13 +116,16 @@ fn a_lost_node_is_found_with_all_its_effects() {
     run(&cluster, 1, "config set leader.replication.throttled.rate=1000 --node 1");
     reassign(&mut wire, "moved", vec![vec![3]]);
     assert!(follow(&cluster, 1, "move_running", "moved-0").contains("being reassigned"));
+    run(&cluster, 1, "config set dohle.findings.move.stall.ms=500");
+    let slow = wait_for_finding(&cluster, 2, "move_stuck", "gain no ground");
+    assert!(slow.to_string().contains("1000 bytes per second"), "{slow}");
 
     cluster.kill(3);
     assert!(follow(&cluster, 1, "node_down", "start the node").contains("fenced"));
     assert!(follow(&cluster, 1, "voter_unavailable", "Voter 3").contains("unavailable"));
     assert!(follow(&cluster, 1, "under_min_isr", "strict-").contains("acks=all are rejected"));
     assert!(follow(&cluster, 1, "no_leader", "lost-0").contains("the only replica is unavailable"));
-    follow(&cluster, 1, "move_stuck", "node 3");
+    follow(&cluster, 1, "move_stuck", "node 3 cannot take");
     wait_until_gone(&cluster, 1, "move_stuck");
     run(&cluster, 1, "topic alter strict --config min.insync.replicas=2");
     assert!(follow(&cluster, 1, "under_replicated", "strict-").contains("out of the ISR"));
