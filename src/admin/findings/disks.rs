@@ -1,4 +1,4 @@
-//! The findings about log directories that have failed, hang, or run out of space.
+//! The findings about log directories that have failed, hang, run out of space, or are used unevenly.
 
 use super::finding::{Finding, Resource};
 use super::ids::Id;
@@ -17,9 +17,13 @@ const AMPLE_FREE_PERCENT: u64 = 25;
 /// Between those shares, a disk is nearly full if it fills within this time.
 const FILL_WARNING_SECONDS: u64 = 6 * 60 * 60;
 
+/// The difference in free space, in percentage points, from which the disks of one node count as uneven.
+const SKEW_PERCENT: u64 = 30;
+
 pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     for node in state.image.nodes().iter() {
         let id = node.id;
+        let found_before = findings.len();
         let report = state.report_of(id).filter(|report| !report.is_starting);
         let disks = report.map_or(&[][..], |report| report.disks.as_slice());
 
@@ -43,7 +47,33 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
                 findings.extend(check_space(id, disk).map(|finding| suggest_room(finding, id, disks)));
             }
         }
+
+        // A disk that needs a repair or more room comes first.
+        if findings.len() == found_before {
+            findings.extend(check_skew(id, disks));
+        }
     }
+}
+
+/// Returns whether `dohle node balance-disks` could move replicas to the disk.
+fn takes_replicas(disk: &DiskReport) -> bool {
+    disk.failure.is_none() && !disk.is_stalled && !disk.is_cordoned
+}
+
+fn check_skew(id: NodeId, disks: &[DiskReport]) -> Option<Finding> {
+    let usable = disks.iter().filter(|disk| takes_replicas(disk));
+    let free: Vec<(u64, &str)> = usable.filter_map(|disk| Some((free_percent(disk)?, disk.path.as_str()))).collect();
+    let (least, fullest) = *free.iter().min()?;
+    let (most, emptiest) = *free.iter().max()?;
+    if most - least < SKEW_PERCENT {
+        return None;
+    }
+    let sentence =
+        format!("The disks of node {id} are uneven: {fullest} has {least}% free, and {emptiest} has {most}%.");
+    let finding = Finding::new(Id::DisksSkewed, Resource::Node(id), sentence)
+        .with_hint("the command cannot make up for other files on a disk, or for one very large replica")
+        .with_command(&["node", "balance-disks", &id.to_string()]);
+    Some(finding)
 }
 
 fn describe_failure(id: NodeId, path: &str) -> Finding {
@@ -91,7 +121,7 @@ fn check_space(id: NodeId, disk: &DiskReport) -> Option<Finding> {
 
 /// Suggests how to free space on one of a node's `disks`.
 fn suggest_room(finding: Finding, id: NodeId, disks: &[DiskReport]) -> Finding {
-    let has_room = |disk: &DiskReport| !disk.is_stalled && free_percent(disk) >= Some(AMPLE_FREE_PERCENT);
+    let has_room = |disk: &DiskReport| takes_replicas(disk) && free_percent(disk) >= Some(AMPLE_FREE_PERCENT);
     if disks.len() > 1 && disks.iter().any(has_room) {
         return finding.with_command(&["node", "balance-disks", &id.to_string()]);
     }

@@ -107,6 +107,8 @@ findings! {
     OneReplica "one_replica" Advice,
     LeadersSkewed "leaders_skewed" Advice,
     NodeEmpty "node_empty" Advice,
+    NodeAwaitingReadmission "node_awaiting_readmission" Advice,
+    DisksSkewed "disks_skewed" Advice,
 
     // Groups.
     GroupBlocked "group_blocked" Warning,

@@ -18,6 +18,7 @@ const METADATA_STALL_MS: u64 = 10_000;
 pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     for node in state.image.nodes().iter().filter(|node| node.is_broker()) {
         findings.extend(check_state(state, node));
+        findings.extend(check_readmission(node));
         findings.extend(check_strays(node));
     }
     findings.extend(state.responses.iter().filter_map(|(id, response)| check_response(state, *id, response)));
@@ -44,6 +45,19 @@ fn check_state(state: &ClusterState, node: &Node) -> Option<Finding> {
         None => finding,
     };
     Some(finding.with_command(&["explain", "node", &id.to_string()]))
+}
+
+/// Reports a removed node that runs again. One that has stopped since is reported as down.
+fn check_readmission(node: &Node) -> Option<Finding> {
+    if !node.awaits_readmission || !node.is_active() {
+        return None;
+    }
+    let id = node.id;
+    let sentence = format!("Node {id} was removed and has started again, so it takes no new replicas.");
+    let finding = Finding::new(Id::NodeAwaitingReadmission, Resource::Node(id), sentence)
+        .with_hint(format!("if it has started by accident, run `dohle node decommission {id}` instead"))
+        .with_command(&["node", "readmit", &id.to_string()]);
+    Some(finding)
 }
 
 /// Reports a node that counts as running, but whose health is unknown.

@@ -46,6 +46,7 @@ fn describe_disk(disk: DiskCondition) -> DiskReport {
         path: disk.path.display().to_string(),
         failure: disk.failure.map(|cause| cause.to_string()),
         is_stalled: disk.is_stalled,
+        is_cordoned: disk.is_cordoned,
         free_bytes: disk.space.map_or(0, |space| space.free),
         total_bytes: disk.space.map_or(0, |space| space.total),
         growth_bytes_per_second: disk.growth_bytes_per_second,

@@ -113,6 +113,12 @@ fn start_move(state: &mut ClusterState) {
     add_sick(state, |it| (it.isr, it.adding) = (ReplicaSet(0b011), ReplicaSet(0b100)));
 }
 
+/// Gives node 3 a second disk that is 90 % free.
+fn add_roomy_disk(state: &mut ClusterState, is_cordoned: bool) {
+    let second = DiskReport { path: "/b".into(), free_bytes: 90 * GIB, is_cordoned, ..disk(state).clone() };
+    report(state, 3).disks.push(second);
+}
+
 fn fill_quickly(state: &mut ClusterState) {
     disk(state).free_bytes = 20 * GIB;
     disk(state).growth_bytes_per_second = 20 * GIB / (3 * 3_600);
@@ -206,13 +212,22 @@ const CASES: &[(Fault, &[Id], &str)] = &[
     (fill_quickly, &[Id::DiskNearlyFull], "topic list --sort size"),
     (
         |it| {
-            let second = DiskReport { path: "/b".into(), ..disk(it).clone() };
-            report(it, 3).disks.push(second);
+            add_roomy_disk(it, false);
             fill_quickly(it);
         },
         &[Id::DiskNearlyFull],
         "node balance-disks 3",
     ),
+    (
+        |it| {
+            add_roomy_disk(it, true);
+            fill_quickly(it);
+        },
+        &[Id::DiskNearlyFull],
+        "topic list --sort size",
+    ),
+    (|it| add_roomy_disk(it, false), &[Id::DisksSkewed], "node balance-disks 3"),
+    (|it| add_roomy_disk(it, true), &[], ""),
     // Partitions.
     (|it| add_sick(it, |state| state.leader = None), &[Id::NoLeader], "explain partition sick-0"),
     (|it| add_sick(it, |state| state.isr = ReplicaSet(0b011)), &[Id::UnderReplicated], "explain partition sick-0"),
@@ -265,6 +280,11 @@ const CASES: &[(Fault, &[Id], &str)] = &[
         "partition elect --all",
     ),
     (|it| add_node(it, 4), &[Id::NodeEmpty], "rebalance apply"),
+    (
+        |it| apply(it, &MetadataRecord::NodeReadmission { node: NodeId(3), is_awaited: true }),
+        &[Id::NodeAwaitingReadmission],
+        "node readmit 3",
+    ),
 ];
 
 #[test]

@@ -101,6 +101,7 @@ pub(crate) struct DiskCondition {
     /// The reason that the directory failed, if it has.
     pub failure: Option<Arc<str>>,
     pub is_stalled: bool,
+    pub is_cordoned: bool,
     pub space: Option<DiskSpace>,
     pub growth_bytes_per_second: u64,
 }
@@ -603,6 +604,7 @@ impl LogDirs {
             path: Arc::clone(&dir.path),
             failure: dir.failure_reason().cloned(),
             is_stalled: self.is_stalled(disk),
+            is_cordoned: dir.is_cordoned(),
             space: dir.space(),
             growth_bytes_per_second: dir.space_trend.lock().growth(),
         };

@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::findings::{arguments, wait_for_finding, wait_until_gone};
 use super::transactions::{payload_counts, produce_numbers};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, quorum};
@@ -58,7 +59,9 @@ fn removed_node_is_idle_until_it_is_readmitted_or_emptied() {
     assert_eq!(dohle(&cluster, 1, "node readmit 3 --dry-run"), (Some(0), "would readmit node 3\n".to_owned()));
     assert_eq!(quorum(cluster.admin(1))["voters"].as_array().map(Vec::len), Some(2));
 
-    let readmitted = json(&cluster, 1, "node readmit 3");
+    let finding = wait_for_finding(&cluster, 1, "node_awaiting_readmission", "Node 3");
+    let readmitted = json(&cluster, 1, arguments(&finding));
+    wait_until_gone(&cluster, 1, "node_awaiting_readmission");
     assert_eq!([&readmitted["awaits_readmission"], &readmitted["draining"]], [&json!(false); 2]);
     wait_for_voters(&cluster, 3);
     json(&cluster, 1, "topic create wide --replication-factor 3");
