@@ -29,6 +29,7 @@ fn each_group_finding_appears_and_its_command_helps() {
     check_open_transaction(&cluster);
     check_stalled_group(&cluster);
     check_retention(&cluster);
+    check_retention_by_size(&cluster);
 }
 
 fn check_open_transaction(cluster: &Cluster) {
@@ -93,6 +94,23 @@ fn check_retention(cluster: &Cluster) {
     run_command(cluster, &finding, " --yes");
     wait_for_no_finding(cluster, "archive");
     assert_eq!(json(cluster, 1, "group describe archive")["partitions"][0]["committed"], 6);
+}
+
+fn check_retention_by_size(cluster: &Cluster) {
+    // Each record fills a segment. The log stays below its limit, but exceeds 80 % of it by more than one segment.
+    create_topic(&cluster.client(), "images", (1, 3), &[("segment.bytes", "1048576"), ("retention.bytes", "6500000")]);
+    let producer: BaseProducer = cluster.client().create().unwrap();
+    let image = vec![0_u8; 600_000];
+    for _ in 0..10 {
+        producer.send(BaseRecord::<(), _>::to("images").payload(&image)).map_err(|(error, _)| error).unwrap();
+        producer.flush(TIMEOUT).unwrap();
+    }
+    json(cluster, 1, "group reset gallery --topic images --to-earliest --execute --yes");
+
+    let finding = wait_for_finding(cluster, "gallery", "group_records_expiring", || {});
+    assert_eq!(finding["command"], "dohle topic alter -c retention.bytes=13000000 images");
+    run_command(cluster, &finding, "");
+    wait_for_no_finding(cluster, "gallery");
 }
 
 fn now_ms() -> i64 {

@@ -2,6 +2,7 @@
 
 mod budget;
 mod dry_runs;
+mod findings;
 mod floods;
 mod history;
 mod limits;

@@ -361,6 +361,15 @@ fn renewed_certificate_is_used_and_a_half_written_one_is_not() {
     assert_eq!(node.metric(r#"dohle_tls_certificate_expiry_seconds{listener="SSL"}"#), Some(expiry.unix_timestamp()));
     let findings = || node.metric(r#"dohle_findings{id="certificate_expiring",severity="warning"}"#);
     poll_until("the expiry is one finding", findings, |count| *count == Some(1));
+    let run = |arguments: &str| {
+        let output = with_timeout(DOHLE).args(arguments.split(' ')).args(["--admin", &node.admin]).output().unwrap();
+        assert!(output.status.success(), "{arguments}: {output:?}");
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let status = run("status");
+    let (_, finding) = status.split_once("[certificate_expiring]").unwrap();
+    let command = finding.lines().find_map(|line| line.strip_prefix("  run: dohle ")).unwrap();
+    assert!(run(command).contains("broker.pem"), "the command should name the file to replace");
     let failures = node.server.log().iter().filter(|line| line.contains("tls.reload_failed")).count();
     assert_eq!(failures, 1, "the admin port should share the listener's key store, and not load it again");
 }
