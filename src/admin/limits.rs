@@ -8,7 +8,7 @@ pub(crate) const SECRET_RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a node's health is checked for those who watch it. A change reaches them at most this late.
 pub(crate) const HEALTH_POLL: Duration = Duration::from_secs(1);
 
-/// The size of a gRPC health or reflection request, which names one service or symbol. Health checks need no login.
+/// The size of a request that only names a service, a symbol or a debug file. Health checks need no login.
 pub(super) const MAX_ADMIN_LOOKUP_BYTES: usize = 1024;
 
 /// How long a relayed request retries a step while coordinators or partition leaders are changing. It is below

@@ -12,8 +12,8 @@
 //!   readiness over gRPC.
 //! - `routes.rs` creates the services. Each is in the module of its name, such as `Nodes` in `nodes.rs`, with the
 //!   limits and threads that only it uses.
-//! - Three services are for other nodes, on the peer port: `Security` in `security.rs`, `Diagnostics` in `explain.rs`,
-//!   and `AuditStore` in `audit/scan.rs`.
+//! - Four services are for other nodes, on the peer port: `Security` in `security.rs`, `Diagnostics` in `explain.rs`,
+//!   `AuditStore` in `audit/scan.rs`, and `DebugStore` in `debug_files/mod.rs`.
 //!
 //! The services share these parts:
 //!
@@ -42,6 +42,7 @@ mod audit;
 mod clients;
 mod cluster;
 mod configs;
+mod debug_files;
 mod deleted_topics;
 mod events;
 mod explain;

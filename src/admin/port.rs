@@ -14,6 +14,7 @@ use std::task::Poll;
 use axum::middleware::from_fn_with_state;
 
 use super::audit::AuditScanner;
+use super::debug_files::DebugFilesService;
 use super::explain::DiagnosticsService;
 use super::findings::Surveyor;
 use super::handle::NodeHandle;
@@ -24,7 +25,9 @@ use crate::base::World;
 use crate::base::executor::{BoxFuture, Reactor, Task};
 use crate::base::network::Listener;
 use crate::base::sync::Mutex;
+use crate::config::ResolvedConfig;
 use crate::grpc::controller::audit_store_server::{AuditStore, AuditStoreServer};
+use crate::grpc::controller::debug_store_server::{DebugStore, DebugStoreServer};
 use crate::grpc::controller::diagnostics_server::{Diagnostics, DiagnosticsServer};
 use crate::grpc::controller::security_server::{Security, SecurityServer};
 use crate::server::http_auth;
@@ -42,6 +45,7 @@ pub struct AdminPort {
     scanner: AuditScanner,
     surveyor: Surveyor,
     changes: ChangeCounter,
+    debug_files: DebugFilesService,
     gate: Arc<AdminGate>,
     _server: ServerThread,
     _recorder: Option<Task>,
@@ -81,16 +85,26 @@ impl AdminPort {
         let changes = ChangeCounter::default();
         let gate = Arc::new(gate);
         let surveyor = Surveyor::new(node.clone(), health.clone(), Arc::clone(&gate));
-        let routes = routes::routes(world, &node, &security, &scanner, &surveyor, health.clone());
-        let routes = routes.merge(probes::routes(health, node.clone(), surveyor.clone()));
-        let routes =
-            routes.merge(metrics::routes(node.clone(), changes.clone(), surveyor.clone(), Arc::clone(&gate), world));
+        let metrics = metrics::routes(node.clone(), changes.clone(), surveyor.clone(), Arc::clone(&gate), world);
+        let debug_files = DebugFilesService::new(world, node.clone(), health.clone(), metrics.clone());
+        let routes = routes::routes(world, &node, &security, &scanner, &surveyor, &debug_files, health.clone());
+        let routes = routes.merge(probes::routes(health, node.clone(), surveyor.clone())).merge(metrics);
         // A layer covers only the routes that exist already, so this must come last.
         let routes = routes.layer(from_fn_with_state(Arc::clone(&gate), http_auth::authorize));
         let routes = web_console::with_console(routes, gate.console_hosts.clone());
         let serve = http_auth::serve(listener, Arc::clone(&gate), routes, http_auth::PortKind::Admin);
         let server = ServerThread::start(world, Box::pin(serve)).await;
-        Self { node, security, scanner, surveyor, changes, gate, _server: server, _recorder: None }
+        Self { node, security, scanner, surveyor, changes, debug_files, gate, _server: server, _recorder: None }
+    }
+
+    /// Supplies the node's startup settings for debug bundles.
+    pub(crate) fn attach_settings(&self, settings: &ResolvedConfig) {
+        self.debug_files.attach_settings(settings);
+    }
+
+    /// Returns the service for the peer port through which other nodes read this node's part of a debug bundle.
+    pub(crate) fn debug_service(&self) -> DebugStoreServer<impl DebugStore + use<>> {
+        DebugStoreServer::new(self.debug_files.clone())
     }
 
     /// Returns the gate, which the schema registry's port shares.

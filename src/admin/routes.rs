@@ -13,6 +13,7 @@ use super::audit::{AuditScanner, AuditService, MAX_AUDIT_REQUEST_BYTES};
 use super::clients::ClientsService;
 use super::cluster::ClusterService;
 use super::configs::ConfigsService;
+use super::debug_files::DebugFilesService;
 use super::deleted_topics::DeletedTopicsService;
 use super::events::EventsService;
 use super::explain::ExplainService;
@@ -49,6 +50,7 @@ use proto::audit_server::AuditServer;
 use proto::clients_server::ClientsServer;
 use proto::cluster_server::ClusterServer;
 use proto::configs_server::ConfigsServer;
+use proto::debug_files_server::DebugFilesServer;
 use proto::deleted_topics_server::DeletedTopicsServer;
 use proto::events_server::EventsServer;
 use proto::explain_server::ExplainServer;
@@ -79,6 +81,7 @@ pub(super) fn routes(
     security: &SecurityService,
     scanner: &AuditScanner,
     surveyor: &Surveyor,
+    debug_files: &DebugFilesService,
     health: Health,
 ) -> Router {
     // Several services share each of these, and thus its threads and limits. A thread starts with its first request.
@@ -119,6 +122,8 @@ pub(super) fn routes(
             .add_service(QuotasServer::new(QuotasService { node: node.clone() }))
             .add_service(AuditServer::new(audit).max_decoding_message_size(MAX_AUDIT_REQUEST_BYTES))
             .add_service(grpc_health::service(health.clone(), &SERVICES));
+    let debug_files = DebugFilesServer::new(debug_files.clone()).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES);
+    let services = services.add_service(debug_files);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(ADMIN_DESCRIPTORS)
@@ -141,7 +146,7 @@ pub(super) fn routes(
 }
 
 /// The services that a health check can name.
-const SERVICES: [&str; 21] = [
+const SERVICES: [&str; 22] = [
     proto::cluster_server::SERVICE_NAME,
     proto::nodes_server::SERVICE_NAME,
     proto::quorum_server::SERVICE_NAME,
@@ -163,4 +168,5 @@ const SERVICES: [&str; 21] = [
     proto::acls_server::SERVICE_NAME,
     proto::quotas_server::SERVICE_NAME,
     proto::audit_server::SERVICE_NAME,
+    proto::debug_files_server::SERVICE_NAME,
 ];

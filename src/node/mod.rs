@@ -99,6 +99,7 @@ impl RunningNode {
         let admin_gate = AdminGate::new(world, config, security.clone(), &kafka_tls)?;
         admin_gate.save_token(&config.data_dir);
         let mut admin = AdminPort::open(world, admin.listener, health.clone(), admin_gate).await;
+        admin.attach_settings(&config.settings);
 
         let peer_address = address::advertised_peer(world, config, known.as_ref(), peer_bound.port()).await;
         let world = &security.peers.secure_world(&address::with_loopback(world, &peer_address, peer_bound));
@@ -258,6 +259,7 @@ fn control_router(plane: &ControlServices, admin: &AdminPort) -> Router {
         .add_service(admin.security_service())
         .add_service(admin.diagnostics_service())
         .add_service(admin.audit_service())
+        .add_service(admin.debug_service())
 }
 
 async fn open_registry_port(port: Option<Port>, data: Option<&DataPlane>, admin: &AdminPort) -> Option<RegistryPort> {

@@ -11,6 +11,7 @@ use tracing_subscriber::filter::LevelFilter;
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 use tracing_subscriber::{fmt, registry};
 
+use super::recent_log::RingSelector;
 use crate::base::sync::RwLock;
 
 /// The output format of log events.
@@ -57,15 +58,21 @@ impl LogLevel {
     }
 }
 
-/// Starts logging to standard error. Only the first call in a process has an effect.
+/// Starts logging to standard error and to the rings of recent lines. Only the first call in a process has an effect.
 pub(crate) fn start_logging(format: LogFormat, level: LogLevel) {
     let lines = fmt::layer().with_writer(io::stderr).with_target(false);
     let layer = match format {
         LogFormat::Text { colours } => lines.with_ansi(colours).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).with_current_span(false).with_span_list(false).boxed(),
     };
+    let recent = fmt::layer().with_writer(RingSelector).with_target(false);
+    let recent = recent.json().flatten_event(true).with_current_span(false).with_span_list(false);
+
+    // The rings come first, so that they have an event even if writing it to standard error blocks.
+    let subscriber = registry().with(recent).with(layer).with(Threshold(RwLock::new(level)));
+
     // Tests run several nodes in one process, and later nodes reuse the first node's subscriber.
-    drop(tracing::subscriber::set_global_default(registry().with(layer).with(Threshold(RwLock::new(level)))));
+    drop(tracing::subscriber::set_global_default(subscriber));
 }
 
 /// A log level filter that can change at runtime. `tracing` caches filter results, so a change must reset that cache.

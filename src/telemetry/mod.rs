@@ -7,8 +7,10 @@ mod exposition;
 mod health;
 mod latencies;
 mod logging;
+mod recent_log;
 
 pub use exposition::Exposition;
 pub use health::{Condition, Health};
 pub(crate) use latencies::Latencies;
 pub(crate) use logging::{LogFormat, LogLevel, start_logging};
+pub(crate) use recent_log::{RECENT_DEBUG_LOG, RECENT_LOG};

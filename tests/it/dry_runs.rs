@@ -51,7 +51,7 @@ struct Member {
 }
 
 /// A method counts as a change unless its service is listed here, or its name starts with one of these verbs.
-const READING_SERVICES: [&str; 3] = ["Explain", "Events", "Metadata"];
+const READING_SERVICES: [&str; 4] = ["Explain", "Events", "Metadata", "DebugFiles"];
 const READING_VERBS: &str = "List Describe Status CanStop Measure Plan Consume Check Missing";
 
 #[test]

@@ -1,4 +1,4 @@
-//! Records the admin requests that change something, read records or take a backup in the audit log.
+//! Records the admin requests that change something, read records or debug files, or take a backup in the audit log.
 //!
 //! Every authorized request passes through [`run_recorded`]. A method that this file does not know is recorded as a
 //! change, so a new one cannot be forgotten. A test then fails until `find_recorded` or `is_unrecorded` lists it.
@@ -104,7 +104,7 @@ pub(super) async fn run_recorded(log: &AuditLog, mut caller: Caller, mut request
 
     caller.results = ResourceResults::default();
     let actor = Actor::client(&caller.principal, caller.address.ip(), Port::Admin);
-    let is_read = matches!(&*method, "Records/Consume" | "Metadata/Backup");
+    let is_read = matches!(&*method, "Records/Consume" | "Metadata/Backup" | "DebugFiles/Read");
     let category = if is_read { Category::Read } else { Category::Change };
     let mut call = Call {
         events: RequestEvents::new(log, actor, category, &method),
@@ -256,6 +256,7 @@ recorded! {
 fn find_recorded(method: &str) -> Option<Describe> {
     match method {
         "Records/Consume" => Some(describe_consume),
+        "DebugFiles/Read" => Some(describe_debug_read),
         "Metadata/Backup" => Some(|call, _| {
             call.add(&cluster(), "");
             Some(())
@@ -278,6 +279,12 @@ fn describe_consume(call: &Call, bytes: &Bytes) -> Option<()> {
         detail.push_str(", rejecting its records");
     }
     call.add(&topic(&request.topic), &detail);
+    Some(())
+}
+
+fn describe_debug_read(call: &Call, bytes: &Bytes) -> Option<()> {
+    let request = proto::ReadDebugFileRequest::decode(bytes.clone()).ok()?;
+    call.add(&request.node_id.map_or_else(cluster, node), &excerpt(&request.file).to_string());
     Some(())
 }
 

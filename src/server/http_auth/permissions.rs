@@ -101,6 +101,9 @@ const PERMISSIONS: &[(&str, Access)] = &[
     // The log names every user and resource, so the `Describe` that monitoring has is too little. With `Alter`, a
     // caller could already grant itself access to all of them.
     ("dohle.admin.v1.Audit/List", Cluster(Alter)),
+    // A node's log names any resource, whatever the ACLs hide. `Alter` would not do, because a request with that
+    // permission is checked against the active controller, and a bundle is most needed when there is none.
+    ("dohle.admin.v1.DebugFiles/Read", SuperUser),
     ("dohle.admin.v1.Explain/Group", PerResource),
     ("dohle.admin.v1.Explain/Cluster", Cluster(Describe)),
     ("dohle.admin.v1.Explain/Node", Cluster(Describe)),
