@@ -20,6 +20,7 @@ mod acls;
 mod audit;
 mod cluster;
 mod configs;
+mod debug;
 mod events;
 mod explain;
 mod groups;
@@ -108,6 +109,8 @@ pub(crate) enum AdminCommand {
     Events(events::EventsArgs),
     /// Print the logins, denials and changes in the audit log
     Audit(audit::AuditArgs),
+    /// Collect what is needed to investigate a problem
+    Debug(WithTarget<debug::DebugCommand>),
     /// Check whether a node is ready; exit with status 1 if it is not
     Health(health::HealthArgs),
 }
@@ -202,6 +205,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Explain(args) => explain::run(args.command, &admin, output).await?,
         AdminCommand::Events(args) => return events::run(&args, &admin, world, console).await,
         AdminCommand::Audit(args) => return audit::run(&args, admin, world, console).await,
+        AdminCommand::Debug(args) => return Box::pin(debug::run(args.command, &admin, world, output, console)).await,
         AdminCommand::Health(args) => health::run(&args, &admin).await?,
     };
     console.print_report(&text);
@@ -226,7 +230,7 @@ impl AdminCommand {
             Self::User(_) => Some("user"),
             Self::Acl(_) => Some("acl"),
             Self::Quota(_) => Some("quota"),
-            Self::Status(_) | Self::RestartLab(_) => None,
+            Self::Status(_) | Self::RestartLab(_) | Self::Debug(_) => None,
             Self::Cluster(_) | Self::Metadata(_) | Self::Rebalance(_) | Self::Events(_) | Self::Health(_) => None,
         }
     }
@@ -253,6 +257,7 @@ impl AdminCommand {
             Self::Explain(args) => &args.target,
             Self::Events(args) => &args.target,
             Self::Audit(args) => &args.target,
+            Self::Debug(args) => &args.target,
             Self::Health(args) => &args.target,
         }
     }

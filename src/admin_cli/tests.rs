@@ -91,7 +91,7 @@ fn help_includes_examples_and_shared_flags() {
     for line in ["cluster status", "quorum status", "node list", "node remove", "topic create", "topic list"]
         .into_iter()
         .chain(["topic describe", "topic delete", "group list", "group describe", "group reset", "group delete"])
-        .chain(["events", "audit", "health", "quorum recover", "metadata backup", "metadata restore"])
+        .chain(["events", "audit", "health", "quorum recover", "metadata backup", "metadata restore", "debug bundle"])
     {
         let help = parse_error(&format!("dohle {line} --help"));
         assert!(help.contains(&format!("dohle {line}")) && help.contains("Examples:"), "{help}");

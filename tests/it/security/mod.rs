@@ -12,6 +12,7 @@ mod connections;
 mod conversion;
 mod coordinator_locks;
 mod cost;
+mod debug_bundle;
 mod fetches;
 mod groups;
 mod http_clients;

@@ -1,6 +1,6 @@
 //! Gives a node every kind of secret, and searches its log, events, metrics and configuration for them.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
+use base64::prelude::{BASE64_STANDARD, BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD, Engine};
 use bytes::Bytes;
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::alter_user_scram_credentials::{
@@ -22,24 +22,28 @@ use super::sasl::{bearer, key_set, plain, token};
 use super::tls::{TlsClient, trusting};
 
 /// Every password that the test chooses contains this text.
-const PASSWORD: &str = "hunter2-hunter2";
-const JAAS: &str = "org.apache.kafka.common.security.plain.PlainLoginModule required user_dave=\"hunter2-hunter2\";";
+pub(super) const PASSWORD: &str = "hunter2-hunter2";
+pub(super) const JAAS: &str =
+    "org.apache.kafka.common.security.plain.PlainLoginModule required user_dave=\"hunter2-hunter2\";";
 const BROKER: i8 = 4;
 
 /// The texts to search for, each with a description.
 #[derive(Default)]
-struct Secrets(Vec<(String, String)>);
+pub(super) struct Secrets(Vec<(String, String)>);
 
 impl Secrets {
     /// Adds a secret in each form in which code might print it.
-    fn add(&mut self, name: &str, secret: impl AsRef<[u8]>) {
+    pub fn add(&mut self, name: &str, secret: impl AsRef<[u8]>) {
         let bytes = secret.as_ref();
         let escaped = format!("{:?}", Bytes::copy_from_slice(bytes));
         let escaped = &escaped[2..escaped.len() - 1];
         let forms = [
             ("text", escaped.to_owned()),
             ("text in JSON", escaped.replace('\\', "\\\\").replace('"', "\\\"")),
-            ("Base64", BASE64_STANDARD.encode(bytes)),
+            ("Base64", BASE64_STANDARD_NO_PAD.encode(bytes)),
+            ("Base64 for URLs", BASE64_URL_SAFE_NO_PAD.encode(bytes)),
+            ("capital hexadecimal", bytes.iter().map(|byte| format!("{byte:02X}")).collect()),
+            ("an array in JSON", format!("{bytes:?}").replace(['[', ']', ' '], "")),
             ("hexadecimal", bytes.iter().map(|byte| format!("{byte:02x}")).collect()),
             ("a list of numbers", format!("{bytes:?}").replace(['[', ']'], "")),
         ];
@@ -58,7 +62,7 @@ impl Secrets {
 
     /// Checks that `output` has no secret. It must contain `expected`, which shows that it covers the secrets' use.
     #[track_caller]
-    fn assert_absent(&self, what: &str, output: &str, expected: &str) {
+    pub fn assert_absent(&self, what: &str, output: &str, expected: &str) {
         assert!(output.contains(expected), "{what} should contain {expected}: {output}");
         for (name, text) in &self.0 {
             assert_eq!(output.lines().find(|line| line.contains(text)), None, "found {name} in {what}");
@@ -66,7 +70,7 @@ impl Secrets {
     }
 }
 
-fn value<'a>(file: &'a str, key: &str) -> &'a str {
+pub(super) fn value<'a>(file: &'a str, key: &str) -> &'a str {
     file.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix('=')).unwrap()
 }
 
