@@ -3,6 +3,7 @@
 //! Requests are relayed to Kafka's DescribeConfigs and IncrementalAlterConfigs handlers, which check the caller's ACLs,
 //! validate the values, and withhold passwords.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tonic::{Request, Response, Status};
@@ -72,17 +73,26 @@ impl<'a> Resource<'a> {
         }
     }
 
+    fn key_finder(self) -> FindKey {
+        match self {
+            Self::Cluster | Self::Node(_) => table::server_key,
+            Self::Topic(_) => table::topic_key,
+            Self::Group(_) => table::group_key,
+        }
+    }
+
     /// Fails if there are too many keys, or if one of them does not exist for this kind of resource. Kafka ignores such
     /// keys when it describes or deletes them, which would hide a spelling mistake.
     fn check_keys(self, names: &[&String]) -> Result<(), Status> {
         if names.len() > MAX_ADMIN_CONFIG_KEYS {
             return Err(Status::invalid_argument(format!("a request can have at most {MAX_ADMIN_CONFIG_KEYS} keys")));
         }
-        let (kind, find, keys): (_, FindKey, Vec<_>) = match self {
-            Self::Cluster | Self::Node(_) => ("server", table::server_key, table::server().collect()),
-            Self::Topic(_) => ("topic", table::topic_key, table::topic().iter().collect()),
-            Self::Group(_) => ("group", table::group_key, table::group().iter().collect()),
+        let (kind, keys): (_, Vec<_>) = match self {
+            Self::Cluster | Self::Node(_) => ("server", table::server().collect()),
+            Self::Topic(_) => ("topic", table::topic().iter().collect()),
+            Self::Group(_) => ("group", table::group().iter().collect()),
         };
+        let find = self.key_finder();
         let Some(name) = names.iter().find(|name| find(name).is_none()) else { return Ok(()) };
         let name: String = name.chars().take(100).collect(); // The search for a similar name is quadratic.
         let hint = match (table::topic_key(&name), table::group_key(&name)) {
@@ -118,6 +128,16 @@ impl<'a> Resource<'a> {
     }
 }
 
+/// Replaces each value that has a unit with its plain number, which is the only form that the controller accepts.
+pub(super) fn convert_units(settings: &mut BTreeMap<String, String>, find: FindKey) -> Result<(), Status> {
+    for (name, value) in settings {
+        let Some(key) = find(name) else { continue };
+        let plain = key.convert_unit(value).map_err(|error| Status::invalid_argument(error.message))?;
+        *value = plain.into_owned();
+    }
+    Ok(())
+}
+
 fn unknown_node(node: NodeId) -> Status {
     Status::not_found(join_hints(format!("broker {node} is not registered"), ["run `dohle node list`"]))
 }
@@ -141,7 +161,7 @@ impl Configs for ConfigsService {
             .map(Response::new)
     }
 
-    async fn alter(&self, request: Request<AlterConfigRequest>) -> Result<Response<AlteredConfig>, Status> {
+    async fn alter(&self, mut request: Request<AlterConfigRequest>) -> Result<Response<AlteredConfig>, Status> {
         let AlterConfigRequest { topic, group, node_id, set, unset, .. } = request.get_ref();
         let resource = Resource::parse(topic.as_deref(), group.as_deref(), *node_id)?;
         self.authorize_config(&request, Operation::AlterConfigs, resource)?;
@@ -149,9 +169,11 @@ impl Configs for ConfigsService {
             return Err(Status::invalid_argument("the request has no key to set or unset"));
         }
         resource.check_keys(&set.keys().chain(unset).collect::<Vec<_>>())?;
+        let group = group.clone();
+        let find_key = resource.key_finder();
+        convert_units(&mut request.get_mut().set, find_key)?;
         let own = self.node.state()?.services.node;
         let capped_min_isr = self.find_capped_topics(&request).await?;
-        let group = group.clone();
         let altered = self.relay.run_session(request, move |session, request| alter(session, request, own)).await?;
         let checked = self.node.state()?.services.broker.as_ref().zip(group).filter(|_| !altered.validate_only);
         let status = checked.and_then(|(broker, group)| broker.share_groups().check_dead_letter_topic(&group));

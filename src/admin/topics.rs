@@ -4,11 +4,12 @@
 
 use tonic::{Request, Response, Status};
 
+use super::configs::convert_units;
 use super::handle::NodeHandle;
 use super::{convert, min_isr};
 use crate::base::ids::TopicId;
 use crate::base::quote::excerpt;
-use crate::config::key;
+use crate::config::{key, table};
 use crate::controller::{
     Command, CreatePartitions, CreateTopics, DeleteTopics, NewPartitions, NewTopic, Rejection, RejectionCode, Reply,
     TopicNameOrId, grace_period_end,
@@ -182,7 +183,8 @@ pub(super) fn origin<T>(request: &Request<T>, api: &str) -> RecordOrigin {
     }
 }
 
-pub(super) fn create_command(request: CreateTopicRequest) -> Result<Command, Status> {
+pub(super) fn create_command(mut request: CreateTopicRequest) -> Result<Command, Status> {
+    convert_units(&mut request.configs, table::topic_key)?;
     let out_of_range = |_| Status::invalid_argument("the replication factor is out of range");
     let topic = NewTopic {
         name: request.name,

@@ -51,7 +51,7 @@ Examples:
     /// Change settings of the running cluster, or of a node, topic or group
     #[command(after_help = "Examples:
   dohle config set min.insync.replicas=2                 # Change a setting for the whole cluster
-  dohle config set --topic orders retention.ms=86400000  # Keep this topic's records for one day
+  dohle config set --topic orders retention.ms=1d        # Keep this topic's records for one day
   dohle config set --group billing consumer.session.timeout.ms=50000 --dry-run")]
     Set {
         /// Settings to change
@@ -134,6 +134,13 @@ pub(super) fn to_unique_map<T>(pairs: Vec<(String, T)>) -> Result<BTreeMap<Strin
         }
     }
     Ok(map)
+}
+
+/// Warns about each retention in `settings` that was probably meant in a larger unit.
+pub(super) fn warn_about_retention(owner: &Owner, settings: &BTreeMap<String, String>, console: &mut Console) {
+    for warning in settings.iter().filter_map(|(name, value)| owner.find_key(name)?.check_retention(value)) {
+        console.eprintln(&format!("warning: {warning}"));
+    }
 }
 
 /// Warns that topics have fewer replicas than their `min.insync.replicas` suggests.
@@ -356,6 +363,9 @@ pub(super) async fn alter(
     let Owner { topic, group, node: node_id } = owner.clone();
     let request = AlterConfigRequest { topic, group, node_id, set: set.clone(), validate_only: dry_run, unset };
     let altered = admin.call(ConfigsClient::new(admin.channel()).alter(request)).await?;
+    if output == Output::Table {
+        warn_about_retention(owner, &set, console);
+    }
     if let Some(capped) = altered.capped_min_isr.as_ref().filter(|_| output == Output::Table) {
         warn_about_min_isr(capped, console);
     }
@@ -375,7 +385,8 @@ pub(super) async fn alter(
     Ok(render(&altered, output, |altered| {
         let mut text = String::new();
         for (key, value) in &set {
-            let value = if is_secret(key) { HIDDEN.to_owned() } else { printable(value) };
+            let plain = owner.find_key(key).and_then(|declared| declared.convert_unit(value).ok());
+            let value = if is_secret(key) { HIDDEN.to_owned() } else { printable(plain.as_deref().unwrap_or(value)) };
             text += &format!("{would}set {key}={value} for {name}{}\n", old(key).map(was).unwrap_or_default());
         }
         for key in &altered.unset {

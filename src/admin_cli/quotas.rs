@@ -13,6 +13,7 @@ use crate::base::error::HintedError;
 use crate::cli_core::arguments::parse_key_value;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
+use crate::config::Quantity;
 use crate::grpc::admin::quotas_client::QuotasClient;
 use crate::grpc::admin::{AlterQuotaRequest, ListQuotasRequest, Quota, QuotaEntity};
 
@@ -27,7 +28,7 @@ The quotas are producer_byte_rate, consumer_byte_rate, request_percentage and co
 An IP address has only connection_creation_rate.
 
 Examples:
-  dohle quota set --user alice producer_byte_rate=1048576 consumer_byte_rate=2097152
+  dohle quota set --user alice producer_byte_rate=1MiB/s consumer_byte_rate=2MiB/s
   dohle quota set --default-user request_percentage=50  # Limit each user who has no quota of their own
   dohle quota set --ip 10.0.0.7 connection_creation_rate=20")]
     Set {
@@ -81,7 +82,12 @@ pub(crate) struct EntityArgs {
 
 fn parse_limit(text: &str) -> Result<(String, f64), HintedError> {
     let (key, value) = parse_key_value(text)?;
-    Ok((key, value.parse().map_err(|_| format!("{value:?} is not a number"))?))
+    let limit = match (value.parse::<f64>(), Quantity::of(&key)) {
+        (Ok(plain), _) => plain,
+        (Err(_), Some(quantity)) => quantity.parse(&value).map_err(|error| error.to_string())? as f64,
+        (Err(_), None) => return Err(format!("{value:?} is not a number").into()),
+    };
+    Ok((key, limit))
 }
 
 pub(super) async fn run(

@@ -4,17 +4,8 @@ use std::num::NonZeroU64;
 
 use clap::Args;
 
-/// The units of a rate, each with its number of bytes.
-const UNITS: [(&str, u64); 8] = [
-    ("", 1),
-    ("B", 1),
-    ("KB", 1_000),
-    ("MB", 1_000_000),
-    ("GB", 1_000_000_000),
-    ("KiB", 1 << 10),
-    ("MiB", 1 << 20),
-    ("GiB", 1 << 30),
-];
+use crate::base::error::HintedError;
+use crate::config::Quantity;
 
 #[derive(Args, Clone, Copy, Default)]
 pub(crate) struct Throttle {
@@ -29,14 +20,9 @@ impl Throttle {
     }
 }
 
-fn parse_rate(text: &str) -> Result<NonZeroU64, &'static str> {
-    let size = text.strip_suffix("/s").unwrap_or(text);
-    let (digits, unit) = size.split_at(size.find(|c: char| !c.is_ascii_digit()).unwrap_or(size.len()));
-
-    // A lowercase b means bits, and reading it as bytes would allow eight times the intended rate.
-    let unit = UNITS.iter().find(|(name, _)| name.eq_ignore_ascii_case(unit) && !unit.ends_with('b'));
-    let rate = unit.and_then(|(_, bytes)| digits.parse::<u64>().ok()?.checked_mul(*bytes));
-    rate.and_then(NonZeroU64::new).ok_or("expected a whole number of bytes per second, such as 50MB/s or 512KiB/s")
+fn parse_rate(text: &str) -> Result<NonZeroU64, HintedError> {
+    let rate = Quantity::BytesPerSecond.parse(text).map_err(|error| error.to_string())?;
+    NonZeroU64::new(rate.cast_unsigned()).ok_or_else(|| HintedError::new("the rate must be above zero"))
 }
 
 #[cfg(test)]

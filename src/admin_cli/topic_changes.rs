@@ -20,9 +20,9 @@ use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 Run `dohle config get --topic TOPIC --all` to see all keys with their current values.
 
 Examples:
-  dohle topic alter orders --config retention.ms=86400000  # Keep records for one day
-  dohle topic alter orders --config retention.bytes=1073741824 --dry-run
-  dohle topic alter orders --unset retention.ms            # Use the cluster's retention again")]
+  dohle topic alter orders --config retention.ms=1d  # Keep records for one day
+  dohle topic alter orders --config retention.bytes=1GiB --dry-run
+  dohle topic alter orders --unset retention.ms      # Use the cluster's retention again")]
 pub(crate) struct AlterArgs {
     /// Name of the topic
     #[arg(value_parser = parse_topic_name)]

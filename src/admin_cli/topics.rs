@@ -95,7 +95,7 @@ Examples:
 #[command(after_help = "Examples:
   dohle topic create orders
   dohle topic create orders --partitions 6 --replication-factor 3
-  dohle topic create orders --config retention.ms=86400000 --config cleanup.policy=compact
+  dohle topic create orders --config retention.ms=1d --config cleanup.policy=compact
   dohle topic create orders --if-not-exists  # Succeed even if the topic already exists")]
 pub(crate) struct CreateArgs {
     /// Name of the new topic
@@ -176,11 +176,12 @@ async fn create(
     console: &mut Console,
 ) -> Result<String, CliError> {
     let mut client = new_client(admin);
+    let settings = configs::to_unique_map(args.config)?;
     let request = CreateTopicRequest {
         name: args.topic.clone(),
         partitions: args.partitions,
         replication_factor: args.replication_factor,
-        configs: configs::to_unique_map(args.config)?,
+        configs: settings.clone(),
         validate_only: args.dry_run,
     };
     let created = admin.call(async {
@@ -190,6 +191,9 @@ async fn create(
         }
     });
     if let Some(created) = created.await? {
+        if output == Output::Table {
+            configs::warn_about_retention(&configs::Owner::topic(created.name.clone()), &settings, console);
+        }
         if let Some(min_isr) = created.min_insync_replicas.filter(|min_isr| *min_isr > created.replication_factor) {
             let topic = created.name.clone();
             let replication_factor = created.replication_factor;

@@ -6,6 +6,6 @@ use crate::base::error::HintedError;
 pub(crate) fn parse_key_value(text: &str) -> Result<(String, String), HintedError> {
     match text.split_once('=') {
         Some((key, value)) if !key.trim().is_empty() => Ok((key.trim().to_owned(), value.to_owned())),
-        _ => Err(HintedError::new("expected KEY=VALUE, such as retention.ms=86400000")),
+        _ => Err(HintedError::new("expected KEY=VALUE, such as retention.ms=7d")),
     }
 }

@@ -5,6 +5,7 @@ use toml::value::{Datetime, Offset, Time};
 
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
+use crate::config::Quantity;
 
 const SECOND_MS: i64 = 1000;
 const MINUTE_MS: i64 = 60 * SECOND_MS;
@@ -52,7 +53,9 @@ pub(crate) fn parse_duration(text: &str) -> Result<i64, HintedError> {
             let (days, times) = iso.split_once('T').unwrap_or((iso, ""));
             sum_units(days, &[DAYS]).zip(sum_units(times, &TIMES)).and_then(|(days, times)| days.checked_add(times))
         }
-        None => sum_units(&text, &[&[DAYS][..], &TIMES].concat()),
+        // Unlike a setting, a duration has no unit of its own, so a plain number is refused.
+        None if text.trim().parse::<u64>().is_ok() => None,
+        None => Quantity::MILLISECONDS.parse(&text.to_ascii_lowercase()).ok(),
     };
     let has_digit = text.contains(|character: char| character.is_ascii_digit());
     total.filter(|_| has_digit).ok_or_else(|| HintedError::new("expected a duration such as 90m, 1d12h or P1DT12H"))

@@ -191,28 +191,6 @@ impl Key {
         }
     }
 
-    /// Formats a duration or size in a larger unit, such as "7 days". The key's name gives the unit of `value`.
-    pub(crate) fn humanize(&self, value: &Value) -> Option<String> {
-        let Value::Integer(number) = *value else { return None };
-        if number == LONG_MAX || number == INT_MAX {
-            return Some("no limit".to_owned());
-        }
-        let (units, smallest): (&[(i64, &str)], i64) = match self.name {
-            name if name.ends_with(".ms") => (&[(DAY, "day"), (HOUR, "hour"), (MINUTE, "min"), (SECOND, "s")], 1),
-            name if name.ends_with(".seconds") => (&[(DAY, "day"), (HOUR, "hour"), (MINUTE, "min")], SECOND),
-            name if name.ends_with(".minutes") => (&[(DAY, "day"), (HOUR, "hour")], MINUTE),
-            name if name.ends_with(".hours") => (&[(DAY, "day")], HOUR),
-            name if name.contains(".bytes") || name.ends_with(".buffer.size") => {
-                (&[(GIB, "GiB"), (MIB, "MiB"), (KIB, "KiB")], 1)
-            }
-            _ => return None,
-        };
-        let number = number.checked_mul(smallest).filter(|number| *number > 0)?;
-        let (size, unit) = units.iter().find(|(size, _)| number % size == 0)?;
-        let plural = if matches!(*unit, "day" | "hour") && number != *size { "s" } else { "" };
-        Some(format!("{} {unit}{plural}", number / size))
-    }
-
     pub(crate) fn is_dynamic(&self) -> bool {
         self.scope != Scope::ReadOnly
     }
@@ -288,7 +266,7 @@ impl Key {
     }
 
     /// Returns the inclusive range allowed by the key's type and constraint.
-    fn bounds(&self) -> (i64, i64) {
+    pub(super) fn bounds(&self) -> (i64, i64) {
         let (min, max) = self.kind.bounds();
         match self.constraint {
             Constraint::AtLeast(lower) => (lower, max),

@@ -223,7 +223,12 @@ impl Loader {
     }
 
     fn set(&mut self, key: &'static Key, raw: RawSetting) {
-        let value = match key.parse(&raw.value) {
+        let parsed = match key.convert_unit(&raw.value) {
+            Ok(plain) => key.parse(&plain),
+            Err(error) => return self.problems.push(Problem::error(raw.origin, error.message)),
+        };
+        self.problems.extend(key.check_retention(&raw.value).map(|text| Problem::warning(raw.origin.clone(), text)));
+        let value = match parsed {
             Ok(value) => value,
             // In Kafka, -1 requests an automatically assigned id.
             Err(error) if key.name == "node.id" && raw.value.trim() == "-1" => {

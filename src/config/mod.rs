@@ -34,6 +34,7 @@ pub mod internal_topics;
 pub mod table;
 
 mod key_name;
+mod units;
 
 pub mod jaas;
 mod properties;
@@ -62,6 +63,7 @@ pub use node_config::{NodeConfig, Roles, SeedConfig};
 pub use problem::{Level, Origin, Problem};
 pub(crate) use properties::parse_properties;
 pub use table::ignore_reason;
+pub(crate) use units::Quantity;
 pub(crate) use unsupported_security::rejection_reason;
 pub use unsupported_security::unsupported_reason;
 

@@ -238,6 +238,7 @@ fn format_details(details: &KeyDetails, key: &Key) -> String {
     fields.push(("default", humanize(&details.key.default)));
     fields.extend(details.kafka_default.map(|default| ("in Kafka", humanize(default))));
     fields.push(("expected", format!("{} ({})", details.expected, details.key.r#type)));
+    fields.extend(key.quantity().map(|quantity| ("units", format!("as in {}", quantity.examples()))));
     let when = if details.key.dynamic { "can be changed at runtime" } else { "read at startup" };
     fields.push(("scope", format!("{}: {when}", details.key.scope)));
     let mut names: Vec<String> = details.flag.map(str::to_owned).into_iter().collect();

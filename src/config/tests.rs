@@ -165,7 +165,7 @@ fn all_problems_of_a_file_are_reported_with_their_lines() {
              auto.create.topics.enable=yes\n\
              num.partitions=3\n\
              num.partitions=4\n\
-             log.segment.bytes=1 GiB\n\
+             log.segment.bytes=2 GiB\n\
              broken=\\u00\n\
              frobnicate=1\n\
              client.quota.callback.class=com.example.Quota\n\
@@ -180,8 +180,8 @@ fn all_problems_of_a_file_are_reported_with_their_lines() {
          compression.type = \"brotli\": expected uncompressed, zstd, lz4, snappy, gzip or \
          producer\nserver.properties:7: auto.create.topics.enable = \"yes\": expected true or \
          false\nserver.properties:9: warning: num.partitions overrides the value set at \
-         server.properties:8\nserver.properties:10: log.segment.bytes = \"1 GiB\": expected a whole number, at least \
-         1048576\nserver.properties:11: invalid escape \\u00: expected four hexadecimal digits after \
+         server.properties:8\nserver.properties:10: log.segment.bytes = \"2 GiB\": that is 2147483648, but the \
+         maximum is 2147483647\nserver.properties:11: invalid escape \\u00: expected four hexadecimal digits after \
          \\u\nserver.properties:12: unknown key \"frobnicate\"; run `dohle config list` to see all \
          keys\nserver.properties:13: warning: client.quota.callback.class is ignored: Dohle cannot load Java \
          classes\nserver.properties:14: log.cleaner.min.cleanable.ratio = \"1.5\": expected a number from 0 to \
@@ -624,14 +624,16 @@ fn explain_shows_description_value_and_origin() {
         "broker.session.timeout.ms\n  Time without contact after which a broker is fenced and its partitions get new \
          leaders. Kafka's\n  default is 9000. A crashed or unreachable broker is detected much sooner.\n\n  value      \
          6000 (6 s), set by KAFKA_BROKER_SESSION_TIMEOUT_MS\n  overrides  9000 (9 s), set by server.properties:1\n  \
-         default    3000 (3 s)\n  in Kafka   9000 (9 s)\n  expected   a whole number, at least 1 (int)\n  scope      \
+         default    3000 (3 s)\n  in Kafka   9000 (9 s)\n  expected   a whole number, at least 1 (int)\n  units      \
+         as in 30s, 15m, 12h or 7d\n  scope      \
          read-only: read at startup\n  aliases    DOHLE_BROKER_SESSION_TIMEOUT_MS, KAFKA_BROKER_SESSION_TIMEOUT_MS\n"
     );
     assert_eq!(
         describe("retention.ms"),
         "retention.ms\n  Time that records are kept before their segment may be deleted, or -1 for no limit.\n\n  \
          value       172800000 (2 days), set by server.properties:2\n  default     604800000 (7 days)\n  expected    a \
-         whole number, at least -1 (long)\n  scope       topic: can be changed at runtime\n  falls back  \
+         whole number, at least -1 (long)\n  units       as in 30s, 15m, 12h or 7d\n  scope       \
+         topic: can be changed at runtime\n  falls back  \
          log.retention.ms, log.retention.minutes, log.retention.hours\n"
     );
     let aliases = "aliases   --node-id, DOHLE_NODE_ID, KAFKA_NODE_ID, broker.id\n";

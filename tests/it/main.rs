@@ -41,6 +41,7 @@ mod server;
 mod storage;
 mod supervision;
 mod topic_commands;
+mod units;
 mod wire_filler;
 mod wire_frames;
 mod wire_language;
