@@ -294,13 +294,15 @@ impl RunningConfig {
         if value.key != name && !is_default {
             set_by += &format!(" (as {})", value.key);
         }
-        let is_hidden = key.kind == ValueType::Password && !is_default;
         let changed = self.changes.get(&(value.level, value.key)).cloned();
-        SourcedValue {
-            changed,
-            value: if is_hidden { HIDDEN.to_owned() } else { value.value.unwrap_or_default() },
-            set_by,
-        }
+        let value = if key.kind == ValueType::Password && !is_default {
+            HIDDEN.to_owned()
+        } else if is_default && key.default_rule.is_some() && self.owner.topic.is_none() {
+            key.display_default()
+        } else {
+            value.value.unwrap_or_default()
+        };
+        SourcedValue { value, set_by, changed }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::key::{Constraint, DAY, GIB, HOUR, KIB, Key, LONG_MAX, MIB, MINUTE, SECOND, Scope, ValueType};
 use super::key::{boolean, double, int, list, long, scoped, short, text, unset};
-use super::topic::{CLEANUP, COMPRESSION, DURABILITY, TIMESTAMP};
+use super::topic::{CLEANUP, COMPRESSION, DURABILITY, MIN_ISR_DEFAULT, TIMESTAMP};
 use crate::base::limits::MAX_BATCH_BYTES;
 
 /// The values of `replica.selector.class`, which are the names of Kafka's two built-in selectors.
@@ -30,9 +30,9 @@ pub(super) const STATIC: &[Key] = &scoped(
         boolean("controlled.shutdown.enable", true).doc("Whether a broker transfers leadership before it stops."),
         boolean("auto.leader.rebalance.enable", true)
             .doc("Whether leadership returns to the preferred replicas automatically."),
-        long("leader.imbalance.check.interval.seconds", 300).at_least(1).doc(
-            "Interval between checks for partitions that are not led by their preferred replica. While this key is \
-                 not set, Dohle checks every 5 seconds.",
+        long("leader.imbalance.check.interval.seconds", 5).at_least(1).kafka_default("300").doc(
+            "Interval between checks for partitions that are not led by their preferred replica. Kafka's default is \
+             300.",
         ),
         // Replication and fetching.
         long("replica.lag.time.max.ms", 10 * SECOND).at_least(1).kafka_default("30000").doc(
@@ -150,7 +150,7 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             "Default durability of acknowledged writes, for topics that do not set their own: replicated, interval \
              or fsync.",
         ),
-        int("min.insync.replicas", 1).at_least(1).doc(
+        int("min.insync.replicas", 1).at_least(1).default_rule(MIN_ISR_DEFAULT).kafka_default("1").doc(
             "Minimum number of in-sync replicas needed to accept a write with acks=all. Unless it is set, it is 2 \
                  for topics with three or more replicas, and 1 for the others.",
         ),

@@ -23,6 +23,8 @@ pub struct Key {
     pub name: &'static str,
     pub kind: ValueType,
     pub default_value: DefaultValue,
+    /// The rule that replaces `default_value`, if the default depends on the topic.
+    pub default_rule: Option<&'static str>,
     /// Kafka's default, if it differs from Dohle's.
     pub kafka_default: Option<&'static str>,
     pub constraint: Constraint,
@@ -160,6 +162,11 @@ impl Key {
         }
     }
 
+    /// Formats the default for a reader who has not selected a topic.
+    pub(crate) fn display_default(&self) -> String {
+        if self.default_rule.is_some() { "varies".to_owned() } else { self.default().to_string() }
+    }
+
     /// Formats a value for display, hiding passwords.
     pub(crate) fn display_value(&self, value: &Value) -> String {
         match value {
@@ -198,7 +205,9 @@ impl Key {
     /// Builds Kafka's error message for an invalid value, adding the expected format where Kafka omits it.
     fn kafka_reason(&self, text: &str) -> String {
         match (self.kind, self.constraint) {
-            (ValueType::Boolean, _) => "Expected value to be either true or false".to_owned(),
+            (ValueType::Boolean, _) if !BOOLEANS.iter().any(|word| word.eq_ignore_ascii_case(text)) => {
+                "Expected value to be either true or false".to_owned()
+            }
             (ValueType::Short | ValueType::Int | ValueType::Long, _) => {
                 let (min, max) = self.bounds();
                 let (type_min, type_max) = self.kind.bounds();
@@ -224,9 +233,7 @@ impl Key {
 
     fn parse_value(&self, text: &str) -> Option<Value> {
         match self.kind {
-            ValueType::Boolean => {
-                self.parse_string(text, &["true", "false"]).map(|choice| Value::Boolean(choice == "true"))
-            }
+            ValueType::Boolean => self.parse_string(text, BOOLEANS).map(|choice| Value::Boolean(choice == "true")),
             ValueType::Short | ValueType::Int | ValueType::Long => {
                 let number = text.parse().ok()?;
                 self.is_in_range(number).then_some(Value::Integer(number))
@@ -256,7 +263,8 @@ impl Key {
         if choices.is_empty() {
             return is_valid.then(|| text.to_owned());
         }
-        choices.iter().find(|choice| choice.eq_ignore_ascii_case(text)).map(|choice| (*choice).to_owned())
+        let choice = choices.iter().find(|choice| choice.eq_ignore_ascii_case(text));
+        choice.filter(|_| is_valid).map(|choice| (*choice).to_owned())
     }
 
     fn is_in_range(&self, number: i64) -> bool {
@@ -291,6 +299,8 @@ impl Key {
         format!("a whole number{range}{exception}")
     }
 }
+
+const BOOLEANS: &[&str] = &["true", "false"];
 
 /// The placeholder that is displayed instead of a password.
 const HIDDEN: &str = "[hidden]";
@@ -430,6 +440,7 @@ const fn new_key(name: &'static str, kind: ValueType, default_value: DefaultValu
         name,
         kind,
         default_value,
+        default_rule: None,
         kafka_default: None,
         constraint: Constraint::Any,
         scope: Scope::ReadOnly,
@@ -459,6 +470,11 @@ impl Key {
 
     pub(super) const fn one_of(self, choices: &'static [&'static str]) -> Self {
         self.allow(Constraint::OneOf(choices))
+    }
+
+    pub(super) const fn default_rule(mut self, rule: &'static str) -> Self {
+        self.default_rule = Some(rule);
+        self
     }
 
     /// Records Kafka's default for a key whose default differs in Dohle.

@@ -176,7 +176,7 @@ fn summarize_key(key: &Key) -> KeySummary {
     KeySummary {
         name: key.name,
         r#type: key.kind.to_string(),
-        default: key.default().to_string(),
+        default: key.display_default(),
         scope: key.scope,
         dynamic: key.is_dynamic(),
         doc: key.doc,
@@ -197,9 +197,10 @@ fn describe_key(key: &'static Key, name: &str, settings: &ResolvedConfig) -> Key
         changed: None,
     });
     let falls_back = |other: &&Key| is_server_key && other.synonyms.iter().any(|synonym| synonym.name == key.name);
+    let has_no_single_value = key.default_rule.is_some() && *set_by == Origin::Default;
     KeyDetails {
         key: summarize_key(key),
-        value: key.display_value(&value),
+        value: if has_no_single_value { key.display_default() } else { key.display_value(&value) },
         set_by: set_by.to_string(),
         overrides: overrides.collect(),
         changed: None,
@@ -235,7 +236,7 @@ fn format_details(details: &KeyDetails, key: &Key) -> String {
     fields.extend(details.ignored.map(|reason| ("ignored", reason.to_owned())));
     fields.extend(details.not_served.map(|reason| ("unsupported", reason.to_owned())));
     fields.extend(details.overrides.iter().map(|old| ("overrides", set_by(&old.value, &old.set_by))));
-    fields.push(("default", humanize(&details.key.default)));
+    fields.push(("default", key.default_rule.map_or_else(|| humanize(&details.key.default), str::to_owned)));
     fields.extend(details.kafka_default.map(|default| ("in Kafka", humanize(default))));
     fields.push(("expected", format!("{} ({})", details.expected, details.key.r#type)));
     fields.extend(key.quantity().map(|quantity| ("units", format!("as in {}", quantity.examples()))));

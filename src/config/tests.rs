@@ -653,6 +653,25 @@ fn explain_shows_description_value_and_origin() {
 }
 
 #[test]
+fn explain_shows_the_rule_of_a_default_that_depends_on_the_topic() {
+    let unset = explain("min.insync.replicas", &ResolvedConfig::default(), Format::Text).output;
+    assert_eq!(unset.matches("varies, the default\n").count(), 2, "{unset}");
+    assert_eq!(unset.matches("  2 for a topic with three or more replicas, and 1").count(), 2, "{unset}");
+    let (settings, _) = load(Some(properties("min.insync.replicas=1\n")), [], &[]);
+    let set = explain("min.insync.replicas", &settings, Format::Text).output;
+    assert_eq!(set.matches("  1, set by server.properties:1").count(), 2, "{set}");
+}
+
+#[test]
+fn enabling_tiered_storage_is_refused_with_the_reason() {
+    let key = table::topic_key("remote.storage.enable").expect("the key should be declared");
+    let error = |text: &str| key.parse(text).expect_err(text).to_kafka_message();
+    assert!(error("true").ends_with(": expected false, because Dohle has no tiered storage"), "{}", error("true"));
+    assert!(error("yes").ends_with(": Expected value to be either true or false"), "{}", error("yes"));
+    assert_eq!(key.parse("FALSE"), Ok(Value::Boolean(false)));
+}
+
+#[test]
 fn round_numbers_are_shown_in_larger_units() {
     let humanize = |name: &str, number| table::server_key(name).and_then(|key| key.humanize(&Value::Integer(number)));
     assert_eq!(humanize("log.retention.hours", 168).as_deref(), Some("7 days"));

@@ -9,6 +9,11 @@ pub(super) const COMPRESSION: &[&str] = &["uncompressed", "zstd", "lz4", "snappy
 pub(super) const CLEANUP: &[&str] = &["delete", "compact"];
 pub(super) const TIMESTAMP: &[&str] = &["CreateTime", "LogAppendTime"];
 
+pub(super) const MIN_ISR_DEFAULT: &str = "2 for a topic with three or more replicas, and 1 for the others";
+
+const NO_TIERED_STORAGE: Constraint =
+    Constraint::Format("false, because Dohle has no tiered storage", |text| text.eq_ignore_ascii_case("false"));
+
 const THROTTLED: Constraint = Constraint::Format("PARTITION:BROKER or *", |pair| {
     let number = |text: &str| text.parse::<u32>().is_ok();
     pair == "*" || pair.split_once(':').is_some_and(|(partition, broker)| number(partition) && number(broker))
@@ -22,10 +27,15 @@ pub(super) const KEYS: &[Key] = &scoped(
             "Guarantee that an acknowledged write has: replicated (written by all in-sync replicas, as in Kafka), \
              interval (also flushed within flush.ms) or fsync (flushed by all of them before the acknowledgement).",
         ),
-        int("min.insync.replicas", 1).at_least(1).inherits(&[synonym("min.insync.replicas")]).doc(
-            "Minimum number of in-sync replicas needed to accept a write with acks=all. Unless it is set, it is 2 \
+        int("min.insync.replicas", 1)
+            .at_least(1)
+            .default_rule(MIN_ISR_DEFAULT)
+            .kafka_default("1")
+            .inherits(&[synonym("min.insync.replicas")])
+            .doc(
+                "Minimum number of in-sync replicas needed to accept a write with acks=all. Unless it is set, it is 2 \
                  for topics with three or more replicas, and 1 for the others.",
-        ),
+            ),
         boolean("unclean.leader.election.enable", false)
             .inherits(&[synonym("unclean.leader.election.enable")])
             .doc("Whether a replica that may lack acknowledged records can be elected leader as a last resort."),
@@ -154,7 +164,7 @@ pub(super) const KEYS: &[Key] = &scoped(
             .doc("Replicas to throttle in Kafka. Dohle always throttles those that are being added or rebuilt."),
         // Dohle has no tiered storage. These keys are declared because Kafka's tools request every topic key.
         boolean("remote.storage.enable", false)
-            .one_of(&["false"])
+            .allow(NO_TIERED_STORAGE)
             .doc("Whether the topic uses tiered storage. Must be false, because Dohle has no tiered storage."),
         boolean("remote.log.copy.disable", false)
             .doc("Whether uploads to tiered storage are paused. Has no effect in Dohle."),

@@ -59,11 +59,7 @@ const DEMO_SECONDS: u64 = 8;
 
 /// The settings of the interactive lab's nodes. They shorten waits that a person would otherwise have to sit through,
 /// and keep the offsets topic from outweighing the lab's topic in a rebalance. None of them affects a failover.
-const INTERACTIVE_SETTINGS: &[&str] = &[
-    "group.initial.rebalance.delay.ms=300",
-    "leader.imbalance.check.interval.seconds=5",
-    "offsets.topic.num.partitions=3",
-];
+const INTERACTIVE_SETTINGS: &[&str] = &["group.initial.rebalance.delay.ms=300", "offsets.topic.num.partitions=3"];
 
 #[derive(Args, Clone)]
 #[command(

@@ -60,6 +60,10 @@ fn settings_are_shown_and_changed_at_each_level() {
     json(&cluster, 1, "config set --group billing consumer.session.timeout.ms=50000");
     assert_eq!(column(&json(&cluster, 1, "config get --group billing"), "value"), json!(["50000"]));
 
+    let min_isr =
+        |owner: &str| column(&json(&cluster, 1, &format!("config explain min.insync.replicas{owner}")), "value");
+    assert_eq!([min_isr(""), min_isr(" --topic orders")], [json!(["varies", "varies"]), json!(["1"])]);
+
     check(&cluster, "config get ssl.key.password", 0, "[hidden]");
     for args in ["config get --all -o json", "config get --node 1 --all -o json", "config explain ssl.key.password"] {
         let (code, output) = dohle(&cluster, 1, args);

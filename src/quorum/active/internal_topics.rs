@@ -18,9 +18,8 @@ use crate::metadata::partitions::effective_min_isr;
 use crate::metadata::topics::Topic;
 use crate::quorum::controller::Controller;
 
-/// How often the active controller checks for partitions to return to their preferred leader, unless
-/// `leader.imbalance.check.interval.seconds` is set.
-pub(super) const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the active controller checks for internal topics with too few replicas.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Number of partitions of an internal topic whose replication factor is raised at the same time.
 pub(super) const REASSIGNMENT_BATCH_SIZE: usize = 50;
@@ -33,7 +32,7 @@ pub(crate) struct InternalTopicExpander {
 impl InternalTopicExpander {
     pub async fn run(self) {
         loop {
-            sleep(REBALANCE_INTERVAL).await;
+            sleep(CHECK_INTERVAL).await;
             if self.controller.leader_term().is_leader {
                 for topic in InternalTopic::ALL {
                     self.expand(topic).await;

@@ -9,11 +9,11 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use super::decision_loop::internal_origin;
-use super::internal_topics::{InternalTopicExpander, REASSIGNMENT_BATCH_SIZE, REBALANCE_INTERVAL};
+use super::internal_topics::{InternalTopicExpander, REASSIGNMENT_BATCH_SIZE};
 use crate::base::World;
 use crate::base::executor::{Task, Worker};
 use crate::base::ids::NodeId;
-use crate::config::{KeyName, Origin, ResolvedConfig, key};
+use crate::config::{KeyName, ResolvedConfig, key};
 use crate::controller::{AlterReassignments, Command, ElectLeaders, ElectionKind, Reassignment, find_imbalanced, plan};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
@@ -79,11 +79,9 @@ struct LeaderBalancer {
 
 /// Returns the interval between leader balance checks, or `None` if automatic balancing is disabled.
 fn leader_balance_interval(settings: &ResolvedConfig) -> Option<Duration> {
-    let is_set = *settings.origin(LEADER_BALANCE_INTERVAL) != Origin::Default;
     let seconds = u64::try_from(settings.number(LEADER_BALANCE_INTERVAL))
         .expect("the leader balance interval should have been validated to be at least 1");
-    let interval = if is_set { Duration::from_secs(seconds) } else { REBALANCE_INTERVAL };
-    settings.boolean(key!("auto.leader.rebalance.enable")).then_some(interval)
+    settings.boolean(key!("auto.leader.rebalance.enable")).then_some(Duration::from_secs(seconds))
 }
 
 impl LeaderBalancer {
@@ -204,7 +202,7 @@ mod tests {
                 set.iter().map(|setting| RawSetting::from_set_arg(setting).expect("key=value")).collect();
             leader_balance_interval(&load(None, [], &given).0)
         };
-        assert_eq!(with(&[]), Some(REBALANCE_INTERVAL));
+        assert_eq!(with(&[]), Some(Duration::from_secs(5)));
         assert_eq!(with(&["leader.imbalance.check.interval.seconds=300"]), Some(Duration::from_secs(300)));
         assert_eq!(with(&["auto.leader.rebalance.enable=false"]), None);
     }
