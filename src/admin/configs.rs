@@ -115,13 +115,11 @@ impl<'a> Resource<'a> {
             (ErrorCode::BrokerIdNotRegistered, Self::Node(node)) => Err(unknown_node(node)),
             (ErrorCode::InvalidConfig | ErrorCode::InvalidRequest | ErrorCode::InvalidTopicException, _) => {
                 let key = match keys {
-                    [key] => key.as_str(),
-                    _ => table::split_key_names(&message)
-                        .find(|word| keys.iter().any(|key| key == word))
-                        .unwrap_or("KEY"),
+                    [key] => Some(key.as_str()),
+                    _ => table::split_key_names(&message).find(|word| keys.iter().any(|key| key == word)),
                 };
-                let hint = format!("run `dohle config explain {key}`");
-                Err(Status::invalid_argument(join_hints(message, [hint])))
+                let hint = key.map(|key| format!("run `dohle config explain {key}`"));
+                Err(Status::invalid_argument(join_hints(message, hint)))
             }
             _ => Err(ClientError::Rejected { resource: "configuration".to_owned(), code, message }.into()),
         }

@@ -109,7 +109,7 @@ impl NodeHandle {
 
     /// Fails with UNAVAILABLE until the node has joined its cluster. So do all the methods below.
     pub fn state(&self) -> Result<&JoinedNode, Status> {
-        let starting = || Status::unavailable("this node is still starting; see GET /readyz for details");
+        let starting = || Status::unavailable(join_hints("this node is still starting", ["run `dohle health`"]));
         self.0.get().ok_or_else(starting)
     }
 

@@ -46,7 +46,7 @@ const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 pub(super) async fn run(args: &HealthArgs, admin: &AdminClient) -> Result<String, CliError> {
     let readiness = admin.call(get_readiness(admin)).await?;
     if !readiness.missing.is_empty() {
-        return Err(CliError::failed(format_not_ready(&readiness)));
+        return Err(CliError::failed(format_not_ready(&readiness)).with_hint("run `dohle status`"));
     }
     Ok(render(&readiness, args.target.output, format_ready))
 }

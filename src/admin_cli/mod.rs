@@ -134,6 +134,10 @@ pub(crate) fn run(command: AdminCommand, world: &World, console: &mut Console) -
         }
     };
     let resource = command.resource();
+    let is_status = matches!(
+        command,
+        AdminCommand::Status(_) | AdminCommand::Cluster(WithTarget { command: cluster::ClusterCommand::Status(_), .. })
+    );
     match runtime.block_on(dispatch(command, world, console)) {
         Ok(()) => Exit::Success,
         Err(mut error) => {
@@ -141,7 +145,7 @@ pub(crate) fn run(command: AdminCommand, world: &World, console: &mut Console) -
             if let Some(resource) = resource.filter(|_| exit == Exit::NotFound) {
                 error = error.or_hint(format!("run `dohle {resource} list`"));
             }
-            console.print_error(error, output);
+            console.print_error(if is_status { error } else { error.or_outage_hint() }, output);
             exit
         }
     }

@@ -57,7 +57,7 @@ struct RestartReport {
 
 pub(super) async fn run(args: &RestartArgs, world: &World, console: &mut Console) -> Result<(), CliError> {
     let admin = args.target.explicit_address(host::environment());
-    let hint = "this command only restarts lab nodes; see --help for how to restart other clusters";
+    let hint = "this command only restarts lab nodes; docs/upgrade.md shows how to restart other clusters";
     let lab = LabManifest::find(world, admin.as_deref()).map_err(|error| CliError::not_found(error).with_hint(hint))?;
     let timeout = Duration::from_secs(args.timeout.into());
     for node in restart_order(&lab, world, timeout).await? {

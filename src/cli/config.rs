@@ -100,7 +100,7 @@ pub(super) fn run(args: ConfigArgs, world: &World, console: &mut Console) -> Exi
 
 fn fail(error: CliError, cluster: &ClusterAccess, console: &mut Console) -> Exit {
     let exit = error.exit;
-    console.print_error(error, cluster.output());
+    console.print_error(error.or_outage_hint(), cluster.output());
     exit
 }
 

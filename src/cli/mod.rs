@@ -4,16 +4,17 @@
 //! inconclusive lab run, or an incomplete audit listing or debug bundle.
 //!
 //! Results go to stdout, as text or as JSON with `-o json`. Errors and logs go to stderr. With `-o json`, an error is
-//! printed as `{"error":"…","hint":"…"}`.
+//! printed as `{"error":"…","hint":"…"}`, where the hint may be null.
 
 mod config;
 mod manual;
 mod secret;
+mod suggestions;
 
 use std::io;
 use std::process::ExitCode;
 
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{Command, CommandFactory, Parser, Subcommand};
 
 use crate::cli_core::colour::Colours;
 use crate::cli_core::console::{Console, Exit};
@@ -82,16 +83,17 @@ impl From<Exit> for ExitCode {
 /// Parses the process arguments, runs the selected command and returns its exit code.
 pub fn main() -> ExitCode {
     let colours = Colours { out: host::stdout_has_colour(), err: host::stderr_has_colour() };
-    let mut console =
-        Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()), default_hint: help_hint, colours };
+    let mut console = Console { out: Box::new(io::stdout()), err: Box::new(io::stderr()), colours };
     if let Some(exit) = kafka_tools::run_if_selected(&mut console) {
         return exit.into();
     }
     let cli = match Cli::try_parse_from(host::arguments()) {
         Ok(cli) => cli,
         Err(error) if error.use_stderr() => {
-            let hint = format!("hint: {}", help_hint());
-            console.eprintln(error.to_string().replace("\nFor more information, try '--help'.", &hint).trim());
+            let mut root = Cli::command();
+            root.build(); // adds the global flags to each subcommand
+            let arguments: Vec<String> = host::arguments().skip(1).collect();
+            console.eprintln(&suggestions::explain(error, &root, &arguments));
             return Exit::Usage.into();
         }
         Err(error) => {
@@ -108,7 +110,7 @@ pub fn main() -> ExitCode {
         CliCommand::Bench(args) => bench::run(&args, &host::world(), &mut console),
         CliCommand::Admin(command) => admin_cli::run(command, &host::world(), &mut console),
         CliCommand::KafkaTools(args) => kafka_tools::links::run(&args, &mut console),
-        CliCommand::Completions(args) => manual::print_completions(&args, Cli::command(), &mut console),
+        CliCommand::Completions(args) => manual::print_completions(&args, without_hidden_commands(), &mut console),
         CliCommand::Man(args) => manual::write_man_pages(&args, Cli::command(), &host::world(), &mut console),
         CliCommand::Secret(args) => secret::run(&args, &host::world(), &mut console),
         CliCommand::Config(args) => config::run(args, &host::world(), &mut console),
@@ -116,17 +118,10 @@ pub fn main() -> ExitCode {
     exit.into()
 }
 
-/// Builds the default hint for an error message, which suggests running the current subcommand with `--help`.
-fn help_hint() -> String {
+/// Returns the definition from which completions are generated, because their generator also offers hidden commands.
+fn without_hidden_commands() -> Command {
     let root = Cli::command();
-    let mut command = &root;
-    let mut path = vec![root.get_name()];
-    for argument in host::arguments().skip(1) {
-        let Some(subcommand) = command.find_subcommand(argument) else { continue };
-        path.push(subcommand.get_name());
-        command = subcommand;
-    }
-    format!("run `{} --help`", path.join(" "))
+    Command::new("dohle").version(VERSION).subcommands(suggestions::visible_subcommands(&root).cloned())
 }
 
 #[cfg(test)]

@@ -35,8 +35,6 @@ pub(crate) enum Exit {
 pub(crate) struct Console {
     pub(crate) out: Box<dyn Write>,
     pub(crate) err: Box<dyn Write>,
-    /// Returns the hint, without its label, for an error that has none of its own.
-    pub(crate) default_hint: fn() -> String,
     pub(crate) colours: Colours,
 }
 
@@ -62,15 +60,13 @@ impl Console {
         self.out.flush()
     }
 
-    /// Writes a command's error to stderr, as text or JSON. Both forms always include a hint on what to do next.
+    /// Writes a command's error to stderr, as text or JSON.
     pub(crate) fn print_error(&mut self, error: impl Into<HintedError>, output: Output) {
-        let mut error: HintedError = error.into();
-        if error.hints.is_empty() {
-            error.hints.push((self.default_hint)());
-        }
+        let error: HintedError = error.into();
+        let hint = (!error.hints.is_empty()).then(|| error.hints.join("\n"));
         self.eprintln(&match output {
             Output::Table => format!("error: {error}"),
-            Output::Json => serde_json::json!({ "error": error.message, "hint": error.hints.join("\n") }).to_string(),
+            Output::Json => serde_json::json!({ "error": error.message, "hint": hint }).to_string(),
         });
     }
 
@@ -163,7 +159,7 @@ pub(crate) mod tests {
         let buffer = SharedBuffer::default();
         let out = Box::new(buffer.clone());
         let err = Box::new(buffer.clone());
-        print(&mut Console { out, err, default_hint: || "see --help".to_owned(), colours: Colours::default() });
+        print(&mut Console { out, err, colours: Colours::default() });
         String::from_utf8(buffer.0.take()).unwrap()
     }
 
@@ -173,7 +169,8 @@ pub(crate) mod tests {
         let hinted = HintedError::new("bad").with_hint("a").with_hint("b");
         assert_eq!(print(hinted.clone(), Output::Table), "error: bad\nhint: a\nhint: b\n");
         assert_eq!(print(hinted, Output::Json).trim(), r#"{"error":"bad","hint":"a\nb"}"#);
-        assert_eq!(print(HintedError::new("bad"), Output::Json).trim(), r#"{"error":"bad","hint":"see --help"}"#);
+        assert_eq!(print(HintedError::new("bad"), Output::Json).trim(), r#"{"error":"bad","hint":null}"#);
+        assert_eq!(print(HintedError::new("bad"), Output::Table), "error: bad\n");
     }
 
     #[test]

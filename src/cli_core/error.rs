@@ -11,7 +11,7 @@ use crate::client::ClientError;
 pub(crate) struct CliError {
     pub(crate) exit: Exit,
     pub(crate) message: String,
-    /// What the user can do next. If there is no hint, the console suggests the command's help.
+    /// What the user can do next. It is empty if nothing would help more than the message does.
     pub(crate) hints: Vec<String>,
 }
 
@@ -56,6 +56,11 @@ impl CliError {
     /// Adds a hint only if the error has none.
     pub(crate) fn or_hint(self, hint: impl Into<String>) -> Self {
         if self.hints.is_empty() { self.with_hint(hint) } else { self }
+    }
+
+    /// Points to the diagnosis of the cluster if the error is an outage without a hint.
+    pub(crate) fn or_outage_hint(self) -> Self {
+        if self.exit == Exit::CannotConnect { self.or_hint("run `dohle status`") } else { self }
     }
 }
 

@@ -237,8 +237,10 @@ fn load_config(args: &ServerArgs, world: &World, console: &mut Console) -> Optio
         }
         let errors = problems.iter().filter(|problem| problem.level == Level::Error);
         let key = errors.flat_map(|error| table::split_key_names(&error.text)).find_map(table::server_key);
-        let key = key.map_or("KEY", |key| key.name);
-        console.eprintln(&format!("hint: run `dohle config explain {key}` to see the valid values of the key"));
+        if let Some(key) = key {
+            console
+                .eprintln(&format!("hint: run `dohle config explain {}` to see the valid values of the key", key.name));
+        }
         return None;
     }
     Some((config, problems))

@@ -2,13 +2,13 @@
 
 use clap::Parser;
 
+use crate::cli_core::arguments::format_usage_error;
 use crate::cli_core::console::{Console, Exit, Output};
 use crate::cli_core::error::CliError;
 use crate::host;
 
 /// Parses a tool's arguments. If they are invalid or ask for help, prints the message and returns the exit code.
 pub(super) fn parse<Flags: Parser>(arguments: &[String], console: &mut Console) -> Result<Flags, Exit> {
-    let name = arguments.first().map_or("", String::as_str);
     let command = Flags::command().version(env!("CARGO_PKG_VERSION")).max_term_width(120);
     let parsed = command.try_get_matches_from(arguments).and_then(|matches| Flags::from_arg_matches(&matches));
     parsed.map_err(|error| {
@@ -16,8 +16,7 @@ pub(super) fn parse<Flags: Parser>(arguments: &[String], console: &mut Console) 
             console.print(&error.to_string());
             return Exit::Success;
         }
-        let hint = format!("hint: run `{name} --help` to see the flags that Dohle's version of this tool supports");
-        console.eprintln(error.to_string().replace("\nFor more information, try '--help'.", &hint).trim());
+        console.eprintln(&format_usage_error(error, &Flags::command()));
         Exit::Usage
     })
 }

@@ -47,7 +47,6 @@ const TOOLS: &[(&str, Tool)] = &[
 pub(crate) fn run_if_selected(console: &mut Console) -> Option<Exit> {
     let (name, tool) = find_tool(&host::arguments().next()?)?;
     let arguments: Vec<String> = [name.to_owned()].into_iter().chain(host::arguments().skip(1)).collect();
-    console.default_hint = || format!("run `{} --help`", host::arguments().next().unwrap_or_default());
     Some(tool(&arguments, &host::world(), console))
 }
 

@@ -149,10 +149,8 @@ async fn http(address: &str, path: &'static str) -> String {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_starting_node_serves_probes_and_rejects_commands() {
     let (_port, address, health) = open(&host::world()).await;
-    let expected = format!(
-        "error: {address} is temporarily unavailable: this node is still starting; see GET /readyz for details\n\
-         hint: run `dohle cluster status --help`\n"
-    );
+    let expected =
+        format!("error: {address} is temporarily unavailable: this node is still starting\nhint: run `dohle health`\n");
     assert_eq!(run_failing(&address, "cluster status").await, (Some(3), expected));
     assert_eq!(http(&address, "/livez").await, "200");
     assert_eq!(http(&address, "/readyz").await, "503");
@@ -199,8 +197,7 @@ async fn a_controller_only_node_serves_reads_and_redirects_writes_to_a_broker() 
     let unknown = run_failing(&address, "topic describe orderz").await;
     assert_eq!(unknown, (Some(4), "error: topic orderz does not exist\nhint: run `dohle topic list`\n".to_owned()));
     let redirected = run_failing(&address, "topic create traces").await;
-    let expected = "error: this node is not a broker; send the request to a broker: node-1:9094\n\
-                    hint: run `dohle topic create --help`\n";
+    let expected = "error: this node is not a broker; send the request to a broker: node-1:9094\n";
     assert_eq!(redirected, (Some(1), expected.to_owned()));
 
     let mut events = EventsClient::new(channel(&address).await);

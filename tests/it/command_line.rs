@@ -163,6 +163,7 @@ fn bash_completes_subcommands_and_man_pages_include_examples() {
     let script = r#"source <("$0" completions bash); COMP_WORDS=(dohle node dec); COMP_CWORD=2
         _dohle dohle dec node; echo "${COMPREPLY[@]}""#;
     assert_eq!(run(with_timeout("bash").args(["-c", script, DOHLE]), ""), (Some(0), "decommission\n".to_owned()));
+    assert!(!run_at("", "completions bash").1.contains("lab-node"), "a hidden command should not be offered");
     assert!(run_at("", "completions zsh").1.starts_with("#compdef dohle"));
     assert!(run_at("", "completions fish").1.contains("complete -c dohle"));
     assert_eq!(run_at("", "completions csh").0, Some(2));
@@ -198,16 +199,13 @@ fn the_metadata_tree_has_zookeepers_paths() {
     assert_eq!(get("/cluster/id")["id"], json(&cluster, 1, "status")["cluster_id"]);
     let (code, text) = dohle(&cluster, 1, "metadata ls /brokers/topics/x/partitions");
     assert!(code == Some(4) && text.contains("path /brokers/topics/x/partitions does not exist"), "{text}");
-    for (path, expected) in [
-        ("/brokers/ids/2", 4),
-        ("/config/topics/x", 4),
-        ("/brokers/topics/orders/partitions/2", 4),
-        ("/brokers", 2),
-        ("x", 2),
-    ] {
+    for (path, expected) in
+        [("/brokers/ids/2", 4), ("/config/topics/x", 4), ("/brokers/topics/orders/partitions/2", 4), ("/brokers", 2)]
+    {
         let (code, text) = dohle(&cluster, 1, &format!("metadata get {path}"));
         assert!(code == Some(expected) && text.contains("\nhint: "), "{path}: {text}");
     }
+    assert_eq!(dohle(&cluster, 1, "metadata get x").0, Some(2));
 }
 
 #[test]

@@ -215,7 +215,7 @@ fn unsupported_and_misplaced_flags_are_errors() {
     ] {
         let (code, stdout, stderr) = tutorial.run(&format!("{tool} --bootstrap-server localhost:1 {flags}"));
         assert_eq!((code, stdout.as_str()), (2, ""), "{tool} {flags}: {stderr}");
-        assert!(stderr.contains(mention) && stderr.contains("\nhint: "), "{tool} {flags}: {stderr}");
+        assert!(stderr.contains(mention) && !stderr.contains("--help"), "{tool} {flags}: {stderr}");
     }
     assert_eq!(tutorial.run("kafka-topics --bootstrap-server localhost:1 --list").0, 1);
 }

@@ -250,19 +250,22 @@ fn the_hint_for_an_invalid_setting_names_its_key() {
 }
 
 #[test]
-fn an_error_without_its_own_hint_points_to_the_help_of_the_subcommand() {
-    for (args, code, subcommand) in [
-        ("topic creat", 2, "topic"),
-        ("topic -o json create", 2, "topic create"),
-        ("server --config /no/such/file", 2, "server"),
-        ("config check /no/such/file", 1, "config check"),
-        ("config explain no.such.key", 2, "config explain"),
-        ("metadata restore /no/such/file --data-dir /no/such/dir", 4, "metadata restore"),
+fn an_error_has_a_useful_hint_or_none() {
+    for (args, code, hint) in [
+        ("topic creat", 2, Some("did you mean `dohle topic create`?")),
+        ("topic list --zzzz", 2, Some("--admin")),
+        ("topic -o json create", 2, None),
+        ("server --config /no/such/file", 2, None),
+        ("config check /no/such/file", 1, None),
+        ("config explain no.such.key", 2, None),
+        ("metadata restore /no/such/file --data-dir /no/such/dir", 4, None),
     ] {
         let output = Command::new(DOHLE).args(args.split(' ')).output().unwrap();
         let text = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(code), "{args}: {text}");
         assert!(text.starts_with("error: "), "{args}: {text}");
-        assert!(text.ends_with(&format!("\nhint: run `dohle {subcommand} --help`\n")), "{args}: {text}");
+        let printed = text.split_once("\nhint: ").map(|(_, hints)| hints);
+        assert_eq!(printed.is_some(), hint.is_some(), "{args}: {text}");
+        assert!(printed.unwrap_or("").contains(hint.unwrap_or("")) && !text.contains("--help"), "{args}: {text}");
     }
 }

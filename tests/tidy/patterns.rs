@@ -14,6 +14,7 @@ pub fn check(source: &Source<'_>, paths: &[PathRef], rules: &Rules, report: &mut
     check_views(source, report);
     check_joins(source, report);
     check_error_types(source, report);
+    check_help_pointers(source, rules, report);
 }
 
 /// Reports `FIXME` and `XXX` markers outside of tests.
@@ -127,6 +128,19 @@ fn check_error_types(source: &Source<'_>, report: &mut Report) {
         if source.word(open) == "<" && has_string_error(source, open) && !source.is_test(line) {
             let fix = "use `HintedError` if a person reads the error, or an enum if code must distinguish failures";
             report.add(source.path, line, "the error type is `String`", fix);
+        }
+    }
+}
+
+/// Reports text that sends the user to `--help`, which says nothing about the failure at hand.
+fn check_help_pointers(source: &Source<'_>, rules: &Rules, report: &mut Report) {
+    if !source.path.starts_with("src/") || rules.is_exempt(source.path, "--help") {
+        return;
+    }
+    for token in 0..source.len() {
+        if source.string(token).is_some_and(|text| text.contains("--help")) && !source.is_test(source.line(token)) {
+            let fix = "name the command or flag that helps, or give no hint";
+            report.add(source.path, source.line(token), "the text points to `--help`", fix);
         }
     }
 }

@@ -346,6 +346,18 @@ fn reports_handlers_that_join_any_number_of_futures() {
 }
 
 #[test]
+fn reports_a_hint_that_points_to_the_help() {
+    assert_marked_lines(
+        "src/broker/table.rs",
+        r#"
+        fn a() { error.with_hint("run `dohle topic --help`") } //~
+        fn b() { error.with_hint("run `dohle status`") }
+        // The output of `--help`.
+        "#,
+    );
+}
+
+#[test]
 fn reports_string_as_an_error_type() {
     assert_marked_lines(
         "src/broker/table.rs",

@@ -101,6 +101,7 @@ const EXEMPTIONS: &[Exemption] = &[
     Exemption { path: "tests/it/security/rotation.rs", word: "sleep(", reason: "paces a producer" },
     Exemption { path: "tests/it/quorum.rs", word: "sleep(", reason: "the injected fault is a stalled thread" },
     Exemption { path: "tests/it/feed.rs", word: "sleep(", reason: "the injected fault is a slow controller" },
+    Exemption { path: "src/kafka_tools/configs.rs", word: "--help", reason: "one help page names a second one" },
     Exemption { path: "src/log/tests/model.rs", word: "std::env", reason: "test code; DOHLE_SEED replays one seed" },
 ];
 

@@ -189,7 +189,8 @@ async fn read_until_error(mut events: Streaming<Event>) -> (Status, String) {
 #[track_caller]
 fn assert_fails(result: Result<String, String>, expected: &str) {
     let message = result.unwrap_err();
-    assert!(message.contains(expected) && message.contains("\nhint: "), "expected {expected:?} in: {message}");
+    assert!(message.contains(expected), "expected {expected:?} in: {message}");
+    assert!(message.contains("\nhint: ") || !expected.contains("permission"), "a denial should have a hint: {message}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

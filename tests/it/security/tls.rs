@@ -325,7 +325,7 @@ fn invalid_settings_fail_before_the_node_joins_a_cluster() {
     for (settings, expected) in cases {
         let output = setup.command(&["SSL"], settings).output().unwrap();
         let text = String::from_utf8(output.stderr).unwrap();
-        assert!(!output.status.success() && text.contains(expected) && text.contains("\nhint: "), "{text}");
+        assert!(!output.status.success() && text.contains(expected), "{text}");
         assert!(!Path::new(&setup.path("data/node.toml")).exists());
     }
 }
