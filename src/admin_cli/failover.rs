@@ -1,4 +1,4 @@
-//! Selects the node that a command uses when `--admin` lists several.
+//! Selects the node that a command uses when `--admin` lists several, or when the default node belongs to a lab.
 //!
 //! The nodes are probed in order with `/readyz`, and the first ready node is used. The selection is complete before the
 //! command sends its first request, and is never revised. A change is therefore sent at most once, even if the node
@@ -16,6 +16,7 @@ use crate::base::error::HintedError;
 use crate::cli_core::console::Exit;
 use crate::cli_core::credentials::ADMIN_CONNECT_TIMEOUT;
 use crate::cli_core::error::CliError;
+use crate::cli_core::lab_manifest::LabManifest;
 
 /// How long an admin command waits for one node in `--admin` before it also tries the next. A frozen node delays the
 /// command by this much, and a node that is only slow can still be selected.
@@ -25,6 +26,7 @@ impl AdminClient {
     /// Connects to the first ready node in `target`. If none is ready, as after a loss of quorum, connects to the node
     /// with the fewest unmet readiness conditions.
     pub(super) async fn connect(target: AdminAddress, world: &World) -> Result<Self, CliError> {
+        let target = target.with_rest_of_lab(world);
         if !target.address.contains(',') {
             return Self::connect_to_node(target, world).await;
         }
@@ -54,9 +56,24 @@ impl AdminAddress {
         self.for_node(self.address.split(',').next().unwrap_or_default().trim())
     }
 
+    /// Adds the other nodes of a running lab if the default address is one of its nodes, which a user may well kill.
+    fn with_rest_of_lab(mut self, world: &World) -> Self {
+        if !self.is_default {
+            return self;
+        }
+        let own = self.address.replace("localhost:", "127.0.0.1:");
+        if let Ok(lab) = LabManifest::find(world, Some(own.as_str())) {
+            for node in lab.nodes.iter().filter(|node| node.admin != own) {
+                self.address += &format!(",{}", node.admin);
+            }
+        }
+        self
+    }
+
     fn for_node(&self, address: &str) -> Self {
         let mut node = self.clone();
         node.address = address.to_owned();
+        node.is_default = false;
         node
     }
 }

@@ -9,7 +9,7 @@ use clap::Args;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::target::Target;
+use super::target::{AdminAddress, Target};
 use super::{readiness, to_json};
 use crate::base::World;
 use crate::cli_core::console::{Console, Output};
@@ -60,7 +60,8 @@ pub(super) async fn run(args: &RestartArgs, world: &World, console: &mut Console
     let hint = "this command only restarts lab nodes; docs/upgrade.md shows how to restart other clusters";
     let lab = LabManifest::find(world, admin.as_deref()).map_err(|error| CliError::not_found(error).with_hint(hint))?;
     let timeout = Duration::from_secs(args.timeout.into());
-    for node in restart_order(&lab, world, timeout).await? {
+    lab.nodes.iter().try_for_each(|node| require_running(node).map(drop))?;
+    for node in restart_order(&lab, world, timeout, console).await? {
         let report = restart(&lab, node, world, timeout).await?;
         let line = match args.target.output {
             Output::Json => to_json(&report, serde_json::to_string),
@@ -80,9 +81,21 @@ pub(super) async fn run(args: &RestartArgs, world: &World, console: &mut Console
 
 /// Returns the node ids of a local cluster started by `dohle lab`, in the order in which to restart them. The active
 /// controller comes last, so that only one controller election is needed.
-async fn restart_order(lab: &LabManifest, world: &World, timeout: Duration) -> Result<Vec<i32>, CliError> {
-    let first = lab.nodes.first().ok_or_else(|| CliError::not_found("the lab has no nodes"))?;
-    let status = readiness::wait(&first.admin.clone().into(), world, timeout, |_| None).await?;
+async fn restart_order(
+    lab: &LabManifest,
+    world: &World,
+    timeout: Duration,
+    console: &mut Console,
+) -> Result<Vec<i32>, CliError> {
+    let addresses: Vec<&str> = lab.nodes.iter().map(|node| node.admin.as_str()).collect();
+    let any_node = AdminAddress::from(addresses.join(","));
+
+    // A paused or cut-off node makes the wait long, so its reason is printed first.
+    let status = readiness::fetch_status(&any_node, world).await;
+    if let Some(problem) = status.map_or_else(|error| Some(error.message), |status| readiness::find_problem(&status)) {
+        console.eprintln(&format!("note: waiting up to {}s for a healthy cluster: {problem}", timeout.as_secs()));
+    }
+    let status = readiness::wait(&any_node, world, timeout, |_| None).await?;
     let active = status.controller.map(|controller| controller.node_id);
     let mut nodes: Vec<i32> = lab.nodes.iter().map(|node| node.node).collect();
     nodes.sort_by_key(|node| (Some(*node) == active, *node));
@@ -92,15 +105,17 @@ async fn restart_order(lab: &LabManifest, world: &World, timeout: Duration) -> R
 async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration) -> Result<RestartReport, CliError> {
     let current = lab.reload(world).map_err(CliError::not_found)?;
     let before = find_node(&current, |n| n.node == node)?;
+    let old_process = require_running(before)?;
     let other = find_node(&current, |n| n.node != node)?;
     // Wait until `other` also reports a healthy cluster. Its metadata may be stale if it has just been restarted.
     let status = readiness::wait(&other.admin.clone().into(), world, timeout, |_| None).await?;
     let epoch = |nodes: &[crate::grpc::admin::Node]| nodes.iter().find(|n| n.node_id == node).map(|n| n.broker_epoch);
     let old_epoch = epoch(&status.nodes);
     let start = Instant::now();
-    host::terminate(before.process)
+    host::terminate(old_process)
         .map_err(|error| CliError::not_found(format!("failed to send SIGTERM to node {node}: {error}")))?;
-    while find_node(&lab.reload(world).map_err(CliError::not_found)?, |n| n.node == node)?.process == before.process {
+    let is_restarted = |n: &ManifestNode| n.node == node && n.process.is_some_and(|process| process != old_process);
+    while !lab.reload(world).map_err(CliError::not_found)?.nodes.iter().any(is_restarted) {
         if start.elapsed() > timeout {
             let message = format!("node {node} did not restart within {}s", timeout.as_secs());
             return Err(CliError::failed(message));
@@ -112,6 +127,15 @@ async fn restart(lab: &LabManifest, node: i32, world: &World, timeout: Duration)
     let epoch_check = |status: &_| is_old(status).then(|| format!("node {node} has not re-registered"));
     readiness::wait(&other.admin.clone().into(), world, timeout, epoch_check).await?;
     Ok(RestartReport { node, downtime_ms, recovery_ms: elapsed_ms(start) })
+}
+
+/// Returns the process of a node. The lab does not restart a killed node, so the cluster would never become healthy.
+fn require_running(node: &ManifestNode) -> Result<u32, CliError> {
+    node.running_process().ok_or_else(|| {
+        let id = node.node;
+        let error = CliError::refused(format!("node {id} is not running, so no other node can be restarted safely"));
+        error.with_hint(format!("press {id} and then r in the lab to start it"))
+    })
 }
 
 fn find_node(lab: &LabManifest, predicate: impl Fn(&ManifestNode) -> bool) -> Result<&ManifestNode, CliError> {

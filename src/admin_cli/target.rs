@@ -45,20 +45,24 @@ pub(super) struct Target {
 #[derive(Clone)]
 pub(super) struct AdminAddress {
     pub(super) address: String,
+    /// Whether the user named no node, so that the address is that of the node on this machine.
+    pub(super) is_default: bool,
     credentials: CredentialArgs,
 }
 
 impl From<String> for AdminAddress {
     fn from(address: String) -> Self {
-        Self { address, credentials: CredentialArgs::default() }
+        Self { address, is_default: false, credentials: CredentialArgs::default() }
     }
 }
 
 impl Target {
     pub(super) fn address(&self, env: impl Iterator<Item = (String, String)>) -> AdminAddress {
         let env: Vec<_> = env.collect();
-        let address = self.explicit_address(env.iter().cloned()).unwrap_or_else(|| local_address(env));
-        AdminAddress { address, credentials: self.credentials.clone() }
+        let explicit = self.explicit_address(env.iter().cloned());
+        let is_default = explicit.is_none();
+        let address = explicit.unwrap_or_else(|| local_address(env));
+        AdminAddress { address, is_default, credentials: self.credentials.clone() }
     }
 
     /// Returns the address from `--admin`, or else from `DOHLE_ADMIN`. An empty variable counts as unset.
@@ -89,7 +93,7 @@ pub(super) struct AdminClient {
 impl AdminClient {
     /// Connects to a single address. Commands call [`Self::connect`], which also accepts a list.
     pub(super) async fn connect_to_node(target: AdminAddress, world: &World) -> Result<Self, CliError> {
-        let AdminAddress { address, credentials } = target;
+        let AdminAddress { address, credentials, .. } = target;
         let address = strip_scheme(&address)?.to_owned();
         let explicit = credentials.explicit(world).map_err(CliError::usage)?;
         let requires_tls = explicit.as_ref().is_some_and(|it| it.security.tls().is_some());

@@ -32,8 +32,15 @@ pub(crate) struct LabManifest {
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub(crate) struct ManifestNode {
     pub(crate) node: i32,
-    pub(crate) process: u32,
+    /// The process that the lab last started for the node, unless it knew that process to have ended.
+    pub(crate) process: Option<u32>,
     pub(crate) admin: String,
+}
+
+impl ManifestNode {
+    pub(crate) fn running_process(&self) -> Option<u32> {
+        self.process.filter(|process| host::is_running(*process))
+    }
 }
 
 impl LabManifest {
@@ -58,6 +65,8 @@ impl LabManifest {
         let entries = world.disk.list(&temp_dir).map_err(|error| format!("{}: {error}", temp_dir.display()))?;
         let is_lab = |name: &Path| name.to_string_lossy().starts_with(LAB_DIR_PREFIX);
         let dirs = entries.into_iter().filter(|entry| is_lab(&entry.name)).map(|entry| temp_dir.join(entry.name));
+        // Every user can write to the temporary directory, and a manifest decides where requests and signals go.
+        let dirs = dirs.filter(|dir| host::is_owned_by_user(dir));
         let labs = dirs.filter_map(|dir| Self::read(world, &dir).ok());
         let labs = labs.filter(|lab| host::is_running(lab.process));
         let is_listed =

@@ -62,6 +62,11 @@ pub(crate) fn is_running(pid: u32) -> bool {
     Pid::from_raw(pid.cast_signed()).is_some_and(|id| test_kill_process(id).is_ok())
 }
 
+/// Returns whether `path` belongs to the user who runs this process. It does not follow a symbolic link.
+pub(crate) fn is_owned_by_user(path: &Path) -> bool {
+    rustix::fs::lstat(path).is_ok_and(|status| status.st_uid == rustix::process::geteuid().as_raw())
+}
+
 /// Sends SIGTERM to a local process.
 pub(crate) fn terminate(pid: u32) -> io::Result<()> {
     let id = Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::NotFound)?;

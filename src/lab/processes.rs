@@ -263,13 +263,14 @@ impl LabNodes {
         self.manifest().write(&self.world).map_err(io_error("write the process ids of the nodes to lab.json"))
     }
 
-    /// Returns the process id and admin address of each running node, for other `dohle` commands to read.
+    /// Returns the process id and admin address of each node, for other `dohle` commands to read.
     fn manifest(&self) -> LabManifest {
-        let process = |node: &NodeProcess| node.child.as_ref().and_then(Child::id);
-        let entry = |(id, node): (&NodeId, &NodeProcess)| {
-            Some(ManifestNode { node: id.0, process: process(node)?, admin: node.admin.clone() })
+        let entry = |(id, node): (&NodeId, &NodeProcess)| ManifestNode {
+            node: id.0,
+            process: node.child.as_ref().and_then(Child::id),
+            admin: node.admin.clone(),
         };
-        LabManifest::new(&self.dir.path, self.nodes.iter().filter_map(entry).collect())
+        LabManifest::new(&self.dir.path, self.nodes.iter().map(entry).collect())
     }
 
     /// Restarts one node that exited cleanly although the lab did not stop it. Returns its id, or `None` if none did.

@@ -129,6 +129,18 @@ fn keys_and_http_requests_fail_nodes_and_no_record_is_lost() {
     poll_until("writes resume", acknowledged, |count| *count > before + 200);
     poll_until("the group is still listed", || groups(&lab), |list| list.contains("lab-readers"));
 
+    // The variable makes the killed node the default one, as node 1 is in a lab on the default ports.
+    let without_address = |arguments: &[&str]| {
+        let mut command = with_timeout(DOHLE);
+        command.args(arguments).env("TMPDIR", lab.directory.path()).env_remove("DOHLE_ADMIN");
+        let output = command.env("DOHLE_ADMIN_LISTEN", lab.admin.split(',').nth(1).unwrap()).output().unwrap();
+        (output.status.code(), String::from_utf8(output.stderr).unwrap())
+    };
+    assert_eq!(without_address(&["node", "list"]).0, Some(0));
+    assert_eq!(without_address(&["health"]).0, Some(3), "a health check should not use another node");
+    let (code, error) = without_address(&["lab", "restart", "--rolling"]);
+    assert!(code == Some(5) && error.contains("node 2 is not running"), "{error}");
+
     let summary = lab.finish(|lab| lab.press("q"));
     assert!(summary.contains("3 nodes, 4 failures, longest pause ") && summary.contains(" s, 0 of "), "{summary}");
 }
