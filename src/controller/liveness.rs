@@ -103,10 +103,10 @@ impl FenceReason {
     /// Returns a stable, machine-readable name.
     pub fn name(self) -> &'static str {
         match self {
-            Self::Goodbye => "goodbye",
+            Self::Goodbye => "controlled_shutdown",
             Self::ConnectionRefused => "connection_refused",
-            Self::StreamBroken => "stream_broken",
-            Self::SilenceCorroborated => "silence_corroborated",
+            Self::StreamBroken => "disconnected",
+            Self::SilenceCorroborated => "unresponsive",
             Self::SessionTimeout => "session_timeout",
         }
     }

@@ -323,6 +323,11 @@ fn log_started(config: &NodeConfig, membership: &Membership, admin: SocketAddr, 
         admin = %admin,
         "the node has started"
     );
+    if config.settings.boolean(key!("dohle.console.enable")) {
+        let host = if admin.ip().is_unspecified() { format!("localhost:{}", admin.port()) } else { admin.to_string() };
+        let url = format!("http://{host}/");
+        info!(event = "console.opened", %url, "opened the web console");
+    }
 }
 
 /// Completes the configuration with what the node's directories contain, after checking that this build can read them.

@@ -31,6 +31,7 @@ fn the_service_manager_is_notified_of_readiness_and_shutdown() {
     let (socket, mut server) = start_supervised(&data);
     assert_eq!(receive_state(&socket), "READY=1");
     let admin = server.wait_for_event("node.started")["admin"].clone();
+    assert_eq!(server.wait_for_event("console.opened")["url"], format!("http://{}/", admin.as_str().unwrap()));
     let health = || Command::new(DOHLE).args(["health", "--admin", admin.as_str().unwrap()]).output().unwrap();
     assert_eq!((health().status.code(), health().stdout), (Some(0), b"ready\n".to_vec()));
     // Libraries that start Kafka for tests wait for these log lines.
