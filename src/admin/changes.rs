@@ -12,7 +12,7 @@ use crate::metadata::configs::{ConfigScope, is_delegation_key};
 use crate::metadata::delta::TopicDelta;
 use crate::metadata::features::FEATURES;
 use crate::metadata::nodes::NodeState;
-use crate::metadata::partitions::Partition;
+use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image, MetadataRecord};
 use proto::event::Kind;
@@ -127,8 +127,15 @@ fn leader_event(topic: &Topic, partition: i32, before: &Partition, after: &Parti
             before: before.state.leader.map(|leader| leader.0),
             after: after.state.leader.map(|leader| leader.0),
             leader_epoch: after.state.leader_epoch.0,
+            is_unclean: is_unclean_election(before, after),
         })
     })
+}
+
+pub(super) fn is_unclean_election(old: &Partition, new: &Partition) -> bool {
+    // A safe election that compared logs also sets `unclean_epoch`, but only an unclean one starts a leader recovery.
+    let is_elected = new.state.leader.is_some() && new.state.unclean_epoch != old.state.unclean_epoch;
+    is_elected && new.state.recovery == LeaderRecovery::Recovering
 }
 
 fn isr_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {

@@ -86,7 +86,7 @@ fn degraded_image() -> Image {
     apply_records(healthy_image(), vec![fenced, MetadataRecord::PartitionsChanged { topic: ORDERS, changes }])
 }
 
-fn apply_records(mut image: Image, records: Vec<MetadataRecord>) -> Image {
+pub(super) fn apply_records(mut image: Image, records: Vec<MetadataRecord>) -> Image {
     records.iter().for_each(|record| image.apply(MetadataIndex(50), record));
     image
 }
@@ -303,6 +303,7 @@ fn node_failure_emits_node_isr_and_leader_events() {
             before: Some(3),
             after: None,
             leader_epoch: 1,
+            is_unclean: false,
         }),
         isr(2, &[1, 2, 3], &[], &[1, 2, 3]),
     ];

@@ -18,7 +18,6 @@ use crate::grpc::admin::{
     MetadataLogRequest, MetadataState,
 };
 use crate::grpc::limits::{DEFAULT_EVENTS_AGE, MAX_LOG_FOLLOW_DELAY};
-use crate::grpc::sentences::describe;
 use crate::grpc::words;
 
 /// How long `dohle events` waits for the metadata history before it shows a change without its origin. The wait is
@@ -27,7 +26,8 @@ const EVENTS_FOLLOW_DELAY: Duration = Duration::from_millis(250);
 
 #[derive(Args)]
 #[command(after_help = "\
-Prints the last hour by default. Consecutive ISR expansions are merged into one line. Times are in UTC.
+Prints the last hour by default. Consecutive ISR expansions are merged into one line, and a reassignment into one for
+its start and one for its end. Times are in UTC.
 
 Examples:
   dohle events               # Print recent events
@@ -286,6 +286,6 @@ fn format_difference(entry: &MetadataLogEntry) -> String {
     entry.changes.iter().map(format_change).collect::<Vec<_>>().join("\n")
 }
 
-pub(super) fn format_change(event: &Event) -> String {
-    event.kind.as_ref().map_or_else(|| "unknown change".to_owned(), |kind| printable(&describe(kind)))
+fn format_change(event: &Event) -> String {
+    printable(&event.sentence)
 }

@@ -2,7 +2,7 @@
 
 use clap::Parser;
 
-use super::{AdminCommand, cluster, events, nodes, quorum, topic_views, topics};
+use super::{AdminCommand, cluster, nodes, quorum, topic_views, topics};
 use crate::cli_core::console::Output;
 use crate::cli_core::console::tests::capture;
 use crate::grpc::admin as proto;
@@ -280,78 +280,24 @@ PARTITION  LEADER  EPOCH  REPLICAS  ISR    ELR  OFFLINE  START  END  SIZE
 }
 
 #[test]
-fn formats_events() {
-    let event = |kind| proto::Event { sequence: 1, timestamp_ms: 951_782_400_000, applied_index: 9, kind: Some(kind) };
-    let line = |kind| events::format_change(&event(kind));
-    let kinds = [
-        Kind::NodeChanged(proto::NodeChanged {
-            node_id: 3,
-            before: proto::NodeState::Active.into(),
-            after: proto::NodeState::Fenced.into(),
-            broker_epoch: 30,
-            draining: false,
-            full_log_dirs: vec!["/data".into()],
-        }),
-        Kind::LeaderChanged(proto::LeaderChanged {
-            topic: "orders".into(),
-            partition: 2,
-            before: Some(3),
-            after: None,
-            leader_epoch: 5,
-        }),
-        Kind::IsrChanged(proto::IsrChanged {
-            topic: "orders".into(),
-            partition: 2,
-            before: vec![1, 3],
-            after: vec![1],
-            elr: vec![],
-            partition_epoch: 9,
-        }),
-        Kind::ControllerChanged(proto::ControllerChanged { before: None, after: 2, epoch: 60 }),
-        Kind::ControllerChanged(proto::ControllerChanged { before: Some(2), after: 2, epoch: 61 }),
-        Kind::NodeChanged(proto::NodeChanged { node_id: 3, draining: true, ..Default::default() }),
-        Kind::NodeChanged(proto::NodeChanged {
-            node_id: 3,
-            before: proto::NodeState::ShuttingDown.into(),
-            after: proto::NodeState::Unspecified.into(),
-            broker_epoch: 30,
-            draining: true,
-            full_log_dirs: vec![],
-        }),
-        Kind::TopicChanged(proto::TopicChanged {
-            topic: "orders".into(),
-            topic_id: "BwcHBwcHBwcHBwcHBwcHBw".into(),
-            change: proto::Change::Deleted.into(),
-            partitions: 3,
-            restorable_until_ms: Some(951_782_400_000),
-        }),
-    ];
-    let lines: Vec<String> = kinds.into_iter().map(line).collect();
-    let expected = [
-        "node 3: active -> fenced, /data is full, epoch 30",
-        "partition orders-2: leader 3 -> none, epoch 5",
-        "partition orders-2: ISR [1,3] -> [1], ELR []",
-        "controller: none -> 2, epoch 60",
-        "controller: epoch 61",
-        "node 3: updated, draining, epoch 0",
-        "node 3: shutting_down -> unregistered, draining, epoch 30",
-        "topic orders: deleted, partitions 3, id BwcHBwcHBwcHBwcHBwcHBw, restorable until 2000-02-29T00:00:00Z",
-    ];
-    assert_eq!(lines, expected);
-}
-
-#[test]
 fn json_uses_proto_field_names_and_enum_strings() {
     let json = |value: serde_json::Result<serde_json::Value>| value.expect("the message should serialize to JSON");
     let node = json(serde_json::to_value(node(1)));
     assert_eq!((&node["node_id"], &node["state"], &node["rack"]), (&1.into(), &"active".into(), &().into()));
     let kind =
         Kind::LeaderChanged(proto::LeaderChanged { topic: "orders".into(), after: Some(1), ..Default::default() });
-    let event =
-        json(serde_json::to_value(proto::Event { sequence: 4, timestamp_ms: 5, applied_index: 6, kind: Some(kind) }));
+    let event = json(serde_json::to_value(proto::Event {
+        sequence: 4,
+        timestamp_ms: 5,
+        applied_index: 6,
+        sentence: "text".into(),
+        kind: Some(kind),
+    }));
     let expected = serde_json::json!({
-        "sequence": 4, "timestamp_ms": 5, "applied_index": 6,
-        "leader_changed": {"topic": "orders", "partition": 0, "before": null, "after": 1, "leader_epoch": 0},
+        "sequence": 4, "timestamp_ms": 5, "applied_index": 6, "sentence": "text",
+        "leader_changed": {
+            "topic": "orders", "partition": 0, "before": null, "after": 1, "leader_epoch": 0, "is_unclean": false,
+        },
     });
     assert_eq!(event, expected);
     let topic = json(serde_json::to_value(orders()));

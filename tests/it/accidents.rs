@@ -250,7 +250,7 @@ fn a_survivor_recovers_the_quorum_and_former_voters_rejoin_it() {
     assert_healthy(&cluster);
     append(&cluster, "orders", 1);
     assert_eq!(end_offset(&cluster, "orders"), RECORDS + 1);
-    wait_for_history(&cluster, 2, &["topic orders: created", "the history lacks the changes between"]);
+    wait_for_history(&cluster, 2, &["topic orders was created", "the history lacks the changes between"]);
 }
 
 #[test]

@@ -49,14 +49,19 @@ fn the_client_that_deleted_a_topic_is_found_after_a_restart() {
 fn past_states_show_a_setting_before_and_after_its_change() {
     let cluster = Cluster::start(1, &[]);
     json(&cluster, 1, "topic create orders --config retention.ms=111000");
-    let created = time_of(&find_entry(&cluster, 1, "metadata log", "topic orders: created"));
+    let created = time_of(&find_entry(&cluster, 1, "metadata log", "topic orders was created"));
     json(&cluster, 1, "topic alter orders --config retention.ms=222000");
     let retention = |time: &str| {
         json(&cluster, 1, &format!("metadata at {time} /config/topics/orders"))["config"]["retention.ms"].take()
     };
     assert_eq!([retention(&created.to_string()), retention("now")], ["111000", "222000"]);
-    find_entry(&cluster, 1, &format!("metadata diff {created} now"), "retention.ms 111000 -> 222000");
-    assert!(dohle(&cluster, 1, "metadata diff 1d now").1.contains("topic orders: created"));
+    find_entry(
+        &cluster,
+        1,
+        &format!("metadata diff {created} now"),
+        "retention.ms of topic orders was changed from 111000 to 222000",
+    );
+    assert!(dohle(&cluster, 1, "metadata diff 1d now").1.contains("topic orders was created"));
     let (code, text) = dohle(&cluster, 1, "metadata at 1d");
     assert!(code == Some(2) && text.contains("the history begins at") && text.contains("hint: "), "{text}");
 }
@@ -71,14 +76,14 @@ fn a_failover_is_one_entry_and_reaches_a_follower() {
     command.args(["events", "--follow", "--admin", cluster.admin(survivor)]).stdout(Stdio::piped());
     let mut follower = command.spawn().unwrap();
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines().map(Result::unwrap);
-    assert!(lines.any(|line| line.contains("topic orders: created")));
+    assert!(lines.any(|line| line.contains("topic orders was created")));
     cluster.kill(victim);
     assert!(lines.any(|line| line.contains("leaders moved")));
 
     let entry = find_entry(&cluster, survivor, "events --topic orders", &format!("node {victim} was fenced ("));
     assert!(entry["summary"].as_str().unwrap().ends_with(": 2 leaders moved, 6 ISRs shrank"), "{entry}");
     let expanded = dohle(&cluster, survivor, &format!("events --expand {}", entry["index"])).1;
-    assert_eq!(expanded.matches("    partition orders-").count(), 8, "{expanded}");
+    assert_eq!(expanded.matches(" of orders-").count(), 8, "{expanded}");
 
     // Each of the two leaders expands its ISRs with commands of its own.
     cluster.restart(victim);
@@ -98,9 +103,9 @@ fn deleting_restoring_and_purging_a_topic_are_listed() {
         json(&cluster, 1, &format!("topic {command} orders"));
     }
     let text = dohle(&cluster, 1, "metadata log --topic orders").1;
-    let changes: Vec<_> = text.split("topic orders: ").skip(1).map(|it| it.split(',').next().unwrap()).collect();
+    let changes: Vec<_> = text.split("topic orders was ").skip(1).map(|it| it.split(' ').next().unwrap()).collect();
     assert_eq!(changes, ["created", "deleted", "restored", "deleted", "purged"], "{text}");
-    assert_eq!(text.matches(", restorable until ").count(), 2, "{text}");
+    assert_eq!(text.matches(", and can be restored until ").count(), 2, "{text}");
 }
 
 #[test]
@@ -117,7 +122,7 @@ fn without_a_history_only_followers_see_changes() {
     assert!(warnings.any(|line| line.starts_with("warning: showing only new changes")));
     json(&cluster, 1, "topic create orders");
     let mut lines = BufReader::new(follower.stdout.take().unwrap()).lines().map(Result::unwrap);
-    assert!(lines.any(|line| line.contains("topic orders: created")));
+    assert!(lines.any(|line| line.contains("topic orders was created")));
     cluster.kill(1);
     follower.wait().unwrap();
 }

@@ -14,14 +14,14 @@ pub fn wait_for_history(cluster: &Cluster, node: usize, texts: &[&str]) {
 
 #[test]
 fn the_history_outlives_the_raft_log_all_processes_and_a_controller() {
-    const FIRST: &[&str] = &["the cluster was bootstrapped", "topic orders: created"];
+    const FIRST: &[&str] = &["the cluster was bootstrapped", "topic orders was created"];
     // With this setting, the Raft log keeps 20 entries.
     let mut cluster = Cluster::start(3, &["dohle.quorum.snapshot.entries=1"]);
     json(&cluster, 1, "topic create orders");
     for hours in 1..=25 {
         json(&cluster, 1, &format!("topic alter orders --config retention.ms={}", hours * 3_600_000));
     }
-    wait_for_history(&cluster, 1, &["86400000 -> 90000000"]);
+    wait_for_history(&cluster, 1, &["from 86400000 to 90000000"]);
     cluster.kill_all();
     (1..=3).for_each(|id| cluster.launch(id));
     (1..=3).for_each(|id| cluster.wait_ready(id));
@@ -55,7 +55,7 @@ fn a_shortened_older_segment_is_reported_as_a_failure_or_a_gap() {
     let directory = cluster.data_directory(1).join("history");
     json(&cluster, 1, "topic create orders");
     json(&cluster, 1, "topic create doomed");
-    wait_for_history(&cluster, 1, &["topic doomed: created"]);
+    wait_for_history(&cluster, 1, &["topic doomed was created"]);
     let oldest = directory.join("00000000000000000001.history");
     let before_deletion = fs::read(&oldest).unwrap();
     json(&cluster, 1, "topic delete doomed --yes");
@@ -81,7 +81,7 @@ fn a_shortened_older_segment_is_reported_as_a_failure_or_a_gap() {
 fn corruption_and_early_deletions_are_logged() {
     let mut cluster = Cluster::start(1, &["dohle.metadata.history.retention.bytes=80000"]);
     json(&cluster, 1, "topic create orders");
-    wait_for_history(&cluster, 1, &["topic orders: created"]);
+    wait_for_history(&cluster, 1, &["topic orders was created"]);
     let path = cluster.data_directory(1).join("history/00000000000000000001.history");
     let mut bytes = fs::read(&path).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
@@ -91,7 +91,7 @@ fn corruption_and_early_deletions_are_logged() {
     cluster.kill_all();
     cluster.launch(1);
     cluster.wait_for_event(1, "history.corrupt_end");
-    wait_for_history(&cluster, 1, &["topic orders: created"]);
+    wait_for_history(&cluster, 1, &["topic orders was created"]);
     for value in 1_000_000..1_000_025 {
         json(&cluster, 1, &format!("topic alter orders --config retention.ms={value:04000}"));
     }

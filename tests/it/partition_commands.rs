@@ -65,6 +65,10 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
     expect(&cluster, "partition move orders-0 --replicas 1,2", 0, "moved orders-0 from 1 to 1,2");
     expect(&cluster, "topic set-replication-factor orders 3", 0, "has replication factor 3");
     assert_eq!(first_partition(&cluster, "orders")["isr"], json!([1, 2, 3]));
+    let (_, events) = dohle(&cluster, 1, "events --topic orders");
+    let starts = events.matches("a reassignment began with 1 partition").count();
+    assert!(starts > 0 && starts == events.matches("the reassignment ended after").count(), "{events}");
+    assert!(!events.contains("ISR"), "the steps of the moves should not be listed: {events}");
 
     expect(&cluster, "partition move orders-0 --replicas 2,1,3", 0, "moved orders-0");
     json(&cluster, 1, "status --wait");
@@ -125,4 +129,6 @@ fn the_clusters_rate_limits_a_rebuild_and_an_unclean_election_names_its_loss() {
     expect(&cluster, "partition elect ledger-0 --unclean", 5, "ledger-0 loses ");
     assert_eq!(first_partition(&cluster, "ledger")["leader"], Value::Null);
     expect(&cluster, "partition elect --all --unclean --yes", 0, "elected node 2 as the leader of ledger-0");
+    expect(&cluster, "events --topic ledger", 0, "an unclean election, which may have lost committed records, made");
+    assert!(!dohle(&cluster, 1, "events --topic orders").1.contains("unclean"));
 }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::admin::changes::is_unclean_election;
 use crate::admin::history::replay::Change;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, PartitionIndex, TopicId};
@@ -9,7 +10,7 @@ use crate::config::{ValueType, table};
 use crate::grpc::admin::ChangeOrigin;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{BootKind, Node, NodeState};
-use crate::metadata::partitions::{LeaderRecovery, Partition};
+use crate::metadata::partitions::Partition;
 use crate::metadata::{Image, MetadataRecord};
 
 /// The changes of one value, such as the restarts of a node, that an explanation lists. More would bury its findings.
@@ -166,12 +167,6 @@ fn classify(watch: &Watch, change: &Change) -> (Cause, bool) {
     };
     let cause = cause_in_records(watch, change).unwrap_or_else(|| cause_in_partition(watch, change, old, new));
     (cause, is_unclean_election(old, new))
-}
-
-fn is_unclean_election(old: &Partition, new: &Partition) -> bool {
-    // A safe election that compared logs also sets `unclean_epoch`, but only an unclean one starts a leader recovery.
-    let is_elected = new.state.leader.is_some() && new.state.unclean_epoch != old.state.unclean_epoch;
-    is_elected && new.state.recovery == LeaderRecovery::Recovering
 }
 
 fn cause_in_records(watch: &Watch, change: &Change) -> Option<Cause> {

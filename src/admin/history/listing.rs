@@ -4,7 +4,8 @@
 //! the changes themselves, a large entry is split over several messages.
 //!
 //! A broker that restarts rejoins its ISRs in many small commands. On request, such consecutive ISR expansions are
-//! merged into one entry, so that they do not bury the other entries.
+//! merged into one entry, so that they do not bury the other entries. So are the steps of a reassignment
+//! (`moves.rs`).
 
 use std::time::Duration;
 
@@ -12,12 +13,14 @@ use prost::Message;
 use tokio::sync::mpsc;
 use tonic::Status;
 
+use super::moves::{MoveSteps, MoveTracker};
 use super::replay::Change;
 use super::summary::Summary;
 use super::view::View;
 use crate::admin::{changes, convert};
 use crate::grpc::admin::event::Kind;
 use crate::grpc::admin::{Event, MetadataLogEntry, MetadataLogReply};
+use crate::grpc::sentences::describe;
 use crate::metadata::{Delta, Image, MetadataRecord};
 
 /// A message of a history listing ends at this size. One broker failure may change 100,000 partitions.
@@ -32,10 +35,11 @@ pub(super) struct Listing {
     pub sender: mpsc::Sender<Result<MetadataLogReply, Status>>,
     /// Whether each entry includes its changes, and not only their summary. The request calls this `expand`.
     pub includes_changes: bool,
-    /// Whether consecutive ISR expansions become one entry. This has no effect with `includes_changes`.
+    /// Whether ISR expansions and the steps of reassignments are merged. This has no effect with `includes_changes`.
     pub merges_expansions: bool,
     /// The entry and the summary of the ISR expansions that are held back, because more may follow.
     pub pending_expansions: Option<(MetadataLogEntry, Summary)>,
+    pub moves: MoveTracker,
 }
 
 impl Listing {
@@ -51,7 +55,10 @@ impl Listing {
         let delta = Delta::of(records);
         let secrets = || changes::replaced_secrets(before, after, records);
         let is_registration = records.iter().any(|record| matches!(record, MetadataRecord::NodeRegistered { .. }));
-        self.add(entry, is_registration, || changes::between(before, after, &delta).chain(secrets())).await
+        let all = || changes::between(before, after, &delta).chain(secrets());
+        self.add(entry, is_registration, before, after, all).await?;
+        self.observe_moves(index.0, time.0, after);
+        Ok(())
     }
 
     /// Adds an entry for the difference between two images. It has no origin, because it may span several commands.
@@ -78,7 +85,15 @@ impl Listing {
         // `changes::between` looks for purged topics only if `cluster` is set. `Delta::between` does not notice a
         // purge, so the flag is always set here.
         let delta = Delta { cluster: true, ..Delta::between(old, new) };
-        self.add(entry, false, || changes::between(old, new, &delta).filter(is_certain)).await
+        self.add(entry, false, old, new, || changes::between(old, new, &delta).filter(is_certain)).await?;
+        self.observe_moves(new.applied().0, time, new);
+        Ok(())
+    }
+
+    fn observe_moves(&mut self, index: u64, time_ms: i64, image: &Image) {
+        let view = &self.view;
+        let current = view.current();
+        self.moves.observe(index, time_ms, image, &|topic, partition| view.shows(&current, topic, partition));
     }
 
     /// Completes and sends `entry`, unless the caller sees none of its changes.
@@ -89,25 +104,35 @@ impl Listing {
         &mut self,
         mut entry: MetadataLogEntry,
         is_registration: bool,
+        old: &Image,
+        new: &Image,
         changes: impl Fn() -> I,
     ) -> Result<(), Status> {
         // A change to a node is mentioned even if the request does not select it, because it explains the others.
         let mut summary = Summary::default();
         let mut current = self.view.current();
         summary.is_registration = is_registration;
+        let merges = self.merges_expansions && !self.includes_changes;
+        let mut steps = MoveSteps::default();
         for kind in changes().filter_map(|kind| self.view.authorize(&current, kind)) {
+            if merges && steps.take(&kind, old, new, &|topic, partition| self.view.shows(&current, topic, partition)) {
+                continue;
+            }
             if self.view.selects(&kind) {
                 summary.add(&kind);
             } else if matches!(kind, Kind::NodeChanged(_)) {
                 summary.add_cause(&kind);
             }
         }
+
+        entry.last_index = entry.index;
+        if steps.count > 0 {
+            self.add_move_steps(&entry, &steps, new).await?;
+        }
         if summary.count == 0 {
             return Ok(());
         }
-
-        entry.last_index = entry.index;
-        if self.merges_expansions && !self.includes_changes && summary.is_only_expansions() {
+        if merges && summary.is_only_expansions() {
             return self.hold_back_expansions(entry, summary).await;
         }
 
@@ -131,11 +156,32 @@ impl Listing {
             sequence += 1;
             let timestamp_ms = entry.timestamp_ms;
             let applied_index = entry.index;
-            let event = Event { sequence, timestamp_ms, applied_index, kind: Some(kind) };
+            let event = Event { sequence, timestamp_ms, applied_index, sentence: describe(&kind), kind: Some(kind) };
             bytes += event.encoded_len();
             entry.changes.push(event);
         }
         self.send(MetadataLogReply { entry: Some(entry), ..Default::default() }).await
+    }
+
+    /// Adds the steps of `entry` to the current reassignment, and sends an entry if they start one.
+    async fn add_move_steps(
+        &mut self,
+        entry: &MetadataLogEntry,
+        steps: &MoveSteps,
+        image: &Image,
+    ) -> Result<(), Status> {
+        if self.moves.has_ended_before(entry.timestamp_ms) {
+            self.flush().await?;
+        }
+        let view = &self.view;
+        let current = view.current();
+        let start =
+            self.moves.add_steps(entry, steps, image, &|topic, partition| view.shows(&current, topic, partition));
+        if start.is_some() {
+            self.flush().await?;
+            self.send(MetadataLogReply { entry: start, ..Default::default() }).await?;
+        }
+        Ok(())
     }
 
     /// Merges ISR expansions into the pending ones. If those are too old, sends them and holds back these instead.
@@ -154,10 +200,20 @@ impl Listing {
         Ok(())
     }
 
-    /// Sends the pending ISR expansions, if there are any.
+    /// Returns whether `flush` has something to send.
+    pub fn has_pending(&self) -> bool {
+        self.pending_expansions.is_some() || self.moves.is_idle()
+    }
+
+    /// Sends the pending ISR expansions, and the end of a reassignment whose moves have all ended.
     pub async fn flush(&mut self) -> Result<(), Status> {
-        let Some((entry, summary)) = self.pending_expansions.take() else { return Ok(()) };
-        let entry = MetadataLogEntry { summary: summary.render(""), change_count: summary.count, ..entry };
-        self.send(MetadataLogReply { entry: Some(entry), ..Default::default() }).await
+        if let Some((entry, summary)) = self.pending_expansions.take() {
+            let entry = MetadataLogEntry { summary: summary.render(""), change_count: summary.count, ..entry };
+            self.send(MetadataLogReply { entry: Some(entry), ..Default::default() }).await?;
+        }
+        if let Some(end) = self.moves.take_end() {
+            self.send(MetadataLogReply { entry: Some(end), ..Default::default() }).await?;
+        }
+        Ok(())
     }
 }

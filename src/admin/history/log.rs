@@ -22,8 +22,8 @@ use crate::grpc::limits::MAX_LOG_FOLLOW_DELAY;
 use crate::metadata::Image;
 use crate::server::http_auth::Limiter;
 
-/// How long a follower holds back an ISR expansion in order to merge it with further ones. It is short, because the
-/// caller is watching.
+/// How long a follower holds back an ISR expansion or the end of a reassignment, in case more follows. It is short,
+/// because the caller is watching.
 const EXPANSION_MERGE_DELAY: Duration = Duration::from_secs(1);
 
 /// A follower's pause after it has lost the history. It is short, because another controller usually has the history.
@@ -158,8 +158,7 @@ impl LogQuery {
             let now = Instant::now();
             let delay = if expects_history { max_delay } else { Duration::ZERO };
             compare_at = (local.applied() > self.position).then(|| compare_at.unwrap_or(now + delay));
-            flush_at =
-                self.listing.pending_expansions.is_some().then(|| flush_at.unwrap_or(now + EXPANSION_MERGE_DELAY));
+            flush_at = self.listing.has_pending().then(|| flush_at.unwrap_or(now + EXPANSION_MERGE_DELAY));
             tokio::select! {
                 biased;
                 item = items.next() => match item {

@@ -5,6 +5,7 @@ pub(super) mod replay;
 
 mod listing;
 mod log;
+mod moves;
 mod past;
 mod summary;
 mod view;

@@ -9,6 +9,7 @@ use tonic::Status;
 
 use super::listing::Listing;
 use super::log::{LogQuery, range};
+use super::moves::MoveTracker;
 use super::past::image_at;
 use super::replay::{History, Reader};
 use super::view::View;
@@ -101,6 +102,7 @@ impl HistoryQueries {
             includes_changes: request.expand,
             merges_expansions: request.merge_isr_expansions,
             pending_expansions: None,
+            moves: MoveTracker::default(),
         };
         let clock = Arc::clone(&state.world.clock);
         let position = base.applied();
@@ -142,8 +144,14 @@ impl HistoryQueries {
             let from = from.map(|from| from.max(start));
             let old = image_at(&reader, from).await?;
             let new = image_at(&reader, to).await?;
-            let mut listing =
-                Listing { view, sender, includes_changes: true, merges_expansions: false, pending_expansions: None };
+            let mut listing = Listing {
+                view,
+                sender,
+                includes_changes: true,
+                merges_expansions: false,
+                pending_expansions: None,
+                moves: MoveTracker::default(),
+            };
             listing.send(MetadataLogReply { range: Some(range(&reader)), ..Default::default() }).await?;
             listing.add_difference(&old, &new, to.unwrap_or(now).0, true).await
         };

@@ -11,6 +11,8 @@ use crate::metadata::Image;
 use crate::metadata::acls::Operation::{Describe, DescribeConfigs};
 use crate::metadata::acls::ResourceType;
 use crate::metadata::configs::is_delegation_key;
+use crate::metadata::partitions::Partition;
+use crate::metadata::topics::Topic;
 use crate::server::http_auth::Caller;
 
 /// A caller, with the filters of its request.
@@ -59,6 +61,13 @@ impl View {
     pub fn selects(&self, kind: &Kind) -> bool {
         self.topic.as_deref().is_none_or(|name| topic_of(kind) == Some(name))
             && self.node.is_none_or(|node| involves(kind, node))
+    }
+
+    /// Returns whether the caller may see a partition, and it matches the request's topic and node.
+    pub fn shows(&self, current: &Image, topic: &Topic, partition: &Partition) -> bool {
+        self.topic.as_deref().is_none_or(|name| name == &*topic.name)
+            && self.node.is_none_or(|node| partition.position(NodeId(node)).is_some())
+            && self.caller.may(current, Describe, ResourceType::Topic, &topic.name)
     }
 }
 

@@ -255,7 +255,7 @@ describe('a secure cluster', () => {
     for (const name of ['Cluster', 'History']) {
       await follow(name);
       await heading(name).waitFor();
-      await see('Topic articles: created');
+      await see('Topic articles was created');
       await eventuallyEqual(readLeaders, [2]);
       await assertHidden();
     }
@@ -279,7 +279,8 @@ describe('a secure cluster', () => {
     await openAs('admin', 'topics/payroll');
     await see('salary');
     await follow('History');
-    await see('Topic payroll: grown');
+    await page.getByText('Topic payroll grew to 4 partitions').first().click();
+    await page.locator('details[open] pre', { hasText: 'Topic payroll grew to 4 partitions' }).waitFor();
     await follow('Access');
     await eventuallyEqual(() => readTable('Users', 'Name'), [['admin'], ['alice']]);
     const readAcls = async () => (await readTable('ACLs', 'Principal', 'Effect', 'Operation', 'Resource'))

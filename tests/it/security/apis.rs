@@ -271,10 +271,11 @@ fn changes_appear_as_events_and_survive_a_crash() {
     assert_eq!(create_acls(&mut wire, vec![allow(Operation::Read, ResourceType::Group, "a\nb")]), [OK]);
     assert_eq!(alter_users(&mut wire, &[], vec![upsertion("ada", 1, 4096)]), [OK]);
     assert_eq!(alter_quotas(&mut wire, vec![byte_rate("user=ada,client-id", 7.0)]), [OK]);
-    let quota_event = "quota user=ada,client-id=<default>: producer_byte_rate set";
+    let quota_event = "the quota producer_byte_rate of user=ada,client-id=<default> was set to 7";
     let events = poll_until("the events appear", || dohle(&cluster, 1, "events").1, |it| it.contains(quota_event));
-    assert!(events.contains(r"acl created: allow User:ANONYMOUS from * to read literal group a\nb"), "{events}");
-    assert!(events.contains("user ada: created, mechanisms SCRAM-SHA-256"), "{events}");
+    let acl_event = r"an ACL to allow User:ANONYMOUS the read operation on group a\nb was created";
+    assert!(events.contains(acl_event), "{events}");
+    assert!(events.contains("user ada was created, and can log in with SCRAM-SHA-256"), "{events}");
 
     cluster.kill(1);
     cluster.restart(1);

@@ -153,7 +153,7 @@ function Changes({ entry: { index, lastIndex }, topic, node }) {
       const request = { topic, nodeId: node, firstIndex: index, lastIndex, expand: true };
       const result = { lines: [], omitted: 0 };
       for await (const { entry } of await open('Metadata/Log', request, { signal })) {
-        result.lines.push(...(entry?.changes.map(describeChange) ?? []));
+        result.lines.push(...(entry?.changes.map((change) => capitalize(change.sentence)) ?? []));
         result.omitted += result.lines.splice(MAX_CHANGES).length;
       }
       return result;
@@ -165,26 +165,4 @@ function Changes({ entry: { index, lastIndex }, topic, node }) {
       ${({ lines, omitted }) => html`
         <pre tabindex="0">${lines.join('\n')}${omitted > 0 && `\n… and ${pluralize(omitted, 'other change')}`}</pre>`}
     <//>`;
-}
-
-/** Describes a change by its fields, such as "leader orders-3: 1 → 2, leader epoch 5". */
-function describeChange(event) {
-  const kind = Object.keys(event).find((name) => name.endsWith('Changed')) ?? 'unknown';
-  const { topic, partition, nodeId, group, key, name, before, after, acl, ...rest } = event[kind] ?? {};
-  const toWords = (name) => name.replace(/[A-Z]/g, ' $&').toLowerCase();
-  const format = (value) => (Array.isArray(value) ? `[${value}]` : String(value ?? 'none'));
-  const node = nodeId !== undefined && (kind === 'nodeChanged' ? String(nodeId) : `node ${nodeId}`);
-  const subject = [
-    toWords(kind.replace('Changed', '')),
-    [topic, partition].filter((it) => it !== undefined).join('-'),
-    node,
-    group,
-    key,
-    name,
-  ];
-  const details = Object.entries({ ...acl, ...rest })
-    .filter(([, value]) => value !== false && String(value) !== '')
-    .map(([name, value]) => (value === true ? toWords(name) : `${toWords(name)} ${format(value)}`));
-  const transition = (before ?? after) !== undefined ? [`${format(before)} → ${format(after)}`] : [];
-  return `${subject.filter(Boolean).join(' ')}: ${[...transition, ...details].join(', ')}`;
 }

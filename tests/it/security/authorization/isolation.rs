@@ -256,10 +256,11 @@ fn clear_counters(method: &str, reply: &mut Bytes) {
 /// Clears the times of a history entry, and its indexes, which `finalized_features_epoch` reveals as well.
 fn clear_log_entry(entry: &mut dohle::grpc::admin::MetadataLogEntry) {
     (entry.index, entry.last_index, entry.timestamp_ms) = (0, 0, 0);
-    let time = regex::Regex::new("restorable until [0-9:TZ-]+").unwrap();
+    let time = regex::Regex::new("restored until [0-9: -]+").unwrap();
     entry.summary = time.replace_all(&entry.summary, "restorable").into_owned();
     for event in &mut entry.changes {
         (event.applied_index, event.timestamp_ms) = (0, 0);
+        event.sentence = time.replace_all(&event.sentence, "restorable").into_owned();
         if let Some(dohle::grpc::admin::event::Kind::TopicChanged(change)) = &mut event.kind {
             change.restorable_until_ms = change.restorable_until_ms.map(|_| 0);
         }
