@@ -8,7 +8,7 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 use crate::base::error::format_hint;
 use crate::cli_core::arguments::{format_usage_error, unknown_flag};
 
-/// What users of other tools type, and the command that does that here.
+/// The words that users of other tools type, each with the equivalent command.
 const REPLACEMENTS: &[(&str, &str)] = &[
     ("dohle version", "dohle --version"),
     ("dohle start", "dohle server"),

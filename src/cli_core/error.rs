@@ -11,7 +11,7 @@ use crate::client::ClientError;
 pub(crate) struct CliError {
     pub(crate) exit: Exit,
     pub(crate) message: String,
-    /// What the user can do next. It is empty if nothing would help more than the message does.
+    /// The next steps for the user. The list is empty if nothing would help more than the message does.
     pub(crate) hints: Vec<String>,
 }
 

@@ -32,7 +32,7 @@ const SIZE_UNITS: [(&str, i64); 9] = [
     ("TiB", 1 << 40),
 ];
 
-/// What a plain number counts.
+/// The kind of amount that a plain number counts.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Quantity {
     /// A time in units of `unit_ms` milliseconds, which are called `unit_name`.

@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_says_until_when_it_can_be_undone() {
+    fn a_deletion_shows_until_when_it_can_be_undone() {
         let deleted = TopicChanged {
             topic: "orders".into(),
             topic_id: "ID".into(),

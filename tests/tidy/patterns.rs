@@ -132,7 +132,7 @@ fn check_error_types(source: &Source<'_>, report: &mut Report) {
     }
 }
 
-/// Reports text that sends the user to `--help`, which says nothing about the failure at hand.
+/// Reports text that sends the user to `--help`, which explains nothing about the failure at hand.
 fn check_help_pointers(source: &Source<'_>, rules: &Rules, report: &mut Report) {
     if !source.path.starts_with("src/") || rules.is_exempt(source.path, "--help") {
         return;
