@@ -45,6 +45,7 @@ use super::findings::{self, ClusterState, Surveyor};
 use super::group_lag::{GroupLag, run_on};
 use super::handle::{JoinedNode, NodeHandle, NodeServices};
 use crate::base::World;
+use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::executor::{Executor, Worker};
 use crate::base::ledger::Usage;
@@ -77,6 +78,8 @@ struct MetricSources {
     disk: Arc<dyn Disk>,
     executor: Arc<dyn Executor>,
     worker: Arc<dyn Worker>,
+    /// When the admin port opened, which is one of the first things that the process does.
+    started_at: WallMillis,
     /// Allows one scrape at a time, because each scrape lists all groups and partitions. A waiting scrape is cancelled
     /// if its client disconnects.
     scrapes: Arc<Mutex<ScrapeState>>,
@@ -106,7 +109,9 @@ pub(super) fn routes(
     let worker = world.executor.background_worker("metrics");
     let disk = Arc::clone(&world.disk);
     let executor = Arc::clone(&world.executor);
-    let sources = MetricSources { node, changes, surveyor, gate, disk, executor, worker, scrapes: Arc::default() };
+    let started_at = world.clock.now();
+    let sources =
+        MetricSources { node, changes, surveyor, gate, disk, executor, worker, started_at, scrapes: Arc::default() };
     Router::new().route("/metrics", get(scrape)).with_state(sources)
 }
 
@@ -149,6 +154,7 @@ fn gather(
 ) -> String {
     let mut out = Exposition::default();
     write_process(&*sources.disk, &mut out);
+    out.gauge("process_start_time_seconds", "Unix time at which the node started.").value(sources.started_at.0 / 1000);
     sources.gate.write_metrics(&mut out);
     if let Some(mut surveyed) = surveyed {
         findings::write_metric(&sources.surveyor.diagnose(&mut surveyed), &mut out);

@@ -17,6 +17,13 @@ use tokio::time::Instant;
 use super::file_cache::FileCache;
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, KeptFile, OpenMode, is_out_of_resources};
 
+/// The upper bounds of the buckets in which syncs are counted. They range from a fast SSD to a disk that is stalling.
+pub const SYNC_BOUNDS_SECONDS: [f64; 15] =
+    [0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
+
+/// One further bucket counts the syncs above the last bound.
+const SYNC_BUCKETS: usize = SYNC_BOUNDS_SECONDS.len() + 1;
+
 /// A [`Disk`] that measures every call to another disk, including the calls on the files that it opens.
 pub struct DiskGate {
     disk: Arc<dyn Disk>,
@@ -31,6 +38,8 @@ pub struct DiskStats {
     pub writes: CallStats,
     pub syncs: CallStats,
     pub others: CallStats,
+    /// The number of syncs in each bucket of `SYNC_BOUNDS_SECONDS`.
+    pub sync_counts: [u64; SYNC_BUCKETS],
     /// The number of files that are open now, whether in the cache or in use by a task.
     pub open_files: usize,
 }
@@ -63,6 +72,7 @@ struct Meter {
     writes: CallCounters,
     syncs: CallCounters,
     others: CallCounters,
+    sync_counts: [AtomicU64; SYNC_BUCKETS],
     open_files: AtomicUsize,
 }
 
@@ -110,6 +120,7 @@ impl DiskGate {
             writes: self.meter.writes.stats(),
             syncs: self.meter.syncs.stats(),
             others: self.meter.others.stats(),
+            sync_counts: self.meter.sync_counts.each_ref().map(|count| count.load(Relaxed)),
             open_files: self.meter.open_files.load(Relaxed),
         }
     }
@@ -151,6 +162,16 @@ impl Meter {
         let started_at = Instant::now();
         let result = self.count(counters, call);
         counters.nanos.fetch_add(started_at.elapsed().as_nanos() as u64, Relaxed);
+        result
+    }
+
+    /// Like [`Self::measure`], but also keeps a histogram, because a mean hides the rare slow syncs.
+    fn measure_sync(&self, call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let started_at = Instant::now();
+        let result = self.measure(&self.syncs, call);
+        let seconds = started_at.elapsed().as_secs_f64();
+        let bucket = SYNC_BOUNDS_SECONDS.partition_point(|bound| *bound < seconds);
+        self.sync_counts[bucket].fetch_add(1, Relaxed);
         result
     }
 
@@ -225,7 +246,7 @@ impl Disk for DiskGate {
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.meter.measure(&self.meter.syncs, || self.disk.sync_dir(dir))
+        self.meter.measure_sync(|| self.disk.sync_dir(dir))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
@@ -260,7 +281,7 @@ impl File for GatedFile {
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.meter.measure(&self.meter.syncs, || self.file.sync_data())
+        self.meter.measure_sync(|| self.file.sync_data())
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
@@ -332,6 +353,7 @@ mod tests {
         assert_eq!(counts, [(1, 0), (1, 0), (1, 1), (3, 0)]);
         assert_eq!(stats.reads.time, Duration::ZERO, "a read from the page cache should not be timed");
         assert!(stats.writes.time > Duration::ZERO);
+        assert_eq!(stats.sync_counts.iter().sum::<u64>(), 1);
         assert_eq!(stats.open_files, 1);
         drop(file);
         assert_eq!(gate.stats().open_files, 0);

@@ -72,7 +72,7 @@ mod txn_index;
 pub use txn_index::{AbortedSearch, TxnIndexCount};
 
 mod gate;
-pub use gate::{CallStats, DiskCall, DiskGate, DiskStats};
+pub use gate::{CallStats, DiskCall, DiskGate, DiskStats, SYNC_BOUNDS_SECONDS};
 
 mod damage;
 mod file_cache;

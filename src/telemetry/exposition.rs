@@ -14,6 +14,12 @@ pub(crate) struct Family<'a> {
     name: &'static str,
 }
 
+/// A family of histograms that share their bounds.
+pub(crate) struct Histogram<'a> {
+    family: Family<'a>,
+    bounds: &'a [f64],
+}
+
 /// The label names and values of a sample.
 pub(crate) type Labels<'a> = &'a [(&'a str, &'a dyn Display)];
 
@@ -26,6 +32,12 @@ impl Exposition {
     /// Starts a gauge.
     pub(crate) fn gauge(&mut self, name: &'static str, help: &str) -> Family<'_> {
         self.family(name, "gauge", help)
+    }
+
+    /// Starts a histogram of durations, whose buckets have these ascending upper bounds. Its name ends in
+    /// `_duration_seconds`.
+    pub(crate) fn histogram<'a>(&'a mut self, name: &'static str, help: &str, bounds: &'a [f64]) -> Histogram<'a> {
+        Histogram { family: self.family(name, "histogram", help), bounds }
     }
 
     pub(crate) fn into_text(self) -> String {
@@ -45,13 +57,35 @@ impl Family<'_> {
     }
 
     pub fn sample(&mut self, labels: Labels<'_>, value: impl Display) {
+        self.write_line("", labels, value);
+    }
+
+    fn write_line(&mut self, suffix: &str, labels: Labels<'_>, value: impl Display) {
         self.text.push_str(self.name);
+        self.text.push_str(suffix);
         for (index, (name, label)) in labels.iter().enumerate() {
             let before = if index == 0 { '{' } else { ',' };
             write!(self.text, "{before}{name}=\"{}\"", escape(label)).expect("writing to a String cannot fail");
         }
         let after = if labels.is_empty() { "" } else { "}" };
         writeln!(self.text, "{after} {value}").expect("writing to a String cannot fail");
+    }
+}
+
+impl Histogram<'_> {
+    /// Writes one histogram. `counts` has the observations in each bucket, and then those above the last bound.
+    pub fn sample(&mut self, labels: Labels<'_>, counts: &[u64], sum: f64) {
+        // In Prometheus, each bucket includes all lower ones.
+        let mut total: u64 = 0;
+        for (index, count) in counts.iter().enumerate() {
+            total += count;
+            let bound = self.bounds.get(index).map_or_else(|| "+Inf".to_owned(), f64::to_string);
+            let mut bucket_labels: Vec<(&str, &dyn Display)> = labels.to_vec();
+            bucket_labels.push(("le", &bound));
+            self.family.write_line("_bucket", &bucket_labels, total);
+        }
+        self.family.write_line("_sum", labels, sum);
+        self.family.write_line("_count", labels, total);
     }
 }
 
@@ -62,6 +96,22 @@ fn escape(label: &dyn Display) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_buckets_of_a_histogram_are_cumulative() {
+        let mut exposition = Exposition::default();
+        exposition.histogram("t", "Time.", &[0.5, 1.0]).sample(&[("dir", &"a")], &[2, 0, 1], 3.25);
+        let expected = [
+            "# HELP t Time.",
+            "# TYPE t histogram",
+            r#"t_bucket{dir="a",le="0.5"} 2"#,
+            r#"t_bucket{dir="a",le="1"} 2"#,
+            r#"t_bucket{dir="a",le="+Inf"} 3"#,
+            r#"t_sum{dir="a"} 3.25"#,
+            r#"t_count{dir="a"} 3"#,
+        ];
+        assert_eq!(exposition.into_text().lines().collect::<Vec<_>>(), expected);
+    }
 
     #[test]
     fn samples_follow_their_header_and_labels_are_escaped() {

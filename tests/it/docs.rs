@@ -102,7 +102,13 @@ fn the_metrics_reference_is_current() {
     metrics.sort_by(|a, b| a.name.cmp(&b.name));
     let mut page = format!("{METRICS_INTRO}\n{}", table_header(&["Metric", "Type", "Labels", "Description"]));
     for Metric { name, help, labels } in &metrics {
-        let kind = if name.ends_with("_total") { "counter" } else { "gauge" };
+        let kind = if name.ends_with("_total") {
+            "counter"
+        } else if name.ends_with("_duration_seconds") {
+            "histogram"
+        } else {
+            "gauge"
+        };
         page += &table_row(&[&code(name), kind, &code_list(labels), help]);
     }
     check_page("metrics.md", "Metrics reference", &page);
@@ -327,7 +333,7 @@ fn scan_metrics(source: &str) -> Vec<Metric> {
     }
 
     // A metric whose description is in a variable would otherwise be left out of the reference without notice.
-    let written = Regex::new(r#"\.(?:counter|gauge)\([ \n]*"((?:kafka|dohle|process)_[a-z0-9_]+)""#).unwrap();
+    let written = Regex::new(r#"\.(?:counter|gauge|histogram)\([ \n]*"((?:kafka|dohle|process)_[a-z0-9_]+)""#).unwrap();
     for found in written.captures_iter(source) {
         let name = &found[1];
         assert!(metrics.iter().any(|metric| metric.name == name), "the description of {name} must follow its name");

@@ -7,6 +7,7 @@ use crate::broker::Broker;
 use crate::config::key;
 use crate::controller::liveness::FenceReason;
 use crate::controller::max_metadata_bytes;
+use crate::log::SYNC_BOUNDS_SECONDS;
 use crate::metadata::Image;
 use crate::metadata::nodes::{Node, NodeState};
 use crate::metadata::partitions::Partition;
@@ -59,6 +60,22 @@ fn write_disks(broker: &Broker, out: &mut Exposition) {
     let mut open_files = out.gauge("dohle_log_dir_open_files", "Files that are open in a log directory.");
     for disk in &disks {
         open_files.sample(&[("dir", &disk.path.display())], disk.stats.open_files);
+    }
+
+    let measured: Vec<_> = disks.iter().filter_map(|disk| Some((disk.path.display(), disk.space?))).collect();
+    let mut free = out.gauge("dohle_log_dir_free_bytes", "Free space on a log directory's disk, unless it has failed.");
+    for (dir, space) in &measured {
+        free.sample(&[("dir", dir)], space.free);
+    }
+    let mut size = out.gauge("dohle_log_dir_size_bytes", "Size of a log directory's disk, unless it has failed.");
+    for (dir, space) in &measured {
+        size.sample(&[("dir", dir)], space.total);
+    }
+
+    let mut syncs =
+        out.histogram("dohle_log_dir_sync_duration_seconds", "Time of each sync to disk.", &SYNC_BOUNDS_SECONDS);
+    for disk in &disks {
+        syncs.sample(&[("dir", &disk.path.display())], &disk.stats.sync_counts, disk.stats.syncs.time.as_secs_f64());
     }
 
     let mut rows = Vec::new();

@@ -111,6 +111,9 @@ pub(crate) struct DiskStatus {
     pub path: Arc<Path>,
     pub is_stalled: bool,
     pub stats: DiskStats,
+    pub is_failed: bool,
+    /// The space as last measured, or `None` if the directory has failed or its space is unknown.
+    pub space: Option<DiskSpace>,
 }
 
 impl LogDirs {
@@ -632,6 +635,8 @@ impl LogDirs {
             path: Arc::clone(&dir.path),
             is_stalled: self.is_stalled(disk),
             stats: dir.gate.stats(),
+            is_failed: !dir.is_usable(),
+            space: dir.space(),
         };
         self.dirs.iter().enumerate().map(status).collect()
     }

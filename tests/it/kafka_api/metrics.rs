@@ -68,6 +68,17 @@ fn metrics_report_client_traffic_and_latency() {
     assert!(value("process_open_fds").is_some_and(|open| open > 5.0));
     assert!(value("process_resident_memory_bytes").is_some_and(|bytes| bytes > 1e6));
     assert!(value("process_cpu_seconds_total").is_some());
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs_f64();
+    assert!(value("process_start_time_seconds").is_some_and(|start| (now - 600.0..=now).contains(&start)));
+
+    let text = http_text(cluster.admin(1), "/metrics").unwrap().1;
+    let of_disk = |name: &str| -> f64 {
+        let line = text.lines().find(|line| line.starts_with(&format!("dohle_log_dir_{name}{{dir="))).unwrap();
+        line.rsplit(' ').next().unwrap().parse().unwrap()
+    };
+    assert!(of_disk("free_bytes") > 0.0 && of_disk("free_bytes") < of_disk("size_bytes"));
+    assert!(of_disk("sync_duration_seconds_count") > 0.0 && of_disk("sync_duration_seconds_sum") > 0.0);
+
     let idle = value("kafka_network_socketserver_networkprocessoravgidle_percent").unwrap();
     assert!((0.0..1.0).contains(&idle), "the scrapes should have kept the reactors busy for a while, but got {idle}");
     create(&mut wire, vec![topic("another", 1, 1)], false);
