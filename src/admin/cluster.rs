@@ -53,12 +53,12 @@ impl ClusterService {
     }
 
     /// Collects the traffic counters of all brokers (`peer_services/client_traffic.rs`).
-    async fn cluster_traffic(&self, caller: &Caller) -> Result<ClusterTraffic, Status> {
+    async fn cluster_traffic(&self, caller: &Caller, include_history: bool) -> Result<ClusterTraffic, Status> {
         let state = self.node.state()?;
         let image = self.node.image()?;
         let _permit = self.traffic_readers.try_acquire(&caller.principal)?;
         let brokers: Vec<&Node> = image.nodes().iter().filter(|node| node.is_broker() && !node.is_fenced()).collect();
-        let replies = join_all(brokers.iter().map(|node| fetch_traffic(state, node))).await;
+        let replies = join_all(brokers.iter().map(|node| fetch_traffic(state, node, include_history))).await;
         let missing = brokers.iter().zip(&replies).filter(|(_, reply)| reply.is_none());
         Ok(ClusterTraffic {
             missing_brokers: missing.map(|(node, _)| node.id.0).collect(),
@@ -107,7 +107,8 @@ impl Cluster for ClusterService {
         &self,
         request: Request<DescribeTrafficRequest>,
     ) -> Result<Response<ClusterTraffic>, Status> {
-        self.cluster_traffic(&Caller::of(&request)?).await.map(Response::new)
+        let include_history = request.get_ref().include_history;
+        self.cluster_traffic(&Caller::of(&request)?, include_history).await.map(Response::new)
     }
 
     async fn describe_security(&self, _: Request<DescribeSecurityRequest>) -> Result<Response<SecurityStatus>, Status> {
@@ -147,8 +148,8 @@ impl Cluster for ClusterService {
 }
 
 /// Returns the counters of a broker, or `None` if it is dead or slow.
-async fn fetch_traffic(state: &JoinedNode, broker: &Node) -> Option<BrokerTraffic> {
-    let request = BrokerTrafficRequest { cluster_id: state.services.cluster.encode() };
+async fn fetch_traffic(state: &JoinedNode, broker: &Node, include_history: bool) -> Option<BrokerTraffic> {
+    let request = BrokerTrafficRequest { cluster_id: state.services.cluster.encode(), include_history };
     let describe = |channel| async move { ClientTrafficClient::new(channel).describe(request).await };
     // The catch-up lane has a thread of its own on the broker, so the request delays neither Raft nor clients.
     let peer = Peer::new(&state.world, broker.registration.peer_address.as_str(), Lane::CatchUp);

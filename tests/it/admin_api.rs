@@ -9,11 +9,14 @@ use dohle::grpc::admin::{
     MetadataLogReply, MetadataLogRequest, ProduceRecordsRequest, RecordHeader, RecordSearch, SearchProgress,
     TopicRecord,
 };
+use tokio::runtime::Handle;
+use tokio::task::block_in_place;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
+use crate::process::poll_until;
 
 async fn connect(cluster: &Cluster, node: usize) -> Channel {
     Endpoint::from_shared(format!("http://{}", cluster.admin(node))).unwrap().connect().await.unwrap()
@@ -82,18 +85,33 @@ async fn traffic_is_collected_from_the_brokers_that_respond() {
     assert_eq!((me.principal.as_str(), me.is_locked, me.node_id), ("User:ANONYMOUS", false, 1));
     write_pets(&cluster).await;
     assert_eq!(dohle(&cluster, 1, "topic consume pets").0, Some(0));
-    let traffic = client.describe_traffic(DescribeTrafficRequest {}).await.unwrap().into_inner();
+    let traffic = client.describe_traffic(DescribeTrafficRequest::default()).await.unwrap().into_inner();
     let sum = |counter: fn(&BrokerTraffic) -> u64| traffic.brokers.iter().map(counter).sum::<u64>();
     assert_eq!((traffic.brokers.len(), sum(|it| it.records_in)), (2, 5));
     assert!(sum(|it| it.bytes_in) > 36 && sum(|it| it.bytes_out) >= sum(|it| it.bytes_in), "{traffic:?}");
     assert!(sum(|it| it.produce_latency_counts.iter().sum()) > 0, "{traffic:?}");
     assert_eq!(traffic.brokers[0].produce_latency_counts.len(), traffic.latency_bounds_seconds.len() + 1);
+    let disk = &traffic.brokers[0].disks[0];
+    assert!(!disk.is_failed && disk.free_bytes > 0 && disk.free_bytes < disk.total_bytes, "{disk:?}");
+
+    // The brokers take a sample every ten seconds, whether or not anybody asks.
+    let mut describe = |include_history| {
+        let reply = client.describe_traffic(DescribeTrafficRequest { include_history });
+        block_in_place(|| Handle::current().block_on(reply)).unwrap().into_inner().brokers
+    };
+    let read_samples = || describe(true).into_iter().flat_map(|broker| broker.history).collect::<Vec<_>>();
+    let samples = poll_until("the samples include all records", read_samples, |samples| {
+        samples.iter().map(|sample| sample.records_in).sum::<u64>() == 5
+    });
+    assert!(samples.iter().all(|sample| sample.duration_ms >= 9_000), "{samples:?}");
+    assert!(samples.iter().any(|sample| !sample.produce_latency_counts.is_empty()), "{samples:?}");
+    assert!(describe(false).iter().all(|broker| broker.history.is_empty()));
 
     // Two nodes are too few to confirm a silence, so the frozen broker stays unfenced until its session expires.
     let frozen = 3 - cluster.active_controller();
     let mut client = ClusterClient::new(connect(&cluster, 3 - frozen).await);
     cluster.freeze(frozen);
-    let traffic = client.describe_traffic(DescribeTrafficRequest {}).await;
+    let traffic = client.describe_traffic(DescribeTrafficRequest::default()).await;
     cluster.kill(frozen);
     let traffic = traffic.unwrap().into_inner();
     assert_eq!((traffic.brokers.len(), traffic.missing_brokers), (1, vec![frozen as i32]));

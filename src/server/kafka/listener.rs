@@ -33,6 +33,7 @@ use super::peer_requests::PeerRequestHandler;
 use super::quotas::ClientQuotas;
 use super::request::context::Client;
 use super::revocation::{WatchedLogin, announce_changes, wake_on_changes};
+use super::traffic_history;
 use super::transport::connection::{ConnectionConfig, serve};
 use super::transport::connection_quotas::{
     ConnectionLimits, ConnectionQuotas, ConnectionRejection, ConnectionSlot, ListenerQuota,
@@ -72,7 +73,7 @@ pub struct KafkaPort {
     schema_registry: SchemaRegistry,
     acceptors: Vec<Task>,
     relay: Arc<RelayAcceptor>,
-    _watchers: [Task; 3],
+    _watchers: [Task; 4],
     open: watch::Sender<()>,
 }
 
@@ -144,6 +145,10 @@ impl KafkaPort {
         let relay = Arc::new(RelayAcceptor::new(&shared, reactors, turns, config, closing));
         let schema_registry = shared.schema_registry.clone();
         let peer_handler = create_peer_handler(broker, &relay, &metrics).with_schema_registry(schema_registry.clone());
+        let history = peer_handler.traffic_history().clone();
+        let background = Arc::clone(&shared.background.select(0).reactor);
+        let history_task = traffic_history::record(broker.clone(), metrics.times.clone(), history, background);
+        let history_task = world.executor.spawn("kafka.traffic_history", Box::pin(history_task));
         let limits_task = watch_limits(broker.clone(), metrics.clone(), names, reactors.len());
         let limits_task = world.executor.spawn_essential("kafka.limits", Box::pin(limits_task));
         let logins_task = world.executor.spawn_essential("kafka.logins", Box::pin(announce_changes(shared.clone())));
@@ -154,7 +159,7 @@ impl KafkaPort {
             schema_registry,
             acceptors,
             relay,
-            _watchers: [limits_task, logins_task, stage_task],
+            _watchers: [limits_task, logins_task, stage_task, history_task],
             open,
         }
     }

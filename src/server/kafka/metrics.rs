@@ -216,6 +216,11 @@ impl RequestTimes {
         sums
     }
 
+    /// Counts the completed requests of all APIs.
+    pub(super) fn count_requests(&self) -> u64 {
+        self.0.iter().map(|reactor| reactor.lock().values().map(|times| times.count).sum::<u64>()).sum()
+    }
+
     /// Counts all Produce requests so far by their total latency, in one bucket for each bound and one above the last.
     pub(crate) fn count_produce_latencies(&self, bounds_seconds: &[f64]) -> Vec<u64> {
         let mut all = Latencies::default();

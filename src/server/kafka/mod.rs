@@ -39,6 +39,7 @@ mod request;
 mod revocation;
 mod sasl;
 mod shared_bytes;
+mod traffic_history;
 mod transport;
 
 mod listener_context;
@@ -52,6 +53,7 @@ mod dispatch;
 
 pub use metrics::PortMetrics;
 pub use peer_requests::PeerRequestHandler;
+pub(crate) use traffic_history::sum_traffic;
 
 #[cfg(test)]
 mod tests {

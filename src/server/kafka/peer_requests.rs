@@ -11,6 +11,7 @@ use tonic::Status;
 
 use super::client_traffic::ClientTable;
 use super::metrics::{PortMetrics, RequestTimes};
+use super::traffic_history::TrafficHistory;
 use crate::base::executor::BoxFuture;
 use crate::base::ledger::Usage;
 use crate::base::network::Connection;
@@ -30,6 +31,7 @@ pub struct PeerRequestHandler {
     metrics: Option<PortMetrics>,
     clients: ClientTable,
     times: RequestTimes,
+    traffic_history: TrafficHistory,
     started_at: Instant,
 }
 
@@ -37,7 +39,16 @@ impl PeerRequestHandler {
     pub fn new(broker: Broker) -> Self {
         let clients = ClientTable::default();
         let times = RequestTimes::new(0);
-        Self { broker, relay: None, schema_registry: None, metrics: None, clients, times, started_at: Instant::now() }
+        Self {
+            broker,
+            relay: None,
+            schema_registry: None,
+            metrics: None,
+            clients,
+            times,
+            traffic_history: TrafficHistory::default(),
+            started_at: Instant::now(),
+        }
     }
 
     pub(crate) fn broker(&self) -> &Broker {
@@ -50,6 +61,10 @@ impl PeerRequestHandler {
 
     pub(crate) fn times(&self) -> &RequestTimes {
         &self.times
+    }
+
+    pub(crate) fn traffic_history(&self) -> &TrafficHistory {
+        &self.traffic_history
     }
 
     /// Returns what each owner uses of this broker's shared totals.

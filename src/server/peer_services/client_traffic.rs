@@ -3,22 +3,20 @@
 
 use std::time::Duration;
 
-use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
-use super::log_stats::LOG_STATS_PARTITIONS_PER_YIELD;
 use crate::base::ids::NodeId;
 use crate::base::ledger::Usage;
 use crate::broker::Broker;
 use crate::config::key;
 use crate::controller::{metadata_usage, partition_usage};
-use crate::grpc::admin::{BrokerTraffic, BusiestClients, ClientRates, ResourceUsage};
+use crate::grpc::admin::{BrokerTraffic, BusiestClients, ClientRates, DiskUsage, ResourceUsage};
 use crate::grpc::controller::client_traffic_server::{ClientTraffic, ClientTrafficServer};
 use crate::grpc::controller::{BrokerTrafficRequest, MeasureTrafficRequest};
 use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, MAX_REPORTED_CLIENTS, PRODUCE_LATENCY_BOUNDS_SECONDS};
 use crate::partition::TrafficKind;
 use crate::quorum::SetOnce;
-use crate::server::kafka::PeerRequestHandler;
+use crate::server::kafka::{PeerRequestHandler, sum_traffic};
 
 struct ClientTrafficService(SetOnce<PeerRequestHandler>);
 
@@ -51,13 +49,8 @@ impl ClientTraffic for ClientTrafficService {
         let broker = handler.broker();
         broker.cluster_identity().check_peer(&request.get_ref().cluster_id)?;
         let epoch = broker.epoch().ok_or_else(|| Status::unavailable("this broker has not registered yet"))?;
-        // Only partitions have counters, because reactors would contend for those of a whole broker.
-        let mut total = broker.traffic_of_deleted();
-        let partitions = broker.partitions();
-        for chunk in partitions.chunks(LOG_STATS_PARTITIONS_PER_YIELD) {
-            chunk.iter().for_each(|partition| total += partition.traffic.counts());
-            yield_now().await;
-        }
+        let total = sum_traffic(broker).await;
+        let history = if request.get_ref().include_history { handler.traffic_history().samples() } else { Vec::new() };
         Ok(Response::new(BrokerTraffic {
             node_id: broker.node().0,
             broker_epoch: epoch.0,
@@ -66,8 +59,20 @@ impl ClientTraffic for ClientTrafficService {
             bytes_in: total.get(TrafficKind::BytesIn),
             bytes_out: total.get(TrafficKind::BytesOut),
             produce_latency_counts: handler.times().count_produce_latencies(&PRODUCE_LATENCY_BOUNDS_SECONDS),
+            history,
+            disks: describe_disks(broker),
         }))
     }
+}
+
+fn describe_disks(broker: &Broker) -> Vec<DiskUsage> {
+    let disks = broker.disk_statuses().into_iter().map(|disk| DiskUsage {
+        path: disk.path.display().to_string(),
+        is_failed: disk.is_failed,
+        total_bytes: disk.space.map_or(0, |space| space.total),
+        free_bytes: disk.space.map_or(0, |space| space.free),
+    });
+    disks.collect()
 }
 
 /// Sorts clients by their bytes per second in both directions, and keeps the first `limit`.

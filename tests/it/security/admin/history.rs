@@ -17,7 +17,7 @@ async fn a_restricted_user_gets_only_the_new_changes_and_the_partitions_of_its_t
     let mut cluster = ClusterClient::new(node.channel().await);
     let me = cluster.describe_capabilities(request(DescribeCapabilitiesRequest {}, &alice)).await.unwrap().into_inner();
     assert_eq!((me.principal.as_str(), me.is_locked), ("User:alice", true));
-    let denied = cluster.describe_traffic(request(DescribeTrafficRequest {}, &alice)).await.unwrap_err();
+    let denied = cluster.describe_traffic(request(DescribeTrafficRequest::default(), &alice)).await.unwrap_err();
     assert_eq!(denied.code(), Code::PermissionDenied);
 
     let mut client = MetadataClient::new(node.channel().await);
