@@ -16,12 +16,14 @@ import { LoginPage } from './pages/login.js';
 import { OperationsPage } from './pages/operations.js';
 import { SchemasPage } from './pages/schemas.js';
 import { TopicsPage } from './pages/topics.js';
+import { TransactionsPage } from './pages/transactions.js';
 
 /** The pages, by the first segment of their path. */
 const PAGES = new Map([
   ['cluster', ClusterPage],
   ['topics', TopicsPage],
   ['groups', GroupsPage],
+  ['transactions', TransactionsPage],
   ['schemas', SchemasPage],
   ['history', HistoryPage],
   ['operations', OperationsPage],
@@ -29,8 +31,8 @@ const PAGES = new Map([
   ['audit', AuditPage],
 ]);
 
-/** Returns the key that opens a page after `g`. It is the first letter, except that Access has taken `a`. */
-const shortcutOf = (page) => (page === 'audit' ? 'u' : page[0]);
+/** Returns the key that opens a page after `g`. It is the first letter, unless another page has taken that. */
+const shortcutOf = (page) => ({ audit: 'u', transactions: 'x' })[page] ?? page[0];
 
 const CONNECTIONS = {
   connecting: ['warning', 'Connecting'],

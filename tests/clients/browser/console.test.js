@@ -2,7 +2,8 @@
 //
 //   browser.sh console.test.js BINARY
 //
-// The tests share three clusters and run in order, because clusters and JVMs are slow to start.
+// The tests share three clusters and run in order, because clusters and JVMs are slow to start. If CONSOLE_SCREENSHOTS
+// names a directory, each view that is checked for accessibility is also saved there, in both themes.
 
 const assert = require('node:assert/strict');
 const { spawn } = require('node:child_process');
@@ -14,6 +15,7 @@ const { Cluster, eventually, launchBrowser, openPage, run } = require('./harness
 
 const BINARY = process.argv[2];
 const KAFKA_TOOLS = path.join(__dirname, '../kafka-tools.sh');
+const SCREENSHOTS = process.env.CONSOLE_SCREENSHOTS;
 const LOG_TAIL_LINES = 20;
 /** The limit of the same name in src/admin/records.rs. */
 const MAX_RECORD_READERS_PER_USER = 14;
@@ -24,6 +26,7 @@ const PASSWORD = 'correct hörse:battery';
 
 /** The cluster of the current suite, the arguments with which kcat connects to it, and the current test's tab. */
 let browser, cluster, kcatArgs, page;
+let screenshotCount = 0;
 /** The tabs and background processes of the current test. */
 const [tabs, children] = [[], []];
 
@@ -37,7 +40,7 @@ const eventuallyEqual = (read, expected) => eventually(async () => assert.deepEq
 
 /** Starts a process that is killed when the test ends. Its `output` collects what it prints. */
 function startProcess(program, args) {
-  const child = Object.assign(spawn(program, args, { stdio: ['ignore', 'pipe', 'pipe'] }), { output: '' });
+  const child = Object.assign(spawn(program, args, { stdio: 'pipe' }), { output: '' });
   [child.stdout, child.stderr].forEach((stream) => stream.on('data', (data) => (child.output += data)));
   children.push(child);
   return child;
@@ -90,13 +93,17 @@ const visit = (route) => page.goto(`${page.url().split('#')[0]}#/${route}`);
 const dialog = () => page.getByRole('dialog');
 const heading = (name) => page.getByRole('heading', { name, exact: true });
 const alert = (hasText) => page.getByRole('alert').filter({ hasText });
-const row = (table, hasText) => page.getByRole('region', { name: table }).getByRole('row').filter({ hasText });
+const row = (table, hasText) => (
+  page.getByRole('region', { name: table, exact: true }).getByRole('row').filter({ hasText }));
 const click = (name, scope = page) => scope.getByRole('button', { name, exact: true }).click();
 const follow = (name) => page.getByRole('link', { name, exact: true }).first().click();
 const see = (text) => page.getByText(text).first().waitFor();
 const readPage = () => page.locator('body').innerText();
 const readStat = (label) => page.locator(`dt:text-is("${label}") + dd`).innerText();
 const nodeCard = (id) => page.getByRole('listitem').filter({ has: heading(`Node ${id}`) });
+const finding = (id) => page.getByRole('region', { name: 'Findings' }).getByRole('listitem')
+  .filter({ has: page.getByText(id, { exact: true }) });
+const readBadge = () => page.locator('.page-header .badge').allTextContents();
 
 /** Enters values into the controls with the given labels. */
 async function fill(scope, values) {
@@ -124,7 +131,7 @@ async function readTable(name, ...columns) {
 
 /** Returns the listed records as "time|partition|offset|key|value". */
 function readRecords() {
-  return page.locator('summary').evaluateAll((summaries) => (
+  return page.locator('.records summary').evaluateAll((summaries) => (
     summaries.map((summary) => [...summary.children].map((cell) => cell.textContent).join('|'))));
 }
 
@@ -180,6 +187,7 @@ async function findViolations() {
   await eventuallyEqual(() => page.getByRole('status', { name: 'Loading' }).count(), 0);
   if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(axe.source);
   const found = [];
+  const view = `${++screenshotCount}${new URL(page.url()).hash.replace(/\W+/g, '-').slice(0, 60)}`;
   for (const colorScheme of ['dark', 'light']) {
     await page.emulateMedia({ colorScheme });
     const violations = await page.evaluate(async () => {
@@ -187,6 +195,8 @@ async function findViolations() {
       document.getAnimations().filter((it) => it instanceof CSSTransition).forEach((it) => it.finish());
       return (await window.axe.run({ resultTypes: ['violations'], preload: false })).violations;
     });
+    const file = SCREENSHOTS && path.join(SCREENSHOTS, `${view}-${colorScheme}.png`);
+    if (file) await page.screenshot({ path: file, fullPage: true });
     for (const { id, nodes } of violations.filter(({ impact }) => ['serious', 'critical'].includes(impact))) {
       found.push(`${new URL(page.url()).hash} ${colorScheme} ${id}: ${nodes[0].html} ${nodes[0].failureSummary}`);
     }
@@ -344,6 +354,44 @@ describe('a secure cluster', () => {
     await heading('Topics').waitFor();
     await row('Topics', 'orders').waitFor({ state: 'hidden' });
     await eventuallyEqual(listOwn, []);
+  });
+
+  test('a deleted topic is restored under its name, under another one, or in place of a new topic', async () => {
+    const readValues = (topic) => dohle(`topic consume ${topic}`);
+    const createWith = async (value) => {
+      await dohle('topic create carts --partitions 1');
+      await dohle('topic produce carts', value);
+    };
+    const openDialog = async () => {
+      await visit('topics?show=deleted&filter=carts');
+      await eventuallyEqual(() => readTable('Deleted topics', 'Name', 'Partitions'), [['carts', '1']]);
+      await click('Restore');
+    };
+    await createWith('original\n');
+    await dohle('topic delete carts --yes');
+    await openAs('admin', 'topics/carts');
+    await follow('restore it');
+    await row('Deleted topics', 'carts').waitFor();
+    assert.deepEqual(await findViolations(), []);
+    await openDialog();
+    await submit('Restore');
+    await eventuallyEqual(() => readValues('carts'), 'original\n');
+
+    await dohle('topic delete carts --yes');
+    await createWith('accident\n');
+    await openDialog();
+    await see('Another topic is named carts');
+    assert.ok(await dialog().getByRole('button', { name: 'Restore' }).isDisabled(), 'replacing should need consent');
+    await dialog().getByLabel('Replace the existing topic').check();
+    assert.deepEqual(await findViolations(), []);
+    await submit('Replace');
+    await eventuallyEqual(() => readValues('carts'), 'original\n');
+
+    await openDialog();
+    await submit('Restore', { 'Restore as': 'carts-rescued' });
+    await heading('carts-rescued').waitFor();
+    await eventuallyEqual(() => readValues('carts-rescued'), 'accident\n');
+    assert.equal(await readValues('carts'), 'original\n');
   });
 
   test('records are found by search, offset and time, and by a tail', async () => {
@@ -576,6 +624,10 @@ describe('a secure cluster', () => {
       await page.keyboard.type(`g${name.split(' ').at(-1)[0].toLowerCase()}`);
       await heading(name).waitFor();
     }
+    await page.keyboard.type('gx');
+    await heading('Transactions').waitFor();
+    await page.keyboard.type('gt');
+    await heading('Topics').waitFor();
     await page.keyboard.press('?');
     await page.getByRole('dialog', { name: 'Keyboard shortcuts' }).waitFor();
     await page.keyboard.press('Escape');
@@ -607,6 +659,10 @@ describe('a secure cluster', () => {
       access: 'Mechanisms',
       'audit?resource=audit': 'User:',
       schemas: '--schema-registry-listen',
+      transactions: 'No transactions yet',
+      'cluster/1/disks': '% used',
+      'cluster/1/replicas': 'audit-0',
+      'cluster/1/settings?filter=retention': 'log.retention.bytes',
       cluster: 'Recent changes',
     };
     for (const [route, text] of Object.entries(routes)) {
@@ -618,13 +674,15 @@ describe('a secure cluster', () => {
   });
 });
 
-describe('a node with a schema registry', () => {
+describe('an open node with a schema registry', () => {
   const open = (route) => openTab(`${cluster.nodes.get(1).url}#/${route}`);
   const register = (subject, name, fields, flags = []) => (
     dohle(['schema', 'register', subject, '-t', 'avro', ...flags], JSON.stringify({ type: 'record', name, fields })));
   const readLines = async (tag) => (await page.locator(tag).allTextContents()).map((it) => it.replace(/ +/, ' '));
 
-  useCluster(1, ['--schema-registry-listen', '127.0.0.1:0']);
+  const settings = ['dohle.findings.group.stall.ms=1000', 'dohle.findings.transaction.ms=1000',
+    'group.initial.rebalance.delay.ms=0', 'offsets.topic.num.partitions=3', 'transaction.state.log.num.partitions=3'];
+  useCluster(1, ['--schema-registry-listen', '127.0.0.1:0', ...settings.flatMap((setting) => ['--set', setting])]);
 
   test('a subject shows its versions, references and differences', async () => {
     await open('schemas');
@@ -689,6 +747,116 @@ describe('a node with a schema registry', () => {
     await follow('Version 1 of events-value');
     await heading('events-value').waitFor();
   });
+
+  test("a record is produced with its topic's schema, and is found by its decoded value", async () => {
+    const status = { type: 'enum', name: 'Status', symbols: ['OPEN', 'PAID'] };
+    await register('bills-value', 'Bill', [{ name: 'status', type: status }]);
+    await dohle('topic create bills --partitions 1');
+    await dohle('topic produce bills --value-schema bills-value', '{"status":"OPEN"}\n');
+    await open('topics/bills');
+    await click('Produce');
+    await eventuallyEqual(() => dialog().getByLabel('Value schema').inputValue(), 'bills-value');
+    await fill(dialog(), { Value: '{"status":"LOST"}' });
+    await click('Produce', dialog());
+    await dialog().getByRole('alert').waitFor();
+    assert.deepEqual(await findViolations(), []);
+    await submit('Produce', { Value: '{"status":"PAID"}' });
+    // Avro stores only the index of the symbol, after the five bytes that name the schema.
+    assert.equal(await kcat('-C -t bills -e -q -f %S,'), '6,6,');
+
+    await fill(page, { 'Search for': 'PAID' });
+    await click('Show');
+    await see('searched 2');
+    await eventuallyEqual(async () => (await readRecords()).map((it) => it.split('|').at(-1)), ['{"status":"PAID"}']);
+
+    await click('Produce');
+    await submit('Produce', { 'Value schema': 'None', Value: 'raw' });
+    assert.equal(await kcat('-C -t bills -o 2 -e -q'), 'raw\n');
+  });
+
+  test('a group that a transaction blocks is marked, and recovers when that is aborted', async () => {
+    await dohle('topic create ledger --partitions 1');
+    await kcat('-P -t ledger', 'before\n');
+    const consumer = startProcess('kcat', [...kcatArgs, ...words('-u -X auto.offset.reset=earliest -G audits ledger')]);
+    await eventually(async () => assert.match(await dohle('group describe audits -o json'), /"committed": ?1\b/));
+
+    // kcat reads its input in blocks, and commits when the input ends.
+    const options = '-P -t ledger -X transactional.id=writer -X transaction.timeout.ms=600000';
+    startProcess('kcat', [...kcatArgs, ...words(options)]).stdin.write('pending\n'.repeat(1_000));
+    await open('transactions');
+    await eventuallyEqual(() => readTable('Transactions', 'Transactional id', 'State'), [['writer', 'Ongoing']]);
+    assert.deepEqual(await findViolations(), []);
+    await follow('writer');
+    await eventuallyEqual(() => readTable('Partitions', 'Partition', 'First offset'), [['ledger-0', '1']]);
+    await kcat('-P -t ledger', 'after\n');
+
+    await follow('Groups');
+    await eventuallyEqual(() => readTable('Groups', 'Group', 'State'), [['audits', 'Group blocked']]);
+    await follow('audits');
+    await eventuallyEqual(readBadge, ['Group blocked']);
+    await page.context().grantPermissions(['clipboard-read', 'clipboard-write']);
+    await click('Copy', finding('group_blocked'));
+    await eventuallyEqual(() => page.evaluate(() => navigator.clipboard.readText()), 'dohle transaction abort writer');
+    assert.deepEqual(await findViolations(), []);
+
+    await finding('group_blocked').getByRole('link', { name: 'writer' }).click();
+    await heading('writer').waitFor();
+    await finding('group_blocked').waitFor();
+    assert.deepEqual(await findViolations(), []);
+    await click('Abort');
+    await submit('Abort');
+    await eventually(() => assert.match(consumer.output, /after/));
+    assert.doesNotMatch(consumer.output, /pending/);
+    await follow('Groups');
+    await eventuallyEqual(() => readTable('Groups', 'Group', 'State'), [['audits', 'Stable']]);
+  });
+
+  test("a node's page shows its disks, replicas and settings, and the map hides internal topics", async () => {
+    const partitions = await listPartitions();
+    const own = partitions.filter(({ topic }) => !topic.startsWith('_'));
+    await open('cluster');
+    await eventuallyEqual(readLeaders, [own.length]);
+    assert.equal(await readStat('Partitions'), String(own.length));
+    await page.getByLabel('Show internal topics').check();
+    await eventuallyEqual(readLeaders, [partitions.length]);
+    assert.ok(partitions.length > own.length);
+    await nodeCard(1).getByText(/\d+% used/).waitFor();
+
+    await follow('Node 1');
+    await eventuallyEqual(() => readTable('Disks', 'Replicas'), [[String(partitions.length)]]);
+    await follow('Replicas');
+    const replicas = own.map(({ topic, partition }) => [`${topic}-${partition}`, 'Leader']);
+    await eventuallyEqual(() => readTable('Replicas', 'Partition', 'Role'), replicas);
+    await row('Replicas', 'ledger-0').getByText(cluster.nodes.get(1).dataDir).waitFor();
+
+    await follow('Settings');
+    await fill(page, { 'Filter settings': 'max.connections.per.ip' });
+    await click('Edit', row('Settings', /max\.connections\.per\.ip(?!\.)/));
+    await submit('Save', { Value: 4321 });
+    await row('Settings', '4321').getByText('Node', { exact: true }).waitFor();
+  });
+
+  test('the charts start with the traffic from before the page was opened', async () => {
+    await open('cluster');
+    // The earlier tests produced the records. Samples that the page takes itself would all be zero.
+    await page.getByRole('figure').filter({ hasText: 'Records per second' }).getByText(/^Peak (?!0$)/).waitFor();
+
+    // Two brokers take their samples at different moments, and one of them was frozen for an interval.
+    const points = await page.evaluate(async () => {
+      const { mergeHistories } = await import('./console/lib/charts.js');
+      const sample = ([ageMs, durationMs, recordsIn, produceLatencyCounts]) => (
+        { ageMs, durationMs, recordsIn, produceLatencyCounts, underReplicatedPartitions: 1n });
+      const brokers = [
+        [[12_000n, 10_000n, 100n, [500n]], [2_000n, 10_000n, 200n, [1n]]],
+        [[7_000n, 20_000n, 20n, [0n, 1n]]],
+      ].map((history) => ({ history: history.map(sample) }));
+      return mergeHistories({ brokers, latencyBoundsSeconds: [0.001, 0.01], time: 100_000 });
+    });
+    assert.deepEqual(points, [
+      { time: 83_000, records: 11, underReplicated: 2, latencyMs: 1 },
+      { time: 93_000, records: 21, underReplicated: 2, latencyMs: 10 },
+    ]);
+  });
 });
 
 describe('an open cluster of three nodes', () => {
@@ -748,7 +916,27 @@ describe('an open cluster of three nodes', () => {
     await failover.getByText(/\d+ leaders? moved/).waitFor();
     await failover.getByText(/\d+ partitions? left/).waitFor();
     await eventually(async () => assert.match(await failover.textContent(), /Detection≤ [\d.]+ m?sElection[\d.]+ m?s/));
+    await finding('node_down').waitFor();
+    await eventually(async () => assert.match(String(await readBadge()), /^\d+ problems$/));
     assert.deepEqual(await findViolations(), []);
+
+    await follow(`Node ${victim}`);
+    await eventuallyEqual(readBadge, ['Fenced']);
+    await finding('node_down').waitFor();
+    await follow('Replicas');
+    await row('Replicas', 'replicated-0').getByText('Out of sync').waitFor();
+    assert.deepEqual(await findViolations(), []);
+
+    // The records of the other partitions of a topic with one replica are still shown.
+    await visit('topics/single/records?from=oldest');
+    await finding('no_leader').waitFor();
+    await see('2 partitions cannot be read');
+    const lost = (await listPartitions()).filter((it) => it.topic === 'single' && it.replicas.includes(victim));
+    for (const { partition } of lost) await see(new RegExp(`Partition ${partition}[,:]`));
+    await eventually(async () => assert.notDeepEqual(await readRecords(), []));
+    assert.deepEqual(await findViolations(), []);
+    await follow('Cluster');
+    await heading('Cluster').waitFor();
 
     await follow('History');
     await heading('The cluster now').waitFor();

@@ -16,15 +16,23 @@ const click = (page, name) => page.getByRole('button', { name, exact: true }).fi
 /** Each picture's path, the steps that prepare it, and its theme if the documentation uses it. */
 const PICTURES = {
   cluster: { path: 'cluster', theme: 'dark' },
+  node: { path: 'cluster/1/disks' },
+  replicas: { path: 'cluster/1/replicas' },
   topics: { path: 'topics' },
+  deleted: { path: 'topics?show=deleted' },
   'create-topic': { path: 'topics', prepare: (page) => click(page, 'Create topic') },
-  records: { path: 'topics/orders/records', theme: 'light', prepare: (page) => page.locator('summary').nth(1).click() },
+  records: {
+    path: 'topics/orders/records',
+    theme: 'light',
+    prepare: (page) => page.locator('.records summary').nth(1).click(),
+  },
   partitions: { path: 'topics/orders/partitions' },
   consumers: { path: 'topics/orders/consumers' },
   settings: { path: 'topics/orders/settings' },
   groups: { path: 'groups' },
   group: { path: 'groups/billing', theme: 'light' },
   reset: { path: 'groups/reports', prepare: (page) => click(page, 'Reset offsets').then(() => click(page, 'Preview')) },
+  transactions: { path: 'transactions' },
   history: { path: 'history', theme: 'dark', prepare: (page) => showFailure(page) },
   operations: { path: 'operations' },
   access: { path: 'access' },
@@ -48,6 +56,8 @@ async function createSampleData(cluster) {
     await dohle(`topic produce ${name} --key-separator |`, Array.from({ length: 200 * partitions }, (_, n) => order(n)).join(''));
   }
   await dohle('group reset reports --topic payments --to-offset 150 --execute');
+  await dohle('topic create carts --partitions 3');
+  await dohle('topic delete carts --yes');
   await dohle('user create billing');
   await dohle('acl grant billing --consumer --topic orders --group billing');
 

@@ -17,6 +17,9 @@ export const formatRate = orUnknown((rate) => approximations.format(rate < 10 ? 
 export const pluralize = (count, noun) => `${formatCount(count)} ${noun}${Number(count) === 1 ? '' : 's'}`;
 export const capitalize = (text) => text.charAt(0).toUpperCase() + text.slice(1);
 
+/** Turns Kafka's name for a state, such as "PreparingRebalance", into words. */
+export const formatState = (state) => capitalize(state.replace(/\B[A-Z]/g, ' $&').toLowerCase());
+
 export const formatBytes = orUnknown((bytes) => {
   const power = Math.min(5, Math.floor(Math.log2(Math.max(1, Number(bytes))) / 10));
   const scaled = Number(bytes) / 1024 ** power;
@@ -47,6 +50,8 @@ export const formatTime = orUnknown((ms) => {
 
 /** Adds BigInts, and skips undefined values. */
 export const sum = (values) => [...values].reduce((total, value) => total + (value ?? 0n), 0n);
+
+export const encodeText = (text) => new TextEncoder().encode(text);
 
 export function decodeUtf8(bytes) {
   try {

@@ -35,8 +35,10 @@ export const live = {
 const listeners = new Set();
 let session;
 let isLab = false;
+/** Whether a node has changed since the last poll, so that the findings probably have too. */
+let hasNodeChanged = false;
 /** `_schemas` is internal only while the built-in schema registry is enabled. */
-const internalTopics = new Set(['__consumer_offsets', '__transaction_state']);
+const internalTopics = new Set(['__consumer_offsets', '__share_group_state', '__transaction_state']);
 
 export function subscribe(listener) {
   listeners.add(listener);
@@ -92,7 +94,10 @@ async function follow(signal) {
 async function poll(signal) {
   for (let loadedAt = Date.now(); ;) {
     refreshLab();
-    await sleep(live.connection === 'live' ? POLL_MS : RETRY_MS, signal);
+    const dueAt = performance.now() + POLL_MS;
+    do await sleep(RETRY_MS, signal);
+    while (live.connection === 'live' && !hasNodeChanged && performance.now() < dueAt);
+    hasNodeChanged = false;
     const changeCount = live.changeCount;
     const { nodes, controllerId, ...status } = await fetchStatus(signal, !live.status);
     // A change that arrived during the call may be newer than the reply.
@@ -175,6 +180,7 @@ function applyChange({ leaderChanged, isrChanged, replicasChanged, nodeChanged, 
     Object.assign(partition, { replicas: change.after, adding: change.adding, removing: change.removing });
   } else if (node && nodeChanged) {
     node.state = change.after;
+    hasNodeChanged = true;
   } else if (node && propertyChanged?.name === 'draining') {
     node.draining = change.after === 'true';
   } else if (controllerChanged) {

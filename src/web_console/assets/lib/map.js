@@ -4,9 +4,12 @@
 // kind form a single SVG path, which keeps the map fast with tens of thousands of replicas.
 
 import { useMemo, useState } from 'preact/hooks';
+import { DiskMeter } from './disks.js';
+import { ProblemBadge, findingsOfNode } from './findings.js';
 import { capitalize, formatCount } from './format.js';
-import { linkTo } from './hooks.js';
-import { Badge, html, nodeColour } from './ui.js';
+import { linkTo, useRoute } from './hooks.js';
+import { isInternal } from './live.js';
+import { Badge, InternalTopicsSwitch, html, nodeColour } from './ui.js';
 
 const MIN_COLUMNS = 12;
 /** The width of a grid of squares divided by its height, once it has more than `MIN_COLUMNS` columns. */
@@ -23,12 +26,30 @@ export function NodeStateBadge({ state }) {
   return html`<${Badge} tone=${STATE_TONES[state] ?? 'bad'}>${capitalize(state.replace('_', ' '))}<//>`;
 }
 
-/** `states` overrides the states of nodes by id. `controls(node)` returns extra content for a node's card. */
-export function ClusterMap({ nodes, voters, controllerId, partitions, states, controls }) {
+/** Shows a node's state, and why it takes no replicas. `findings` adds its most severe problem. */
+export function NodeStateBadges({ node, state, findings }) {
+  const restriction = node.awaitsReadmission ? 'Awaits readmission' : node.draining && 'Draining';
+  const stateBadge = html`<${NodeStateBadge} state=${state} />`;
+  return html`
+    <span class="row">
+      ${restriction && html`<${Badge} tone="warning">${restriction}<//>`}
+      ${state === 'active' ? html`<${ProblemBadge} findings=${findings}>${stateBadge}<//>` : stateBadge}
+    </span>`;
+}
+
+/**
+ * `states` overrides the states of nodes by id, and `disks` has their disks by id. `controls(node)` returns extra
+ * content for a node's card.
+ */
+export function ClusterMap({ nodes, controllerId, partitions, states, disks, findings, controls }) {
+  const { internal } = useRoute().params;
   const stateOf = (node) => states?.get(node.nodeId) ?? node.state;
   // Without a quorum, the metadata still names a dead node as a leader.
   const upIds = nodes.filter((node) => ['active', 'shutting_down'].includes(stateOf(node))).map((node) => node.nodeId);
-  const replicas = useMemo(() => replicasByNode(partitions, upIds), [partitions, upIds.join()]);
+  const replicas = useMemo(
+    () => replicasByNode(internal ? partitions : partitions.filter((it) => !isInternal(it.topic)), upIds),
+    [partitions, internal, upIds.join()],
+  );
   const most = Math.max(0, ...[...replicas.values()].map((list) => list.length));
   const columns = Math.max(MIN_COLUMNS, Math.ceil(Math.sqrt(most * ASPECT_RATIO)));
   const card = (node) => {
@@ -36,37 +57,33 @@ export function ClusterMap({ nodes, voters, controllerId, partitions, states, co
     const [own, listener] = [replicas.get(id) ?? [], node.listeners[0]];
     const count = (kind) => formatCount(own.filter((replica) => replica.kind === kind).length);
     const isActiveController = id === controllerId && isUp;
-    const isVoter = voters?.includes(id);
     return html`
       <li key=${id} class="node ${isUp ? nodeColour(id) : 'down'}" data-node=${id}>
         <div class="row spread">
-          <h3><i class="swatch" />Node ${id}</h3>
-          <span class="row">
-            ${node.draining && html`<${Badge} tone="warning">Draining<//>`}
-            <${NodeStateBadge} state=${stateOf(node)} />
-          </span>
+          <h3><i class="swatch" /><a href=${linkTo(['cluster', id])}>Node ${id}</a></h3>
+          <${NodeStateBadges} node=${node} state=${stateOf(node)} findings=${findingsOfNode(findings, id)} />
         </div>
         <div class="row spread">
           <span class="muted address">${listener ? `${listener.host}:${listener.port}` : node.peerAddress}</span>
           ${
             isActiveController
               ? html`<${Badge} tone="accent">★ Active controller<//>`
-              : node.peerAddress &&
-                html`<${Badge}>${isVoter ? 'Voter' : node.isController ? 'Controller' : 'Broker'}<//>`
+              : node.peerAddress && html`<${Badge}>${node.isController ? 'Controller' : 'Broker'}<//>`
           }
         </div>
         <${ReplicaGrid} replicas=${own} columns=${columns} rows=${Math.ceil(most / columns)}>
           Leads <b>${count('leader')}</b> · follows <b>${count('follower')}</b> · out of sync <b>${count('lagging')}</b>
         <//>
+        ${disks?.get(id)?.map((disk) => html`<${DiskMeter} ...${disk} />`)}
         ${controls?.(node)}
       </li>`;
   };
   return html`
     <ul class="map">${nodes.filter((node) => node.state !== 'unspecified').map(card)}</ul>
-    <p class="legend">${Object.entries(KINDS).map(
-      ([kind, label]) => html`
-      <span><i class=${kind} />${label}</span>`,
-    )}</p>`;
+    <p class="legend">
+      <${InternalTopicsSwitch} />
+      ${Object.entries(KINDS).map(([kind, label]) => html`<span><i class=${kind} />${label}</span>`)}
+    </p>`;
 }
 
 function replicasByNode(partitions, upIds) {

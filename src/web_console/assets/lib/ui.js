@@ -5,7 +5,7 @@ import { h } from 'preact';
 import { useId, useLayoutEffect, useRef, useState } from 'preact/hooks';
 import { Code } from './api.js';
 import { UNKNOWN, capitalize, formatCount } from './format.js';
-import { linkTo, setParams, useAction, useLive } from './hooks.js';
+import { linkTo, setParams, useAction, useLive, useRoute } from './hooks.js';
 
 export const html = htm.bind(h);
 
@@ -17,6 +17,7 @@ const ICONS = {
     'M12 3a2.5 2.5 0 1 0 .01 0M5 16a2.5 2.5 0 1 0 .01 0M19 16a2.5 2.5 0 1 0 .01 0M10.5 8 6.5 16M13.5 8l4 8M8 18.5h8',
   topics: 'M3 8l9-4.5L21 8l-9 4.5zM3 12.5l9 4.5 9-4.5M3 16.5l9 4.5 9-4.5',
   groups: 'M9 5a3.5 3.5 0 1 0 .01 0M2.5 20c.5-6.5 12.5-6.5 13 0M16 5.5c3.5 1 3.5 5 0 6M18.5 15.5c1.8.8 2.8 2.3 3 4.5',
+  transactions: 'M4 8h15M15 4l4 4-4 4M20 16H5M9 12l-4 4 4 4',
   schemas: 'M9 4C4 4 9 12 4 12c5 0 0 8 5 8M15 4c5 0 0 8 5 8-5 0 0 8-5 8',
   history: 'M4 12a8.5 8.5 0 1 0 2.5-6L4 8.5M4 4v4.5h4.5M12.5 8v4.5l3 2',
   operations: 'M4 7h9M17 7h3M4 17h3M11 17h9M15 5a2 2 0 1 0 .01 0M9 15a2 2 0 1 0 .01 0',
@@ -79,10 +80,11 @@ export function Badge({ tone = '', children }) {
   return html`<span class="badge ${tone}">${children}</span>`;
 }
 
-export function HealthBadge({ offline, underReplicated }) {
+/** States how many partitions lack a leader or a replica. Only the findings say whether a resource is healthy. */
+export function ReplicationBadge({ offline, underReplicated }) {
   if (offline) return html`<${Badge} tone="bad">${formatCount(offline)} offline<//>`;
   if (underReplicated) return html`<${Badge} tone="warning">${formatCount(underReplicated)} under-replicated<//>`;
-  return html`<${Badge} tone="good">Healthy<//>`;
+  return html`<${Badge}>In sync<//>`;
 }
 
 export const nodeColour = (id) => `node-${(id + NODE_COLOURS - 1) % NODE_COLOURS}`;
@@ -163,6 +165,13 @@ export function Field({ label, help, options, ...props }) {
 
 export function Checkbox({ label, ...props }) {
   return html`<label class="checkbox"><input type="checkbox" ...${props} />${label}</label>`;
+}
+
+/** Keeps its value in the URL parameter `internal`. */
+export function InternalTopicsSwitch() {
+  const onChange = (event) => setParams({ internal: event.target.checked ? 1 : '' });
+  const isChecked = Boolean(useRoute().params.internal);
+  return html`<${Checkbox} label="Show internal topics" checked=${isChecked} onChange=${onChange} />`;
 }
 
 /** Wraps a submit handler, which receives the form's values by name. */

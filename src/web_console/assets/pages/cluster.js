@@ -1,13 +1,16 @@
-// The overview: the live map, traffic charts, failovers and recent changes. In the lab, it also has the fault buttons.
+// The overview: the findings, the live map, traffic charts, failovers and recent changes. In the lab, it also has the
+// fault buttons.
 
 import { useMemo } from 'preact/hooks';
-import { TrafficCharts } from '../lib/charts.js';
+import { TrafficCharts, useTraffic } from '../lib/charts.js';
 import { Failovers, loadActivity } from '../lib/failovers.js';
+import { Findings, HealthBadge } from '../lib/findings.js';
 import { capitalize, formatCount, formatDuration, formatTime } from '../lib/format.js';
 import { linkTo, useLive, usePartitions, useQuery } from '../lib/hooks.js';
 import { allPartitions, countUnhealthy, isInternal, live, runLabAction } from '../lib/live.js';
 import { ClusterMap } from '../lib/map.js';
-import { Badge, Card, Empty, HealthBadge, Page, Result, Stats, html, toast } from '../lib/ui.js';
+import { Card, Empty, Page, Result, Stats, html, toast } from '../lib/ui.js';
+import { NodePage } from './node.js';
 
 const ACTIVITY_INTERVAL_MS = 500;
 
@@ -30,25 +33,31 @@ const LAB_ACTIONS = {
   ],
 };
 
-export function ClusterPage() {
+export function ClusterPage({ path: [id, tab], params }) {
+  return id ? html`<${NodePage} id=${id} tab=${tab} params=${params} />` : html`<${Overview} ...${params} />`;
+}
+
+function Overview({ internal }) {
   const { status, nodes, controllerId, topics, changeCount, connection, lab } = useLive();
   const partitions = usePartitions();
   const unhealthy = useMemo(() => countUnhealthy(partitions), [partitions]);
   const activity = useQuery(loadActivity, [], { intervalMs: ACTIVITY_INTERVAL_MS, version: changeCount });
+  const traffic = useTraffic(Boolean(status), readUnderReplicated);
+  const disks = new Map(traffic.data?.brokers.map((broker) => [broker.nodeId, broker.disks]));
+  const isCounted = (name) => internal || !isInternal(name);
+  const counted = [...topics].filter(([name]) => isCounted(name)).map(([, partitions]) => partitions.length);
   const faults = new Map(lab?.nodes.filter((it) => it.state !== 'running').map((it) => [it.node_id, it.state]));
   const upCount = nodes.filter((node) => node.state === 'active' && !faults.has(node.nodeId)).length;
   // Without a controller, the metadata does not reflect failures, so its counts would look healthy.
   const isStale = ['lost', 'no-quorum'].includes(connection);
-  const badge = isStale
-    ? html`<${Badge} tone="bad">Unknown<//>`
-    : upCount < nodes.length && !unhealthy.offline && !unhealthy.underReplicated
-      ? html`<${Badge} tone="warning">${nodes.length - upCount} down<//>`
-      : html`<${HealthBadge} ...${unhealthy} />`;
+  // In the lab, findings above the map would move the fault buttons away from under the pointer.
+  const findings = html`<${Findings} findings=${status?.findings} />`;
   const hasController = !isStale && controllerId !== undefined && !faults.has(controllerId);
   const missingController = connection === 'lost' ? 'Unknown' : 'None';
   return html`
-    <${Page} title="Cluster" badge=${badge} subtitle=${status?.clusterId}
-      actions=${lab && labButton('add', 'Add a node')}>
+    <${Page} title="Cluster" badge=${html`<${HealthBadge} findings=${status?.findings} />`}
+      subtitle=${status?.clusterId} actions=${lab && labButton('add', 'Add a node')}>
+      ${!lab && findings}
       <${Stats} items=${[
         ['Nodes up', `${upCount} of ${nodes.length}`, upCount < nodes.length && 'warning'],
         status && [
@@ -56,8 +65,8 @@ export function ClusterPage() {
           hasController ? `Node ${controllerId}` : missingController,
           !hasController && 'bad',
         ],
-        ['Topics', formatCount([...topics.keys()].filter((name) => !isInternal(name)).length)],
-        ['Partitions', formatCount(partitions.length)],
+        ['Topics', formatCount(counted.length)],
+        ['Partitions', formatCount(counted.reduce((a, b) => a + b, 0))],
         lab && ['Acknowledged', formatCount(lab.acknowledged)],
         lab && [
           'Lost · duplicated',
@@ -75,9 +84,10 @@ export function ClusterPage() {
       <section aria-label="Cluster map">
         <h2 class="hidden">Nodes</h2>
         <${ClusterMap} nodes=${nodes} partitions=${partitions} controllerId=${hasController ? controllerId : undefined}
-          voters=${status?.quorum?.voters.map((voter) => voter.nodeId)} states=${faults} controls=${lab && labControls} />
+          states=${faults} disks=${disks} findings=${status?.findings} controls=${lab && labControls} />
       </section>
-      ${status && html`<${TrafficCharts} readUnderReplicated=${readUnderReplicated} />`}
+      ${lab && findings}
+      ${status && html`<${TrafficCharts} query=${traffic} readUnderReplicated=${readUnderReplicated} />`}
       <div class="columns">
         ${
           status &&

@@ -2,7 +2,8 @@
 
 import { useState } from 'preact/hooks';
 import { call, list } from '../lib/api.js';
-import { UNKNOWN, capitalize, formatCount, formatDuration, formatTime, pluralize } from '../lib/format.js';
+import { Findings, ProblemBadge, findingsAbout, useFindings } from '../lib/findings.js';
+import { UNKNOWN, capitalize, formatCount, formatDuration, formatState, formatTime, pluralize } from '../lib/format.js';
 import { linkTo, useQuery } from '../lib/hooks.js';
 import { useGroups } from '../lib/queries.js';
 import { Table, numberColumn, textColumn } from '../lib/table.js';
@@ -40,9 +41,15 @@ const partitionColumn = {
   sortBy: (it) => `${it.topic} ${String(it.partition).padStart(10)}`,
 };
 
-export function GroupStateBadge({ state }) {
-  const tone = state === 'Stable' ? 'good' : ['Empty', 'Dead'].includes(state) ? '' : 'warning';
-  return html`<${Badge} tone=${tone}>${capitalize(state.replace(/\B[A-Z]/g, ' $&').toLowerCase())}<//>`;
+/**
+ * Shows a group's most severe problem, or else its state. No state is green, because a stable group can be stuck, and
+ * its findings may be hidden from the user or left out of a long list.
+ */
+export function GroupStateBadge({ group, state, findings: own }) {
+  const all = useFindings();
+  const findings = own ?? findingsAbout(all, 'group', group);
+  const tone = ['Stable', 'Empty', 'Dead'].includes(state) ? '' : 'accent';
+  return html`<${ProblemBadge} findings=${findings}><${Badge} tone=${tone}>${formatState(state)}<//><//>`;
 }
 
 export function GroupsPage({ path: [group], params }) {
@@ -55,9 +62,9 @@ function GroupList({ filter }) {
     textColumn('Group', (it) => it.group, { link: (it) => linkTo(['groups', it.group]) }),
     {
       title: 'State',
-      width: 12,
+      width: 13,
       sortBy: (it) => it.state,
-      cell: (it) => html`<${GroupStateBadge} state=${it.state} />`,
+      cell: (it) => html`<${GroupStateBadge} ...${it} />`,
     },
     textColumn('Topics', (it) => [...it.topicLags.keys()].join(', '), { isMinor: true }),
     textColumn('Protocol', (it) => it.type, { width: 7, isMinor: true }),
@@ -82,6 +89,8 @@ function GroupPage({ group }) {
     useQuery((signal) => call(name, { group }, { signal }), [group], { intervalMs: POLL_INTERVAL_MS });
   const [details, explanation] = [useMethod('Groups/Describe'), useMethod('Explain/Group')];
   const summary = details.data?.summary;
+  // Unlike the cluster's findings, these need no permission on the cluster, and are never left out of a long list.
+  const findings = explanation.data?.findings;
   const problem = explanation.data?.deadLetterProblem;
   const denial = explanation.data?.deadLetterDenial;
   const actions =
@@ -94,8 +103,9 @@ function GroupPage({ group }) {
     <${Page} title=${group} parent="groups" actions=${actions} badge=${
       summary &&
       html`
-      <${GroupStateBadge} state=${summary.state} />`
+      <${GroupStateBadge} ...${summary} findings=${findings} />`
     }>
+      <${Findings} findings=${findings} />
       ${explanation.data && html`<${Rebalance} ...${explanation.data} />`}
       ${denial && html`<${Notice} tone="warning" title="The dead letters wait, because ${denial}" />`}
       ${problem && html`<${Notice} tone="warning" title="The group drops its dead letters, because ${problem}" />`}
@@ -131,7 +141,14 @@ function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers 
   ];
   const lagColumns = [
     partitionColumn,
-    textColumn('Client', (it) => owners(it).map((member) => member.clientId).join(', ') || UNKNOWN, { isMinor: true }),
+    textColumn(
+      'Client',
+      (it) =>
+        owners(it)
+          .map((member) => member.clientId)
+          .join(', ') || UNKNOWN,
+      { isMinor: true },
+    ),
     numberColumn('Committed', (it) => it.committed, formatCount, { width: 11, isMinor: true }),
     numberColumn('End offset', (it) => it.endOffset, formatCount, { width: 11, isMinor: true }),
     numberColumn('Lag', (it) => it.lag, formatCount),
@@ -140,6 +157,7 @@ function GroupDetails({ summary, assignor, coordinator, partitions, idleMembers 
   return html`
     <${Stats} items=${[
       ['Members', formatCount(summary.members)],
+      ['State', formatState(summary.state), 'text'],
       ['Lag in records', formatCount(summary.lag)],
       ['Behind by', formatAge(oldest)],
       ['Protocol', [summary.type, assignor].filter(Boolean).join(' · '), 'text'],

@@ -1,13 +1,13 @@
-// Reads, searches, exports and produces the records of a topic.
+// Reads, searches and exports the records of a topic.
 
 import { useEffect, useMemo, useState } from 'preact/hooks';
-import { call, open } from '../lib/api.js';
+import { open } from '../lib/api.js';
 import {
   decodeUtf8,
+  encodeText,
   formatBytes,
   formatCount,
   formatDateTime,
-  fromHex,
   hexDump,
   pluralize,
   toBase64,
@@ -15,19 +15,7 @@ import {
   tokenizeJson,
 } from '../lib/format.js';
 import { linkTo, setParams, useRedraw } from '../lib/hooks.js';
-import {
-  Badge,
-  Card,
-  Dialog,
-  Empty,
-  ErrorNotice,
-  Field,
-  Loading,
-  html,
-  parsePairs,
-  toast,
-  withValues,
-} from '../lib/ui.js';
+import { Badge, Card, Empty, ErrorNotice, Field, Loading, Notice, html, withValues } from '../lib/ui.js';
 
 /** The most records and bytes that the page keeps. */
 const MAX_RECORDS = 500;
@@ -37,6 +25,7 @@ const NEWEST_RECORDS = 1_200;
 const MAX_PREVIEW_BYTES = 300;
 const MAX_DISPLAYED_BYTES = 100_000;
 const MAX_DISPLAYED_HEADERS = 50;
+const MAX_DISPLAYED_REASONS = 5;
 const MAX_HEADER_BYTES = 2_000;
 const REDRAW_INTERVAL_MS = 200;
 
@@ -60,8 +49,6 @@ const DECODERS = [
   ['int64', '64-bit integer'],
 ];
 
-const encodeText = (text) => new TextEncoder().encode(text);
-
 /** Estimates the bytes that a record occupies. */
 const sizeOf = ({ key, value, decodedKey, decodedValue, headers }) =>
   [key, value, decodedKey?.json, decodedValue?.json, ...headers.flatMap((it) => [it.key, it.value])].reduce(
@@ -70,7 +57,7 @@ const sizeOf = ({ key, value, decodedKey, decodedValue, headers }) =>
   );
 
 /** Notifies the open list that a record was produced. */
-const produced = new EventTarget();
+export const produced = new EventTarget();
 
 function buildRequest(topic, partitionCount, { from, at, partition, search, scope, isolation }) {
   const perPartition = Math.ceil(NEWEST_RECORDS / (partition ? 1 : partitionCount));
@@ -96,7 +83,7 @@ async function read(result, request, signal) {
   const keepsNewest = request.beforeEnd !== undefined;
   const newestFirst = (a, b) => Number((b.timestampMs ?? 0n) - (a.timestampMs ?? 0n) || b.offset - a.offset);
   let bytes = 0;
-  for await (const { records, progress } of await open('Records/Consume', request, { signal })) {
+  for await (const { records, progress, unreadable } of await open('Records/Consume', request, { signal })) {
     // A tail is ordered by arrival, because producers choose the timestamps.
     const kept = request.follow ? records.toReversed().concat(result.records) : result.records.concat(records);
     records.forEach((record) => (bytes += sizeOf(record)));
@@ -106,6 +93,7 @@ async function read(result, request, signal) {
       result.isFull = true;
     }
     Object.assign(result, { records: kept, progress: progress ?? result.progress });
+    if (unreadable) result.unreadable = unreadable.partitions;
     if (result.isFull && !keepsNewest) break;
   }
 }
@@ -169,6 +157,7 @@ export function Records({ name, partitions, params }) {
         ${isRunning && html`<button class="small" onClick=${() => controller.abort()}>Stop</button>`}
         <button class="small" disabled=${!records.length} onClick=${() => download(name, records)}>Export</button>
       </div>
+      <${Unreadable} partitions=${result.unreadable} isRunning=${isRunning} />
       <${ErrorNotice} error=${error} />
       ${
         records.length
@@ -180,6 +169,22 @@ export function Records({ name, partitions, params }) {
         </div>`
           : empty
       }
+    <//>`;
+}
+
+/** Names the partitions whose records are missing, so that a partial list does not look complete. */
+function Unreadable({ partitions = [], isRunning }) {
+  if (!partitions.length) return null;
+  const describe = ({ partition, offset, reason, isFinal }) => html`
+    <p>
+      Partition ${partition}${offset !== undefined && `, from offset ${offset}`}: ${reason}.
+      ${isRunning && !isFinal && ' The node keeps trying.'}
+    </p>`;
+  const omitted = partitions.slice(MAX_DISPLAYED_REASONS).map((it) => it.partition);
+  return html`
+    <${Notice} tone="warning" title="${pluralize(partitions.length, 'partition')} cannot be read">
+      ${partitions.slice(0, MAX_DISPLAYED_REASONS).map(describe)}
+      ${omitted.length > 0 && html`<p>The others are ${omitted.join(', ')}.</p>`}
     <//>`;
 }
 
@@ -231,7 +236,7 @@ function Selection({ partitionCount, onSame, ...initial }) {
         ['committed', 'Committed only'],
       ]}
         defaultValue=${initial.isolation} />
-      <${Field} label="Search for" name="search" type="search" placeholder="Exact text"
+      <${Field} label="Search for" name="search" type="search" placeholder="Exact text, also in decoded JSON"
         defaultValue=${initial.search} />
       <${Field} label="Search in" name="scope" options=${SCOPES} defaultValue=${initial.scope} />
       <button class="primary">Show</button>
@@ -326,36 +331,4 @@ function download(topic, records) {
   const href = URL.createObjectURL(new Blob(lines, { type: 'application/jsonl' }));
   Object.assign(document.createElement('a'), { href, download: `${topic}.jsonl` }).click();
   URL.revokeObjectURL(href);
-}
-
-export function ProduceRecord({ name, partitions, onClose }) {
-  const produce = async ({ key, value, format, headers, partition }) => {
-    const record = {
-      partition: partition || undefined,
-      key: key ? encodeText(key) : undefined,
-      value: { text: encodeText, hex: fromHex, tombstone: () => undefined }[format](value),
-      headers: parsePairs(headers).map(([key, value]) => ({ key, value: encodeText(value) })),
-    };
-    const {
-      records: [result],
-    } = await call('Records/Produce', { topic: name, records: [record] });
-    if (result.error !== undefined) throw new Error(result.error);
-    toast(`Produced offset ${result.offset} in partition ${result.partition}`);
-    produced.dispatchEvent(new Event('record'));
-  };
-  return html`
-    <${Dialog} title="Produce a record to ${name}" submit="Produce" onSubmit=${produce} onClose=${onClose}>
-      <${Field} label="Key" name="key" placeholder="None" />
-      <${Field} label="Value" name="value" rows="6" />
-      <div class="fields">
-        <${Field} label="Format" name="format" options=${[
-          ['text', 'Text'],
-          ['hex', 'Hex'],
-          ['tombstone', 'Tombstone (null)'],
-        ]} />
-        <${Field} label="Partition" name="partition" type="number" min="0" max=${partitions.length - 1}
-          placeholder="By key" />
-      </div>
-      <${Field} label="Headers" name="headers" rows="2" help="One key=value per line." />
-    <//>`;
 }

@@ -1,22 +1,20 @@
 // One topic: its records, partitions, consumers, settings and history, and the dialogs that change it.
 
-import { useRef, useState } from 'preact/hooks';
+import { useRef } from 'preact/hooks';
 import { call } from '../lib/api.js';
-import { UNKNOWN, capitalize, formatBytes, formatCount, formatRate, formatTime, pluralize } from '../lib/format.js';
+import { Findings, HealthBadge } from '../lib/findings.js';
+import { formatBytes, formatCount, formatRate, formatTime, pluralize } from '../lib/format.js';
 import { linkTo, useLive, useQuery } from '../lib/hooks.js';
-import { countUnhealthy } from '../lib/live.js';
 import { useGroups, useLogs } from '../lib/queries.js';
+import { Settings } from '../lib/settings.js';
 import { Table, numberColumn, textColumn } from '../lib/table.js';
 import {
   Badge,
   Card,
-  Checkbox,
   Dialog,
   DialogButton,
   Empty,
   Field,
-  Filter,
-  HealthBadge,
   Loading,
   NodeIds,
   Notice,
@@ -25,28 +23,29 @@ import {
   Stats,
   Tabs,
   html,
-  matches,
   toast,
-  withCode,
 } from '../lib/ui.js';
 import { GroupStateBadge } from './groups.js';
 import { HistoryLog, useHistory } from './history.js';
-import { ProduceRecord, Records } from './records.js';
+import { ProduceRecord } from './produce.js';
+import { Records } from './records.js';
 
 const TABS = new Map([
   ['records', Records],
   ['partitions', Partitions],
   ['consumers', Consumers],
-  ['settings', Settings],
+  ['settings', TopicSettings],
   ['history', History],
 ]);
 
 const RELOAD_INTERVAL_MS = 1_000;
+const FINDINGS_INTERVAL_MS = 10_000;
 
 export function TopicPage({ name, tab, params }) {
   const partitions = useLive().topics.get(name);
   const query = useLogs(name);
   const recreations = useRecreations(query.data?.topics.get(name)?.topicId);
+  const findings = useTopicFindings(name, Boolean(partitions));
   if (!partitions) {
     // A new topic reaches the live state a moment after its creation.
     return html`
@@ -55,15 +54,15 @@ export function TopicPage({ name, tab, params }) {
       <//>`;
   }
   const current = TABS.has(tab) ? tab : 'records';
-  const [logs = {}, unhealthy] = [query.data?.topics.get(name), countUnhealthy(partitions)];
+  const logs = query.data?.topics.get(name) ?? {};
   const topic = { name, partitions, logs };
   const actions = html`
     <${DialogButton} label="Add partitions" dialog=${AddPartitions} ...${topic} />
     <${DialogButton} label="Delete" dialog=${DeleteTopic} ...${topic} />
     <${DialogButton} label="Produce" kind="primary" dialog=${ProduceRecord} ...${topic} />`;
   return html`
-    <${Page} title=${name} parent="topics" badge=${html`<${HealthBadge} ...${unhealthy} />`} actions=${actions}>
-      ${unhealthy.offline + unhealthy.underReplicated > 0 && html`<${Explanation} name=${name} />`}
+    <${Page} title=${name} parent="topics" badge=${html`<${HealthBadge} findings=${findings} />`} actions=${actions}>
+      <${Findings} findings=${findings} />
       <${Stats} items=${[
         ['Partitions', formatCount(partitions.length)],
         ['Replicas', partitions[0].replicas.length],
@@ -87,21 +86,19 @@ function MissingTopic({ name }) {
   return html`
     <${Card}>
       <${Empty} title="This topic does not exist, or you may not see it">
-        If it was deleted, <a href=${linkTo(['history'], { topic: name, since: 'all' })}>its history</a> shows by whom.
+        If it was deleted, <a href=${linkTo(['history'], { topic: name, since: 'all' })}>its history</a> shows by whom,
+        ${' '}and you may be able to <a href=${linkTo(['topics'], { show: 'deleted', filter: name })}>restore it</a>.
       <//>
     <//>`;
 }
 
-function Explanation({ name }) {
-  const options = { intervalMs: RELOAD_INTERVAL_MS, version: useLive().changeCount };
-  const { data } = useQuery((signal) => call('Explain/Topic', { name }, { signal }), [name], options);
-  return data?.findings
-    .filter((finding) => finding.severity !== 'info')
-    .map(
-      ({ severity, sentence, hint }) => html`
-    <${Notice} tone=${severity === 'critical' ? 'bad' : 'warning'} title=${sentence}>
-      ${hint && withCode(capitalize(hint))}<//>`,
-    );
+/** Loads the findings of one topic, which also works for a user who may not describe the cluster. */
+function useTopicFindings(name, exists) {
+  // Some findings end without a change of the metadata.
+  const version = `${useLive().changeCount} ${Math.floor(Date.now() / FINDINGS_INTERVAL_MS)}`;
+  const load = async (signal) => (exists ? call('Explain/Topic', { name }, { signal }) : undefined);
+  const { data, error } = useQuery(load, [name, exists], { intervalMs: RELOAD_INTERVAL_MS, version });
+  return error ? undefined : data?.findings;
 }
 
 function Partitions({ name, partitions, logs: { logs } }) {
@@ -128,7 +125,7 @@ function Partitions({ name, partitions, logs: { logs } }) {
 function Consumers({ name }) {
   const columns = [
     textColumn('Group', (it) => it.group, { link: (it) => linkTo(['groups', it.group]) }),
-    { title: 'State', width: 12, cell: (it) => html`<${GroupStateBadge} state=${it.state} />` },
+    { title: 'State', width: 13, cell: (it) => html`<${GroupStateBadge} ...${it} />` },
     numberColumn('Members', (it) => it.members, formatCount, { isMinor: true }),
     numberColumn('Lag', (it) => it.topicLags.get(name), formatCount),
   ];
@@ -143,56 +140,8 @@ function History({ name }) {
   return html`<${Card}><${HistoryLog} query=${useHistory({ topic: name })} topic=${name} /><//>`;
 }
 
-function Settings({ name, params: { filter } }) {
-  const options = { intervalMs: RELOAD_INTERVAL_MS, version: useLive().changeCount };
-  const query = useQuery((signal) => call('Configs/Describe', { topic: name }, { signal }), [name], options);
-  const isOwn = (entry) => entry.level === 'topic';
-  const edit = (entry) => html`
-    <${DialogButton} label="Edit" kind="small" dialog=${EditSetting} topic=${name} entry=${entry}
-      onChanged=${query.reload} />`;
-  const columns = [
-    textColumn('Key', (entry) => entry.name),
-    textColumn('Value', (entry) => entry.value ?? UNKNOWN),
-    {
-      title: 'Set at',
-      width: 8,
-      isMinor: true,
-      cell: (it) => html`<${Badge} tone=${isOwn(it) ? 'accent' : ''}>${capitalize(it.level)}<//>`,
-    },
-    { title: 'Action', width: 5.5, cell: edit },
-  ];
-  const table = ({ entries }) => html`
-    <${Table} label="Settings" columns=${columns} empty=${html`<${Empty} title="No setting matches the filter" />`}
-      rows=${entries.filter((entry) => matches(filter, entry.name)).sort((a, b) => isOwn(b) - isOwn(a))} />`;
-  return html`
-    <${Card} actions=${html`
-      <${Filter} label="Filter settings" value=${filter} />`}><${Result} query=${query}>${table}<//><//>`;
-}
-
-function EditSetting({ topic, entry, onChanged, onClose }) {
-  // The table may be reordered while the dialog is open, and this row would then belong to another key.
-  const [{ name, value, level, overridden }] = useState(entry);
-  const save = async ({ value, unset }) => {
-    const change = unset ? { unset: [name] } : { set: new Map([[name, value]]) };
-    const { cappedMinIsr } = await call('Configs/Alter', { topic, ...change });
-    toast(`Changed ${name}${cappedMinIsr ? '. It exceeds the replication factor, which applies instead.' : ''}`);
-    onChanged();
-  };
-  return html`
-    <${Dialog} title="Edit ${name}" submit="Save" onSubmit=${save} onClose=${onClose}>
-      <${Field} label="Value" name="value" defaultValue=${value} />
-      ${
-        level === 'topic' &&
-        html`
-        <${Checkbox} name="unset" label="Use the inherited value (${overridden[0]?.value ?? 'none'})" />`
-      }
-      ${
-        /^(retention\.|cleanup\.policy)/.test(name) &&
-        html`
-        <${Notice} tone="warning"
-          title="This setting can delete records">Records that it deletes cannot be restored.<//>`
-      }
-    <//>`;
+function TopicSettings({ name, params }) {
+  return html`<${Settings} resource=${{ topic: name }} level="topic" filter=${params.filter} />`;
 }
 
 function AddPartitions({ name, partitions, onClose }) {
@@ -219,11 +168,11 @@ function DeleteTopic({ name, partitions, logs, onClose }) {
   const consequence = ({ restorableUntilMs }) => html`
     <${Notice} tone="warning"
       title="This deletes ${pluralize(partitions.length, 'partition')} (${formatBytes(logs.bytes)})">
-      ${withCode(
+      ${
         restorableUntilMs === undefined
           ? 'The topic cannot be restored.'
-          : `\`dohle topic restore\` can undo this until ${formatTime(restorableUntilMs)}, unless disk space runs low.`,
-      )}
+          : `You can restore it until ${formatTime(restorableUntilMs)}, unless disk space runs low.`
+      }
     <//>`;
   return html`
     <${Dialog} title="Delete ${name}" submit="Delete" isDangerous isDisabled=${!preview.data} onSubmit=${remove}

@@ -2,36 +2,39 @@
 
 import { useMemo } from 'preact/hooks';
 import { call } from '../lib/api.js';
+import { ProblemBadge, findingsAbout } from '../lib/findings.js';
 import { formatBytes, formatCount, formatRate, pluralize } from '../lib/format.js';
-import { linkTo, setParams, useLive } from '../lib/hooks.js';
+import { linkTo, useLive } from '../lib/hooks.js';
 import { countUnhealthy, isInternal } from '../lib/live.js';
 import { useGroups, useLogs } from '../lib/queries.js';
 import { Table, numberColumn, textColumn } from '../lib/table.js';
 import {
   Card,
-  Checkbox,
   Dialog,
   DialogButton,
   Empty,
   ErrorNotice,
   Field,
   Filter,
-  HealthBadge,
+  InternalTopicsSwitch,
   Page,
+  ReplicationBadge,
   html,
   matches,
   parsePairs,
   toast,
 } from '../lib/ui.js';
+import { DeletedTopicsPage } from './deleted.js';
 import { TopicPage } from './topic.js';
 
 const COLUMNS = [
   textColumn('Name', (topic) => topic.name, { link: (topic) => linkTo(['topics', topic.name]) }),
   {
-    title: 'Health',
+    title: 'State',
     width: 11,
     sortBy: ({ unhealthy }) => -unhealthy.offline * 1e9 - unhealthy.underReplicated,
-    cell: (topic) => html`<${HealthBadge} ...${topic.unhealthy} />`,
+    cell: (topic) =>
+      html`<${ProblemBadge} findings=${topic.findings}><${ReplicationBadge} ...${topic.unhealthy} /><//>`,
   },
   numberColumn('Partitions', (topic) => topic.partitions, formatCount, { isMinor: true }),
   numberColumn('Replicas', (topic) => topic.replicas, formatCount, { isMinor: true }),
@@ -41,11 +44,13 @@ const COLUMNS = [
 ];
 
 export function TopicsPage({ path: [name, tab], params }) {
-  return name ? html`<${TopicPage} name=${name} tab=${tab} params=${params} />` : html`<${TopicList} ...${params} />`;
+  if (name) return html`<${TopicPage} name=${name} tab=${tab} params=${params} />`;
+  // A path would not do for the deleted topics, because any word can be the name of a topic.
+  return html`<${params.show === 'deleted' ? DeletedTopicsPage : TopicList} ...${params} />`;
 }
 
 function TopicList({ filter, internal }) {
-  const { topics, changeCount } = useLive();
+  const { topics, changeCount, status } = useLive();
   const [logs, groups] = [useLogs(), useGroups()];
   const rows = useMemo(() => {
     const lags = new Map();
@@ -56,20 +61,22 @@ function TopicList({ filter, internal }) {
     return names.sort().map((name) => {
       const [partitions, { bytes, rate } = {}] = [topics.get(name), logs.data?.topics.get(name)];
       const [unhealthy, replicas] = [countUnhealthy(partitions), partitions[0].replicas.length];
-      return { name, unhealthy, partitions: partitions.length, replicas, bytes, rate, lag: lags.get(name) };
+      const findings = findingsAbout(status?.findings, 'topic', name);
+      return { name, unhealthy, findings, partitions: partitions.length, replicas, bytes, rate, lag: lags.get(name) };
     });
-  }, [topics, changeCount, logs.data, groups.data, filter, internal]);
+  }, [topics, changeCount, status, logs.data, groups.data, filter, internal]);
   const empty = filter
     ? html`<${Empty} title="No topic matches the filter">Try a shorter part of the name.<//>`
     : html`<${Empty} title="No topics yet">Create a topic here, or produce to it with any Kafka client.<//>`;
-  const onInternal = (event) => setParams({ internal: event.target.checked ? 1 : '' });
+  const actions = html`
+    <a class="action" href=${linkTo(['topics'], { show: 'deleted' })}>Deleted topics</a>
+    <${DialogButton} label="Create topic" kind="primary" dialog=${CreateTopic} />`;
   return html`
-    <${Page} title="Topics" subtitle=${pluralize(rows.length, 'topic')}
-      actions=${html`<${DialogButton} label="Create topic" kind="primary" dialog=${CreateTopic} />`}>
+    <${Page} title="Topics" subtitle=${pluralize(rows.length, 'topic')} actions=${actions}>
       <${ErrorNotice} error=${logs.error ?? groups.error} note="Sizes, rates or lags may be out of date." />
       <${Card} actions=${html`
         <${Filter} label="Filter topics" value=${filter} />
-        <${Checkbox} label="Show internal topics" checked=${Boolean(internal)} onChange=${onInternal} />`}>
+        <${InternalTopicsSwitch} />`}>
         <${Table} label="Topics" columns=${COLUMNS} rows=${rows} empty=${empty} />
       <//>
     <//>`;
