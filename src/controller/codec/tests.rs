@@ -38,7 +38,7 @@ fn registration() -> Registration {
 fn reassignments() -> Command {
     let reassigned = |replicas| Reassignment { topic: "a".to_owned(), partition: PartitionIndex(1), replicas };
     let partitions = vec![reassigned(None), reassigned(Some(vec![NodeId(1), NodeId(3)]))];
-    let throttle = std::num::NonZeroU64::new(50_000_000);
+    let throttle = NonZeroU64::new(50_000_000);
     Command::AlterReassignments(AlterReassignments { partitions, keeps_replication_factor: true, throttle })
 }
 
