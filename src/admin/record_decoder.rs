@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until};
 use tonic::{Code, Status};
 use tracing::info;
 
@@ -35,6 +35,9 @@ const MAX_READER_SCHEMA_BYTES: usize = MAX_OPERATION_BYTES;
 /// Maximum number of failed lookups per `READER_SCHEMA_LIFETIME`. Binary data can have another "id" in every record.
 const MAX_READER_UNKNOWN_SCHEMAS: usize = 32;
 
+/// The pause before each lookup that a search makes beyond `MAX_READER_UNKNOWN_SCHEMAS`.
+const SEARCH_LOOKUP_PAUSE: Duration = Duration::from_millis(2);
+
 /// The part of a record that is decoded.
 #[derive(Clone, Copy)]
 pub(super) enum Part {
@@ -46,6 +49,8 @@ pub(super) enum Part {
 pub(super) struct RecordDecoder {
     client: RegistryClient,
     cache: SchemaCache,
+    /// A search looks up every id, because it would miss a match in a record that it has not decoded.
+    is_search: bool,
     /// The last lookup that failed although its schema may exist and be readable.
     pub outage: Option<Status>,
 }
@@ -57,6 +62,7 @@ struct SchemaCache {
     parsed_bytes: usize,
     /// The count for each [`Part`], so that binary keys cannot use up the lookups for values.
     failed_lookups: [usize; 2],
+    is_registry_down: bool,
     /// Pays for parsing and decoding until the cache expires. The worker holds the lock during a job.
     budget: Arc<Mutex<Budget>>,
     /// Set after the first lookup.
@@ -77,7 +83,11 @@ impl SchemaCache {
 
 impl RecordDecoder {
     pub fn new(client: RegistryClient) -> Self {
-        Self { client, cache: SchemaCache::default(), outage: None }
+        Self { client, cache: SchemaCache::default(), is_search: false, outage: None }
+    }
+
+    pub fn for_search(client: RegistryClient) -> Self {
+        Self { is_search: true, ..Self::new(client) }
     }
 
     pub async fn decode(&mut self, part: Part, data: Option<&Bytes>) -> Option<DecodedData> {
@@ -96,9 +106,13 @@ impl RecordDecoder {
         if self.cache.expires_at.is_some_and(|time| time <= Instant::now()) {
             self.cache = SchemaCache::default();
         }
-        let has_given_up = self.cache.failed_lookups[part as usize] >= MAX_READER_UNKNOWN_SCHEMAS;
+        let has_failed_often = self.cache.failed_lookups[part as usize] >= MAX_READER_UNKNOWN_SCHEMAS;
+        let has_given_up = self.cache.is_registry_down || (has_failed_often && !self.is_search);
         if has_given_up || self.cache.schemas.contains_key(&id) {
             return self.cache.schemas.get(&id)?.clone();
+        }
+        if has_failed_often {
+            sleep(SEARCH_LOOKUP_PAUSE).await;
         }
         self.wait_for_budget().await;
 
@@ -109,7 +123,7 @@ impl RecordDecoder {
             Ok(_) => {}
             // The registry is off or has no leader, so other lookups would fail too, and each might take seconds.
             Err(status) if matches!(status.code(), Code::Unimplemented | Code::Unavailable) => {
-                cache.failed_lookups.fill(MAX_READER_UNKNOWN_SCHEMAS);
+                cache.is_registry_down = true;
                 cache.expires_at = Some(Instant::now() + READER_SCHEMA_LIFETIME);
             }
             Err(_) => cache.failed_lookups[part as usize] += 1,

@@ -184,7 +184,7 @@ impl ReaderTask {
 
     async fn search(&self, reader: &mut Reader, mut search: Search) -> Result<(), Status> {
         let mut report_at = Instant::now() + SEARCH_PROGRESS_INTERVAL;
-        let mut decoder = self.registry.clone().map(RecordDecoder::new);
+        let mut decoder = self.registry.clone().map(RecordDecoder::for_search);
         let mut outages = Vec::new();
         'search: while !search.is_finished() {
             // The reader cannot continue after a cancelled call, so the same call is awaited again after each report.

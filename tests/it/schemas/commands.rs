@@ -102,6 +102,13 @@ fn records_of_every_type_are_encoded_decoded_and_copied_exactly() {
     assert_eq!(first["decoded_value"], json!({ "schema_id": 2, "json": { "total": { "cents": 5 } } }));
     sh("dohle topic create copy -p 1; dohle topic consume orders -o json | dohle topic produce copy -i json").ok();
     assert_eq!(sh("dohle topic consume copy --raw -o json").ok(), sh("dohle topic consume orders --raw -o json").ok());
+
+    // Many unknown ids must not keep a search from fetching the schema of a later record.
+    sh(r#"dohle topic create mixed -p 1
+        printf '\0\0\0%s\n' $(seq 10 59) | dohle topic produce mixed
+        echo '{"cents":7}' | dohle topic produce mixed --value-schema avro-money"#)
+    .ok();
+    assert_eq!(sh("dohle topic consume mixed --search cents --print offset").ok(), "50\n");
     sh("echo 1 | dohle topic produce orders --value-schema 2").assert_fails(2, "no record was written");
     sh("dohle topic produce orders --value-schema missing").assert_fails(4, "dohle schema list");
 }
