@@ -26,7 +26,7 @@ impl AdminClient {
     /// Connects to the first ready node in `target`. If none is ready, as after a loss of quorum, connects to the node
     /// with the fewest unmet readiness conditions.
     pub(super) async fn connect(target: AdminAddress, world: &World) -> Result<Self, CliError> {
-        let target = target.with_rest_of_lab(world);
+        let target = Box::pin(target.with_rest_of_lab(world)).await;
         if !target.address.contains(',') {
             return Self::connect_to_node(target, world).await;
         }
@@ -57,15 +57,23 @@ impl AdminAddress {
     }
 
     /// Adds the other nodes of a running lab if the default address is one of its nodes, which a user may well kill.
-    fn with_rest_of_lab(mut self, world: &World) -> Self {
+    async fn with_rest_of_lab(mut self, world: &World) -> Self {
         if !self.is_default {
             return self;
         }
         let own = self.address.replace("localhost:", "127.0.0.1:");
-        if let Ok(lab) = LabManifest::find(world, Some(own.as_str())) {
-            for node in lab.nodes.iter().filter(|node| node.admin != own) {
-                self.address += &format!(",{}", node.admin);
+        let Ok(lab) = LabManifest::find(world, Some(own.as_str())) else { return self };
+
+        // Another cluster may have taken the port of a killed node, and a list must never mix two clusters.
+        let running = || lab.nodes.iter().filter(|node| node.running_process().is_some());
+        if running().all(|node| node.admin != own) {
+            let connected = timeout(ADMIN_CONNECT_TIMEOUT, world.network.connect(&self.address)).await;
+            if !matches!(connected, Ok(Err(_))) {
+                return self;
             }
+        }
+        for node in running().filter(|node| node.admin != own) {
+            self.address += &format!(",{}", node.admin);
         }
         self
     }

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{Read, Write};
-use std::net::TcpStream;
+use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -140,6 +140,20 @@ fn keys_and_http_requests_fail_nodes_and_no_record_is_lost() {
     assert_eq!(without_address(&["health"]).0, Some(3), "a health check should not use another node");
     let (code, error) = without_address(&["lab", "restart", "--rolling"]);
     assert!(code == Some(5) && error.contains("node 2 is not running"), "{error}");
+
+    // A command that is meant for the new owner of the killed node's port must not reach the lab.
+    let listener = TcpListener::bind(lab.admin.split(',').nth(1).unwrap()).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    std::thread::scope(|scope| {
+        let command = scope.spawn(|| without_address(&["node", "list"]));
+        let close_connection = || {
+            drop(listener.accept());
+            command.is_finished()
+        };
+        poll_until("the command ends", close_connection, |is_finished| *is_finished);
+        assert_ne!(command.join().unwrap().0, Some(0));
+    });
+    drop(listener);
 
     let summary = lab.finish(|lab| lab.press("q"));
     assert!(summary.contains("3 nodes, 4 failures, longest pause ") && summary.contains(" s, 0 of "), "{summary}");
