@@ -721,7 +721,7 @@ fn list_shows_every_key_with_an_effect_in_aligned_columns() {
         report.output.lines().take(2).collect::<Vec<_>>().join("\n"),
         "\
 NAME                                            TYPE      SCOPE       DYNAMIC  DEFAULT
-dohle.quorum.member                             string    per-broker  yes      auto"
+cordoned.log.dirs                               list      per-broker  yes      -"
     );
     let with_effect = table::all().count() - table::ignored_keys().count();
     assert_eq!(list(None, Format::Text).output.lines().count(), with_effect + 1);
