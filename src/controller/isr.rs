@@ -220,6 +220,15 @@ pub struct ReportHealth {
 pub(super) fn report_health(draft: &mut Draft<'_>, request: &ReportHealth) -> Result<(), Rejection> {
     let node = draft.node(request.node, request.epoch)?.id;
     let reported: BTreeSet<_> = request.replicas.iter().collect();
+    let mut recovered_in_moves = Vec::new();
+    for (topic, index, partition) in draft.image().topics().hosted_by(node) {
+        let is_moving = partition.is_reassigning() && partition.state.leader.is_some();
+        let recovers = request.health == ReplicaHealth::Online && partition.is_in(node, partition.state.impaired);
+        if is_moving && recovers && reported.contains(&(topic.id, index)) {
+            recovered_in_moves.push((topic.id, index));
+        }
+    }
+
     update_hosted(draft, node, |topic, index, partition| {
         let before = ReplicaHealth::recorded(partition, node);
         if before == request.health || !reported.contains(&(topic, index)) {
@@ -239,5 +248,6 @@ pub(super) fn report_health(draft: &mut Draft<'_>, request: &ReportHealth) -> Re
         plan.bumps_leader_epoch = before == ReplicaHealth::Offline && partition.state.leader.is_some();
         Some(plan)
     });
+    reassignments::complete_ready(draft, &recovered_in_moves);
     Ok(())
 }

@@ -15,12 +15,13 @@
 //!
 //! A reassignment completes when all added replicas are in the ISR, and removing the old ones does not take the ISR
 //! below min ISR. If the replication factor shrinks, all remaining replicas must be in the ISR, because the removed
-//! ones may otherwise hold the only complete copies.
+//! ones may otherwise hold the only complete copies. In either case, nothing is removed until one of the remaining ISR
+//! members is not impaired.
 
 use super::draft::{Changes, Draft};
 use super::elections::{ChangePlan, Election, Elector};
 use super::{PartitionOutcome, Rejection, RejectionCode, placement};
-use crate::base::ids::{NodeId, PartitionIndex};
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::metadata::partitions::{Partition, PartitionState, effective_min_isr};
 use std::num::NonZeroU64;
@@ -134,11 +135,11 @@ fn check_safety(before: &Partition, merged: &Partition, min_insync_replicas: Opt
     )))
 }
 
-/// Checks that a change which removes an in-sync replica keeps a healthy one. An impaired replica can stay in the ISR
-/// although its log is damaged, so the size of the ISR does not prove that the records survive.
+/// Checks that a change which removes an ISR or ELR member keeps a healthy replica. An impaired replica can stay in the
+/// ISR although its log is damaged, so the size of the ISR does not prove that the records survive.
 fn check_healthy_replica_remains(before: &Partition, after: &Partition) -> Result<(), Rejection> {
     let has_healthy_replica = !after.state.isr.without(after.state.impaired).is_empty();
-    match before.isr().find(|node| after.position(*node).is_none()) {
+    match before.isr().chain(before.elr()).find(|node| after.position(*node).is_none()) {
         Some(node) if !has_healthy_replica => Err(RejectionCode::InvalidReplicaAssignment.because(format!(
             "Cannot remove the replica on node {node}, because the remaining ones are unavailable, damaged or on a \
              stalled disk"
@@ -176,7 +177,23 @@ fn is_complete(partition: &Partition, plan: &ChangePlan, min_insync_replicas: Op
     let needed = if removing.len() > adding.len() { staying } else { adding };
     let min_isr = effective_min_isr(min_insync_replicas, staying.len()).min(plan.isr.len()).max(1);
     let in_sync = if Mutant::LeavingReplicaCounted.is_enabled() { plan.isr } else { plan.isr.and(staying) };
-    partition.is_reassigning() && needed.is_subset_of(plan.isr) && in_sync.len() >= min_isr
+    let keeps_healthy_replica = removing.is_empty() || !in_sync.without(plan.impaired).is_empty();
+    partition.is_reassigning() && needed.is_subset_of(plan.isr) && in_sync.len() >= min_isr && keeps_healthy_replica
+}
+
+/// Completes the reassignments of these partitions, if they are ready. Call this when an impaired replica has
+/// recovered, because it may never have left the ISR, and so no ISR change follows.
+pub(super) fn complete_ready(draft: &mut Draft<'_>, partitions: &[(TopicId, PartitionIndex)]) {
+    let mut changes = Changes::default();
+    for &(topic, index) in partitions {
+        let Some(partition) = draft.image().topics().get(topic).and_then(|it| it.partition(index)) else { continue };
+        let elector = Elector::new(draft, topic);
+        let plan = ChangePlan::new(partition, Election::Keep);
+        if is_complete(partition, &plan, elector.min_insync_replicas) {
+            changes.replace(topic, index, partition, resolve(&elector, index, partition, partition, plan));
+        }
+    }
+    draft.record_changes(changes);
 }
 
 /// Returns whether the reassignment in progress can be cancelled safely.

@@ -30,9 +30,29 @@ fn partition(world: &World) -> &Partition {
 }
 
 fn impair(world: &mut World, node: NodeId) {
+    report_health(world, node, ReplicaHealth::Impaired);
+}
+
+fn report_health(world: &mut World, node: NodeId, health: ReplicaHealth) {
     let replicas = vec![(topic(world).id, INDEX)];
-    let report = ReportHealth { node, epoch: world.epoch(node), health: ReplicaHealth::Impaired, replicas };
+    let report = ReportHealth { node, epoch: world.epoch(node), health, replicas };
     world.run_ok(Command::ReportHealth(report));
+}
+
+fn propose_isr(world: &mut World, isr: &[NodeId]) {
+    let state = partition(world).state;
+    let leader = state.leader.unwrap();
+    let change = AlterPartition {
+        topic: topic(world).id,
+        partition: INDEX,
+        leader_epoch: state.leader_epoch,
+        partition_epoch: state.partition_epoch,
+        isr: isr.iter().map(|&node| IsrMember { node, epoch: world.epoch(node) }).collect(),
+        recovery: LeaderRecovery::Recovered,
+        flushed: false,
+    };
+    let request = AlterPartitions { leader, epoch: world.epoch(leader), partitions: vec![change] };
+    world.run_ok(Command::AlterPartitions(request));
 }
 
 /// Requests a reassignment, or cancels one. Returns whether the controller has accepted the request.
@@ -53,9 +73,25 @@ fn a_lower_replication_factor_keeps_the_healthy_replica() {
 
     let planned = plan_replication_factor(&world.image, topic(&world), 1).unwrap();
     assert_eq!(planned[0].replicas, Some(vec![healthy]));
-    assert!(!reassign(&mut world, Some(vec![damaged])));
+    assert!(reassign(&mut world, Some(vec![damaged])));
+    assert_eq!(partition(&world).replicas[..], [damaged, healthy]);
     assert!(reassign(&mut world, Some(vec![healthy])));
     assert_eq!(partition(&world).replicas[..], [healthy]);
+}
+
+#[test]
+fn a_move_waits_until_a_remaining_replica_is_healthy() {
+    let mut world = cluster();
+    let stalled = partition(&world).replicas[0];
+    let healthy = partition(&world).replicas[1];
+    impair(&mut world, stalled);
+    assert!(reassign(&mut world, Some(vec![stalled])));
+    propose_isr(&mut world, &[stalled, healthy]);
+    assert_eq!(partition(&world).replicas[..], [stalled, healthy]);
+
+    report_health(&mut world, stalled, ReplicaHealth::Online);
+    assert_eq!(partition(&world).replicas[..], [stalled]);
+    assert_eq!(partition(&world).state.leader, Some(stalled));
 }
 
 #[test]
@@ -68,19 +104,7 @@ fn a_move_cannot_be_cancelled_if_only_its_new_replica_is_healthy() {
     assert!(reassign(&mut world, Some(new.clone())));
 
     // Only one of the two new replicas catches up, so the move is not complete.
-    let state = partition(&world).state;
-    let leader = state.leader.unwrap();
-    let change = AlterPartition {
-        topic: topic(&world).id,
-        partition: INDEX,
-        leader_epoch: state.leader_epoch,
-        partition_epoch: state.partition_epoch,
-        isr: [old[0], old[1], new[0]].map(|node| IsrMember { node, epoch: world.epoch(node) }).into(),
-        recovery: LeaderRecovery::Recovered,
-        flushed: false,
-    };
-    let request = AlterPartitions { leader, epoch: world.epoch(leader), partitions: vec![change] };
-    world.run_ok(Command::AlterPartitions(request));
+    propose_isr(&mut world, &[old[0], old[1], new[0]]);
     assert_eq!(partition(&world).isr().count(), 3);
 
     assert!(!reassign(&mut world, None));
