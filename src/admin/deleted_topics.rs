@@ -76,8 +76,10 @@ impl DeletedTopics for DeletedTopicsService {
         let topic = deleted.topic.id;
         let holder = image.topics().named(name).map(|holder| holder.id);
         let replaced = holder.filter(|_| request.replace);
-        let takes_over = replaced.is_some() || (holder.is_none() && was_used_by_another(&image, deleted, name));
-        if takes_over && !request.force {
+        let is_name_available = holder.is_none() || request.replace;
+
+        // The consumers of another topic with this name may not have noticed that it is gone, even if it was purged.
+        if is_name_available && !image.restorable().had_name_last(topic, name) && !request.force {
             let check = Request::from_parts(metadata, extensions, name.to_owned());
             self.relay.run_session(check, ensure_unconsumed).await?;
         }
@@ -181,14 +183,6 @@ impl DeletedTopicsService {
     }
 }
 
-/// Returns whether another deleted topic has had `name` since `deleted` last had it. The consumers of that topic may
-/// not have noticed its deletion yet.
-fn was_used_by_another(image: &Image, deleted: &RestorableTopic, name: &str) -> bool {
-    let is_renamed = *deleted.topic.name != *name;
-    let mut namesakes = image.restorable().iter().filter(|other| *other.topic.name == *name);
-    namesakes.any(|other| is_renamed || other.deletion.sequence > deleted.deletion.sequence)
-}
-
 fn invalid_name(name: &str) -> Status {
     let hint = "use at most 249 ASCII letters, digits, dots, underscores and hyphens";
     Status::invalid_argument(join_hints(format!("{} is not a valid topic name", excerpt(name)), [hint]))
@@ -278,35 +272,5 @@ fn to_message(deleted: &RestorableTopic) -> proto::RestorableTopic {
         partitions: deleted.topic.partition_count() as u32,
         deleted_ms: deleted.deletion.deleted_at.0,
         restorable_until_ms: deleted.deletion.expires_at.0,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::clock::WallMillis;
-    use crate::base::ids::{MetadataIndex, Uuid};
-    use crate::base::ledger::Owner;
-    use crate::metadata::MetadataRecord;
-    use crate::metadata::deleted::Deletion;
-
-    #[test]
-    fn a_name_was_used_by_another_topic_if_that_one_had_it_last() {
-        let mut image = Image::default();
-        let id = |number: u8| TopicId(Uuid([number; 16]));
-        for (number, name) in [(1, "orders"), (2, "orders"), (3, "bills")] {
-            let topic = id(number);
-            let at = WallMillis(0);
-            let deletion =
-                Deletion { sequence: number.into(), deleted_at: at, expires_at: at, deleter: Owner::CLUSTER };
-            image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.into() });
-            image.apply(MetadataIndex(1), &MetadataRecord::TopicSoftDeleted { topic, deletion });
-        }
-        let was_used =
-            |number: u8, name: &str| was_used_by_another(&image, image.restorable().get(id(number)).unwrap(), name);
-        assert!(was_used(1, "orders"));
-        assert!(was_used(3, "orders"));
-        assert!(!was_used(2, "orders"));
-        assert!(!was_used(1, "unused"));
     }
 }

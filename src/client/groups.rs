@@ -38,6 +38,8 @@ pub struct MemberView {
     pub host: Text,
     /// The partitions assigned to the member.
     pub assigned: Vec<TopicPartition>,
+    /// Whether `assigned` is empty only because a classic consumer's assignment is malformed or too large.
+    pub has_unread_assignment: bool,
     /// The topics that a member of a KIP-848 group subscribes to by name. Empty for other groups.
     pub subscribed: Vec<Text>,
     /// Whether a member of a KIP-848 group subscribes to a regular expression.
@@ -65,18 +67,21 @@ impl GroupView {
 
     /// Converts a DescribeGroups entry. Partitions are decoded only for groups of consumers, not for Kafka Connect.
     /// Members choose the bytes of an assignment, so one that is malformed, or exceeds what is left of the group's
-    /// `budget_bytes`, counts as empty.
+    /// `budget_bytes`, is left unread.
     pub(super) fn from_classic(group: classic::DescribedGroup, mut budget_bytes: usize) -> Self {
         let are_consumers = group.protocol_type == PROTOCOL_TYPE;
         let member = |member: classic::DescribedGroupMember| {
             let decode = || ConsumerAssignment::decode_within(member.member_assignment, &mut budget_bytes).ok();
-            let assigned = are_consumers.then(decode).flatten().unwrap_or_default().partitions;
+            let decoded = are_consumers.then(decode).flatten();
+            let has_unread_assignment = are_consumers && decoded.is_none();
+            let assigned = decoded.unwrap_or_default().partitions;
             MemberView {
                 id: member.member_id,
                 instance_id: member.group_instance_id,
                 client_id: member.client_id,
                 host: member.client_host,
                 assigned: assigned.into_iter().flat_map(partitions).collect(),
+                has_unread_assignment,
                 subscribed: Vec::new(),
                 has_pattern: false,
             }
@@ -101,6 +106,7 @@ impl GroupView {
             client_id: member.client_id,
             host: member.client_host,
             assigned: member.assignment.topic_partitions.into_iter().flat_map(assigned).collect(),
+            has_unread_assignment: false,
             subscribed: member.subscribed_topic_names,
             has_pattern: member.subscribed_topic_regex.is_some_and(|pattern| !pattern.is_empty()),
         };
@@ -124,6 +130,7 @@ impl GroupView {
             client_id: member.client_id,
             host: member.client_host,
             assigned: member.assignment.topic_partitions.into_iter().flat_map(assigned).collect(),
+            has_unread_assignment: false,
             subscribed: Vec::new(),
             has_pattern: false,
         };
@@ -154,14 +161,16 @@ mod tests {
     use crate::client::limits::MAX_DECODED_GROUP_BYTES;
 
     #[test]
-    fn a_malformed_assignment_counts_as_empty() {
+    fn a_malformed_assignment_is_marked_as_unread() {
         let member = classic::DescribedGroupMember { member_assignment: vec![1].into(), ..Default::default() };
         let group = classic::DescribedGroup {
             protocol_type: PROTOCOL_TYPE.into(),
             members: vec![member],
             ..Default::default()
         };
-        assert_eq!(GroupView::from_classic(group, MAX_DECODED_GROUP_BYTES).members[0].assigned, []);
+        let view = GroupView::from_classic(group, MAX_DECODED_GROUP_BYTES);
+        assert_eq!(view.members[0].assigned, []);
+        assert!(view.members[0].has_unread_assignment);
     }
 
     #[test]

@@ -26,7 +26,7 @@ pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
         .chain(image.nodes().iter().flat_map(node_records))
         .chain(removed.flat_map(|it| node_records(it).chain([MetadataRecord::NodeRemoved { node: it.id }])))
         // Deleted topics come first, because an existing topic may have the same name.
-        .chain(image.restorable().iter().flat_map(restorable_records))
+        .chain(all_restorable_records(image))
         .chain(image.topics().iter().flat_map(topic_records))
         .chain(tombstone_record(image))
         .chain(image.configs().scopes().flat_map(|scope| config_records(image, scope)))
@@ -115,6 +115,19 @@ fn topic_records(it: &Topic) -> impl Iterator<Item = MetadataRecord> + '_ {
         let partitions = partitions.by_ref().take(PARTITIONS_PER_RECORD).map(|(_, partition)| partition.clone());
         Some(MetadataRecord::PartitionsCreated { topic, first, partitions: partitions.collect() })
     }))
+}
+
+/// Returns the records of all deleted topics. Replaying a deletion makes its topic the last one that had its name.
+/// The topics for which that is wrong therefore come first, and give up that status by a rename to the same name.
+fn all_restorable_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
+    let all = image.restorable();
+    let (last_holders, superseded): (Vec<&RestorableTopic>, Vec<&RestorableTopic>) =
+        all.iter().partition(|it| all.had_name_last(it.topic.id, &it.topic.name));
+    let superseded = superseded.into_iter().flat_map(|it| {
+        let renamed = MetadataRecord::DeletedTopicRenamed { topic: it.topic.id, name: it.topic.name.to_string() };
+        restorable_records(it).chain([renamed])
+    });
+    superseded.chain(last_holders.into_iter().flat_map(restorable_records))
 }
 
 fn restorable_records(it: &RestorableTopic) -> impl Iterator<Item = MetadataRecord> + '_ {

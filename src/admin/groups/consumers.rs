@@ -83,6 +83,10 @@ fn may_consume(group: &GroupView, name: &str, is_deleted: bool) -> bool {
         return false;
     }
 
+    if group.members.iter().any(|member| member.has_unread_assignment) {
+        return true;
+    }
+
     // The assignments of a KIP-848 group leave out deleted topics, although its members keep their positions until a
     // later heartbeat. Only the subscriptions still show who may have one.
     for member in &group.members {
@@ -122,6 +126,7 @@ mod tests {
             client_id: "c".into(),
             host: "h".into(),
             assigned: vec![TopicPartition::new(&Text::from(topic), PartitionIndex(0))],
+            has_unread_assignment: false,
             subscribed: Vec::new(),
             has_pattern: false,
         };
@@ -163,5 +168,9 @@ mod tests {
         assert!(!counts("classic", "Stable", "other"));
         assert!(!counts("consumer", "Reconciling", "other"));
         assert!(!counts("share", "Stable", "orders"));
+
+        let mut unread = group_on("classic", "Stable", "other");
+        unread.members[0].has_unread_assignment = true;
+        assert!(may_consume(&unread, "orders", false));
     }
 }

@@ -25,6 +25,7 @@ fn member(number: i32, assigned: &[i32]) -> MemberView {
         client_id: format!("till-{number}").into(),
         host: format!("/10.0.0.{number}").into(),
         assigned: assigned.iter().copied().map(orders).collect(),
+        has_unread_assignment: false,
         subscribed: Vec::new(),
         has_pattern: false,
     }
