@@ -39,6 +39,8 @@ const MAX_ADMIN_CONFIG_KEYS: usize = 100;
 // The operation codes of IncrementalAlterConfigs.
 const SET: i8 = 0;
 const DELETE: i8 = 1;
+const APPEND: i8 = 2;
+const SUBTRACT: i8 = 3;
 
 /// A function that looks up a key in one of the tables of keys.
 type FindKey = fn(&str) -> Option<&'static Key>;
@@ -136,6 +138,11 @@ pub(super) fn convert_units(settings: &mut BTreeMap<String, String>, find: FindK
     Ok(())
 }
 
+fn list_changed_keys(request: &AlterConfigRequest) -> Vec<&String> {
+    let AlterConfigRequest { set, unset, append, subtract, .. } = request;
+    set.keys().chain(unset).chain(append.keys()).chain(subtract.keys()).collect()
+}
+
 fn unknown_node(node: NodeId) -> Status {
     Status::not_found(join_hints(format!("broker {node} is not registered"), ["run `dohle node list`"]))
 }
@@ -160,13 +167,14 @@ impl Configs for ConfigsService {
     }
 
     async fn alter(&self, mut request: Request<AlterConfigRequest>) -> Result<Response<AlteredConfig>, Status> {
-        let AlterConfigRequest { topic, group, node_id, set, unset, .. } = request.get_ref();
+        let AlterConfigRequest { topic, group, node_id, .. } = request.get_ref();
         let resource = Resource::parse(topic.as_deref(), group.as_deref(), *node_id)?;
         self.authorize_config(&request, Operation::AlterConfigs, resource)?;
-        if set.is_empty() && unset.is_empty() {
+        let keys = list_changed_keys(request.get_ref());
+        if keys.is_empty() {
             return Err(Status::invalid_argument("the request has no key to set or unset"));
         }
-        resource.check_keys(&set.keys().chain(unset).collect::<Vec<_>>())?;
+        resource.check_keys(&keys)?;
         let group = group.clone();
         let find_key = resource.key_finder();
         convert_units(&mut request.get_mut().set, find_key)?;
@@ -226,16 +234,19 @@ async fn describe(session: RelaySession, request: DescribeConfigRequest, own: No
 }
 
 async fn alter(session: RelaySession, request: AlterConfigRequest, own: NodeId) -> Result<AlteredConfig, Status> {
-    let AlterConfigRequest { topic, group, node_id, set, validate_only, unset } = &request;
+    let AlterConfigRequest { topic, group, node_id, set, validate_only, unset, append, subtract } = &request;
     let resource = Resource::parse(topic.as_deref(), group.as_deref(), *node_id)?;
-    let change = |name: &String, value: Option<&String>| AlterableConfig {
+    let change = |config_operation: i8, name: &String, value: Option<&String>| AlterableConfig {
         name: name.as_str().into(),
-        config_operation: if value.is_some() { SET } else { DELETE },
+        config_operation,
         value: value.map(|value| value.as_str().into()),
         ..Default::default()
     };
-    let configs = set.iter().map(|(name, value)| change(name, Some(value)));
-    let configs = configs.chain(unset.iter().map(|name| change(name, None))).collect();
+    let mut configs = Vec::new();
+    for (operation, values) in [(SET, set), (APPEND, append), (SUBTRACT, subtract)] {
+        configs.extend(values.iter().map(|(name, value)| change(operation, name, Some(value))));
+    }
+    configs.extend(unset.iter().map(|name| change(DELETE, name, None)));
     let (resource_type, resource_name) = resource.to_kafka();
     let resources = vec![AlterConfigsResource { resource_type, resource_name, configs, ..Default::default() }];
     let validate_only = *validate_only;
@@ -248,8 +259,8 @@ async fn alter(session: RelaySession, request: AlterConfigRequest, own: NodeId) 
     let mut response = connection.call(&alter, 2 * COMMAND_TIMEOUT).await.map_err(in_doubt)?;
     session.end_change();
     let result = response.responses.pop().ok_or(ClientError::NoResponse)?;
-    resource.check_result(result.error_code, result.error_message, &set.keys().chain(unset).collect::<Vec<_>>())?;
-    let set = set.keys().cloned().collect();
+    resource.check_result(result.error_code, result.error_message, &list_changed_keys(&request))?;
+    let set = set.keys().chain(append.keys()).chain(subtract.keys()).cloned().collect();
     let unset = unset.clone();
     Ok(AlteredConfig {
         set,

@@ -363,7 +363,15 @@ pub(super) async fn alter(
     let before = timeout(CONFIG_LOOKUP_TIMEOUT, owner.fetch(set.keys().chain(&unset).cloned().collect(), admin)).await;
     let before = before.ok().and_then(Result::ok).unwrap_or_default().entries;
     let Owner { topic, group, node: node_id } = owner.clone();
-    let request = AlterConfigRequest { topic, group, node_id, set: set.clone(), validate_only: dry_run, unset };
+    let request = AlterConfigRequest {
+        topic,
+        group,
+        node_id,
+        set: set.clone(),
+        validate_only: dry_run,
+        unset,
+        ..Default::default()
+    };
     let altered = admin.call(ConfigsClient::new(admin.channel()).alter(request)).await?;
     if output == Output::Table {
         warn_about_retention(owner, &set, console);

@@ -21,7 +21,7 @@ use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::configs_client::ConfigsClient;
 use crate::grpc::admin::nodes_client::NodesClient;
-use crate::grpc::admin::{AlterConfigRequest, DescribeDiskContentsRequest, Disk, DiskContents};
+use crate::grpc::admin::{AlterConfigRequest, DescribeConfigRequest, DescribeDiskContentsRequest, Disk, DiskContents};
 
 const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 
@@ -186,17 +186,18 @@ async fn set_cordoned(
     is_cordoned: bool,
     dry_run: DryRun,
 ) -> Result<(), CliError> {
-    // The list comes from the broker, so it covers a startup value or a `*`. An empty list is stored too, because
-    // unsetting the key would bring the startup value back.
+    // Replacing the whole list could drop the cordon of a concurrent drain. The first dynamic value overrides the
+    // startup value, so every directory that stays cordoned is appended, which also spells out a `*`.
     let cordoned = disks.iter().filter(|disk| if disk.path == path { is_cordoned } else { disk.is_cordoned });
     let list = cordoned.map(|disk| disk.path.as_str()).collect::<Vec<_>>().join(",");
-    let request = AlterConfigRequest {
-        node_id: Some(node_id),
-        set: [(CORDONED_LOG_DIRS.to_owned(), list)].into(),
-        validate_only: dry_run.is_set(),
-        ..AlterConfigRequest::default()
-    };
+    let template = AlterConfigRequest { node_id: Some(node_id), validate_only: dry_run.is_set(), ..Default::default() };
+    let request = AlterConfigRequest { append: [(CORDONED_LOG_DIRS.to_owned(), list)].into(), ..template.clone() };
     admin.call(ConfigsClient::new(admin.channel()).alter(request)).await?;
+    if !is_cordoned {
+        let entries = fetch_entries_for(admin, node_id, path).await?;
+        let request = AlterConfigRequest { subtract: [(CORDONED_LOG_DIRS.to_owned(), entries)].into(), ..template };
+        admin.call(ConfigsClient::new(admin.channel()).alter(request)).await?;
+    }
     if dry_run.is_set() {
         return Ok(());
     }
@@ -211,6 +212,22 @@ async fn set_cordoned(
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Returns the entries of `cordoned.log.dirs` that may stand for `path`, separated by commas. They include `*` and the
+/// relative paths, which only the broker can resolve.
+async fn fetch_entries_for(admin: &AdminClient, node_id: i32, path: &str) -> Result<String, CliError> {
+    let keys = vec![CORDONED_LOG_DIRS.to_owned()];
+    let request = DescribeConfigRequest { node_id: Some(node_id), keys, ..Default::default() };
+    let mut described = admin.call(ConfigsClient::new(admin.channel()).describe(request)).await?;
+    let value = described.entries.pop().and_then(|entry| entry.value).unwrap_or_default();
+
+    let mut entries: Vec<&str> = value.split(',').map(str::trim).filter(|entry| !entry.is_empty()).collect();
+    entries.retain(|entry| Path::new(entry).is_relative() || Path::new(entry) == Path::new(path));
+
+    // The broker may not have applied the latest value yet.
+    entries.push(path);
+    Ok(entries.join(","))
 }
 
 async fn fetch_contents(admin: &AdminClient, node_id: i32, path: &str) -> Result<DiskContents, CliError> {

@@ -316,7 +316,9 @@ fn describe_config(call: &Call, request: &proto::AlterConfigRequest) {
     };
     let set = request.set.iter().map(|(name, value)| describe_setting(name, value));
     let unset = request.unset.iter().map(|name| format!("unset {}", excerpt(name)));
-    call.add_list(&resource, set.chain(unset));
+    let append = request.append.iter().map(|(name, items)| format!("append {}", describe_setting(name, items)));
+    let subtract = request.subtract.iter().map(|(name, items)| format!("subtract {}", describe_setting(name, items)));
+    call.add_list(&resource, set.chain(unset).chain(append).chain(subtract));
 }
 
 fn describe_trim(call: &Call, request: &proto::TrimTopicRequest) {

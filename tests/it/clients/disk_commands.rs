@@ -135,4 +135,11 @@ fn startup_cordon_applies_and_data_directory_is_reported() {
     expect(&cluster, &format!("node undrain-disk 1 {}", dir.display()), 0, "takes replicas again");
     json(&cluster, 1, "topic create later --partitions 2");
     wait_for_counts(&cluster, &[2, 2]);
+
+    // The commands change only their own entry, however it is spelled, so they cannot undo a concurrent drain.
+    let cordons = || dohle(&cluster, 1, "config get cordoned.log.dirs --node 1").1;
+    json(&cluster, 1, &format!("config set --node 1 cordoned.log.dirs=/elsewhere,{}/", dir.display()));
+    expect(&cluster, &format!("node drain-disk 1 {}", dir.display()), 5, "still holds the node's data directory");
+    expect(&cluster, &format!("node undrain-disk 1 {}", dir.display()), 0, "takes replicas again");
+    assert!(cordons().contains("/elsewhere"), "{}", cordons());
 }
