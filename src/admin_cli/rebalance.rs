@@ -1,6 +1,6 @@
 //! `dohle rebalance`, and the reassignment loop that it shares with the other commands that move partitions.
 //!
-//! The loop moves a few partitions at a time and replans from the current assignment on every poll. The commands are
+//! The loop moves a few partitions at a time and replans from the current assignment as they end. The commands are
 //! therefore safe to interrupt: the cluster completes the reassignments in progress, and a rerun does the rest.
 
 use std::cmp::Reverse;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::disk_moves::{DiskRebalance, WithDisks};
 use super::dry_run::DryRun;
@@ -30,6 +30,10 @@ use crate::grpc::limits::{MAX_PEER_MESSAGE_BYTES, MAX_REBALANCE_SIZES};
 
 /// The interval between polls for reassignments in progress.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// While the same moves are running, a new plan only finds those that are stuck. A plan can take seconds on a large
+/// cluster, so the next one waits this many times as long as the last one took.
+const REPLAN_DELAY_FACTOR: u32 = 20;
 
 /// The assumed copy rate of an unthrottled broker in bytes per second, roughly that of a 1 Gbit/s link.
 const ASSUMED_RATE: u64 = 100_000_000;
@@ -300,7 +304,9 @@ pub(super) async fn execute(
     let mut has_failed = false;
     loop {
         // Plan first. A move that is cancelled before the plan is made is then noticed, and is not started again.
+        let planning_start = Instant::now();
         let mut plan = fetch_plan(admin, goal, &Sizes::new()).await?;
+        let planning_time = planning_start.elapsed();
         let current = to_targets(list_running(admin, goal).await?);
         let moving: BTreeSet<PartitionKey> = current.keys().cloned().collect();
         let mut ended = std::mem::replace(&mut running, current);
@@ -338,8 +344,21 @@ pub(super) async fn execute(
                 running.extend(to_targets(next));
             }
         }
-        sleep(POLL_INTERVAL).await;
+
+        let waiting_start = Instant::now();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            let listed = to_targets(list_running(admin, goal).await?);
+            if is_plan_due(&running, &listed, waiting_start.elapsed(), planning_time) {
+                break;
+            }
+        }
     }
+}
+
+/// Returns whether to plan again, given the moves that were running after the last plan and those that are running now.
+fn is_plan_due(before: &Targets, now: &Targets, waited: Duration, planning_time: Duration) -> bool {
+    now.is_empty() || now != before || waited >= planning_time * REPLAN_DELAY_FACTOR
 }
 
 fn key_of(planned: &Reassignment) -> PartitionKey {
@@ -568,6 +587,17 @@ mod tests {
         let limit = MoveLimit { at_once: 1, ..Default::default() };
         assert_eq!(next_moves(planned.to_vec(), &BTreeSet::new(), limit), planned[..1]);
         assert_eq!(next_moves(planned[1..].to_vec(), &BTreeSet::new(), limit), planned[1..]);
+    }
+
+    #[test]
+    fn a_slow_plan_is_repeated_at_once_only_if_the_running_moves_have_changed() {
+        let two = to_targets(vec![to_node_3(0, 1), to_node_3(1, 2)]);
+        let one = to_targets(vec![to_node_3(0, 1)]);
+        let planning_time = Duration::from_secs(2);
+        assert!(!is_plan_due(&two, &two, POLL_INTERVAL, planning_time));
+        assert!(is_plan_due(&two, &two, Duration::from_secs(60), planning_time));
+        assert!(is_plan_due(&two, &one, POLL_INTERVAL, planning_time));
+        assert!(is_plan_due(&Targets::new(), &Targets::new(), POLL_INTERVAL, planning_time));
     }
 
     #[test]
