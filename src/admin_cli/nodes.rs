@@ -259,9 +259,14 @@ async fn remove(
 }
 
 async fn readmit(admin: &AdminClient, node_id: i32, dry_run: DryRun, output: Output) -> Result<String, CliError> {
-    let was_awaited = describe(admin, node_id).await?.awaits_readmission;
-    let request = ReadmitNodeRequest { node_id, validate_only: dry_run.is_set() };
-    let node = admin.call(NodesClient::new(admin.channel()).readmit(request)).await?;
+    let mut client = NodesClient::new(admin.channel());
+
+    // A dry run returns the unchanged node. Unlike `describe`, it also explains why a removed node is missing.
+    let mut node = admin.call(client.readmit(ReadmitNodeRequest { node_id, validate_only: true })).await?;
+    let was_awaited = node.awaits_readmission;
+    if !dry_run.is_set() {
+        node = admin.call(client.readmit(ReadmitNodeRequest { node_id, validate_only: false })).await?;
+    }
     let text = if !was_awaited {
         format!("node {node_id} needs no readmission\n")
     } else if dry_run.is_set() {
