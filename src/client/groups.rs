@@ -134,10 +134,24 @@ impl GroupView {
             subscribed: Vec::new(),
             has_pattern: false,
         };
-        let started = offsets.topics.iter().flat_map(|topic| {
-            let started = topic.partitions.iter().filter(|it| it.start_offset >= 0);
-            started.map(|it| (TopicPartition::new(&topic.topic_name, PartitionIndex(it.partition_index)), it))
-        });
+        let mut committed = BTreeMap::new();
+        let mut unfinished = BTreeMap::new();
+        for topic in &offsets.topics {
+            for entry in topic.partitions.iter().filter(|entry| !entry.error_code.is_error()) {
+                let partition = TopicPartition::new(&topic.topic_name, PartitionIndex(entry.partition_index));
+
+                // The response lists only the partitions in which the group has started. One that has no start offset
+                // all the same has never had a record, so its lag is known although it is reported as -1.
+                if entry.start_offset < 0 {
+                    unfinished.insert(partition, 0);
+                    continue;
+                }
+                if entry.lag >= 0 {
+                    unfinished.insert(partition.clone(), entry.lag);
+                }
+                committed.insert(partition, Offset(entry.start_offset));
+            }
+        }
         Self {
             id: group.group_id,
             group_type: "share",
@@ -145,8 +159,8 @@ impl GroupView {
             assignor: group.assignor_name,
             members: group.members.into_iter().map(member).collect(),
             coordinator: coordinator.to_owned(),
-            committed: started.clone().map(|(partition, it)| (partition, Offset(it.start_offset))).collect(),
-            unfinished: started.filter(|(_, it)| it.lag >= 0).map(|(partition, it)| (partition, it.lag)).collect(),
+            committed,
+            unfinished,
         }
     }
 }

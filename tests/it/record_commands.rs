@@ -16,7 +16,8 @@ const SETTINGS: [&str; 3] = [
 fn an_offline_partition_is_named_and_the_others_are_read() {
     let mut cluster = Cluster::start(3, &SETTINGS);
 
-    // The share group reads another topic first, so that its internal topics are created on three nodes.
+    // The share group reads another topic first, so that its internal topics are created on three nodes. That
+    // topic has never had a record, so the read must end although no lag is reported for it.
     let setup = "dohle topic create payments -p 3 -r 1; dohle topic create other -p 1
         for partition in 0 1 2; do echo paid | dohle topic produce payments -p $partition; done
         dohle config set --group workers share.auto.offset.reset=earliest
