@@ -25,8 +25,8 @@ use crate::grpc::admin::{
     TransactionPartition, TransactionSummary, UnknownTransaction,
 };
 use crate::grpc::join_hints;
-use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::describe_producers::ProducerState;
+use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::server::http_auth::Caller;
 
@@ -82,11 +82,20 @@ async fn abort(session: RelaySession, request: AbortTransactionRequest) -> Resul
         if !request.transactional_id.is_empty() {
             return Err(Status::invalid_argument("give either a transactional id or a producer id, but not both"));
         }
+        if request.if_start_time_ms.is_some() {
+            return Err(Status::invalid_argument("a start time can be given only with a transactional id"));
+        }
         return Box::pin(end_unknown(&session, unknown, request.validate_only)).await;
     }
     let before = require_transaction(&session, Operation::Write, &request.transactional_id).await?;
+
+    // The coordinator checks this again, because only it can do so atomically with the abort.
+    let if_start_time_ms = request.if_start_time_ms;
+    if if_start_time_ms.is_some_and(|expected| expected != ongoing_since_ms(&before).unwrap_or(0)) {
+        return Err(transaction_changed(&before.id));
+    }
     if !request.validate_only {
-        let fence = async |coordinator: &Coordinator| coordinator.fence(&before.id).await;
+        let fence = async |coordinator: &Coordinator| coordinator.fence(&before.id, if_start_time_ms).await;
         session.begin_change("the transaction may or may not have been aborted".to_owned());
         let log = |outcome| {
             info!(
@@ -108,9 +117,19 @@ async fn abort(session: RelaySession, request: AbortTransactionRequest) -> Resul
             described.is_ok_and(|found| found.iter().any(|after| is_fenced(&before, after)))
         };
         let request = Box::pin(session.cluster.with_txn_coordinator(&before.id, RELAY_RETRY_TIMEOUT, fence));
-        log_outcome(Box::pin(wait_for_abort(request, check)), log).await?;
+        match log_outcome(Box::pin(wait_for_abort(request, check)), log).await {
+            Err(error) if error.code() == Some(ErrorCode::InvalidTxnState) => {
+                return Err(transaction_changed(&before.id));
+            }
+            result => result?,
+        }
     }
     Ok(to_summary(&before, session.now()))
+}
+
+fn transaction_changed(id: &str) -> Status {
+    let message = format!("a transaction of {} has ended or begun since it was shown", id.escape_debug());
+    Status::failed_precondition(join_hints(message, ["run `dohle transaction list` to see its current state"]))
 }
 
 /// Waits until `request` ends or `is_done` confirms the abort.
@@ -261,7 +280,13 @@ fn to_summary(transaction: &TransactionView, now: WallMillis) -> TransactionSumm
         producer_epoch: transaction.epoch.into(),
         duration_ms: open_duration_ms(transaction, now),
         partitions: transaction.partitions.len() as u32,
+        start_time_ms: ongoing_since_ms(transaction),
     }
+}
+
+/// Returns the start time of a transaction whose outcome is not yet decided.
+fn ongoing_since_ms(transaction: &TransactionView) -> Option<i64> {
+    transaction.started.filter(|_| transaction.state.as_str() == "Ongoing")
 }
 
 fn open_duration_ms(transaction: &TransactionView, now: WallMillis) -> Option<i64> {

@@ -3,6 +3,7 @@
 use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
 
+use super::confirm::will_prompt;
 use super::listing::print_stream;
 use super::render;
 use super::target::AdminClient;
@@ -43,7 +44,8 @@ Examples:
     /// Abort a transaction and fence its producer
     #[command(after_help = "\
 A producer that still uses the transactional id is fenced, as if a new producer had replaced it. Consumers with
-isolation.level=read_committed skip the aborted records.
+isolation.level=read_committed skip the aborted records. The command fails if the producer ends or begins a transaction
+while the prompt waits. Without a prompt, it aborts whichever transaction is open.
 
 If a transaction hangs and its outcome is unknown, its partition's leader logs transaction.outcome_unknown. Abort such
 a transaction with the producer id and the topic from that event.
@@ -128,9 +130,16 @@ pub(super) async fn run(
         }
         TransactionCommand::Abort { id, dry_run, yes, .. } => {
             let id = id.unwrap_or_default(); // clap requires it unless a producer id is given
-            let question = format!("Abort the transaction of {} and fence its producer?", printable(&id));
-            console.confirm(&question, yes || dry_run)?;
-            let request = AbortTransactionRequest { transactional_id: id, unknown: None, validate_only: dry_run };
+            let mut request =
+                AbortTransactionRequest { transactional_id: id, validate_only: dry_run, ..Default::default() };
+
+            // The producer may begin another transaction while the prompt waits, which the user has not seen.
+            if will_prompt(yes || dry_run) {
+                let preview = AbortTransactionRequest { validate_only: true, ..request.clone() };
+                let shown = admin.call(client.abort(preview)).await?;
+                console.confirm(&format_question(&shown), false)?;
+                request.if_start_time_ms = Some(shown.start_time_ms.unwrap_or(0));
+            }
             let before = admin.call(client.abort(request)).await?;
             Ok(render(&before, output, |before| format_aborted(before, dry_run)))
         }
@@ -139,7 +148,8 @@ pub(super) async fn run(
 
 fn format_list(all: &[TransactionSummary]) -> TextTable {
     let mut table = TextTable::new(["TRANSACTIONAL-ID", "STATE", "PRODUCER-ID", "EPOCH", "DURATION", "PARTITIONS"]);
-    for TransactionSummary { transactional_id, state, producer_id, producer_epoch, duration_ms, partitions } in all {
+    for TransactionSummary { transactional_id, state, producer_id, producer_epoch, duration_ms, partitions, .. } in all
+    {
         let [producer, epoch] = [producer_id.to_string(), producer_epoch.to_string()];
         let duration = format_seconds(*duration_ms);
         table.push([printable(transactional_id), state.clone(), producer, epoch, duration, partitions.to_string()]);
@@ -174,10 +184,18 @@ fn format_details(transaction: &TransactionDetails) -> String {
     format!("{}\n{}", info.render(), table.render())
 }
 
+fn format_question(shown: &TransactionSummary) -> String {
+    let id = printable(&shown.transactional_id);
+    if shown.start_time_ms.is_none() {
+        return format!("{id} has no ongoing transaction. Fence its producer?");
+    }
+    format!("Abort the transaction of {id}, open for {}, and fence its producer?", format_seconds(shown.duration_ms))
+}
+
 fn format_aborted(before: &TransactionSummary, is_dry_run: bool) -> String {
     let id = printable(&before.transactional_id);
     let producer = before.producer_id;
-    match (before.duration_ms, is_dry_run) {
+    match (before.start_time_ms, is_dry_run) {
         (Some(_), false) => format!("aborted the transaction of {id} and fenced producer {producer}\n"),
         (None, false) => format!("{id} had no open transaction; fenced producer {producer}\n"),
         (Some(_), true) => format!("dry run: would abort the transaction of {id} and fence producer {producer}\n"),
@@ -190,8 +208,26 @@ mod tests {
     use super::*;
 
     fn payments(state: &str, duration_ms: Option<i64>) -> TransactionSummary {
-        let (transactional_id, state) = ("payments-1".into(), state.into());
-        TransactionSummary { transactional_id, state, producer_id: 4000, producer_epoch: 3, duration_ms, partitions: 2 }
+        TransactionSummary {
+            transactional_id: "payments-1".into(),
+            state: state.into(),
+            producer_id: 4000,
+            producer_epoch: 3,
+            duration_ms,
+            partitions: 2,
+            start_time_ms: (state == "Ongoing").then_some(88_000),
+        }
+    }
+
+    #[test]
+    fn only_an_ongoing_transaction_is_reported_as_aborted() {
+        let ongoing = payments("Ongoing", Some(12_000));
+        let question = "Abort the transaction of payments-1, open for 12s, and fence its producer?";
+        assert_eq!(format_question(&ongoing), question);
+
+        let committing = payments("PrepareCommit", Some(12_000));
+        assert_eq!(format_question(&committing), "payments-1 has no ongoing transaction. Fence its producer?");
+        assert_eq!(format_aborted(&committing, false), "payments-1 had no open transaction; fenced producer 4000\n");
     }
 
     #[test]

@@ -75,10 +75,14 @@ impl Coordinator {
     }
 
     /// Fences the current producer of a transactional id, which aborts its open transaction.
-    pub async fn fence(&self, id: &Text) -> Result<(), ClientError> {
+    ///
+    /// With `if_start_time_ms`, fails with INVALID_TXN_STATE unless the ongoing transaction began at that time. The
+    /// value 0 expects that none is ongoing.
+    pub async fn fence(&self, id: &Text, if_start_time_ms: Option<i64>) -> Result<(), ClientError> {
         let request = InitProducerIdRequest {
             transactional_id: Some(id.clone()),
             transaction_timeout_ms: FENCE_TXN_TIMEOUT_MS,
+            if_start_time_ms: if_start_time_ms.unwrap_or(-1),
             ..Default::default()
         };
         check_code(id, self.0.call(&request, FENCE_TIMEOUT).await?.error_code)

@@ -3,10 +3,12 @@
 use super::env::Env;
 use super::metadata::{ProducerIdAndEpoch, TxnMetadata, TxnState};
 use super::shard::TxnCoordinatorShard;
+use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
 use crate::coordinator::AppendError;
 use crate::kafka_wire::messages::init_producer_id::{InitProducerIdRequest, InitProducerIdResponse};
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::record::TxnOutcome;
 
 impl TxnCoordinatorShard {
     /// Handles InitProducerId. Any ongoing transaction is first aborted with an epoch bump, which fences requests that
@@ -20,6 +22,10 @@ impl TxnCoordinatorShard {
         let expected = expected_producer(request)?;
         if !(1..=env.settings.max_timeout_ms).contains(&request.transaction_timeout_ms) {
             return Err(ErrorCode::InvalidTransactionTimeout);
+        }
+
+        if request.if_start_time_ms >= 0 {
+            check_start_time(self.get(id)?, request.if_start_time_ms)?;
         }
 
         // Check the sender's epoch before aborting anything. Otherwise a fenced producer that requests an epoch bump
@@ -64,6 +70,19 @@ fn expected_producer(request: &InitProducerIdRequest) -> Result<Option<ProducerI
         (-1, _) | (_, -1) => Err(ErrorCode::InvalidRequest),
         (id, epoch) => Ok(Some(ProducerIdAndEpoch { id: ProducerId(id), epoch: ProducerEpoch(epoch) })),
     }
+}
+
+/// Checks that a request would abort the transaction that began at `expected_ms`, or no transaction if that is 0. The
+/// epoch cannot identify a transaction, because a producer with the older protocol uses one epoch for many.
+fn check_start_time(txn: &TxnMetadata, expected_ms: i64) -> Result<(), ErrorCode> {
+    let is_same = txn.started == Some(WallMillis(expected_ms));
+    let is_expected = match txn.state {
+        TxnState::Ongoing => is_same,
+        // A request that has aborted its transaction runs again when the markers are written.
+        TxnState::Prepare(TxnOutcome::Abort) | TxnState::Complete(TxnOutcome::Abort) if is_same => true,
+        _ => expected_ms == 0,
+    };
+    if is_expected { Ok(()) } else { Err(ErrorCode::InvalidTxnState) }
 }
 
 /// Checks that a request to bump the epoch comes from the current producer. A request with the previous epoch counts as

@@ -8,12 +8,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use dohle::grpc::admin::AbortTransactionRequest;
+use dohle::grpc::admin::transactions_client::TransactionsClient;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer, DefaultConsumerContext};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
 use serde_json::json;
+use tonic::Code;
+use tonic::transport::Endpoint;
 
 use super::failover::{is_retriable, is_transient};
 use super::load::StopFlag;
@@ -156,6 +160,18 @@ fn transaction_is_read_once_it_is_committed_and_never_if_it_is_aborted() {
     committed(&["kept", "kept by the next"]);
 }
 
+/// Aborts a transaction of `till` as the console and the confirmation prompt do.
+fn abort_if_started_at(cluster: &Cluster, start_time_ms: i64) -> Result<(), Code> {
+    let if_start_time_ms = Some(start_time_ms);
+    let request = AbortTransactionRequest { transactional_id: "till".into(), if_start_time_ms, ..Default::default() };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    runtime.block_on(async {
+        let endpoint = Endpoint::from_shared(format!("http://{}", cluster.admin(1))).unwrap();
+        let mut client = TransactionsClient::new(endpoint.connect().await.unwrap());
+        client.abort(request).await.map(drop).map_err(|status| status.code())
+    })
+}
+
 #[test]
 fn transaction_is_listed_described_and_aborted() {
     let cluster = Cluster::start(3, &[]);
@@ -179,6 +195,24 @@ fn transaction_is_listed_described_and_aborted() {
         (code, output.as_str()),
         (Some(4), "error: transactional id tilt does not exist\nhint: did you mean till?\n")
     );
+
+    // A request for a transaction that has since been committed leaves the next one alone.
+    let start_time = || json(&cluster, 1, "transaction list")[0]["start_time_ms"].as_i64().unwrap();
+    let shown = start_time();
+    producer.commit_transaction(TIMEOUT).unwrap();
+    producer.begin_transaction().unwrap();
+    send(&producer, OUTPUT, "another order").unwrap();
+    producer.flush(TIMEOUT).unwrap();
+    for outdated in [shown, 0] {
+        assert_eq!(abort_if_started_at(&cluster, outdated), Err(Code::FailedPrecondition));
+    }
+    assert_eq!(abort_if_started_at(&cluster, start_time()), Ok(()));
+    assert!(producer.commit_transaction(TIMEOUT).is_err());
+
+    let producer = txn_producer(&client, "till").unwrap();
+    producer.begin_transaction().unwrap();
+    send(&producer, OUTPUT, "a third order").unwrap();
+    producer.flush(TIMEOUT).unwrap();
     let (code, output) = dohle(&cluster, 3, "transaction abort till");
     assert_eq!(code, Some(0), "{output}");
     assert_eq!(json(&cluster, 1, "transaction list")[0]["state"], "Empty");

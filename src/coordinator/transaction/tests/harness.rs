@@ -231,6 +231,17 @@ impl TestShard {
         self.send(|transactions, env, request_id| transactions.init_producer_id(env, version, &request, request_id))
     }
 
+    /// Sends the InitProducerId request with which an operator aborts the transaction that began at a given time.
+    pub fn send_fence(&mut self, if_start_time_ms: i64) -> RequestId {
+        let request = InitProducerIdRequest {
+            transactional_id: Some(ID.into()),
+            transaction_timeout_ms: TIMEOUT_MS,
+            if_start_time_ms,
+            ..Default::default()
+        };
+        self.send(|transactions, env, request_id| transactions.init_producer_id(env, 5, &request, request_id))
+    }
+
     /// Sends AddPartitionsToTxn for partitions of topic `orders`. With `verify`, the request is verify-only.
     pub fn send_add(
         &mut self,

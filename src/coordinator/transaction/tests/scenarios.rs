@@ -106,6 +106,39 @@ fn transaction_is_aborted_after_its_timeout() {
 }
 
 #[test]
+fn operator_aborts_only_the_transaction_with_the_given_start_time() {
+    let assert_refused = |shard: &mut TestShard, start_time_ms: i64, state: &str| {
+        let request_id = shard.send_fence(start_time_ms);
+        assert_eq!(shard.result_now(request_id), Err(ErrorCode::InvalidTxnState));
+        assert_eq!(shard.state(), state);
+    };
+
+    // With the older protocol, both transactions have the same epoch.
+    let mut shard = TestShard::new();
+    let current = shard.new_producer();
+    let first_start = shard.wall().0;
+    shard.send_add(3, ID, current, &[0], false);
+    shard.send_end(3, ID, current, true);
+    assert_refused(&mut shard, first_start, "PrepareCommit");
+    shard.write_markers();
+    assert_refused(&mut shard, first_start, "CompleteCommit");
+
+    shard.advance(1);
+    let second_start = shard.wall().0;
+    shard.send_add(3, ID, current, &[0], false);
+    assert_refused(&mut shard, first_start, "Ongoing");
+    assert_refused(&mut shard, 0, "Ongoing");
+
+    let request_id = shard.send_fence(second_start);
+    assert_eq!(shard.state(), "PrepareAbort");
+    shard.write_markers();
+    assert_eq!(shard.result_now(request_id), Ok(Some(current.bump().bump())));
+
+    let request_id = shard.send_fence(0);
+    assert!(shard.result_now(request_id).is_ok(), "an idle producer should be fenced");
+}
+
+#[test]
 fn aborting_an_empty_transaction_bumps_the_epoch() {
     let mut shard = TestShard::new();
     let current = shard.new_producer();

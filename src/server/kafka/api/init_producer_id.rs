@@ -7,6 +7,7 @@
 //! Errors (see also `coordinator/transaction/init.rs`):
 //! - INVALID_REQUEST if the transactional id is empty or too long, or if only one of the producer id and epoch is set.
 //! - COORDINATOR_LOAD_IN_PROGRESS (retriable) while this broker has no producer ids from the controller.
+//! - INVALID_TXN_STATE if the tag that `dohle transaction abort` sends does not name the ongoing transaction.
 //! - POLICY_VIOLATION if the user has no room for a new transactional id.
 //! - NOT_COORDINATOR, COORDINATOR_NOT_AVAILABLE.
 //! - TRANSACTIONAL_ID_AUTHORIZATION_FAILED. Without a transactional id, CLUSTER_AUTHORIZATION_FAILED unless the client

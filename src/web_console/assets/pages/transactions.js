@@ -1,5 +1,6 @@
 // Transactions: the list of transactional ids, one transaction with its partitions, and the dialog that aborts it.
 
+import { useState } from 'preact/hooks';
 import { call, list } from '../lib/api.js';
 import { Findings, useFindings } from '../lib/findings.js';
 import { UNKNOWN, capitalize, formatCount, formatDuration, formatState, formatTime, pluralize } from '../lib/format.js';
@@ -90,7 +91,7 @@ function TransactionPage({ transactionalId }) {
   const findings = useFindings()?.filter((finding) => finding.evidence.some(isCause));
   const abort = html`
     <${DialogButton} label="Abort" disabled=${summary?.state !== 'Ongoing'} dialog=${AbortTransaction}
-      transactionalId=${transactionalId} onChanged=${query.reload} />`;
+      transactionalId=${transactionalId} startTimeMs=${summary?.startTimeMs} onChanged=${query.reload} />`;
   return html`
     <${Page} title=${transactionalId} parent="transactions" badge=${summary && stateBadge(summary)} actions=${abort}>
       <${Findings} findings=${findings} />
@@ -114,17 +115,14 @@ function TransactionDetails({ summary, startTime, timeoutMs, coordinator, waitin
     <//>`;
 }
 
-function AbortTransaction({ transactionalId, onChanged, onClose }) {
-  const check = (signal) => call('Transactions/Abort', { transactionalId, validateOnly: true }, { signal });
+function AbortTransaction({ transactionalId, startTimeMs, onChanged, onClose }) {
+  // The page keeps refreshing behind the dialog, which must still name the transaction that it was opened for.
+  const [request] = useState({ transactionalId, ifStartTimeMs: startTimeMs ?? 0 });
+  const check = (signal) => call('Transactions/Abort', { ...request, validateOnly: true }, { signal });
   const preview = useQuery(check, [transactionalId]);
   const abort = async () => {
-    const { state } = await call('Transactions/Abort', { transactionalId });
-    // The transaction may have ended while the dialog was open.
-    toast(
-      state === 'Ongoing'
-        ? `Aborted the transaction of ${transactionalId}`
-        : 'Fenced the producer, which had no ongoing transaction',
-    );
+    await call('Transactions/Abort', request);
+    toast(`Aborted the transaction of ${transactionalId}`);
     onChanged();
   };
   const consequence = ({ partitions }) => html`

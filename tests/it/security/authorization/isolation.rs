@@ -209,7 +209,7 @@ async fn call_admin_methods(address: &str, user: &str) -> Vec<(String, Response)
 fn clear_counters(method: &str, reply: &mut Bytes) {
     use dohle::grpc::admin::{GroupDetails, TransactionDetails, TransactionSummary};
 
-    let clear = |summary| TransactionSummary { producer_id: 0, duration_ms: None, ..summary };
+    let clear = |summary| TransactionSummary { producer_id: 0, duration_ms: None, start_time_ms: None, ..summary };
     let encoded = match method {
         "Explain/Topic" | "Explain/Partition" | "Explain/Setting" => {
             let mut explanation = dohle::grpc::admin::Explanation::decode(reply.clone()).unwrap();
