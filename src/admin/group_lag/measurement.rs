@@ -66,6 +66,8 @@ pub(crate) struct Position {
 struct Cursor {
     /// There is no record from the position up to this offset.
     offset: i64,
+    /// The number of the principal in whose turn the leader searches.
+    owner: u32,
     /// The timestamp of the record at `offset`, if there is one.
     timestamp_ms: Option<i64>,
     /// The time until which the leader need not look for that record again.
@@ -193,7 +195,9 @@ impl Measurement {
     /// Creates a cursor for each position, and returns the age of the oldest position in each partition.
     fn add_cursors(&mut self, image: &Image, previous: Option<&Self>) -> BTreeMap<(TopicId, i32), u64> {
         let mut ages = BTreeMap::<(TopicId, i32), u64>::new();
+        let owners = self.number_owners();
         for ((_, name), subscription) in &mut self.subscriptions {
+            let owner = owners[&subscription.owner];
             let Some(topic) = image.topics().named(name) else { continue };
             subscription.topic_id = Some(topic.id);
             self.topics.entry(topic.id).or_default().partition_count = topic.partition_count();
@@ -204,13 +208,29 @@ impl Measurement {
                 if cursor.reuse_until.is_none_or(|until| until <= self.now) {
                     cursor.reuse_until = None;
                 }
-                self.cursors.entry(key).or_default().insert(position.offset, cursor);
+
+                // A shared cursor belongs to the principal with the fewest positions, whose turn comes soonest.
+                // A tenant thus cannot delay another's search by committing the same offset.
+                let cursors = self.cursors.entry(key).or_default();
+                let shared = cursors.entry(position.offset).or_insert(Cursor { owner, ..cursor });
+                shared.owner = shared.owner.min(owner);
 
                 let age = ages.entry(key).or_default();
                 *age = position.unchanged_ms.max(*age);
             }
         }
         ages
+    }
+
+    /// Numbers the principals, starting at the one with the fewest positions.
+    fn number_owners(&self) -> BTreeMap<Owner, u32> {
+        let mut positions = BTreeMap::<&Owner, usize>::new();
+        for subscription in self.subscriptions.values() {
+            *positions.entry(&subscription.owner).or_default() += subscription.positions.len();
+        }
+        let mut fewest_first: Vec<_> = positions.into_iter().collect();
+        fewest_first.sort_by_key(|(_, count)| *count);
+        fewest_first.into_iter().map(|(owner, _)| owner.clone()).zip(0..).collect()
     }
 
     /// Queries all partitions of the topics, because those without a commit count in the lag too.
@@ -230,9 +250,10 @@ impl Measurement {
         let mut queries = BTreeMap::<NodeId, Vec<BacklogQuery>>::new();
         for (key, leader) in led {
             let cursors = self.cursors.get(&key).into_iter().flat_map(BTreeMap::values);
-            let offsets = cursors.filter(|cursor| cursor.reuse_until.is_none()).map(|cursor| cursor.offset).collect();
+            let searched = cursors.filter(|cursor| cursor.reuse_until.is_none());
+            let (offsets, owners): (Vec<i64>, Vec<u32>) = searched.map(|cursor| (cursor.offset, cursor.owner)).unzip();
             let (topic, partition) = key;
-            let query = BacklogQuery { topic_id: Bytes::copy_from_slice(&topic.0.0), partition, offsets };
+            let query = BacklogQuery { topic_id: Bytes::copy_from_slice(&topic.0.0), partition, offsets, owners };
             queries.entry(leader).or_default().push(query);
         }
         queries

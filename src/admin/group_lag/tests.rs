@@ -178,3 +178,20 @@ fn a_tenant_cannot_crowd_out_the_problems_of_another() {
     assert_eq!(problems.len(), 500);
     assert!(problems.iter().any(|problem| problem.group == "billing"), "alice's group should be reported");
 }
+
+#[test]
+fn a_shared_position_is_searched_in_the_turn_of_the_smaller_tenant() {
+    let owned =
+        |group: &str, owner: &str, offset| GroupPosition { owner: Owner::new(owner), ..position(group, 0, offset, 0) };
+    let positions = vec![
+        owned("a", "User:eve", 3),
+        owned("b", "User:eve", 4),
+        owned("c", "User:zoe", 4),
+        owned("d", "User:eve", 4),
+    ];
+    let state = CoordinatorState { positions, ..Default::default() };
+    let (_, queries) = Measurement::plan(&healthy_image(), state, None, Millis(0));
+    let query = queries.values().flatten().find(|query| query.partition == 0).unwrap();
+    assert_eq!(query.offsets, [3, 4]);
+    assert_eq!(query.owners, [1, 0]);
+}

@@ -1,5 +1,6 @@
 //! Lets a coordinator query partition leaders for the records that groups have not read (`admin/group_lag/`).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::task::coop::consume_budget;
@@ -39,10 +40,11 @@ impl Peers<'_> {
         timeout(BACKLOGS_TIMEOUT, call).await.ok()?
     }
 
-    /// Handles the queries in their order, and omits the partitions that this broker does not lead.
+    /// Handles the queries, and omits the partitions that this broker does not lead.
     pub(crate) async fn describe_backlogs(self, request: BacklogsRequest) -> BacklogsReply {
-        let mut budget = ReadBudget { reads: MAX_READS, deadline: Instant::now() + MAX_READ_TIME };
         let mut partitions = Vec::new();
+        let mut logs = Vec::new();
+        let mut unfinished = Vec::new();
         for query in request.partitions {
             // A request may list very many partitions, so let the other tasks of this thread run in between.
             consume_budget().await;
@@ -51,18 +53,44 @@ impl Peers<'_> {
             let Ok(bounds) = partition.bounds() else { continue };
 
             let mut searches = Vec::with_capacity(query.offsets.len());
-            for from in &query.offsets {
-                searches.push(search(&partition, &bounds, Offset(*from), &mut budget).await);
+            for (from, owner) in query.offsets.iter().zip(&query.owners) {
+                let start = Offset(*from).max(bounds.start).min(bounds.high_watermark);
+                if start < bounds.high_watermark {
+                    unfinished.push((*owner, (partitions.len(), searches.len())));
+                }
+                searches.push(RecordSearch { offset: start.0, timestamp_ms: None });
             }
             partitions.push(to_backlog(query, &bounds, searches));
+            logs.push((partition, bounds));
+        }
+
+        let mut budget = ReadBudget { reads: MAX_READS, deadline: Instant::now() + MAX_READ_TIME };
+        for (partition_index, search_index) in order_by_turns(unfinished).into_iter().take(MAX_READS) {
+            let (partition, bounds) = &logs[partition_index];
+            let result = &mut partitions[partition_index].searches[search_index];
+            *result = search(partition, bounds, Offset(result.offset), &mut budget).await;
         }
         BacklogsReply { partitions }
     }
 }
 
+/// Puts the first search of each owner first, then the second of each, and so on. Otherwise, one tenant's positions
+/// could use up the reads of every request.
+fn order_by_turns<T>(searches: Vec<(u32, T)>) -> Vec<T> {
+    let mut turns_taken = BTreeMap::<u32, usize>::new();
+    let mut by_turn = Vec::with_capacity(searches.len());
+    for (owner, search) in searches {
+        let turn = turns_taken.entry(owner).or_default();
+        by_turn.push((*turn, search));
+        *turn += 1;
+    }
+    by_turn.sort_by_key(|(turn, _)| *turn);
+    by_turn.into_iter().map(|(_, search)| search).collect()
+}
+
 /// Looks for the first record at or after `from`, as far as the budget allows.
 async fn search(partition: &Partition, bounds: &LogBounds, from: Offset, budget: &mut ReadBudget) -> RecordSearch {
-    let mut next = from.max(bounds.start).min(bounds.high_watermark);
+    let mut next = from;
     for _ in 0..MAX_READS_PER_SEARCH {
         if next >= bounds.high_watermark || budget.reads == 0 || Instant::now() >= budget.deadline {
             break;
@@ -94,5 +122,16 @@ fn to_backlog(query: BacklogQuery, bounds: &LogBounds, searches: Vec<RecordSearc
         expiring_by_time: bounds.expiring_by_time.0,
         expiring_by_size: bounds.expiring_by_size.0,
         searches,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn owners_take_turns_at_searching() {
+        let searches = vec![(7, 'a'), (7, 'b'), (7, 'c'), (1, 'x'), (1, 'y')];
+        assert_eq!(order_by_turns(searches), ['a', 'x', 'b', 'y', 'c']);
     }
 }
