@@ -182,7 +182,11 @@ impl Diagnoser {
         // Visiting every partition of a large cluster must not delay the other callers, who share this thread.
         let explain = move || {
             let _permit = permit; // A cancelled request counts until the worker has finished it.
-            for finding in surveyor.diagnose(&mut cluster) {
+
+            // A rebalance plan is costly, and of no use to a tenant, who cannot apply it.
+            let found =
+                if inputs.sees_cluster { surveyor.diagnose(&mut cluster) } else { findings::diagnose(&cluster) };
+            for finding in found {
                 if is_about_lost_quorum(&finding) {
                     inputs.findings.push(finding);
                 } else {
