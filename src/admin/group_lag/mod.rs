@@ -8,8 +8,8 @@
 //! fetch. `measurement.rs` and `problems.rs` are pure, and run on a worker, because their cost grows with the number of
 //! committed offsets.
 //!
-//! The same task measures how far behind the new replicas of moves are (`moves.rs`), because that also needs the locks
-//! of partitions and the last measurement.
+//! The same task measures how far behind the new replicas of moves are (`moves.rs`), because that also needs a worker
+//! and the last measurement.
 
 mod fair_shares;
 mod measurement;

@@ -12,6 +12,10 @@ use crate::broker::Broker;
 /// The number of offsets that each new replica on one node lacks. The epoch tells a move from a later one.
 type Lags = BTreeMap<(TopicId, PartitionIndex, PartitionEpoch), i64>;
 
+/// The lag of a move whose partition is locked. Waiting for the lock would let a hung disk hold up the findings about
+/// groups. This value is no progress, and any known lag after it is.
+const UNKNOWN_LAG: i64 = i64::MAX;
+
 /// The lags with which later ones are compared.
 #[derive(Clone)]
 struct Baseline {
@@ -30,7 +34,7 @@ impl MoveProgress {
         self.0.iter().filter(|(_, baseline)| baseline.is_stuck).map(|(node, _)| *node)
     }
 
-    /// Compares the current lags with those of `previous`. It takes partition locks, so call it on a worker.
+    /// Compares the current lags with those of `previous`. It visits every replica, so call it on a worker.
     pub(super) fn measure(broker: &Broker, previous: Option<&Self>, period_ms: u64) -> Self {
         Self::compare(previous, read_lags(broker), broker.now(), period_ms)
     }
@@ -60,16 +64,19 @@ fn read_lags(broker: &Broker) -> BTreeMap<NodeId, Lags> {
     let mut by_node = BTreeMap::<NodeId, Lags>::new();
     for (topic, index, partition) in image.topics().hosted_by(broker.node()) {
         let copying = partition.state.adding.without(partition.state.isr);
-        if copying.is_empty() {
+        if copying.is_empty() || partition.state.leader != Some(broker.node()) {
             continue;
         }
-        let progress = broker.partition(topic.id, index).ok().and_then(|replica| replica.replication_progress());
-        let Some((leader_end, _, ends)) = progress else { continue };
+        let Ok(replica) = broker.partition(topic.id, index) else { continue };
+        let progress = replica.try_replication_progress();
         for node in partition.members(copying) {
-            // A replica that has not connected to its leader lacks everything.
-            let end = ends.iter().find(|(follower, _)| *follower == node).map_or(0, |(_, end)| end.0);
+            let lag = progress.as_ref().map_or(UNKNOWN_LAG, |(leader_end, _, ends)| {
+                // A replica that has not connected to its leader lacks everything.
+                let end = ends.iter().find(|(follower, _)| *follower == node).map_or(0, |(_, end)| end.0);
+                leader_end.0 - end
+            });
             let key = (topic.id, index, partition.state.partition_epoch);
-            by_node.entry(node).or_default().insert(key, leader_end.0 - end);
+            by_node.entry(node).or_default().insert(key, lag);
         }
     }
     by_node
@@ -82,7 +89,7 @@ mod tests {
 
     #[test]
     fn moves_are_stuck_while_none_of_them_gains_ground() {
-        let steps: [(u64, &[i64], bool); 7] = [
+        let steps: [(u64, &[i64], bool); 9] = [
             (0, &[50, 50], false),
             (100, &[60, 49], false), // one of them advances
             (199, &[70, 55], false),
@@ -90,6 +97,8 @@ mod tests {
             (250, &[90, 60], true),
             (260, &[79, 60], false),
             (400, &[99], false), // one of them has ended
+            (500, &[UNKNOWN_LAG], true),
+            (510, &[200], false),
         ];
         let mut progress = MoveProgress::default();
         for (now, lags, is_stuck) in steps {

@@ -443,6 +443,12 @@ impl Partition {
         Some(state.role.as_leader(state.leader_hint).ok()?.progress())
     }
 
+    /// Like `replication_progress`, but also returns `None` while the partition is locked, as by a hung write.
+    pub(crate) fn try_replication_progress(&self) -> Option<(Offset, Offset, FollowerEnds)> {
+        let state = self.state.try_lock().ok()?;
+        Some(state.role.as_leader(state.leader_hint).ok()?.progress())
+    }
+
     /// Returns the log size in bytes, for DescribeLogDirs.
     pub fn size(&self) -> u64 {
         self.lock().log.size()
