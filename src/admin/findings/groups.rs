@@ -55,6 +55,7 @@ fn check_reports(reports: &[&GroupsReport]) -> Vec<Finding> {
             ProblemKind::Deleted => Some(deleted(problem)),
             ProblemKind::ExpiringByTime => Some(expiring(problem, "retention.ms")),
             ProblemKind::ExpiringBySize => Some(expiring(problem, "retention.bytes")),
+            ProblemKind::Idle => Some(idle(problem)),
             ProblemKind::Unspecified => None,
         });
     }
@@ -146,6 +147,18 @@ fn deleted(problem: &GroupProblem) -> Finding {
         false => "continue at the oldest records that remain, or delete the group if it is no longer used",
     };
     finding.with_named_command(&reset, &[&problem.group]).with_hint(hint)
+}
+
+fn idle(problem: &GroupProblem) -> Finding {
+    let predicate = format!(
+        "has no members, has not advanced for {}, and has missed up to {} in {}",
+        format_period(problem.duration_ms / 1_000),
+        count(problem.records, "record"),
+        name_partitions(problem)
+    );
+    new_finding(Id::GroupIdle, problem, &predicate)
+        .with_named_command(&["group", "describe"], &[&problem.group])
+        .with_hint("if the group is no longer used, remove it with `dohle group delete`")
 }
 
 fn expiring(problem: &GroupProblem, key: &'static str) -> Finding {

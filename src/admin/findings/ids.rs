@@ -116,4 +116,5 @@ findings! {
     GroupRecordsLost "group_records_lost" Warning,
     GroupRecordsExpiring "group_records_expiring" Warning,
     GroupWaiting "group_waiting" Advice,
+    GroupIdle "group_idle" Advice,
 }

@@ -1,7 +1,7 @@
 //! Tests measurements and the selection of problems, with replies of leaders that the tests supply.
 
 use super::measurement::{CoordinatorState, MAX_POSITIONS, Measurement, ShareState};
-use super::problems::{Thresholds, report};
+use super::problems::{IDLE_MS, Thresholds, report};
 use crate::admin::tests::healthy_image;
 use crate::base::clock::WallMillis;
 use crate::base::ledger::Owner;
@@ -146,6 +146,19 @@ fn one_deleted_offset_may_have_been_a_marker() {
         kinds(&measure(billing(0, 0), None, 0, reply))
     };
     assert_eq!((check(5), check(6)), (Vec::new(), vec![ProblemKind::Deleted]));
+}
+
+#[test]
+fn a_group_is_idle_only_after_it_has_had_the_warning_and_lost_records() {
+    let check = |state, start_offset| {
+        let reply = |query: &BacklogQuery| Some(Backlog { start_offset, expiring_by_time: 8, ..old_records(query)? });
+        kinds(&measure(state, None, 0, reply))
+    };
+    let without_members = |unchanged_ms| CoordinatorState { groups: Vec::new(), ..billing(0, unchanged_ms) };
+    assert_eq!(check(without_members(IDLE_MS), 0), [ProblemKind::ExpiringByTime]);
+    assert_eq!(check(without_members(IDLE_MS), 6), [ProblemKind::Idle]);
+    assert_eq!(check(without_members(IDLE_MS - 1), 6), [ProblemKind::Deleted]);
+    assert_eq!(check(billing(0, IDLE_MS), 6), [ProblemKind::Deleted]);
 }
 
 #[test]
