@@ -1,15 +1,12 @@
-//! One finding, and the shell commands that findings suggest.
+//! One finding, and who may see it.
 
 use std::fmt;
 
 use super::ids::Id;
 use crate::base::ids::NodeId;
-use crate::base::quote::excerpt;
+use crate::base::quote::{excerpt, format_command};
 use crate::grpc::admin as proto;
 use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
-
-/// The longest name that a suggested command repeats. A group's id can have 32 KiB.
-const MAX_WORD_BYTES: usize = 1024;
 
 /// The subject of a finding. It determines who may see the finding.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -91,15 +88,12 @@ impl Finding {
 
     /// Suggests `dohle` with these arguments. The finding gets no command if one of them cannot be quoted safely.
     pub fn with_command(self, arguments: &[&str]) -> Self {
-        let words: Option<Vec<String>> = arguments.iter().copied().map(quote).collect();
-        Self { command: words.map(|words| format!("dohle {}", words.join(" "))), ..self }
+        self.with_named_command(arguments, &[])
     }
 
     /// Like `with_command`, but ends with `names` that a user has chosen, and that must not be taken for flags.
     pub fn with_named_command(self, arguments: &[&str], names: &[&str]) -> Self {
-        let separator: &[&str] = if names.iter().any(|name| name.starts_with('-')) { &["--"] } else { &[] };
-        let words: Vec<&str> = arguments.iter().chain(separator).chain(names).copied().collect();
-        self.with_command(&words)
+        Self { command: format_command(arguments, names), ..self }
     }
 
     pub fn with_hint(self, hint: impl Into<String>) -> Self {
@@ -122,17 +116,5 @@ impl Finding {
             blocks_wait: self.id.blocks_wait(),
             ..Default::default()
         }
-    }
-}
-
-/// Quotes one word for a shell. Returns `None` if shells or terminals could disagree about it.
-fn quote(word: &str) -> Option<String> {
-    let is_visible = |c: char| c.is_alphanumeric() || c == ' ' || c.is_ascii_graphic() && c != '\\';
-    if word.is_empty() || word.len() > MAX_WORD_BYTES || !word.chars().all(is_visible) {
-        None
-    } else if word.chars().all(|c| c.is_ascii_alphanumeric() || "._-:,/=".contains(c)) && !word.starts_with('=') {
-        Some(word.to_owned())
-    } else {
-        Some(format!("'{}'", word.replace('\'', r"'\''")))
     }
 }

@@ -6,7 +6,7 @@ use tonic::Status;
 
 use crate::admin::limits::RELAY_RETRY_TIMEOUT;
 use crate::admin::session::{RelaySession, log_outcome, not_found};
-use crate::base::quote::excerpt;
+use crate::base::quote::{excerpt, format_command};
 use crate::broker::CONSUMER_OFFSETS;
 use crate::client::{ClientError, Coordinator, GroupView, MemberView};
 use crate::grpc::join_hints;
@@ -97,7 +97,8 @@ impl ChangeError {
             false => "a member has just joined",
         };
         let message = format!("group {name} was not changed, because {reason}{done}");
-        Status::failed_precondition(join_hints(message, [format!("run `dohle explain group {name}`")]))
+        let hint = format_command(&["explain", "group"], &[id]).map(|command| format!("run `{command}`"));
+        Status::failed_precondition(join_hints(message, hint))
     }
 }
 
@@ -108,4 +109,15 @@ fn format_member(member: &MemberView) -> String {
 /// Returns the member's host without the leading slash that Java adds, as in `/10.0.0.1`.
 pub(super) fn host(member: &MemberView) -> &str {
     member.host.as_str().trim_start_matches('/')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hint_quotes_the_group_for_a_shell() {
+        let status = ChangeError::Refused.into_status("-a; reboot", false, "");
+        assert!(status.message().ends_with("run `dohle explain group -- '-a; reboot'`"), "{status}");
+    }
 }

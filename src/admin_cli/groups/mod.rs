@@ -12,6 +12,7 @@ use super::listing::print_stream;
 use super::render;
 use super::target::AdminClient;
 use crate::base::World;
+use crate::base::quote::format_command;
 use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::client::limits::MAX_CLIENT_RESPONSE_BYTES;
@@ -86,8 +87,9 @@ pub(super) async fn run(
             let group = admin.call(client.describe(DescribeGroupRequest { group })).await?;
             let is_rebalancing = |state: &str| !matches!(state, "Stable" | "Empty" | "Dead");
             if let Some(summary) = group.summary.as_ref().filter(|summary| is_rebalancing(&summary.state)) {
-                let name = printable(&summary.group);
-                console.eprintln(&format!("note: the group is rebalancing; `dohle explain group {name}` shows why"));
+                let command = format_command(&["explain", "group"], &[summary.group.as_str()]);
+                let command = command.as_deref().unwrap_or("dohle explain group");
+                console.eprintln(&format!("note: the group is rebalancing; `{command}` shows why"));
             }
             Ok(render(&group, output, lag::format_group))
         }
