@@ -23,6 +23,7 @@ use tokio::sync::oneshot;
 
 use super::background_reactor::MAX_SMALL_REQUEST_BYTES;
 use super::dispatch::route;
+use super::lock_time::CallKind;
 use super::quotas::ThrottleState;
 use super::request::context::{Client, DetachedClient};
 use super::transport::disconnect::{DisconnectReason, catch_panic};
@@ -142,7 +143,7 @@ async fn run_metered(
     let client = Rc::new(detached.attach());
 
     // The request waits before it is decoded, because only its bytes are charged to its principal.
-    client.listener_context.lock_time.wait(client.owner(), api.number()).await;
+    client.listener_context.lock_time.wait(client.owner(), CallKind::new(api, None)).await;
     let long_lists = &client.listener_context.background.select(body_bytes).long_lists;
     let _turn = if has_long_list { Some(long_lists.wait_for_turn(client.owner()).await) } else { None };
 

@@ -10,7 +10,7 @@ use futures_util::TryFutureExt;
 use futures_util::future::{Either, join_all};
 
 use super::auth::{Operation, Permission, Resource, ResourceType};
-use super::lock_time::LockTimer;
+use super::lock_time::{CallKind, LockTimer};
 use super::request::context::RequestContext;
 use super::shared_bytes::SharedBytes;
 use crate::base::ids::{ProducerEpoch, ProducerId};
@@ -36,13 +36,14 @@ impl RequestContext {
     }
 
     /// Returns the timer that charges the client for one call into a coordinator.
-    pub(super) fn lock_timer(&self) -> LockTimer {
-        self.listener_context().lock_time.timer(self.client.owner())
+    pub(super) fn lock_timer(&self, group: Option<&str>) -> LockTimer {
+        self.listener_context().lock_time.timer(self.client.owner(), CallKind::new(self.header.api, group))
     }
 
     /// Wraps `act`, so that the client is charged for the state that it creates, and for the time that this takes.
     pub(crate) fn charge_client<T, F>(
         &self,
+        group: &str,
         act: F,
     ) -> impl FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static + use<T, F>
     where
@@ -50,7 +51,7 @@ impl RequestContext {
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
     {
         let owner = self.state_owner();
-        let timer = self.lock_timer();
+        let timer = self.lock_timer(Some(group));
         move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
             env.owner = owner;
             timer.measure(|| act(groups, env))
@@ -63,7 +64,7 @@ impl RequestContext {
         T: Send + 'static,
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
     {
-        ready(self.group_coordinator(group).map(|shard| shard.submit(self.charge_client(act)))).try_flatten()
+        ready(self.group_coordinator(group).map(|shard| shard.submit(self.charge_client(group, act)))).try_flatten()
     }
 
     /// Like `call_group`, for a reply that holds data of the group. That data counts as memory of the request.
@@ -80,21 +81,21 @@ impl RequestContext {
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
     {
         let executor = Arc::clone(&self.listener_context().world().executor);
-        let query = self.charge_client(move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
+        let query = self.charge_client(group, move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>| {
             let reply = act(groups, env);
             executor.adopt_bytes(reply.response.shared_bytes() as i64);
             reply
         });
-        let api = self.header.api.number();
+        let kind = CallKind::new(self.header.api, Some(group));
         let submitted = self.group_coordinator(group).map(|shard| {
             let lock_time = &self.listener_context().lock_time;
-            if lock_time.find_pause_end(self.client.owner(), api).is_none() {
+            if lock_time.find_pause_end(self.client.owner(), kind).is_none() {
                 return Either::Left(shard.submit(query));
             }
             let lock_time = Arc::clone(lock_time);
             let owner = self.client.owner().clone();
             Either::Right(Box::pin(async move {
-                lock_time.wait(&owner, api).await;
+                lock_time.wait(&owner, kind).await;
                 shard.submit(query).await
             }))
         });
@@ -111,7 +112,7 @@ impl RequestContext {
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>, RequestId) + Send + 'static,
     {
         let owner = self.state_owner();
-        let timer = self.lock_timer();
+        let timer = self.lock_timer(Some(group));
         let act = move |groups: &mut GroupCoordinatorShard, env: &mut Env<'_>, request: RequestId| {
             env.owner = owner;
             timer.measure(|| act(groups, env, request));
@@ -173,7 +174,7 @@ impl RequestContext {
         F: FnOnce(&mut TxnCoordinatorShard, &mut transaction::Env<'_>, RequestId) + Send + 'static,
     {
         let owner = self.state_owner();
-        let timer = self.lock_timer();
+        let timer = self.lock_timer(None);
         let act = move |transactions: &mut TxnCoordinatorShard, env: &mut transaction::Env<'_>, request: RequestId| {
             env.owner = owner;
             timer.measure(|| act(transactions, env, request));

@@ -364,7 +364,7 @@ impl RequestHandler for Dispatcher {
     fn admit(&mut self, frame: &Bytes) -> Result<bool, DisconnectReason> {
         // The pause comes first, because the throttle charges a request when it admits it.
         let lock_time = &self.client.listener_context.lock_time;
-        if let Some(end) = lock_time.find_pause_end(self.client.owner(), read_api_key(frame)) {
+        if let Some(end) = lock_time.find_frame_pause_end(self.client.owner(), read_api_key(frame), frame) {
             self.pause.start(end);
             return Ok(false);
         }

@@ -34,7 +34,7 @@ pub(crate) async fn handle(
 fn describe(context: &Rc<RequestContext>, transactional_id: Text) -> impl Future<Output = TransactionState> + use<> {
     let id = transactional_id.clone();
     let coordinator = context.txn_coordinator(&transactional_id, NEEDS);
-    let timer = context.lock_timer();
+    let timer = context.lock_timer(None);
     let described =
         coordinator.map(|shard| shard.submit(move |transactions, _| timer.measure(|| transactions.describe(&id))));
     let on_error = |error_code| TransactionState { error_code, transactional_id, ..Default::default() };
