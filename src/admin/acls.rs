@@ -6,8 +6,9 @@ use tonic::{Request, Response, Status};
 
 use super::convert::{self, spell};
 use super::handle::NodeHandle;
+use super::rejections::to_status;
 use super::security::SecurityService;
-use super::topics::{check_outcomes, origin, to_status, unexpected_reply};
+use super::topics::{check_outcomes, origin, unexpected_reply};
 use crate::controller::{Command, CreateAcls, DeleteAcls, Reply};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::acls_server::Acls;

@@ -14,7 +14,7 @@ use tonic::Status;
 
 use super::convert;
 use super::group_lag::LagMonitor;
-use super::topics::to_status;
+use super::rejections::to_status;
 use crate::base::World;
 use crate::base::executor::BoxFuture;
 use crate::base::fair_workers::FairWorkers;

@@ -74,6 +74,7 @@ mod history;
 pub(crate) mod limits;
 mod min_isr;
 mod registry_client;
+mod rejections;
 mod relay;
 mod restore_access;
 mod session;

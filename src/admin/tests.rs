@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{changes, convert, topics};
+use super::{changes, convert, rejections, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
     BrokerEpoch, ClusterId, ControllerEpoch, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch,
@@ -394,7 +394,7 @@ fn rejections_keep_the_kafka_error_name_and_map_to_grpc_codes() {
 
 #[test]
 fn a_change_that_was_authorized_with_outdated_acls_asks_the_caller_to_retry() {
-    let status = topics::to_status(&Rejection { code: RejectionCode::StaleAcls, message: String::new() });
+    let status = rejections::to_status(&Rejection { code: RejectionCode::StaleAcls, message: String::new() });
     assert_eq!(status.code(), Code::Aborted);
     assert!(status.message().ends_with("ACLs changed after it was authorized\nhint: try again"), "{status}");
 }

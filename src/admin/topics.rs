@@ -1,11 +1,10 @@
 //! The `Topics` service, which lists, describes, creates, grows and deletes topics.
-//!
-//! A controller rejection becomes the closest gRPC status, with Kafka's error name and the controller's message.
 
 use tonic::{Request, Response, Status};
 
 use super::configs::convert_units;
 use super::handle::NodeHandle;
+use super::rejections::to_status;
 use super::{convert, min_isr};
 use crate::base::ids::TopicId;
 use crate::base::quote::excerpt;
@@ -241,34 +240,6 @@ pub(super) fn to_deleted_topic(reply: Reply) -> Result<DeletedTopic, Status> {
 pub(super) fn check_outcomes(reply: Reply) -> Result<(), Status> {
     let Reply::Outcomes(outcomes) = reply else { return Err(unexpected_reply()) };
     outcomes.into_iter().try_for_each(|outcome| outcome.map_err(|rejection| to_status(&rejection)))
-}
-
-/// Converts a controller rejection into a gRPC status.
-pub(super) fn to_status(rejection: &Rejection) -> Status {
-    let message = rejection.to_string();
-    match rejection.code {
-        RejectionCode::UnknownTopicOrPartition
-        | RejectionCode::UnknownTopicId
-        | RejectionCode::BrokerIdNotRegistered => Status::not_found(message),
-        // `http_auth` retries a request that fails with this code.
-        RejectionCode::StaleAcls => {
-            let message = "the controller rejected the change, because the ACLs changed after it was authorized";
-            Status::aborted(join_hints(message, ["try again"]))
-        }
-        RejectionCode::UnsupportedVersion => {
-            let hint = "upgrade all nodes, then run `dohle cluster upgrade finalize`";
-            Status::failed_precondition(join_hints(message, [hint]))
-        }
-        RejectionCode::ThrottlingQuotaExceeded => Status::resource_exhausted(join_hints(message, ["try again"])),
-        RejectionCode::TopicAlreadyExists => Status::already_exists(message),
-        RejectionCode::InvalidTopic
-        | RejectionCode::InvalidPartitions
-        | RejectionCode::InvalidReplicationFactor
-        | RejectionCode::InvalidReplicaAssignment
-        | RejectionCode::InvalidConfig
-        | RejectionCode::InvalidRequest => Status::invalid_argument(message),
-        _ => Status::failed_precondition(message),
-    }
 }
 
 /// Returns the error for a controller reply that does not match the command.
