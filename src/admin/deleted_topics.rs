@@ -76,10 +76,11 @@ impl DeletedTopics for DeletedTopicsService {
         let topic = deleted.topic.id;
         let holder = image.topics().named(name).map(|holder| holder.id);
         let replaced = holder.filter(|_| request.replace);
-        let is_name_available = holder.is_none() || request.replace;
 
         // The consumers of another topic with this name may not have noticed that it is gone, even if it was purged.
-        if is_name_available && !image.restorable().had_name_last(topic, name) && !request.force {
+        let follows_another = image.past_names().last_holder(name).is_some_and(|last| last != topic);
+        let takes_over = if holder.is_some() { request.replace } else { follows_another };
+        if takes_over && !request.force {
             let check = Request::from_parts(metadata, extensions, name.to_owned());
             self.relay.run_session(check, ensure_unconsumed).await?;
         }

@@ -114,6 +114,10 @@ impl Image {
             MetadataRecord::TopicTombstones { topics } => {
                 topics.iter().try_for_each(|topic| self.add_tombstone(*topic))
             }
+            MetadataRecord::PastNamesSet { names } => {
+                self.past_names.0 = names.iter().copied().collect();
+                Ok(())
+            }
             MetadataRecord::NodeRemoved { node } => self.remove_node(*node),
             MetadataRecord::TopicCreated { topic, name } => self.create_topic(*topic, name),
             MetadataRecord::TopicDeleted { topic } => self.delete_topic(*topic),
@@ -272,7 +276,6 @@ impl Image {
         self.hash.toggle(topic.digest());
         self.owners.add(&ConfigScope::Topic(id), size::topic(&topic));
         self.topics.insert(topic);
-        self.restorable.last_holders.remove(name);
         Ok(())
     }
 
@@ -284,6 +287,7 @@ impl Image {
 
     fn remove_topic(&mut self, id: TopicId) -> Result<Arc<Topic>, Violation> {
         let topic = self.topics.remove(id).ok_or("no such topic")?;
+        self.past_names.push(id, &topic.name);
         self.owners.subtract(&ConfigScope::Topic(id), size::topic(&topic));
         self.owners.subtract_partitions(&ConfigScope::Topic(id), topic.partition_count());
         self.hash.toggle(topic.digest());
@@ -298,7 +302,6 @@ impl Image {
         let entries = self.configs.entries(&ConfigScope::Topic(id));
         let configs = Arc::new(entries.map(|(key, value)| (key.to_owned(), value.to_owned())).collect());
         let topic = self.remove_topic(id)?;
-        self.restorable.last_holders.insert(Arc::clone(&topic.name), id);
         self.put_restorable(RestorableTopic { topic, configs, deletion, dropped: Arc::default() });
         Ok(())
     }
@@ -307,22 +310,15 @@ impl Image {
         deleted.toggle(&mut self.hash);
         self.owners.add(&ConfigScope::Topic(deleted.topic.id), size::restorable(&deleted));
         self.owners.add_partitions(&ConfigScope::Topic(deleted.topic.id), deleted.topic.partition_count());
-        self.restorable.by_id.insert(deleted.topic.id, deleted);
+        self.restorable.0.insert(deleted.topic.id, deleted);
     }
 
     fn take_restorable(&mut self, id: TopicId) -> Result<RestorableTopic, Violation> {
-        let deleted = self.restorable.by_id.remove(&id).ok_or("no such deleted topic")?;
+        let deleted = self.restorable.0.remove(&id).ok_or("no such deleted topic")?;
         deleted.toggle(&mut self.hash);
         self.owners.subtract(&ConfigScope::Topic(id), size::restorable(&deleted));
         self.owners.subtract_partitions(&ConfigScope::Topic(id), deleted.topic.partition_count());
         Ok(deleted)
-    }
-
-    /// Records that a deleted topic is no longer known as the last one that had its name.
-    fn release_name(&mut self, id: TopicId, name: &str) {
-        if self.restorable.had_name_last(id, name) {
-            self.restorable.last_holders.remove(name);
-        }
     }
 
     fn restore_topic(&mut self, id: TopicId, changes: &[PartitionChange]) -> Result<(), Violation> {
@@ -343,7 +339,6 @@ impl Image {
 
     fn rename_deleted_topic(&mut self, id: TopicId, name: &str) -> Result<(), Violation> {
         let mut deleted = self.take_restorable(id)?;
-        self.release_name(id, &deleted.topic.name);
         Arc::make_mut(&mut deleted.topic).name = name.into();
         self.put_restorable(deleted);
         Ok(())
@@ -357,8 +352,7 @@ impl Image {
     }
 
     fn purge_topic(&mut self, id: TopicId) -> Result<(), Violation> {
-        let deleted = self.take_restorable(id)?;
-        self.release_name(id, &deleted.topic.name);
+        self.take_restorable(id)?;
         self.remove_owner(&ConfigScope::Topic(id));
         self.add_tombstone(id)
     }

@@ -12,6 +12,7 @@ use super::deleted::Deletion;
 use super::features::Feature;
 use super::limits::MAX_SECURITY_NAME_BYTES;
 use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
+use super::past_names::PastName;
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
 use super::security::AclVersion;
 use super::security_codec::{
@@ -273,6 +274,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         NodeStrays { node, strays } => Kind::NodeStrays(node_logs(*node, encode_strays(strays))),
         NodeLogReports { node, log_reports } => Kind::NodeLogReports(node_logs(*node, encode_log_reports(log_reports))),
         TopicTombstones { topics } => Kind::TopicTombstones(encode_tombstones(topics)),
+        PastNamesSet { names } => encode_past_names(names),
         NodeRemoved { node } => Kind::NodeRemoved(proto::NodeRemoved { node_id: node.0 }),
         TopicCreated { topic, name } => {
             Kind::TopicCreated(proto::TopicCreated { topic_id: id(topic.0), name: name.clone() })
@@ -369,6 +371,19 @@ fn encode_tombstones(topics: &[TopicId]) -> proto::TopicTombstones {
     proto::TopicTombstones { topic_ids: topics.iter().map(|topic| id(topic.0)).collect() }
 }
 
+fn encode_past_names(names: &[PastName]) -> Kind {
+    let encode = |past: &PastName| proto::PastName { topic_id: id(past.topic.0), name_digest: past.name_digest };
+    Kind::PastNamesSet(proto::PastNamesSet { names: names.iter().map(encode).collect() })
+}
+
+fn decode_past_names(record: &proto::PastNamesSet) -> Result<MetadataRecord, MalformedRecord> {
+    let mut names = Vec::with_capacity(record.names.len());
+    for past in &record.names {
+        names.push(PastName { topic: topic(&past.topic_id)?, name_digest: past.name_digest });
+    }
+    Ok(MetadataRecord::PastNamesSet { names })
+}
+
 fn decode_feature(it: &proto::FeatureSet) -> Result<MetadataRecord, MalformedRecord> {
     Ok(MetadataRecord::FeatureSet {
         feature: Feature::named(&it.feature).ok_or(MalformedRecord::UnknownValue("feature"))?.name,
@@ -417,6 +432,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::TopicTombstones(it) => {
             TopicTombstones { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
         }
+        Kind::PastNamesSet(it) => decode_past_names(&it)?,
         Kind::NodeRemoved(it) => NodeRemoved { node: NodeId(it.node_id) },
         Kind::TopicCreated(it) => TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
         Kind::TopicDeleted(it) => TopicDeleted { topic: topic(&it.topic_id)? },

@@ -81,26 +81,16 @@ impl RestorableTopic {
 
 /// All deleted topics that have not been purged.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct RestorableTopics {
-    pub(super) by_id: OrdMap<TopicId, RestorableTopic>,
-    /// The deleted topic that had each name last. A name is missing once another topic has taken it, and stays missing
-    /// if that topic is purged or renamed.
-    pub(super) last_holders: OrdMap<Arc<str>, TopicId>,
-}
+pub struct RestorableTopics(pub(super) OrdMap<TopicId, RestorableTopic>);
 
 impl RestorableTopics {
     pub fn get(&self, id: TopicId) -> Option<&RestorableTopic> {
-        self.by_id.get(&id)
-    }
-
-    /// Returns whether the deleted topic `id` had this name, and no other topic has had it since.
-    pub(crate) fn had_name_last(&self, id: TopicId, name: &str) -> bool {
-        self.last_holders.get(name) == Some(&id)
+        self.0.get(&id)
     }
 
     /// Returns the topics, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = &RestorableTopic> {
-        self.by_id.values()
+        self.0.values()
     }
 
     /// Returns the topics that had this name. A name can be used and deleted several times.
@@ -113,35 +103,5 @@ impl RestorableTopics {
         let mut all: Vec<_> = self.iter().collect();
         all.sort_unstable_by_key(|it| it.deletion.sequence);
         all
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::ids::{MetadataIndex, Uuid};
-    use crate::metadata::{Image, MetadataRecord, snapshot};
-
-    #[test]
-    fn the_use_of_a_name_is_remembered_after_a_purge_and_in_a_snapshot() {
-        let mut image = Image::default();
-        let id = |number: u8| TopicId(Uuid([number; 16]));
-        for (number, name) in [(2, "orders"), (1, "orders"), (3, "bills"), (4, "bills")] {
-            let topic = id(number);
-            let at = WallMillis(0);
-            let deletion = Deletion { sequence: 1, deleted_at: at, expires_at: at, deleter: Owner::CLUSTER };
-            image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.into() });
-            image.apply(MetadataIndex(1), &MetadataRecord::TopicSoftDeleted { topic, deletion });
-        }
-        image.apply(MetadataIndex(1), &MetadataRecord::TopicPurged { topic: id(4) });
-
-        let deleted = image.restorable();
-        assert!(deleted.had_name_last(id(1), "orders"));
-        assert!(!deleted.had_name_last(id(2), "orders"));
-        assert!(!deleted.had_name_last(id(3), "bills"));
-        assert!(!deleted.had_name_last(id(1), "unused"));
-
-        let rebuilt = snapshot::rebuild(image.applied(), image.hash(), snapshot::records(&image)).unwrap();
-        assert_eq!(rebuilt.restorable(), deleted);
     }
 }

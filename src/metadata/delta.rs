@@ -75,6 +75,7 @@ impl Delta {
             | MetadataRecord::ControllerActivated { .. }
             | MetadataRecord::SecurityStageSet { .. }
             | MetadataRecord::TopicTombstones { .. }
+            | MetadataRecord::PastNamesSet { .. }
             | MetadataRecord::TopicPurged { .. }
             | MetadataRecord::DeletedTopicRenamed { .. }
             | MetadataRecord::DeletedCopiesDropped { .. }

@@ -11,6 +11,7 @@ use super::features::{Feature, Features, SHARE_VERSION};
 use super::hash::{Digest, DigestKind};
 use super::nodes::Nodes;
 use super::owners::Owners;
+use super::past_names::PastNames;
 use super::quotas::Quotas;
 use super::record::{Activation, FeatureLevel};
 use super::security::{AclVersion, SecurityStage};
@@ -29,6 +30,7 @@ pub struct Image {
     pub(super) nodes: Nodes,
     pub(super) topics: Topics,
     pub(super) restorable: RestorableTopics,
+    pub(super) past_names: PastNames,
     pub(super) configs: Configs,
     pub(super) acls: Arc<Acls>,
     pub(super) users: Arc<Users>,
@@ -87,6 +89,10 @@ impl Image {
     /// Returns the deleted topics that can still be restored.
     pub fn restorable(&self) -> &RestorableTopics {
         &self.restorable
+    }
+
+    pub(crate) fn past_names(&self) -> &PastNames {
+        &self.past_names
     }
 
     pub fn configs(&self) -> &Configs {

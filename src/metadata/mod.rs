@@ -30,6 +30,7 @@ pub mod image;
 pub mod nodes;
 pub mod owners;
 pub mod partitions;
+pub mod past_names;
 pub mod quotas;
 pub mod security;
 pub mod topics;

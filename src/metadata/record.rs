@@ -10,6 +10,7 @@ use super::deleted::Deletion;
 use super::features::TEST_FEATURE;
 use super::nodes::{LogReports, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
+use super::past_names::PastName;
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
 use super::security::{AclVersion, SecurityStage};
 use super::users::{ScramCredential, ScramMechanism};
@@ -48,6 +49,7 @@ pub enum MetadataRecord {
     TopicCreated { topic: TopicId, name: String },
     TopicDeleted { topic: TopicId },
     TopicTombstones { topics: Vec<TopicId> },
+    PastNamesSet { names: Vec<PastName> },
     PartitionsCreated { topic: TopicId, first: PartitionIndex, partitions: Vec<Partition> },
     PartitionsChanged { topic: TopicId, changes: Vec<PartitionChange> },
     PartitionsReassigned { topic: TopicId, partitions: Vec<(PartitionIndex, Partition)> },
@@ -108,6 +110,7 @@ impl MetadataRecord {
             | Self::TopicCreated { .. }
             | Self::TopicDeleted { .. }
             | Self::TopicTombstones { .. }
+            | Self::PastNamesSet { .. }
             | Self::PartitionsCreated { .. }
             | Self::PartitionsChanged { .. }
             | Self::PartitionsReassigned { .. }

@@ -26,9 +26,11 @@ pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
         .chain(image.nodes().iter().flat_map(node_records))
         .chain(removed.flat_map(|it| node_records(it).chain([MetadataRecord::NodeRemoved { node: it.id }])))
         // Deleted topics come first, because an existing topic may have the same name.
-        .chain(all_restorable_records(image))
+        .chain(image.restorable().iter().flat_map(restorable_records))
         .chain(image.topics().iter().flat_map(topic_records))
         .chain(tombstone_record(image))
+        // This replaces the names that the deletions above have added.
+        .chain(past_names_record(image))
         .chain(image.configs().scopes().flat_map(|scope| config_records(image, scope)))
         .chain(owner_records(image))
         .chain(security_records(image))
@@ -117,19 +119,6 @@ fn topic_records(it: &Topic) -> impl Iterator<Item = MetadataRecord> + '_ {
     }))
 }
 
-/// Returns the records of all deleted topics. Replaying a deletion makes its topic the last one that had its name.
-/// The topics for which that is wrong therefore come first, and give up that status by a rename to the same name.
-fn all_restorable_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
-    let all = image.restorable();
-    let (last_holders, superseded): (Vec<&RestorableTopic>, Vec<&RestorableTopic>) =
-        all.iter().partition(|it| all.had_name_last(it.topic.id, &it.topic.name));
-    let superseded = superseded.into_iter().flat_map(|it| {
-        let renamed = MetadataRecord::DeletedTopicRenamed { topic: it.topic.id, name: it.topic.name.to_string() };
-        restorable_records(it).chain([renamed])
-    });
-    superseded.chain(last_holders.into_iter().flat_map(restorable_records))
-}
-
 fn restorable_records(it: &RestorableTopic) -> impl Iterator<Item = MetadataRecord> + '_ {
     let topic = it.topic.id;
     let configs = it.configs.iter().map(move |(key, value)| config_record(ConfigScope::Topic(topic), key, value));
@@ -142,6 +131,11 @@ fn restorable_records(it: &RestorableTopic) -> impl Iterator<Item = MetadataReco
     let dropped =
         dropped.map(move |(node, partitions)| MetadataRecord::DeletedCopiesDropped { topic, node, partitions });
     topic_records(&it.topic).chain(configs).chain([deleted]).chain(dropped)
+}
+
+fn past_names_record(image: &Image) -> Option<MetadataRecord> {
+    let names: Vec<_> = image.past_names().0.iter().copied().collect();
+    (!names.is_empty()).then_some(MetadataRecord::PastNamesSet { names })
 }
 
 fn tombstone_record(image: &Image) -> Option<MetadataRecord> {

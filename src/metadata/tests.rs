@@ -288,7 +288,8 @@ fn hash_does_not_depend_on_history() {
     after.apply(MetadataIndex(8), &MetadataRecord::TopicDeleted { topic: TRACES });
     after.apply(MetadataIndex(8), &MetadataRecord::NodeDraining { node: NodeId(1), draining: false });
     after.apply(MetadataIndex(8), &full(&[]));
-    assert_eq!(after, before);
+    assert_eq!(after.past_names().last_holder("traces"), Some(TRACES));
+    assert_eq!(Image { past_names: before.past_names().clone(), ..after }, before);
 }
 
 #[test]

@@ -1,0 +1,99 @@
+//! Remembers the names of the most recently deleted topics, even after they have been purged or renamed.
+//!
+//! A consumer keeps its position by name until it notices that its topic is gone. A restore must look for such
+//! consumers only if another topic had the name last (`admin/groups/consumers.rs`).
+//!
+//! The state hash omits this list, as it omits removed nodes, because no decision of the controller depends on it.
+
+use imbl::Vector;
+
+use super::hash::{Digest, DigestKind, StateHash};
+use crate::base::ids::TopicId;
+
+/// How many deletions are remembered. They take 240 kB. Consumers notice a deletion within minutes, so the oldest
+/// entries no longer matter.
+const MAX_PAST_NAMES: usize = 10_000;
+
+/// A topic and the name that it had when it was deleted.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct PastName {
+    pub topic: TopicId,
+    /// A digest of the name. It keeps the entries small, and a collision only causes a needless check.
+    pub name_digest: u64,
+}
+
+/// The most recent deletions, oldest first.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct PastNames(pub(super) Vector<PastName>);
+
+impl PastNames {
+    /// Returns the topic that was last deleted under this name, or `None` if there was none recently.
+    pub(crate) fn last_holder(&self, name: &str) -> Option<TopicId> {
+        let name_digest = digest_name(name);
+        self.0.iter().rev().find(|past| past.name_digest == name_digest).map(|past| past.topic)
+    }
+
+    pub(super) fn push(&mut self, topic: TopicId, name: &str) {
+        self.0.push_back(PastName { topic, name_digest: digest_name(name) });
+        if self.0.len() > MAX_PAST_NAMES {
+            self.0.pop_front();
+        }
+    }
+}
+
+fn digest_name(name: &str) -> u64 {
+    let mut hash = StateHash::default();
+    hash.toggle(Digest::new(DigestKind::Topic).bytes(name.as_bytes()));
+    hash.0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::ids::{MetadataIndex, Uuid};
+    use crate::base::ledger::Owner;
+    use crate::metadata::deleted::Deletion;
+    use crate::metadata::{Image, MetadataRecord, codec, snapshot};
+
+    fn id(number: u8) -> TopicId {
+        TopicId(Uuid([number; 16]))
+    }
+
+    #[test]
+    fn the_last_holder_of_a_name_outlasts_a_purge_a_rename_and_a_snapshot() {
+        let mut image = Image::default();
+        let index = MetadataIndex(1);
+        for (number, name) in [(2, "orders"), (1, "orders"), (3, "bills"), (4, "bills"), (5, "jobs")] {
+            let topic = id(number);
+            let at = WallMillis(0);
+            let deletion = Deletion { sequence: 1, deleted_at: at, expires_at: at, deleter: Owner::CLUSTER };
+            image.apply(index, &MetadataRecord::TopicCreated { topic, name: name.into() });
+            image.apply(index, &MetadataRecord::TopicSoftDeleted { topic, deletion });
+        }
+        image.apply(index, &MetadataRecord::TopicPurged { topic: id(4) });
+        image.apply(index, &MetadataRecord::DeletedTopicRenamed { topic: id(5), name: "tasks".into() });
+        image.apply(index, &MetadataRecord::TopicCreated { topic: id(6), name: "erased".into() });
+        image.apply(index, &MetadataRecord::TopicDeleted { topic: id(6) });
+
+        let holders = ["orders", "bills", "jobs", "erased", "unused"].map(|name| image.past_names().last_holder(name));
+        assert_eq!(holders, [Some(id(1)), Some(id(4)), Some(id(5)), Some(id(6)), None]);
+
+        let records: Vec<MetadataRecord> = snapshot::records(&image).collect();
+        let decoded = codec::decode_chunk(index, codec::encode_chunk(&records)).unwrap();
+        let rebuilt = snapshot::rebuild(index, image.hash(), decoded).unwrap();
+        assert_eq!(rebuilt.past_names(), image.past_names());
+    }
+
+    #[test]
+    fn the_oldest_name_is_forgotten_when_the_list_is_full() {
+        let mut names = PastNames::default();
+        names.push(id(1), "oldest");
+        names.push(id(2), "second");
+        for _ in 1..MAX_PAST_NAMES {
+            names.push(id(3), "later");
+        }
+        assert_eq!(names.last_holder("oldest"), None);
+        assert_eq!(names.last_holder("second"), Some(id(2)));
+    }
+}
