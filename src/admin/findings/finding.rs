@@ -36,7 +36,8 @@ pub(crate) struct Finding {
     /// One or two full sentences that make sense without the other fields.
     pub sentence: String,
     pub evidence: Vec<(&'static str, String)>,
-    /// The command that fixes the problem or, if it takes more than a command, shows what to repair.
+    /// The command that fixes the problem or, if it takes more than a command, shows what to repair. People and
+    /// scripts run it unread, so it must never lose records that another step could save. Such a command is a hint.
     pub command: Option<String>,
     /// The steps to take or to consider before running the command.
     pub hint: Option<String>,

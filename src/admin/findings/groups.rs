@@ -88,13 +88,10 @@ fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64)
         let hint = "the outcome is decided, and the command lists the partitions that still lack a marker";
         return finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint);
     }
-    // An abort discards records that a healthy producer is about to commit, so mere advice must not suggest one.
-    if id == Id::GroupWaiting {
-        let hint = "if the producer is stuck or gone, end its transaction with `dohle transaction abort`";
-        return finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint);
-    }
-    let hint = "if the producer is stuck or gone, abort its transaction, which discards its records and fences it";
-    finding.with_named_command(&["transaction", "abort"], &[name]).with_hint(hint)
+    // A slow producer can still commit the records that an abort would discard, so only the hint names an abort.
+    let hint = "if the producer is stuck or gone, end its transaction with `dohle transaction abort`, which discards \
+                its records";
+    finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint)
 }
 
 /// The producer may have committed such a transaction, so the command shows its records instead of aborting it.
@@ -244,7 +241,7 @@ mod tests {
             check_blocked(50, open("w", 20_000)),
             [(Id::GroupWaiting, "dohle transaction describe w".to_owned())]
         );
-        let expected = (Id::GroupBlocked, "dohle transaction abort -- --yes".to_owned());
+        let expected = (Id::GroupBlocked, "dohle transaction describe -- --yes".to_owned());
         assert_eq!(check_blocked(50, open("--yes", 300_000)), [expected]);
     }
 

@@ -10,6 +10,7 @@ use super::state::ClusterState;
 use crate::admin::election_wait::{self, Located};
 use crate::base::clock::WallMillis;
 use crate::base::ids::NodeId;
+use crate::base::quote::format_command;
 use crate::controller::WaitReason;
 use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
@@ -143,8 +144,11 @@ fn describe(image: &Image, resource: Resource, cause: &Cause, affected: &Affecte
             if !are_logs_lost {
                 return finding;
             }
-            let hint = "if a volume with the log still exists, bring it back instead. The command loses records";
-            finding.with_hint(hint).with_named_command(&["partition", "elect", "--unclean"], &[&example])
+            let election = format_command(&["partition", "elect", "--unclean"], &[&example]).unwrap_or_default();
+            finding.with_hint(format!(
+                "mount the volume that has the log, and restart its node. Only if that volume is gone for good, give \
+                 up the records with `{election}`. See docs/recovery.md"
+            ))
         }
         Cause::NodeDown(node) => describe_lag(*node, "is unavailable"),
         Cause::ReplicaOffline(node) => describe_lag(*node, "has a failed disk or a corrupt log"),

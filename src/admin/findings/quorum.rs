@@ -5,6 +5,7 @@ use super::ids::Id;
 use super::phrases::{format_size, list_nodes};
 use super::state::ClusterState;
 use crate::base::ids::NodeId;
+use crate::base::quote::format_command;
 use crate::controller::max_metadata_bytes;
 use crate::grpc::admin::Voter;
 
@@ -55,31 +56,36 @@ fn check_wiped_majority(state: &ClusterState) -> Option<Finding> {
         let path = state.report_of(*node).map_or("", |report| report.data_dir.as_str());
         finding = finding.with_evidence("new data directory", format!("{path} on node {node}"));
     }
+    let remount = "if the old volumes still exist, mount them and restart those nodes";
+    let hint = format!(
+        "{remount}. Otherwise {}. Then start that node, and restart all others, including {}. See docs/recovery.md",
+        describe_recovery(state, &survivors),
+        list_nodes(&wiped)
+    );
     finding.nodes = wiped;
+    Some(finding.with_hint(hint).with_command(&["quorum", "status"]))
+}
 
+/// Says how to recover the quorum from the `survivors`, which gives up whatever only the other voters had.
+fn describe_recovery(state: &ClusterState, survivors: &[NodeId]) -> String {
     // A recovery keeps only the chosen voter's metadata, so the one that has applied the most loses the least.
     let reports = survivors.iter().filter_map(|node| Some((*node, state.report_of(*node)?)));
-    let remount = "if the old volumes still exist, mount them and restart those nodes";
     let Some((node, report)) = reports.max_by_key(|(_, report)| report.applied_index) else {
-        let hint = format!(
-            "{remount}. Otherwise run `dohle quorum recover` on a voter that has its data, or restore a backup. \
-             See docs/recovery.md"
-        );
-        return Some(finding.with_hint(hint).with_command(&["quorum", "status"]));
+        return "run `dohle quorum recover` on a voter that has its data, or restore a backup on one node".to_owned();
     };
-    let hint = format!("{remount}. Otherwise stop {}, and run the command on node {node}", list_nodes(&survivors));
-    let mut command = vec!["quorum", "recover", "--data-dir", report.data_dir.as_str()];
-    let others: Vec<String> = survivors.iter().filter(|other| **other != node).map(NodeId::to_string).collect();
-    if others.is_empty() {
-        return Some(finding.with_hint(format!("{hint}. See docs/recovery.md")).with_command(&command));
-    }
 
     // Unless the recovery waits for the other survivors, partitions resume without their records. A survivor that is
     // down or still starting reports no index, so only the previews show for certain which one is the most recent.
+    let others: Vec<String> = survivors.iter().filter(|other| **other != node).map(NodeId::to_string).collect();
     let others = others.join(",");
-    command.extend(["--wait-for", others.as_str()]);
-    let hint = format!("{hint}, unless the preview on another one shows a higher metadata index. See docs/recovery.md");
-    Some(finding.with_hint(hint).with_command(&command))
+    let mut arguments = vec!["quorum", "recover", "--data-dir", report.data_dir.as_str()];
+    let mut caveat = "";
+    if !others.is_empty() {
+        arguments.extend(["--wait-for", others.as_str()]);
+        caveat = ", unless the preview on another one shows a higher metadata index";
+    }
+    let command = format_command(&arguments, &[]).unwrap_or_else(|| "dohle quorum recover".to_owned());
+    format!("stop {}, and run `{command}` on node {node}{caveat}", list_nodes(survivors))
 }
 
 /// Returns the part of the finding about a lost quorum that any caller may see.

@@ -142,7 +142,7 @@ const CASES: &[(Fault, &[Id], &str)] = &[
     (|it| it.seed_obstacle = Some("node-3:9093 cannot be reached".into()), &[Id::SeedMissing], "status --wait"),
     (|it| it.quorum.leader = None, &[Id::NoController], "quorum status"),
     (|it| wipe(it, &[3]), &[Id::NoController], "quorum status"),
-    (|it| wipe(it, &[2, 3]), &[Id::MajorityWiped], "quorum recover --data-dir '/var/my data'"),
+    (|it| wipe(it, &[2, 3]), &[Id::MajorityWiped], "quorum status"),
     (|it| wipe(it, &[1, 2, 3]), &[Id::MajorityWiped], "quorum status"),
     (
         // This node's list of voters is outdated: node 2 has been added again with its new directory.
@@ -315,8 +315,9 @@ fn a_recovery_waits_for_the_other_survivors() {
     let mut state = with_nodes(5);
     wipe(&mut state, &[3, 4, 5]);
     report(&mut state, 1).applied_index = 9;
-    let command = "dohle quorum recover --data-dir '/var/my data' --wait-for 2";
-    assert_eq!(diagnose(&state)[0].command.as_deref(), Some(command));
+    let hint = diagnose(&state).remove(0).hint.unwrap();
+    assert!(hint.contains("run `dohle quorum recover --data-dir '/var/my data' --wait-for 2` on node 1"), "{hint}");
+    assert!(hint.contains("restart all others, including nodes 3, 4, 5"), "{hint}");
 }
 
 #[test]

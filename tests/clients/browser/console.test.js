@@ -796,7 +796,8 @@ describe('an open node with a schema registry', () => {
     await eventuallyEqual(readBadge, ['Group blocked']);
     await page.context().grantPermissions(['clipboard-read', 'clipboard-write']);
     await click('Copy', finding('group_blocked'));
-    await eventuallyEqual(() => page.evaluate(() => navigator.clipboard.readText()), 'dohle transaction abort writer');
+    const readClipboard = () => page.evaluate(() => navigator.clipboard.readText());
+    await eventuallyEqual(readClipboard, 'dohle transaction describe writer');
     assert.deepEqual(await findViolations(), []);
 
     await finding('group_blocked').getByRole('link', { name: 'writer' }).click();

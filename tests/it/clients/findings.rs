@@ -48,6 +48,11 @@ pub(super) fn arguments(finding: &Value) -> &str {
     finding["command"].as_str().and_then(|command| command.strip_prefix("dohle ")).unwrap()
 }
 
+/// Returns the arguments of the command that loses data, which only a finding's hint may name.
+fn last_resort(finding: &Value) -> &str {
+    finding["hint"].as_str().and_then(|hint| hint.split('`').nth(1)?.strip_prefix("dohle ")).unwrap()
+}
+
 /// Waits for a finding, runs its command, which must succeed, and returns the output.
 #[track_caller]
 pub(super) fn follow(cluster: &Cluster, node: usize, id: &str, text: &str) -> String {
@@ -136,7 +141,8 @@ fn a_lost_node_is_found_with_all_its_effects() {
     fs::remove_dir_all(cluster.data_directory(3)).unwrap();
     cluster.restart(3);
     let lost = wait_for_finding(&cluster, 1, "no_leader", "--unclean");
-    run(&cluster, 1, &format!("{} --yes", arguments(&lost)));
+    assert_eq!(arguments(&lost), "explain partition lost-0");
+    run(&cluster, 1, &format!("{} --yes", last_resort(&lost)));
     follow(&cluster, 1, "unclean_election", "lost-0");
     run(&cluster, 1, "status --wait");
     follow(&cluster, 1, "leaders_skewed", "partition elect --all");
@@ -171,7 +177,7 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
         cluster.launch(id);
     }
     let wiped = wait_for_finding(&cluster, 1, "majority_wiped", "quorum recover --data-dir");
-    wait_for_finding(&cluster, 2, "majority_wiped", "run the command on node 1");
+    wait_for_finding(&cluster, 2, "majority_wiped", "` on node 1");
     assert_eq!(json_at(cluster.admin(1), "status")["nodes"][1]["state"], "wiped");
     for args in ["status", "quorum status", "explain cluster"] {
         let (_, output) = dohle(&cluster, 1, args);
@@ -184,7 +190,7 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
     poll_until("the survivor explains", || dohle(&cluster, 1, "status").1, |text| text.contains("[majority_wiped]"));
 
     (1..=3).for_each(|id| cluster.kill(id));
-    run(&cluster, 1, &format!("{} --yes", arguments(&wiped)));
+    run(&cluster, 1, &format!("{} --yes", last_resort(&wiped)));
     cluster.restart(1);
     wait_until_gone(&cluster, 1, "no_controller");
 }

@@ -44,10 +44,11 @@ fn check_open_transaction(cluster: &Cluster) {
     let reports = consume(cluster, "reports", "ledger", 1);
 
     let finding = wait_for_finding(cluster, "reports", "group_blocked", || poll(&reports));
-    assert_eq!(finding["command"], "dohle transaction abort ledger-writer");
+    assert_eq!(finding["command"], "dohle transaction describe ledger-writer");
     let (_, explanation) = dohle(cluster, 2, "explain group reports");
     assert!(explanation.contains("cannot read 3 records in ledger-0, because the transaction of ledger-writer"));
-    run_command(cluster, &finding, " --yes");
+    assert!(run_command(cluster, &finding, "").contains("Ongoing"));
+    json(cluster, 1, "transaction abort ledger-writer --yes");
 
     // The group's offset stays before the aborted records and their marker, which it can never receive.
     let lag = || json(cluster, 1, "group describe reports")["lag"].clone();
