@@ -24,12 +24,12 @@ type PlannedLeaders<'a> = BTreeMap<(&'a str, PartitionIndex), NodeId>;
 
 pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     let image = &*state.image;
-    let brokers = find_eligible_brokers(image);
-    let user_topics = || state.topics().filter(|topic| !image.is_internal_topic(&topic.name));
-    findings.extend(user_topics().filter_map(|topic| check_replicas(topic, brokers.len())));
     if !is_settled(image) {
         return;
     }
+    let brokers = find_eligible_brokers(image);
+    let user_topics = || state.topics().filter(|topic| !image.is_internal_topic(&topic.name));
+    findings.extend(user_topics().filter_map(|topic| check_replicas(topic, brokers.len())));
 
     let mut planned = PlannedLeaders::new();
     for step in state.plan.iter() {

@@ -84,6 +84,7 @@ findings! {
 
     // Nodes and their disks.
     NodeDown "node_down" Warning,
+    NodeMissing "node_missing" Warning,
     NodeUnresponsive "node_unresponsive" Warning,
     MetadataStalled "metadata_stalled" Critical,
     MetadataBehind "metadata_behind" Warning,

@@ -14,6 +14,7 @@
 //! To add a finding, give it a row in `ids.rs`, a rule, a case in `tests.rs`, and a row in `docs/findings.md`.
 
 mod balance;
+mod causes;
 mod disks;
 mod elections;
 mod finding;
@@ -56,9 +57,14 @@ pub(super) fn diagnose(state: &ClusterState) -> Vec<Finding> {
     quorum::check(state, &mut findings);
     disks::check(state, &mut findings);
     partitions::check(state, &mut findings);
-    balance::check(state, &mut findings);
     nodes::check(state, &mut findings);
     groups::check(state, &mut findings);
+    causes::link(state, &mut findings);
+
+    // Advice about the layout assumes that every node can take replicas, so it waits until all failures are repaired.
+    if !findings.iter().any(|finding| finding.id.blocks_wait()) {
+        balance::check(state, &mut findings);
+    }
 
     // The sort is stable, so findings with the same id keep the order that their rule chose.
     findings.sort_by_key(|finding| (finding.id.severity(), finding.id));

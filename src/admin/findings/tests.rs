@@ -328,6 +328,45 @@ fn the_suggested_replication_factor_removes_no_replica() {
 }
 
 #[test]
+fn every_effect_of_an_absent_node_names_the_repair() {
+    let mut state = with_nodes(3);
+    add_sick(&mut state, |it| it.isr = ReplicaSet(0b011));
+    let mut offline = on(&[3]);
+    offline.state.leader = None;
+    add_topic(&mut state, "solo", vec![offline]);
+    fence(&mut state);
+    state.quorum.voters[2].problem = Some("the node is down".into());
+    let first_hint = |state: &ClusterState| diagnose(state).remove(0).hint;
+    assert_eq!(first_hint(&state).unwrap(), "read the log of node 3. This finding follows from node_down");
+
+    silence(&mut state);
+    let findings = diagnose(&state);
+    let ids: Vec<Id> = findings.iter().map(|finding| finding.id).collect();
+    assert_eq!(ids, [Id::NoLeader, Id::VoterUnavailable, Id::NodeDown, Id::UnderReplicated]);
+    for effect in findings.iter().filter(|finding| finding.id != Id::NodeDown) {
+        assert_eq!(effect.hint.as_deref(), Some("start node 3. This finding follows from node_down"));
+    }
+
+    apply(&mut state, &MetadataRecord::NodeRemoved { node: NodeId(3) });
+    assert_eq!(first_hint(&state).unwrap(), "start or restart node 3. This finding follows from node_missing");
+    assert_eq!(diagnose(&state).iter().filter(|finding| finding.id == Id::NodeMissing).count(), 1);
+
+    state.focus = state.image.topics().named("solo").map(|topic| topic.id);
+    assert_eq!(first_hint(&state), None, "a tenant should not learn the state of a node");
+}
+
+#[test]
+fn advice_about_the_layout_waits_for_repairs() {
+    let faults: [Fault; 4] = [fence, silence, |it| it.quorum.leader = None, start_move];
+    for (number, fault) in faults.into_iter().enumerate() {
+        let mut state = with_nodes(3);
+        add_topic(&mut state, "solo", vec![on(&[1])]);
+        fault(&mut state);
+        assert!(diagnose(&state).iter().all(|finding| finding.id != Id::OneReplica), "fault {number}");
+    }
+}
+
+#[test]
 fn a_filling_disk_states_when_it_is_full() {
     let sentence = "The disk of /a on node 3 has 20% of its space left. At the recent rate, it is full in 3 hours.";
     assert_eq!(diagnose_after(fill_quickly)[0].sentence, sentence);

@@ -161,6 +161,7 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
     wait_for_metric(&cluster, 1, "seed_missing", "critical");
     cluster.launch(3);
     run(&cluster, 1, "status --wait --brokers 3");
+    run(&cluster, 1, "topic create orders --partitions 1 --replication-factor 3");
     let broker = cluster.join();
     run(&cluster, 1, "status --wait --brokers 4");
 
@@ -193,6 +194,7 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
     run(&cluster, 1, &format!("{} --yes", last_resort(&wiped)));
     cluster.restart(1);
     wait_until_gone(&cluster, 1, "no_controller");
+    wait_for_finding(&cluster, 1, "node_missing", "--node-id 2");
 }
 
 #[test]
