@@ -35,7 +35,7 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
         for path in &node.full_log_dirs {
             let sentence = format!("Node {id} is out of disk space in {path}, so it rejects writes there.");
             let finding = Finding::new(Id::DiskFull, Resource::Node(id), sentence).with_evidence("directory", path);
-            findings.push(suggest_room(finding, id, disks));
+            findings.push(suggest_room(finding, id, path, disks));
         }
 
         for disk in disks {
@@ -44,7 +44,7 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
             } else if disk.is_stalled {
                 findings.push(describe_stall(id, &disk.path));
             } else if !node.full_log_dirs.contains(&disk.path) {
-                findings.extend(check_space(id, disk).map(|finding| suggest_room(finding, id, disks)));
+                findings.extend(check_space(id, disk).map(|finding| suggest_room(finding, id, &disk.path, disks)));
             }
         }
 
@@ -119,8 +119,24 @@ fn check_space(id: NodeId, disk: &DiskReport) -> Option<Finding> {
     })
 }
 
-/// Suggests how to free space on one of a node's `disks`.
-fn suggest_room(finding: Finding, id: NodeId, disks: &[DiskReport]) -> Finding {
+/// Suggests how to free space in `path`, which is one of a node's `disks`.
+fn suggest_room(mut finding: Finding, id: NodeId, path: &str, disks: &[DiskReport]) -> Finding {
+    if let Some(disk) = disks.iter().find(|disk| disk.path == path)
+        && let Some(replica_bytes) = disk.replica_bytes
+    {
+        let other_bytes = disk.total_bytes.saturating_sub(disk.free_bytes).saturating_sub(replica_bytes);
+        finding = finding
+            .with_evidence("replicas", format_size(replica_bytes))
+            .with_evidence("other files", format_size(other_bytes));
+
+        // A lower retention deletes records, and would free little here.
+        if other_bytes > replica_bytes {
+            let hint = "other files take more space than the replicas. Find them with `du -x` on that file system, \
+                        and move them away or enlarge the disk. Stray replicas and deleted topics count among them";
+            return finding.with_hint(hint).with_command(&["node", "disks", &id.to_string()]);
+        }
+    }
+
     let has_room = |disk: &DiskReport| takes_replicas(disk) && free_percent(disk) >= Some(AMPLE_FREE_PERCENT);
     if disks.len() > 1 && disks.iter().any(has_room) {
         return finding.with_command(&["node", "balance-disks", &id.to_string()]);

@@ -3,6 +3,7 @@
 //! A report is built on Raft's thread, and matters most when a disk hangs. This code therefore does no I/O and takes no
 //! partition lock. Anything slower must run on another thread, and give up within `MAX_REPORT_WAIT`.
 
+use std::path::Path;
 use std::time::Duration;
 
 use crate::admin::handle::JoinedNode;
@@ -24,6 +25,9 @@ pub(super) async fn describe(node: &JoinedNode) -> NodeReport {
     {
         report.groups = Some(lag.report.clone());
         report.stuck_move_targets = lag.moves.stuck_nodes().map(|target| target.0).collect();
+        for disk in &mut report.disks {
+            disk.replica_bytes = lag.disk_use.replica_bytes(Path::new(&disk.path));
+        }
     }
     report.certificates = describe_certificates(&node.services);
     report.applied_index = node.services.images.borrow().applied().0;
@@ -50,6 +54,7 @@ fn describe_disk(disk: DiskCondition) -> DiskReport {
         free_bytes: disk.space.map_or(0, |space| space.free),
         total_bytes: disk.space.map_or(0, |space| space.total),
         growth_bytes_per_second: disk.growth_bytes_per_second,
+        replica_bytes: None,
     }
 }
 

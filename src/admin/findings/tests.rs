@@ -119,6 +119,12 @@ fn add_roomy_disk(state: &mut ClusterState, is_cordoned: bool) {
     report(state, 3).disks.push(second);
 }
 
+/// Uses 95 GiB of the disk of node 3, of which replicas take `gibibytes`.
+fn fill_with_replicas(state: &mut ClusterState, gibibytes: u64) {
+    disk(state).free_bytes = 5 * GIB;
+    disk(state).replica_bytes = Some(gibibytes * GIB);
+}
+
 fn fill_quickly(state: &mut ClusterState) {
     disk(state).free_bytes = 20 * GIB;
     disk(state).growth_bytes_per_second = 20 * GIB / (3 * 3_600);
@@ -208,6 +214,8 @@ const CASES: &[(Fault, &[Id], &str)] = &[
     (|it| set_log_dirs(it, vec!["/a".into()], Vec::new()), &[Id::DiskFull], "topic list --sort size"),
     (|it| disk(it).free_bytes = 10 * GIB, &[], ""),
     (|it| disk(it).free_bytes = 10 * GIB - 1, &[Id::DiskNearlyFull], "topic list --sort size"),
+    (|it| fill_with_replicas(it, 47), &[Id::DiskNearlyFull], "node disks 3"),
+    (|it| fill_with_replicas(it, 48), &[Id::DiskNearlyFull], "topic list --sort size"),
     (|it| disk(it).growth_bytes_per_second = GIB, &[], ""),
     (fill_quickly, &[Id::DiskNearlyFull], "topic list --sort size"),
     (

@@ -9,8 +9,9 @@
 //! committed offsets.
 //!
 //! The same task measures how far behind the new replicas of moves are (`moves.rs`), because that also needs a worker
-//! and the last measurement.
+//! and the last measurement. So does the size of the replicas on a nearly full disk (`disk_use.rs`).
 
+mod disk_use;
 mod fair_shares;
 mod measurement;
 mod moves;
@@ -43,6 +44,7 @@ use crate::grpc::controller::GroupsReport;
 use crate::grpc::peer::{BacklogQuery, BacklogsReply};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
+use disk_use::DiskUse;
 use fair_shares::truncate_fairly;
 use measurement::{CoordinatorState, ShareState};
 use moves::MoveProgress;
@@ -63,6 +65,7 @@ pub(super) struct GroupLag {
     pub measurement: Measurement,
     pub report: GroupsReport,
     pub moves: MoveProgress,
+    pub disk_use: DiskUse,
     finished_at: Instant,
 }
 
@@ -129,7 +132,8 @@ async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sende
         measurement.complete(replies, wall);
         let report = problems::report(&measurement, transactions, thresholds);
         let moves = MoveProgress::measure(&broker, previous.as_ref().map(|it| &it.moves), thresholds.move_ms);
-        let latest = Some(Arc::new(GroupLag { measurement, report, moves, finished_at: Instant::now() }));
+        let disk_use = DiskUse::measure(&broker, previous.as_ref().map(|it| &it.disk_use));
+        let latest = Some(Arc::new(GroupLag { measurement, report, moves, disk_use, finished_at: Instant::now() }));
         progress.send_replace(Progress { latest, is_running: false });
     };
     worker.call(finish).await;

@@ -453,6 +453,11 @@ impl Partition {
     pub fn size(&self) -> u64 {
         self.lock().log.size()
     }
+
+    /// Like `size`, but returns `None` while the partition is locked, as by a hung write.
+    pub(crate) fn try_size(&self) -> Option<u64> {
+        Some(self.state.try_lock().ok()?.log.size())
+    }
 }
 
 impl PartitionInner {

@@ -244,6 +244,7 @@ fn a_filling_disk_is_found_with_the_time_until_it_is_full() {
     };
     poll_until("the time is known", fill_and_list, |findings| findings.to_string().contains("it is full in"));
     follow(&cluster, 1, "disk_nearly_full", "seconds until full");
+    follow(&cluster, 1, "disk_nearly_full", "other files take more space");
     run(&cluster, 1, "status --wait --timeout 0");
 
     fs::remove_dir_all(ballast).unwrap();
