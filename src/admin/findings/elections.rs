@@ -5,9 +5,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use crate::base::clock::WallMillis;
+use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::base::sync::Mutex;
 use crate::grpc::controller::UncleanElection;
-use crate::metadata::partitions::LeaderRecovery;
+use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::{Delta, Image};
 
 /// How long an unclean election stays a finding.
@@ -29,7 +30,11 @@ impl RecentElections {
                 let (Some(before), Some(after)) = (before.partition(*index), topic.partition(*index)) else { continue };
                 let is_elected = after.state.leader_epoch != before.state.leader_epoch && after.state.leader.is_some();
                 if is_elected && after.state.recovery == LeaderRecovery::Recovering {
-                    self.push(UncleanElection { topic: topic.name.to_string(), partition: index.0, time_ms: now.0 });
+                    // The reports can arrive with the election, or be withdrawn with it.
+                    let has_compared_all = !before.state.awaits_recovery
+                        && [old, new].into_iter().any(|image| has_all_logs(image, (*id, *index), after));
+                    let topic = topic.name.to_string();
+                    self.push(UncleanElection { topic, partition: index.0, time_ms: now.0, has_compared_all });
                 }
             }
         }
@@ -48,6 +53,17 @@ impl RecentElections {
     }
 }
 
+/// Returns whether every replica had reported a readable log just before the election of the `elected` partition.
+fn has_all_logs(image: &Image, key: (TopicId, PartitionIndex), elected: &Partition) -> bool {
+    let has_log = |id: &NodeId| {
+        let node = image.nodes().get(*id).filter(|node| node.is_active());
+        node.and_then(|node| node.log_reports.get(&key)).is_some_and(|report| {
+            report.leader_epoch.next() == elected.state.leader_epoch && report.state > LogState::Missing
+        })
+    };
+    elected.state.offline.is_empty() && elected.replicas.iter().all(has_log)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -56,7 +72,7 @@ mod tests {
     fn only_the_latest_elections_are_remembered_and_only_for_a_while() {
         let elections = RecentElections::default();
         for partition in 0..=MAX_REMEMBERED as i32 {
-            elections.push(UncleanElection { topic: "orders".into(), partition, time_ms: 0 });
+            elections.push(UncleanElection { topic: "orders".into(), partition, ..Default::default() });
         }
         let remembered = elections.list(WallMillis(MEMORY_MS - 1));
         assert_eq!((remembered.len(), remembered[0].partition), (MAX_REMEMBERED, 1));

@@ -12,6 +12,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::NodeId;
 use crate::base::quote::format_command;
 use crate::controller::WaitReason;
+use crate::grpc::controller::UncleanElection;
 use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
 use crate::metadata::partitions::Partition;
@@ -182,21 +183,34 @@ fn find_lowest_throttle(image: &Image, partition: &Partition) -> Option<u64> {
 
 /// Reports the recent unclean elections of each topic. Every node sees them, but forgets them when it restarts.
 fn check_unclean_elections(state: &ClusterState, findings: &mut Vec<Finding>) {
-    let mut by_topic: BTreeMap<&str, (BTreeSet<i32>, i64)> = BTreeMap::new();
+    let mut by_topic: BTreeMap<&str, Vec<&UncleanElection>> = BTreeMap::new();
     for election in state.reports().flat_map(|(_, report)| &report.unclean_elections) {
-        let (partitions, latest_ms) = by_topic.entry(election.topic.as_str()).or_default();
-        partitions.insert(election.partition);
-        *latest_ms = election.time_ms.max(*latest_ms);
+        by_topic.entry(election.topic.as_str()).or_default().push(election);
     }
-    for (name, (partitions, latest_ms)) in by_topic {
+    for (name, elections) in by_topic {
+        let partitions: BTreeSet<i32> = elections.iter().map(|election| election.partition).collect();
+        let latest_ms = elections.iter().map(|election| election.time_ms).max().unwrap_or(0);
         let topic = state.image.topics().named(name);
         let is_selected = topic.is_some_and(|topic| state.focus.is_none_or(|id| id == topic.id));
         let Some(first) = partitions.first().filter(|_| is_selected) else { continue };
         let number = count(partitions.len() as u64, "partition");
-        let sentence = format!("An unclean election in {number} of {name} may have lost committed records.");
+
+        // A volume that was only unmounted looks like a restored copy, so only the operator knows if records are lost.
+        let (sentence, hint) = if elections.iter().all(|election| election.has_compared_all) {
+            let sentence = format!(
+                "The most complete of all logs leads {number} of {name} again. That election counts as unclean, \
+                 because nothing proves that the log has every committed record."
+            );
+            let hint = "nothing was lost if a volume was only unmounted, and is back unchanged. After a crash, a \
+                        disk failure or a restored copy, tell the owners of the topic";
+            (sentence, hint)
+        } else {
+            let sentence = format!("An unclean election in {number} of {name} may have lost committed records.");
+            (sentence, "tell the owners of the topic")
+        };
         let finding = Finding::new(Id::UncleanElection, Resource::Topic(name.to_owned()), sentence)
             .with_evidence("time", WallMillis(latest_ms).to_rfc3339())
-            .with_hint("tell the owners of the topic. This finding ends by itself")
+            .with_hint(format!("{hint}. This finding ends by itself"))
             .with_named_command(&["explain", "partition"], &[&format!("{name}-{first}")]);
         findings.push(Finding { count: Some(partitions.len() as u64), ..finding });
     }

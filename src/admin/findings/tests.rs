@@ -251,7 +251,7 @@ const CASES: &[(Fault, &[Id], &str)] = &[
     ),
     (
         |it| {
-            let election = UncleanElection { topic: "orders".into(), partition: 1, time_ms: 0 };
+            let election = UncleanElection { topic: "orders".into(), partition: 1, ..Default::default() };
             (1..=3).for_each(|id| report(it, id).unclean_elections.push(election.clone()));
         },
         &[Id::UncleanElection],

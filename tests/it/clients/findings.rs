@@ -143,10 +143,33 @@ fn a_lost_node_is_found_with_all_its_effects() {
     let lost = wait_for_finding(&cluster, 1, "no_leader", "--unclean");
     assert_eq!(arguments(&lost), "explain partition lost-0");
     run(&cluster, 1, &format!("{} --yes", last_resort(&lost)));
-    follow(&cluster, 1, "unclean_election", "lost-0");
+    follow(&cluster, 1, "unclean_election", "of lost may have lost committed records");
     run(&cluster, 1, "status --wait");
     follow(&cluster, 1, "leaders_skewed", "partition elect --all");
     wait_until_gone(&cluster, 1, "leaders_skewed");
+}
+
+#[test]
+fn the_election_after_a_volume_returns_says_why_it_is_unclean() {
+    let mut cluster = Cluster::start(3, &[]);
+    run(&cluster, 1, "status --wait --brokers 3");
+    let mut wire = WireClient::connect(cluster.kafka(3));
+    create(&mut wire, vec![topic_on("clicks", &[3])], false);
+    let clicks = wire.topic_id("clicks");
+    wire.produce(clicks, 0, b"click");
+
+    let volume = cluster.data_directory(3);
+    let unmounted = volume.with_extension("unmounted");
+    cluster.stop(3);
+    fs::rename(&volume, &unmounted).unwrap();
+    cluster.restart(3);
+    follow(&cluster, 1, "no_leader", "mount the volume");
+
+    cluster.stop(3);
+    fs::remove_dir_all(&volume).unwrap();
+    fs::rename(&unmounted, &volume).unwrap();
+    cluster.restart(3);
+    follow(&cluster, 1, "unclean_election", "nothing was lost if a volume was only unmounted");
 }
 
 #[test]
