@@ -47,9 +47,10 @@ pub(crate) fn format_command(arguments: &[&str], names: &[&str]) -> Option<Strin
     Some(format!("dohle {}", words?.join(" ")))
 }
 
-/// Quotes one word for a shell. Returns `None` if shells or terminals could disagree about it.
+/// Quotes one word for a shell. Returns `None` if shells or terminals could disagree about it, or if it has a backtick,
+/// which would end the command early in a hint.
 fn quote(word: &str) -> Option<String> {
-    let is_visible = |c: char| c.is_alphanumeric() || c == ' ' || c.is_ascii_graphic() && c != '\\';
+    let is_visible = |c: char| c.is_alphanumeric() || c == ' ' || c.is_ascii_graphic() && !matches!(c, '\\' | '`');
     if word.is_empty() || word.len() > MAX_WORD_BYTES || !word.chars().all(is_visible) {
         None
     } else if word.chars().all(|c| c.is_ascii_alphanumeric() || "._-:,/=".contains(c)) && !word.starts_with('=') {

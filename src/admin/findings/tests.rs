@@ -427,7 +427,7 @@ fn a_name_cannot_inject_anything_into_a_command() {
         finding.with_named_command(&["explain"], &[name]).command
     };
     assert_eq!(command("a'; $(b)").as_deref(), Some(r"dohle explain 'a'\''; $(b)'"));
-    for name in ["", "a\nb", "a\\", "\u{1b}[2J", "a\u{202e}b"] {
+    for name in ["", "a\nb", "a\\", "a`b", "\u{1b}[2J", "a\u{202e}b"] {
         assert_eq!(command(name), None, "{name:?}");
     }
 }
