@@ -16,9 +16,9 @@ const PARTITION_EFFECTS: [Id; 3] = [Id::NoLeader, Id::UnderMinIsr, Id::UnderRepl
 
 /// Reports the nodes that partitions lack and the metadata does not list, and adds the repair to each effect.
 pub(super) fn link(state: &ClusterState, findings: &mut Vec<Finding>) {
-    let effects = findings.iter().filter(|finding| PARTITION_EFFECTS.contains(&finding.id));
-    let lacked = effects.flat_map(|finding| finding.nodes.iter().copied());
-    let missing: BTreeSet<NodeId> = lacked.filter(|id| state.image.nodes().get(*id).is_none()).collect();
+    // A missing node leaves its partitions incomplete, so a healthy cluster is spared the search.
+    let has_effects = findings.iter().any(|finding| PARTITION_EFFECTS.contains(&finding.id));
+    let missing = if has_effects { find_missing(state) } else { BTreeSet::new() };
     findings.extend(missing.iter().copied().map(describe_missing));
 
     let down_findings = findings.iter().filter(|finding| finding.id == Id::NodeDown);
@@ -46,6 +46,12 @@ pub(super) fn link(state: &ClusterState, findings: &mut Vec<Finding>) {
             }
         }
     }
+}
+
+fn find_missing(state: &ClusterState) -> BTreeSet<NodeId> {
+    let partitions = state.topics().flat_map(|topic| topic.partitions());
+    let replicas = partitions.flat_map(|(_, partition)| partition.replicas.iter().copied());
+    replicas.filter(|id| state.image.nodes().get(*id).is_none()).collect()
 }
 
 fn describe_missing(id: NodeId) -> Finding {

@@ -202,11 +202,11 @@ fn check_unclean_elections(state: &ClusterState, findings: &mut Vec<Finding>) {
                  because nothing proves that the log has every committed record."
             );
             let hint = "nothing was lost if a volume was only unmounted, and is back unchanged. After a crash, a \
-                        disk failure or a restored copy, tell the owners of the topic";
+                        disk failure or a restored copy, notify the owners of the topic";
             (sentence, hint)
         } else {
             let sentence = format!("An unclean election in {number} of {name} may have lost committed records.");
-            (sentence, "tell the owners of the topic")
+            (sentence, "notify the owners of the topic")
         };
         let finding = Finding::new(Id::UncleanElection, Resource::Topic(name.to_owned()), sentence)
             .with_evidence("time", WallMillis(latest_ms).to_rfc3339())

@@ -66,7 +66,7 @@ fn check_wiped_majority(state: &ClusterState) -> Option<Finding> {
     Some(finding.with_hint(hint).with_command(&["quorum", "status"]))
 }
 
-/// Says how to recover the quorum from the `survivors`, which gives up whatever only the other voters had.
+/// Describes how to recover the quorum from the `survivors`, which gives up whatever only the other voters had.
 fn describe_recovery(state: &ClusterState, survivors: &[NodeId]) -> String {
     // A recovery keeps only the chosen voter's metadata, so the one that has applied the most loses the least.
     let reports = survivors.iter().filter_map(|node| Some((*node, state.report_of(*node)?)));

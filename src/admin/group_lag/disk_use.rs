@@ -1,4 +1,4 @@
-//! Adds up the replicas on each disk that is short of space, so that a finding can tell whether they are the cause.
+//! Adds up the replicas on each disk that is short of space, so that a finding can show whether they are the cause.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -150,7 +150,7 @@ fn a_lost_node_is_found_with_all_its_effects() {
 }
 
 #[test]
-fn the_election_after_a_volume_returns_says_why_it_is_unclean() {
+fn the_election_after_a_volume_returns_is_explained() {
     let mut cluster = Cluster::start(3, &[]);
     run(&cluster, 1, "status --wait --brokers 3");
     let mut wire = WireClient::connect(cluster.kafka(3));
