@@ -15,6 +15,7 @@ use super::target::AdminClient;
 use crate::base::World;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
+use crate::config::parse_properties;
 use crate::grpc::admin::users_client::UsersClient;
 use crate::grpc::admin::{DeleteUserRequest, ListUsersRequest, ScramKeys, User, UserCredentials};
 use crate::host;
@@ -140,6 +141,9 @@ pub(super) async fn run(
         }
     };
     let validate_only = args.dry_run.is_set();
+    if let Some(path) = &args.client_properties {
+        check_destination(world, path, &args.name, is_new)?;
+    }
     let password = if args.password_stdin { read_password()? } else { generate_password(&*world.entropy) };
     if args.format == Some(ClientFormat::Librdkafka) {
         check_unescaped_value("user name", &args.name)?;
@@ -188,7 +192,48 @@ pub(super) async fn run(
             console.eprintln(&format!("note: copy {CA_FILE} from a node's data directory to the client"));
         }
     }
+    let has_settings = report.settings.is_some() || report.client_properties.is_some();
+    if has_settings && ca_certificate.is_none() && output == Output::Table {
+        console.eprintln(&format_missing_ca(args.format));
+    }
     Ok(render(&report, output, |report| format_report(&done, report)))
+}
+
+fn format_missing_ca(format: Option<ClientFormat>) -> String {
+    let remedy = match format {
+        Some(ClientFormat::Librdkafka) => "set ssl.ca.location",
+        Some(ClientFormat::Java) | None => "add ssl.truststore.type=PEM, and set ssl.truststore.location",
+    };
+    format!("note: the cluster has no CA yet; once it is secured, {remedy} to a copy of {CA_FILE}")
+}
+
+/// Fails if the settings cannot be written to `path`, or would replace something other than the user's old password.
+/// A file may have the only copy of a password, because the cluster stores none.
+fn check_destination(world: &World, path: &Path, name: &str, is_new_user: bool) -> Result<(), CliError> {
+    let file = path.display();
+    let hint = "choose another file with --client-properties";
+    let unusable = |error: std::io::Error| CliError::failed(format!("cannot write {file}: {error}")).with_hint(hint);
+    host::check_creatable(path).map_err(unusable)?;
+    let contents = world.disk.read(path).map_err(unusable)?.unwrap_or_default();
+    if contents.is_empty() || (!is_new_user && has_login_of(&String::from_utf8_lossy(&contents), name)) {
+        return Ok(());
+    }
+    let message = if is_new_user {
+        format!("{file} already exists")
+    } else {
+        format!("{file} already exists, and does not have the settings of user {}", printable(name))
+    };
+    Err(CliError::refused(message).with_hint(format!("{hint}, or delete this one")))
+}
+
+/// Returns whether `settings`, in either format, log in as the user `name`.
+fn has_login_of(settings: &str, name: &str) -> bool {
+    if settings.lines().any(|line| line.strip_prefix("sasl.username=") == Some(name)) {
+        return true;
+    }
+    let option = format!(" username=\"{}\"", escape_jaas_value(name));
+    let properties = parse_properties(settings).unwrap_or_default();
+    properties.get("sasl.jaas.config").is_some_and(|jaas| jaas.contains(&option))
 }
 
 fn format_report(done: &str, report: &PasswordReport<'_>) -> String {
@@ -269,7 +314,7 @@ fn derive(mechanism: ScramMechanism, password: &str, world: &World) -> ScramKeys
 
 /// Returns the settings with which Kafka's Java clients log in.
 fn client_properties(name: &str, password: &str, ca_certificate: Option<&str>) -> String {
-    let [name, password] = [name, password].map(|text| text.replace('\\', r"\\").replace('"', "\\\""));
+    let [name, password] = [name, password].map(escape_jaas_value);
     let module = "org.apache.kafka.common.security.scram.ScramLoginModule";
     let jaas = format!("{module} required username=\"{name}\" password=\"{password}\";");
     let mut settings =
@@ -278,6 +323,10 @@ fn client_properties(name: &str, password: &str, ca_certificate: Option<&str>) -
         settings.extend([("ssl.truststore.type", "PEM"), ("ssl.truststore.certificates", pem.trim_end())]);
     }
     settings.into_iter().map(|(key, value)| format!("{key}={}\n", escape_property(value))).collect()
+}
+
+fn escape_jaas_value(text: &str) -> String {
+    text.replace('\\', r"\\").replace('"', "\\\"")
 }
 
 /// Escapes a value of a Java properties file. Java does not read such files as UTF-8.

@@ -13,6 +13,14 @@ pub(crate) fn is_name_taken(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
+/// Fails if no file can be created in the directory of `path`. A command checks this before it does work whose result
+/// it could not save.
+pub(crate) fn check_creatable(path: &Path) -> io::Result<()> {
+    let temp_path = path.with_added_extension(format!("{}.tmp", process::id()));
+    fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+    fs::remove_file(&temp_path)
+}
+
 /// Creates a file that only its owner can access (mode 0600). The file gets its name only once it is complete.
 ///
 /// # Errors

@@ -70,6 +70,7 @@ pub(super) async fn run(
     if host::is_name_taken(&path) {
         return Err(write_error(&path, &io::Error::from(io::ErrorKind::AlreadyExists)));
     }
+    host::check_creatable(&path).map_err(|error| write_error(&path, &error))?;
 
     // A caller without the permission should get that error, and not an archive that lists it for every file.
     Box::pin(read_file(admin, None, HEALTH_FILE)).await?;

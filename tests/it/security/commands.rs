@@ -108,6 +108,28 @@ fn a_user_logs_in_only_with_the_current_password() {
 }
 
 #[test]
+fn a_file_with_settings_is_replaced_only_by_a_new_password_of_the_same_user() {
+    let cluster = Cluster::start(1, &[]);
+    let sh = |script: &str| shell(&cluster, 1, script);
+    sh("dohle user create other").ok();
+    for (format, ca_setting) in [("java", "ssl.truststore.location"), ("librdkafka", "ssl.ca.location")] {
+        let write = |command: &str| sh(&format!("dohle user {command} --format {format} --client-properties {format}"));
+        let read = || sh(&format!("cat {format}")).ok();
+        let created = write(&format!("create {format}-user"));
+        assert!(created.err.contains("has no CA yet") && created.err.contains(ca_setting), "{created:?}");
+
+        let original = read();
+        write("create newcomer").assert_fails(5, "already exists");
+        write("set-password other").assert_fails(5, "does not have the settings of user other");
+        assert_eq!(read(), original);
+        write(&format!("set-password {format}-user")).ok();
+        assert_ne!(read(), original);
+    }
+    sh("dohle user create newcomer --client-properties missing/file").assert_fails(1, "cannot write missing/file");
+    assert!(!sh("dohle user list").ok().contains("newcomer"));
+}
+
+#[test]
 fn client_properties_log_in_without_the_rights_of_an_administrator() {
     let cluster = locked_node();
     let sh = |script: &str| shell(&cluster, 1, script);

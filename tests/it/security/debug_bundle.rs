@@ -217,6 +217,9 @@ fn a_bundle_has_every_reachable_node_and_no_secret_with_or_without_a_quorum() {
     assert!(outcome.err.contains("[3/3] node "), "{outcome:?}");
     assert!(outcome.ok().starts_with("wrote full.tar.gz ("), "the command should name the file");
     shell(&cluster, 1, "dohle debug bundle full.tar.gz").assert_fails(5, "full.tar.gz already exists");
+    let unwritable = shell(&cluster, 1, "dohle debug bundle missing/full.tar.gz");
+    unwritable.assert_fails(1, "failed to write missing/full.tar.gz");
+    assert!(!unwritable.err.contains("reading"), "nothing should be collected: {unwritable:?}");
     let bundle = Bundle::read(&cluster, "full.tar.gz");
     assert_eq!(bundle.json("manifest.json")["is_complete"], true);
     bundle.assert_has_cluster_files();
