@@ -76,6 +76,9 @@ impl DeletedTopics for DeletedTopicsService {
         let topic = deleted.topic.id;
         let holder = image.topics().named(name).map(|holder| holder.id);
         let replaced = holder.filter(|_| request.replace);
+        if replaced.is_some() && request.topic_id.is_none() {
+            check_replaces_newer(deleted, new_name)?;
+        }
 
         // The consumers of another topic with this name may not have noticed that it is gone, even if it was purged.
         let follows_another = image.past_names().last_holder(name).is_some_and(|last| last != topic);
@@ -210,6 +213,28 @@ fn ambiguous_name(request: &proto::RestoreTopicRequest, oldest_first: &[Restorab
     }
     let message = format!("{} deleted topics had the name {name}, so choose one with --id", oldest_first.len());
     Status::failed_precondition(join_hints(message, hints))
+}
+
+/// Fails unless the topic that has the name was created after `deleted` lost it. Any other replacement needs an id, so
+/// that a repeated command cannot undo its own restore.
+fn check_replaces_newer(deleted: &RestorableTopic, new_name: Option<&str>) -> Result<(), Status> {
+    let name = &deleted.topic.name;
+    let message = match new_name {
+        // The metadata does not say which of two topics with different names is the older one.
+        Some(new_name) => format!("topic {new_name} may be older than {name}, so replacing it needs --id"),
+        None if deleted.deletion.predates_restore => {
+            format!("topic {name} has already been restored, so replacing it needs --id")
+        }
+        None => return Ok(()),
+    };
+    let renaming = new_name.map(|new_name| format!(" --as {new_name}")).unwrap_or_default();
+    let hint = format!(
+        "to replace it with the topic that was deleted at {}, run `dohle topic restore {name} --id {}{renaming} \
+         --replace`",
+        deleted.deletion.deleted_at.to_rfc3339(),
+        deleted.topic.id
+    );
+    Err(Status::failed_precondition(join_hints(message, [hint])))
 }
 
 /// Returns the error for a name that another topic has or, unless `is_exact`, collides with.

@@ -36,7 +36,8 @@ pub(super) fn delete(draft: &mut Draft<'_>, topic: TopicId, partition_count: usi
     let now = draft.env.now;
     if let Some(expires_at) = grace_period_end(draft.image(), default_ms, partition_count, now) {
         let deleter = draft.env.caller.clone();
-        let deletion = Deletion { sequence: draft.env.index.0, deleted_at: now, expires_at, deleter };
+        let deletion =
+            Deletion { sequence: draft.env.index.0, deleted_at: now, expires_at, deleter, predates_restore: false };
         draft.record(MetadataRecord::TopicSoftDeleted { topic, deletion });
     } else {
         draft.record(MetadataRecord::TopicDeleted { topic });

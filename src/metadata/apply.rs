@@ -334,6 +334,12 @@ impl Image {
         }
         self.create_topic(id, &topic.name)?;
         self.create_partitions(id, PartitionIndex(0), &partitions)?;
+        let namesakes: Vec<TopicId> = self.restorable.named(&topic.name).map(|it| it.topic.id).collect();
+        for namesake in namesakes {
+            let mut deleted = self.take_restorable(namesake)?;
+            deleted.deletion.predates_restore = true;
+            self.put_restorable(deleted);
+        }
         configs.iter().try_for_each(|(key, value)| self.set_config(&ConfigScope::Topic(id), key, Some(value)))
     }
 

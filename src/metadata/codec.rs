@@ -341,6 +341,7 @@ fn encode_deletion(topic: TopicId, deletion: &Deletion) -> proto::TopicSoftDelet
         deleted_ms: deletion.deleted_at.0,
         expires_ms: deletion.expires_at.0,
         deleter: deletion.deleter.as_str().to_owned(),
+        predates_restore: deletion.predates_restore,
     }
 }
 
@@ -350,6 +351,7 @@ fn decode_deletion(it: &proto::TopicSoftDeleted) -> Deletion {
         deleted_at: WallMillis(it.deleted_ms),
         expires_at: WallMillis(it.expires_ms),
         deleter: Owner::new(&it.deleter),
+        predates_restore: it.predates_restore,
     }
 }
 

@@ -35,6 +35,9 @@ pub struct Deletion {
     pub expires_at: WallMillis,
     /// The principal that deleted the topic, against whose limits on restorable topics it counts.
     pub deleter: Owner,
+    /// Whether another topic has been restored under the topic's name since. Restoring this one in its place would undo
+    /// that restore.
+    pub predates_restore: bool,
 }
 
 /// A deleted topic whose files the brokers still keep.
@@ -62,11 +65,14 @@ impl RestorableTopic {
     /// Adds this topic to `hash`, or removes it if it was added before.
     pub(super) fn toggle(&self, hash: &mut StateHash) {
         let id = self.topic.id;
-        let Deletion { sequence, deleted_at, expires_at, ref deleter } = self.deletion;
+        let Deletion { sequence, deleted_at, expires_at, ref deleter, predates_restore } = self.deletion;
         let digest = Digest::new(DigestKind::Deletion).bytes(&id.0.0).word(sequence);
         let digest = digest.bytes(deleter.as_str().as_bytes());
         hash.toggle(digest.word(deleted_at.0 as u64).word(expires_at.0 as u64));
         hash.toggle(self.topic.digest());
+        if predates_restore {
+            hash.toggle(Digest::new(DigestKind::Deletion).bytes(&id.0.0));
+        }
         for (node, index) in self.dropped.iter() {
             hash.toggle(Digest::new(DigestKind::Deletion).bytes(&id.0.0).pair(node.0 as u32, index.0 as u32));
         }
@@ -103,5 +109,37 @@ impl RestorableTopics {
         let mut all: Vec<_> = self.iter().collect();
         all.sort_unstable_by_key(|it| it.deletion.sequence);
         all
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{MetadataIndex, Uuid};
+    use crate::metadata::{Image, MetadataRecord, snapshot};
+
+    #[test]
+    fn a_restore_marks_the_other_deleted_topics_with_its_name_even_in_a_snapshot() {
+        let mut image = Image::default();
+        let id = |number: u8| TopicId(Uuid([number; 16]));
+        for (number, name) in [(1, "orders"), (2, "orders"), (3, "bills")] {
+            let topic = id(number);
+            let at = WallMillis(0);
+            let deletion = Deletion {
+                sequence: 1,
+                deleted_at: at,
+                expires_at: at,
+                deleter: Owner::CLUSTER,
+                predates_restore: false,
+            };
+            image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: name.into() });
+            image.apply(MetadataIndex(1), &MetadataRecord::TopicSoftDeleted { topic, deletion });
+        }
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicRestored { topic: id(1), changes: Vec::new() });
+
+        let marks: Vec<bool> = image.restorable().iter().map(|it| it.deletion.predates_restore).collect();
+        assert_eq!(marks, [true, false]);
+        let rebuilt = snapshot::rebuild(image.applied(), image.hash(), snapshot::records(&image)).unwrap();
+        assert_eq!(rebuilt.restorable(), image.restorable());
     }
 }

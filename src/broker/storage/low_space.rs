@@ -176,8 +176,13 @@ mod tests {
         let (mut image, at, dir) = (Image::default(), MetadataIndex(1), Path::new("/a"));
         let topics = [9, 8, 7, 6].map(|byte| TopicId(Uuid([byte; 16])));
         for (sequence, topic) in (0..).zip(topics) {
-            let deletion =
-                Deletion { sequence, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
+            let deletion = Deletion {
+                sequence,
+                deleted_at: WallMillis(0),
+                expires_at: WallMillis(1),
+                deleter: Owner::CLUSTER,
+                predates_restore: false,
+            };
             image.apply(at, &MetadataRecord::TopicCreated { topic, name: "orders".into() });
             image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
         }
@@ -200,7 +205,13 @@ mod tests {
         let topics = [9, 8, 7].map(|byte| TopicId(Uuid([byte; 16])));
         let deleters = ["User:ada", "User:bob", "User:bob"].map(Owner::new);
         for ((sequence, topic), deleter) in (0..).zip(topics).zip(deleters) {
-            let deletion = Deletion { sequence, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter };
+            let deletion = Deletion {
+                sequence,
+                deleted_at: WallMillis(0),
+                expires_at: WallMillis(1),
+                deleter,
+                predates_restore: false,
+            };
             image.apply(at, &MetadataRecord::TopicCreated { topic, name: "orders".into() });
             image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
         }

@@ -207,6 +207,8 @@ fn a_topic_that_was_created_again_is_replaced_and_each_topic_keeps_its_records_a
         assert!(text.contains(&replace), "{text}");
     }
     assert_eq!(json(&cluster, 1, &replace)["replaced_topic_id"], accidental.as_str());
+    let (code, text) = dohle(&cluster, 1, "topic restore orders --replace --yes");
+    assert!(code == Some(5) && text.contains("has already been restored") && text.contains(&accidental), "{text}");
     assert_eq!((count(&cluster), offsets(&cluster)), (100, vec![json!(["orders", 60])]));
 
     delete(&mut cluster, 1);
@@ -223,6 +225,8 @@ fn a_topic_that_was_created_again_is_replaced_and_each_topic_keeps_its_records_a
     json(&cluster, 1, "topic delete mistake");
     json(&cluster, 1, "config set dohle.topic.delete.grace.ms=0");
     let (_, text) = dohle(&cluster, 1, "topic restore mistake --as orders --replace");
+    assert!(text.contains("replacing it needs --id"), "{text}");
+    let (_, text) = dohle(&cluster, 1, &format!("topic restore mistake --id {accidental} --as orders --replace"));
     assert!(text.contains("would be erased"), "{text}");
 }
 

@@ -205,8 +205,13 @@ fn a_restore_prefers_the_complete_stray_to_the_log_of_a_repaired_disk() {
     for is_restored_while_down in [false, true] {
         let (machine, mut node) = start_with_records(1);
         let end = rebuild(&mut node);
-        let deletion =
-            Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
+        let deletion = Deletion {
+            sequence: 1,
+            deleted_at: WallMillis(0),
+            expires_at: WallMillis(1),
+            deleter: Owner::CLUSTER,
+            predates_restore: false,
+        };
         node.apply(&[MetadataRecord::TopicSoftDeleted { topic: TOPIC, deletion }]);
         assert_eq!(copies(&machine), ["/a/orders-0".to_owned(), format!("/b/stray/{TOPIC}/orders-0")]);
         node.log_dirs.close_all();

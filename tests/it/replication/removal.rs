@@ -357,8 +357,13 @@ const LARGE_COUNT: usize = 300;
 const LAST: PartitionIndex = PartitionIndex(LARGE_COUNT as i32 - 1);
 
 fn soft_deletion(topic: TopicId) -> MetadataRecord {
-    let deletion =
-        Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
+    let deletion = Deletion {
+        sequence: 1,
+        deleted_at: WallMillis(0),
+        expires_at: WallMillis(1),
+        deleter: Owner::CLUSTER,
+        predates_restore: false,
+    };
     MetadataRecord::TopicSoftDeleted { topic, deletion }
 }
 

@@ -19,8 +19,13 @@ const SUCCESSOR: TopicId = TopicId(Uuid([9; 16]));
 const PRODUCER: ProducerId = ProducerId(1);
 
 fn delete(shard: &mut TestShard, topic: TopicId) {
-    let deletion =
-        Deletion { sequence: 1, deleted_at: WallMillis(0), expires_at: WallMillis(1), deleter: Owner::CLUSTER };
+    let deletion = Deletion {
+        sequence: 1,
+        deleted_at: WallMillis(0),
+        expires_at: WallMillis(1),
+        deleter: Owner::CLUSTER,
+        predates_restore: false,
+    };
     shard.image.apply(MetadataIndex(1), &MetadataRecord::TopicSoftDeleted { topic, deletion });
 }
 

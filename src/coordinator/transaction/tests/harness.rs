@@ -194,6 +194,7 @@ impl TestShard {
             deleted_at: WallMillis(0),
             expires_at: WallMillis(i64::MAX),
             deleter: Owner::CLUSTER,
+            predates_restore: false,
         };
         self.change_topics(&MetadataRecord::TopicSoftDeleted { topic, deletion });
     }
