@@ -157,13 +157,29 @@ fn to_ids(nodes: impl Iterator<Item = NodeId>) -> Vec<i32> {
     nodes.map(|node| node.0).collect()
 }
 
+/// Returns whether a move has ended on the nodes where it began.
+pub(super) fn is_cancelled(before: &Partition, after: &Partition) -> bool {
+    let has_ended = before.is_reassigning() && !after.is_reassigning();
+    let is_as_large = before.original_replicas().count() == after.replicas.len();
+    has_ended && is_as_large && before.original_replicas().all(|node| after.position(node).is_some())
+}
+
 fn replicas_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {
     let moving = |it: &Partition| (to_ids(it.members(it.state.adding)), to_ids(it.members(it.state.removing)));
     (before.replicas != after.replicas || moving(before) != moving(after)).then(|| {
         let topic = topic.name.to_string();
         let (adding, removing) = moving(after);
+        let is_cancelled = is_cancelled(before, after);
         let [before, after] = [before, after].map(|it| to_ids(it.replicas.iter().copied()));
-        Kind::ReplicasChanged(proto::ReplicasChanged { topic, partition, before, after, adding, removing })
+        Kind::ReplicasChanged(proto::ReplicasChanged {
+            topic,
+            partition,
+            before,
+            after,
+            adding,
+            removing,
+            is_cancelled,
+        })
     })
 }
 

@@ -69,17 +69,23 @@ pub(super) fn cluster(
         strays: strays(image),
         security: None,
         findings: Vec::new(),
-        displaced_leaders: count_displaced_leaders(image),
+        displaced_leaders: count_displaced_leaders(image, |_| true),
+        leaders_awaiting_moves: count_displaced_leaders(image, is_copying_to_preferred_leader),
     }
 }
 
-/// Counts the partitions that should return to their preferred leader. A draining or full node gets none back.
-fn count_displaced_leaders(image: &Image) -> u64 {
+fn is_copying_to_preferred_leader(partition: &Partition) -> bool {
+    partition.is_in(partition.preferred_leader(), partition.state.adding.without(partition.state.isr))
+}
+
+/// Counts the selected partitions that should return to their preferred leader. A draining or full node gets none back.
+fn count_displaced_leaders(image: &Image, is_selected: fn(&Partition) -> bool) -> u64 {
     let is_displaced = |partition: &Partition| {
         let preferred = partition.preferred_leader();
         partition.state.leader != Some(preferred) && image.nodes().get(preferred).is_some_and(Node::accepts_load)
     };
-    image.topics().iter().flat_map(Topic::partitions).filter(|(_, partition)| is_displaced(partition)).count() as u64
+    let partitions = image.topics().iter().flat_map(Topic::partitions);
+    partitions.filter(|(_, partition)| is_selected(partition) && is_displaced(partition)).count() as u64
 }
 
 pub(super) fn strays(image: &Image) -> Vec<proto::StrayTopic> {

@@ -22,7 +22,7 @@ use crate::grpc::admin::{
 use crate::grpc::join_hints;
 use crate::grpc::limits::MAX_REBALANCE_SIZES;
 use crate::metadata::Image;
-use crate::metadata::partitions::MAX_REPLICAS;
+use crate::metadata::partitions::{self, MAX_REPLICAS};
 use crate::metadata::topics::Topic;
 use crate::server::audit::Outcome;
 use crate::server::http_auth::Caller;
@@ -88,7 +88,7 @@ impl Partitions for PartitionsService {
         let plan = move |image: &Image| -> Result<Vec<Reassignment>, Status> {
             let Some(topic) = image.topics().named(&name) else { return Ok(Vec::new()) };
             let moves = controller::plan_replication_factor(image, topic, replicas);
-            let moves = moves.map_err(|index| cannot_replicate(topic, index, replicas))?;
+            let moves = moves.map_err(|index| cannot_replicate(image, topic, index, replicas))?;
             Ok(moves.into_iter().map(|it| to_reassignment(image, it)).collect())
         };
         let planned = self.node.read_on_worker(&image, plan).await??;
@@ -158,14 +158,38 @@ fn check_replication_factor(
     Ok(())
 }
 
-fn cannot_replicate(topic: &Topic, index: PartitionIndex, replicas: usize) -> Status {
+fn cannot_replicate(image: &Image, topic: &Topic, index: PartitionIndex, replicas: usize) -> Status {
     let name = format!("{}-{index}", topic.name);
-    let message = format!(
-        "cannot give {name} {replicas} replica(s): too few brokers are active and not draining, or the partition is \
-         waiting for a recovery or has a replica on a removed node"
-    );
-    let hint = format!("run `dohle node list` and `dohle explain partition {name}`");
-    Status::failed_precondition(join_hints(message, [hint]))
+    let brokers = image.nodes().iter().filter(|node| node.is_broker()).count();
+    let (cause, hint) = if brokers < replicas {
+        (format!("the cluster has only {brokers} broker(s)"), "add a broker, or choose a lower factor".to_owned())
+    } else {
+        let obstacle = topic.partition(index).and_then(|partition| find_obstacle(image, partition));
+        let cause = obstacle.unwrap_or_else(|| "too few brokers can take a replica".to_owned());
+        (cause, format!("run `dohle node list` and `dohle explain partition {name}`"))
+    };
+    Status::failed_precondition(join_hints(format!("cannot give {name} {replicas} replica(s): {cause}"), [hint]))
+}
+
+/// Returns what keeps a partition from changing its number of replicas, although the cluster has enough brokers.
+fn find_obstacle(image: &Image, partition: &partitions::Partition) -> Option<String> {
+    if partition.state.awaits_recovery {
+        return Some("it is waiting for its first leader after a metadata recovery".to_owned());
+    }
+    if let Some(node) = partition.replicas.iter().find(|node| image.nodes().get(**node).is_none()) {
+        return Some(format!("it has a replica on node {node}, which was removed"));
+    }
+    let mut others = image.nodes().iter().filter(|node| node.is_broker() && partition.position(node.id).is_none());
+    others.find_map(|node| {
+        let conditions = [
+            (!node.is_active(), "is not active"),
+            (node.draining, "is draining"),
+            (node.is_full(), "has a full disk"),
+            (node.is_cordoned, "has only cordoned disks"),
+        ];
+        let (_, condition) = conditions.into_iter().find(|(applies, _)| *applies)?;
+        Some(format!("too few brokers can take a replica, because node {} {condition}", node.id))
+    })
 }
 
 /// Returns why a reassignment is not passed on to the controller, if there is a reason.

@@ -85,6 +85,7 @@ pub(crate) struct ElectArgs {
 #[command(after_help = "\
 New replicas go to racks that the partition does not use yet. The topic stays available. It is safe to press Ctrl-C and
 rerun. Exits with status 5 if there are too few brokers, or if min.insync.replicas is set to more than N.
+A lower factor deletes replicas, so it needs confirmation, or --yes in a script.
 
 Examples:
   dohle topic set-replication-factor orders 3 --dry-run
@@ -100,6 +101,9 @@ pub(crate) struct ReplicationFactorArgs {
     limit: MoveLimit,
     #[command(flatten)]
     dry_run: DryRun,
+    /// Accept a lower replication factor without a confirmation prompt
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// The output of `dohle topic set-replication-factor`.
@@ -131,7 +135,7 @@ pub(super) async fn run(
 }
 
 pub(super) async fn set_replication_factor(
-    ReplicationFactorArgs { topic, replicas, limit, dry_run }: ReplicationFactorArgs,
+    ReplicationFactorArgs { topic, replicas, limit, dry_run, yes }: ReplicationFactorArgs,
     admin: &AdminClient,
     output: Output,
     console: &mut Console,
@@ -139,6 +143,13 @@ pub(super) async fn set_replication_factor(
     let goal = Goal::ReplicationFactor { topic: &topic, replicas };
     if dry_run.is_set() {
         return rebalance::preview(goal, limit, dry_run, admin, output).await;
+    }
+    let partitions = list_partitions(admin, Some(&topic), Condition::Any).await?;
+    let present = partitions.iter().map(|it| it.replicas.len() - it.adding.len()).max().unwrap_or(0);
+    if (replicas as usize) < present {
+        rebalance::check_goal(admin, goal).await?;
+        let warning = format!("topic {topic} has {present} replicas, and all but {replicas} would be deleted");
+        console.confirm_always(&warning, yes)?;
     }
     let moved = rebalance::execute(admin, goal, Vec::new(), limit, &mut Progress::new(console, output)).await?;
     let result = ReplicationFactorResult { topic: &topic, replication_factor: replicas, partitions: moved.partitions };

@@ -31,7 +31,10 @@ pub(super) fn check_broker_count(status: &ClusterStatus, expected: usize) -> Opt
 /// Returns a problem description if some partitions have yet to return to their preferred leaders.
 pub(super) fn check_leaders(status: &ClusterStatus) -> Option<String> {
     let count = status.displaced_leaders;
-    let remedy = "`dohle partition elect --all` returns them at once";
+    let remedy = match status.leaders_awaiting_moves {
+        0 => "`dohle partition elect --all` returns them at once".to_owned(),
+        moving => format!("{moving} are still being copied to it, so wait for the moves with a longer --timeout"),
+    };
     (count > 0).then(|| format!("{count} partition(s) are not led by their preferred leader; {remedy}"))
 }
 

@@ -41,6 +41,12 @@ const ASSUMED_RATE: u64 = 100_000_000;
 /// The moves in one request, which keeps the request below the size limit even with long topic names.
 const MOVES_PER_REQUEST: usize = 500;
 
+/// As in Kafka, a move overwrites the order of the replicas when it starts, so a cancellation cannot restore it.
+const REORDERING_NOTE: &str = "\
+note: the replicas keep the order of the cancelled move, so preferred leaders may have changed
+hint: to choose one, run `dohle partition move TOPIC-N --replicas NODES` with that node first
+";
+
 /// The width of the progress bar, in characters.
 const BAR_WIDTH: usize = 20;
 
@@ -258,7 +264,7 @@ async fn cancel(dry_run: DryRun, admin: &AdminClient, output: Output) -> Result<
     }
     Ok(render(&CancelResult { cancelled }, output, |_| match cancelled {
         0 => "no partition is moving\n".to_owned(),
-        _ => format!("{verb} {cancelled} move(s)\n"),
+        _ => format!("{verb} {cancelled} move(s)\n{REORDERING_NOTE}"),
     }))
 }
 
@@ -272,6 +278,11 @@ pub(super) async fn validate_emptying(admin: &AdminClient, broker: i32) -> Resul
     let mut leaving: BTreeSet<_> = planned.map(|m| (&m.topic, m.partition)).collect();
     leaving.extend(moving.iter().filter(|m| m.removing.contains(&broker)).map(|m| (&m.topic, m.partition)));
     Ok(leaving.len() as u64)
+}
+
+/// Fails if the cluster cannot plan the moves for `goal`, so that nobody is asked to confirm an impossible change.
+pub(super) async fn check_goal(admin: &AdminClient, goal: Goal<'_>) -> Result<(), CliError> {
+    fetch_plan(admin, goal, &Sizes::new()).await.map(drop)
 }
 
 /// Balances the brokers, or empties `brokers_to_empty` if there are any.

@@ -174,6 +174,7 @@ fn formats_cluster_status() {
         partitions_awaiting_recovery: 0,
         awaited_brokers: Vec::new(),
         displaced_leaders: 0,
+        leaders_awaiting_moves: 0,
         findings: vec![full],
         security: Some(proto::SecuritySummary { stage: "locked".into(), unconfirmed: vec![2], ..Default::default() }),
         responder_id: Some(1),

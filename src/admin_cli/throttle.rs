@@ -22,6 +22,11 @@ impl Throttle {
 
 fn parse_rate(text: &str) -> Result<NonZeroU64, HintedError> {
     let rate = Quantity::BytesPerSecond.parse(text).map_err(|error| error.to_string())?;
+
+    // A plain number would count bytes, and `--throttle 50` would all but stop the moves.
+    if !text.contains(char::is_alphabetic) {
+        return Err(HintedError::new("the rate needs a unit, as in 50MB/s or 512KiB/s"));
+    }
     NonZeroU64::new(rate.cast_unsigned()).ok_or_else(|| HintedError::new("the rate must be above zero"))
 }
 
@@ -31,10 +36,10 @@ mod tests {
 
     #[test]
     fn rates_take_units_of_bytes() {
-        for (text, bytes) in [("50MB/s", 50_000_000), ("512KiB/s", 524_288), ("1GB", 1_000_000_000), ("700", 700)] {
+        for (text, bytes) in [("50MB/s", 50_000_000), ("512KiB/s", 524_288), ("1GB", 1_000_000_000), ("700B", 700)] {
             assert_eq!(parse_rate(text).map(NonZeroU64::get), Ok(bytes), "{text}");
         }
-        for text in ["", "0MB/s", "MB/s", "-1", "1.5MB/s", "50Mb/s", "50MB/h", "99999999999999GB/s"] {
+        for text in ["", "50", "50/s", "0MB/s", "MB/s", "-1", "1.5MB/s", "50Mb/s", "50MB/h", "99999999999999GB/s"] {
             assert!(parse_rate(text).is_err(), "{text}");
         }
     }

@@ -90,6 +90,9 @@ fn describe_isr(change: &IsrChanged) -> String {
 
 fn describe_replicas(change: &ReplicasChanged) -> String {
     let ReplicasChanged { topic, partition, after, adding, removing, .. } = change;
+    if change.is_cancelled {
+        return format!("the move of {topic}-{partition} was cancelled, so it stays on {}", name_nodes(after));
+    }
     if adding.is_empty() && removing.is_empty() {
         return format!("{topic}-{partition} was assigned to {}", name_nodes(after));
     }

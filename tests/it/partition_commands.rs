@@ -41,7 +41,7 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
 
     expect(&cluster, "partition move orders-0 --replicas 1,2 --dry-run", 0, "would move orders-0 from 1 to 1,2");
     expect(&cluster, "topic set-replication-factor orders 3 --dry-run", 0, "1 partition(s) to move");
-    expect(&cluster, "topic set-replication-factor orders 4", 5, "cannot give orders-0 4 replica(s)");
+    expect(&cluster, "topic set-replication-factor orders 4", 5, "4 replica(s): the cluster has only 3 broker(s)");
     expect(&cluster, "partition move orders-0 --replicas 1,9", 5, "node 9 is not an active broker");
     expect(&cluster, "partition move orders-7 --replicas 1", 4, "has no partition 7");
     assert_eq!(first_partition(&cluster, "orders")["replicas"], json!([1]));
@@ -60,6 +60,19 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
     let stopped = slow.wait_with_output().unwrap();
     let error = String::from_utf8(stopped.stderr).unwrap();
     assert!(stopped.status.code() == Some(1) && error.contains("was cancelled or replaced"), "{error}");
+
+    // A preferred leader that is still being copied cannot be elected, so the hint must not suggest that.
+    let mut slow = Command::new(DOHLE);
+    slow.args("partition move orders-0 --replicas 3,1 --throttle 1KB/s --admin".split(' ')).arg(cluster.admin(1));
+    let mut slow = slow.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    wait_for_field(&cluster, "orders", "adding", &json!([3]));
+    let status = || dohle(&cluster, 1, "status --wait --leaders --timeout 0").1;
+    let problem = poll_until("the leader is awaited", status, |text| text.contains("not led by their preferred"));
+    assert!(problem.contains("1 are still being copied") && !problem.contains("partition elect"), "{problem}");
+    expect(&cluster, "rebalance cancel", 0, "preferred leaders may have changed");
+    assert_eq!(slow.wait().unwrap().code(), Some(1));
+    expect(&cluster, "events --topic orders", 0, "was cancelled");
+    expect(&cluster, "metadata log --topic orders", 0, "began to move");
 
     // The throttle has ended with its move, or this would not finish.
     expect(&cluster, "partition move orders-0 --replicas 1,2", 0, "moved orders-0 from 1 to 1,2");
@@ -82,7 +95,9 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
     expect(&cluster, "topic alter orders -c min.insync.replicas=2", 0, "");
     expect(&cluster, "topic set-replication-factor orders 1", 5, "min.insync.replicas");
     expect(&cluster, "partition move orders-0 --replicas 2", 1, "min.insync.replicas");
-    expect(&cluster, "topic set-replication-factor orders 2", 0, "has replication factor 2");
+    expect(&cluster, "topic set-replication-factor orders 2", 5, "has 3 replicas, and all but 2 would be deleted");
+    assert_eq!(first_partition(&cluster, "orders")["replicas"], json!([2, 1, 3]));
+    expect(&cluster, "topic set-replication-factor orders 2 --yes", 0, "has replication factor 2");
     let partition = first_partition(&cluster, "orders");
     assert_eq!((partition["replicas"].as_array().unwrap().len(), &partition["leader"]), (2, &json!(2)));
 }
@@ -119,6 +134,8 @@ fn the_clusters_rate_limits_a_rebuild_and_an_unclean_election_names_its_loss() {
     second.produce(ledger, 0, b"entry");
     cluster.stop(2);
     wait_for_field(&cluster, "ledger", "leader", &Value::Null);
+    create(&mut wire, vec![topic_on("single", &[1])], false);
+    expect(&cluster, "topic set-replication-factor single 2", 5, "because node 2 is not active");
     expect(&cluster, "partition elect ledger-0 --unclean --yes", 1, "cannot elect a leader for ledger-0");
     std::fs::remove_dir_all(cluster.partition_dir(2, "ledger-0")).unwrap();
     cluster.restart(2);

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::admin::changes::is_cancelled;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::grpc::admin::MetadataLogEntry;
 use crate::grpc::admin::event::Kind;
@@ -63,13 +64,6 @@ impl MoveSteps {
         }
         true
     }
-}
-
-/// Returns whether a move has ended on the nodes where it began.
-fn is_cancelled(before: &Partition, after: &Partition) -> bool {
-    let has_ended = before.is_reassigning() && !after.is_reassigning();
-    let is_as_large = before.original_replicas().count() == after.replicas.len();
-    has_ended && is_as_large && before.original_replicas().all(|node| after.position(node).is_some())
 }
 
 /// Follows the reassignment that a listing has reached, if there is one.

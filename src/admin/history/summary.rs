@@ -24,6 +24,8 @@ pub(super) struct Summary {
     leader_losses: u64,
     unclean_elections: u64,
     epoch_bumps: u64,
+    started_moves: u64,
+    cancelled_moves: u64,
     reassignments: u64,
     /// The number of replicas, and their nodes, for each phrase such as "went offline".
     conditions: BTreeMap<&'static str, (u64, BTreeSet<i32>)>,
@@ -56,6 +58,8 @@ impl Summary {
                 self.joined.extend(it.after.iter().filter(|node| !it.before.contains(node)).copied());
             }
             Kind::IsrChanged(_) => self.isr_shrinks += 1,
+            Kind::ReplicasChanged(it) if it.is_cancelled => self.cancelled_moves += 1,
+            Kind::ReplicasChanged(it) if !it.adding.is_empty() || !it.removing.is_empty() => self.started_moves += 1,
             Kind::ReplicasChanged(_) => self.reassignments += 1,
             Kind::LeaderChanged(_) => self.epoch_bumps += 1,
             Kind::PropertyChanged(it) if !replica_conditions(it).is_empty() => {
@@ -93,6 +97,8 @@ impl Summary {
         let expanded = [format!("ISR expanded{joined}"), format!("ISRs expanded{joined}")];
         let counts = [
             (self.unclean_elections, "unclean election", "unclean elections"),
+            (self.started_moves, "partition began to move", "partitions began to move"),
+            (self.cancelled_moves, "move was cancelled", "moves were cancelled"),
             (self.leader_moves, "leader moved", "leaders moved"),
             (self.leader_losses, "partition lost its leader", "partitions lost their leaders"),
             (self.isr_shrinks, "ISR shrank", "ISRs shrank"),
@@ -127,7 +133,7 @@ fn sentence(kind: &Kind, is_registration: bool) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grpc::admin::{LeaderChanged, PropertyChanged};
+    use crate::grpc::admin::{LeaderChanged, PropertyChanged, ReplicasChanged};
 
     fn summarize(count: i32, change: impl Fn(i32) -> Kind) -> String {
         let mut summary = Summary::default();
@@ -149,6 +155,17 @@ mod tests {
         };
         assert_eq!(summarize(6, offline), "6 replicas on node 3 went offline");
         assert_eq!(summarize(1, offline), "the replica of orders-0 on node 3 went offline");
+    }
+
+    #[test]
+    fn the_start_and_the_cancellation_of_moves_are_named() {
+        let change =
+            |partition| ReplicasChanged { topic: "orders".into(), partition, after: vec![1], ..Default::default() };
+        let started = |partition| Kind::ReplicasChanged(ReplicasChanged { adding: vec![2], ..change(partition) });
+        let cancelled = |partition| Kind::ReplicasChanged(ReplicasChanged { is_cancelled: true, ..change(partition) });
+        assert_eq!(summarize(6, started), "6 partitions began to move");
+        assert_eq!(summarize(6, cancelled), "6 moves were cancelled");
+        assert_eq!(summarize(1, cancelled), "the move of orders-0 was cancelled, so it stays on node 1");
     }
 
     #[test]
