@@ -11,6 +11,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use prost::Message;
 use tokio::time::Instant;
 
+use super::events::{Moment, parse_moment};
 use super::login::AdminChannel;
 use super::record_format::{Field, format_json, format_text, parse_json};
 use super::replay::{self, ReplayArgs};
@@ -21,7 +22,6 @@ use super::usage::Sample;
 use crate::base::World;
 use crate::base::error::HintedError;
 use crate::cli_core::arguments::parse_key_value;
-use crate::cli_core::calendar::{parse_duration, parse_time};
 use crate::cli_core::console::{Console, Exit, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::client::limits::MAX_READER_BATCH_BYTES;
@@ -139,8 +139,8 @@ pub(crate) struct ConsumeArgs {
     #[arg(long, allow_negative_numbers = true, value_parser = parse_offset)]
     offset: Option<Start>,
     /// Start a duration ago, such as 10m, or at a UTC time, such as 2024-03-01T12:30:00
-    #[arg(long, value_name = "TIME", conflicts_with = "offset", value_parser = parse_since)]
-    since: Option<Since>,
+    #[arg(long, value_name = "TIME", conflicts_with = "offset", value_parser = parse_moment)]
+    since: Option<Moment>,
     /// Stop each partition before offset N, a duration ago, or a UTC time [default: its current end]
     #[arg(long, value_name = "N|TIME", conflicts_with_all = ["follow", "share_group"], value_parser = parse_until)]
     until: Option<End>,
@@ -181,37 +181,17 @@ pub(crate) struct ConsumeArgs {
 }
 
 #[derive(Clone, Copy)]
-enum Since {
-    MillisAgo(i64),
-    Timestamp(i64),
-}
-
-impl Since {
-    fn to_timestamp(self, world: &World) -> i64 {
-        match self {
-            Self::MillisAgo(ms) => world.clock.now().0.saturating_sub(ms),
-            Self::Timestamp(time) => time,
-        }
-    }
-}
-
-#[derive(Clone, Copy)]
 enum End {
     Offset(i64),
-    Time(Since),
+    Time(Moment),
 }
 
 fn parse_until(text: &str) -> Result<End, HintedError> {
     if let Ok(offset @ 0..) = text.parse::<i64>() {
         return Ok(End::Offset(offset));
     }
-    let expected = "expected an offset, a duration such as 10m, or a timestamp such as 2024-03-01T12:30:00";
-    parse_since(text).map(End::Time).map_err(|_| HintedError::new(expected))
-}
-
-fn parse_since(text: &str) -> Result<Since, HintedError> {
-    let since = parse_duration(text).map(Since::MillisAgo).or_else(|_| parse_time(text).map(Since::Timestamp));
-    since.map_err(|_| HintedError::new("expected a duration such as 10m, or a timestamp such as 2024-03-01T12:30:00"))
+    let expected = "expected an offset, a duration such as 10m, a timestamp such as 2024-03-01T12:30:00, or now";
+    parse_moment(text).map(End::Time).map_err(|_| HintedError::new(expected))
 }
 
 fn parse_offset(text: &str) -> Result<Start, HintedError> {
@@ -394,10 +374,12 @@ impl Upload<'_> {
 
 impl ConsumeArgs {
     fn to_request(&self, world: &World) -> ConsumeRecordsRequest {
-        let until = self.until.map(|end| match end {
-            End::Offset(offset) => Until::UntilOffset(offset),
-            End::Time(time) => Until::UntilTimestampMs(time.to_timestamp(world)),
+        // Without a limit, a read ends at the current end, which is what `now` means.
+        let until = self.until.and_then(|end| match end {
+            End::Offset(offset) => Some(Until::UntilOffset(offset)),
+            End::Time(time) => time.resolve(world).map(Until::UntilTimestampMs),
         });
+        let since = self.since.map(|since| since.resolve(world).unwrap_or(world.clock.now().0));
         let share_outcome = match (self.reject, self.release) {
             (true, _) => ShareOutcome::Reject,
             (_, true) => ShareOutcome::Release,
@@ -412,7 +394,7 @@ impl ConsumeArgs {
             follow: self.follow,
             max_records: self.limit,
             read_committed: self.read_committed,
-            start: self.since.map(|since| Start::TimestampMs(since.to_timestamp(world))).or(self.offset),
+            start: since.map(Start::TimestampMs).or(self.offset),
             until,
             search: self.search.clone().map(|text| RecordSearch { text: text.into(), ..Default::default() }),
             key: self.key.clone().map(Bytes::from),
@@ -428,10 +410,11 @@ async fn consume(
     output: Output,
     console: &mut Console,
 ) -> Result<(), CliError> {
+    let request = args.to_request(world);
+    check_range(&request)?;
     if let Some(note) = check_offset(args, admin).await {
         console.eprintln(&note);
     }
-    let request = args.to_request(world);
     let is_share_group = request.is_share_group;
     let group = args.share_group.as_ref().or(args.group.as_ref());
     let mut client = new_client(admin);
@@ -473,6 +456,20 @@ async fn consume(
             .eprintln("note: no records are available; a new share group starts at the end, see `dohle group reset`");
     }
     check_search_complete(progress)
+}
+
+/// Fails if a read would end before it starts. It would print nothing, as if the topic had no such records.
+fn check_range(request: &ConsumeRecordsRequest) -> Result<(), CliError> {
+    match (&request.start, &request.until) {
+        (Some(Start::TimestampMs(start)), Some(Until::UntilTimestampMs(end))) if end < start => {
+            let hint = "a duration counts back from now, as in --since 2h --until 1h";
+            Err(CliError::usage("--until is earlier than --since").with_hint(hint))
+        }
+        (Some(Start::Offset(start)), Some(Until::UntilOffset(end))) if end < start => {
+            Err(CliError::usage("--until is lower than --offset").with_hint("to print N records, use --limit N"))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn format_records(records: &[TopicRecord], output: Output, fields: &[Field], escapes: bool) -> Vec<u8> {

@@ -46,6 +46,12 @@ use crate::host;
 /// The header that counts how often a record has been replayed.
 const REPLAY_COUNT_HEADER: &str = "dohle.replay.count";
 
+/// The header with which a dead letter names its source topic.
+const SOURCE_TOPIC_HEADER: &str = "__dlq.errors.topic";
+
+/// The records that are read to find out whether a topic has dead letters.
+const SAMPLE_RECORDS: u64 = 100;
+
 /// The offsets of the source topic that one call reads. Neighbouring letters usually refer to neighbouring records.
 const READ_AHEAD_OFFSETS: i64 = 500;
 
@@ -83,7 +89,7 @@ pub(crate) struct ReplayArgs {
     /// Skip a dead letter whose record is gone, instead of stopping
     #[arg(long)]
     skip_missing: bool,
-    /// Replay to a compacted topic, in which each record replaces the newer ones with its key
+    /// Replay to a compacted topic, or from a topic that does not start with dead letters
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -144,6 +150,7 @@ pub(super) async fn run(
     }
     let source = fetch_topic(admin, to).await?;
     if !args.force {
+        Box::pin(refuse_ordinary_topic(args, admin, client.clone())).await?;
         Box::pin(refuse_compacted(admin, to)).await?;
     }
     let mut replay = Replay {
@@ -174,6 +181,34 @@ fn topic_id(topic: &Topic) -> &str {
     topic.summary.as_ref().map_or("", |summary| summary.topic_id.as_str())
 }
 
+/// Fails if the topic starts with records, none of which is a dead letter. The two topics are then probably swapped.
+async fn refuse_ordinary_topic(
+    ReplayArgs { topic, to, .. }: &ReplayArgs,
+    admin: &AdminClient,
+    mut client: RecordsClient<AdminChannel>,
+) -> Result<(), CliError> {
+    let max_records = Some(SAMPLE_RECORDS);
+    let request =
+        ConsumeRecordsRequest { topic: topic.clone(), max_records, read_committed: true, ..Default::default() };
+    let mut chunks = admin.call(client.consume(request)).await?;
+    let mut count = 0;
+    loop {
+        // The replay itself reports a partition that cannot be read.
+        let Ok(chunk) = chunks.message().await else { return Ok(()) };
+        let Some(chunk) = chunk else { break };
+        if chunk.records.iter().flat_map(|record| &record.headers).any(|header| header.key == SOURCE_TOPIC_HEADER) {
+            return Ok(());
+        }
+        count += chunk.records.len();
+    }
+    if count == 0 {
+        return Ok(());
+    }
+    Err(CliError::refused(format!("the first {count} record(s) of {topic} are not dead letters"))
+        .with_hint(format!("the dead-letter topic comes first, as in `dohle topic replay {to} --to {topic}`"))
+        .with_hint("add --force to look for dead letters among the later records"))
+}
+
 /// Fails if the topic is compacted. An old record would undo the later updates of its key, which compaction deletes.
 async fn refuse_compacted(admin: &AdminClient, topic: &str) -> Result<(), CliError> {
     let keys = vec!["cleanup.policy".to_owned()];
@@ -190,13 +225,13 @@ fn format_summary(summary: &Summary, args: &ReplayArgs) -> String {
     let (replay, skip) = if args.dry_run.is_set() { ("would replay", "would skip") } else { ("replayed", "skipped") };
     let mut text = format!("{replay} {} record(s) from {} to {}\n", summary.replayed, args.topic, args.to);
     for (count, reason) in [
-        (summary.duplicates, "that repeat an earlier one"),
-        (summary.missing, "whose record is gone"),
-        (summary.over_limit, "whose record has reached --max-replays"),
-        (summary.unrelated, "that name no record of this topic"),
+        (summary.duplicates, "dead letter(s) that repeat an earlier one"),
+        (summary.missing, "dead letter(s) whose record is gone"),
+        (summary.over_limit, "dead letter(s) whose record has reached --max-replays"),
+        (summary.unrelated, "record(s) that are not dead letters of this topic"),
     ] {
         if count > 0 {
-            text += &format!("{skip} {count} dead letter(s) {reason}\n");
+            text += &format!("{skip} {count} {reason}\n");
         }
     }
     text
@@ -322,7 +357,7 @@ impl Replay<'_> {
 
     /// Returns the record that a letter names, if it belongs to a topic with the source's name.
     fn find_source(&self, letter: &TopicRecord) -> Option<Source> {
-        let topic: String = parse_header(letter, "__dlq.errors.topic")?;
+        let topic: String = parse_header(letter, SOURCE_TOPIC_HEADER)?;
         let partition: i32 = parse_header(letter, "__dlq.errors.partition")?;
         let offset: i64 = parse_header(letter, "__dlq.errors.offset")?;
         let topic_id = parse_header(letter, "dohle.source.topic.id");

@@ -210,7 +210,12 @@ impl AdminClient {
                 "ask an administrator to allow this with `dohle acl`, or pass other credentials with \
                  --command-config FILE",
             ),
-            (Code::Unavailable, _) => reported.with_context(format!("{address} is temporarily unavailable")),
+            // A healthy node also reports that a partition, a coordinator or another node is unavailable.
+            (Code::Unavailable, _)
+                if ["this node", "this broker"].iter().any(|it| reported.message.starts_with(it)) =>
+            {
+                reported.with_context(format!("{address} is temporarily unavailable"))
+            }
             _ => reported,
         };
         CliError::new(exit, error)

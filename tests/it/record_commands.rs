@@ -31,6 +31,7 @@ fn an_offline_partition_is_named_and_the_others_are_read() {
         let outcome = shell(&cluster, 1, &format!("dohle topic consume payments {flags}"));
         assert_eq!(outcome.out, "paid\npaid\n", "{flags}: {outcome:?}");
         outcome.assert_fails(3, &format!("warning: cannot read payments-{offline}"));
+        outcome.assert_fails(3, &format!("error: could not read payments-{offline}"));
         outcome.assert_fails(3, &format!("dohle explain partition payments-{offline}"));
     }
 
@@ -56,9 +57,12 @@ fn records_are_selected_by_key_and_end_and_a_corrupt_batch_is_located() {
         ("--until 2001-09-09T01:46:42", "first\nsecond\n"),
         ("--until 1h", "first\nsecond\nthird\n"),
         ("--until 0", ""),
+        ("-p 0 --until now", "first\nsecond\nthird\n"),
     ] {
         assert_eq!(shell(&cluster, 1, &format!("dohle topic consume a {flags}")).ok(), expected, "{flags}");
     }
+    shell(&cluster, 1, "dohle topic consume a --since 1m --until 1h").assert_fails(2, "earlier than --since");
+    shell(&cluster, 1, "dohle topic consume a --offset 2 --until 1").assert_fails(2, "lower than --offset");
 
     cluster.stop(1);
     let segment = cluster.partition_dir(1, "a-0").join("00000000000000000000.log");
@@ -102,6 +106,7 @@ fn rejected_records_are_replayed_once_and_forged_letters_write_nothing() {
     assert_eq!(consume("-n 1"), "b\n");
     wait_for_letters(1);
     forge("payroll", 0);
+    sh("dohle topic replay jobs --to dlq.jobs").assert_fails(5, "`dohle topic replay dlq.jobs --to jobs`");
 
     let dry_run = replay("--dry-run");
     assert!(dry_run.err.contains("every group that reads jobs"), "{dry_run:?}");
