@@ -280,7 +280,7 @@ pub(super) async fn validate_emptying(admin: &AdminClient, broker: i32) -> Resul
     Ok(leaving.len() as u64)
 }
 
-/// Fails if the cluster cannot plan the moves for `goal`, so that nobody is asked to confirm an impossible change.
+/// Fails if the cluster cannot plan the moves for `goal`, so that an impossible change gets no confirmation prompt.
 pub(super) async fn check_goal(admin: &AdminClient, goal: Goal<'_>) -> Result<(), CliError> {
     fetch_plan(admin, goal, &Sizes::new()).await.map(drop)
 }

@@ -119,14 +119,14 @@ fn a_file_with_settings_is_replaced_only_by_a_new_password_of_the_same_user() {
         assert!(created.err.contains("has no CA yet") && created.err.contains(ca_setting), "{created:?}");
 
         let original = read();
-        write("create newcomer").assert_fails(5, "already exists");
+        write("create third").assert_fails(5, "already exists");
         write("set-password other").assert_fails(5, "does not have the settings of user other");
         assert_eq!(read(), original);
         write(&format!("set-password {format}-user")).ok();
         assert_ne!(read(), original);
     }
-    sh("dohle user create newcomer --client-properties missing/file").assert_fails(1, "cannot write missing/file");
-    assert!(!sh("dohle user list").ok().contains("newcomer"));
+    sh("dohle user create third --client-properties missing/file").assert_fails(1, "cannot write missing/file");
+    assert!(!sh("dohle user list").ok().contains("third"));
 }
 
 #[test]
