@@ -67,7 +67,13 @@ mod tests {
         for (number, name) in [(2, "orders"), (1, "orders"), (3, "bills"), (4, "bills"), (5, "jobs")] {
             let topic = id(number);
             let at = WallMillis(0);
-            let deletion = Deletion { sequence: 1, deleted_at: at, expires_at: at, deleter: Owner::CLUSTER };
+            let deletion = Deletion {
+                sequence: 1,
+                deleted_at: at,
+                expires_at: at,
+                deleter: Owner::CLUSTER,
+                predates_restore: false,
+            };
             image.apply(index, &MetadataRecord::TopicCreated { topic, name: name.into() });
             image.apply(index, &MetadataRecord::TopicSoftDeleted { topic, deletion });
         }
