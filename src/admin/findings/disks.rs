@@ -106,8 +106,9 @@ fn check_space(id: NodeId, disk: &DiskReport) -> Option<Finding> {
     }
 
     let outlook = match seconds_left {
+        Some(0..60) => "At the recent rate, it is full in less than a minute.".to_owned(),
         Some(seconds) => format!("At the recent rate, it is full in {}.", format_period(seconds)),
-        None => "Its use has not grown recently.".to_owned(),
+        None => "Its use is not growing steadily.".to_owned(),
     };
     let sentence = format!("The disk of {} on node {id} has {percent}% of its space left. {outlook}", disk.path);
     let finding = Finding::new(Id::DiskNearlyFull, Resource::Node(id), sentence)

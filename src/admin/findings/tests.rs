@@ -378,6 +378,12 @@ fn advice_about_the_layout_waits_for_repairs() {
 fn a_filling_disk_states_when_it_is_full() {
     let sentence = "The disk of /a on node 3 has 20% of its space left. At the recent rate, it is full in 3 hours.";
     assert_eq!(diagnose_after(fill_quickly)[0].sentence, sentence);
+
+    let findings = diagnose_after(|it| {
+        disk(it).free_bytes = 1;
+        disk(it).growth_bytes_per_second = GIB;
+    });
+    assert!(findings[0].sentence.ends_with("it is full in less than a minute."), "{findings:?}");
 }
 
 #[test]

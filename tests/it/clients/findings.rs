@@ -255,14 +255,14 @@ fn a_filling_disk_is_found_with_the_time_until_it_is_full() {
     let free = || json(&cluster, 1, "node disks 1")["disks"][0]["free_bytes"].as_u64().unwrap() as usize;
     let free = poll_until("the space is measured", free, |bytes| *bytes > 0);
 
-    // The disk keeps filling, because the node may take its first sample only after the first write.
+    // The disk keeps filling, because a single large file does not count as growth.
     let ballast = cluster.data_directory(1).join("disk/ballast");
     fs::create_dir(&ballast).unwrap();
     fs::write(ballast.join("large"), vec![1; free - (12 << 20)]).unwrap();
     let mut files = 0;
     let fill_and_list = || {
         files += 1;
-        fs::write(ballast.join(files.to_string()), [1; 16 * 1024]).unwrap();
+        fs::write(ballast.join(files.to_string()), [1; 4 * 1024]).unwrap();
         list(&cluster, 1)
     };
     poll_until("the time is known", fill_and_list, |findings| findings.to_string().contains("it is full in"));
