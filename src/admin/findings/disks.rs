@@ -30,7 +30,7 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
         // The metadata also has the failures of a node that is down, but not their causes. A node that reports is
         // believed instead, because it cannot update the metadata without an active controller.
         if report.is_none() {
-            findings.extend(node.failed_log_dirs.iter().map(|path| describe_failure(id, path)));
+            findings.extend(node.failed_log_dirs.iter().map(|path| describe_failure(id, path, None)));
         }
         for path in &node.full_log_dirs {
             let sentence = format!("Node {id} is out of disk space in {path}, so it rejects writes there.");
@@ -40,7 +40,8 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
 
         for disk in disks {
             if let Some(cause) = &disk.failure {
-                findings.push(describe_failure(id, &disk.path).with_evidence("cause", cause));
+                let finding = describe_failure(id, &disk.path, disk.directory_id.as_deref());
+                findings.push(finding.with_evidence("cause", cause));
             } else if disk.is_stalled {
                 findings.push(describe_stall(id, &disk.path));
             } else if !node.full_log_dirs.contains(&disk.path) {
@@ -76,11 +77,19 @@ fn check_skew(id: NodeId, disks: &[DiskReport]) -> Option<Finding> {
     Some(finding)
 }
 
-fn describe_failure(id: NodeId, path: &str) -> Finding {
+fn describe_failure(id: NodeId, path: &str, directory_id: Option<&str>) -> Finding {
     let sentence = format!("A disk of node {id} has failed, so the node does not use the log directory {path}.");
+    let setting = match directory_id {
+        Some(directory_id) => format!("`--set dohle.lost.log.dir.ids={directory_id}`"),
+        None => "`dohle.lost.log.dir.ids` set to the id that its error names".to_owned(),
+    };
+    let hint = format!(
+        "mount or repair the disk, and restart the node. If you replace the disk, start the node with {setting}. \
+         See docs/disks.md"
+    );
     Finding::new(Id::DiskFailed, Resource::Node(id), sentence)
         .with_evidence("directory", path)
-        .with_hint("repair or replace the disk, and restart the node. See docs/disks.md")
+        .with_hint(hint)
         .with_command(&["node", "disks", &id.to_string()])
 }
 

@@ -48,6 +48,7 @@ fn describe_broker(broker: &Broker) -> NodeReport {
 fn describe_disk(disk: DiskCondition) -> DiskReport {
     DiskReport {
         path: disk.path.display().to_string(),
+        directory_id: disk.id.map(|id| id.to_string()),
         failure: disk.failure.map(|cause| cause.to_string()),
         is_stalled: disk.is_stalled,
         is_cordoned: disk.is_cordoned,

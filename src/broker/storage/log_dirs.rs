@@ -98,6 +98,7 @@ pub(crate) struct LogDirReport {
 /// The failure, the stall and the space of one log directory, from which findings are derived.
 pub(crate) struct DiskCondition {
     pub path: Arc<Path>,
+    pub id: Option<DirectoryId>,
     /// The reason that the directory failed, if it has.
     pub failure: Option<Arc<str>>,
     pub is_stalled: bool,
@@ -605,6 +606,7 @@ impl LogDirs {
     pub(crate) fn conditions(&self) -> Vec<DiskCondition> {
         let condition = |(disk, dir): (DiskIndex, &Dir)| DiskCondition {
             path: Arc::clone(&dir.path),
+            id: dir.id,
             failure: dir.failure_reason().cloned(),
             is_stalled: self.is_stalled(disk),
             is_cordoned: dir.is_cordoned(),

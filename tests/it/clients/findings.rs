@@ -226,6 +226,9 @@ fn a_failed_disk_and_nearly_full_metadata_are_found() {
     let disk = cluster.data_directory(1).join("second");
     fs::rename(&disk, disk.with_extension("away")).unwrap();
     assert!(follow(&cluster, 1, "disk_failed", "unmounted").contains("failed"));
+    let meta = fs::read_to_string(disk.with_extension("away").join("meta.properties")).unwrap();
+    let directory_id = meta.lines().find_map(|line| line.strip_prefix("directory.id=")).unwrap();
+    wait_for_finding(&cluster, 1, "disk_failed", &format!("`--set dohle.lost.log.dir.ids={directory_id}`"));
     for args in ["explain cluster", "explain node 1"] {
         let (_, output) = dohle(&cluster, 1, args);
         assert!(output.contains("[disk_failed]") && !output.contains("is healthy"), "{output}");
