@@ -12,7 +12,7 @@ use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::{Delta, Image};
 
 /// How long an unclean election stays a finding.
-const MEMORY_MS: i64 = 15 * 60 * 1_000;
+pub(super) const MEMORY_MS: i64 = 15 * 60 * 1_000;
 
 /// The most elections that a node remembers. One outage can cause thousands, and each report contains all of them.
 const MAX_REMEMBERED: usize = 100;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::elections::MEMORY_MS;
 use super::finding::{Finding, Resource};
 use super::ids::Id;
 use super::phrases::{count, partitions_are};
@@ -208,9 +209,10 @@ fn check_unclean_elections(state: &ClusterState, findings: &mut Vec<Finding>) {
             let sentence = format!("An unclean election in {number} of {name} may have lost committed records.");
             (sentence, "notify the owners of the topic")
         };
+        let end = WallMillis(latest_ms.saturating_add(MEMORY_MS)).to_rfc3339();
         let finding = Finding::new(Id::UncleanElection, Resource::Topic(name.to_owned()), sentence)
             .with_evidence("time", WallMillis(latest_ms).to_rfc3339())
-            .with_hint(format!("{hint}. This finding ends by itself"))
+            .with_hint(format!("{hint}. This finding ends by itself at {end}"))
             .with_named_command(&["explain", "partition"], &[&format!("{name}-{first}")]);
         findings.push(Finding { count: Some(partitions.len() as u64), ..finding });
     }

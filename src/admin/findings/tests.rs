@@ -387,6 +387,15 @@ fn a_filling_disk_states_when_it_is_full() {
 }
 
 #[test]
+fn an_unclean_election_states_when_its_finding_ends() {
+    let findings = diagnose_after(|it| {
+        let election = UncleanElection { topic: "orders".into(), time_ms: 60_000, ..Default::default() };
+        report(it, 1).unclean_elections.push(election);
+    });
+    assert!(findings[0].hint.as_ref().unwrap().contains("ends by itself at 1970-01-01T00:16:00"), "{findings:?}");
+}
+
+#[test]
 fn advice_is_given_only_if_its_command_would_help() {
     let mut single = with_nodes(1);
     add_topic(&mut single, "solo", vec![on(&[1]); 4]);
