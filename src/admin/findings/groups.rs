@@ -68,10 +68,10 @@ fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64)
     let name = transaction.transactional_id.as_str();
     let describe = |cause: &str| {
         let predicate = format!(
-            "cannot read {} in {}, because {cause} has been open for {}",
-            count(problem.records, "record"),
+            "waits in {}, because {cause} has been open for {}. That holds back {}, counting those of all producers",
             name_partitions(problem),
-            format_period(transaction.open_ms / 1_000)
+            format_period(transaction.open_ms / 1_000),
+            count(problem.records, "record")
         );
         new_finding(id, problem, &predicate)
     };
@@ -88,9 +88,18 @@ fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64)
         let hint = "the outcome is decided, and the command lists the partitions that still lack a marker";
         return finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint);
     }
+
+    // A leader that has restarted counts from its start, so the producer may have been silent for longer.
+    let silence = format!("{} in {}-{}", format_period(problem.duration_ms / 1_000), problem.topic, problem.partition);
+    let time_left = match transaction.timeout_ms {
+        Some(timeout_ms) => format!("in {}", format_period(timeout_ms.saturating_sub(transaction.open_ms) / 1_000)),
+        None => "never".to_owned(),
+    };
+    let finding = finding.with_evidence("no write for", silence).with_evidence("times out", time_left);
+
     // A slow producer can still commit the records that an abort would discard, so only the hint names an abort.
-    let hint = "if the producer is stuck or gone, end its transaction with `dohle transaction abort`, which discards \
-                its records";
+    let hint = "if the producer is stuck or gone, wait for the timeout or run `dohle transaction abort`. Both \
+                discard only what this transaction has written, and release the other records";
     finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint)
 }
 
@@ -234,7 +243,7 @@ mod tests {
     #[test]
     fn a_transaction_becomes_advice_and_then_a_warning() {
         let open = |id: &str, open_ms| {
-            vec![LongTransaction { transactional_id: id.to_owned(), producer_id: 7, open_ms, is_ending: false }]
+            vec![LongTransaction { transactional_id: id.to_owned(), producer_id: 7, open_ms, ..Default::default() }]
         };
         assert!(check_blocked(50, Vec::new()).is_empty(), "a short transaction should be no finding");
         assert_eq!(
@@ -243,6 +252,16 @@ mod tests {
         );
         let expected = (Id::GroupBlocked, "dohle transaction describe -- --yes".to_owned());
         assert_eq!(check_blocked(50, open("--yes", 300_000)), [expected]);
+    }
+
+    #[test]
+    fn a_transaction_shows_its_last_write_and_its_timeout() {
+        for (timeout_ms, time_left) in [(Some(900_000), "in 10 minutes"), (None, "never")] {
+            let transaction = LongTransaction { producer_id: 7, open_ms: 300_000, timeout_ms, ..Default::default() };
+            let evidence = find_blocked(240_000, vec![transaction]).remove(0).evidence;
+            assert!(evidence.contains(&("no write for", "4 minutes in ledger-0".to_owned())), "{evidence:?}");
+            assert!(evidence.contains(&("times out", time_left.to_owned())), "{evidence:?}");
+        }
     }
 
     #[test]

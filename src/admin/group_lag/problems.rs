@@ -62,6 +62,7 @@ pub(super) fn report(
         transactional_id: transaction.id.to_string(),
         producer_id: transaction.producer.0,
         open_ms: transaction.open_ms,
+        timeout_ms: transaction.timeout_ms,
         is_ending: transaction.is_ending,
     });
     GroupsReport { problems, transactions: transactions.collect(), stall_ms: thresholds.stall_ms }

@@ -22,6 +22,8 @@ pub(crate) struct LongTransaction {
     pub owner: Owner,
     pub producer: ProducerId,
     pub open_ms: u64,
+    /// How long the transaction may be open, or `None` if it cannot time out.
+    pub timeout_ms: Option<u64>,
     /// Whether the outcome is decided, so that only markers are missing.
     pub is_ending: bool,
 }
@@ -97,6 +99,7 @@ impl TxnCoordinatorShard {
                 owner: txn.owner.clone(),
                 producer: txn.producer.id,
                 open_ms,
+                timeout_ms: txn.timeout(),
                 is_ending,
             })
         })

@@ -46,7 +46,9 @@ fn check_open_transaction(cluster: &Cluster) {
     let finding = wait_for_finding(cluster, "reports", "group_blocked", || poll(&reports));
     assert_eq!(finding["command"], "dohle transaction describe ledger-writer");
     let (_, explanation) = dohle(cluster, 2, "explain group reports");
-    assert!(explanation.contains("cannot read 3 records in ledger-0, because the transaction of ledger-writer"));
+    for text in ["in ledger-0, because the transaction of ledger-writer", "holds back 3 records", "times out: in "] {
+        assert!(explanation.contains(text), "{explanation}");
+    }
     assert!(run_command(cluster, &finding, "").contains("Ongoing"));
     json(cluster, 1, "transaction abort ledger-writer --yes");
 
