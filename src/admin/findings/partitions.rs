@@ -6,11 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::elections::MEMORY_MS;
 use super::finding::{Finding, Resource};
 use super::ids::Id;
-use super::phrases::{count, partitions_are};
+use super::phrases::{count, list_nodes, partitions_are};
 use super::state::ClusterState;
 use crate::admin::election_wait::{self, Located};
 use crate::base::clock::WallMillis;
-use crate::base::ids::NodeId;
+use crate::base::ids::{LogState, NodeId};
 use crate::base::quote::format_command;
 use crate::controller::WaitReason;
 use crate::grpc::controller::UncleanElection;
@@ -72,7 +72,7 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
 
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, affected)| (Reverse(affected.under_min_isr), Reverse(affected.partitions)));
-    findings.extend(groups.iter().map(|(cause, affected)| describe(image, resource.clone(), cause, affected)));
+    findings.extend(groups.iter().map(|(cause, affected)| describe(state, resource.clone(), cause, affected)));
     check_unclean_elections(state, findings);
 }
 
@@ -115,7 +115,8 @@ fn cannot_catch_up(image: &Image, partition: &Partition, id: NodeId) -> bool {
     !is_usable || partition.is_in(id, partition.state.offline.with(partition.state.impaired))
 }
 
-fn describe(image: &Image, resource: Resource, cause: &Cause, affected: &Affected<'_>) -> Finding {
+fn describe(state: &ClusterState, resource: Resource, cause: &Cause, affected: &Affected<'_>) -> Finding {
+    let image = &*state.image;
     let (topic, index, _) = affected.example;
     let example = format!("{}-{index}", topic.name);
     let subject = partitions_are(affected.partitions);
@@ -147,9 +148,10 @@ fn describe(image: &Image, resource: Resource, cause: &Cause, affected: &Affecte
                 return finding;
             }
             let election = format_command(&["partition", "elect", "--unclean"], &[&example]).unwrap_or_default();
-            finding.with_hint(format!(
-                "mount the volume that has the log, and restart its node. Only if that volume is gone for good, give \
-                 up the records with `{election}`. See docs/recovery.md"
+            name_nodes_without_log(state, finding, affected.example).with_hint(format!(
+                "first check that all of the node's volumes are mounted. If one is not, stop the node, mount the \
+                 volume, and start the node. Only if the log is gone for good, give up the records with \
+                 `{election}`. See docs/recovery.md"
             ))
         }
         Cause::NodeDown(node) => describe_lag(*node, "is unavailable"),
@@ -171,6 +173,30 @@ fn describe(image: &Image, resource: Resource, cause: &Cause, affected: &Affecte
         }
         Cause::MoveRunning => add_throttle(new(Id::MoveRunning, format!("{subject} moving to other nodes."), &[])),
     }
+}
+
+/// Adds which of the finding's nodes have started without the log of `example`, and where they have looked for it.
+fn name_nodes_without_log(state: &ClusterState, mut finding: Finding, example: Located<'_>) -> Finding {
+    let lacks_log = |id: &NodeId| election_wait::reported_state(&state.image, example, *id) == Some(LogState::Missing);
+    let nodes: Vec<NodeId> = finding.nodes.iter().copied().filter(lacks_log).collect();
+    if nodes.is_empty() {
+        return finding;
+    }
+    let names = list_nodes(&nodes);
+    finding.sentence = format!("{} The log was not there when {names} started.", finding.sentence);
+
+    // A caller who may describe only a topic must not learn the paths of a node.
+    if finding.resource != Resource::Cluster {
+        return finding;
+    }
+
+    // The metadata does not say which directory had the log, so all of them are named.
+    for id in nodes {
+        for disk in state.report_of(id).into_iter().flat_map(|report| &report.disks) {
+            finding = finding.with_evidence("log directory", format!("{} on node {id}", disk.path));
+        }
+    }
+    finding
 }
 
 /// Returns the lowest rate that limits the move of a partition: its own, its leader's or that of a receiver.

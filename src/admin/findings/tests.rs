@@ -8,12 +8,12 @@ use super::state::{ClusterState, NodeResponse};
 use super::{Finding, MAX_EXPLAINED_CAUSES, Resource, balance, diagnose, to_messages};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, ClusterId, DirectoryId, LogEnd, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid,
+    BrokerEpoch, ClusterId, DirectoryId, LogEnd, LogState, MetadataIndex, NodeId, PartitionIndex, TopicId, Uuid,
 };
 use crate::controller;
 use crate::grpc::admin::{OfflineReplica, QuorumStatus, Voter};
 use crate::grpc::controller::{CertificateReport, DiskReport, NodeReport, UncleanElection};
-use crate::metadata::nodes::{Registration, StrayTopic, Strays};
+use crate::metadata::nodes::{LogReport, LogReports, Registration, StrayTopic, Strays};
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::FeatureLevel;
 use crate::metadata::{Image, MetadataRecord};
@@ -393,6 +393,27 @@ fn an_unclean_election_states_when_its_finding_ends() {
         report(it, 1).unclean_elections.push(election);
     });
     assert!(findings[0].hint.as_ref().unwrap().contains("ends by itself at 1970-01-01T00:16:00"), "{findings:?}");
+}
+
+#[test]
+fn a_node_that_started_without_the_only_log_is_named_with_its_directories() {
+    let mut state = with_nodes(3);
+    let mut solo = on(&[3]);
+    solo.state = PartitionState { elr: ReplicaSet(0b1), ..Default::default() };
+    let missing = LogReport { leader_epoch: solo.state.leader_epoch, state: LogState::Missing, end: None };
+    add_topic(&mut state, "solo", vec![solo]);
+    let topic = state.image.topics().named("solo").unwrap().id;
+    let log_reports = Arc::new(LogReports::from([((topic, PartitionIndex(0)), missing)]));
+    apply(&mut state, &MetadataRecord::NodeLogReports { node: NodeId(3), log_reports });
+
+    let finding = diagnose(&state).remove(0);
+    let directory = ("log directory", "/a on node 3".to_owned());
+    assert!(finding.sentence.ends_with("The log was not there when node 3 started."), "{finding:?}");
+    assert!(finding.evidence.contains(&directory), "{finding:?}");
+    assert!(finding.hint.unwrap().starts_with("first check that all of the node's volumes are mounted"));
+
+    state.focus = Some(topic);
+    assert!(!diagnose(&state)[0].evidence.contains(&directory), "a tenant should not learn the paths of a node");
 }
 
 #[test]

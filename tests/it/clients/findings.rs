@@ -163,7 +163,7 @@ fn the_election_after_a_volume_returns_is_explained() {
     cluster.stop(3);
     fs::rename(&volume, &unmounted).unwrap();
     cluster.restart(3);
-    follow(&cluster, 1, "no_leader", "mount the volume");
+    follow(&cluster, 1, "no_leader", "The log was not there when node 3 started");
 
     cluster.stop(3);
     fs::remove_dir_all(&volume).unwrap();
