@@ -81,7 +81,7 @@ impl DeletedTopics for DeletedTopicsService {
         }
 
         // The consumers of another topic with this name may not have noticed that it is gone, even if it was purged.
-        let follows_another = image.past_names().last_holder(name).is_some_and(|last| last != topic);
+        let follows_another = image.past_names().may_follow_another(topic, name);
         let takes_over = if holder.is_some() { request.replace } else { follows_another };
         if takes_over && !request.force {
             let check = Request::from_parts(metadata, extensions, name.to_owned());

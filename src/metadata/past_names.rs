@@ -18,7 +18,7 @@ const MAX_PAST_NAMES: usize = 10_000;
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PastName {
     pub topic: TopicId,
-    /// A digest of the name. It keeps the entries small, and a collision only causes a needless check.
+    /// A digest of the name. It keeps the entries small.
     pub name_digest: u64,
 }
 
@@ -27,8 +27,17 @@ pub struct PastName {
 pub struct PastNames(pub(super) Vector<PastName>);
 
 impl PastNames {
+    /// Returns whether a topic other than the deleted `topic` may have had this name last.
+    pub(crate) fn may_follow_another(&self, topic: TopicId, name: &str) -> bool {
+        match self.last_holder(name) {
+            Some(last) => last != topic,
+            // Any user's deletions push entries out. If that of `topic` is gone, later ones may be gone too.
+            None => self.0.iter().all(|past| past.topic != topic),
+        }
+    }
+
     /// Returns the topic that was last deleted under this name, or `None` if there was none recently.
-    pub(crate) fn last_holder(&self, name: &str) -> Option<TopicId> {
+    pub(super) fn last_holder(&self, name: &str) -> Option<TopicId> {
         let name_digest = digest_name(name);
         self.0.iter().rev().find(|past| past.name_digest == name_digest).map(|past| past.topic)
     }
@@ -101,5 +110,10 @@ mod tests {
         }
         assert_eq!(names.last_holder("oldest"), None);
         assert_eq!(names.last_holder("second"), Some(id(2)));
+
+        assert!(names.may_follow_another(id(1), "oldest"), "the list no longer shows who had the name since");
+        assert!(names.may_follow_another(id(2), "later"));
+        assert!(!names.may_follow_another(id(2), "second"));
+        assert!(!names.may_follow_another(id(2), "unused"));
     }
 }
