@@ -10,7 +10,7 @@ use crate::base::ids::TopicId;
 use crate::base::quote::excerpt;
 use crate::config::{key, table};
 use crate::controller::{
-    Command, CreatePartitions, CreateTopics, DeleteTopics, NewPartitions, NewTopic, Rejection, RejectionCode, Reply,
+    Command, CreatePartitions, CreateTopics, DeleteTopics, NewPartitions, NewTopic, RejectionCode, Reply,
     TopicNameOrId, grace_period_end,
 };
 use crate::grpc::ResponseStream;
