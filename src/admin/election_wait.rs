@@ -116,7 +116,7 @@ fn describe_node(image: &Image, located: Located<'_>, node: NodeId) -> String {
 }
 
 fn suggest_remedy(image: &Image, located: Located<'_>, reason: WaitReason, nodes: &[NodeId]) -> Option<String> {
-    let (topic, index, partition) = located;
+    let (topic, index, _) = located;
     let safe = match reason {
         WaitReason::Reports => return nodes.first().map(|node| suggest_inspection(image, located, *node)),
         WaitReason::AbsentBrokers => {
@@ -126,14 +126,19 @@ fn suggest_remedy(image: &Image, located: Located<'_>, reason: WaitReason, nodes
         WaitReason::LogsMissing => "bring back a volume that has the log, and restart its node".to_owned(),
     };
 
-    // An unclean election would fail unless a running replica has a log that it can use.
-    let can_lead = |node: NodeId| {
-        let is_running = image.nodes().is_active(node) && !partition.is_in(node, partition.state.offline);
-        is_running && reported_state(image, located, node).is_some_and(|state| state != LogState::Unreadable)
-    };
-    if !partition.replicas.iter().copied().any(can_lead) {
+    if !can_elect_unclean(image, located) {
         return Some(safe);
     }
     let command = format!("dohle partition elect {}-{index} --unclean", topic.name);
     Some(format!("{safe}; or, to accept a loss of records, run `{command}`"))
+}
+
+/// Returns whether a running replica has a log that it can use. Without one, an unclean election would fail.
+pub(super) fn can_elect_unclean(image: &Image, located: Located<'_>) -> bool {
+    let (_, _, partition) = located;
+    let can_lead = |node: NodeId| {
+        let is_running = image.nodes().is_active(node) && !partition.is_in(node, partition.state.offline);
+        is_running && reported_state(image, located, node).is_some_and(|state| state != LogState::Unreadable)
+    };
+    partition.replicas.iter().copied().any(can_lead)
 }

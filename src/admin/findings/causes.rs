@@ -41,7 +41,13 @@ pub(super) fn link(state: &ClusterState, findings: &mut Vec<Finding>) {
             let blamed: Vec<NodeId> = finding.nodes.iter().copied().filter(|id| absent.contains(id)).collect();
             if !blamed.is_empty() {
                 let nodes = list_nodes(&blamed);
-                finding.hint = Some(format!("{verb} {nodes}. This finding follows from {}", cause.name()));
+                let repair = format!("{verb} {nodes}. This finding follows from {}", cause.name());
+
+                // The finding's own hint can end with a step that loses records, so the repair comes before it.
+                finding.hint = Some(match finding.hint.take() {
+                    Some(own) => format!("{repair}. If that does not help, {own}"),
+                    None => repair,
+                });
                 break;
             }
         }

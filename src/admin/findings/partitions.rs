@@ -27,7 +27,8 @@ enum Cause {
     NoLeader {
         wait: String,
         nodes: Vec<NodeId>,
-        are_logs_lost: bool,
+        /// Whether every complete log is missing, and a running replica could lead without one.
+        has_last_resort: bool,
     },
     NodeDown(NodeId),
     ReplicaOffline(NodeId),
@@ -84,7 +85,8 @@ fn find_causes(cluster: &ClusterState, located: Located<'_>) -> Vec<Cause> {
     if state.leader.is_none() {
         let wait = election_wait::explain(image, located);
         let are_logs_lost = wait.reason == Some(WaitReason::LogsMissing);
-        return vec![Cause::NoLeader { wait: wait.description, nodes: wait.nodes, are_logs_lost }];
+        let has_last_resort = are_logs_lost && election_wait::can_elect_unclean(image, located);
+        return vec![Cause::NoLeader { wait: wait.description, nodes: wait.nodes, has_last_resort }];
     }
 
     // An impaired replica is a problem even while it is in the ISR.
@@ -142,9 +144,9 @@ fn describe(state: &ClusterState, resource: Resource, cause: &Cause, affected: &
     };
 
     match cause {
-        Cause::NoLeader { wait, nodes, are_logs_lost } => {
+        Cause::NoLeader { wait, nodes, has_last_resort } => {
             let finding = new(Id::NoLeader, format!("{subject} without a leader: {wait}."), nodes);
-            if !are_logs_lost {
+            if !has_last_resort {
                 return finding;
             }
             let election = format_command(&["partition", "elect", "--unclean"], &[&example]).unwrap_or_default();

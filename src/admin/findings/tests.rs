@@ -417,6 +417,28 @@ fn a_node_that_started_without_the_only_log_is_named_with_its_directories() {
 }
 
 #[test]
+fn a_removed_node_does_not_hide_the_advice_about_missing_logs() {
+    let mut state = with_nodes(3);
+    let mut pair = on(&[2, 3]);
+    pair.state = PartitionState { elr: ReplicaSet(0b11), ..Default::default() };
+    let missing = LogReport { leader_epoch: pair.state.leader_epoch, state: LogState::Missing, end: None };
+    add_topic(&mut state, "pair", vec![pair]);
+    let topic = state.image.topics().named("pair").unwrap().id;
+    let log_reports = Arc::new(LogReports::from([((topic, PartitionIndex(0)), missing)]));
+    apply(&mut state, &MetadataRecord::NodeLogReports { node: NodeId(2), log_reports });
+    apply(&mut state, &MetadataRecord::NodeRemoved { node: NodeId(3) });
+
+    let hint = diagnose(&state).remove(0).hint.unwrap();
+    assert!(hint.starts_with("start or restart node 3. This finding follows from node_missing. If that"), "{hint}");
+    assert!(hint.contains("volumes are mounted") && hint.contains("dohle partition elect --unclean"), "{hint}");
+
+    // Without a running replica, an unclean election would fail.
+    apply(&mut state, &MetadataRecord::NodeRemoved { node: NodeId(2) });
+    let hint = diagnose(&state).remove(0).hint.unwrap();
+    assert_eq!(hint, "start or restart nodes 2, 3. This finding follows from node_missing");
+}
+
+#[test]
 fn advice_is_given_only_if_its_command_would_help() {
     let mut single = with_nodes(1);
     add_topic(&mut single, "solo", vec![on(&[1]); 4]);
