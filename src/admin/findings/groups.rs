@@ -98,8 +98,13 @@ fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64)
     let finding = finding.with_evidence("no write for", silence).with_evidence("times out", time_left);
 
     // A slow producer can still commit the records that an abort would discard, so only the hint names an abort.
-    let hint = "if the producer is stuck or gone, wait for the timeout or run `dohle transaction abort`. Both \
-                discard only what this transaction has written, and release the other records";
+    let hint = if transaction.timeout_ms.is_some() {
+        "if the producer is stuck or gone, wait for the timeout or run `dohle transaction abort`. Both discard only \
+         what this transaction has written, and release the other records"
+    } else {
+        "if the producer is gone for good, run `dohle transaction abort`. That discards only what this transaction \
+         has written, and releases the other records"
+    };
     finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint)
 }
 
@@ -258,7 +263,8 @@ mod tests {
     fn a_transaction_shows_its_last_write_and_its_timeout() {
         for (timeout_ms, time_left) in [(Some(900_000), "in 10 minutes"), (None, "never")] {
             let transaction = LongTransaction { producer_id: 7, open_ms: 300_000, timeout_ms, ..Default::default() };
-            let evidence = find_blocked(240_000, vec![transaction]).remove(0).evidence;
+            let Finding { evidence, hint, .. } = find_blocked(240_000, vec![transaction]).remove(0);
+            assert_eq!(hint.unwrap().contains("wait for the timeout"), timeout_ms.is_some());
             assert!(evidence.contains(&("no write for", "4 minutes in ledger-0".to_owned())), "{evidence:?}");
             assert!(evidence.contains(&("times out", time_left.to_owned())), "{evidence:?}");
         }
