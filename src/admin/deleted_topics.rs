@@ -192,7 +192,7 @@ fn invalid_name(name: &str) -> Status {
     Status::invalid_argument(join_hints(format!("{} is not a valid topic name", excerpt(name)), [hint]))
 }
 
-/// Returns the error that asks the caller to choose. The newest topic is often one that a producer created by accident.
+/// Returns the error that makes the caller choose. The newest topic is often one that a producer created by accident.
 fn ambiguous_name(request: &proto::RestoreTopicRequest, oldest_first: &[RestorableTopic]) -> Status {
     let name = &request.name;
     let mut options = request.new_name.as_ref().map(|new_name| format!(" --as {new_name}")).unwrap_or_default();
@@ -220,7 +220,7 @@ fn ambiguous_name(request: &proto::RestoreTopicRequest, oldest_first: &[Restorab
 fn check_replaces_newer(deleted: &RestorableTopic, new_name: Option<&str>) -> Result<(), Status> {
     let name = &deleted.topic.name;
     let message = match new_name {
-        // The metadata does not say which of two topics with different names is the older one.
+        // The metadata does not record which of two topics with different names is the older one.
         Some(new_name) => format!("topic {new_name} may be older than {name}, so replacing it needs --id"),
         None if deleted.deletion.predates_restore => {
             format!("topic {name} has already been restored, so replacing it needs --id")

@@ -1,4 +1,4 @@
-//! Runs the leader elections that an operator requests, and says beforehand what an unclean one may lose.
+//! Runs the leader elections that an operator requests, and reports what an unclean one may lose.
 
 use tonic::{Request, Response, Status};
 

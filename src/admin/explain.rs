@@ -182,7 +182,7 @@ impl Explain for ExplainService {
     }
 }
 
-/// Answers questions about this node, and about the groups that it coordinates.
+/// Handles requests about this node, and about the groups that it coordinates.
 pub(super) struct DiagnosticsService {
     pub node: NodeHandle,
     pub surveyor: Surveyor,

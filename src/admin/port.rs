@@ -117,7 +117,7 @@ impl AdminPort {
         SecurityServer::new(self.security.clone())
     }
 
-    /// Returns the service for the peer port through which other nodes ask about this node and its groups.
+    /// Returns the service for the peer port through which other nodes query this node and its groups.
     pub(crate) fn diagnostics_service(&self) -> DiagnosticsServer<impl Diagnostics + use<>> {
         DiagnosticsServer::new(DiagnosticsService { node: self.node.clone(), surveyor: self.surveyor.clone() })
     }

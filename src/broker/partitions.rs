@@ -399,7 +399,7 @@ impl Partitions {
                 }
                 continue;
             };
-            // The topic was deleted and restored under another name meanwhile. Once closed, the log is opened again.
+            // The topic was restored under another name while its log was opening. Once closed, it is opened again.
             if let Ok(OpenOutcome::Opened(partition)) = &opened
                 && partition.name != topic.name
             {

@@ -11,7 +11,7 @@ use crate::grpc::controller::DiskReport;
 const LOW_FREE_PERCENT: u64 = 10;
 
 /// A disk with at least this share of free space is never nearly full. Retention frees space in steps, so the growth of
-/// the last minutes says little about a disk that has much room.
+/// the last minutes predicts little for a disk that has much room.
 const AMPLE_FREE_PERCENT: u64 = 25;
 
 /// Between those shares, a disk is nearly full if it fills within this time.

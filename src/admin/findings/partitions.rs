@@ -18,7 +18,7 @@ use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
 use crate::metadata::partitions::Partition;
 
-/// The problem of the node of an impaired replica. The metadata does not say which of the two it is.
+/// Describes a node that has an impaired replica. The metadata does not record which of the two causes applies.
 pub(crate) const IMPAIRMENT: &str = "has a stalled disk or a damaged log";
 
 /// A cause that partitions can share.
@@ -192,7 +192,7 @@ fn name_nodes_without_log(state: &ClusterState, mut finding: Finding, example: L
         return finding;
     }
 
-    // The metadata does not say which directory had the log, so all of them are named.
+    // The metadata does not record which directory had the log, so all of them are named.
     for id in nodes {
         for disk in state.report_of(id).into_iter().flat_map(|report| &report.disks) {
             finding = finding.with_evidence("log directory", format!("{} on node {id}", disk.path));

@@ -9,7 +9,7 @@
 //! committed offsets.
 //!
 //! The same task measures how far behind the new replicas of moves are (`moves.rs`), because that also needs a worker
-//! and the last measurement. So does the size of the replicas on a nearly full disk (`disk_use.rs`).
+//! and the last measurement. For the same reason, it adds up the replicas on a nearly full disk (`disk_use.rs`).
 
 mod disk_use;
 mod fair_shares;

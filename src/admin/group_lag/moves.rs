@@ -9,7 +9,7 @@ use crate::base::ids::{NodeId, PartitionEpoch, PartitionIndex, TopicId};
 use crate::base::time::Millis;
 use crate::broker::Broker;
 
-/// The number of offsets that each new replica on one node lacks. The epoch tells a move from a later one.
+/// The number of offsets that each new replica on one node lacks. The epoch distinguishes successive moves.
 type Lags = BTreeMap<(TopicId, PartitionIndex, PartitionEpoch), i64>;
 
 /// The lag of a move whose partition is locked. Waiting for the lock would let a hung disk hold up the findings about

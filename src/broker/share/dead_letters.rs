@@ -502,7 +502,7 @@ impl BatchWriter {
                 ("__dlq.errors.group", &self.group),
                 ("__dlq.errors.delivery.count", &count),
                 ("__dlq.errors.message", if letter.is_rejected { REJECTED } else { EXHAUSTED }),
-                // An offset is used again after a truncation, and a name after a deletion, but these two are not.
+                // Offsets are reused after a truncation, and names after a deletion. The id and the epoch never are.
                 ("dohle.source.topic.id", &topic_id),
                 ("dohle.source.leader.epoch", &epoch),
             ];

@@ -1,6 +1,6 @@
 //! Gives up a disk's copies of deleted topics when it runs low, so that their files do not make producers fail.
 //!
-//! The broker never deletes those files by its own decision. It asks the controller for the order to drop them, so that
+//! The broker never deletes those files by its own decision. It requests an order from the controller first, so that
 //! a restore knows which copies are left. Without an active controller, the files therefore stay. The other brokers
 //! keep their copies, unless this one was the last complete copy of a partition. The controller then purges the topic.
 
@@ -24,7 +24,7 @@ use crate::metadata::Image;
 use crate::metadata::limits::PURGE_CHECK_INTERVAL;
 use crate::metadata::record::RecordOrigin;
 
-/// Deleted topics are also purged if the disk would fill within this many checks, because fast writes could use up the
+/// Copies are also dropped if the disk would fill within this many checks, because fast writes could use up the
 /// margin before the files are deleted.
 const PURGE_LEAD_CHECKS: u64 = 10;
 

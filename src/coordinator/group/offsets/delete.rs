@@ -137,7 +137,8 @@ impl GroupCoordinatorShard {
         result
     }
 
-    /// Starts a sweep over all offsets, because topics were deleted, restored or purged. `deleted` names the first.
+    /// Starts a sweep over all offsets, because topics were deleted, restored or purged. `deleted` lists only the
+    /// topics that were deleted.
     pub(crate) fn on_topics_deleted(&mut self, env: &mut Env<'_>, deleted: &[&str]) {
         let Some(last_record) = self.last_offset_record else { return };
         for name in deleted {

@@ -18,7 +18,7 @@ use crate::kafka_wire::Text;
 use crate::metadata::Image;
 use crate::metadata::topics::Topic;
 
-/// What the metadata knows about the topic of an offset.
+/// The state of an offset's topic in the metadata.
 pub(super) enum TopicState<'a> {
     Exists(&'a Topic),
     Restorable(&'a Topic),
