@@ -143,13 +143,7 @@ impl NodeHandle {
         let image = self.image()?;
         let brokers = image.nodes().iter().map(|node| (node.id, node.registration.peer_address.clone()));
         let nodes: BTreeMap<_, _> = brokers.chain(voters.iter().map(|it| (it.node, it.address.clone()))).collect();
-        let mut probes = Prober::new(Arc::clone(&world.network));
-        nodes.iter().for_each(|(node, address)| probes.start(*node, address.clone()));
-        let mut unreachable = Vec::new();
-        for _ in 0..nodes.len() {
-            let (node, outcome) = probes.next().await;
-            unreachable.extend((outcome != LivenessResult::Alive).then_some(node.0));
-        }
+        let unreachable = probe_nodes(world, nodes).await;
         let term = services.controller.get().map_or(0, |controller| controller.leader_term().term);
         Ok(proto::QuorumStatus { term, ..convert::leaderless_quorum(&image, voters, unreachable) })
     }
@@ -235,4 +229,21 @@ fn broker_addresses(image: &Image) -> String {
     let nodes = image.nodes().iter().filter(|node| node.is_broker());
     let addresses: Vec<&str> = nodes.map(|node| node.registration.admin_address.as_str()).collect();
     if addresses.is_empty() { "none is registered".to_owned() } else { addresses.join(", ") }
+}
+
+/// Probes the peer port of each node at once, and returns the ids of those that do not respond.
+pub(super) async fn probe_nodes(world: &World, addresses: BTreeMap<NodeId, String>) -> Vec<i32> {
+    let count = addresses.len();
+    let mut probes = Prober::new(Arc::clone(&world.network));
+    for (node, address) in addresses {
+        probes.start(node, address);
+    }
+    let mut unreachable = Vec::new();
+    for _ in 0..count {
+        let (node, outcome) = probes.next().await;
+        if outcome != LivenessResult::Alive {
+            unreachable.push(node.0);
+        }
+    }
+    unreachable
 }

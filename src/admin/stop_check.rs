@@ -13,12 +13,11 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use super::convert;
-use super::handle::{JoinedNode, NodeHandle};
+use super::handle::{JoinedNode, NodeHandle, probe_nodes};
 use crate::base::ids::NodeId;
 use crate::grpc::admin::QuorumStatus;
 use crate::grpc::join_hints;
 use crate::metadata::Image;
-use crate::peer_transport::{LivenessResult, Prober};
 
 /// How long the check waits for this node to apply the metadata that the active controller has.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -53,18 +52,5 @@ async fn find_unreachable(joined: &JoinedNode, image: &Image, quorum: &QuorumSta
         addresses.insert(node.id, node.registration.peer_address.clone());
     }
     addresses.remove(&joined.services.node);
-
-    let count = addresses.len();
-    let mut probes = Prober::new(Arc::clone(&joined.world.network));
-    for (node, address) in addresses {
-        probes.start(node, address);
-    }
-    let mut unreachable = Vec::new();
-    for _ in 0..count {
-        let (node, outcome) = probes.next().await;
-        if outcome != LivenessResult::Alive {
-            unreachable.push(node.0);
-        }
-    }
-    unreachable
+    probe_nodes(&joined.world, addresses).await
 }
