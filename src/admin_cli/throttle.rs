@@ -23,8 +23,8 @@ impl Throttle {
 fn parse_rate(text: &str) -> Result<NonZeroU64, HintedError> {
     let rate = Quantity::BytesPerSecond.parse(text).map_err(|error| error.to_string())?;
 
-    // A plain number would count bytes, and `--throttle 50` would all but stop the moves.
-    if !text.contains(char::is_alphabetic) {
+    // A plain number would count bytes, and `--throttle 50` would all but stop the moves. Every unit ends in B.
+    if !text.contains('B') {
         return Err(HintedError::new("the rate needs a unit, as in 50MB/s or 512KiB/s"));
     }
     NonZeroU64::new(rate.cast_unsigned()).ok_or_else(|| HintedError::new("the rate must be above zero"))
