@@ -150,8 +150,9 @@ pub(super) async fn run(
     }
     let source = fetch_topic(admin, to).await?;
     if !args.force {
-        Box::pin(refuse_ordinary_topic(args, admin, client.clone())).await?;
+        // --force skips both checks, so the one that protects records must be the one that the user sees.
         Box::pin(refuse_compacted(admin, to)).await?;
+        Box::pin(refuse_ordinary_topic(args, admin, client.clone())).await?;
     }
     let mut replay = Replay {
         args,

@@ -176,5 +176,7 @@ fn another_record_at_the_offset_of_a_dead_letter_is_not_replayed() {
 
     shell(&cluster, 1, "dohle config set --topic jobs cleanup.policy=compact").ok();
     shell(&cluster, 1, replay).assert_fails(5, "topic jobs is compacted");
+    shell(&cluster, 1, "dohle topic create plain -p 1; echo a | dohle topic produce plain").ok();
+    shell(&cluster, 1, "dohle topic replay plain --to jobs").assert_fails(5, "topic jobs is compacted");
     shell(&cluster, 1, &format!("{replay} --force --skip-missing")).ok();
 }
