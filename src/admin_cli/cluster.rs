@@ -100,11 +100,11 @@ pub(super) async fn print_status(
 ) -> Result<(), CliError> {
     let address = target.address(host::environment());
     let status = if args.wait {
-        let broker_check = |status: &ClusterStatus| {
+        let extra_check = |status: &ClusterStatus| {
             let leaders = readiness::check_leaders(status).filter(|_| args.leaders);
             readiness::check_broker_count(status, args.brokers).or(leaders)
         };
-        readiness::wait(&address, world, Duration::from_secs(args.timeout.into()), broker_check).await?
+        readiness::wait(&address, world, Duration::from_secs(args.timeout.into()), extra_check).await?
     } else {
         readiness::fetch_status(&address, world).await?
     };

@@ -23,14 +23,14 @@ use crate::grpc::admin::{
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The moves that are queued at once. The broker runs them one at a time, so this only saves polls.
+/// The number of moves that are queued at once. The broker runs them one at a time, so this only saves polls.
 const MOVES_PER_BATCH: usize = 20;
 
 /// The most plans that one command carries out. Replicas grow in the meantime, so there may always be a further one.
 const MAX_PLANS: usize = 10;
 
-/// The brokers whose disks are described at once. An admin port limits the requests that it relays for one caller.
-const CONCURRENT_BROKERS: usize = 4;
+/// How many brokers' disks are described at once. An admin port limits the requests that it relays for one caller.
+pub(super) const CONCURRENT_BROKERS: usize = 4;
 
 /// The moves between the disks of one broker.
 #[derive(Serialize)]

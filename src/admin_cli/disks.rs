@@ -7,22 +7,18 @@ use futures_util::future::join_all;
 use serde::Serialize;
 use tokio::time::sleep;
 
-use super::disk_moves::fetch;
+use super::disk_moves::{CONCURRENT_BROKERS, fetch};
 use super::dry_run::DryRun;
 use super::rebalance::Progress;
 use super::render;
 use super::target::AdminClient;
 use super::usage::format_bytes;
-use crate::base::error::HintedError;
 use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::{Disk, ListNodesRequest, MoveReplicaRequest, NodeDisks};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-/// The brokers that are queried at once. An admin port runs only a few such requests for one user.
-const MAX_CONCURRENT_QUERIES: usize = 4;
 
 #[derive(Args)]
 pub(crate) struct DisksArgs {
@@ -77,13 +73,13 @@ async fn fetch_all(admin: &AdminClient) -> Result<Vec<BrokerDisks>, CliError> {
     let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
     let brokers: Vec<i32> = nodes.iter().filter(|node| node.is_broker).map(|node| node.node_id).collect();
     let mut all = Vec::new();
-    for batch in brokers.chunks(MAX_CONCURRENT_QUERIES) {
+    for batch in brokers.chunks(CONCURRENT_BROKERS) {
         let queries: Vec<_> = batch.iter().map(|node_id| Box::pin(fetch(admin, *node_id))).collect();
         for (&node_id, result) in batch.iter().zip(join_all(queries).await) {
             all.push(match result {
                 Ok(node) => BrokerDisks { node_id, disks: node.disks, error: None },
                 Err(error) if matches!(error.exit, Exit::CannotConnect | Exit::NotFound) => {
-                    let reason = HintedError::from(error).to_string().lines().next().map(str::to_owned);
+                    let reason = error.message.lines().next().map(str::to_owned);
                     BrokerDisks { node_id, disks: Vec::new(), error: reason }
                 }
                 Err(error) => return Err(error),

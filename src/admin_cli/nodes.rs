@@ -177,6 +177,9 @@ pub(crate) struct DrainArgs {
 /// The interval between checks of whether a node has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The hint for replicas that no other broker can take.
+const STUCK_REPLICAS_HINT: &str = "add a broker, or run `dohle topic set-replication-factor TOPIC N` for those topics";
+
 pub(super) async fn run(
     command: NodeCommand,
     admin: &AdminClient,
@@ -288,8 +291,7 @@ async fn preview_drain(admin: &AdminClient, node_id: i32, leaders_only: bool) ->
                 "{stuck} replica(s) would remain on node {node_id}: every eligible broker already has a replica of \
                  those partitions"
             );
-            let hint = "add a broker, or run `dohle topic set-replication-factor TOPIC N` for those topics";
-            return Err(CliError::refused(message).with_hint(hint));
+            return Err(CliError::refused(message).with_hint(STUCK_REPLICAS_HINT));
         }
         text += &format!("would move {} replica(s) to other brokers\n", node.replicas);
     }
@@ -367,11 +369,10 @@ async fn move_replicas(
          partitions",
         node.replicas
     );
-    let remedy = "add a broker, or run `dohle topic set-replication-factor TOPIC N` for those topics";
     let meanwhile = format!(
         "until you run `dohle node undrain {node_id}`, the node leads only partitions that no other node can lead"
     );
-    Err(CliError::refused(message).with_hint(remedy).with_hint(meanwhile))
+    Err(CliError::refused(message).with_hint(STUCK_REPLICAS_HINT).with_hint(meanwhile))
 }
 
 /// Fails if `admin` is connected to the node being decommissioned, because that node stops during the command.

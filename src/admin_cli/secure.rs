@@ -172,7 +172,7 @@ async fn preview(args: &SecureArgs, admin: &AdminClient, output: Output) -> Resu
     let status = admin.call(admin.cluster_client().secure(request)).await?;
     let effects = describe_effects(&status, goal);
     Ok(render(&status, output, |SecurityStatus { stage, nodes, waiting_for, .. }| {
-        if SecurityStage::from_name(stage) >= Some(goal) {
+        if has_reached(&status, goal) {
             return format!("the cluster is already at stage {stage}\n");
         }
         let is_new = nodes.iter().all(|node| node.secret_fingerprint.is_none());

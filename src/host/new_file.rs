@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::{fs, process};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
@@ -16,8 +16,7 @@ pub(crate) fn is_name_taken(path: &Path) -> bool {
 /// Fails if no file can be created in the directory of `path`. A command checks this before it does work whose result
 /// it could not save.
 pub(crate) fn check_creatable(path: &Path) -> io::Result<()> {
-    let temp_path = path.with_added_extension(format!("{}.tmp", process::id()));
-    fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+    let (temp_path, _) = create_temp_file(path)?;
     fs::remove_file(&temp_path)
 }
 
@@ -27,12 +26,18 @@ pub(crate) fn check_creatable(path: &Path) -> io::Result<()> {
 ///
 /// Fails with [`io::ErrorKind::AlreadyExists`] if the name is taken.
 pub(crate) fn write_new_private_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let temp_path = path.with_added_extension(format!("{}.tmp", process::id()));
-    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+    let (temp_path, mut file) = create_temp_file(path)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_data());
     let result = written.and_then(|()| add_name(&temp_path, path));
     drop(fs::remove_file(&temp_path)); // after a rename, this name no longer exists
     result
+}
+
+/// Creates a private file next to `path`, and returns it with its own path.
+fn create_temp_file(path: &Path) -> io::Result<(PathBuf, fs::File)> {
+    let temp_path = path.with_added_extension(format!("{}.tmp", process::id()));
+    let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temp_path)?;
+    Ok((temp_path, file))
 }
 
 /// Gives the file at `temp_path` the name `path`. The kernel checks that the name is free, so there is no race.
