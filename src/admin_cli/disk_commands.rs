@@ -186,8 +186,8 @@ async fn set_cordoned(
     is_cordoned: bool,
     dry_run: DryRun,
 ) -> Result<(), CliError> {
-    // Replacing the whole list could drop the cordon of a concurrent drain. The first dynamic value overrides the
-    // startup value, so every directory that stays cordoned is appended, which also spells out a `*`.
+    // The request appends, because replacing the whole list could drop the cordon of a concurrent drain. It names
+    // every directory that stays cordoned, because a dynamic value overrides the startup value, which may be `*`.
     let cordoned = disks.iter().filter(|disk| if disk.path == path { is_cordoned } else { disk.is_cordoned });
     let list = cordoned.map(|disk| disk.path.as_str()).collect::<Vec<_>>().join(",");
     let template = AlterConfigRequest { node_id: Some(node_id), validate_only: dry_run.is_set(), ..Default::default() };

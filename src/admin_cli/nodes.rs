@@ -369,10 +369,10 @@ async fn move_replicas(
          partitions",
         node.replicas
     );
-    let meanwhile = format!(
+    let still_drained = format!(
         "until you run `dohle node undrain {node_id}`, the node leads only partitions that no other node can lead"
     );
-    Err(CliError::refused(message).with_hint(STUCK_REPLICAS_HINT).with_hint(meanwhile))
+    Err(CliError::refused(message).with_hint(STUCK_REPLICAS_HINT).with_hint(still_drained))
 }
 
 /// Fails if `admin` is connected to the node being decommissioned, because that node stops during the command.

@@ -172,7 +172,7 @@ async fn move_partition(
     let change = Reassignment { topic: name.topic.clone(), partition: name.partition, before, replicas };
     let moves = std::slice::from_ref(&change);
 
-    // `--replicas 3` is easily meant as a number of replicas, and would delete all copies but the one on node 3.
+    // A user may mean `--replicas 3` as a number of replicas, but it would delete all copies except that on node 3.
     if change.replicas.len() < present && !dry_run.is_set() {
         rebalance::submit_moves(admin, moves, throttle, true).await?;
         let nodes = join_ids(&change.replicas);

@@ -38,7 +38,7 @@ const REPLAN_DELAY_FACTOR: u32 = 20;
 /// The assumed copy rate of an unthrottled broker in bytes per second, roughly that of a 1 Gbit/s link.
 const ASSUMED_RATE: u64 = 100_000_000;
 
-/// The moves in one request, which keeps the request below the size limit even with long topic names.
+/// The most moves in one request. This keeps the request below the size limit even with long topic names.
 const MOVES_PER_REQUEST: usize = 500;
 
 /// As in Kafka, a move overwrites the order of the replicas when it starts, so a cancellation cannot restore it.
@@ -450,7 +450,7 @@ async fn fetch_plan(admin: &AdminClient, goal: Goal<'_>, sizes: &Sizes) -> Resul
     admin.call_stream(PartitionsClient::new(admin.channel()).plan(request)).await
 }
 
-/// Lists the moving partitions that concern `goal`.
+/// Lists the moving partitions that concern `goal`. Balancing concerns all of them.
 async fn list_moving(admin: &AdminClient, goal: Goal<'_>) -> Result<Vec<Partition>, CliError> {
     let topic = match goal {
         Goal::Balance { .. } => None,

@@ -374,7 +374,7 @@ impl Upload<'_> {
 
 impl ConsumeArgs {
     fn to_request(&self, world: &World) -> ConsumeRecordsRequest {
-        // Without a limit, a read ends at the current end, which is what `now` means.
+        // `--until now` needs no end in the request, because a read stops at the current end by default.
         let until = self.until.and_then(|end| match end {
             End::Offset(offset) => Some(Until::UntilOffset(offset)),
             End::Time(time) => time.resolve(world).map(Until::UntilTimestampMs),

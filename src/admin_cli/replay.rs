@@ -49,10 +49,10 @@ const REPLAY_COUNT_HEADER: &str = "dohle.replay.count";
 /// The header with which a dead letter names its source topic.
 const SOURCE_TOPIC_HEADER: &str = "__dlq.errors.topic";
 
-/// The records that are read to find out whether a topic has dead letters.
+/// The number of records that are read to find out whether a topic has dead letters.
 const SAMPLE_RECORDS: u64 = 100;
 
-/// The offsets of the source topic that one call reads. Neighbouring letters usually refer to neighbouring records.
+/// How many offsets of the source topic one call reads. Neighbouring letters usually refer to neighbouring records.
 const READ_AHEAD_OFFSETS: i64 = 500;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

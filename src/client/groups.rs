@@ -140,8 +140,8 @@ impl GroupView {
             for entry in topic.partitions.iter().filter(|entry| !entry.error_code.is_error()) {
                 let partition = TopicPartition::new(&topic.topic_name, PartitionIndex(entry.partition_index));
 
-                // The response lists only the partitions in which the group has started. One that has no start offset
-                // all the same has never had a record, so its lag is known although it is reported as -1.
+                // The response lists only the partitions in which the group has started. If one of them has no start
+                // offset, it has never had a record. Its lag is therefore 0, although it is reported as -1.
                 if entry.start_offset < 0 {
                     unfinished.insert(partition, 0);
                     continue;

@@ -122,7 +122,7 @@ pub(crate) struct TopicReader {
     /// The offset at which to stop, as it was first found. A rebalance must not move it, or a caller whose work causes
     /// new records would never finish.
     first_ends: PartitionOffsets,
-    /// The assigned partitions whose leaders have not returned their offsets yet.
+    /// The assigned partitions that are not located, which means that their leaders have not returned their offsets.
     unlocated: BTreeMap<PartitionIndex, KnownOffsets>,
     outages: Outages,
     remaining_records: u64,
@@ -289,7 +289,7 @@ impl TopicReader {
         }
     }
 
-    /// Commits all records that `next` has returned. Returns `false` if a rebalance prevented the commit.
+    /// Commits all records that the reader has returned. Returns `false` if a rebalance prevented the commit.
     pub(crate) async fn commit(&mut self) -> Result<bool, ClientError> {
         if let Some(membership) = &mut self.membership
             && !self.uncommitted.is_empty()

@@ -34,7 +34,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 const FETCH_WAIT: Duration = Duration::from_millis(100);
 /// How long a reader that stops at the end waits for records that other members have locked.
 const DRAIN_WAIT: Duration = Duration::from_secs(2);
-/// The pause after a round of fetches in which a partition failed.
+/// The pause after a round of fetches that returned nothing, while a partition cannot be read.
 const OUTAGE_BACKOFF: Duration = Duration::from_millis(100);
 const FETCH_BYTES: i32 = 1 << 20;
 /// The acquire mode in which `max_records` is a strict limit.

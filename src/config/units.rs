@@ -60,7 +60,7 @@ pub(crate) enum UnitError {
 impl Quantity {
     pub(crate) const MILLISECONDS: Self = Self::Time { unit_ms: 1, unit_name: "milliseconds" };
 
-    /// Returns what the numeric setting or quota with this name counts. Kafka's names always include their unit.
+    /// Returns what the numeric setting or quota with this name counts, based on the unit in its name.
     pub(crate) fn of(name: &str) -> Option<Self> {
         let ends_with = |suffixes: &[&str]| suffixes.iter().any(|suffix| name.ends_with(suffix));
         if name.ends_with(".ms") {

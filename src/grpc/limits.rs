@@ -9,7 +9,7 @@ pub(crate) const MAX_PEER_MESSAGE_BYTES: usize = 32 * 1024 * 1024;
 /// A rebalance plan considers the sizes of only the largest partitions, up to this many.
 pub(crate) const MAX_REBALANCE_SIZES: usize = 10_000;
 
-/// The partitions in one `Partitions/Elect` call. With the longest topic names, the request is still below 256 KiB.
+/// The most partitions in one `Partitions/Elect` call. With the longest topic names, the request stays below 256 KiB.
 pub(crate) const MAX_ELECTIONS_PER_REQUEST: usize = 500;
 
 /// The size of one `Records/Produce` call. It leaves room for a record of twice the default `max.message.bytes`.

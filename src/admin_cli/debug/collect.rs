@@ -48,7 +48,7 @@ pub(super) async fn read_file(admin: &AdminClient, node_id: Option<i32>, name: &
     let receive = Box::pin(receive_file(admin, node_id, name));
     let result = timeout(FILE_TIMEOUT, receive).await.map_err(|_| timeout_error(FILE_TIMEOUT))?;
     result.map_err(|status| {
-        // The usual wording would blame the contacted node for the failure of the node that it relays to.
+        // A relayed error can start with "this node", which `status_error` would take for the contacted node.
         let is_relayed_failure = status.code() == Code::Unavailable && status.source().is_none();
         if is_relayed_failure && node_id.is_some() {
             return CliError::cannot_connect(split_hints(status.message()));

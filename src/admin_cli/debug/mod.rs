@@ -28,7 +28,7 @@ use crate::cli_core::error::CliError;
 use crate::grpc::admin::{ClusterStatus, ClusterStatusRequest};
 use crate::host;
 
-/// The nodes that are read at the same time. It is half of the requests that the relaying node accepts.
+/// The number of nodes that are read at the same time. It is half of the requests that the relaying node accepts.
 const MAX_PARALLEL_NODES: usize = 16;
 
 #[derive(Subcommand)]
