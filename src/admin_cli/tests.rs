@@ -131,7 +131,7 @@ fn parses_topic_create_flags() {
 #[test]
 fn rejects_invalid_arguments_before_connecting() {
     let no_value = parse_error("dohle topic create orders --config retention.ms");
-    assert!(no_value.contains("expected KEY=VALUE, such as retention.ms=86400000"), "{no_value}");
+    assert!(no_value.contains("expected KEY=VALUE, such as retention.ms=7d"), "{no_value}");
     let zero_partitions = parse_error("dohle topic create orders --partitions 0");
     assert!(zero_partitions.contains("0 is not in 1.."), "{zero_partitions}");
     for line in [
