@@ -12,7 +12,7 @@ use super::handle::NodeHandle;
 use super::limits::RELAY_RETRY_TIMEOUT;
 use super::session::{RelaySession, log_outcome};
 use crate::base::ids::NodeId;
-use crate::base::quote::excerpt;
+use crate::base::quote::{excerpt, format_command};
 use crate::client::{BrokerConnection, ClientError};
 use crate::grpc::admin::{
     DescribeDiskContentsRequest, DescribeNodeRequest, Disk, DiskContents, DiskReplica, MoveReplicaRequest, NodeDisks,
@@ -113,7 +113,8 @@ fn plan(disks: &[Disk], request: &MoveReplicaRequest) -> Result<ReplicaMove, Sta
     let (source, replica) = source.ok_or_else(|| missing(format!("replica {}-{partition}", excerpt(topic))))?;
     if source.path != target.path && target.is_cordoned {
         let message = format!("{} is cordoned, so it takes no replicas", target.path);
-        let hint = format!("run `dohle node undrain-disk {node_id} {}` first", target.path);
+        let command = format_command(&["node", "undrain-disk", &node_id.to_string()], &[&target.path]);
+        let hint = format!("run `{}` first", command.as_deref().unwrap_or("dohle node undrain-disk"));
         return Err(Status::failed_precondition(join_hints(message, [hint])));
     }
     if source.path != target.path && target.free_bytes < replica.size_bytes {

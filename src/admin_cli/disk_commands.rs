@@ -17,6 +17,7 @@ use super::dry_run::DryRun;
 use super::rebalance::Progress;
 use super::target::{AdminClient, render};
 use crate::base::error::format_hint;
+use crate::base::quote::format_command;
 use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::configs_client::ConfigsClient;
@@ -112,7 +113,7 @@ pub(super) async fn drain(
     let plan = |disks: &[Disk]| plan_drain(disks, &path).moves;
     let moves = run_plans(admin, node_id, &plan, &mut |line: &str| progress.report(line)).await?;
     let contents = wait_for_release(admin, node_id, &path, &mut progress).await?;
-    check_removable(&moves, &name, &contents)?;
+    check_removable(&moves, &path, &contents)?;
 
     let hint = format_hint(&format!(
         "remove it from log.dirs and restart the node. Make sure that the data directory, {}, is on another disk",
@@ -258,7 +259,7 @@ async fn wait_for_release(
         if is_interrupted || Instant::now() >= deadline {
             let name = printable(path);
             let message = format!("{name} of node {node_id} is still in use, or is no longer cordoned");
-            let hint = format!("run `dohle node drain-disk {node_id} {name}` again");
+            let hint = format!("run `{}` again", format_drain_command(node_id, path));
             return Err(CliError::failed(message).with_hint(hint));
         }
         progress.report(&format!("node {node_id}: waiting for the moved logs to be synced"));
@@ -266,10 +267,17 @@ async fn wait_for_release(
     }
 }
 
+/// Returns the command that drains `path`. It has no arguments if the path cannot be quoted safely.
+fn format_drain_command(node_id: i32, path: &str) -> String {
+    let command = format_command(&["node", "drain-disk", &node_id.to_string()], &[path]);
+    command.unwrap_or_else(|| "dohle node drain-disk".to_owned())
+}
+
 /// Fails if the drained directory still has data that moves do not cover.
-fn check_removable(moves: &NodeMoves, name: &str, contents: &DiskContents) -> Result<(), CliError> {
+fn check_removable(moves: &NodeMoves, path: &str, contents: &DiskContents) -> Result<(), CliError> {
     let node_id = moves.node_id;
-    let (leftovers, hints): (Vec<String>, Vec<String>) = list_leftovers(node_id, name, contents).into_iter().unzip();
+    let name = printable(path);
+    let (leftovers, hints): (Vec<String>, Vec<String>) = list_leftovers(node_id, &name, contents).into_iter().unzip();
     if leftovers.is_empty() {
         return Ok(());
     }
@@ -279,7 +287,7 @@ fn check_removable(moves: &NodeMoves, name: &str, contents: &DiskContents) -> Re
         leftovers.join(" and ")
     );
     let error = hints.into_iter().fold(CliError::refused(message), |error, hint| error.with_hint(hint));
-    Err(error.with_hint(format!("run `dohle node drain-disk {node_id} {name}` to check again")))
+    Err(error.with_hint(format!("run `{}` to check again", format_drain_command(node_id, path))))
 }
 
 /// Describes each kind of data in a directory that cannot be moved, with the way to deal with it.

@@ -503,8 +503,7 @@ pub(crate) async fn sync_cluster_settings(broker: &Broker, image: &Image) -> Res
                 key,
                 value,
                 effective,
-                "ignored a local setting that differs from the cluster's value. Change it with kafka-configs \
-                 --entity-type brokers --entity-default"
+                "ignored a local setting that differs from the cluster's value. Change it with `dohle config set`"
             ),
         }
     }
