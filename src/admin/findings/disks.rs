@@ -1,11 +1,12 @@
-//! The findings about log directories that have failed, hang, run out of space, or are used unevenly.
+//! The findings about log directories that have failed, hang, run out of space, or are used unevenly, and about a
+//! data directory that runs out of space.
 
 use super::finding::{Finding, Resource};
 use super::ids::Id;
 use super::phrases::{format_period, format_size};
 use super::state::ClusterState;
 use crate::base::ids::NodeId;
-use crate::grpc::controller::DiskReport;
+use crate::grpc::controller::{DiskReport, NodeReport};
 
 /// A disk with less than this share of free space is nearly full, however slowly it fills.
 const LOW_FREE_PERCENT: u64 = 10;
@@ -54,6 +55,30 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
             findings.extend(check_skew(id, disks));
         }
     }
+    findings.extend(state.reports().filter_map(|(id, report)| check_data_dir(id, report)));
+}
+
+/// Reports a data directory that is short of space. Its growth is not measured, so there is no forecast.
+fn check_data_dir(id: NodeId, report: &NodeReport) -> Option<Finding> {
+    let free = report.data_free_bytes;
+    let total = report.data_total_bytes;
+    let percent = (u128::from(free) * 100).checked_div(total.into())?;
+
+    // A log directory of the same size that is short of space too is taken for the same disk, and has the finding.
+    let is_reported = report.disks.iter().any(|disk| disk.total_bytes == total && check_space(id, disk).is_some());
+    if percent >= u128::from(LOW_FREE_PERCENT) || is_reported {
+        return None;
+    }
+    let path = &report.data_dir;
+    let sentence = format!("The disk of the data directory {path} on node {id} has {percent}% of its space left.");
+    let hint = "enlarge the disk, or find other files on it with `du -x` and move them away. Do not delete the node's \
+                own files. If you must stop the node, the command shows whether that is safe";
+    let finding = Finding::new(Id::DiskNearlyFull, Resource::Node(id), sentence)
+        .with_evidence("directory", path)
+        .with_evidence("free", format!("{} of {}", format_size(free), format_size(total)))
+        .with_hint(hint)
+        .with_command(&["node", "can-stop", &id.to_string()]);
+    Some(finding)
 }
 
 /// Returns whether `dohle node balance-disks` could move replicas to the disk.

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::{join_all, join3};
+use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 use tonic::Status;
 
@@ -16,6 +17,8 @@ use super::report::{self, MAX_REPORT_WAIT};
 use super::state::NodeResponse;
 use crate::admin::handle::{JoinedNode, NodeHandle};
 use crate::base::World;
+use crate::base::disk::DiskSpace;
+use crate::base::executor::Worker;
 use crate::base::ids::{BrokerEpoch, ClusterIdentity, NodeId};
 use crate::base::sync::Mutex;
 use crate::base::time::to_millis;
@@ -53,6 +56,8 @@ pub(super) struct LocalNode {
     pub elections: RecentElections,
     /// The last applied index at which a report has found the node waiting, and when one first did.
     pub last_stall: Mutex<Option<(u64, Instant)>>,
+    /// Measures the data directory for all reports, so that a disk that hangs blocks only one thread.
+    pub space_worker: OnceLock<Arc<dyn Worker>>,
 }
 
 /// The state of a node that lacks committed metadata, and applies none.
@@ -94,9 +99,12 @@ impl LocalNode {
     }
 
     async fn describe_joined(&self, node: &JoinedNode, committed_index: u64) -> NodeReport {
-        let (mut report, stall) =
-            join(Box::pin(report::describe(node)), self.check_progress(node, committed_index)).await;
+        let description = Box::pin(report::describe(node));
+        let progress = self.check_progress(node, committed_index);
+        let (mut report, stall, space) = join3(description, progress, Box::pin(self.measure_data_dir())).await;
         report.node_id = Some(node.services.node.0);
+        report.data_free_bytes = space.map_or(0, |space| space.free);
+        report.data_total_bytes = space.map_or(0, |space| space.total);
         if let Some(stall) = stall {
             stall.add_to(&mut report);
         }
@@ -108,6 +116,22 @@ impl LocalNode {
             report.certificates.push(CertificateReport { listener: "ADMIN".to_owned(), expiry_ms: expiry.0 });
         }
         report
+    }
+
+    /// Returns the space on the disk of the data directory, unless that disk fails or does not respond in time.
+    async fn measure_data_dir(&self) -> Option<DiskSpace> {
+        let StartingNode { world, data_dir, .. } = self.starting.get()?;
+        let worker = self.space_worker.get_or_init(|| world.executor.disk_worker("data-space", data_dir));
+        let disk = Arc::clone(&world.disk);
+        let path = data_dir.clone();
+        let (sender, space) = oneshot::channel();
+        let measure = move || {
+            let _ = sender.send(disk.space(&path).ok()); // the report may have stopped waiting
+        };
+        if !worker.try_submit(Box::new(measure)) {
+            return None;
+        }
+        timeout(MAX_REPORT_WAIT, space).await.ok()?.ok()?
     }
 
     /// Queries all `targets` at once, and returns their responses in the same order.

@@ -82,6 +82,7 @@ impl Surveyor {
             gate,
             elections: RecentElections::default(),
             last_stall: Mutex::new(None),
+            space_worker: OnceLock::new(),
         };
         let latest = watch::Sender::new(None);
         Self(Arc::new(Shared { local, health, latest, running: Mutex::new(None), plan: Mutex::new(None) }))

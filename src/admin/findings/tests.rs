@@ -125,6 +125,12 @@ fn fill_with_replicas(state: &mut ClusterState, gibibytes: u64) {
     disk(state).replica_bytes = Some(gibibytes * GIB);
 }
 
+/// Leaves `free_bytes` on the disk of the data directory of node 3, which is as large as that of its log directory.
+fn fill_data_dir(state: &mut ClusterState, free_bytes: u64) {
+    report(state, 3).data_free_bytes = free_bytes;
+    report(state, 3).data_total_bytes = 100 * GIB;
+}
+
 fn fill_quickly(state: &mut ClusterState) {
     disk(state).free_bytes = 20 * GIB;
     disk(state).growth_bytes_per_second = 20 * GIB / (3 * 3_600);
@@ -230,6 +236,17 @@ const CASES: &[(Fault, &[Id], &str)] = &[
         |it| {
             add_roomy_disk(it, true);
             fill_quickly(it);
+        },
+        &[Id::DiskNearlyFull],
+        "topic list --sort size",
+    ),
+    (|it| fill_data_dir(it, 10 * GIB), &[], ""),
+    (|it| fill_data_dir(it, 10 * GIB - 1), &[Id::DiskNearlyFull], "node can-stop 3"),
+    (
+        // A disk that has both kinds of directory is one finding.
+        |it| {
+            fill_data_dir(it, 5 * GIB);
+            disk(it).free_bytes = 5 * GIB;
         },
         &[Id::DiskNearlyFull],
         "topic list --sort size",

@@ -276,3 +276,37 @@ fn a_filling_disk_is_found_with_the_time_until_it_is_full() {
     fs::remove_dir_all(ballast).unwrap();
     wait_until_gone(&cluster, 1, "disk_nearly_full");
 }
+
+#[test]
+fn uneven_disks_and_a_nearly_full_data_directory_are_found() {
+    if !mounts::enter_namespace("clients::findings::uneven_disks_and_a_nearly_full_data_directory_are_found") {
+        return;
+    }
+    let cluster = Cluster::start_with(1, &["log.dirs={data}/first,{data}/second"], |_, dir| {
+        mounts::mount(dir, 128);
+        mounts::mount(&dir.join("first"), 64);
+        mounts::mount(&dir.join("second"), 64);
+    });
+    let dir = cluster.data_directory(1);
+
+    // While the second disk is cordoned, both partitions go to the first, and take 35 % of it.
+    let second = dir.join("second");
+    run(&cluster, 1, &format!("node drain-disk 1 {}", second.display()));
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic("large", 2, 1)], false);
+    let large = wire.topic_id("large");
+    let value = vec![0; 1_000_000];
+    (0..24).for_each(|number| wire.produce(large, number % 2, &value));
+    run(&cluster, 1, &format!("node undrain-disk 1 {}", second.display()));
+    assert!(follow(&cluster, 1, "disks_skewed", "node balance-disks 1").contains("moved 1 replica(s)"));
+    wait_until_gone(&cluster, 1, "disks_skewed");
+
+    let space = rustix::fs::statvfs(dir.as_path()).unwrap();
+    let free = (space.f_bavail * space.f_frsize) as usize;
+    let ballast = dir.join("ballast");
+    fs::write(&ballast, vec![1; free - (10 << 20)]).unwrap();
+    let filling = wait_for_finding(&cluster, 1, "disk_nearly_full", "The disk of the data directory");
+    assert_eq!(dohle(&cluster, 1, arguments(&filling)).0, Some(5), "the only node cannot be stopped safely");
+    fs::remove_file(ballast).unwrap();
+    wait_until_gone(&cluster, 1, "disk_nearly_full");
+}
