@@ -8,6 +8,7 @@ use dohle::kafka_wire::ErrorCode;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use serde_json::Value;
 
+use crate::clients::findings::{follow, wait_until_gone};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, quorum};
 use crate::history_store::wait_for_history;
@@ -119,7 +120,7 @@ fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
     let id_of = |name: &str| {
         found.as_array().unwrap().iter().find(|it| it["name"] == name).unwrap()["topic_id"].as_str().unwrap()
     };
-    assert!(dohle(&cluster, 1, "cluster status").1.contains("run: dohle stray list"));
+    assert!(follow(&cluster, 1, "stray_replicas", "Node 1").contains(id_of("orders")));
 
     // Simulate an application that recreates the topic before the stray replicas are adopted.
     create_and_fill(&cluster, "orders");
@@ -133,6 +134,7 @@ fn replicas_survive_the_loss_of_all_metadata_and_can_be_adopted_or_purged() {
     assert!(stray_directory.exists());
     json(&cluster, 1, &format!("stray purge {} --yes", id_of("scratch")));
     strays(0);
+    wait_until_gone(&cluster, 1, "stray_replicas");
     poll_until("the files are deleted", || stray_directory.exists(), |exists| !exists);
 }
 

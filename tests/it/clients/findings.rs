@@ -1,7 +1,7 @@
 //! Causes findings on real clusters, and runs the commands that they suggest.
 //!
-//! Findings that need a special setup are checked where that setup exists: in the tests of hung disks, full disks,
-//! stray replicas and certificates.
+//! The findings about groups are in `group_findings.rs`. Others are checked by the test that already causes them, which
+//! a search for the finding's id shows. Only `group_idle` has just a unit test, because it takes a day to appear.
 
 use std::fs;
 
@@ -38,7 +38,7 @@ pub(super) fn wait_for_finding(cluster: &Cluster, node: usize, id: &str, text: &
 }
 
 #[track_caller]
-pub(super) fn wait_until_gone(cluster: &Cluster, node: usize, id: &str) {
+pub(crate) fn wait_until_gone(cluster: &Cluster, node: usize, id: &str) {
     let is_gone = |findings: &Value| findings.is_array() && select(findings, id).is_none();
     poll_until(&format!("{id} is gone"), || list(cluster, node), is_gone);
 }
@@ -55,7 +55,7 @@ fn last_resort(finding: &Value) -> &str {
 
 /// Waits for a finding, runs its command, which must succeed, and returns the output.
 #[track_caller]
-pub(super) fn follow(cluster: &Cluster, node: usize, id: &str, text: &str) -> String {
+pub(crate) fn follow(cluster: &Cluster, node: usize, id: &str, text: &str) -> String {
     run(cluster, node, arguments(&wait_for_finding(cluster, node, id, text)))
 }
 

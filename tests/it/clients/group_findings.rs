@@ -1,4 +1,4 @@
-//! Causes each finding about groups, and runs the command that it suggests.
+//! Causes each finding about groups except `group_idle`, and runs the command that it suggests.
 
 use std::time::{Duration, SystemTime};
 
@@ -12,8 +12,7 @@ use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::process::{TIMEOUT, eventually, http_text, poll_until};
 
-const SETTINGS: [&str; 5] = [
-    "dohle.findings.group.stall.ms=1000",
+const SETTINGS: [&str; 4] = [
     "dohle.findings.transaction.ms=500",
     "group.initial.rebalance.delay.ms=0",
     "offsets.topic.num.partitions=3",
@@ -43,6 +42,11 @@ fn check_open_transaction(cluster: &Cluster) {
     produce(&writer, "ledger", 0, 3, now_ms());
     let reports = consume(cluster, "reports", "ledger", 1);
 
+    let finding = wait_for_finding(cluster, "reports", "group_waiting", || poll(&reports));
+    assert!(run_command(cluster, &finding, "").contains("Ongoing"));
+
+    // The advice becomes a warning once the transaction is older than this setting. The later checks need it too.
+    json(cluster, 1, "config set dohle.findings.group.stall.ms=1000");
     let finding = wait_for_finding(cluster, "reports", "group_blocked", || poll(&reports));
     assert_eq!(finding["command"], "dohle transaction describe ledger-writer");
     let (_, explanation) = dohle(cluster, 2, "explain group reports");

@@ -27,7 +27,7 @@ mod disks;
 mod exactly_once;
 mod failover;
 mod file_systems;
-mod findings;
+pub mod findings;
 mod first_programs;
 mod follower_fetch;
 mod group_commands;

@@ -16,6 +16,7 @@ use dohle::record::BatchHeader;
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 use serde_json::Value;
 
+use super::findings::follow;
 use super::reassignments::reassign;
 use super::transactions::{payload_counts, produce_and_abort};
 use crate::cluster::Cluster;
@@ -404,8 +405,7 @@ fn damaged_single_replica_keeps_serving_what_is_readable() {
     let segment = fill_segments(&mut cluster);
     overwrite(&segment);
     read_damaged(&cluster, &segment);
-    let status = || dohle(&cluster, 1, "cluster status").1;
-    poll_until("the status shows the damage", status, |status| status.contains("impaired replicas"));
+    assert!(follow(&cluster, 1, "replica_impaired", "impaired replicas").contains("a damaged log"));
 
     append(&cluster, TOPIC, 0..1);
     for offset in [0, 25] {

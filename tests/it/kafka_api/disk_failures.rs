@@ -15,6 +15,7 @@ use dohle::kafka_wire::messages::produce::PartitionProduceResponse;
 
 use super::admin::{self, topic_on};
 use super::wire::{WireClient, batch, produce_request};
+use crate::clients::findings::follow;
 use crate::cluster::Cluster;
 use crate::process::{DOHLE, poll_until};
 
@@ -181,6 +182,8 @@ fn corrupt_replica_with_an_unknown_end_is_left_untouched_and_reported_offline() 
     let status = cluster_status(&cluster);
     let names_the_file = |line: &str| line.contains("example: spoilt-0: ") && line.contains(log.to_str().unwrap());
     assert!(status.lines().any(names_the_file), "{status}");
+    let explain = || follow(&cluster, 1, "replica_offline", "spoilt-0");
+    poll_until("the command names the cause", explain, |output| output.contains("whose replica is offline"));
     assert_eq!(
         offline_replicas(&mut wire, id),
         [(0, vec![1]), (1, vec![])],

@@ -93,6 +93,19 @@ impl Node {
         text.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
     }
 
+    /// Runs the command that `dohle status` suggests for a finding, and returns its output.
+    fn follow(&self, id: &str) -> String {
+        let run = |arguments: &str| {
+            let mut command = with_timeout(DOHLE);
+            let output = command.args(arguments.split(' ')).args(["--admin", &self.admin]).output().unwrap();
+            assert!(output.status.success(), "{arguments}: {output:?}");
+            String::from_utf8(output.stdout).unwrap()
+        };
+        let status = run("status");
+        let (_, finding) = status.split_once(&format!("[{id}]")).unwrap();
+        run(finding.lines().find_map(|line| line.strip_prefix("  run: dohle ")).unwrap())
+    }
+
     /// Returns a memory size from the process status, such as `VmRSS`, in KiB.
     fn memory_kib(&self, field: &str) -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.server.id())).unwrap();
@@ -361,17 +374,20 @@ fn renewed_certificate_is_used_and_a_half_written_one_is_not() {
     assert_eq!(node.metric(r#"dohle_tls_certificate_expiry_seconds{listener="SSL"}"#), Some(expiry.unix_timestamp()));
     let findings = || node.metric(r#"dohle_findings{id="certificate_expiring",severity="warning"}"#);
     poll_until("the expiry is one finding", findings, |count| *count == Some(1));
-    let run = |arguments: &str| {
-        let output = with_timeout(DOHLE).args(arguments.split(' ')).args(["--admin", &node.admin]).output().unwrap();
-        assert!(output.status.success(), "{arguments}: {output:?}");
-        String::from_utf8(output.stdout).unwrap()
-    };
-    let status = run("status");
-    let (_, finding) = status.split_once("[certificate_expiring]").unwrap();
-    let command = finding.lines().find_map(|line| line.strip_prefix("  run: dohle ")).unwrap();
-    assert!(run(command).contains("broker.pem"), "the command should name the file to replace");
+    assert!(node.follow("certificate_expiring").contains("broker.pem"), "the command should name the file to replace");
     let failures = node.server.log().iter().filter(|line| line.contains("tls.reload_failed")).count();
     assert_eq!(failures, 1, "the admin port should share the listener's key store, and not load it again");
+}
+
+#[test]
+fn expired_certificate_is_a_finding() {
+    let setup = Setup::new();
+    let expired = setup.ca.issue_with("broker", |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
+    expired.write(Path::new(&setup.path("broker.pem")));
+    let node = setup.start(&["SSL"], &[KEY_STORE]);
+    let findings = || node.metric(r#"dohle_findings{id="certificate_expired",severity="critical"}"#);
+    poll_until("the expiry is one finding", findings, |count| *count == Some(1));
+    assert!(node.follow("certificate_expired").contains("broker.pem"), "the command should name the file to replace");
 }
 
 #[test]
