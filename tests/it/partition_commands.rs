@@ -3,10 +3,12 @@
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use dohle::kafka_wire::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
+use crate::kafka_api::wire::{batch, produce_request};
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::{DOHLE, poll_until};
 
@@ -25,7 +27,7 @@ fn wait_for_field(cluster: &Cluster, topic: &str, field: &str, expected: &Value)
     poll_until(&what, || first_partition(cluster, topic), |partition| partition[field] == *expected);
 }
 
-/// Appends 4 MB to a topic whose first partition node 1 leads.
+/// Appends 4 MB to a topic whose first partition is led by the node of `wire`.
 fn fill(wire: &mut WireClient, topic: &'static str) {
     let topic_id = wire.topic_id(topic);
     let value = vec![7; 200_000];
@@ -102,11 +104,38 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
     assert_eq!((partition["replicas"].as_array().unwrap().len(), &partition["leader"]), (2, &json!(2)));
 }
 
+/// Checks that the throttle of a rebalance slows its moves, and ends with them. The cluster must have two empty nodes.
+fn check_throttled_rebalance(cluster: &Cluster) {
+    let topics = ["left", "right"];
+    create(&mut WireClient::connect(cluster.kafka(1)), topics.map(|name| topic_on(name, &[1])).to_vec(), false);
+
+    // An empty partition moves at any rate. If this throttle remained, moving the full one back would take an hour.
+    expect(cluster, "rebalance apply --throttle 1KB/s", 0, "moved 1 partition(s)");
+    for topic in topics {
+        let leader = first_partition(cluster, topic)["leader"].as_u64().unwrap();
+        let mut wire = WireClient::connect(cluster.kafka(leader as usize));
+        let request = produce_request(wire.topic_id(topic), 0, batch(b"first"));
+        let send = || wire.call_latest(&request).responses[0].partition_responses[0].error_code;
+        poll_until("the leader accepts writes", send, |code| *code == ErrorCode::None);
+        fill(&mut wire, topic);
+        expect(cluster, &format!("partition move {topic}-0 --replicas 1"), 0, "moved");
+    }
+
+    // The bound is below 2 s because the leader sends its first megabyte without delay.
+    let started = Instant::now();
+    expect(cluster, "rebalance apply --throttle 2MB/s", 0, "moved 1 partition(s)");
+    assert!(started.elapsed() >= Duration::from_secs(1), "4 MB took {:?}", started.elapsed());
+    for topic in topics {
+        json(cluster, 1, &format!("topic delete {topic} --yes"));
+    }
+}
+
 #[test]
 fn the_clusters_rate_limits_a_rebuild_and_an_unclean_election_names_its_loss() {
     let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1"]);
     cluster.join();
     json(&cluster, 1, "status --wait --brokers 2");
+    check_throttled_rebalance(&cluster);
     let mut wire = WireClient::connect(cluster.kafka(1));
     create(&mut wire, vec![topic_on("orders", &[1, 2]), topic_on("events", &[1, 2])], false);
 
