@@ -236,6 +236,7 @@ pub struct DirEntry {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskSpace {
     pub free: u64,
+    /// The used and the free space together, without what is reserved for root. It grows if root uses that reserve.
     pub total: u64,
 }
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use rustix::fs::{FallocateFlags, FlockOperation, OFlags};
+use rustix::fs::{FallocateFlags, FlockOperation, OFlags, StatVfs};
 use rustix::io::{Errno, ReadWriteFlags};
 use rustix::process::{Resource, getrlimit};
 use tracing::info;
@@ -100,12 +100,7 @@ impl Disk for SystemDisk {
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
-        let stats = rustix::fs::statvfs(path)?;
-        if stats.f_blocks == 0 {
-            // a tmpfs without a size limit reports zero blocks
-            return Ok(DiskSpace { free: u64::MAX, total: u64::MAX });
-        }
-        Ok(DiskSpace { free: stats.f_bavail * stats.f_frsize, total: stats.f_blocks * stats.f_frsize })
+        Ok(to_disk_space(&rustix::fs::statvfs(path)?))
     }
 
     fn boot_id(&self) -> io::Result<BootId> {
@@ -119,6 +114,17 @@ impl Disk for SystemDisk {
     fn max_open_files(&self) -> Option<usize> {
         getrlimit(Resource::Nofile).current?.try_into().ok()
     }
+}
+
+/// Leaves out the free blocks that are reserved for root, as `df` does for its percentage. They would count as used.
+fn to_disk_space(stats: &StatVfs) -> DiskSpace {
+    if stats.f_blocks == 0 {
+        // a tmpfs without a size limit reports zero blocks
+        return DiskSpace { free: u64::MAX, total: u64::MAX };
+    }
+    let used = stats.f_blocks.saturating_sub(stats.f_bfree) * stats.f_frsize;
+    let free = stats.f_bavail * stats.f_frsize;
+    DiskSpace { free, total: used.saturating_add(free) }
 }
 
 /// A locked file. The operating system releases the lock when the file is closed.
@@ -257,6 +263,16 @@ mod tests {
     fn sync_dir_succeeds_if_unsupported() {
         assert_eq!(fs::File::open("/proc").unwrap().sync_all().unwrap_err().kind(), io::ErrorKind::InvalidInput);
         SystemDisk::default().sync_dir(Path::new("/proc")).unwrap();
+    }
+
+    #[test]
+    fn blocks_reserved_for_root_are_neither_free_nor_used() {
+        let mut stats = rustix::fs::statvfs("/").unwrap();
+        stats.f_frsize = 10;
+        stats.f_blocks = 100;
+        stats.f_bfree = 40;
+        stats.f_bavail = 35;
+        assert_eq!(to_disk_space(&stats), DiskSpace { free: 350, total: 950 });
     }
 
     #[test]

@@ -252,11 +252,17 @@ async fn report_log_dirs(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> 
 async fn report_disk_size(broker: &Broker, image: &Image, epoch: BrokerEpoch) -> Result<(), SubmitError> {
     let bytes = broker.storage().log_dirs.disk_bytes();
     let me = own_registration(broker, image, epoch);
-    if me.is_none_or(|me| me.disk_bytes == Some(bytes)) {
+    if me.is_none_or(|me| me.disk_bytes.is_some_and(|reported| is_same_size(reported, bytes))) {
         return Ok(());
     }
     let request = Command::ReportDiskSize { node: broker.node(), epoch, bytes };
     broker.submit(&request, &broker_origin("ReportDiskSize"), COMMAND_TIMEOUT).await.map(drop)
+}
+
+/// Returns whether two disk sizes differ by at most 1 %. The measured size drifts while root writes into its reserve,
+/// and on file systems that share a pool, such as ZFS. Each report of it would be a change of the metadata.
+fn is_same_size(reported: u64, measured: u64) -> bool {
+    reported.abs_diff(measured) <= reported / 100
 }
 
 /// Reports whether all usable log directories are cordoned, so that the controller places new replicas elsewhere.
@@ -512,4 +518,15 @@ pub(crate) async fn sync_cluster_settings(broker: &Broker, image: &Image) -> Res
     }
     let request = Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Cluster, operations));
     broker.submit(&request, &broker_origin("AlterConfigs"), COMMAND_TIMEOUT).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_same_size;
+
+    #[test]
+    fn a_drifting_disk_size_is_not_reported() {
+        assert!(is_same_size(1_000, 990) && is_same_size(1_000, 1_010) && is_same_size(0, 0));
+        assert!(!is_same_size(1_000, 989) && !is_same_size(1_000, 1_011) && !is_same_size(0, 1));
+    }
 }
