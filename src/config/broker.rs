@@ -245,6 +245,10 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .doc("Time after which the sequence numbers of an idle producer are discarded."),
         boolean("transaction.partition.verification.enable", true)
             .doc("Whether transactional writes are verified with the transaction coordinator."),
+        int("dohle.findings.disk.min.free.percent", 10).allow(Constraint::Within(0, 100)).doc(
+            "Share of free space below which a disk is reported as nearly full. Below 2.5 times this share, it is also \
+             reported if it fills within 6 hours. 0 turns the finding off.",
+        ),
         long("dohle.findings.group.stall.ms", 5 * MINUTE).at_least(1).doc(
             "Time after which a group that has members and unread records, but does not advance, is reported as \
              stalled or blocked.",

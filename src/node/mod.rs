@@ -108,8 +108,12 @@ impl RunningNode {
         let started = SetOnce::default();
         let startup = Startup { world, config, health: &health, peer_address: &peer_address, initial_stage };
         let plane = startup.control_services(known.as_ref())?;
-        let data_dir = config.data_dir.clone();
-        admin.attach_starting(StartingNode { world: world.clone(), bootstrap: plane.bootstrap.clone(), data_dir });
+        admin.attach_starting(StartingNode {
+            world: world.clone(),
+            bootstrap: plane.bootstrap.clone(),
+            data_dir: config.data_dir.clone(),
+            min_free_percent: config.settings.number(key!("dohle.findings.disk.min.free.percent")).unsigned_abs(),
+        });
         let control = control_router(&plane, &admin);
         let leading = SetOnce::default();
         let broker = SetOnce::default();

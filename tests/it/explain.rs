@@ -1,5 +1,6 @@
 //! Tests of `dohle explain cluster|node|topic|partition` on real nodes.
 
+use crate::clients::findings::IGNORE_FREE_SPACE;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
 use crate::process::poll_until;
@@ -11,7 +12,7 @@ fn wait_for(cluster: &Cluster, node: usize, args: &str, expected: &str) {
 
 #[test]
 fn a_killed_leader_and_a_lost_quorum_are_explained() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[IGNORE_FREE_SPACE]);
     json(&cluster, 1, "topic create orders --partitions 1");
     json(&cluster, 1, "topic create doomed");
     json(&cluster, 1, "topic delete doomed --yes");

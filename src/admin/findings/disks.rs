@@ -7,15 +7,13 @@ use super::phrases::{format_period, format_size};
 use super::state::ClusterState;
 use crate::base::ids::NodeId;
 use crate::grpc::controller::{DiskReport, NodeReport};
+use crate::metadata::configs::ConfigScope;
 
-/// A disk with less than this share of free space is nearly full, however slowly it fills.
-const LOW_FREE_PERCENT: u64 = 10;
-
-/// A disk with at least this share of free space is never nearly full. Retention frees space in steps, so the growth of
-/// the last minutes predicts little for a disk that has much room.
+/// A disk needs at least this share of free space to be suggested for the replicas of a fuller one.
 const AMPLE_FREE_PERCENT: u64 = 25;
 
-/// Between those shares, a disk is nearly full if it fills within this time.
+/// A disk with less than 2.5 times the minimum share of free space is nearly full if it fills within this time.
+/// Retention frees space in steps, so the growth of the last minutes predicts little for a disk that has more room.
 const FILL_WARNING_SECONDS: u64 = 6 * 60 * 60;
 
 /// The difference in free space, in percentage points, from which the disks of one node count as uneven.
@@ -27,6 +25,7 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
         let found_before = findings.len();
         let report = state.report_of(id).filter(|report| !report.is_starting);
         let disks = report.map_or(&[][..], |report| report.disks.as_slice());
+        let min_free = min_free_percent(state, id);
 
         // The metadata also has the failures of a node that is down, but not their causes. A node that reports is
         // believed instead, because it cannot update the metadata without an active controller.
@@ -36,7 +35,7 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
         for path in &node.full_log_dirs {
             let sentence = format!("Node {id} is out of disk space in {path}, so it rejects writes there.");
             let finding = Finding::new(Id::DiskFull, Resource::Node(id), sentence).with_evidence("directory", path);
-            findings.push(suggest_room(finding, id, path, disks));
+            findings.push(suggest_room(finding, id, path, disks, min_free));
         }
 
         for disk in disks {
@@ -46,7 +45,8 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
             } else if disk.is_stalled {
                 findings.push(describe_stall(id, &disk.path));
             } else if !node.full_log_dirs.contains(&disk.path) {
-                findings.extend(check_space(id, disk).map(|finding| suggest_room(finding, id, &disk.path, disks)));
+                let finding = check_space(id, disk, min_free);
+                findings.extend(finding.map(|finding| suggest_room(finding, id, &disk.path, disks, min_free)));
             }
         }
 
@@ -55,18 +55,30 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
             findings.extend(check_skew(id, disks));
         }
     }
-    findings.extend(state.reports().filter_map(|(id, report)| check_data_dir(id, report)));
+    findings.extend(state.reports().filter_map(|(id, report)| check_data_dir(id, report, min_free_percent(state, id))));
+}
+
+/// Returns the share of free space below which a disk of the node is nearly full, however slowly it fills.
+fn min_free_percent(state: &ClusterState, id: NodeId) -> u64 {
+    let configs = state.image.configs();
+    let read =
+        |scope: &ConfigScope| configs.value(scope, "dohle.findings.disk.min.free.percent")?.trim().parse::<u64>().ok();
+    let dynamic = [ConfigScope::Node(id), ConfigScope::Cluster].iter().find_map(read);
+    let at_startup = state.report_of(id).map_or(0, |report| report.min_free_percent);
+    dynamic.unwrap_or(at_startup)
 }
 
 /// Reports a data directory that is short of space. Its growth is not measured, so there is no forecast.
-fn check_data_dir(id: NodeId, report: &NodeReport) -> Option<Finding> {
+fn check_data_dir(id: NodeId, report: &NodeReport, min_free: u64) -> Option<Finding> {
     let free = report.data_free_bytes;
     let total = report.data_total_bytes;
     let percent = (u128::from(free) * 100).checked_div(total.into())?;
 
-    // A log directory of the same size that is short of space too is taken for the same disk, and has the finding.
-    let is_reported = report.disks.iter().any(|disk| disk.total_bytes == total && check_space(id, disk).is_some());
-    if percent >= u128::from(LOW_FREE_PERCENT) || is_reported {
+    // A log directory of about the same size that is short of space too is taken for the same disk, and has the
+    // finding. The sizes can differ slightly, because they were measured at different times.
+    let is_short = |disk: &DiskReport| check_space(id, disk, min_free).is_some();
+    let is_reported = report.disks.iter().any(|disk| disk.total_bytes.abs_diff(total) <= total / 100 && is_short(disk));
+    if percent >= u128::from(min_free) || is_reported {
         return None;
     }
     let path = &report.data_dir;
@@ -131,11 +143,13 @@ fn free_percent(disk: &DiskReport) -> Option<u64> {
     (u128::from(disk.free_bytes) * 100).checked_div(disk.total_bytes.into()).map(|percent| percent as u64)
 }
 
-fn check_space(id: NodeId, disk: &DiskReport) -> Option<Finding> {
+fn check_space(id: NodeId, disk: &DiskReport, min_free: u64) -> Option<Finding> {
     let percent = free_percent(disk)?;
     let seconds_left = disk.free_bytes.checked_div(disk.growth_bytes_per_second);
-    let fills_soon = percent < AMPLE_FREE_PERCENT && seconds_left.is_some_and(|it| it < FILL_WARNING_SECONDS);
-    if percent >= LOW_FREE_PERCENT && !fills_soon {
+    let forecast_below = u128::from(disk.total_bytes) * u128::from(min_free.min(100)) * 25 / 1_000;
+    let has_forecast = u128::from(disk.free_bytes) < forecast_below;
+    let fills_soon = has_forecast && seconds_left.is_some_and(|it| it < FILL_WARNING_SECONDS);
+    if percent >= min_free && !fills_soon {
         return None;
     }
 
@@ -155,7 +169,7 @@ fn check_space(id: NodeId, disk: &DiskReport) -> Option<Finding> {
 }
 
 /// Suggests how to free space in `path`, which is one of a node's `disks`.
-fn suggest_room(mut finding: Finding, id: NodeId, path: &str, disks: &[DiskReport]) -> Finding {
+fn suggest_room(mut finding: Finding, id: NodeId, path: &str, disks: &[DiskReport], min_free: u64) -> Finding {
     if let Some(disk) = disks.iter().find(|disk| disk.path == path)
         && let Some(replica_bytes) = disk.replica_bytes
     {
@@ -172,7 +186,10 @@ fn suggest_room(mut finding: Finding, id: NodeId, path: &str, disks: &[DiskRepor
         }
     }
 
-    let has_room = |disk: &DiskReport| takes_replicas(disk) && free_percent(disk) >= Some(AMPLE_FREE_PERCENT);
+    let has_room = |disk: &DiskReport| {
+        let is_ample = free_percent(disk) >= Some(AMPLE_FREE_PERCENT);
+        takes_replicas(disk) && is_ample && check_space(id, disk, min_free).is_none()
+    };
     if disks.len() > 1 && disks.iter().any(has_room) {
         return finding.with_command(&["node", "balance-disks", &id.to_string()]);
     }

@@ -37,6 +37,8 @@ pub(crate) struct StartingNode {
     pub world: World,
     pub bootstrap: Bootstrap,
     pub data_dir: PathBuf,
+    /// The startup value of `dohle.findings.disk.min.free.percent`.
+    pub min_free_percent: u64,
 }
 
 /// A node whose report a survey requests.
@@ -89,10 +91,11 @@ impl LocalNode {
             Ok(node) => self.describe_joined(node, committed_index).await,
             Err(_) => NodeReport { is_starting: true, ..NodeReport::default() },
         };
-        if let Some(StartingNode { bootstrap, data_dir, .. }) = self.starting.get() {
+        if let Some(StartingNode { bootstrap, data_dir, min_free_percent, .. }) = self.starting.get() {
             let directory = bootstrap.directory();
             report.directory_id = directory.to_string();
             report.data_dir = data_dir.display().to_string();
+            report.min_free_percent = *min_free_percent;
             report.is_voter = bootstrap.roster().is_some_and(|roster| roster.by_directory(directory).is_some());
         }
         report

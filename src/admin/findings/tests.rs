@@ -13,6 +13,7 @@ use crate::base::ids::{
 use crate::controller;
 use crate::grpc::admin::{OfflineReplica, QuorumStatus, Voter};
 use crate::grpc::controller::{CertificateReport, DiskReport, NodeReport, UncleanElection};
+use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{LogReport, LogReports, Registration, StrayTopic, Strays};
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::FeatureLevel;
@@ -40,6 +41,7 @@ fn add_node(state: &mut ClusterState, id: u8) {
         directory_id: format!("directory-{id}"),
         data_dir: "/var/my data".into(),
         is_voter: true,
+        min_free_percent: 10,
         disks: vec![disk],
         certificates: vec![CertificateReport { listener: "SSL".into(), expiry_ms: 14 * DAY_MS }],
         ..Default::default()
@@ -388,6 +390,36 @@ fn advice_about_the_layout_waits_for_repairs() {
         add_topic(&mut state, "solo", vec![on(&[1])]);
         fault(&mut state);
         assert!(diagnose(&state).iter().all(|finding| finding.id != Id::OneReplica), "fault {number}");
+    }
+}
+
+#[test]
+fn the_minimum_share_of_free_space_is_a_setting() {
+    let is_found = |state: &ClusterState| diagnose(state).iter().any(|finding| finding.id == Id::DiskNearlyFull);
+    let cases: [(u64, u64, u64, bool); 6] = [
+        (2, 2, 0, false),
+        (2, 1, 0, true),
+        (2, 5, GIB, false),
+        (2, 4, GIB, true),
+        (60, 50, 0, true),
+        (0, 0, GIB, false),
+    ];
+    for (minimum, free, growth, expected) in cases {
+        let mut state = with_nodes(3);
+        report(&mut state, 3).min_free_percent = minimum;
+        fill_data_dir(&mut state, free * GIB);
+        disk(&mut state).free_bytes = free * GIB;
+        disk(&mut state).growth_bytes_per_second = growth;
+        assert_eq!(is_found(&state), expected, "{free}% free with a minimum of {minimum}%");
+    }
+
+    // The cluster's value replaces the startup value, and the node's own value replaces both.
+    let mut state = with_nodes(3);
+    disk(&mut state).free_bytes = 5 * GIB;
+    for (scope, value, expected) in [(ConfigScope::Cluster, "0", false), (ConfigScope::Node(NodeId(3)), "6", true)] {
+        let key = "dohle.findings.disk.min.free.percent".into();
+        apply(&mut state, &MetadataRecord::ConfigSet { scope, key, value: value.into() });
+        assert_eq!(is_found(&state), expected, "{value}");
     }
 }
 

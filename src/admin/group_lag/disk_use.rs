@@ -22,10 +22,12 @@ impl DiskUse {
         *self.directories.get(directory)?
     }
 
-    /// Measures the disks that are at least three quarters full. It visits every replica, so call it on a worker.
-    pub(super) fn measure(broker: &Broker, previous: Option<&Self>) -> Self {
+    /// Measures the disks that are at least three quarters full, or that can count as nearly full with this value of
+    /// `dohle.findings.disk.min.free.percent`. It visits every replica, so call it on a worker.
+    pub(super) fn measure(broker: &Broker, min_free_percent: u64, previous: Option<&Self>) -> Self {
+        let percent = min_free_percent.saturating_mul(5).div_ceil(2).clamp(25, 100);
         let disks = broker.disk_conditions().into_iter();
-        let short = disks.filter(|disk| disk.space.is_some_and(|space| space.free <= space.total / 4));
+        let short = disks.filter(|disk| disk.space.is_some_and(|space| space.free <= space.total / 100 * percent));
         let mut usage = Self { directories: short.map(|disk| (disk.path, Some(0))).collect(), ..Self::default() };
         if !usage.directories.is_empty() {
             for replica in broker.partitions() {

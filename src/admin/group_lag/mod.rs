@@ -118,6 +118,8 @@ impl LagMonitor {
 async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sender<Progress>>) {
     let image = broker.image();
     let thresholds = read_thresholds(&broker, &image);
+    let at_startup = broker.settings().number(key!("dohle.findings.disk.min.free.percent"));
+    let min_free_percent = read_setting(&broker, &image, "dohle.findings.disk.min.free.percent", at_startup);
     let (state, transactions) = read_coordinators(&broker, thresholds).await;
 
     let previous = progress.borrow().latest.clone();
@@ -132,19 +134,21 @@ async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sende
         measurement.complete(replies, wall);
         let report = problems::report(&measurement, transactions, thresholds);
         let moves = MoveProgress::measure(&broker, previous.as_ref().map(|it| &it.moves), thresholds.move_ms);
-        let disk_use = DiskUse::measure(&broker, previous.as_ref().map(|it| &it.disk_use));
+        let disk_use = DiskUse::measure(&broker, min_free_percent, previous.as_ref().map(|it| &it.disk_use));
         let latest = Some(Arc::new(GroupLag { measurement, report, moves, disk_use, finished_at: Instant::now() }));
         progress.send_replace(Progress { latest, is_running: false });
     };
     worker.call(finish).await;
 }
 
+fn read_setting(broker: &Broker, image: &Image, name: &str, at_startup: i64) -> u64 {
+    let scopes = [ConfigScope::Node(broker.node()), ConfigScope::Cluster];
+    let dynamic = scopes.iter().find_map(|scope| image.configs().value(scope, name)?.trim().parse::<i64>().ok());
+    dynamic.unwrap_or(at_startup).max(0) as u64
+}
+
 fn read_thresholds(broker: &Broker, image: &Image) -> Thresholds {
-    let read = |name: &str, at_startup: i64| {
-        let scopes = [ConfigScope::Node(broker.node()), ConfigScope::Cluster];
-        let dynamic = scopes.iter().find_map(|scope| image.configs().value(scope, name)?.trim().parse::<i64>().ok());
-        dynamic.unwrap_or(at_startup).max(0) as u64
-    };
+    let read = |name: &str, at_startup: i64| read_setting(broker, image, name, at_startup);
     let settings = broker.settings();
     Thresholds {
         stall_ms: read("dohle.findings.group.stall.ms", settings.number(key!("dohle.findings.group.stall.ms"))),

@@ -152,7 +152,9 @@ async function measureScrolling(label, browser, url) {
 }
 
 async function main() {
-  const [cluster, browser] = await Promise.all([Cluster.start(binary, 3), launchBrowser()]);
+  // The console would never show "Healthy" if this machine's own disk were nearly full.
+  const flags = ['--set', 'dohle.findings.disk.min.free.percent=0'];
+  const [cluster, browser] = await Promise.all([Cluster.start(binary, 3, flags), launchBrowser()]);
   const { url } = cluster.nodes.get(1);
   await measureAssets(cluster, browser);
   await measureFailovers(cluster, browser);

@@ -864,7 +864,8 @@ describe('an open cluster of three nodes', () => {
   const open = (route) => openTab(`${cluster.nodes.get(1).url}#/${route}`);
   const waitUntilHealthy = () => eventually(() => dohle('cluster status --wait --brokers 3'));
 
-  useCluster(3);
+  // A node's card would show a warning instead of its state if this machine's own disk were nearly full.
+  useCluster(3, ['--set', 'dohle.findings.disk.min.free.percent=0']);
 
   /** Applies the plan in the open dialog, and checks that exactly its moves are made. */
   async function applyPlan(button, title) {

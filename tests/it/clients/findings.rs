@@ -18,6 +18,9 @@ use crate::kafka_api::{WireClient, create, topic, topic_on};
 use crate::mounts;
 use crate::process::{http_text, poll_until};
 
+/// The setting for a test that expects no warning, because this machine's own disk may be nearly full.
+pub(crate) const IGNORE_FREE_SPACE: &str = "dohle.findings.disk.min.free.percent=0";
+
 /// Returns the findings that `node` shows, or null if it gives no status.
 fn list(cluster: &Cluster, node: usize) -> Value {
     json_at(cluster.admin(node), "status")["findings"].clone()
@@ -75,7 +78,7 @@ fn wait_for_metric(cluster: &Cluster, node: usize, id: &str, severity: &str) {
 
 #[test]
 fn a_loaded_cluster_has_no_findings_and_advice_ends_with_its_command() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[IGNORE_FREE_SPACE]);
     run(&cluster, 1, "status --wait --brokers 3");
     create_topic(&cluster.client(), TOPIC, (PARTITIONS, 3), &[]);
     let load = Load::librdkafka(&cluster.client());
@@ -222,7 +225,7 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
 
 #[test]
 fn a_failed_disk_and_nearly_full_metadata_are_found() {
-    let mut cluster = Cluster::start(1, &["log.dirs={data}/first,{data}/second"]);
+    let mut cluster = Cluster::start(1, &["log.dirs={data}/first,{data}/second", IGNORE_FREE_SPACE]);
     let disk = cluster.data_directory(1).join("second");
     fs::rename(&disk, disk.with_extension("away")).unwrap();
     assert!(follow(&cluster, 1, "disk_failed", "unmounted").contains("failed"));
@@ -254,7 +257,10 @@ fn a_filling_disk_is_found_with_the_time_until_it_is_full() {
         return;
     }
     let settings = ["log.dirs={data}/disk", "metadata.log.dir={data}/metadata"];
-    let cluster = Cluster::start_with(1, &settings, |_, dir| mounts::mount(&dir.join("disk"), 64));
+    let cluster = Cluster::start_with(1, &settings, |_, dir| {
+        mounts::mount(dir, 256); // the data directory would be reported too if this machine's disk were nearly full
+        mounts::mount(&dir.join("disk"), 64);
+    });
     let free = || json(&cluster, 1, "node disks 1")["disks"][0]["free_bytes"].as_u64().unwrap() as usize;
     let free = poll_until("the space is measured", free, |bytes| *bytes > 0);
 

@@ -19,6 +19,7 @@ use tempfile::TempDir;
 
 use super::admin::{create, topic};
 use super::wire::{WireClient, batch, produce_request};
+use crate::clients::findings::IGNORE_FREE_SPACE;
 use crate::cluster::{Cluster, free_address};
 use crate::process::{Server, TIMEOUT, eventually, http_text, poll_until};
 use crate::programs::is_missing;
@@ -29,7 +30,8 @@ const DASHBOARD_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monito
 /// Starts three nodes with the topic `orders`, of which node N stores only partition N - 1, with N + 1 records. The
 /// group `billing` has committed offset 1 in each partition, so its lag on node N is N. Also returns the coordinator.
 fn start_cluster_with_lag() -> (Cluster, usize) {
-    let cluster = Cluster::start(3, &["offsets.topic.num.partitions=1", "group.initial.rebalance.delay.ms=0"]);
+    let settings = ["offsets.topic.num.partitions=1", "group.initial.rebalance.delay.ms=0", IGNORE_FREE_SPACE];
+    let cluster = Cluster::start(3, &settings);
     let mut wire = WireClient::connect(cluster.kafka(1));
     let assign = |partition_index: i32| CreatableReplicaAssignment {
         partition_index,
