@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use dohle::kafka_wire::messages::consumer_group_heartbeat::ConsumerGroupHeartbeatRequest;
 use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
-use dohle::kafka_wire::messages::heartbeat::HeartbeatRequest;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use dohle::kafka_wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
@@ -123,16 +122,23 @@ fn a_user_that_repeats_slow_requests_waits_while_another_is_served() {
         subscribed_topic_regex: Some(Text::default()),
         ..consumer_join("large")
     };
-    let quick = HeartbeatRequest { group_id: "missing".into(), ..Default::default() };
+
+    // Only requests with the same API and group as the slow ones wait.
+    let quick = ConsumerGroupHeartbeatRequest {
+        group_id: "large".into(),
+        member_id: "missing".into(),
+        member_epoch: 1,
+        ..Default::default()
+    };
     let measure_waits = || {
         for _ in 0..5 {
             assert_eq!(alice.call_latest(&slow).error_code, ErrorCode::None);
         }
         let sent = Instant::now();
-        alice.send(3, &quick);
-        assert_eq!(bob.call(3, &quick).error_code, ErrorCode::UnknownMemberId);
+        alice.send(1, &quick);
+        assert_eq!(bob.call(1, &quick).error_code, ErrorCode::UnknownMemberId);
         let bob_wait = sent.elapsed();
-        assert_eq!(alice.read_response::<HeartbeatRequest>(3).error_code, ErrorCode::UnknownMemberId);
+        assert_eq!(alice.read_response::<ConsumerGroupHeartbeatRequest>(1).error_code, ErrorCode::UnknownMemberId);
         (sent.elapsed(), bob_wait)
     };
     poll_until("only the first user waits", measure_waits, |(alice_wait, bob_wait)| {
