@@ -194,7 +194,7 @@ async fn serve(world: &World, config: &NodeConfig) -> Result<(), HintedError> {
     };
     info!(event = "node.stopping", signal, "received a shutdown signal, stopping the node");
     notify_supervisor("STOPPING=1");
-    node.stop().await;
+    Box::pin(node.stop()).await;
     Ok(())
 }
 

@@ -213,7 +213,7 @@ impl RunningNode {
         }
         drop(self.registry);
         if let Some(data) = self.data {
-            Box::pin(data.stop()).await;
+            data.stop().await;
         }
         drop((self._watchers, self.control)); // stop the controller before stopping Raft
         if let Some(quorum) = quorum {

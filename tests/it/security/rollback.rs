@@ -121,5 +121,5 @@ async fn no_password_works_while_the_metadata_is_outdated_or_rolled_back() {
         security.updates().stage.send_replace(SecurityStage::Audit);
         assert_eq!((log_in(&sasl), scrape(&admin)), ([ErrorCode::SaslAuthenticationFailed; 2], 503));
     });
-    node.stop().await;
+    Box::pin(node.stop()).await;
 }

@@ -283,7 +283,7 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
         () = stop.notified() => {
             // Keep the handle for the checks, because the node still appends and responds while it hands over
             // leadership.
-            node.stop().await;
+            Box::pin(node.stop()).await;
             Ok(())
         }
     }
