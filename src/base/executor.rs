@@ -185,6 +185,12 @@ impl Task {
         // An aborted or panicked task has also finished, and a panic has already been reported.
         let _ = (&mut self.0).await;
     }
+
+    /// Cancels the task at once. The returned future waits until the task has been dropped.
+    pub(crate) fn cancel(self) -> impl Future<Output = ()> {
+        self.0.abort();
+        self.join()
+    }
 }
 
 impl Drop for Task {

@@ -1,10 +1,11 @@
 //! Starts, registers and stops the broker.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
@@ -57,7 +58,7 @@ pub struct BrokerIdentity {
 pub struct RunningBroker {
     pub broker: Broker,
     session: Task,
-    _tasks: [Task; 12],
+    tasks: [Task; 12],
 }
 
 impl RunningBroker {
@@ -151,12 +152,12 @@ impl RunningBroker {
             on_reactor("broker.dead_letters", Box::pin(send_reminders(broker.clone(), reminders))),
             essential("broker.share_expiry", Box::pin(expire_groups(broker.clone(), node))),
         ];
-        Ok(Self { broker, session, _tasks: tasks })
+        Ok(Self { broker, session, tasks })
     }
 
     /// Ends the controller sessions and closes every log, so that the next start needs no recovery.
     pub async fn stop(self) {
-        let Self { broker, session, _tasks } = self;
+        let Self { broker, session, tasks } = self;
         broker.0.stopping.send_replace(true);
         // Wait for the leaderships to move now, because the quorum may be lost once this node has stopped.
         let handed_over = async {
@@ -164,7 +165,12 @@ impl RunningBroker {
             drop(broker.images().wait_for(|image| !leads_any(image, broker.node())).await);
         };
         drop(timeout(SHUTDOWN_NOTICE_TIMEOUT, handed_over).await);
-        drop(_tasks);
+
+        // A task that ran after the logs were closed would take that for a failure, or could reopen one. The task
+        // thread may still be polling a cancelled task, so wait for it too, unless a hung disk blocks it.
+        join_all(tasks.map(Task::cancel)).await;
+        drop(timeout(SHUTDOWN_NOTICE_TIMEOUT, broker.0.task_thread.run(Box::pin(ready(())))).await);
+
         let worker = broker.0.context.world.executor.worker("log-close");
         worker.call(move || broker.storage().log_dirs.close_all()).await;
     }
