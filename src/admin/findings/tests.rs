@@ -475,6 +475,7 @@ fn a_removed_node_does_not_hide_the_advice_about_missing_logs() {
     let topic = state.image.topics().named("pair").unwrap().id;
     let log_reports = Arc::new(LogReports::from([((topic, PartitionIndex(0)), missing)]));
     apply(&mut state, &MetadataRecord::NodeLogReports { node: NodeId(2), log_reports });
+    fence(&mut state);
     apply(&mut state, &MetadataRecord::NodeRemoved { node: NodeId(3) });
 
     let hint = diagnose(&state).remove(0).hint.unwrap();
@@ -482,6 +483,7 @@ fn a_removed_node_does_not_hide_the_advice_about_missing_logs() {
     assert!(hint.contains("volumes are mounted") && hint.contains("dohle partition elect --unclean"), "{hint}");
 
     // Without a running replica, an unclean election would fail.
+    apply(&mut state, &MetadataRecord::NodeFenced { node: NodeId(2), epoch: EPOCH });
     apply(&mut state, &MetadataRecord::NodeRemoved { node: NodeId(2) });
     let hint = diagnose(&state).remove(0).hint.unwrap();
     assert_eq!(hint, "start or restart nodes 2, 3. This finding follows from node_missing");
