@@ -471,9 +471,10 @@ fn dead_letters_are_written_after_their_members_and_their_leader_are_gone() {
     };
     assert_eq!(delete(&cluster), ErrorCode::NonEmptyGroup);
     for command in ["group reset workers --to-latest --topic jobs --execute --yes", "group delete workers --yes"] {
-        let (_, output) = dohle(&cluster, source, command);
+        // While the stopped node's coordinators move, the first attempt can fail, and its outcome is then unknown.
+        let run = || dohle(&cluster, source, command).1;
+        let output = poll_until("the outcome is known", run, |output| !output.contains("may or may not"));
         assert!(output.contains("was not changed, because its dead letters are still waiting"), "{output}");
-        assert!(!output.contains("may or may not"), "{output}");
     }
 
     cluster.kill(source);
