@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
 use tonic::{Code, Request, Response, Status};
 
 use super::diagnosis::{Diagnoser, Subject};
@@ -16,7 +15,6 @@ use super::history::replay::History;
 use super::relay::Relay;
 use super::topics::find_topic;
 use crate::base::clock::WallMillis;
-use crate::base::executor::LocalFuture;
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::base::quote::excerpt;
 use crate::base::time::Millis;
@@ -217,13 +215,8 @@ impl DiagnosticsService {
         let dead_letters = broker.share_groups().check_dead_letter_topic(&group);
         let reactor = broker.reactor().ok_or_else(|| unavailable("its broker is not running"))?;
         let id = Text::from(group.as_str());
-        let (sender, receiver) = oneshot::channel();
-        // The send fails only if the caller has disconnected.
-        let query = move || -> LocalFuture {
-            Box::pin(async move { drop(sender.send(broker.coordinators().report_group(id).await)) })
-        };
-        reactor.run(Box::new(query)).await;
-        let report = receiver.await.map_err(|_| unavailable("its broker is not running"))?;
+        let query = move || async move { broker.coordinators().report_group(id).await };
+        let report = reactor.run_to_completion(query).await.ok_or_else(|| unavailable("its broker is not running"))?;
         let report = report.map_err(|code| unavailable(code.message()))?.ok_or_else(|| group_not_found(&group))?;
         let explanation = to_explanation(group, node, report);
         let Some(status) = dead_letters else { return Ok(explanation) };

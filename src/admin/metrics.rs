@@ -42,7 +42,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use super::findings::{self, ClusterState, Surveyor};
-use super::group_lag::{GroupLag, run_on};
+use super::group_lag::GroupLag;
 use super::handle::{JoinedNode, NodeHandle, NodeServices};
 use crate::base::World;
 use crate::base::clock::WallMillis;
@@ -141,7 +141,8 @@ async fn run_scrape(sources: MetricSources) -> Response {
 /// Returns the total time for which the average reactor has been busy.
 async fn measure_reactors(broker: &Broker) -> Option<Duration> {
     let measure = || async { Handle::current().metrics().worker_total_busy_duration(0) };
-    let times = join_all(broker.reactors().into_iter().map(|reactor| run_on(reactor, measure))).await;
+    let reactors = broker.reactors();
+    let times = join_all(reactors.iter().map(|reactor| reactor.run_to_completion(measure))).await;
     let count = u32::try_from(times.len()).ok()?;
     times.into_iter().sum::<Option<Duration>>()?.checked_div(count)
 }
@@ -548,7 +549,7 @@ async fn read_all<C: HostedCoordinator, T: Send + 'static, K: Send + 'static>(
         let results = join_all(lists).await;
         results.into_iter().flatten().flatten().collect::<Vec<T>>()
     };
-    run_on(reactor, query).await.unwrap_or_default()
+    reactor.run_to_completion(query).await.unwrap_or_default()
 }
 
 fn count_by_key<K: Ord>(keys: impl IntoIterator<Item = K>) -> BTreeMap<K, usize> {

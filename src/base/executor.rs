@@ -207,6 +207,21 @@ pub trait Reactor: Send + Sync + 'static {
     fn run(&self, make: LocalTaskFactory) -> BoxFuture<'_, ()>;
 }
 
+impl dyn Reactor {
+    /// Runs the future that `make` returns on the reactor, and returns its result, or `None` if it panics. The future
+    /// need not be `Send`. It keeps running if the caller is cancelled.
+    pub(crate) async fn run_to_completion<T: Send + 'static, F: Future<Output = T> + 'static>(
+        &self,
+        make: impl FnOnce() -> F + Send + 'static,
+    ) -> Option<T> {
+        let (sender, result) = oneshot::channel();
+        // Sending fails if the caller has been cancelled.
+        let start = move || -> LocalFuture { Box::pin(async move { drop(sender.send(make().await)) }) };
+        self.run(Box::new(start)).await;
+        result.await.ok()
+    }
+}
+
 /// Runs blocking jobs in order.
 pub trait Worker: Send + Sync + 'static {
     /// Queues a job, waiting while the queue is full. A caller that waits delays no other if it is polled late,

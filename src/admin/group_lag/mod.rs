@@ -25,13 +25,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 pub(super) use measurement::{Measurement, Position, Subscription};
 
 use crate::base::World;
-use crate::base::executor::{LocalFuture, Reactor, Task, Worker};
+use crate::base::executor::{Task, Worker};
 use crate::base::ids::NodeId;
 use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
@@ -172,7 +172,7 @@ async fn read_coordinators(broker: &Broker, thresholds: Thresholds) -> (Coordina
         });
         (CoordinatorState { positions, groups, shares }, transactions.await)
     };
-    run_on(reactor, read).await.unwrap_or_default()
+    reactor.run_to_completion(read).await.unwrap_or_default()
 }
 
 /// Concatenates the lists of all active coordinators of type `C`.
@@ -214,18 +214,5 @@ async fn query_leaders(broker: &Broker, queries: BTreeMap<NodeId, Vec<BacklogQue
         let calls = queries.into_iter().map(|(leader, partitions)| broker.peers().fetch_backlogs(leader, partitions));
         join_all(calls).await.into_iter().flatten().collect::<Vec<_>>()
     };
-    run_on(reactor, query).await.unwrap_or_default()
-}
-
-/// Runs a task on a reactor and returns its result, or `None` if the reactor stops first.
-pub(super) async fn run_on<T, F>(reactor: Arc<dyn Reactor>, task: impl FnOnce() -> F + Send + 'static) -> Option<T>
-where
-    T: Send + 'static,
-    F: Future<Output = T> + 'static,
-{
-    let (sender, receiver) = oneshot::channel();
-    // Sending fails if the caller has been cancelled.
-    let start = move || -> LocalFuture { Box::pin(async move { drop(sender.send(task().await)) }) };
-    reactor.run(Box::new(start)).await;
-    receiver.await.ok()
+    reactor.run_to_completion(query).await.unwrap_or_default()
 }

@@ -8,12 +8,11 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep};
 
 use super::metrics::RequestTimes;
-use crate::base::executor::{LocalFuture, Reactor};
+use crate::base::executor::Reactor;
 use crate::base::ids::MetadataIndex;
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
@@ -92,15 +91,11 @@ pub(super) async fn record(broker: Broker, times: RequestTimes, history: Traffic
     };
     loop {
         sleep(SAMPLE_INTERVAL).await;
-        let (sender, receiver) = oneshot::channel();
-        let start = move || -> LocalFuture {
-            Box::pin(async move {
-                sampler.take_sample().await;
-                drop(sender.send(sampler)); // the port may have closed
-            })
+        let take_sample = move || async move {
+            sampler.take_sample().await;
+            sampler
         };
-        reactor.run(Box::new(start)).await;
-        let Ok(returned) = receiver.await else { return };
+        let Some(returned) = reactor.run_to_completion(take_sample).await else { return };
         sampler = returned;
     }
 }
