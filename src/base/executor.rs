@@ -220,6 +220,27 @@ impl dyn Reactor {
         self.run(Box::new(start)).await;
         result.await.ok()
     }
+
+    /// Starts the future that `make` returns on the reactor, and returns the receiver of its result. The future need
+    /// not be `Send`. Dropping the receiver cancels it. The receiver fails if the future panics or the reactor stops.
+    pub(crate) async fn start_cancellable<T: Send + 'static, F: Future<Output = T> + 'static>(
+        &self,
+        make: impl FnOnce() -> F + Send + 'static,
+    ) -> oneshot::Receiver<T> {
+        let (mut sender, result) = oneshot::channel();
+        let start = move || -> LocalFuture {
+            Box::pin(async move {
+                let value = tokio::select! {
+                    biased;
+                    () = sender.closed() => return,
+                    value = Box::pin(make()) => value,
+                };
+                let _ = sender.send(value); // the caller may have been cancelled
+            })
+        };
+        self.run(Box::new(start)).await;
+        result
+    }
 }
 
 /// Runs blocking jobs in order.

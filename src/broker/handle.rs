@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::sync::{Mutex, oneshot, watch};
+use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 use tracing::{info, warn};
 
@@ -23,7 +23,7 @@ use super::storage::directory_queue::DirectoryQueue;
 use super::storage::log_dirs::{DiskCondition, DiskStatus, LogDirReport};
 use super::task_thread::TaskThread;
 use crate::base::World;
-use crate::base::executor::{BoxFuture, LocalFuture, Reactor, Worker};
+use crate::base::executor::{BoxFuture, Reactor, Worker};
 use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::{BrokerEpoch, ClusterId, ClusterIdentity, MetadataIndex, NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::Usage;
@@ -140,19 +140,11 @@ impl Broker {
     /// that can wait for a lock or a disk, because other tasks share its thread. Dropping the future cancels `task`.
     pub(super) async fn run_on_reactor(&self, task: BoxFuture<'static, ()>) {
         let Some(reactor) = self.reactor() else { return task.await };
-        let (mut running, stopped) = oneshot::channel::<()>();
-        let begin = move || -> LocalFuture {
-            Box::pin(async move {
-                tokio::select! {
-                    biased;
-                    () = running.closed() => {}
-                    () = task => {}
-                }
-            })
-        };
-        reactor.run(Box::new(begin)).await;
+        let finished = reactor.start_cancellable(move || task).await;
+
+        // A reactor stops only when its last handle is dropped, and `task` may never end.
         drop(reactor);
-        let _ = stopped.await; // the sender is dropped when the task ends
+        let _ = finished.await; // this fails if the reactor has stopped, or the task has panicked
     }
 
     /// Returns the latest metadata that this broker has applied.

@@ -9,9 +9,7 @@
 use std::future::pending;
 use std::sync::Arc;
 
-use tokio::sync::oneshot;
-
-use crate::base::executor::{BoxFuture, Executor, LocalFuture, Reactor};
+use crate::base::executor::{BoxFuture, Executor, Reactor};
 
 pub(super) struct TaskThread(Arc<dyn Reactor>);
 
@@ -22,18 +20,7 @@ impl TaskThread {
 
     /// Runs `task` on this thread, and returns its result. Dropping the returned future cancels `task`.
     pub(super) async fn run<T: Send + 'static>(&self, task: BoxFuture<'static, T>) -> T {
-        let (mut sender, result) = oneshot::channel();
-        let begin = move || -> LocalFuture {
-            Box::pin(async move {
-                let value = tokio::select! {
-                    biased;
-                    () = sender.closed() => return,
-                    value = task => value,
-                };
-                let _ = sender.send(value); // the caller may have been cancelled
-            })
-        };
-        self.0.run(Box::new(begin)).await;
+        let result = self.0.start_cancellable(move || task).await;
         match result.await {
             Ok(value) => value,
             // The task has panicked. The reactor reports that, which stops the node.

@@ -3,7 +3,6 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use tokio::sync::oneshot;
 use tonic::Status;
 
 use crate::base::World;
@@ -28,13 +27,17 @@ impl LazyReactor {
         Self { is_background: true, ..Self::new(world, name) }
     }
 
-    /// Starts the future that `make` returns as a detached task. The future need not be `Send`.
-    pub async fn spawn<F: Future<Output = ()> + 'static>(&self, make: impl FnOnce() -> F + Send + 'static) {
-        let reactor = self.reactor.get_or_init(|| match self.is_background {
+    /// Returns the reactor, which the first call starts.
+    fn reactor(&self) -> &Arc<dyn Reactor> {
+        self.reactor.get_or_init(|| match self.is_background {
             true => self.executor.background_reactor(self.name),
             false => self.executor.reactor(self.name),
-        });
-        reactor.run(Box::new(|| Box::pin(make()))).await;
+        })
+    }
+
+    /// Starts the future that `make` returns as a detached task. The future need not be `Send`.
+    pub async fn spawn<F: Future<Output = ()> + 'static>(&self, make: impl FnOnce() -> F + Send + 'static) {
+        self.reactor().run(Box::new(|| Box::pin(make()))).await;
     }
 
     /// Runs the future that `make` returns, and returns its result. Dropping the returned future cancels the task.
@@ -42,16 +45,7 @@ impl LazyReactor {
         &self,
         make: impl FnOnce() -> F + Send + 'static,
     ) -> Result<T, Status> {
-        let (mut sender, receiver) = oneshot::channel();
-        let task = move || async move {
-            let result = tokio::select! {
-                biased;
-                () = sender.closed() => return,
-                result = Box::pin(make()) => result,
-            };
-            drop(sender.send(result)); // the caller may have been cancelled
-        };
-        self.spawn(task).await;
+        let receiver = self.reactor().start_cancellable(make).await;
         receiver.await.map_err(|_| Status::unavailable("this node is stopping"))?
     }
 
