@@ -7,6 +7,7 @@
 //! Monotonic time needs no trait: the code uses `tokio::time` directly, and the simulator pauses it.
 
 pub(crate) mod cooldown;
+pub(crate) mod counts;
 pub mod data_format;
 pub mod error;
 pub mod ids;

@@ -7,6 +7,7 @@ use super::load::{ConfigFile, ResolvedConfig, unknown_key_message, variable_name
 use super::node_config::NodeConfig;
 use super::problem::{Level, Origin, Problem, has_errors};
 use super::{ignore_reason, table, unsupported_reason};
+use crate::base::counts::count_of;
 use crate::base::error::HintedError;
 
 /// The output format of a report.
@@ -164,8 +165,8 @@ pub fn check(file: ConfigFile<'_>, format: Format) -> Report {
         Format::Text => {
             let lines: String = problems.iter().map(|problem| format!("{problem}\n")).collect();
             let verdict = if errors == 0 { "valid" } else { "invalid" };
-            let counts =
-                [pluralize(errors, "error"), pluralize(warnings, "warning"), pluralize(notes, "note")].join(", ");
+            let counts = [(errors, "error"), (warnings, "warning"), (notes, "note")];
+            let counts = counts.map(|(number, noun)| count_of(number as u64, noun)).join(", ");
             format!("{lines}{}: {verdict} ({counts})\n", file.name)
         }
     };
@@ -293,10 +294,6 @@ fn wrap(text: &str) -> String {
 
 fn dash_if_empty(text: String) -> String {
     if text.is_empty() { "-".to_owned() } else { text }
-}
-
-fn pluralize(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 fn to_json<T: Serialize>(value: &T) -> String {

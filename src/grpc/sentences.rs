@@ -9,6 +9,7 @@ use super::admin::{
     Acl, AclChanged, Change, ConfigChanged, IsrChanged, LeaderChanged, NodeChanged, NodeState, PropertyChanged,
     ReplicasChanged, TopicChanged, UserChanged,
 };
+use crate::base::counts::count_of;
 
 pub(crate) fn describe(kind: &Kind) -> String {
     match kind {
@@ -33,11 +34,6 @@ pub(crate) fn describe(kind: &Kind) -> String {
             format!("the security stage changed from {} to {}", change.before, change.after)
         }
     }
-}
-
-/// Formats a count with a noun whose plural ends in s.
-pub(crate) fn count_of(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Names nodes, as in "nodes 1, 2 and 3".

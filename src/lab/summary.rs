@@ -12,6 +12,7 @@ use tokio::time::timeout;
 use super::check::{LiveChecker, ReadHistory};
 use super::load::read_from_start;
 use super::report::Timeline;
+use crate::base::counts::{count_of, format_count};
 use crate::client::KafkaCluster;
 
 /// How long a quitting lab waits for its records to be read back. The wait is short, because the cluster may be unable
@@ -62,7 +63,7 @@ impl Summary {
 
 impl fmt::Display for Summary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} nodes, {} failure{}, ", self.nodes, self.failures, if self.failures == 1 { "" } else { "s" })?;
+        write!(f, "{} nodes, {}, ", self.nodes, count_of(self.failures as u64, "failure"))?;
         if self.failures > 0 {
             let bound = if self.is_paused { "at least " } else { "" };
             write!(f, "longest pause {bound}{}, ", format_pause(self.longest_pause))?;
@@ -92,14 +93,6 @@ pub(super) async fn read_back_briefly(cluster: &KafkaCluster, live: &LiveChecker
     let read = read_from_start(cluster, &live.writes, &ends, &mut reads);
     let _ = timeout(LAB_READ_BACK_TIMEOUT, read).await; // the records that remain unread are reported as unverified
     reads
-}
-
-/// Formats a number with a comma between groups of three digits.
-pub(super) fn format_count(count: u64) -> String {
-    match count {
-        ..1000 => count.to_string(),
-        _ => format!("{},{:03}", format_count(count / 1000), count % 1000),
-    }
 }
 
 pub(super) fn format_pause(pause: Duration) -> String {

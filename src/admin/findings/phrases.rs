@@ -1,5 +1,6 @@
 //! Formats the numbers and lists in the sentences of findings and explanations.
 
+use crate::base::counts::{format_count, plural_ending};
 use crate::base::ids::NodeId;
 
 /// Formats ids with their noun, as in "nodes 2, 3".
@@ -10,11 +11,7 @@ pub(crate) fn list_nodes(nodes: &[NodeId]) -> String {
 
 /// Formats a number with a noun, as in "1,200 records".
 pub(crate) fn count(number: u64, noun: &str) -> String {
-    let mut digits = number.to_string();
-    for position in (1..digits.len()).rev().skip(2).step_by(3) {
-        digits.insert(position, ',');
-    }
-    format!("{digits} {noun}{}", if number == 1 { "" } else { "s" })
+    format!("{} {noun}{}", format_count(number), plural_ending(number))
 }
 
 /// Formats a number of partitions as the subject of a sentence, as in "3 partitions are".

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use crate::admin::changes::is_cancelled;
+use crate::base::counts::count_of;
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::grpc::admin::MetadataLogEntry;
 use crate::grpc::admin::event::Kind;
-use crate::grpc::sentences::count_of;
 use crate::metadata::Image;
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;

@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::base::counts::count_of;
 use crate::grpc::admin::event::Kind;
-use crate::grpc::sentences::{count_of, describe, name_nodes, replica_conditions};
+use crate::grpc::sentences::{describe, name_nodes, replica_conditions};
 
 /// The changes that a summary spells out, and the length of each, so that it stays one line.
 const MAX_SUMMARY_ITEMS: usize = 3;

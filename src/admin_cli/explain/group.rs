@@ -1,6 +1,7 @@
 //! Formats the output of `dohle explain group`. Every sentence restates a field that the coordinator reported.
 
 use crate::admin_cli::findings::format_finding;
+use crate::base::counts::count_of;
 use crate::cli_core::calendar::format_utc;
 use crate::cli_core::console::printable;
 use crate::grpc::admin::{ExplainedMember, ExplainedMemberStatus, GroupEvent, GroupEventCause, GroupExplanation};
@@ -19,7 +20,7 @@ pub(super) fn format_explanation(group: &GroupExplanation) -> String {
     let counter = if protocol == "classic" { "generation" } else { "epoch" };
     lines.push(format!(
         "\nState {state}, {protocol} protocol, {counter} {generation}, {}, coordinated by node {coordinator_id}.\n",
-        count_members(*member_count)
+        count_of(u64::from(*member_count), "member")
     ));
     if group.events.is_empty() {
         lines.push(format!("Node {coordinator_id} has no recent events of this group."));
@@ -67,7 +68,7 @@ fn format_waits(group: &GroupExplanation) -> Vec<String> {
     }
     let unlisted = group.awaited_count.saturating_sub(group.awaited.len() as u32);
     if unlisted > 0 {
-        lines.push(format!("It is also waiting for another {}.", count_members(unlisted)));
+        lines.push(format!("It is also waiting for another {}.", count_of(u64::from(unlisted), "member")));
     }
     // The end of the join phase does not remove static members and unused member ids, so their lines omit it.
     let join_phase = group.join_phase_ends_in_ms;
@@ -126,10 +127,6 @@ fn format_member(member: &ExplainedMember) -> String {
     details.extend((!member_id.starts_with(client_id.as_str())).then(|| format!("client {client_id}")));
     let details = if details.is_empty() { String::new() } else { format!(" ({})", details.join(", ")) };
     printable(&format!("member {member_id}{details}"))
-}
-
-fn count_members(count: u32) -> String {
-    format!("{count} member{}", if count == 1 { "" } else { "s" })
 }
 
 fn format_duration(ms: u64) -> String {

@@ -7,9 +7,10 @@ use ratatui::style::Style;
 use ratatui::text::{Line, Span};
 
 use super::style::{BOLD, BORDER, Canvas, MUTED, highlight_nodes, node_style, take_columns, take_rows, tone_style};
+use crate::base::counts::format_count;
 use crate::lab::group::GROUP;
 use crate::lab::state::{LabState, SAMPLE_INTERVAL, TimelineEntry, Tone};
-use crate::lab::summary::{format_count, format_pause};
+use crate::lab::summary::format_pause;
 
 /// The labels of the logarithmic latency axis, which starts at 1 ms.
 const DECADES: [&str; 4] = ["10 ms", "100 ms", "1 s", "10 s"];
