@@ -22,7 +22,7 @@ use crate::config::key;
 use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
-use crate::grpc::join_hints;
+use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::deleted::RestorableTopic;
@@ -149,7 +149,7 @@ impl DeletedTopicsService {
         })?;
         // Stale metadata could lack the newest deletion.
         if !self.node.broker()?.sync_metadata().await {
-            return Err(Status::unavailable("this node cannot reach the active controller"));
+            return Err(node_unavailable("this node cannot reach the active controller"));
         }
         let image = self.node.image()?;
         let mut found = image.restorable().oldest_first();

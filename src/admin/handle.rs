@@ -25,7 +25,7 @@ use crate::config::key;
 use crate::controller::{Command, Reply};
 use crate::grpc::admin as proto;
 use crate::grpc::controller::QuorumState;
-use crate::grpc::join_hints;
+use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 use crate::metadata::record::RecordOrigin;
 use crate::peer_transport::{LivenessResult, Prober};
@@ -109,7 +109,7 @@ impl NodeHandle {
 
     /// Fails with UNAVAILABLE until the node has joined its cluster. So do all the methods below.
     pub fn state(&self) -> Result<&JoinedNode, Status> {
-        let starting = || Status::unavailable(join_hints("this node is still starting", ["run `dohle health`"]));
+        let starting = || node_unavailable(join_hints("this node is still starting", ["run `dohle health`"]));
         self.0.get().ok_or_else(starting)
     }
 

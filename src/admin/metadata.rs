@@ -8,12 +8,12 @@ use tonic::{Request, Response, Status};
 
 use super::handle::NodeHandle;
 use super::history::queries::HistoryQueries;
-use crate::grpc::ResponseStream;
 use crate::grpc::admin::metadata_server::Metadata;
 use crate::grpc::admin::{
     BackupChunk, BackupRequest, MetadataAtRequest, MetadataDiffRequest, MetadataLogReply, MetadataLogRequest,
     MetadataState,
 };
+use crate::grpc::{ResponseStream, node_unavailable};
 use crate::metadata::Image;
 use crate::quorum::limits::RAFT_SNAPSHOT_CHUNK_BYTES;
 use crate::quorum::{Backup, StoredMetadata};
@@ -48,7 +48,7 @@ impl Metadata for MetadataService {
         let state = self.node.state()?;
         let image = self.node.image()?;
         if !has_loaded_metadata(&image, state.services.broker.as_ref()) {
-            return Err(Status::unavailable("this node has not loaded the metadata yet"));
+            return Err(node_unavailable("this node has not loaded the metadata yet"));
         }
         let as_of = Some(state.world.clock.now());
         let metadata = StoredMetadata { image: Image::clone(&image), voters: state.services.voters(), as_of };

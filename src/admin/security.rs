@@ -29,8 +29,8 @@ use crate::grpc::admin::{
 use crate::grpc::controller::DescribeRequest;
 use crate::grpc::controller::security_client::SecurityClient;
 use crate::grpc::controller::security_server::Security;
-use crate::grpc::join_hints;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
+use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::security::SecurityStage;
 use crate::peer_transport::{Lane, Peer, PeerError};
@@ -219,7 +219,7 @@ impl SecurityService {
         // The credentials are sent only now, when all connections between nodes are encrypted.
         if stage == SecurityStage::Audit {
             let secret = self.node.security()?.cluster_secret();
-            let secret = secret.ok_or_else(|| Status::unavailable("this node has no cluster secret"))?;
+            let secret = secret.ok_or_else(|| node_unavailable("this node has no cluster secret"))?;
             let entropy = Arc::clone(&world.entropy);
             admin_credentials = worker.call(move || secret.admin_credentials(&*entropy)).await;
         }

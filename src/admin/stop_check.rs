@@ -16,7 +16,7 @@ use super::convert;
 use super::handle::{JoinedNode, NodeHandle, probe_nodes};
 use crate::base::ids::NodeId;
 use crate::grpc::admin::QuorumStatus;
-use crate::grpc::join_hints;
+use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 
 /// How long the check waits for this node to apply the metadata that the active controller has.
@@ -33,7 +33,7 @@ pub(super) async fn collect_evidence(node: &NodeHandle) -> Result<(Arc<Image>, Q
     let caught_up = async { images.wait_for(|image| image.applied().0 >= committed).await.is_ok() };
     if !timeout(CATCH_UP_TIMEOUT, caught_up).await.unwrap_or(false) {
         let message = "this node's metadata is behind that of the active controller";
-        return Err(Status::unavailable(join_hints(message, ["try again, or use --admin to connect to another node"])));
+        return Err(node_unavailable(join_hints(message, ["try again, or use --admin to connect to another node"])));
     }
 
     let image = node.image()?;

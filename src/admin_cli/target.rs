@@ -23,7 +23,7 @@ use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::grpc::admin::cluster_client::ClusterClient;
 use crate::grpc::limits::ADMIN_REQUEST_TIMEOUT;
-use crate::grpc::{STALE_HEADER, Streaming, split_hints};
+use crate::grpc::{STALE_HEADER, Streaming, is_node_unavailable, split_hints};
 
 const ADMIN_ENV_VAR: &str = "DOHLE_ADMIN";
 const DEFAULT_ADDRESS: &str = "localhost:9094";
@@ -211,9 +211,7 @@ impl AdminClient {
                  --command-config FILE",
             ),
             // A healthy node also reports that a partition, a coordinator or another node is unavailable.
-            (Code::Unavailable, _)
-                if ["this node", "this broker"].iter().any(|it| reported.message.starts_with(it)) =>
-            {
+            (Code::Unavailable, _) if is_node_unavailable(status) => {
                 reported.with_context(format!("{address} is temporarily unavailable"))
             }
             _ => reported,

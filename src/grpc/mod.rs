@@ -15,6 +15,7 @@ mod hints;
 pub(crate) mod limits;
 pub(crate) mod sentences;
 mod server;
+mod unavailable;
 pub mod words;
 
 use crate::base::ids::ClusterMismatch;
@@ -24,6 +25,7 @@ pub use codec::Streaming;
 pub(crate) use hints::{join_hints, split_hints};
 pub(crate) use server::ReceivedMessage;
 pub use server::ResponseStream;
+pub(crate) use unavailable::{is_node_unavailable, node_unavailable};
 
 /// Mirrors the protobuf package hierarchy, because the generated code refers to other packages by relative path.
 mod dohle {

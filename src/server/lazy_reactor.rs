@@ -8,6 +8,7 @@ use tonic::Status;
 use crate::base::World;
 use crate::base::executor::{Executor, Reactor};
 use crate::base::network::Connection;
+use crate::grpc::node_unavailable;
 
 /// A reactor that starts with its first task, so that a node has no threads for features that nobody uses.
 pub(crate) struct LazyReactor {
@@ -46,7 +47,7 @@ impl LazyReactor {
         make: impl FnOnce() -> F + Send + 'static,
     ) -> Result<T, Status> {
         let receiver = self.reactor().start_cancellable(make).await;
-        receiver.await.map_err(|_| Status::unavailable("this node is stopping"))?
+        receiver.await.map_err(|_| node_unavailable("this node is stopping"))?
     }
 
     /// Runs a handshake, and moves the connection that it returns to the calling thread. The handshake returns `None`

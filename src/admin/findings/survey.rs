@@ -30,7 +30,7 @@ use crate::base::ids::{ClusterIdentity, MetadataIndex, NodeId};
 use crate::base::sync::Mutex;
 use crate::controller::{self, Reassignment};
 use crate::grpc::controller::{NodeReport, NodeReportRequest};
-use crate::grpc::join_hints;
+use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 use crate::quorum::Member;
 use crate::server::http_auth::AdminGate;
@@ -158,7 +158,7 @@ impl Surveyor {
         let Some(finding) = findings.into_iter().flatten().next() else { return Err(error) };
         let message = format!("this node is still starting. {} [{}]", finding.sentence, finding.id.name());
         let command = finding.command.map(|command| format!("run `{command}`"));
-        Err(Status::unavailable(join_hints(message, finding.hint.into_iter().chain(command))))
+        Err(node_unavailable(join_hints(message, finding.hint.into_iter().chain(command))))
     }
 
     /// Returns the responses of the `targets`. One that has changed since its query is left out until the next survey.

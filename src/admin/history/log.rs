@@ -19,6 +19,7 @@ use crate::base::clock::{WallClock, WallMillis};
 use crate::base::ids::MetadataIndex;
 use crate::grpc::admin::{HistoryGap, HistoryRange, MetadataLogReply, MetadataLogRequest};
 use crate::grpc::limits::MAX_LOG_FOLLOW_DELAY;
+use crate::grpc::node_unavailable;
 use crate::metadata::Image;
 use crate::server::http_auth::Limiter;
 
@@ -222,7 +223,7 @@ impl LogQuery {
 }
 
 fn stopping() -> Status {
-    Status::unavailable("this node is stopping")
+    node_unavailable("this node is stopping")
 }
 
 async fn wait_until(deadline: Option<Instant>) {

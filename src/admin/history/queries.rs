@@ -20,7 +20,7 @@ use crate::base::clock::WallMillis;
 use crate::grpc::admin::{
     self as proto, MetadataAtRequest, MetadataDiffRequest, MetadataLogReply, MetadataLogRequest, MetadataState,
 };
-use crate::grpc::join_hints;
+use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::topics::Topic;
@@ -87,7 +87,7 @@ impl HistoryQueries {
         let base = self.node.image()?;
         if !has_loaded_metadata(&base, state.services.broker.as_ref()) {
             let message = "this node has not loaded the metadata yet";
-            return Err(Status::unavailable(join_hints(message, ["use another node with --admin"])));
+            return Err(node_unavailable(join_hints(message, ["use another node with --admin"])));
         }
         let view = self.view(caller, request.topic.clone())?;
         let view = View { node: request.node_id, include_routine: request.include_routine, ..view };

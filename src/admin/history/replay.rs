@@ -20,7 +20,7 @@ use crate::base::ids::{MetadataIndex, NodeId};
 use crate::base::ledger::Charge;
 use crate::grpc::controller as proto;
 use crate::grpc::controller::history_store_client::HistoryStoreClient;
-use crate::grpc::join_hints;
+use crate::grpc::{join_hints, node_unavailable};
 use crate::peer_transport::{Lane, Peer};
 use crate::quorum::SegmentDecoder;
 pub(crate) use crate::quorum::{Change, Step};
@@ -226,7 +226,7 @@ impl Reader {
         let is_current = timeout(HISTORY_READ_TIMEOUT, current).await.is_ok_and(|image| image.is_ok());
         is_current.then_some(()).ok_or_else(|| {
             let message = "this node's metadata is older than the history";
-            Status::unavailable(join_hints(message, ["use another node with --admin"]))
+            node_unavailable(join_hints(message, ["use another node with --admin"]))
         })
     }
 

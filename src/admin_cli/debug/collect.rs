@@ -1,11 +1,10 @@
 //! Reads the files of a debug bundle from the admin API. Every read has a time limit and a size limit.
 
 use std::collections::VecDeque;
-use std::error::Error;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::archive::{BundleFile, NodeFiles};
 use crate::admin_cli::target::{AdminClient, to_json};
@@ -13,7 +12,6 @@ use crate::cli_core::error::CliError;
 use crate::grpc::admin::debug_files_client::DebugFilesClient;
 use crate::grpc::admin::metadata_client::MetadataClient;
 use crate::grpc::admin::{MetadataLogRequest, ReadDebugFileRequest};
-use crate::grpc::split_hints;
 
 /// The file that shows whether a node responds. It is small, and building it waits for nothing.
 pub(super) const HEALTH_FILE: &str = "health.json";
@@ -47,14 +45,7 @@ pub(super) async fn read_node(admin: &AdminClient, node_id: Option<i32>) -> Node
 pub(super) async fn read_file(admin: &AdminClient, node_id: Option<i32>, name: &str) -> Result<BundleFile, CliError> {
     let receive = Box::pin(receive_file(admin, node_id, name));
     let result = timeout(FILE_TIMEOUT, receive).await.map_err(|_| timeout_error(FILE_TIMEOUT))?;
-    result.map_err(|status| {
-        // A relayed error can start with "this node", which `status_error` would take for the contacted node.
-        let is_relayed_failure = status.code() == Code::Unavailable && status.source().is_none();
-        if is_relayed_failure && node_id.is_some() {
-            return CliError::cannot_connect(split_hints(status.message()));
-        }
-        admin.status_error(&status)
-    })
+    result.map_err(|status| admin.status_error(&status))
 }
 
 async fn receive_file(admin: &AdminClient, node_id: Option<i32>, name: &str) -> Result<BundleFile, Status> {

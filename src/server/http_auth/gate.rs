@@ -34,7 +34,7 @@ use crate::base::sync::Mutex;
 use crate::broker::Broker;
 use crate::config::listener::Protocol;
 use crate::config::{NodeConfig, Value, key};
-use crate::grpc::join_hints;
+use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::metadata::security::{LOCAL_OPERATOR, SecurityStage};
@@ -203,7 +203,7 @@ impl AdminGate {
             let is_loaded = is_recent && has_loaded_metadata(&image, broker.as_ref());
             (is_loaded && !self.security.is_rolled_back(&image)).then_some(image)
         });
-        image.ok_or_else(|| Status::unavailable("this node has not loaded its users yet, and accepts only admin.token"))
+        image.ok_or_else(|| node_unavailable("this node has not loaded its users yet, and accepts only admin.token"))
     }
 
     /// Waits until this node has all users and ACLs that the active controller has. A node without a broker makes no
@@ -211,7 +211,7 @@ impl AdminGate {
     pub(super) async fn sync_metadata(&self) -> Result<(), Status> {
         match self.metadata.get() {
             Some((_, Some(broker))) if !broker.sync_metadata().await => {
-                Err(Status::unavailable("this node cannot reach the active controller to confirm your credentials"))
+                Err(node_unavailable("this node cannot reach the active controller to confirm your credentials"))
             }
             _ => Ok(()),
         }
