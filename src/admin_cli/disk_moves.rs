@@ -168,7 +168,8 @@ fn check_arrivals(node_id: i32, disks: &[Disk], batch: &[DiskMove]) -> Result<Ve
         if is_in(&it.to) {
             arrived.push(it.clone());
         } else if is_in(&it.from) {
-            let message = format!("the move of {}-{} on node {node_id} failed or was canceled", it.topic, it.partition);
+            let message =
+                format!("the move of {}-{} on node {node_id} failed or was cancelled", it.topic, it.partition);
             let hint = format!("run `dohle node disks {node_id}`, and look for `log_move` events in the node's log");
             return Err(CliError::failed(message).with_hint(hint));
         }

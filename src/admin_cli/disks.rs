@@ -140,8 +140,8 @@ pub(super) async fn move_replica(
     let size = format_bytes(planned.size_bytes as f64);
     let report = |text: String| Ok(render(&planned, output, |_| text));
     if from == to {
-        let canceled = if validate_only { "" } else { "; any move of it is canceled" };
-        return report(format!("{name} is already in {to}{canceled}\n"));
+        let cancelled = if validate_only { "" } else { "; any move of it is cancelled" };
+        return report(format!("{name} is already in {to}{cancelled}\n"));
     }
     if validate_only || no_wait {
         let verb = if validate_only { "would move" } else { "started to move" };
@@ -157,7 +157,7 @@ pub(super) async fn move_replica(
             }
             Some(_) => return report(format!("moved {name} ({size}) from {from} to {to}\n")),
             None => {
-                let message = format!("the move of {name} failed or was canceled");
+                let message = format!("the move of {name} failed or was cancelled");
                 let hint = format!("look for `log_move` events in the log of node {node_id}");
                 return Err(CliError::failed(message).with_hint(hint));
             }

@@ -57,7 +57,7 @@ impl Storage {
             self.log_dirs.check_not_cordoned(disk)?;
             self.log_dirs.check_target(target, partition.size())?;
         }
-        // A cancellation is queued too. If the canceled move finishes at this moment, the replica moves back.
+        // A cancellation is queued too. If the cancelled move finishes at this moment, the replica moves back.
         let copied_offset = partition.log_ends().log_start;
         let request = LogMove { partition, target: target.into(), copied_bytes: 0, copied_offset };
         self.moves.send_modify(|moves| drop(moves.insert((topic, index), request)));
@@ -133,7 +133,7 @@ impl Mover {
             info!(event = "log_move.started", topic, partition = %index, %to, "moving a replica to another directory");
             match self.run().await {
                 Ok(true) => info!(event = "log_move.completed", topic, partition = %index, %to, "moved a replica"),
-                Ok(false) => info!(event = "log_move.canceled", topic, partition = %index, "canceled a move"),
+                Ok(false) => info!(event = "log_move.cancelled", topic, partition = %index, "cancelled a move"),
                 Err(error) => {
                     warn!(event = "log_move.failed", topic, partition = %index, %error, "failed to move a replica");
                 }
@@ -147,7 +147,7 @@ impl Mover {
         self.key()
     }
 
-    /// Returns whether the replica was moved, or false if the move was canceled.
+    /// Returns whether the replica was moved, or false if the move was cancelled.
     async fn run(&self) -> Result<bool, MoveError> {
         let LogMove { partition, target, .. } = self.request.clone();
         let log_dirs = Arc::clone(&self.broker.storage().log_dirs);

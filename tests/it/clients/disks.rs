@@ -124,7 +124,7 @@ fn replicas_move_between_disks_under_load() {
     assert_eq!((partitions_in(&first).len(), partitions_in(&second).len()), (0, PARTITIONS as usize));
     load.acks.wait_for_every_partition_past(load.sent());
 
-    // A throttled move does not finish. It is canceled once by a request, and once by killing the node.
+    // A throttled move does not finish. It is cancelled once by a request, and once by killing the node.
     json(&cluster, 1, "config set --node 1 replica.alter.log.dirs.io.max.bytes.per.second=10");
     let copy = first.join(format!("future/{TOPIC}-0"));
     for is_killed in [false, true] {
