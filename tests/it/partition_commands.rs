@@ -130,6 +130,16 @@ fn check_throttled_rebalance(cluster: &Cluster) {
     }
 }
 
+/// Checks that node 2 returns to the ISR of `events`, but stays outside that of `orders`.
+fn check_rebuild_is_throttled(cluster: &Cluster) {
+    wait_for_field(cluster, "events", "isr", &json!([1, 2]));
+    wait_for_field(cluster, "orders", "isr", &json!([1]));
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(1) {
+        assert_eq!(first_partition(cluster, "orders")["isr"], json!([1]));
+    }
+}
+
 #[test]
 fn the_clusters_rate_limits_a_rebuild_and_an_unclean_election_names_its_loss() {
     let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1"]);
@@ -148,11 +158,15 @@ fn the_clusters_rate_limits_a_rebuild_and_an_unclean_election_names_its_loss() {
     cluster.stop(2);
     std::fs::remove_dir_all(cluster.partition_dir(2, "orders-0")).unwrap();
     cluster.restart(2);
-    wait_for_field(&cluster, "events", "isr", &json!([1, 2]));
-    let started = Instant::now();
-    while started.elapsed() < Duration::from_secs(1) {
-        assert_eq!(first_partition(&cluster, "orders")["isr"], json!([1]));
-    }
+    check_rebuild_is_throttled(&cluster);
+
+    // Neither node remembers that the copy began with an empty log.
+    cluster.stop(2);
+    cluster.stop(1);
+    cluster.restart(1);
+    cluster.restart(2);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    check_rebuild_is_throttled(&cluster);
     expect(&cluster, "topic alter orders -c min.insync.replicas=2", 0, "");
     wait_for_field(&cluster, "orders", "isr", &json!([1, 2]));
 

@@ -551,3 +551,18 @@ fn every_id_is_documented_and_advice_blocks_nothing() {
         assert!(!id.blocks_wait() || id.severity() != Severity::Advice, "{id:?} is only advice");
     }
 }
+
+#[test]
+fn a_replica_that_is_behind_names_the_throttle_of_another_partitions_move() {
+    let findings = diagnose_after(|state| {
+        add_sick(state, |it| it.isr = ReplicaSet(0b011));
+        let mut moving = on(&[1, 2, 3]);
+        moving.state.isr = ReplicaSet(0b011);
+        moving.state.adding = ReplicaSet(0b100);
+        moving.state.throttle = std::num::NonZeroU64::new(700);
+        add_topic(state, "moving", vec![moving]);
+    });
+    let behind = findings.iter().find(|finding| finding.id == Id::UnderReplicated).unwrap();
+    let expected = ("throttle of rebuilds", "700 bytes per second".to_owned());
+    assert!(behind.evidence.contains(&expected), "{:?}", behind.evidence);
+}

@@ -1,6 +1,8 @@
 //! Tests balancing, draining and removing the disks of a node.
 
 use std::path::Path;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::alter_replica_log_dirs::{
@@ -11,7 +13,7 @@ use super::transactions::{payload_counts, produce_numbers};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{WireClient, create, topic};
-use crate::process::poll_until;
+use crate::process::{DOHLE, poll_until};
 
 const RECORDS: usize = 500;
 
@@ -120,6 +122,44 @@ fn added_disk_fills_and_drained_disk_can_be_removed() {
     cluster.configure(1, &[SECOND_DISK]);
     cluster.restart(1);
     assert_eq!(payload_counts(&cluster.client(), "orders", "read_committed").len(), RECORDS);
+}
+
+#[test]
+fn a_throttle_limits_the_moves_between_disks() {
+    let mut cluster = Cluster::new(1, &[]);
+    cluster.configure(1, &[FIRST_DISK]);
+    cluster.restart(1);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    create(&mut wire, vec![topic("orders", 4, 1)], false);
+    wait_for_counts(&cluster, &[4]);
+    let orders = wire.topic_id("orders");
+    let value = vec![7; 400_000];
+    (0..4).for_each(|partition| wire.produce(orders, partition, &value));
+    restart_with(&mut cluster, &[BOTH_DISKS]);
+    wait_for_counts(&cluster, &[4, 0]);
+
+    // At this rate, each move would take an hour. The broker keeps to it after the command is gone.
+    let mut slow = Command::new(DOHLE);
+    slow.args("rebalance apply --throttle 100B/s --admin".split(' ')).arg(cluster.admin(1));
+    let mut slow = slow.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let count_incoming = || dohle(&cluster, 1, "node disks 1 --replicas").1.matches("incoming").count();
+    poll_until("both moves are queued", count_incoming, |count| *count == 2);
+    slow.kill().unwrap();
+    slow.wait().unwrap();
+    let started = Instant::now();
+    while started.elapsed() < Duration::from_secs(1) {
+        assert_eq!(count_incoming(), 2);
+    }
+
+    // A new rate also applies to the moves that are queued.
+    expect(&cluster, "rebalance apply --throttle 100MB/s", 0, "");
+    wait_for_counts(&cluster, &[2, 2]);
+
+    // Each of these replicas is copied in a single step, so the broker has to pause between the moves.
+    let second = cluster.data_directory(1).join("second");
+    let started = Instant::now();
+    expect(&cluster, &format!("node drain-disk 1 {} --throttle 410KB/s", second.display()), 0, "moved 2 replica(s)");
+    assert!(started.elapsed() >= Duration::from_millis(900), "800 KB took {:?}", started.elapsed());
 }
 
 #[test]
