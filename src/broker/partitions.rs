@@ -453,6 +453,9 @@ impl Partitions {
         let opened = self.log_dirs.open_log(&request);
         if let Ok(OpenOutcome::Opened(partition)) = &opened {
             partition.set_topic_owner(&image.owners().of(&ConfigScope::Topic(key.0)));
+            if self.log_dirs.is_rebuilding(partition) {
+                partition.mark_rebuilding();
+            }
         }
         if let Ok(OpenOutcome::Opened(partition)) = &opened
             && settings.cleanup.compact.is_some()

@@ -61,6 +61,9 @@ pub struct OpenRequest {
     pub log_end: Offset,
     /// The epoch of the follower's last record.
     pub last_epoch: Option<LeaderEpoch>,
+    /// Whether the follower's log replaces a lost one, and has not been in the ISR yet. Its offsets cannot show this,
+    /// because a half-finished rebuild looks like a follower that has only fallen behind.
+    pub is_rebuilding: bool,
 }
 
 /// The sender of an [`OpenRequest`], as identified by the connection handshake.

@@ -80,6 +80,8 @@ pub(crate) struct Follower {
     rejections: u32,
     /// Whether this follower must discard its log and copy it from the leader before it joins the ISR.
     needs_fresh_copy: bool,
+    /// Whether this log replaces a lost one, and has not been in the ISR yet.
+    is_rebuilding: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,7 +105,16 @@ impl Follower {
         let leadership = None;
         let matched_epoch = None;
         let phase = Phase::Detached;
-        Self { log, high_watermark, leadership, matched_epoch, phase, rejections: 0, needs_fresh_copy: false }
+        Self {
+            log,
+            high_watermark,
+            leadership,
+            matched_epoch,
+            phase,
+            rejections: 0,
+            needs_fresh_copy: false,
+            is_rebuilding: false,
+        }
     }
 
     /// Creates a follower from a replica that was the leader in `leader_epoch`.
@@ -117,12 +128,18 @@ impl Follower {
         self.needs_fresh_copy = true;
     }
 
+    /// Makes this follower report to every leader that it is being rebuilt, until it has joined the ISR.
+    pub fn mark_rebuilding(&mut self) {
+        self.is_rebuilding = true;
+    }
+
     /// Follows the leader named in metadata. If the leader epoch is newer, schedules a new replication stream.
     pub fn follow(&mut self, leadership: Leadership, effects: &mut FollowerEffects) {
         let previous = self.leadership.replace(leadership);
 
         // A replica that has joined the ISR can be elected, so it must no longer discard its log.
         self.needs_fresh_copy &= leadership.is_being_added;
+        self.is_rebuilding &= !leadership.is_in_isr;
 
         // A new leader may lack the end of this log, so the logs must be compared again. Nothing is truncated before
         // the leader has responded, because records above the local high watermark may be committed.
@@ -167,6 +184,7 @@ impl Follower {
             log_start: self.log.log_start,
             log_end: self.log.end,
             last_epoch: epochs.last_epoch(),
+            is_rebuilding: self.is_rebuilding,
         })
     }
 

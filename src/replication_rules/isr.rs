@@ -89,8 +89,8 @@ pub(super) struct RemoteReplica {
     lag: LagClock,
     /// The offset up to which a newly assigned replica must flush to join the ISR. `None` while it is lagging.
     flush_target: Option<Offset>,
-    /// The leader's log end when the follower last connected with an empty log. The follower is being rebuilt until it
-    /// has reached this offset.
+    /// The leader's log end when the follower last connected with an empty log, or first reported a rebuild. The
+    /// follower can be throttled until it has reached this offset.
     rebuild_end: Option<Offset>,
 }
 
@@ -159,6 +159,12 @@ impl RemoteReplica {
         }
         self.lag.advance(offsets.end, log_end, now);
         self.flush_target = None;
+    }
+
+    /// Records that the follower has reported a rebuild, which may have begun under another leader. An earlier end is
+    /// kept, so that a rebuild finishes however often its follower reconnects.
+    pub(super) fn resume_rebuild(&mut self, log_end: Offset) {
+        self.rebuild_end.get_or_insert(log_end);
     }
 
     /// Forgets the follower's replication stream. Its acknowledgements stay valid until its broker registers again.

@@ -225,6 +225,9 @@ impl Leader {
         // The first acknowledgement will report the flushed offset.
         let offsets = LogOffsets { log_start: request.log_start, end: request.log_end, flushed_end: request.log_start };
         follower.open(request.stream, offsets, self.log.end, now);
+        if request.is_rebuilding {
+            follower.resume_rebuild(self.log.end);
+        }
         self.reevaluate(now, effects);
         OpenResponse::Ok { high_watermark: self.high_watermark, log_start: self.log.log_start }
     }

@@ -58,6 +58,7 @@ pub(super) fn encode_open(
         log_start: open.log_start.0,
         log_end: open.log_end.0,
         last_epoch: open.last_epoch.map(|epoch| epoch.0),
+        is_rebuilding: open.is_rebuilding,
     })
 }
 
@@ -75,6 +76,7 @@ pub(super) fn decode_open(
         log_start: Offset(open.log_start),
         log_end: Offset(open.log_end),
         last_epoch: open.last_epoch.map(LeaderEpoch),
+        is_rebuilding: open.is_rebuilding,
     };
     Ok((TopicId(decode_uuid(&open.topic_id)?), PartitionIndex(open.partition), request))
 }

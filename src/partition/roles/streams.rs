@@ -206,6 +206,11 @@ impl Partition {
         self.lock().follower().core.require_fresh_copy();
     }
 
+    /// Marks a newly opened log as the replacement of a lost one, so that its leaders can throttle the copy.
+    pub(crate) fn mark_rebuilding(&self) {
+        self.lock().follower().core.mark_rebuilding();
+    }
+
     /// Returns the `Open` request to send to the leader for `stream`, or `None` if no stream should be opened now.
     /// The stream's acknowledgements go to `acks`.
     pub fn open(self: &Arc<Self>, stream: StreamId, acks: Arc<dyn AckSink>) -> Option<OpenRequest> {

@@ -186,7 +186,7 @@ impl Harness {
                 self.leader_query(args)
             }
             "follow" | "detach" | "connect" | "opened" | "data" | "flushed" | "watermarks" | "moved_start"
-            | "closed" | "truncated" | "restarted" => self.follower_event(args),
+            | "closed" | "truncated" | "restarted" | "rebuild" => self.follower_event(args),
             "producers" | "produce" | "replicate" | "marker" | "offsets" | "truncate" | "expire" | "restart"
             | "snapshot" | "committed" | "stable" => self.producer_event(args),
             _ => self.waiter_event(args),
@@ -366,19 +366,21 @@ impl Harness {
                     leader_epoch,
                     unclean_epoch,
                     is_being_added,
-                    is_in_isr: false,
+                    is_in_isr: args.has("in_isr"),
                     is_fully_replicated,
                 };
                 follower.follow(leadership, &mut effects);
             }
             "detach" => follower.detach(),
+            "rebuild" => follower.mark_rebuilding(),
             "connect" => {
                 let text = follower.open(stream(), &self.epochs).map_or_else(
                     || "nothing to open".to_owned(),
                     |open| {
                         let last = open.last_epoch.map_or(-1, |epoch| epoch.0);
                         let (epoch, start, end) = (open.leader_epoch, open.log_start, open.log_end);
-                        format!("open {} epoch={epoch} start={start} end={end} last={last}", open.stream.0)
+                        let rebuilding = if open.is_rebuilding { " rebuilding" } else { "" };
+                        format!("open {} epoch={epoch} start={start} end={end} last={last}{rebuilding}", open.stream.0)
                     },
                 );
                 self.output.push(text);
@@ -547,7 +549,7 @@ fn ack(args: &Args<'_>) -> Ack {
     Ack { stream: StreamId(args.position(1) as u64), offsets: LogOffsets { log_start, end: Offset(end), flushed_end } }
 }
 
-/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0]`
+/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0] [rebuilding]`
 fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRequest) {
     let id = args.position(1);
     let follower = FollowerId { id: NodeId(id as i32), broker_epoch: BrokerEpoch(args.value_or("broker", 100 + id)) };
@@ -557,6 +559,7 @@ fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRe
         log_start: Offset(args.value_or("start", 0)),
         log_end: Offset(args.value_or("end", 0)),
         last_epoch: args.value("last").map(|epoch| LeaderEpoch(epoch as i32)),
+        is_rebuilding: args.has("rebuilding"),
     };
     (follower, open)
 }

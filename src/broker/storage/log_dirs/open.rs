@@ -111,6 +111,11 @@ impl LogDirs {
         self.catalog().used_by(partition).is_some_and(|(_, entry)| self.can_replace(entry))
     }
 
+    /// Returns whether an open replica's log replaces a lost one, and has not been in the ISR yet.
+    pub(crate) fn is_rebuilding(&self, partition: &Partition) -> bool {
+        self.catalog().used_by(partition).is_some_and(|(_, entry)| entry.state == LogState::Missing)
+    }
+
     fn open_existing(&self, id: CopyId, entry: &Entry, request: &OpenRequest<'_>) -> Result<Arc<Partition>, OpenError> {
         let partition =
             self.check_room_for_tail(entry).and_then(|()| self.recover(entry, request)).map_err(|error| {
