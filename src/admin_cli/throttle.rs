@@ -1,4 +1,4 @@
-//! The `--throttle` flag of the commands that move partitions.
+//! The `--throttle` flag of the commands that move replicas.
 
 use std::num::NonZeroU64;
 
@@ -9,7 +9,7 @@ use crate::config::Quantity;
 
 #[derive(Args, Clone, Copy, Default)]
 pub(crate) struct Throttle {
-    /// Limit what each broker sends and receives for these moves, such as 50MB/s; the limit ends with them
+    /// Limit how fast each broker copies replicas, such as 50MB/s; the limit ends with these moves
     #[arg(long, value_name = "RATE", value_parser = parse_rate)]
     throttle: Option<NonZeroU64>,
 }

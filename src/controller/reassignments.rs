@@ -32,7 +32,7 @@ pub struct AlterReassignments {
     pub partitions: Vec<Reassignment>,
     /// Whether to reject reassignments that would change the replication factor.
     pub keeps_replication_factor: bool,
-    /// The limit on the traffic of these reassignments, in bytes per second for each broker. Without one, a
+    /// The limit on each broker's bulk copies while these reassignments run, in bytes per second. Without one, a
     /// reassignment that replaces another keeps that one's limit.
     pub throttle: Option<NonZeroU64>,
 }

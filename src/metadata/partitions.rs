@@ -63,8 +63,8 @@ pub struct PartitionState {
     pub adding: ReplicaSet,
     /// The replicas that will be removed when the reassignment completes.
     pub removing: ReplicaSet,
-    /// The limit on the reassignment's traffic, in bytes per second for each broker. It is stored here and not in the
-    /// configuration, so that it ends with the reassignment and cannot replace an operator's setting.
+    /// The limit on each broker's bulk copies while the reassignment runs, in bytes per second. It is stored here and
+    /// not in the configuration, so that it ends with the reassignment and cannot replace an operator's setting.
     pub throttle: Option<NonZeroU64>,
 }
 

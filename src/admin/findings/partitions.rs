@@ -16,7 +16,7 @@ use crate::controller::WaitReason;
 use crate::grpc::controller::UncleanElection;
 use crate::metadata::Image;
 use crate::metadata::configs::{FOLLOWER_THROTTLED_RATE, LEADER_THROTTLED_RATE};
-use crate::metadata::partitions::Partition;
+use crate::metadata::partitions::{Partition, ReplicaSet};
 
 /// Describes a node that has an impaired replica. The metadata does not record which of the two causes applies.
 pub(crate) const IMPAIRMENT: &str = "has a stalled disk or a damaged log";
@@ -59,8 +59,10 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     let resource = focus.map_or(Resource::Cluster, |topic| Resource::Topic(topic.name.to_string()));
 
     let mut groups: BTreeMap<Cause, Affected<'_>> = BTreeMap::new();
+    let mut running_rate = None;
     for topic in state.topics() {
         for (index, partition) in topic.partitions() {
+            running_rate = partition.state.throttle.map(u64::from).into_iter().chain(running_rate).min();
             let located = (topic, index, partition);
             for cause in find_causes(state, located) {
                 let affected =
@@ -73,7 +75,9 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
 
     let mut groups: Vec<_> = groups.into_iter().collect();
     groups.sort_by_key(|(_, affected)| (Reverse(affected.under_min_isr), Reverse(affected.partitions)));
-    findings.extend(groups.iter().map(|(cause, affected)| describe(state, resource.clone(), cause, affected)));
+    for (cause, affected) in &groups {
+        findings.push(describe(state, resource.clone(), cause, affected, running_rate));
+    }
     check_unclean_elections(state, findings);
 }
 
@@ -117,9 +121,16 @@ fn cannot_catch_up(image: &Image, partition: &Partition, id: NodeId) -> bool {
     !is_usable || partition.is_in(id, partition.state.offline.with(partition.state.impaired))
 }
 
-fn describe(state: &ClusterState, resource: Resource, cause: &Cause, affected: &Affected<'_>) -> Finding {
+/// Builds the finding for one cause. `running_rate` is the lowest throttle of any reassignment.
+fn describe(
+    state: &ClusterState,
+    resource: Resource,
+    cause: &Cause,
+    affected: &Affected<'_>,
+    running_rate: Option<u64>,
+) -> Finding {
     let image = &*state.image;
-    let (topic, index, _) = affected.example;
+    let (topic, index, partition) = affected.example;
     let example = format!("{}-{index}", topic.name);
     let subject = partitions_are(affected.partitions);
     let sees_cluster = resource == Resource::Cluster;
@@ -138,10 +149,14 @@ fn describe(state: &ClusterState, resource: Resource, cause: &Cause, affected: &
         new(id, format!("{subject} under-replicated, because node {node} {reason}.{rejection}"), &[node])
     };
 
-    let add_throttle = |finding: Finding| match find_lowest_throttle(image, affected.example.2) {
-        Some(rate) if sees_cluster => finding.with_evidence("lowest throttle", format!("{rate} bytes per second")),
-        _ => finding,
+    let add_rate = |finding: Finding, name: &'static str, receivers: ReplicaSet| {
+        let lowest = find_lowest_setting(image, partition, receivers).into_iter().chain(running_rate).min();
+        match lowest {
+            Some(rate) if sees_cluster => finding.with_evidence(name, format!("{rate} bytes per second")),
+            _ => finding,
+        }
     };
+    let add_throttle = |finding: Finding| add_rate(finding, "lowest throttle", partition.state.adding);
 
     match cause {
         Cause::NoLeader { wait, nodes, has_last_resort } => {
@@ -158,7 +173,13 @@ fn describe(state: &ClusterState, resource: Resource, cause: &Cause, affected: &
         }
         Cause::NodeDown(node) => describe_lag(*node, "is unavailable"),
         Cause::ReplicaOffline(node) => describe_lag(*node, "has a failed disk or a corrupt log"),
-        Cause::Behind(node) => describe_lag(*node, "has not caught up"),
+        // No throttle applies to a partition that is below its min ISR.
+        Cause::Behind(node) if affected.under_min_isr == affected.partitions => {
+            describe_lag(*node, "has not caught up")
+        }
+        Cause::Behind(node) => {
+            add_rate(describe_lag(*node, "has not caught up"), "throttle of rebuilds", partition.only(*node))
+        }
         Cause::ReplicaImpaired(node) => {
             let sentence = format!("{subject} impaired, because node {node} {IMPAIRMENT}.{rejection}");
             new(Id::ReplicaImpaired, sentence, &[*node]).with_evidence("impaired replicas", affected.partitions)
@@ -201,13 +222,13 @@ fn name_nodes_without_log(state: &ClusterState, mut finding: Finding, example: L
     finding
 }
 
-/// Returns the lowest rate that limits the move of a partition: its own, its leader's or that of a receiver.
-fn find_lowest_throttle(image: &Image, partition: &Partition) -> Option<u64> {
+/// Returns the lowest configured rate that limits a copy from the partition's leader to one of `receivers`.
+fn find_lowest_setting(image: &Image, partition: &Partition, receivers: ReplicaSet) -> Option<u64> {
     let configs = image.configs();
-    let own = partition.state.throttle.map(u64::from);
     let sending = partition.state.leader.and_then(|leader| configs.throttle_rate(leader, LEADER_THROTTLED_RATE));
-    let receivers = partition.members(partition.state.adding);
-    receivers.filter_map(|node| configs.throttle_rate(node, FOLLOWER_THROTTLED_RATE)).chain(sending).chain(own).min()
+    let receiving =
+        partition.members(receivers).filter_map(|node| configs.throttle_rate(node, FOLLOWER_THROTTLED_RATE));
+    receiving.chain(sending).min()
 }
 
 /// Reports the recent unclean elections of each topic. Every node sees them, but forgets them when it restarts.

@@ -264,9 +264,9 @@ impl FrameSender {
             return None;
         }
         let throttle = &self.leader.context.copy_throttle;
-        let (key, follower) = ((partition.topic, partition.index), self.connection.follower.id);
-        let is_throttled = throttle.applies_to(key, follower) && partition.may_throttle(stream);
-        if is_throttled && let Some(at) = throttle.throttled_until(key, follower) {
+        let follower = self.connection.follower.id;
+        let is_throttled = throttle.applies_to(follower) && partition.may_throttle(stream);
+        if is_throttled && let Some(at) = throttle.throttled_until(follower) {
             // Recheck the throttle soon, because its rate may be raised or commits may start to wait for this replica.
             let soon = Instant::now() + MAX_THROTTLE_DELAY;
             self.throttled_until.get_or_insert(at.min(soon));
@@ -318,8 +318,7 @@ impl FrameSender {
         slice: LogSlice,
     ) -> OutgoingFrame {
         if header.is_throttled {
-            let key = (partition.topic, partition.index);
-            self.leader.context.copy_throttle.record_sent(key, self.connection.follower.id, slice.size);
+            self.leader.context.copy_throttle.record_sent(self.connection.follower.id, slice.size);
         }
         self.marks.remove(&handle);
 
