@@ -80,7 +80,8 @@ pub(super) async fn move_replica(session: RelaySession, request: MoveReplicaRequ
     let partitions = vec![request.partition];
     let topics = vec![AlterReplicaLogDirTopic { name, partitions, ..Default::default() }];
     let dirs = vec![AlterReplicaLogDir { path: planned.to.as_str().into(), topics, ..Default::default() }];
-    let alter = AlterReplicaLogDirsRequest { dirs, ..Default::default() };
+    let throttle_rate = i64::try_from(request.throttle).unwrap_or(i64::MAX);
+    let alter = AlterReplicaLogDirsRequest { dirs, throttle_rate, ..Default::default() };
     session.begin_change("the move may or may not have started".to_owned());
     let log = |outcome| {
         info!(event = "admin.replica_move_requested", node = request.node_id, topic = request.topic,

@@ -16,6 +16,7 @@ use super::disk_planner::{plan_balance, plan_drain, takes_replicas};
 use super::dry_run::DryRun;
 use super::rebalance::Progress;
 use super::target::{AdminClient, render};
+use super::throttle::Throttle;
 use crate::base::error::format_hint;
 use crate::base::quote::format_command;
 use crate::cli_core::console::{Console, Output, printable};
@@ -34,11 +35,25 @@ pub(crate) struct BalanceDisksArgs {
     /// Id of the broker
     node: i32,
     #[command(flatten)]
+    throttle: Throttle,
+    #[command(flatten)]
     dry_run: DryRun,
 }
 
 #[derive(Args)]
 pub(crate) struct DrainDiskArgs {
+    /// Id of the broker
+    node: i32,
+    /// Log directory, as `dohle node disks` shows it
+    dir: String,
+    #[command(flatten)]
+    throttle: Throttle,
+    #[command(flatten)]
+    dry_run: DryRun,
+}
+
+#[derive(Args)]
+pub(crate) struct UndrainDiskArgs {
     /// Id of the broker
     node: i32,
     /// Log directory, as `dohle node disks` shows it
@@ -65,7 +80,7 @@ struct UndrainedDisk {
 }
 
 pub(super) async fn balance(
-    BalanceDisksArgs { node: node_id, dry_run }: BalanceDisksArgs,
+    BalanceDisksArgs { node: node_id, throttle, dry_run }: BalanceDisksArgs,
     admin: &AdminClient,
     output: Output,
     console: &mut Console,
@@ -76,7 +91,7 @@ pub(super) async fn balance(
         planned
     } else {
         let mut progress = Progress::new(console, output);
-        run_plans(admin, node_id, &plan_balance, &mut |line: &str| progress.report(line)).await?
+        run_plans(admin, node_id, &plan_balance, throttle, &mut |line: &str| progress.report(line)).await?
     };
     let text = if moves.moves.is_empty() {
         format!("the disks of node {node_id} are already balanced\n")
@@ -89,7 +104,7 @@ pub(super) async fn balance(
 }
 
 pub(super) async fn drain(
-    DrainDiskArgs { node: node_id, dir, dry_run }: DrainDiskArgs,
+    DrainDiskArgs { node: node_id, dir, throttle, dry_run }: DrainDiskArgs,
     admin: &AdminClient,
     output: Output,
     console: &mut Console,
@@ -111,7 +126,7 @@ pub(super) async fn drain(
 
     let mut progress = Progress::new(console, output);
     let plan = |disks: &[Disk]| plan_drain(disks, &path).moves;
-    let moves = run_plans(admin, node_id, &plan, &mut |line: &str| progress.report(line)).await?;
+    let moves = run_plans(admin, node_id, &plan, throttle, &mut |line: &str| progress.report(line)).await?;
     let contents = wait_for_release(admin, node_id, &path, &mut progress).await?;
     check_removable(&moves, &path, &contents)?;
 
@@ -124,7 +139,7 @@ pub(super) async fn drain(
 }
 
 pub(super) async fn undrain(
-    DrainDiskArgs { node: node_id, dir, dry_run }: DrainDiskArgs,
+    UndrainDiskArgs { node: node_id, dir, dry_run }: UndrainDiskArgs,
     admin: &AdminClient,
     output: Output,
 ) -> Result<String, CliError> {
@@ -148,7 +163,8 @@ fn format_preview(planned: &NodeMoves) -> String {
 /// Checks that the caller may move replicas. One move is enough, because all of them need the same permission.
 async fn validate_first_move(admin: &AdminClient, planned: &NodeMoves) -> Result<(), CliError> {
     let Some(first) = planned.moves.first() else { return Ok(()) };
-    request_move(admin, planned.node_id, first, true).await.map(drop)
+    let replica = (first.topic.as_str(), first.partition);
+    request_move(admin, planned.node_id, replica, &first.to, Throttle::default(), true).await.map(drop)
 }
 
 fn find_disk<'a>(node_id: i32, disks: &'a [Disk], dir: &str) -> Result<&'a Disk, CliError> {

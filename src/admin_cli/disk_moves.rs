@@ -4,6 +4,7 @@
 //! commands are therefore safe to interrupt: the broker finishes the queued moves, and a rerun does the rest.
 
 use std::collections::BTreeSet;
+use std::slice;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,13 +13,14 @@ use tokio::time::sleep;
 
 use super::disk_planner::{DiskMove, plan_balance};
 use super::target::{AdminClient, join_ids};
+use super::throttle::Throttle;
 use super::usage::format_bytes;
 use crate::base::error::format_hint;
 use crate::cli_core::console::{Exit, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::{
-    DescribeNodeRequest, Disk, ListNodesRequest, MoveReplicaRequest, NodeDisks, NodeState, ReplicaMove,
+    DescribeNodeRequest, Disk, DiskReplica, ListNodesRequest, MoveReplicaRequest, NodeDisks, NodeState, ReplicaMove,
 };
 
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -69,17 +71,46 @@ pub(super) async fn fetch(admin: &AdminClient, node_id: i32) -> Result<NodeDisks
 pub(super) async fn request_move(
     admin: &AdminClient,
     node_id: i32,
-    it: &DiskMove,
+    (topic, partition): (&str, i32),
+    to: &str,
+    throttle: Throttle,
     validate_only: bool,
 ) -> Result<ReplicaMove, CliError> {
-    let request = MoveReplicaRequest {
-        node_id,
-        topic: it.topic.clone(),
-        partition: it.partition,
-        to: it.to.clone(),
-        validate_only,
-    };
+    let throttle = throttle.bytes_per_second().unwrap_or(0);
+    let request =
+        MoveReplicaRequest { node_id, topic: topic.to_owned(), partition, to: to.to_owned(), validate_only, throttle };
     admin.call(NodesClient::new(admin.channel()).move_replica(request)).await
+}
+
+/// Reports the progress of one queued move, and fails unless the replica arrives. It does not wait for other moves.
+pub(super) async fn wait_for_move(
+    admin: &AdminClient,
+    node_id: i32,
+    it: &DiskMove,
+    report: &mut dyn FnMut(&str),
+) -> Result<(), CliError> {
+    let size = format_bytes(it.size_bytes as f64);
+    let mut report_remaining = |remaining: u64| {
+        let copied = format_bytes(it.size_bytes.saturating_sub(remaining) as f64);
+        report(&format!("copied {copied} of {size}"));
+    };
+    let disks = wait_until_idle(admin, node_id, Some(it), &mut report_remaining).await?;
+    if check_arrivals(node_id, &disks, slice::from_ref(it))?.is_empty() {
+        return Err(describe_failure(node_id, it));
+    }
+    Ok(())
+}
+
+/// Applies a throttle to the moves that a broker has already queued, so that a rerun can change their rate.
+async fn throttle_queued_moves(admin: &AdminClient, node_id: i32, throttle: Throttle) -> Result<(), CliError> {
+    let disks = fetch(admin, node_id).await?.disks;
+    for disk in &disks {
+        for it in disk.replicas.iter().filter(|replica| replica.is_incoming) {
+            // A move that is refused now, for example because its target has been cordoned, is about to fail anyway.
+            drop(request_move(admin, node_id, (it.topic.as_str(), it.partition), &disk.path, throttle, false).await);
+        }
+    }
+    Ok(())
 }
 
 /// Carries out the plans that `plan` makes for a broker's disks, until it has nothing left to move.
@@ -87,10 +118,14 @@ pub(super) async fn run_plans(
     admin: &AdminClient,
     node_id: i32,
     plan: &dyn Fn(&[Disk]) -> Vec<DiskMove>,
+    throttle: Throttle,
     report: &mut dyn FnMut(&str),
 ) -> Result<NodeMoves, CliError> {
+    if throttle.bytes_per_second().is_some() {
+        throttle_queued_moves(admin, node_id, throttle).await?;
+    }
     let mut report_earlier = |_: u64| report(&format!("node {node_id}: waiting for earlier moves between its disks"));
-    let mut disks = wait_until_idle(admin, node_id, &mut report_earlier).await?;
+    let mut disks = wait_until_idle(admin, node_id, None, &mut report_earlier).await?;
     let mut done: Vec<DiskMove> = Vec::new();
     for _ in 0..MAX_PLANS {
         let moves = plan(&disks);
@@ -107,7 +142,7 @@ pub(super) async fn run_plans(
                 report(&format!("node {node_id}: moved {moved} of {count} replica(s), copied {copied} of {size}"));
             };
             report_copied(0);
-            disks = run_batch(admin, node_id, batch, &mut report_copied).await?;
+            disks = run_batch(admin, node_id, batch, throttle, &mut report_copied).await?;
             done.extend(check_arrivals(node_id, &disks, batch)?);
         }
     }
@@ -119,10 +154,11 @@ async fn run_batch(
     admin: &AdminClient,
     node_id: i32,
     batch: &[DiskMove],
+    throttle: Throttle,
     report_copied: &mut dyn FnMut(u64),
 ) -> Result<Vec<Disk>, CliError> {
     for it in batch {
-        match request_move(admin, node_id, it, false).await {
+        match request_move(admin, node_id, (it.topic.as_str(), it.partition), &it.to, throttle, false).await {
             // The replica has been deleted or reassigned since the plan was made, or one of its disks has failed.
             Err(error) if error.exit == Exit::NotFound => {}
             Err(error) => return Err(error),
@@ -130,26 +166,31 @@ async fn run_batch(
         }
     }
     let batch_bytes = total_bytes(batch);
-    wait_until_idle(admin, node_id, &mut |remaining: u64| report_copied(batch_bytes.saturating_sub(remaining))).await
+    let mut report_remaining = |remaining: u64| report_copied(batch_bytes.saturating_sub(remaining));
+    wait_until_idle(admin, node_id, None, &mut report_remaining).await
 }
 
-/// Returns a broker's disks once no replica is moving between them. Until then, reports the bytes that are left.
+/// Returns a broker's disks once the move `only` has ended or, without one, once all moves have. Until then, reports
+/// the bytes that are left.
 async fn wait_until_idle(
     admin: &AdminClient,
     node_id: i32,
+    only: Option<&DiskMove>,
     report_remaining: &mut dyn FnMut(u64),
 ) -> Result<Vec<Disk>, CliError> {
     loop {
         let disks = fetch(admin, node_id).await?.disks;
-        let Some(remaining) = count_remaining_bytes(&disks) else { return Ok(disks) };
+        let Some(remaining) = count_remaining_bytes(&disks, only) else { return Ok(disks) };
         report_remaining(remaining);
         sleep(POLL_INTERVAL).await;
     }
 }
 
 /// Returns the bytes that the queued moves have yet to copy, or `None` if no move is queued.
-fn count_remaining_bytes(disks: &[Disk]) -> Option<u64> {
-    let replicas = || disks.iter().flat_map(|disk| &disk.replicas);
+fn count_remaining_bytes(disks: &[Disk], only: Option<&DiskMove>) -> Option<u64> {
+    let is_awaited =
+        |replica: &&DiskReplica| only.is_none_or(|it| it.topic == replica.topic && it.partition == replica.partition);
+    let replicas = || disks.iter().flat_map(|disk| &disk.replicas).filter(is_awaited);
     let moving: BTreeSet<_> = replicas().filter(|it| it.is_incoming).map(|it| (&it.topic, it.partition)).collect();
     let sources = replicas().filter(|it| !it.is_incoming && moving.contains(&(&it.topic, it.partition)));
     let total: u64 = sources.map(|it| it.size_bytes).sum();
@@ -168,13 +209,16 @@ fn check_arrivals(node_id: i32, disks: &[Disk], batch: &[DiskMove]) -> Result<Ve
         if is_in(&it.to) {
             arrived.push(it.clone());
         } else if is_in(&it.from) {
-            let message =
-                format!("the move of {}-{} on node {node_id} failed or was cancelled", it.topic, it.partition);
-            let hint = format!("run `dohle node disks {node_id}`, and look for `log_move` events in the node's log");
-            return Err(CliError::failed(message).with_hint(hint));
+            return Err(describe_failure(node_id, it));
         }
     }
     Ok(arrived)
+}
+
+fn describe_failure(node_id: i32, it: &DiskMove) -> CliError {
+    let message = format!("the move of {}-{} on node {node_id} failed or was cancelled", it.topic, it.partition);
+    let hint = format!("run `dohle node disks {node_id}`, and look for `log_move` events in the node's log");
+    CliError::failed(message).with_hint(hint)
 }
 
 /// The part of `dohle rebalance` that balances the disks of each broker.
@@ -215,10 +259,14 @@ impl DiskRebalance {
     }
 
     /// Balances the disks of one broker after another, and returns the moves that were made.
-    pub(super) async fn apply(admin: &AdminClient, report: &mut dyn FnMut(&str)) -> Result<Self, CliError> {
+    pub(super) async fn apply(
+        admin: &AdminClient,
+        throttle: Throttle,
+        report: &mut dyn FnMut(&str),
+    ) -> Result<Self, CliError> {
         let mut result = Self::plan(admin).await?;
         for node in &mut result.nodes {
-            *node = run_plans(admin, node.node_id, &plan_balance, report).await?;
+            *node = run_plans(admin, node.node_id, &plan_balance, throttle, report).await?;
         }
         result.nodes.retain(|node| !node.moves.is_empty());
         Ok(result)

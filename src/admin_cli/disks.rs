@@ -1,24 +1,21 @@
 //! `dohle node disks|move-replica`.
 
-use std::time::Duration;
-
 use clap::Args;
 use futures_util::future::join_all;
 use serde::Serialize;
-use tokio::time::sleep;
 
-use super::disk_moves::{CONCURRENT_BROKERS, fetch};
+use super::disk_moves::{CONCURRENT_BROKERS, fetch, request_move, wait_for_move};
+use super::disk_planner::DiskMove;
 use super::dry_run::DryRun;
 use super::rebalance::Progress;
 use super::render;
 use super::target::AdminClient;
+use super::throttle::Throttle;
 use super::usage::format_bytes;
 use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
-use crate::grpc::admin::{Disk, ListNodesRequest, MoveReplicaRequest, NodeDisks};
-
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+use crate::grpc::admin::{Disk, ListNodesRequest, NodeDisks};
 
 #[derive(Args)]
 pub(crate) struct DisksArgs {
@@ -43,6 +40,8 @@ pub(crate) struct MoveReplicaArgs {
     /// Return as soon as the move is queued
     #[arg(long)]
     no_wait: bool,
+    #[command(flatten)]
+    throttle: Throttle,
     #[command(flatten)]
     dry_run: DryRun,
 }
@@ -126,15 +125,14 @@ fn format_replicas(disks: &[Disk]) -> String {
 }
 
 pub(super) async fn move_replica(
-    MoveReplicaArgs { node: node_id, topic, partition, to, no_wait, dry_run }: MoveReplicaArgs,
+    MoveReplicaArgs { node: node_id, topic, partition, to, no_wait, throttle, dry_run }: MoveReplicaArgs,
     admin: &AdminClient,
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
     let name = format!("{topic}-{partition}");
     let validate_only = dry_run.is_set();
-    let request = MoveReplicaRequest { node_id, topic: topic.clone(), partition, to, validate_only };
-    let planned = admin.call(NodesClient::new(admin.channel()).move_replica(request)).await?;
+    let planned = request_move(admin, node_id, (topic.as_str(), partition), &to, throttle, validate_only).await?;
     let from = &planned.from;
     let to = &planned.to;
     let size = format_bytes(planned.size_bytes as f64);
@@ -148,20 +146,7 @@ pub(super) async fn move_replica(
         return report(format!("{verb} {name} ({size}) from {from} to {to}\n"));
     }
     let mut progress = Progress::new(console, output);
-    loop {
-        let target = fetch(admin, node_id).await?.disks.into_iter().filter(|disk| disk.path == *to);
-        let copies = target.flat_map(|disk| disk.replicas).filter(|it| it.topic == topic && it.partition == partition);
-        match copies.min_by_key(|copy| copy.is_incoming) {
-            Some(copy) if copy.is_incoming => {
-                progress.report(&format!("copied {} of {size}", format_bytes(copy.size_bytes as f64)));
-            }
-            Some(_) => return report(format!("moved {name} ({size}) from {from} to {to}\n")),
-            None => {
-                let message = format!("the move of {name} failed or was cancelled");
-                let hint = format!("look for `log_move` events in the log of node {node_id}");
-                return Err(CliError::failed(message).with_hint(hint));
-            }
-        }
-        sleep(POLL_INTERVAL).await;
-    }
+    let queued = DiskMove { topic, partition, from: from.clone(), to: to.clone(), size_bytes: planned.size_bytes };
+    wait_for_move(admin, node_id, &queued, &mut |line: &str| progress.report(line)).await?;
+    report(format!("moved {name} ({size}) from {from} to {to}\n"))
 }

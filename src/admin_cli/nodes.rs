@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tokio::time::sleep;
 
-use super::disk_commands::{self, BalanceDisksArgs, DrainDiskArgs};
+use super::disk_commands::{self, BalanceDisksArgs, DrainDiskArgs, UndrainDiskArgs};
 use super::disks::{self, DisksArgs, MoveReplicaArgs};
 use super::dry_run::DryRun;
 use super::rebalance::{MoveLimit, Progress, reassign, validate_emptying};
@@ -59,17 +59,15 @@ Examples:
     /// Move replicas between a broker's log directories until they are about equally full
     #[command(after_help = "\
 Use this after you have added or replaced a disk. Partitions stay available. It is safe to press Ctrl-C and rerun.
-To limit the speed, set replica.alter.log.dirs.io.max.bytes.per.second for the node.
 
 Examples:
   dohle node balance-disks 3 --dry-run
-  dohle node balance-disks 3")]
+  dohle node balance-disks 3 --throttle 50MB/s")]
     BalanceDisks(BalanceDisksArgs),
     /// Move all replicas off a log directory; exit with status 5 if it is still not safe to remove
     #[command(after_help = "\
 The directory is added to the node's cordoned.log.dirs, so it gets no new replicas, even after a restart, until you
 run `dohle node undrain-disk`. Partitions stay available. It is safe to press Ctrl-C and rerun.
-To limit the speed, set replica.alter.log.dirs.io.max.bytes.per.second for the node.
 
 Examples:
   dohle node drain-disk 3 /disk2/dohle --dry-run
@@ -78,7 +76,7 @@ Examples:
     /// Allow a drained log directory to take replicas again
     #[command(after_help = "Examples:
   dohle node undrain-disk 3 /disk2/dohle && dohle node balance-disks 3")]
-    UndrainDisk(DrainDiskArgs),
+    UndrainDisk(UndrainDiskArgs),
     /// Check whether a node can be stopped safely; exit with status 5 if it cannot
     #[command(after_help = "\
 Use this in scripts, Kubernetes hooks and systemd units. If the check fails, wait and try again.

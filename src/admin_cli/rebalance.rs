@@ -65,8 +65,9 @@ Examples:
 Partitions stay available while they move. Ctrl-C is safe: reassignments in progress finish, and no new ones start.
 Run the command again to resume.
 
---throttle also applies to the moves that are already running. It is stored with each move, so it ends with that move
-even if this command is killed, and it changes no setting.
+--throttle also applies to the moves that are already running, to moves between disks, and to rebuilds while partitions
+move between brokers. It is stored with each move, so it ends with that move even if this command is killed, and it
+changes no setting.
 
 Examples:
   dohle rebalance apply
@@ -205,7 +206,7 @@ pub(super) async fn run(
             let first_plan = fetch_plan(admin, BALANCE, &sizes).await?;
             let mut progress = Progress::new(console, output);
             let moved = reassign(admin, &[], first_plan, limit, &mut progress).await?;
-            let disks = DiskRebalance::apply(admin, &mut |line: &str| progress.report(line)).await?;
+            let disks = DiskRebalance::apply(admin, limit.throttle, &mut |line: &str| progress.report(line)).await?;
             let text = |moved: &RebalanceResult| match moved.partitions {
                 0 => "the cluster is already balanced\n".to_owned(),
                 count => format!("moved {count} partition(s); the cluster is balanced\n"),

@@ -3,6 +3,7 @@
 //! A part that needs the rest of the broker, for example its metadata, is a handle that borrows the broker and the
 //! part's state. Such a handle is only one or two references, so its methods take it by value.
 
+use std::num::NonZeroU64;
 use std::path::Path;
 
 use super::Broker;
@@ -28,8 +29,14 @@ impl Broker {
 
     /// Queues the move of a replica to the log directory `target`. Request handlers call this, because they may not
     /// read the whole metadata image themselves.
-    pub(crate) fn move_replica(&self, topic: &str, index: PartitionIndex, target: &Path) -> Result<(), MoveError> {
-        self.storage().move_replica(&self.image(), topic, index, target)
+    pub(crate) fn move_replica(
+        &self,
+        topic: &str,
+        index: PartitionIndex,
+        target: &Path,
+        throttle: Option<NonZeroU64>,
+    ) -> Result<(), MoveError> {
+        self.storage().move_replica(&self.image(), topic, index, target, throttle)
     }
 
     /// Lists the data that would be lost with the log directory `path`. Returns `None` if there is no such directory.

@@ -4,8 +4,11 @@
 //!
 //! Requests are kept in memory only, so a restart cancels the moves that have not finished. A later request for a
 //! replica replaces an earlier one, and a request for the replica's current directory cancels its move.
+//!
+//! A move is a bulk copy, so it obeys the throttle of running reassignments, as well as its own and Kafka's setting.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,13 +37,15 @@ const MAX_PAUSE: Duration = Duration::from_secs(5);
 const THROTTLE_KEY: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
 
 impl Storage {
-    /// Queues the move of a replica to the log directory `target`.
+    /// Queues the move of a replica to the log directory `target`. If that move is already queued, a `throttle`
+    /// replaces its earlier one.
     pub(crate) fn move_replica(
         &self,
         image: &Image,
         topic: &str,
         index: PartitionIndex,
         target: &Path,
+        throttle: Option<NonZeroU64>,
     ) -> Result<(), MoveError> {
         let disk = self.log_dirs.check_target(target, 0)?;
         let topic = image.topics().named(topic).ok_or(MoveError::NoReplica)?.id;
@@ -50,7 +55,12 @@ impl Storage {
                 None => MoveError::NoReplica,
             })?;
         let is_queued = |it: &LogMove| Arc::ptr_eq(&it.partition, &partition) && *it.target == *target;
-        if self.moves.borrow().get(&(topic, index)).is_some_and(is_queued) {
+        let was_queued = self.moves.send_if_modified(|moves| {
+            let Some(queued) = moves.get_mut(&(topic, index)).filter(|it| is_queued(it)) else { return false };
+            queued.throttle = throttle.or(queued.throttle);
+            true
+        });
+        if was_queued {
             return Ok(());
         }
         if *partition.log_dir() != *target {
@@ -59,7 +69,7 @@ impl Storage {
         }
         // A cancellation is queued too. If the cancelled move finishes at this moment, the replica moves back.
         let copied_offset = partition.log_ends().log_start;
-        let request = LogMove { partition, target: target.into(), copied_bytes: 0, copied_offset };
+        let request = LogMove { partition, target: target.into(), throttle, copied_bytes: 0, copied_offset };
         self.moves.send_modify(|moves| drop(moves.insert((topic, index), request)));
         Ok(())
     }
@@ -99,6 +109,26 @@ pub(crate) async fn run(broker: Broker) {
             _ = stalled.changed() => {}
         }
     }
+}
+
+/// Returns the lowest of the rates that apply to a move.
+///
+/// A full disk keeps its replicas out of the ISR, so the throttle of reassignments does not delay a move that makes
+/// room on it. The other two rates were chosen for moves between disks, and always apply.
+fn choose_rate(
+    setting: Option<u64>,
+    own: Option<NonZeroU64>,
+    running: Option<u64>,
+    is_source_full: bool,
+) -> Option<u64> {
+    let running = running.filter(|_| !is_source_full);
+    [setting, own.map(u64::from), running].into_iter().flatten().min()
+}
+
+/// The outcome of one step of a move, with the number of bytes that it has copied.
+enum Step {
+    Copied(u64),
+    Finished(u64),
 }
 
 /// Carries out one move.
@@ -156,22 +186,22 @@ impl Mover {
         let worker = self.broker.world().executor.disk_worker("log-move", &target);
         let mut relocation = worker.call(move || log_dirs.start_move(&partition, &target)).await?;
         let mut failures = 0;
+        let mut last_step_bytes = 0;
         let result = loop {
             if !self.is_wanted() {
                 break Ok(false);
             }
-            let rate = self.broker.image().configs().throttle_rate(self.broker.node(), THROTTLE_KEY);
+            let rate = self.current_rate();
             let mover = self.clone();
             let max_bytes = rate.unwrap_or(u64::MAX).clamp(1, MAX_LOG_MOVE_STEP_BYTES);
             let step;
             (step, relocation) = worker.call(move || (mover.step(&mut relocation, max_bytes), relocation)).await;
             match step {
-                Ok(None) => break Ok(true),
-                Ok(Some(bytes)) => {
-                    if let Some(rate) = rate {
-                        self.pause(Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64).min(MAX_PAUSE)).await;
-                    }
+                Ok(Step::Finished(bytes)) => {
+                    last_step_bytes = bytes;
+                    break Ok(true);
                 }
+                Ok(Step::Copied(bytes)) => self.pause_after(bytes, rate).await,
                 // Retention or a truncation may have removed a file during the step.
                 Err(_) if failures + 1 < LOG_MOVE_ATTEMPTS => failures += 1,
                 Err(error) => break Err(error),
@@ -179,17 +209,32 @@ impl Mover {
         };
         let mover = self.clone();
         worker.call(move || mover.finish(relocation)).await;
+
+        // The next move waits for this pause. Replicas that take only one step would otherwise escape the throttle.
+        self.pause_after(last_step_bytes, self.current_rate()).await;
         result
     }
 
-    /// Waits for `duration`, or until the request is replaced.
-    async fn pause(&self, duration: Duration) {
+    /// Returns the limit on this move in bytes per second, or `None` if it has none.
+    fn current_rate(&self) -> Option<u64> {
+        let context = &self.broker.0.context;
+        let setting = self.broker.image().configs().throttle_rate(self.broker.node(), THROTTLE_KEY);
+        let own = self.broker.storage().moves.borrow().get(&self.key()).and_then(|it| it.throttle);
+        let is_source_full = context.full_log_dirs.is_full(&self.request.partition.log_dir());
+        choose_rate(setting, own, context.copy_throttle.running_rate(), is_source_full)
+    }
+
+    /// Waits for as long as `bytes` take at `rate`, or until the request is replaced.
+    async fn pause_after(&self, bytes: u64, rate: Option<u64>) {
+        let Some(rate) = rate.filter(|_| bytes > 0) else { return };
+        let duration = Duration::from_secs_f64(bytes as f64 / rate.max(1) as f64).min(MAX_PAUSE);
         let is_replaced = |moves: &BTreeMap<_, LogMove>| !moves.get(&self.key()).is_some_and(|it| self.is_for(it));
         drop(timeout(duration, self.broker.storage().moves.subscribe().wait_for(is_replaced)).await);
     }
 
-    /// Runs one step and publishes the progress. Returns the number of bytes copied, or `None` if the move is done.
-    fn step(&self, relocation: &mut Relocation, max_bytes: u64) -> Result<Option<u64>, MoveError> {
+    /// Runs one step and publishes the progress.
+    fn step(&self, relocation: &mut Relocation, max_bytes: u64) -> Result<Step, MoveError> {
+        let remaining = self.request.partition.size().saturating_sub(relocation.copy.size());
         let copied = self.broker.storage().log_dirs.move_step(relocation, max_bytes);
         let copy = &relocation.copy;
         self.broker.storage().moves.send_if_modified(|moves| {
@@ -198,7 +243,7 @@ impl Mover {
             }
             false
         });
-        copied
+        Ok(copied?.map_or(Step::Finished(remaining), Step::Copied))
     }
 
     fn finish(&self, relocation: Relocation) {
@@ -213,5 +258,19 @@ impl Mover {
         }
         broker.0.partitions.revisit(self.key());
         partition.on_space_freed();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_rate_applies_but_reassignments_do_not_slow_a_move_off_a_full_disk() {
+        let own = NonZeroU64::new(20);
+        assert_eq!(choose_rate(None, None, None, false), None);
+        assert_eq!(choose_rate(Some(5), own, Some(10), false), Some(5));
+        assert_eq!(choose_rate(Some(30), own, Some(10), false), Some(10));
+        assert_eq!(choose_rate(Some(30), own, Some(10), true), Some(20));
     }
 }

@@ -1,6 +1,7 @@
 //! The state and the errors of replicas that move to another log directory.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -19,6 +20,8 @@ pub(crate) type LogMoves = watch::Sender<BTreeMap<PartitionKey, LogMove>>;
 pub(crate) struct LogMove {
     pub partition: Arc<Partition>,
     pub target: Arc<Path>,
+    /// The limit that was requested with this move, in bytes per second.
+    pub throttle: Option<NonZeroU64>,
     pub copied_bytes: u64,
     /// An offset below which all records are copied.
     pub copied_offset: Offset,

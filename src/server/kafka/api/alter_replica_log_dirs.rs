@@ -9,6 +9,7 @@
 //! - KAFKA_STORAGE_ERROR: the replica is offline, or the target has failed or lacks space.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::rc::Rc;
 
@@ -32,7 +33,8 @@ pub(crate) async fn handle(
         Ok(authorized) => context.broker(&authorized).clone(),
         Err(error) => return respond(&request, |_, _, _| error.code),
     };
-    let start = move |topic: &str, index, target: &Path| match broker.move_replica(topic, index, target) {
+    let throttle = u64::try_from(request.throttle_rate).ok().and_then(NonZeroU64::new);
+    let start = move |topic: &str, index, target: &Path| match broker.move_replica(topic, index, target, throttle) {
         Ok(()) => ErrorCode::None,
         Err(MoveError::UnknownDir) => ErrorCode::LogDirNotFound,
         Err(MoveError::NoReplica) => ErrorCode::ReplicaNotAvailable,

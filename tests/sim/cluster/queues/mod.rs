@@ -325,7 +325,9 @@ async fn move_replicas(cluster: &Cluster, client: &Client, rng: SharedRng) {
         let topics = vec![AlterReplicaLogDirTopic { name: Text::from_static(name), partitions, ..Default::default() }];
         let path = format!("{LOG_ROOT}/{}", rng.pick(&["a", "b"])).into();
         let dirs = vec![AlterReplicaLogDir { path, topics, ..Default::default() }];
-        let request = AlterReplicaLogDirsRequest { dirs, ..Default::default() };
+        // The moves of one node have a throttle of their own, which is below the node's setting.
+        let throttle_rate = if host == 0 { 200_000 } else { 0 };
+        let request = AlterReplicaLogDirsRequest { dirs, throttle_rate, ..Default::default() };
         drop(async { client.dial(NodeId(host as i32 + 1)).await?.call(&request, TIMEOUT).await }.await);
         sleep(Duration::from_millis(rng.between(100, 1_200))).await;
     }
