@@ -5,9 +5,9 @@ use dohle::grpc::admin::cluster_client::ClusterClient;
 use dohle::grpc::admin::metadata_client::MetadataClient;
 use dohle::grpc::admin::records_client::RecordsClient;
 use dohle::grpc::admin::{
-    BrokerTraffic, ConsumeRecordsRequest, DescribeCapabilitiesRequest, DescribeTrafficRequest, MetadataLogEntry,
-    MetadataLogReply, MetadataLogRequest, ProduceRecordsRequest, RecordHeader, RecordSearch, SearchProgress,
-    TopicRecord,
+    BrokerTraffic, ClusterTraffic, ConsumeRecordsRequest, DescribeCapabilitiesRequest, DescribeTrafficRequest,
+    MetadataLogEntry, MetadataLogReply, MetadataLogRequest, ProduceRecordsRequest, RecordHeader, RecordSearch,
+    SearchProgress, TopicRecord,
 };
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
@@ -85,9 +85,17 @@ async fn traffic_is_collected_from_the_brokers_that_respond() {
     assert_eq!((me.principal.as_str(), me.is_locked, me.node_id), ("User:ANONYMOUS", false, 1));
     write_pets(&cluster).await;
     assert_eq!(dohle(&cluster, 1, "topic consume pets").0, Some(0));
-    let traffic = client.describe_traffic(DescribeTrafficRequest::default()).await.unwrap().into_inner();
+
+    // A broker that takes a second to respond is left out, and a disk has no size until it has been measured.
+    let mut describe = |include_history| {
+        let reply = client.describe_traffic(DescribeTrafficRequest { include_history });
+        block_in_place(|| Handle::current().block_on(reply)).unwrap().into_inner()
+    };
+    let is_measured = |broker: &BrokerTraffic| broker.disks[0].total_bytes > 0;
+    let is_complete = |it: &ClusterTraffic| it.brokers.len() == 2 && it.brokers.iter().all(is_measured);
+    let traffic = poll_until("both brokers respond", || describe(false), is_complete);
     let sum = |counter: fn(&BrokerTraffic) -> u64| traffic.brokers.iter().map(counter).sum::<u64>();
-    assert_eq!((traffic.brokers.len(), sum(|it| it.records_in)), (2, 5));
+    assert_eq!(sum(|it| it.records_in), 5);
     assert!(sum(|it| it.bytes_in) > 36 && sum(|it| it.bytes_out) >= sum(|it| it.bytes_in), "{traffic:?}");
     assert!(sum(|it| it.produce_latency_counts.iter().sum()) > 0, "{traffic:?}");
     assert_eq!(traffic.brokers[0].produce_latency_counts.len(), traffic.latency_bounds_seconds.len() + 1);
@@ -95,17 +103,14 @@ async fn traffic_is_collected_from_the_brokers_that_respond() {
     assert!(!disk.is_failed && disk.free_bytes > 0 && disk.free_bytes < disk.total_bytes, "{disk:?}");
 
     // The brokers take a sample every ten seconds, whether or not anybody asks.
-    let mut describe = |include_history| {
-        let reply = client.describe_traffic(DescribeTrafficRequest { include_history });
-        block_in_place(|| Handle::current().block_on(reply)).unwrap().into_inner().brokers
-    };
-    let read_samples = || describe(true).into_iter().flat_map(|broker| broker.history).collect::<Vec<_>>();
+    let read_samples = || describe(true).brokers.into_iter().flat_map(|broker| broker.history).collect::<Vec<_>>();
     let samples = poll_until("the samples include all records", read_samples, |samples| {
-        samples.iter().map(|sample| sample.records_in).sum::<u64>() == 5
+        // A request's latency is counted after its records, so it can be in a later sample.
+        let has_latency = samples.iter().any(|sample| !sample.produce_latency_counts.is_empty());
+        has_latency && samples.iter().map(|sample| sample.records_in).sum::<u64>() == 5
     });
     assert!(samples.iter().all(|sample| sample.duration_ms >= 9_000), "{samples:?}");
-    assert!(samples.iter().any(|sample| !sample.produce_latency_counts.is_empty()), "{samples:?}");
-    assert!(describe(false).iter().all(|broker| broker.history.is_empty()));
+    assert!(describe(false).brokers.iter().all(|broker| broker.history.is_empty()));
 
     // Two nodes are too few to confirm a silence, so the frozen broker stays unfenced until its session expires.
     let frozen = 3 - cluster.active_controller();

@@ -25,6 +25,13 @@ pub fn json(cluster: &Cluster, node: usize, args: &str) -> Value {
     serde_json::from_str(&text).unwrap()
 }
 
+/// Repeats an admin command until it exits with `code` and prints `part`, and returns its output.
+#[track_caller]
+pub fn wait_for_output(cluster: &Cluster, node: usize, args: &str, code: i32, part: &str) -> String {
+    let is_expected = |(actual, output): &(Option<i32>, String)| *actual == Some(code) && output.contains(part);
+    poll_until(&format!("`{args}` prints {part:?}"), || dohle(cluster, node, args), is_expected).1
+}
+
 /// Runs a command against the admin port at `admin`, and returns its JSON output, or null if it printed none.
 pub fn json_at(admin: &str, args: &str) -> Value {
     let output = Command::new(DOHLE).args(args.split(' ')).args(["-o", "json", "--admin", admin]).output().unwrap();
@@ -95,10 +102,8 @@ fn a_dead_controller_is_reported_as_unavailable() {
     let mut cluster = Cluster::start(3, &[]);
     cluster.kill(3);
     wait_for_unavailable(&cluster, 1, 3);
-    let (code, text) = dohle(&cluster, 1, "cluster status --wait --timeout 0");
-    for reason in ["Voter 3 is unavailable: ", "[voter_unavailable]"] {
-        assert!(code == Some(1) && text.contains(reason), "{text}");
-    }
+    let text = wait_for_output(&cluster, 1, "cluster status --wait --timeout 0", 1, "Voter 3 is unavailable: ");
+    assert!(text.contains("[voter_unavailable]"), "{text}");
 }
 
 #[test]

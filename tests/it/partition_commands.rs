@@ -7,7 +7,7 @@ use dohle::kafka_wire::ErrorCode;
 use serde_json::{Value, json};
 
 use crate::cluster::Cluster;
-use crate::health::{dohle, json};
+use crate::health::{dohle, json, wait_for_output};
 use crate::kafka_api::wire::{batch, produce_request};
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::{DOHLE, poll_until};
@@ -73,21 +73,23 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
     assert!(problem.contains("1 are still being copied") && !problem.contains("partition elect"), "{problem}");
     expect(&cluster, "rebalance cancel", 0, "preferred leaders may have changed");
     assert_eq!(slow.wait().unwrap().code(), Some(1));
-    expect(&cluster, "events --topic orders", 0, "was cancelled");
-    expect(&cluster, "metadata log --topic orders", 0, "began to move");
+    wait_for_output(&cluster, 1, "events --topic orders", 0, "was cancelled");
+    wait_for_output(&cluster, 1, "metadata log --topic orders", 0, "began to move");
 
     // The throttle has ended with its move, or this would not finish.
     expect(&cluster, "partition move orders-0 --replicas 1,2", 0, "moved orders-0 from 1 to 1,2");
     expect(&cluster, "topic set-replication-factor orders 3", 0, "has replication factor 3");
     assert_eq!(first_partition(&cluster, "orders")["isr"], json!([1, 2, 3]));
-    let (_, events) = dohle(&cluster, 1, "events --topic orders");
-    let starts = events.matches("a reassignment began with 1 partition").count();
-    assert!(starts > 0 && starts == events.matches("the reassignment ended after").count(), "{events}");
+    let has_all_ends = |events: &String| {
+        let starts = events.matches("a reassignment began with 1 partition").count();
+        starts > 0 && starts == events.matches("the reassignment ended after").count()
+    };
+    let events = poll_until("each move has ended", || dohle(&cluster, 1, "events --topic orders").1, has_all_ends);
     assert!(!events.contains("ISR"), "the steps of the moves should not be listed: {events}");
 
     expect(&cluster, "partition move orders-0 --replicas 2,1,3", 0, "moved orders-0");
     json(&cluster, 1, "status --wait");
-    expect(&cluster, "status --wait --leaders --timeout 0", 1, "not led by their preferred leader");
+    wait_for_output(&cluster, 1, "status --wait --leaders --timeout 0", 1, "not led by their preferred leader");
     expect(&cluster, "partition elect --all --dry-run", 0, "would return orders-0");
     expect(&cluster, "partition elect --topic orders", 0, "elected node 2 as the leader of orders-0");
     expect(&cluster, "partition elect orders-0", 0, "already has its preferred leader");
@@ -184,11 +186,11 @@ fn the_clusters_rate_limits_a_rebuild_and_an_unclean_election_names_its_loss() {
     cluster.restart(2);
     let preview = || dohle(&cluster, 1, "partition elect ledger-0 --unclean --dry-run");
     poll_until("node 2 has reported its log", preview, |(_, output)| output.contains("would elect a leader"));
-    let (_, explanation) = dohle(&cluster, 1, "explain partition ledger-0");
-    assert!(explanation.contains("dohle partition elect ledger-0 --unclean"), "{explanation}");
+    wait_for_output(&cluster, 1, "explain partition ledger-0", 0, "dohle partition elect ledger-0 --unclean");
     expect(&cluster, "partition elect ledger-0 --unclean", 5, "ledger-0 loses ");
     assert_eq!(first_partition(&cluster, "ledger")["leader"], Value::Null);
     expect(&cluster, "partition elect --all --unclean --yes", 0, "elected node 2 as the leader of ledger-0");
-    expect(&cluster, "events --topic ledger", 0, "an unclean election, which may have lost committed records, made");
+    let election = "an unclean election, which may have lost committed records, made";
+    wait_for_output(&cluster, 1, "events --topic ledger", 0, election);
     assert!(!dohle(&cluster, 1, "events --topic orders").1.contains("unclean"));
 }

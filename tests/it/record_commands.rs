@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use crate::clients::findings::wait_for_finding;
 use crate::cluster::Cluster;
 use crate::process::poll_until;
 use crate::security::commands::shell;
@@ -26,6 +27,9 @@ fn an_offline_partition_is_named_and_the_others_are_read() {
     let described = shell(&cluster, 1, "dohle topic describe payments -o json").json();
     let offline = described["partitions"].as_array().unwrap().iter().position(|it| it["leader"] == 3).unwrap();
     cluster.kill(3);
+
+    // Node 3 may have been the active controller, so it can take an election until its partitions have moved.
+    wait_for_finding(&cluster, 1, "node_down", "Node 3");
 
     for flags in ["", "--search paid", "--group billing", "--share-group workers"] {
         let outcome = shell(&cluster, 1, &format!("dohle topic consume payments {flags}"));

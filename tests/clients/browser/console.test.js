@@ -794,6 +794,8 @@ describe('an open node with a schema registry', () => {
     await eventuallyEqual(() => readTable('Groups', 'Group', 'State'), [['audits', 'Group blocked']]);
     await follow('audits');
     await eventuallyEqual(readBadge, ['Group blocked']);
+    // The finding has another command until the coordinator has reported the transaction.
+    await finding('group_blocked').getByRole('link', { name: 'writer' }).waitFor();
     await page.context().grantPermissions(['clipboard-read', 'clipboard-write']);
     await click('Copy', finding('group_blocked'));
     const readClipboard = () => page.evaluate(() => navigator.clipboard.readText());
@@ -817,7 +819,7 @@ describe('an open node with a schema registry', () => {
     const own = partitions.filter(({ topic }) => !topic.startsWith('_'));
     await open('cluster');
     await eventuallyEqual(readLeaders, [own.length]);
-    assert.equal(await readStat('Partitions'), String(own.length));
+    await eventuallyEqual(() => readStat('Partitions'), String(own.length));
     await page.getByLabel('Show internal topics').check();
     await eventuallyEqual(readLeaders, [partitions.length]);
     assert.ok(partitions.length > own.length);

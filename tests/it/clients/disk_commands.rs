@@ -11,7 +11,7 @@ use dohle::kafka_wire::messages::alter_replica_log_dirs::{
 
 use super::transactions::{payload_counts, produce_numbers};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at};
+use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::{WireClient, create, topic};
 use crate::process::{DOHLE, poll_until};
 
@@ -75,16 +75,18 @@ fn added_disk_fills_and_drained_disk_can_be_removed() {
     wait_for_counts(&cluster, &[3, 3]);
     expect(&cluster, "rebalance plan", 0, "already balanced");
 
-    // A drain moves the replicas, and reports the data that it cannot move.
+    // A drain moves the replicas, and reports the data that it cannot move. The broker sets the logs of a deleted topic
+    // aside, and later deletes them, in the background.
     json(&cluster, 1, "topic create gone --partitions 2");
     wait_for_counts(&cluster, &[4, 4]);
     json(&cluster, 1, "topic delete gone");
     wait_for_counts(&cluster, &[3, 3]);
     std::fs::create_dir_all(first.join("truncated/old")).unwrap();
-    expect(&cluster, &drain_first, 5, "1 replica(s) of deleted topics (gone) and 1 archived log(s)");
+    wait_for_output(&cluster, 1, &drain_first, 5, "1 replica(s) of deleted topics (gone) and 1 archived log(s)");
     wait_for_counts(&cluster, &[0, 6]);
     json(&cluster, 1, "topic purge gone --yes");
     std::fs::remove_dir_all(first.join("truncated")).unwrap();
+    wait_for_output(&cluster, 1, &drain_first, 0, "is cordoned and empty");
 
     // It also reports the directories that the broker does not know as logs, apart from those of the file system.
     std::fs::create_dir(first.join("lost+found")).unwrap();

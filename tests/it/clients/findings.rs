@@ -13,13 +13,16 @@ use super::failover::{PARTITIONS, TOPIC};
 use super::load::Load;
 use super::reassignments::reassign;
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at};
+use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::{WireClient, create, topic, topic_on};
 use crate::mounts;
 use crate::process::{http_text, poll_until};
 
 /// The setting for a test that expects no warning, because this machine's own disk may be nearly full.
 pub(crate) const IGNORE_FREE_SPACE: &str = "dohle.findings.disk.min.free.percent=0";
+
+/// The findings that a node causes if it gets no CPU for a second or two, which any test's node can.
+const PAUSE_FINDINGS: [&str; 4] = ["no_controller", "voter_unavailable", "node_unresponsive", "metadata_behind"];
 
 /// Returns the findings that `node` shows, or null if it gives no status.
 fn list(cluster: &Cluster, node: usize) -> Value {
@@ -32,7 +35,7 @@ fn select(findings: &Value, id: &str) -> Option<Value> {
 
 /// Waits until `node` shows a finding with this id that contains `text`, and returns it.
 #[track_caller]
-pub(super) fn wait_for_finding(cluster: &Cluster, node: usize, id: &str, text: &str) -> Value {
+pub(crate) fn wait_for_finding(cluster: &Cluster, node: usize, id: &str, text: &str) -> Value {
     let find = |findings: &Value| {
         findings.as_array()?.iter().find(|it| it["id"] == id && it.to_string().contains(text)).cloned()
     };
@@ -62,9 +65,12 @@ pub(crate) fn follow(cluster: &Cluster, node: usize, id: &str, text: &str) -> St
     run(cluster, node, arguments(&wait_for_finding(cluster, node, id, text)))
 }
 
+/// Runs a command that must succeed. It is repeated only if a node or the active controller did not respond in time.
 #[track_caller]
-fn run(cluster: &Cluster, node: usize, args: &str) -> String {
-    let (code, output) = dohle(cluster, node, args);
+pub(super) fn run(cluster: &Cluster, node: usize, args: &str) -> String {
+    let has_result =
+        |(code, output): &(Option<i32>, String)| *code != Some(3) && !output.contains("error: no controller is active");
+    let (code, output) = poll_until(&format!("`{args}` has a result"), || dohle(cluster, node, args), has_result);
     assert_eq!(code, Some(0), "{args}: {output}");
     output
 }
@@ -84,7 +90,13 @@ fn a_loaded_cluster_has_no_findings_and_advice_ends_with_its_command() {
     let load = Load::librdkafka(&cluster.client());
     for node in 1..=3 {
         load.acks.wait_for(node * 500);
-        assert_eq!(list(&cluster, node), json!([]));
+        let list_and_check = || {
+            let findings = list(&cluster, node);
+            let follows_pause = |finding: &Value| PAUSE_FINDINGS.iter().any(|id| finding["id"] == *id);
+            assert!(findings.as_array().into_iter().flatten().all(follows_pause), "{findings}");
+            findings
+        };
+        poll_until("the loaded cluster has no findings", list_and_check, |findings| *findings == json!([]));
     }
     load.finish();
 
@@ -92,7 +104,9 @@ fn a_loaded_cluster_has_no_findings_and_advice_ends_with_its_command() {
     let single = wait_for_finding(&cluster, 1, "one_replica", "solo");
     wait_for_metric(&cluster, 2, "one_replica", "advice");
     for args in ["status --wait", "explain cluster", "explain topic solo"] {
-        assert_eq!(select(&json(&cluster, 1, args)["findings"], "one_replica").as_ref(), Some(&single), "{args}");
+        // The advice is withheld while any node is slow to respond.
+        let find = || select(&json_at(cluster.admin(1), args)["findings"], "one_replica");
+        assert_eq!(poll_until(args, find, Option::is_some).as_ref(), Some(&single), "{args}");
     }
     follow(&cluster, 1, "one_replica", "solo");
     wait_until_gone(&cluster, 1, "one_replica");
@@ -205,10 +219,13 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
     }
     let wiped = wait_for_finding(&cluster, 1, "majority_wiped", "quorum recover --data-dir");
     wait_for_finding(&cluster, 2, "majority_wiped", "` on node 1");
-    assert_eq!(json_at(cluster.admin(1), "status")["nodes"][1]["state"], "wiped");
+
+    // Each of these views needs the reports of both wiped nodes, which may be late.
+    let state = || json_at(cluster.admin(1), "status")["nodes"][1]["state"].clone();
+    poll_until("node 2 is shown as wiped", state, |state| *state == "wiped");
     for args in ["status", "quorum status", "explain cluster"] {
-        let (_, output) = dohle(&cluster, 1, args);
-        assert!(output.contains("data") && !output.contains("start a majority"), "{output}");
+        let names_the_loss = |output: &String| output.contains("data") && !output.contains("start a majority");
+        poll_until(args, || dohle(&cluster, 1, args).1, names_the_loss);
     }
 
     // A survivor that restarts cannot finish starting, but must still report why.
@@ -233,11 +250,10 @@ fn a_failed_disk_and_nearly_full_metadata_are_found() {
     let directory_id = meta.lines().find_map(|line| line.strip_prefix("directory.id=")).unwrap();
     wait_for_finding(&cluster, 1, "disk_failed", &format!("`--set dohle.lost.log.dir.ids={directory_id}`"));
     for args in ["explain cluster", "explain node 1"] {
-        let (_, output) = dohle(&cluster, 1, args);
-        assert!(output.contains("[disk_failed]") && !output.contains("is healthy"), "{output}");
+        let output = wait_for_output(&cluster, 1, args, 0, "[disk_failed]");
+        assert!(!output.contains("is healthy"), "{output}");
     }
-    let (code, output) = dohle(&cluster, 1, "health");
-    assert!(code == Some(0) && output.contains("a log directory has failed"), "{output}");
+    wait_for_output(&cluster, 1, "health", 0, "a log directory has failed");
     assert_eq!(dohle(&cluster, 1, "status --wait --timeout 0").0, Some(1));
 
     cluster.stop(1);
@@ -264,20 +280,22 @@ fn a_filling_disk_is_found_with_the_time_until_it_is_full() {
     let free = || json(&cluster, 1, "node disks 1")["disks"][0]["free_bytes"].as_u64().unwrap() as usize;
     let free = poll_until("the space is measured", free, |bytes| *bytes > 0);
 
-    // The disk keeps filling, because a single large file does not count as growth.
+    // The disk keeps filling during all checks, because a single burst of writes does not count as growth.
     let ballast = cluster.data_directory(1).join("disk/ballast");
     fs::create_dir(&ballast).unwrap();
     fs::write(ballast.join("large"), vec![1; free - (12 << 20)]).unwrap();
     let mut files = 0;
-    let fill_and_list = || {
+    let fill_and_find = || {
         files += 1;
         fs::write(ballast.join(files.to_string()), [1; 4 * 1024]).unwrap();
-        list(&cluster, 1)
+
+        // This command lists the findings only if none of them holds it up.
+        select(&json_at(cluster.admin(1), "status --wait --timeout 0")["findings"], "disk_nearly_full")
     };
-    poll_until("the time is known", fill_and_list, |findings| findings.to_string().contains("it is full in"));
-    follow(&cluster, 1, "disk_nearly_full", "seconds until full");
-    follow(&cluster, 1, "disk_nearly_full", "other files take more space");
-    run(&cluster, 1, "status --wait --timeout 0");
+    let parts = ["it is full in", "seconds until full", "other files take more space"];
+    let is_complete = |finding: &Value| parts.iter().all(|part| finding.to_string().contains(*part));
+    let filling = poll_until("the time is known", fill_and_find, |found| found.as_ref().is_some_and(is_complete));
+    run(&cluster, 1, arguments(&filling.unwrap()));
 
     fs::remove_dir_all(ballast).unwrap();
     wait_until_gone(&cluster, 1, "disk_nearly_full");

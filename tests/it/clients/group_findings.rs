@@ -8,8 +8,9 @@ use rdkafka::{Offset, TopicPartitionList};
 use serde_json::Value;
 
 use super::create_topic;
+use super::findings::{arguments, run};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at};
+use crate::health::{json, json_at, wait_for_output};
 use crate::process::{TIMEOUT, eventually, http_text, poll_until};
 
 const SETTINGS: [&str; 4] = [
@@ -42,15 +43,18 @@ fn check_open_transaction(cluster: &Cluster) {
     produce(&writer, "ledger", 0, 3, now_ms());
     let reports = consume(cluster, "reports", "ledger", 1);
 
-    let finding = wait_for_finding(cluster, "reports", "group_waiting", || poll(&reports));
+    let finding = wait_for_finding(cluster, "reports", "group_waiting", "ledger-writer", || poll(&reports));
     assert!(run_command(cluster, &finding, "").contains("Ongoing"));
 
     // The advice becomes a warning once the transaction is older than this setting. The later checks need it too.
     json(cluster, 1, "config set dohle.findings.group.stall.ms=1000");
-    let finding = wait_for_finding(cluster, "reports", "group_blocked", || poll(&reports));
+
+    // Without the report of the transaction's coordinator, the finding names only a producer id.
+    let finding = wait_for_finding(cluster, "reports", "group_blocked", "ledger-writer", || poll(&reports));
     assert_eq!(finding["command"], "dohle transaction describe ledger-writer");
-    let (_, explanation) = dohle(cluster, 2, "explain group reports");
-    for text in ["in ledger-0, because the transaction of ledger-writer", "holds back 3 records", "times out: in "] {
+    let cause = "in ledger-0, because the transaction of ledger-writer";
+    let explanation = wait_for_output(cluster, 2, "explain group reports", 0, cause);
+    for text in ["holds back 3 records", "times out: in "] {
         assert!(explanation.contains(text), "{explanation}");
     }
     assert!(run_command(cluster, &finding, "").contains("Ongoing"));
@@ -68,17 +72,20 @@ fn check_stalled_group(cluster: &Cluster) {
     let producer: BaseProducer = cluster.client().create().unwrap();
     produce(&producer, "orders", 0, 2, now_ms());
     let billing = consume(cluster, "billing", "orders", 2);
-    produce(&producer, "orders", 0, 5, now_ms() - 10 * MINUTE_MS);
+    produce(&producer, "orders", 0, 5, now_ms() - 100 * MINUTE_MS);
     produce(&producer, "orders", 1, 20, now_ms());
 
     // Like a consumer with auto-commit that hangs on a record, the group repeats its commit.
-    let finding = wait_for_finding(cluster, "billing", "group_stalled", || commit(&billing, "orders", &[2]));
+    let finding =
+        wait_for_finding(cluster, "billing", "group_stalled", "orders-0", || commit(&billing, "orders", &[2]));
     let output = run_command(cluster, &finding, "");
     assert!(output.contains("billing-client"), "the command should name the member: {output}");
 
-    // The second partition has no commit, but its records count.
-    assert_eq!(json(cluster, 1, "group describe billing")["lag"], 25);
-    assert_eq!(json(cluster, 2, "group list")[0]["topic_lags"]["orders"], 25);
+    // The second partition has no commit, but its records count. A lag is unknown if a leader responds late.
+    let described = || json_at(cluster.admin(1), "group describe billing")["lag"].as_u64();
+    assert_eq!(poll_until("the lag is described", described, Option::is_some), Some(25));
+    let listed = || json_at(cluster.admin(2), "group list")[0]["topic_lags"]["orders"].as_u64();
+    assert_eq!(poll_until("the lag is listed", listed, Option::is_some), Some(25));
     wait_for_sample(cluster, r#"kafka_consumergroup_lag_sum{consumergroup="billing",topic="orders"} 25"#);
     wait_for_sample(cluster, r#"dohle_group_lag_seconds{consumergroup="billing",topic="orders",partition="0"} 6"#);
 
@@ -91,13 +98,13 @@ fn check_retention(cluster: &Cluster) {
     produce(&cluster.client().create().unwrap(), "clicks", 0, 10, now_ms() - 50 * MINUTE_MS);
     json(cluster, 1, "group reset archive --topic clicks --to-earliest --execute --yes");
 
-    let finding = wait_for_finding(cluster, "archive", "group_records_expiring", || {});
+    let finding = wait_for_finding(cluster, "archive", "group_records_expiring", "clicks-0", || {});
     assert_eq!(finding["command"], "dohle topic alter -c retention.ms=7200000 clicks");
     run_command(cluster, &finding, "");
     wait_for_no_finding(cluster, "archive");
 
     json(cluster, 1, "topic trim clicks --before-offset 6 --yes");
-    let finding = wait_for_finding(cluster, "archive", "group_records_lost", || {});
+    let finding = wait_for_finding(cluster, "archive", "group_records_lost", "clicks-0", || {});
     run_command(cluster, &finding, " --yes");
     wait_for_no_finding(cluster, "archive");
     assert_eq!(json(cluster, 1, "group describe archive")["partitions"][0]["committed"], 6);
@@ -114,7 +121,7 @@ fn check_retention_by_size(cluster: &Cluster) {
     }
     json(cluster, 1, "group reset gallery --topic images --to-earliest --execute --yes");
 
-    let finding = wait_for_finding(cluster, "gallery", "group_records_expiring", || {});
+    let finding = wait_for_finding(cluster, "gallery", "group_records_expiring", "images-0", || {});
     assert_eq!(finding["command"], "dohle topic alter -c retention.bytes=13000000 images");
     run_command(cluster, &finding, "");
     wait_for_no_finding(cluster, "gallery");
@@ -170,14 +177,17 @@ fn list_findings(cluster: &Cluster, command: &str, group: &str) -> Option<Vec<Va
     Some(findings.filter(|finding| finding["subject"] == format!("group {group}")).cloned().collect())
 }
 
-/// Waits until `dohle status` and `dohle explain group` both show this finding, and no other about the group.
-fn wait_for_finding(cluster: &Cluster, group: &str, id: &str, before_each_poll: impl Fn()) -> Value {
+/// Waits until `dohle status` and `dohle explain group` both show this finding with `text`, and no other about the
+/// group.
+fn wait_for_finding(cluster: &Cluster, group: &str, id: &str, text: &str, before_each_poll: impl Fn()) -> Value {
+    let is_expected = |finding: &Value| finding["id"] == id && finding.to_string().contains(text);
     let wait = |command: &str| {
         let list = || {
             before_each_poll();
             list_findings(cluster, command, group).unwrap_or_default()
         };
-        poll_until(&format!("`{command}` shows {id}"), list, |found| found.len() == 1 && found[0]["id"] == id).remove(0)
+        poll_until(&format!("`{command}` shows {id}"), list, |found| found.len() == 1 && is_expected(&found[0]))
+            .remove(0)
     };
     let in_status = wait("status");
     let explained = wait(&format!("explain group {group}"));
@@ -192,10 +202,7 @@ fn wait_for_no_finding(cluster: &Cluster, group: &str) {
 
 /// Runs the command of a finding, which must succeed, and returns its output.
 fn run_command(cluster: &Cluster, finding: &Value, flags: &str) -> String {
-    let arguments = finding["command"].as_str().unwrap().strip_prefix("dohle ").unwrap();
-    let (code, output) = dohle(cluster, 1, &format!("{arguments}{flags}"));
-    assert_eq!(code, Some(0), "{output}");
-    output
+    run(cluster, 1, &format!("{}{flags}", arguments(finding)))
 }
 
 /// Waits until some node exports a sample that starts with `sample`.

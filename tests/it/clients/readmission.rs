@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::findings::{arguments, wait_for_finding, wait_until_gone};
 use super::transactions::{payload_counts, produce_numbers};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at, quorum};
+use crate::health::{dohle, json, json_at, quorum, wait_for_output};
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::poll_until;
 
@@ -24,6 +24,9 @@ fn wait_for_third_node(cluster: &Cluster) -> Value {
 
 /// Takes node 3 out of the quorum, stops it and unregisters it, without moving its replicas.
 fn remove_third_node(cluster: &mut Cluster) {
+    // The change is refused while the controller has no contact with a remaining voter, as just after an election.
+    let is_stable = |quorum: &Value| quorum["failure_tolerance"] == 1;
+    poll_until("all voters are available", || quorum(cluster.admin(1)), is_stable);
     json(cluster, 1, "quorum remove 3");
     cluster.stop(3);
     poll_until("node 3 is removed", || dohle(cluster, 1, "node remove 3 --yes"), |(code, _)| *code == Some(0));
@@ -45,15 +48,16 @@ fn removed_node_is_idle_until_it_is_readmitted_or_emptied() {
     assert_eq!(wait_for_third_node(&cluster)["awaits_readmission"], true);
     let is_logged = |lines: &Vec<String>| lines.iter().any(|line| line.contains("broker.awaiting_readmission"));
     poll_until("node 3 logs why it is idle", || cluster.log(3), is_logged);
-    let (_, list) = dohle(&cluster, 1, "node list");
-    assert!(list.contains("active,removed") && list.contains("dohle node readmit 3"), "{list}");
+    let list = wait_for_output(&cluster, 1, "node list", 0, "active,removed");
+    assert!(list.contains("dohle node readmit 3"), "{list}");
 
     // It serves the only copy of its partition, but gets neither new replicas nor a vote.
     assert_eq!(payload_counts(&cluster.client(), "alone", "read_committed").len(), RECORDS);
     json(&cluster, 1, "topic create fresh --partitions 6");
     assert_eq!(wait_for_third_node(&cluster)["replicas"], 1);
     for command in ["node undrain 3", "quorum add 3"] {
-        let (code, text) = dohle(&cluster, 1, command);
+        let has_controller = |(_, text): &(Option<i32>, String)| !text.contains("no controller is active");
+        let (code, text) = poll_until("a controller responds", || dohle(&cluster, 1, command), has_controller);
         assert!(code != Some(0) && text.contains("dohle node readmit 3"), "{command}: {text}");
     }
     assert_eq!(dohle(&cluster, 1, "node readmit 3 --dry-run"), (Some(0), "would readmit node 3\n".to_owned()));

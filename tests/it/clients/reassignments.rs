@@ -15,6 +15,7 @@ use dohle::kafka_wire::messages::list_partition_reassignments::ListPartitionReas
 use serde_json::{Value, json};
 
 use super::failover::{PARTITIONS, Reader, TOPIC, java_load, leader_count, verify_load};
+use super::findings::wait_for_finding;
 use super::load::Load;
 use super::tools::run_tool;
 use super::transactions::{payload_counts, produce_numbers};
@@ -249,8 +250,7 @@ fn new_broker_triggers_a_rebalance_hint_or_an_automatic_rebalance() {
     let mut cluster = Cluster::start(1, &[]);
     create_topic(&cluster.client(), "shared", (120, 1), &[]);
     cluster.join();
-    let (_, status) = dohle(&cluster, 2, "cluster status");
-    assert!(status.contains("Node 2 has no replicas"), "{status}");
+    wait_for_finding(&cluster, 2, "node_empty", "Node 2 has no replicas");
     cluster.stop(1);
     cluster.configure(1, &["dohle.auto.rebalance.enable=true"]);
     cluster.restart(1);

@@ -3,12 +3,12 @@
 use std::path::PathBuf;
 
 use rdkafka::producer::Producer;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::transactions::{begin_with, payload_counts, produce_numbers, read_committed_through};
 use super::{create_topic, delete_topic};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json};
+use crate::health::{dohle, json, json_at};
 use crate::kafka_api::WireClient;
 use crate::mounts;
 use crate::process::{TIMEOUT, http_text, poll_until};
@@ -190,16 +190,21 @@ fn a_topic_that_was_created_again_is_replaced_and_each_topic_keeps_its_records_a
         json(cluster, 1, &format!("group reset billing --topic orders --to-offset {offset} --execute --yes"));
         json(cluster, 1, "topic describe orders")["summary"]["topic_id"].as_str().unwrap().to_owned()
     };
-    let offsets = |cluster: &Cluster| {
-        let described = json(cluster, 1, "group describe billing");
-        let partitions = described["partitions"].as_array().unwrap().iter();
-        partitions.map(|it| json!([it["topic"], it["committed"]])).collect::<Vec<_>>()
+
+    // The coordinator moves the offsets only after it has seen a deletion or a restore.
+    let wait_for_offsets = |cluster: &Cluster, expected: &[Value]| {
+        let offsets = || {
+            let described = json_at(cluster.admin(1), "group describe billing");
+            let partitions = described["partitions"].as_array().into_iter().flatten();
+            partitions.map(|it| json!([it["topic"], it["committed"]])).collect::<Vec<_>>()
+        };
+        poll_until(&format!("the offsets are {expected:?}"), offsets, |offsets| offsets.as_slice() == expected);
     };
     let original = create(&cluster, 100, 60);
     delete(&mut cluster, 1);
     assert!(dohle(&cluster, 1, "topic delete orders --purge").1.contains("run `dohle topic purge orders`"));
     let accidental = create(&cluster, 5, 2);
-    assert_eq!(offsets(&cluster), [json!(["orders", 2])]);
+    wait_for_offsets(&cluster, &[json!(["orders", 2])]);
 
     let replace = format!("topic restore orders --id {original} --replace");
     for command in ["topic restore orders", "explain topic orders"] {
@@ -209,7 +214,8 @@ fn a_topic_that_was_created_again_is_replaced_and_each_topic_keeps_its_records_a
     assert_eq!(json(&cluster, 1, &replace)["replaced_topic_id"], accidental.as_str());
     let (code, text) = dohle(&cluster, 1, "topic restore orders --replace --yes");
     assert!(code == Some(5) && text.contains("has already been restored") && text.contains(&accidental), "{text}");
-    assert_eq!((count(&cluster), offsets(&cluster)), (100, vec![json!(["orders", 60])]));
+    assert_eq!(count(&cluster), 100);
+    wait_for_offsets(&cluster, &[json!(["orders", 60])]);
 
     delete(&mut cluster, 1);
     let (_, text) = dohle(&cluster, 1, "topic restore orders");
@@ -220,7 +226,7 @@ fn a_topic_that_was_created_again_is_replaced_and_each_topic_keeps_its_records_a
     cluster.restart(1);
     assert_eq!(count(&cluster), 100);
     assert_eq!(payload_counts(&cluster.client(), "mistake", "read_committed").into_values().sum::<usize>(), 5);
-    assert_eq!(offsets(&cluster), [json!(["mistake", 2]), json!(["orders", 60])]);
+    wait_for_offsets(&cluster, &[json!(["mistake", 2]), json!(["orders", 60])]);
 
     json(&cluster, 1, "topic delete mistake");
     json(&cluster, 1, "config set dohle.topic.delete.grace.ms=0");

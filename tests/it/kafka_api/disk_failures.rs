@@ -179,9 +179,8 @@ fn corrupt_replica_with_an_unknown_end_is_left_untouched_and_reported_offline() 
     let send = || produce_error(&mut wire, id, 1);
     poll_until("the other partition accepts writes", send, |code| *code == ErrorCode::None);
     assert_eq!(std::fs::read(&log).unwrap(), bytes, "the corrupt log should not be truncated");
-    let status = cluster_status(&cluster);
     let names_the_file = |line: &str| line.contains("example: spoilt-0: ") && line.contains(log.to_str().unwrap());
-    assert!(status.lines().any(names_the_file), "{status}");
+    poll_until("the status names the file", || cluster_status(&cluster), |status| status.lines().any(names_the_file));
     let explain = || follow(&cluster, 1, "replica_offline", "spoilt-0");
     poll_until("the command names the cause", explain, |output| output.contains("whose replica is offline"));
     assert_eq!(

@@ -101,8 +101,9 @@ impl Node {
             assert!(output.status.success(), "{arguments}: {output:?}");
             String::from_utf8(output.stdout).unwrap()
         };
-        let status = run("status");
-        let (_, finding) = status.split_once(&format!("[{id}]")).unwrap();
+        let label = format!("[{id}]");
+        let status = poll_until("the status has the finding", || run("status"), |status| status.contains(&label));
+        let (_, finding) = status.split_once(&label).unwrap();
         run(finding.lines().find_map(|line| line.strip_prefix("  run: dohle ")).unwrap())
     }
 

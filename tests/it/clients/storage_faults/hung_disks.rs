@@ -199,7 +199,7 @@ fn broker_that_a_hung_call_keeps_from_applying_metadata_is_fenced_and_returns() 
 /// The broker is fenced only once the call has exceeded its deadline, which is far away here.
 #[test]
 fn broker_that_has_stopped_applying_metadata_is_a_finding() {
-    let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO]);
+    let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO, "dohle.log.dir.stall.timeout.ms=600000"]);
     create_on(&cluster, TOPIC, &[2, 1, 3]);
     append(&cluster, TOPIC, 0..10);
     place(&cluster, 1, TOPIC, "first");

@@ -32,7 +32,10 @@ async fn a_user_sees_only_the_findings_whose_resources_it_may_describe() {
     poll_until("the operator sees everything", || node.as_operator("status"), has_all);
 
     let assert_restricted = |command: &str, expected: usize| {
-        let text = node.as_user("alice", command).unwrap();
+        // The findings about groups are missing while the node is too slow to finish its own report.
+        let run = || node.as_user("alice", command);
+        let has_enough = |result: &Result<String, String>| result.as_ref().is_ok_and(|it| count_lost(it) >= expected);
+        let text = poll_until(command, run, has_enough).unwrap();
         assert_eq!(count_lost(text.as_str()), expected, "{command}: {text}");
         assert!(!text.contains("payroll") && !text.contains("auditors"), "{command}: {text}");
         text
