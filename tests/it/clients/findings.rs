@@ -199,7 +199,12 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
         poll_until("the seed is named", || dohle(&cluster, 2, args), is_named);
     }
     wait_for_metric(&cluster, 1, "seed_missing", "critical");
+
+    // A node without a cluster has no status, so its error names the command.
+    let error = wait_for_output(&cluster, 2, "status", 3, "[seed_missing]");
+    let command = error.lines().find_map(|line| line.strip_prefix("hint: run `dohle ")?.strip_suffix('`')).unwrap();
     cluster.launch(3);
+    run(&cluster, 2, command);
     run(&cluster, 1, "status --wait --brokers 3");
     run(&cluster, 1, "topic create orders --partitions 1 --replication-factor 3");
     let broker = cluster.join();
@@ -207,7 +212,8 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
 
     // Without a controller, nothing fences the broker, so only its silence shows that it is gone.
     (2..=3).for_each(|id| cluster.kill(id));
-    wait_for_finding(&cluster, 1, "no_controller", "nodes 2, 3");
+    let outage = wait_for_finding(&cluster, 1, "no_controller", "nodes 2, 3");
+    wait_for_output(&cluster, 1, arguments(&outage), 1, "unreachable nodes: 2,3");
     cluster.kill(broker);
     follow(&cluster, 1, "node_unresponsive", "Node 4");
     wait_for_metric(&cluster, 1, "no_controller", "critical");
@@ -219,6 +225,7 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
     }
     let wiped = wait_for_finding(&cluster, 1, "majority_wiped", "quorum recover --data-dir");
     wait_for_finding(&cluster, 2, "majority_wiped", "` on node 1");
+    wait_for_output(&cluster, 1, arguments(&wiped), 1, "these voters have lost their data: 2,3");
 
     // Each of these views needs the reports of both wiped nodes, which may be late.
     let state = || json_at(cluster.admin(1), "status")["nodes"][1]["state"].clone();
@@ -237,7 +244,16 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
     run(&cluster, 1, &format!("{} --yes", last_resort(&wiped)));
     cluster.restart(1);
     wait_until_gone(&cluster, 1, "no_controller");
-    wait_for_finding(&cluster, 1, "node_missing", "--node-id 2");
+    let missing = wait_for_finding(&cluster, 1, "node_missing", "--node-id 2");
+
+    // The command succeeds once empty nodes have taken the ids, and the broker is back.
+    for id in 2..=3 {
+        fs::remove_dir_all(cluster.data_directory(id)).unwrap();
+        cluster.configure(id, &[&format!("node.id={id}")]);
+    }
+    (2..=broker).for_each(|id| cluster.launch(id));
+    run(&cluster, 1, arguments(&missing));
+    wait_until_gone(&cluster, 1, "node_missing");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use super::{
     MIN_ISR_OF_TWO, NO_REBALANCE, TOPIC, TWO_DISKS, append, assert_records, create_on, describe, elect_node_1,
     has_logged, place, segments, start, start_nodes, start_with_one_controller, wait_for_isr,
 };
-use crate::clients::findings::{arguments, wait_for_finding, wait_until_gone};
+use crate::clients::findings::{arguments, run, wait_for_finding, wait_until_gone};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{WireClient, create, topic_on};
@@ -208,9 +208,11 @@ fn broker_that_has_stopped_applying_metadata_is_a_finding() {
     let lease = Lease::take(&epochs);
     cluster.kill(2);
 
-    wait_for_finding(&cluster, 3, "metadata_behind", "Node 1");
+    let behind = wait_for_finding(&cluster, 3, "metadata_behind", "Node 1");
     let stalled = wait_for_finding(&cluster, 3, "metadata_stalled", "Node 1");
     assert_eq!(dohle(&cluster, 3, arguments(&stalled)).0, Some(5), "the quorum needs node 1 while node 2 is down");
     drop(lease);
     wait_until_gone(&cluster, 3, "metadata_stalled");
+    cluster.restart(2);
+    run(&cluster, 3, arguments(&behind));
 }
