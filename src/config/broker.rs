@@ -249,6 +249,10 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             "Share of free space below which a disk is reported as nearly full. Below 2.5 times this share, it is also \
              reported if it fills within 6 hours. 0 turns the finding off.",
         ),
+        long("dohle.findings.group.idle.ms", DAY).at_least(1).doc(
+            "Time after which a group that has lost records, has no members and does not advance is reported as idle, \
+             which is advice and no longer a warning.",
+        ),
         long("dohle.findings.group.stall.ms", 5 * MINUTE).at_least(1).doc(
             "Time after which a group that has members and unread records, but does not advance, is reported as \
              stalled or blocked.",

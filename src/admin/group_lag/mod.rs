@@ -152,6 +152,7 @@ fn read_thresholds(broker: &Broker, image: &Image) -> Thresholds {
     let settings = broker.settings();
     Thresholds {
         stall_ms: read("dohle.findings.group.stall.ms", settings.number(key!("dohle.findings.group.stall.ms"))),
+        idle_ms: read("dohle.findings.group.idle.ms", settings.number(key!("dohle.findings.group.idle.ms"))),
         transaction_ms: read("dohle.findings.transaction.ms", settings.number(key!("dohle.findings.transaction.ms"))),
         move_ms: read("dohle.findings.move.stall.ms", settings.number(key!("dohle.findings.move.stall.ms"))),
     }

@@ -19,13 +19,12 @@ const MAX_REPORTED: usize = 500;
 /// The producers that a report names for one group and topic. The age of their transactions is unknown here.
 const MAX_BLOCKERS: usize = 8;
 
-/// The time without a change of its offsets after which a group without members counts as idle.
-pub(super) const IDLE_MS: u64 = 24 * 60 * 60 * 1_000;
-
 #[derive(Clone, Copy)]
 pub(super) struct Thresholds {
     /// The time after which a group that does not advance is stalled.
     pub stall_ms: u64,
+    /// The time without a change of its offsets after which a group without members is idle.
+    pub idle_ms: u64,
     /// The time after which an open transaction is long.
     pub transaction_ms: u64,
     /// The time after which moves that gain no ground are stuck.
@@ -96,17 +95,17 @@ fn check_subscription(measurement: &Measurement, subscription: &Subscription, li
             merged.push(problem);
         }
     }
-    find_idle(subscription, &merged).map_or(merged, |idle| vec![idle])
+    find_idle(subscription, &merged, limits).map_or(merged, |idle| vec![idle])
 }
 
 /// Returns the problem that replaces all others if the group is idle and has already lost records.
 ///
 /// Idleness alone is not enough. A consumer that has crashed is idle for days before its first record expires, and that
 /// warning is the last chance to keep the record.
-fn find_idle(subscription: &Subscription, problems: &[GroupProblem]) -> Option<GroupProblem> {
+fn find_idle(subscription: &Subscription, problems: &[GroupProblem], limits: Thresholds) -> Option<GroupProblem> {
     let deleted = problems.iter().find(|problem| problem.kind() == ProblemKind::Deleted)?;
     let idle_ms = subscription.positions.values().map(|position| position.unchanged_ms).min()?;
-    let is_idle = subscription.consuming_ms.is_none() && idle_ms >= IDLE_MS;
+    let is_idle = subscription.consuming_ms.is_none() && idle_ms >= limits.idle_ms;
     is_idle.then(|| GroupProblem { kind: ProblemKind::Idle as i32, duration_ms: idle_ms, ..deleted.clone() })
 }
 

@@ -1,7 +1,7 @@
 //! Tests measurements and the selection of problems, with replies of leaders that the tests supply.
 
 use super::measurement::{CoordinatorState, MAX_POSITIONS, Measurement, ShareState};
-use super::problems::{IDLE_MS, Thresholds, report};
+use super::problems::{Thresholds, report};
 use crate::admin::tests::healthy_image;
 use crate::base::clock::WallMillis;
 use crate::base::ledger::Owner;
@@ -13,7 +13,8 @@ use crate::grpc::peer::{Backlog, BacklogQuery, BacklogsReply, Blocker, RecordSea
 const WALL: WallMillis = WallMillis(1_000_000);
 const OLD: i64 = 1;
 const LONG_MS: u64 = 500_000;
-const THRESHOLDS: Thresholds = Thresholds { stall_ms: 1_000, transaction_ms: 100, move_ms: 1_000 };
+const IDLE_MS: u64 = 24 * 60 * 60 * 1_000;
+const THRESHOLDS: Thresholds = Thresholds { stall_ms: 1_000, idle_ms: IDLE_MS, transaction_ms: 100, move_ms: 1_000 };
 
 fn position(group: &str, partition: i32, offset: i64, unchanged_ms: u64) -> GroupPosition {
     GroupPosition {

@@ -1,7 +1,7 @@
 //! Causes findings on real clusters, and runs the commands that they suggest.
 //!
 //! The findings about groups are in `group_findings.rs`. Others are checked by the test that already causes them, which
-//! a search for the finding's id shows. Only `group_idle` has just a unit test, because it takes a day to appear.
+//! a search for the finding's id shows.
 
 use std::fs;
 

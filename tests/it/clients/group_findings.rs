@@ -1,4 +1,4 @@
-//! Causes each finding about groups except `group_idle`, and runs the command that it suggests.
+//! Causes each finding about groups, and runs the command that it suggests.
 
 use std::time::{Duration, SystemTime};
 
@@ -104,6 +104,15 @@ fn check_retention(cluster: &Cluster) {
     wait_for_no_finding(cluster, "archive");
 
     json(cluster, 1, "topic trim clicks --before-offset 6 --yes");
+    wait_for_finding(cluster, "archive", "group_records_lost", "clicks-0", || {});
+
+    // The warning becomes advice once the group has not advanced for this long.
+    json(cluster, 1, "config set dohle.findings.group.idle.ms=1");
+    let finding = wait_for_finding(cluster, "archive", "group_idle", "has missed up to 6 records", || {});
+    let output = run_command(cluster, &finding, "");
+    assert!(output.contains("clicks"), "the command should show the group's offsets: {output}");
+    json(cluster, 1, "config unset dohle.findings.group.idle.ms");
+
     let finding = wait_for_finding(cluster, "archive", "group_records_lost", "clicks-0", || {});
     run_command(cluster, &finding, " --yes");
     wait_for_no_finding(cluster, "archive");
