@@ -33,8 +33,14 @@ impl RecentElections {
                     // The reports can arrive with the election, or be withdrawn with it.
                     let has_compared_all = !before.state.awaits_recovery
                         && [old, new].into_iter().any(|image| has_all_logs(image, (*id, *index), after));
-                    let topic = topic.name.to_string();
-                    self.push(UncleanElection { topic, partition: index.0, time_ms: now.0, has_compared_all });
+                    self.push(UncleanElection {
+                        topic: topic.name.to_string(),
+                        partition: index.0,
+                        time_ms: now.0,
+                        has_compared_all,
+                        topic_id: id.to_string(),
+                        leader_epoch: after.state.leader_epoch.0,
+                    });
                 }
             }
         }

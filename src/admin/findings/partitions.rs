@@ -231,6 +231,19 @@ fn find_lowest_setting(image: &Image, partition: &Partition, receivers: ReplicaS
     receiving.chain(sending).min()
 }
 
+/// Returns whether each of the elections has compared the logs of all replicas.
+///
+/// Every node reports the same election. One that has applied several changes at once may have missed the logs that
+/// were compared, so it is enough that one node has seen them.
+fn have_compared_all(elections: &[&UncleanElection]) -> bool {
+    let mut is_proven: BTreeMap<(&str, i32, i32), bool> = BTreeMap::new();
+    for election in elections {
+        let key = (election.topic_id.as_str(), election.partition, election.leader_epoch);
+        *is_proven.entry(key).or_default() |= election.has_compared_all;
+    }
+    is_proven.values().all(|is_proven| *is_proven)
+}
+
 /// Reports the recent unclean elections of each topic. Every node sees them, but forgets them when it restarts.
 fn check_unclean_elections(state: &ClusterState, findings: &mut Vec<Finding>) {
     let mut by_topic: BTreeMap<&str, Vec<&UncleanElection>> = BTreeMap::new();
@@ -246,7 +259,7 @@ fn check_unclean_elections(state: &ClusterState, findings: &mut Vec<Finding>) {
         let number = count(partitions.len() as u64, "partition");
 
         // A volume that was only unmounted looks like a restored copy, so only the operator knows if records are lost.
-        let (sentence, hint) = if elections.iter().all(|election| election.has_compared_all) {
+        let (sentence, hint) = if have_compared_all(&elections) {
             let sentence = format!(
                 "The most complete of all logs leads {number} of {name} again. That election counts as unclean, \
                  because nothing proves that the log has every committed record."

@@ -445,6 +445,23 @@ fn an_unclean_election_states_when_its_finding_ends() {
 }
 
 #[test]
+fn an_election_has_compared_all_logs_if_one_node_has_seen_that() {
+    let warns_of_loss = |topic_id: &str, leader_epoch| {
+        let mut state = with_nodes(3);
+        add_topic(&mut state, "solo", vec![on(&[3])]);
+        let missed = UncleanElection { topic: "solo".into(), topic_id: "a".into(), ..Default::default() };
+        let seen =
+            UncleanElection { has_compared_all: true, topic_id: topic_id.into(), leader_epoch, ..missed.clone() };
+        report(&mut state, 1).unclean_elections.push(missed);
+        report(&mut state, 2).unclean_elections.push(seen);
+        let finding = diagnose(&state).into_iter().find(|finding| finding.id == Id::UncleanElection).unwrap();
+        finding.sentence.contains("may have lost committed records")
+    };
+    assert!(!warns_of_loss("a", 0), "both nodes report the same election");
+    assert!(warns_of_loss("a", 1) && warns_of_loss("b", 0), "another election should prove nothing");
+}
+
+#[test]
 fn a_node_that_started_without_the_only_log_is_named_with_its_directories() {
     let mut state = with_nodes(3);
     let mut solo = on(&[3]);
