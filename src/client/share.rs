@@ -328,7 +328,7 @@ impl ShareReader {
 
     /// Returns the next event, or `None` once the group has no more records for this member.
     pub(crate) async fn next_event(&mut self) -> Result<Option<ReaderEvent>, ClientError> {
-        let idle_since = Instant::now();
+        let mut waiting_since = None;
         let mut failing_since = None;
         let mut failures = 0;
         while self.remaining_records > 0 && !self.is_finished {
@@ -344,7 +344,7 @@ impl ShareReader {
             if let Some(outages) = self.outages.take_report() {
                 return Ok(Some(ReaderEvent::Outages(outages)));
             }
-            match Box::pin(self.fetch(idle_since)).await {
+            match Box::pin(self.fetch(&mut waiting_since)).await {
                 Ok(false) => self.is_finished = true,
                 Ok(true) if self.round.is_empty() => (failing_since, failures) = (None, 0),
                 Ok(true) => {}
@@ -362,7 +362,7 @@ impl ShareReader {
     }
 
     /// Fetches from the next broker. Returns false if the reader has reached the end.
-    async fn fetch(&mut self, idle_since: Instant) -> Result<bool, ClientError> {
+    async fn fetch(&mut self, waiting_since: &mut Option<Instant>) -> Result<bool, ClientError> {
         // Released records are available again at once. A second round would use up their deliveries.
         if self.round.is_empty() && self.has_returned_records && self.outcome == Acknowledgement::Release {
             self.outages.give_up_all();
@@ -387,7 +387,7 @@ impl ShareReader {
             // If the refresh fails, the next round uses the cached leaders.
             let _ = self.member.cluster.refresh(std::slice::from_ref(&self.member.topic)).await;
         }
-        Ok(self.follow || self.outages.has_waiting() || !self.is_drained(idle_since).await?)
+        Ok(self.follow || self.outages.has_waiting() || !self.is_drained(waiting_since).await?)
     }
 
     /// Lists the leaders to fetch from, and notes the partitions that have none.
@@ -429,22 +429,29 @@ impl ShareReader {
     }
 
     /// Returns whether every record is finished, or has been unavailable to this member for `DRAIN_WAIT`.
-    async fn is_drained(&self, idle_since: Instant) -> Result<bool, ClientError> {
-        // The lag of an unreadable partition never reaches zero, and may be unknown.
-        if self.outages.has_final() {
-            return Ok(idle_since.elapsed() >= DRAIN_WAIT);
-        }
+    ///
+    /// That time starts when the lag of all readable partitions is known. Until then, a fetch can be empty only because
+    /// the leader is still loading the group's state, which may take longer than `DRAIN_WAIT`.
+    async fn is_drained(&self, waiting_since: &mut Option<Instant>) -> Result<bool, ClientError> {
         let ShareMember { cluster, group, topic, .. } = &self.member;
+
+        // The lag of an unreadable partition never reaches zero, and may be unknown.
+        let partitions = cluster.topic(topic).into_iter().flat_map(|topic| topic.partitions.into_keys());
+        let readable: Vec<PartitionIndex> = partitions.filter(|index| !self.outages.is_final(*index)).collect();
+        if readable.is_empty() {
+            return Ok(true);
+        }
+
         let describe = async |coordinator: &Coordinator| coordinator.describe(std::slice::from_ref(group)).await;
         let lags = cluster.with_coordinator(group, RETRY_TIMEOUT, describe).await?.pop().map(|it| it.unfinished);
         let mut is_finished = true;
-        for index in cluster.topic(topic).into_iter().flat_map(|topic| topic.partitions.into_keys()) {
+        for index in readable {
             let partition = TopicPartition::new(topic, index);
             // The lag is unknown until the partition's leader has stored where the group starts.
             let lag = lags.as_ref().and_then(|lags| lags.get(&partition));
             is_finished &= *lag.ok_or_else(|| ClientError::NoLeader(partition.to_string()))? == 0;
         }
-        Ok(is_finished || idle_since.elapsed() >= DRAIN_WAIT)
+        Ok(is_finished || waiting_since.get_or_insert_with(Instant::now).elapsed() >= DRAIN_WAIT)
     }
 
     /// Decodes records of the oldest delivery, and marks their offsets for the next commit.
