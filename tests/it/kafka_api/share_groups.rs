@@ -498,6 +498,8 @@ fn new_records_are_delivered_at_offsets_that_the_log_has_lost() {
     cluster.kill(1);
     let segment = cluster.partition_dir(1, "jobs-0").join("00000000000000000000.log");
     let bytes = std::fs::read(&segment).unwrap();
+    let checkpoint = segment.with_file_name("leader-epoch-checkpoint");
+    let first_epochs = std::fs::read(&checkpoint).unwrap();
     std::fs::write(&segment, &bytes[..bytes.len() / 2]).unwrap();
     cluster.restart(1);
     let mut worker = Worker::join(&cluster, 1, "worker");
@@ -507,6 +509,16 @@ fn new_records_are_delivered_at_offsets_that_the_log_has_lost() {
 
     // The next leader must not discard the state again.
     cluster.kill(1);
+    cluster.restart(1);
+    let mut worker = Worker::join(&cluster, 1, "worker");
+    assert_eq!(worker.fetch(1), [(8, 1)]);
+    assert_eq!(worker.acknowledge(8, &[RELEASE]), ErrorCode::None);
+
+    // The first log returns, as after a second unclean election. It has another record at offset 8, which must not
+    // inherit the failed delivery. That record could otherwise get a dead letter, and be replayed.
+    cluster.kill(1);
+    std::fs::write(&segment, &bytes).unwrap();
+    std::fs::write(&checkpoint, first_epochs).unwrap();
     cluster.restart(1);
     assert_eq!(Worker::join(&cluster, 1, "worker").fetch(1), [(8, 1)]);
 }
