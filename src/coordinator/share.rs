@@ -10,6 +10,7 @@
 //! An offset identifies a record only together with a leader epoch, because a log that loses records reuses their
 //! offsets. The state therefore names the epoch in which it was written. A new leader discards the state of offsets
 //! beyond the end of that epoch in its own log, so its first write replaces the stored state instead of being merged.
+//! The state also names the epoch of the newest delivered record, for a log that lacks the writer's epoch.
 //!
 //! Dead letters must be written even if the group has no members, and so no leader has loaded its state. While a
 //! partition has dead letters pending, the coordinator reminds its leader regularly, and refuses to discard the state.
@@ -522,6 +523,7 @@ fn merge(stored: &StoredState, new: &StoredState) -> StoredState {
         leader_epoch,
         start_offset,
         offset_epoch: new.leader_epoch,
+        record_epoch: base.record_epoch.max(new.record_epoch),
         delivery_complete_count: i32::try_from(complete).unwrap_or(i32::MAX),
         create_timestamp,
         state_batches,
@@ -607,9 +609,10 @@ mod tests {
     #[test]
     fn only_the_first_write_of_a_new_leader_can_move_the_state_back() {
         let old = StoredState { leader_epoch: 4, offset_epoch: 3, ..Default::default() };
-        let stored = with_batches(&old, 100, &[(102, 105, ACKNOWLEDGED, 1)]);
+        let stored = StoredState { record_epoch: 3, ..with_batches(&old, 100, &[(102, 105, ACKNOWLEDGED, 1)]) };
         let replaced = merge(&stored, &with_batches(&old, 20, &[]));
         assert_eq!((replaced.start_offset, replaced.offset_epoch, replaced.state_batches.len()), (20, 4, 0));
+        assert_eq!(replaced.record_epoch, -1);
         assert_eq!(merge(&replaced, &with_batches(&old, 10, &[])).start_offset, 20);
     }
 

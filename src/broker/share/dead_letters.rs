@@ -238,7 +238,7 @@ async fn forward(broker: &Broker, group: &ShareGroup, key: PartitionKey) -> Resu
     let temporary = |error: PartitionError| Failure::Temporary(format!("the state was not stored: {}", error.code()));
     confirmation.wait(Instant::now() + SHARE_WRITE_TIMEOUT).await.map_err(temporary)?;
     let result = match resolve_config(broker, &group.id, &broker.image()) {
-        Some(config) if !letters.is_empty() => send(broker, &group.id, &config, source, &mut letters).await,
+        Some(config) if !letters.is_empty() => send(broker, &group.id, &config, source, epochs.0, &mut letters).await,
         _ => Err(Failure::Permanent("the group no longer has a dead-letter topic".to_owned())),
     };
     let event = match &result {
@@ -254,12 +254,14 @@ async fn forward(broker: &Broker, group: &ShareGroup, key: PartitionKey) -> Resu
     result
 }
 
-/// Appends as many of `letters` as fit in one batch, and removes the others from the list.
+/// Appends as many of `letters` as fit in one batch, and removes the others from the list. Their offsets are valid for
+/// as long as this broker leads `source` in `leader_epoch`.
 async fn send(
     broker: &Broker,
     group: &Text,
     config: &DeadLetterConfig,
     source: Arc<Partition>,
+    leader_epoch: LeaderEpoch,
     letters: &mut Vec<DeadLetter>,
 ) -> Result<(), Failure> {
     let destination = match find_destination(broker, config, source.index) {
@@ -286,6 +288,12 @@ async fn send(
     let build = Box::pin(writer.build(broker, &owner, config.copier.is_some()));
     let batch = task::read_unless_stalled(broker, &replica, build).await;
     let batch = batch.map_err(|error| Failure::Temporary(format!("failed to read the records: {error}")))?;
+
+    // A replica that lost its leadership while the letters waited may have been truncated, so the batch could have the
+    // epochs and copies of other records. The next leader checks the letters against its own log.
+    if replica.epoch_if_leader() != Some(leader_epoch) {
+        return Err(Failure::Temporary("the leader of the source partition has changed".to_owned()));
+    }
     letters.truncate(batch.header().count.unsigned_abs() as usize);
     let bytes = bytes::Bytes::from(batch.parts().map(|part| &part[..]).concat());
 

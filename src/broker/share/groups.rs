@@ -114,6 +114,8 @@ pub(super) struct SharePartition {
     pub window: Option<ShareWindow>,
     pub memory: WindowMemory,
     pub state_epoch: i32,
+    /// The leader epoch of the newest record that has been delivered, by any leader, or -1.
+    pub record_epoch: i32,
     pub watches: Watches,
     /// The requests that wait for the next write of this partition's state.
     pub waiters: Vec<oneshot::Sender<()>>,

@@ -138,6 +138,7 @@ impl ShareGroups<'_> {
                 window: None,
                 memory: WindowMemory::new(&self.set.totals.windows, owner),
                 state_epoch: -1,
+                record_epoch: -1,
                 watches,
                 waiters,
                 is_dirty: false,
@@ -326,8 +327,10 @@ impl ShareSession {
         let confirmation = Confirmation::request(&self.group, &mut state, key);
         let (bytes, offsets) =
             batches.iter().fold((0, 0), |sum, (span, bytes)| (sum.0 + bytes.len(), sum.1 + span.end - span.first));
+        let record_epoch = find_newest_epoch(&batches, &ranges);
         if let Some(partition) = state.partitions.get_mut(&key) {
             partition.record_bytes = Some(bytes.div_ceil(offsets.max(1) as usize));
+            partition.record_epoch = partition.record_epoch.max(record_epoch);
         }
         drop(state);
         let records = join_acquired(batches, &ranges);
@@ -435,6 +438,13 @@ fn split_batches(parts: &[Bytes], aborted: &[AbortedTransaction]) -> Vec<(BatchS
 fn contains(ranges: &[RangeInclusive<Offset>], offset: Offset) -> bool {
     let next = ranges.get(ranges.partition_point(|range| *range.end() < offset));
     next.is_some_and(|range| range.contains(&offset))
+}
+
+/// Returns the leader epoch of the last acquired record, or -1 if there is none.
+fn find_newest_epoch(batches: &[(BatchSpan, Bytes)], ranges: &[AcquiredRecords]) -> i32 {
+    let last_offset = ranges.last().map_or(-1, |range| range.last_offset);
+    let newest = batches.iter().rfind(|(span, _)| span.first <= last_offset);
+    newest.and_then(|(_, bytes)| BatchHeader::parse(bytes).ok()).map_or(-1, |header| header.leader_epoch.0)
 }
 
 /// Concatenates the batches that contain acquired records.

@@ -134,9 +134,17 @@ impl ShareGroups<'_> {
         let count = request.topics.len();
         let response = self.call_coordinator(group, owner, request).await?;
         let results = response.results.into_iter().flat_map(|topic| topic.partitions).map(|result| {
-            let read::PartitionResult { error_code, state_epoch, start_offset, offset_epoch, .. } = result;
+            let read::PartitionResult { error_code, state_epoch, start_offset, offset_epoch, record_epoch, .. } =
+                result;
             let state_batches = convert_batches!(result.state_batches => StateBatch);
-            let state = StoredState { state_epoch, start_offset, offset_epoch, state_batches, ..Default::default() };
+            let state = StoredState {
+                state_epoch,
+                start_offset,
+                offset_epoch,
+                record_epoch,
+                state_batches,
+                ..Default::default()
+            };
             if error_code.is_error() { Err(error_code) } else { Ok(state) }
         });
         collect_exactly(count, results)
@@ -150,13 +158,14 @@ impl ShareGroups<'_> {
         states: Vec<(PartitionKey, StoredState)>,
     ) -> Option<Vec<WriteResult>> {
         let topics = states.into_iter().map(|((topic_id, partition), state)| {
-            let StoredState { state_epoch, leader_epoch, start_offset, state_batches, .. } = state;
+            let StoredState { state_epoch, leader_epoch, start_offset, record_epoch, state_batches, .. } = state;
             let state_batches = convert_batches!(state_batches => write::StateBatch);
             let data = write::PartitionData {
                 partition,
                 state_epoch,
                 leader_epoch,
                 start_offset,
+                record_epoch,
                 state_batches,
                 ..Default::default()
             };
@@ -272,12 +281,13 @@ impl PeerRequest for read::ReadShareGroupStateRequest {
             .await;
         let results = states.into_iter().flatten().map(|state| {
             let result = match state {
-                Ok(StoredState { state_epoch, start_offset, offset_epoch, state_batches, .. }) => {
+                Ok(StoredState { state_epoch, start_offset, offset_epoch, record_epoch, state_batches, .. }) => {
                     let state_batches = convert_batches!(state_batches => read::StateBatch);
                     read::PartitionResult {
                         state_epoch,
                         start_offset,
                         offset_epoch,
+                        record_epoch,
                         state_batches,
                         ..Default::default()
                     }
@@ -297,11 +307,24 @@ impl PeerRequest for write::WriteShareGroupStateRequest {
         let mut states = Vec::new();
         for topic in self.topics {
             for data in topic.partitions {
-                let write::PartitionData { partition, state_epoch, leader_epoch, start_offset, state_batches, .. } =
-                    data;
+                let write::PartitionData {
+                    partition,
+                    state_epoch,
+                    leader_epoch,
+                    start_offset,
+                    record_epoch,
+                    state_batches,
+                    ..
+                } = data;
                 let state_batches = convert_batches!(state_batches => StateBatch);
-                let state =
-                    StoredState { state_epoch, leader_epoch, start_offset, state_batches, ..Default::default() };
+                let state = StoredState {
+                    state_epoch,
+                    leader_epoch,
+                    start_offset,
+                    record_epoch,
+                    state_batches,
+                    ..Default::default()
+                };
                 states.push(((topic.topic_id, partition), state));
             }
         }

@@ -25,6 +25,8 @@ use crate::config::OffsetReset;
 use crate::coordinator::share::{PartitionKey, StartPosition, StoredState};
 use crate::coordinator::share_window::ShareWindow;
 use crate::kafka_wire::ErrorCode;
+use crate::kafka_wire::internal_topics::share_group_state::{ARCHIVING, AVAILABLE};
+use crate::log::LogEpochEnd;
 use crate::partition::{Isolation, Partition, PartitionError};
 
 /// Maximum number of partitions whose state one request loads or writes. With the largest windows, the message still
@@ -166,8 +168,10 @@ fn take_changes(state: &mut GroupState) -> (Vec<(PartitionKey, StoredState)>, Ve
         (partition.is_dirty, partition.is_writing) = (false, true);
         let state_epoch = partition.state_epoch;
         let leader_epoch = partition.leader_epoch.0;
-        states
-            .push((key, StoredState { state_epoch, leader_epoch, start_offset, state_batches, ..Default::default() }));
+        let record_epoch = partition.record_epoch;
+        let stored =
+            StoredState { state_epoch, leader_epoch, start_offset, record_epoch, state_batches, ..Default::default() };
+        states.push((key, stored));
         waiters.push(std::mem::take(&mut partition.waiters));
     }
     (states, waiters)
@@ -257,6 +261,7 @@ async fn load(broker: &Broker, group: &ShareGroup, partitions: &[Unloaded]) -> O
                     continue;
                 }
                 partition.state_epoch = stored.state_epoch;
+                partition.record_epoch = stored.record_epoch;
                 partition.window = Some(window);
                 group.has_dead_letters.notify_one();
                 partition.watches.take().for_each(|watch| watch.fire());
@@ -292,19 +297,53 @@ fn validate(
     }
 
     // As for a consumer's position, the records are the same up to the end of the old epoch in this log (KIP-320).
-    let epoch_end = replica.epoch_end(Some(leader_epoch), offset_epoch).ok().flatten();
-    let valid_end = epoch_end.ok_or(ErrorCode::NotLeaderOrFollower)?.end.0;
+    let find_end = |epoch: LeaderEpoch| {
+        replica.epoch_end(Some(leader_epoch), epoch).ok().flatten().ok_or(ErrorCode::NotLeaderOrFollower)
+    };
+    let valid_end = find_end(offset_epoch)?.end.0;
     let stored_end = stored.state_batches.last().map_or(stored.start_offset, |batch| batch.last_offset + 1);
-    if stored_end <= valid_end {
-        return Ok((stored, false));
+    let mut cut_from = None;
+    if stored_end > valid_end {
+        stored.start_offset = stored.start_offset.min(valid_end);
+        stored.state_batches.retain(|batch| batch.first_offset < valid_end);
+        stored.state_batches.iter_mut().for_each(|batch| batch.last_offset = batch.last_offset.min(valid_end - 1));
+        cut_from = Some(valid_end);
     }
+
+    // If this log lacks the old epoch, it may have diverged before `valid_end`. Only the records' own epoch shows that.
+    let record_epoch = LeaderEpoch(stored.record_epoch);
+    if (LeaderEpoch(0)..leader_epoch).contains(&record_epoch) {
+        cut_from = forget_unverified_failures(&mut stored, find_end(record_epoch)?).or(cut_from);
+    }
+
+    let Some(from_offset) = cut_from else { return Ok((stored, false)) };
     warn!(event = "share.state_truncated", group = %group.id.escape_debug(), topic = %name, partition = %index,
-        from_offset = valid_end, old_end = stored_end,
+        from_offset, old_end = stored_end,
         "discarded a share group's state of records that the partition has lost; new records reuse their offsets");
-    stored.start_offset = stored.start_offset.min(valid_end);
-    stored.state_batches.retain(|batch| batch.first_offset < valid_end);
-    stored.state_batches.iter_mut().for_each(|batch| batch.last_offset = batch.last_offset.min(valid_end - 1));
     Ok((stored, true))
+}
+
+/// Discards the delivery counts and waiting dead letters of the offsets that may now hold other records, and returns
+/// the first such offset. Their records are delivered again. `found` is this log's end of the state's record epoch.
+///
+/// Delivered records are committed, so this discards nothing unless the partition has lost committed records.
+fn forget_unverified_failures(stored: &mut StoredState, found: LogEpochEnd) -> Option<i64> {
+    // A log without that epoch has diverged at an unknown offset.
+    let has_epoch = found.epoch.0 == stored.record_epoch;
+    let verified_end = if has_epoch { found.end.0 } else { 0 };
+    if !has_epoch {
+        stored.record_epoch = -1;
+    }
+
+    let mut first_offset = None;
+    stored.state_batches.retain(|batch| {
+        let is_unverified = matches!(batch.delivery_state, AVAILABLE | ARCHIVING) && batch.last_offset >= verified_end;
+        if is_unverified {
+            first_offset = first_offset.or(Some(batch.first_offset));
+        }
+        !is_unverified
+    });
+    first_offset
 }
 
 /// Stores the start offsets of partitions that the group has not consumed before. Returns whether all were stored.
@@ -383,4 +422,33 @@ pub(super) async fn read_unless_stalled<T>(
         }
     }
     Err(PartitionError::Storage("the disk is stalled or has failed".to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kafka_wire::internal_topics::share_group_state::ACKNOWLEDGED;
+    use crate::kafka_wire::internal_topics::share_group_state::share_snapshot::StateBatch;
+
+    #[test]
+    fn failures_are_kept_only_where_the_log_has_the_delivered_records() {
+        let batch = |(offset, delivery_state): (i64, i8)| StateBatch {
+            first_offset: offset,
+            last_offset: offset,
+            delivery_state,
+            delivery_count: 1,
+            ..Default::default()
+        };
+        let load = |epoch: i32, end: i64| {
+            let state_batches = [(5, ARCHIVING), (6, ACKNOWLEDGED), (7, AVAILABLE), (8, ARCHIVING)].map(batch).to_vec();
+            let mut stored = StoredState { start_offset: 5, record_epoch: 3, state_batches, ..Default::default() };
+            let found = LogEpochEnd { epoch: LeaderEpoch(epoch), end: Offset(end) };
+            let first = forget_unverified_failures(&mut stored, found);
+            let kept: Vec<i64> = stored.state_batches.iter().map(|batch| batch.first_offset).collect();
+            (first, kept, stored.record_epoch)
+        };
+        assert_eq!(load(3, 9), (None, vec![5, 6, 7, 8], 3));
+        assert_eq!(load(3, 7), (Some(7), vec![5, 6], 3));
+        assert_eq!(load(2, 20), (Some(5), vec![6], -1));
+    }
 }
