@@ -61,7 +61,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 #[command(after_help = "\
 Each dead letter names a record of the source topic. The command reads that record, and appends it to the same
 partition with its key, value and headers. Every group that reads the source topic sees the record again, not only the
-share group that gave it up. A compacted topic needs --force, because the record replaces newer ones with its key.
+share group that gave it up. A compacted topic needs --allow-compacted, because the record replaces newer ones with its
+key.
 
 A consumer group remembers which dead letters have been handled, so the next run continues after them. The command stops
 at the current end of the dead-letter topic, or at the first record that it cannot replay.
@@ -89,9 +90,12 @@ pub(crate) struct ReplayArgs {
     /// Skip a dead letter whose record is gone, instead of stopping
     #[arg(long)]
     skip_missing: bool,
-    /// Replay to a compacted topic, or from a topic that does not start with dead letters
+    /// Replay even if the source topic is compacted, where each record replaces the newer ones with its key
     #[arg(long)]
-    force: bool,
+    allow_compacted: bool,
+    /// Replay even if the dead-letter topic starts with records that are not dead letters
+    #[arg(long)]
+    allow_other_records: bool,
     #[command(flatten)]
     dry_run: DryRun,
     /// Skip the confirmation prompt
@@ -149,9 +153,10 @@ pub(super) async fn run(
         return Err(error.with_hint(format!("run `dohle topic consume {topic} --print headers` to see the sources")));
     }
     let source = fetch_topic(admin, to).await?;
-    if !args.force {
-        // --force skips both checks, so the one that protects records must be the one that the user sees.
+    if !args.allow_compacted {
         Box::pin(refuse_compacted(admin, to)).await?;
+    }
+    if !args.allow_other_records {
         Box::pin(refuse_ordinary_topic(args, admin, client.clone())).await?;
     }
     let mut replay = Replay {
@@ -207,7 +212,7 @@ async fn refuse_ordinary_topic(
     }
     Err(CliError::refused(format!("the first {count} record(s) of {topic} are not dead letters"))
         .with_hint(format!("the dead-letter topic comes first, as in `dohle topic replay {to} --to {topic}`"))
-        .with_hint("add --force to look for dead letters among the later records"))
+        .with_hint("add --allow-other-records to look for dead letters among the later records"))
 }
 
 /// Fails if the topic is compacted. An old record would undo the later updates of its key, which compaction deletes.
@@ -217,7 +222,7 @@ async fn refuse_compacted(admin: &AdminClient, topic: &str) -> Result<(), CliErr
     let entries = admin.call(ConfigsClient::new(admin.channel()).describe(request)).await?.entries;
     if entries.into_iter().filter_map(|entry| entry.value).any(|value| value.to_lowercase().contains("compact")) {
         let message = format!("topic {topic} is compacted, so each record would replace the newer ones with its key");
-        return Err(CliError::refused(message).with_hint("add --force to replay the records anyway"));
+        return Err(CliError::refused(message).with_hint("add --allow-compacted to replay the records anyway"));
     }
     Ok(())
 }

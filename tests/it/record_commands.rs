@@ -141,7 +141,7 @@ fn rejected_records_are_replayed_once_and_forged_letters_write_nothing() {
         dohle acl grant bob --operation read --topic jobs")
     .ok();
     let as_bob = "DOHLE_DATA_DIR=elsewhere dohle topic replay dlq.jobs --to jobs --command-config bob";
-    sh(&format!("{as_bob} --trust-copies --force")).assert_fails(1, "lacks the Write permission");
+    sh(&format!("{as_bob} --trust-copies --allow-compacted")).assert_fails(1, "lacks the Write permission");
     assert_eq!(jobs(4), "");
     replay("--trust-copies").ok();
     assert_eq!(jobs(4), "\tdohle.replay.count=1\tforged\n");
@@ -181,6 +181,9 @@ fn another_record_at_the_offset_of_a_dead_letter_is_not_replayed() {
     shell(&cluster, 1, "dohle config set --topic jobs cleanup.policy=compact").ok();
     shell(&cluster, 1, replay).assert_fails(5, "topic jobs is compacted");
     shell(&cluster, 1, "dohle topic create plain -p 1; echo a | dohle topic produce plain").ok();
-    shell(&cluster, 1, "dohle topic replay plain --to jobs").assert_fails(5, "topic jobs is compacted");
-    shell(&cluster, 1, &format!("{replay} --force --skip-missing")).ok();
+    let replay_plain = |flags: &str| shell(&cluster, 1, &format!("dohle topic replay plain --to jobs {flags}"));
+    replay_plain("--allow-other-records").assert_fails(5, "topic jobs is compacted");
+    replay_plain("--allow-compacted").assert_fails(5, "are not dead letters");
+    replay_plain("--allow-compacted --allow-other-records --dry-run").ok();
+    shell(&cluster, 1, &format!("{replay} --allow-compacted --skip-missing")).ok();
 }
