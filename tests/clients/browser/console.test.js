@@ -819,7 +819,8 @@ describe('an open node with a schema registry', () => {
     const own = partitions.filter(({ topic }) => !topic.startsWith('_'));
     await open('cluster');
     await eventuallyEqual(readLeaders, [own.length]);
-    await eventuallyEqual(() => readStat('Partitions'), String(own.length));
+    await eventuallyEqual(() => readStat('Partitions'), String(partitions.length));
+    await see(`The cards leave out ${partitions.length - own.length} internal partition`);
     await page.getByLabel('Show internal topics').check();
     await eventuallyEqual(readLeaders, [partitions.length]);
     assert.ok(partitions.length > own.length);

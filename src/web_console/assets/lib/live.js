@@ -213,13 +213,15 @@ export function allPartitions(topics) {
   return [...topics.keys()].sort().flatMap((name) => topics.get(name));
 }
 
-/** Returns "offline", "under-replicated" or "healthy". A replica that is being added is not expected to be in sync. */
-function healthOf({ leader, isr, replicas, adding }) {
-  if (leader === undefined) return 'offline';
-  return isr.length < replicas.length - adding.length ? 'under-replicated' : 'healthy';
+/** A replica that is being added is not expected to be in sync. */
+function isUnderReplicated({ isr, replicas, adding }) {
+  return replicas.some((id) => !isr.includes(id) && !adding.includes(id));
 }
 
+/** Counts by the same rules as `dohle status`, so a partition can be both offline and under-replicated. */
 export function countUnhealthy(partitions) {
-  const count = (health) => partitions.filter((partition) => healthOf(partition) === health).length;
-  return { offline: count('offline'), underReplicated: count('under-replicated') };
+  return {
+    offline: partitions.filter((partition) => partition.leader === undefined).length,
+    underReplicated: partitions.filter(isUnderReplicated).length,
+  };
 }

@@ -6,7 +6,7 @@
 import { useMemo, useState } from 'preact/hooks';
 import { DiskMeter } from './disks.js';
 import { ProblemBadge, findingsOfNode } from './findings.js';
-import { capitalize, formatCount } from './format.js';
+import { capitalize, formatCount, pluralize } from './format.js';
 import { linkTo, useRoute } from './hooks.js';
 import { isInternal } from './live.js';
 import { Badge, InternalTopicsSwitch, html, nodeColour } from './ui.js';
@@ -50,6 +50,7 @@ export function ClusterMap({ nodes, controllerId, partitions, states, disks, fin
     () => replicasByNode(internal ? partitions : partitions.filter((it) => !isInternal(it.topic)), upIds),
     [partitions, internal, upIds.join()],
   );
+  const hiddenCount = internal ? 0 : partitions.filter((it) => isInternal(it.topic)).length;
   const most = Math.max(0, ...[...replicas.values()].map((list) => list.length));
   const columns = Math.max(MIN_COLUMNS, Math.ceil(Math.sqrt(most * ASPECT_RATIO)));
   const card = (node) => {
@@ -82,6 +83,7 @@ export function ClusterMap({ nodes, controllerId, partitions, states, disks, fin
     <ul class="map">${nodes.filter((node) => node.state !== 'unspecified').map(card)}</ul>
     <p class="legend">
       <${InternalTopicsSwitch} />
+      ${hiddenCount > 0 && html`<span>The cards leave out ${pluralize(hiddenCount, 'internal partition')}</span>`}
       ${Object.entries(KINDS).map(([kind, label]) => html`<span><i class=${kind} />${label}</span>`)}
     </p>`;
 }

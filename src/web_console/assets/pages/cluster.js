@@ -7,7 +7,7 @@ import { Failovers, loadActivity } from '../lib/failovers.js';
 import { Findings, HealthBadge } from '../lib/findings.js';
 import { capitalize, formatCount, formatDuration, formatTime } from '../lib/format.js';
 import { linkTo, useLive, usePartitions, useQuery } from '../lib/hooks.js';
-import { allPartitions, countUnhealthy, isInternal, live, runLabAction } from '../lib/live.js';
+import { allPartitions, countUnhealthy, live, runLabAction } from '../lib/live.js';
 import { ClusterMap } from '../lib/map.js';
 import { Card, Empty, Page, Result, Stats, html, toast } from '../lib/ui.js';
 import { NodePage } from './node.js';
@@ -34,18 +34,16 @@ const LAB_ACTIONS = {
 };
 
 export function ClusterPage({ path: [id, tab], params }) {
-  return id ? html`<${NodePage} id=${id} tab=${tab} params=${params} />` : html`<${Overview} ...${params} />`;
+  return id ? html`<${NodePage} id=${id} tab=${tab} params=${params} />` : html`<${Overview} />`;
 }
 
-function Overview({ internal }) {
+function Overview() {
   const { status, nodes, controllerId, topics, changeCount, connection, lab } = useLive();
   const partitions = usePartitions();
   const unhealthy = useMemo(() => countUnhealthy(partitions), [partitions]);
   const activity = useQuery(loadActivity, [], { intervalMs: ACTIVITY_INTERVAL_MS, version: changeCount });
   const traffic = useTraffic(Boolean(status), readUnderReplicated);
   const disks = new Map(traffic.data?.brokers.map((broker) => [broker.nodeId, broker.disks]));
-  const isCounted = (name) => internal || !isInternal(name);
-  const counted = [...topics].filter(([name]) => isCounted(name)).map(([, partitions]) => partitions.length);
   const faults = new Map(lab?.nodes.filter((it) => it.state !== 'running').map((it) => [it.node_id, it.state]));
   const upCount = nodes.filter((node) => node.state === 'active' && !faults.has(node.nodeId)).length;
   // Without a controller, the metadata does not reflect failures, so its counts would look healthy.
@@ -65,8 +63,9 @@ function Overview({ internal }) {
           hasController ? `Node ${controllerId}` : missingController,
           !hasController && 'bad',
         ],
-        ['Topics', formatCount(counted.length)],
-        ['Partitions', formatCount(counted.reduce((a, b) => a + b, 0))],
+        // As in `dohle status`, all counts include internal topics, because clients fail if those do.
+        ['Topics', formatCount(topics.size)],
+        ['Partitions', formatCount(partitions.length)],
         lab && ['Acknowledged', formatCount(lab.acknowledged)],
         lab && [
           'Lost · duplicated',
