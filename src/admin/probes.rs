@@ -31,6 +31,9 @@ struct HealthResponse {
     status: &'static str,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     missing: Vec<&'static str>,
+    /// The first of the missing conditions, in words.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<&'static str>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     degraded: Vec<&'static str>,
     /// The reason why a new node cannot form or join a cluster, such as a missing seed.
@@ -51,7 +54,10 @@ async fn livez() -> Json<HealthResponse> {
 }
 
 async fn readyz(State(Probed { health, node, surveyor }): State<Probed>) -> (StatusCode, Json<HealthResponse>) {
-    let missing: Vec<_> = health.missing().into_iter().map(Condition::name).collect();
+    // A node meets its conditions in order, so the first unmet one is the cause of the others.
+    let unmet = health.missing();
+    let reason = unmet.first().copied().map(Condition::describe_unmet);
+    let missing: Vec<_> = unmet.into_iter().map(Condition::name).collect();
     let mut degraded = health.degraded();
     let broker = node.state().ok().and_then(|node| node.services.broker.as_ref());
     if broker.is_some_and(|broker| broker.failed_log_dirs() > 0) {
@@ -61,5 +67,5 @@ async fn readyz(State(Probed { health, node, surveyor }): State<Probed>) -> (Sta
         true => (StatusCode::OK, "ready"),
         false => (StatusCode::SERVICE_UNAVAILABLE, "not ready"),
     };
-    (code, Json(HealthResponse { status, missing, degraded, waiting_for: surveyor.seed_obstacle() }))
+    (code, Json(HealthResponse { status, missing, reason, degraded, waiting_for: surveyor.seed_obstacle() }))
 }

@@ -15,8 +15,8 @@ use crate::cli_core::error::CliError;
 #[derive(Args)]
 #[command(after_help = "\
 Runs the same check as GET /readyz on the admin port. Exits with status 0 if the node is ready and 3 if it is
-unreachable. Otherwise, prints the unmet conditions and exits with status 1. If --admin lists several nodes, only the
-first is checked.
+unreachable. Otherwise, prints the reason and exits with status 1. If --admin lists several nodes, only the first is
+checked.
 
 Examples:
   dohle health                      # Check the node on this machine or in this container
@@ -32,6 +32,9 @@ pub(super) struct Readiness {
     pub(super) status: String,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) missing: Vec<String>,
+    /// The first of the missing conditions, in words.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reason: Option<String>,
     /// Problems that do not prevent the node from being ready.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) degraded: Vec<String>,
@@ -57,9 +60,9 @@ fn format_ready(Readiness { status, degraded, .. }: &Readiness) -> String {
 }
 
 pub(super) fn format_not_ready(readiness: &Readiness) -> String {
-    let conditions = readiness.missing.join(", ");
-    let cause = readiness.waiting_for.as_ref().map(|cause| format!("; {}", printable(cause))).unwrap_or_default();
-    format!("node is {status}; unmet conditions: {conditions}{cause}", status = readiness.status)
+    let reason = readiness.reason.as_ref().map(|reason| format!(", because {}", printable(reason))).unwrap_or_default();
+    let cause = readiness.waiting_for.as_ref().map(|cause| format!(": {}", printable(cause))).unwrap_or_default();
+    format!("node is {status}{reason}{cause}", status = readiness.status)
 }
 
 /// Requests `/readyz` over the existing gRPC connection. The admin port serves both gRPC and plain HTTP.

@@ -59,6 +59,21 @@ impl Condition {
         }
     }
 
+    /// Returns the clause that tells an operator that this condition is unmet.
+    pub(crate) fn describe_unmet(self) -> &'static str {
+        match self {
+            Self::DataDirectory => "it has not locked its data directory yet",
+            Self::Cluster => "it has not formed or joined a cluster yet",
+            Self::QuorumLeader => "it is not in contact with an active controller",
+            Self::Vote => "it has no vote in the quorum",
+            Self::Metadata => "it has not caught up with the cluster's metadata",
+            Self::Broker => "its broker is fenced",
+            Self::Disks => "a log directory does not respond",
+            Self::AuditLog => "it cannot write its audit log",
+            Self::Started => "it is starting or stopping",
+        }
+    }
+
     /// Returns the warning to show while this condition is unmet, or `None` if it is required for readiness.
     pub(crate) fn degradation(self) -> Option<&'static str> {
         match self {

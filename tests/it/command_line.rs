@@ -51,7 +51,7 @@ fn a_command_skips_nodes_that_are_down_frozen_or_starting() {
     let (code, text) = run_at(&format!("{down},{starting}"), "status");
     assert!(code == Some(3) && text.contains("still starting"), "{text}");
     let (code, text) = run_at(&format!("{starting},{}", cluster.admin(1)), "health");
-    assert!(code == Some(1) && text.contains("unmet conditions"), "a health check should not fail over: {text}");
+    assert!(code == Some(1) && text.contains("is not ready"), "a health check should not fail over: {text}");
     let other = free_address();
     let (code, text) = run_at(&format!("{down},{other}"), "status");
     assert!(code == Some(3) && text.contains(&down) && text.contains(&other) && text.contains("\nhint: "), "{text}");

@@ -45,7 +45,7 @@ fn the_service_manager_is_notified_of_readiness_and_shutdown() {
 }
 
 #[test]
-fn health_lists_the_unmet_conditions_of_a_node_without_a_cluster() {
+fn health_says_why_a_node_without_a_cluster_is_not_ready() {
     let data = TempDir::new().unwrap();
     let (dead_seed, admin) = (free_address(), free_address());
     let mut command = Command::new(DOHLE);
@@ -56,7 +56,10 @@ fn health_lists_the_unmet_conditions_of_a_node_without_a_cluster() {
     let health = || Command::new(DOHLE).arg("health").env("DOHLE_ADMIN_LISTEN", &admin).output().unwrap();
     server.wait_until("the admin port responds", || health().status.code() == Some(1));
     let stderr = String::from_utf8(health().stderr).unwrap();
-    assert!(stderr.starts_with("error: node is not ready; unmet conditions: cluster found, "), "{stderr}");
+    assert!(
+        stderr.starts_with("error: node is not ready, because it has not formed or joined a cluster yet"),
+        "{stderr}"
+    );
 }
 
 #[test]

@@ -128,9 +128,8 @@ impl DebugFilesService {
     fn check_relayed(&self, request: &RelayedDebugRequest) -> Result<(), Status> {
         // A starting node cannot check that the request is from its own cluster. It reveals only what `/readyz` does.
         let Ok(JoinedNode { services, .. }) = self.sources.node.state() else {
-            let unmet: Vec<&str> = self.sources.health.missing().into_iter().map(Condition::name).collect();
-            let message = format!("the node is still starting; unmet conditions: {}", unmet.join(", "));
-            return Err(Status::unavailable(message));
+            let unmet = self.sources.health.missing().first().copied().unwrap_or(Condition::Cluster);
+            return Err(Status::unavailable(format!("the node is still starting; {}", unmet.describe_unmet())));
         };
         services.cluster.check_peer(&request.cluster_id)?;
         if request.node_id != services.node.0 {
