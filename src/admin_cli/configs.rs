@@ -96,6 +96,10 @@ impl Owner {
         Self { topic: Some(name), ..Self::default() }
     }
 
+    pub(super) fn group(id: String) -> Self {
+        Self { group: Some(id), ..Self::default() }
+    }
+
     pub(crate) fn is_cluster(&self) -> bool {
         *self == Self::default()
     }

@@ -20,6 +20,7 @@ mod acls;
 mod audit;
 mod cluster;
 mod configs;
+mod dead_letters;
 mod debug;
 mod events;
 mod explain;

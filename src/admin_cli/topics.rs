@@ -169,7 +169,7 @@ pub(super) async fn run(
     }
 }
 
-async fn create(
+pub(super) async fn create(
     args: CreateArgs,
     admin: &AdminClient,
     output: Output,

@@ -88,6 +88,7 @@ fn dry_runs_leave_the_metadata_unchanged() {
         ("config set min.insync.replicas=3", "warning: min.insync.replicas is 3"),
         ("topic add-partitions orders --count 1", "would grow"),
         ("topic delete orders", "would delete"),
+        ("group enable-dead-letters workers dlq.jobs", "would create topic dlq.jobs"),
         ("user create bob", "would create"),
         ("user set-password alice", "would change"),
         ("user delete alice", "would delete"),

@@ -100,9 +100,10 @@ fn rejected_records_are_replayed_once_and_forged_letters_write_nothing() {
     let jobs = |offset: i64| sh(&format!("dohle topic consume jobs --offset {offset} --print key,headers,value")).ok();
 
     // The group does not copy records, so its dead letters have only headers.
+    sh("dohle group enable-dead-letters workers failed").assert_fails(2, "use the name dlq.failed");
     sh("dohle topic create jobs -p 1; dohle topic create payroll -p 1
-        dohle topic create dlq.jobs -p 1 -c errors.deadletterqueue.group.enable=true
-        dohle config set --group workers share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.jobs
+        dohle group enable-dead-letters workers dlq.jobs
+        dohle config set --group workers share.auto.offset.reset=earliest
         printf 'a\\nb\\n' | dohle topic produce jobs -k k -H h=1")
     .ok();
     assert_eq!(consume("--release"), "a\nb\n");
@@ -151,13 +152,15 @@ fn rejected_records_are_replayed_once_and_forged_letters_write_nothing() {
 fn another_record_at_the_offset_of_a_dead_letter_is_not_replayed() {
     let cluster = Cluster::start(1, &SETTINGS);
     let setup = "dohle topic create jobs -p 1
-        dohle topic create dlq.jobs -p 1 -c errors.deadletterqueue.group.enable=true
-        dohle config set --group workers share.auto.offset.reset=earliest errors.deadletterqueue.topic.name=dlq.jobs
+        dohle topic create dlq.jobs -p 1
+        dohle group enable-dead-letters workers dlq.jobs --copy-records
+        dohle config set --group workers share.auto.offset.reset=earliest
         echo failed | dohle topic produce jobs
         dohle topic consume jobs --share-group workers --reject -n 1";
     shell(&cluster, 1, setup).ok();
     let letters = || shell(&cluster, 1, "dohle topic consume dlq.jobs --print headers").ok();
     poll_until("the dead letter", letters, |headers| headers.contains("dohle.source.leader.epoch=0"));
+    assert_eq!(shell(&cluster, 1, "dohle topic consume dlq.jobs").ok(), "failed\n");
     let replay = "dohle topic replay dlq.jobs --to jobs --dry-run";
     assert!(shell(&cluster, 1, replay).ok().starts_with("would replay 1 record(s)"));
 

@@ -8,6 +8,7 @@ mod tests;
 
 use clap::Subcommand;
 
+use super::dead_letters::{self, EnableDeadLettersArgs};
 use super::listing::print_stream;
 use super::render;
 use super::target::AdminClient;
@@ -50,6 +51,8 @@ Examples:
     },
     /// Reset the offsets of an inactive group
     Reset(reset::ResetArgs),
+    /// Keep the records that a share group gives up in a dead-letter topic
+    EnableDeadLetters(EnableDeadLettersArgs),
     /// Delete inactive groups and their committed offsets
     #[command(after_help = "\
 If any of the groups does not exist or has members, nothing is deleted. Use -o json to print the deleted offsets.
@@ -93,6 +96,7 @@ pub(super) async fn run(
             }
             Ok(render(&group, output, lag::format_group))
         }
+        GroupCommand::EnableDeadLetters(args) => Box::pin(dead_letters::enable(args, admin, output, console)).await,
         GroupCommand::Reset(args) => {
             let question = format!("Replace the committed offsets of group {}?", printable(&args.group));
             console.confirm(&question, args.yes || !args.execute)?;
