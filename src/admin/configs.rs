@@ -19,6 +19,7 @@ use crate::config::{Key, table};
 use crate::grpc::admin::configs_server::Configs;
 use crate::grpc::admin::{
     AlterConfigRequest, AlteredConfig, CappedMinIsr, ConfigEntry, ConfigValue, Configuration, DescribeConfigRequest,
+    NodeLogLevel, SetLogLevelRequest,
 };
 use crate::grpc::join_hints;
 use crate::kafka_wire::messages::describe_configs::{
@@ -41,6 +42,11 @@ const SET: i8 = 0;
 const DELETE: i8 = 1;
 const APPEND: i8 = 2;
 const SUBTRACT: i8 = 3;
+
+/// The resource type of a broker's log level in IncrementalAlterConfigs.
+const BROKER_LOGGER: i8 = 8;
+
+const LOG_LEVELS: [&str; 5] = ["error", "warn", "info", "debug", "trace"];
 
 /// A function that looks up a key in one of the tables of keys.
 type FindKey = fn(&str) -> Option<&'static Key>;
@@ -186,6 +192,13 @@ impl Configs for ConfigsService {
         let (dead_letter_problem, dead_letter_denial) = status.map(|it| (it.problem, it.denial)).unwrap_or_default();
         Ok(Response::new(AlteredConfig { capped_min_isr, dead_letter_problem, dead_letter_denial, ..altered }))
     }
+
+    async fn set_log_level(&self, request: Request<SetLogLevelRequest>) -> Result<Response<NodeLogLevel>, Status> {
+        if !LOG_LEVELS.contains(&request.get_ref().level.as_str()) {
+            return Err(Status::invalid_argument(format!("the log level must be one of {}", LOG_LEVELS.join(", "))));
+        }
+        self.relay.run_session(request, set_log_level).await.map(Response::new)
+    }
 }
 
 impl ConfigsService {
@@ -272,6 +285,27 @@ async fn alter(session: RelaySession, request: AlterConfigRequest, own: NodeId) 
     })
 }
 
+/// Sends the level to the broker itself, because a log level is not part of the metadata.
+async fn set_log_level(session: RelaySession, request: SetLogLevelRequest) -> Result<NodeLogLevel, Status> {
+    let SetLogLevelRequest { node_id, level, validate_only } = request;
+    let node = NodeId(node_id);
+    let (_, connection) = dial_broker(&session, node, Some(node)).await?;
+
+    let value = Some(level.as_str().into());
+    let configs = vec![AlterableConfig { name: "root".into(), config_operation: SET, value, ..Default::default() }];
+    let resource_name = node.to_string().into();
+    let resource = AlterConfigsResource { resource_type: BROKER_LOGGER, resource_name, configs, ..Default::default() };
+    let alter = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only, ..Default::default() };
+    if !validate_only {
+        session.begin_change("the log level may or may not have changed".to_owned());
+    }
+    let mut response = connection.call(&alter, COMMAND_TIMEOUT).await?;
+    session.end_change();
+    let result = response.responses.pop().ok_or(ClientError::NoResponse)?;
+    Resource::Node(node).check_result(result.error_code, result.error_message, &[])?;
+    Ok(NodeLogLevel { node_id, level, validate_only })
+}
+
 /// Connects to broker `only` or, without it, to any broker. This node, `own`, comes first, so that a caller who
 /// repeats its requests here sees its own changes.
 async fn dial_broker(
@@ -287,7 +321,7 @@ async fn dial_broker(
     let mut brokers: Vec<NodeId> = kafka.brokers().into_keys().filter(|it| only.is_none_or(|o| o == *it)).collect();
     brokers.sort_by_key(|broker| *broker != own);
     let mut error = Status::unavailable(match only {
-        Some(node) => format!("node {node} is down, and only that node knows its startup configuration"),
+        Some(node) => format!("node {node} is down, and only that node knows its startup configuration and log level"),
         None => "no broker is up".to_owned(),
     });
     for broker in brokers {

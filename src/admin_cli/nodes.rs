@@ -1,5 +1,5 @@
-//! `dohle node list|disks|move-replica|can-stop|drain|undrain|decommission|remove|readmit`. The commands that balance
-//! and drain disks are in `disk_commands.rs`.
+//! `dohle node list|disks|move-replica|can-stop|drain|undrain|decommission|remove|readmit|set-log-level`. The commands
+//! that balance and drain disks are in `disk_commands.rs`.
 
 use std::time::Duration;
 
@@ -15,10 +15,11 @@ use super::{quorum, render};
 use crate::base::error::format_hint;
 use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
+use crate::grpc::admin::configs_client::ConfigsClient;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::{
     CanStopReply, CanStopRequest, ChangeQuorumRequest, ClusterStatusRequest, DescribeNodeRequest, DrainNodeRequest,
-    ListNodesRequest, Node, NodeState, ReadmitNodeRequest, RemoveNodeRequest, RemovedNode,
+    ListNodesRequest, Node, NodeState, ReadmitNodeRequest, RemoveNodeRequest, RemovedNode, SetLogLevelRequest,
 };
 use crate::grpc::words;
 
@@ -77,6 +78,19 @@ Examples:
     #[command(after_help = "Examples:
   dohle node undrain-disk 3 /disk2/dohle && dohle node balance-disks 3")]
     UndrainDisk(UndrainDiskArgs),
+    /// Change how much a broker logs, until it restarts
+    #[command(after_help = "Examples:
+  dohle node set-log-level 3 debug
+  dohle node set-log-level 3 info  # Return to the default")]
+    SetLogLevel {
+        /// Id of the broker
+        node: i32,
+        /// The least severe level to log
+        #[arg(value_parser = ["error", "warn", "info", "debug", "trace"], ignore_case = true)]
+        level: String,
+        #[command(flatten)]
+        dry_run: DryRun,
+    },
     /// Check whether a node can be stopped safely; exit with status 5 if it cannot
     #[command(after_help = "\
 Use this in scripts, Kubernetes hooks and systemd units. If the check fails, wait and try again.
@@ -234,9 +248,24 @@ pub(super) async fn run(
         NodeCommand::BalanceDisks(args) => disk_commands::balance(args, admin, output, console).await,
         NodeCommand::DrainDisk(args) => disk_commands::drain(args, admin, output, console).await,
         NodeCommand::UndrainDisk(args) => disk_commands::undrain(args, admin, output).await,
+        NodeCommand::SetLogLevel { node, level, dry_run } => set_log_level(admin, node, &level, dry_run, output).await,
         NodeCommand::Remove(args) => remove(args, admin, output, console).await,
         NodeCommand::Readmit { node, dry_run } => readmit(admin, node, dry_run, output).await,
     }
+}
+
+async fn set_log_level(
+    admin: &AdminClient,
+    node_id: i32,
+    level: &str,
+    dry_run: DryRun,
+    output: Output,
+) -> Result<String, CliError> {
+    let request = SetLogLevelRequest { node_id, level: level.to_ascii_lowercase(), validate_only: dry_run.is_set() };
+    let changed = admin.call(ConfigsClient::new(admin.channel()).set_log_level(request)).await?;
+    let verb = if dry_run.is_set() { "would set" } else { "set" };
+    let text = format!("{verb} the log level of node {node_id} to {}, until it restarts\n", changed.level);
+    Ok(render(&changed, output, |_| text))
 }
 
 async fn remove(

@@ -16,6 +16,7 @@ const REPLACEMENTS: &[(&str, &str)] = &[
     ("dohle broker", "dohle node list"),
     ("dohle brokers", "dohle node list"),
     ("dohle leader", "dohle partition elect"),
+    ("dohle log-level", "dohle node set-log-level NODE LEVEL"),
     ("dohle consumer-groups", "dohle group list"),
     ("dohle topic alter --partitions", "dohle topic add-partitions TOPIC --total N"),
     ("dohle topic alter --replication-factor", "dohle topic set-replication-factor TOPIC N"),

@@ -65,7 +65,7 @@ pub(crate) struct ServerArgs {
     /// Format of the log written to stderr
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormatArg::Text)]
     log: LogFormatArg,
-    /// Minimum log level; change it at runtime with `kafka-configs --entity-type broker-loggers`
+    /// Minimum log level; change it at runtime with `dohle node set-log-level`
     #[arg(long, value_enum, default_value_t = LogLevelArg::Info, value_name = "LEVEL")]
     #[arg(env = "DOHLE_LOG_LEVEL", ignore_case = true)]
     log_level: LogLevelArg,

@@ -234,6 +234,8 @@ recorded! {
         call.add(&topic(&request.name), request.topic_id.as_deref().unwrap_or_default());
     "Logs/Trim" => TrimTopicRequest describe_trim(call, &request);
     "Configs/Alter" => AlterConfigRequest describe_config(call, &request);
+    "Configs/SetLogLevel" => SetLogLevelRequest
+        call.add(&resource_name("LOGGER", &request.node_id.to_string()), &format!("root={}", excerpt(&request.level)));
     "Partitions/Reassign" => ReassignRequest describe_reassignments(call, &request);
     "Partitions/Elect" => ElectRequest describe_elections(call, &request);
     "Groups/Reset" => ResetGroupRequest describe_reset(call, &request);

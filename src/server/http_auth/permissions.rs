@@ -66,6 +66,7 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.Clients/Measure", PerResource),
     ("dohle.admin.v1.Configs/Describe", PerResource),
     ("dohle.admin.v1.Configs/Alter", PerResource),
+    ("dohle.admin.v1.Configs/SetLogLevel", Cluster(AlterConfigs)),
     ("dohle.admin.v1.Partitions/List", PerResource),
     ("dohle.admin.v1.Partitions/Plan", Cluster(Describe)),
     ("dohle.admin.v1.Partitions/PlanReplication", Cluster(Describe)),

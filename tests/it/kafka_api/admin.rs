@@ -335,6 +335,12 @@ fn debug_level_set_at_runtime_logs_partition_errors() {
         wire.call_latest(&produce_request(topic, partition, batch(b"to no partition")));
     }
     assert_eq!([(); 2].map(|()| cluster.wait_for_event(1, "partition.request_rejected")["partition"].take()), [8, 10]);
+
+    // The admin command changes the same level.
+    for (arguments, level) in [("warn", "WARN"), ("debug --dry-run", "WARN"), ("DEBUG", "DEBUG")] {
+        crate::health::json(&cluster, 1, &format!("node set-log-level 1 {arguments}"));
+        assert_eq!(describe(&mut wire, BROKER_LOGGER, "1").configs[0].value.as_deref(), Some(level));
+    }
     group_coordinator(cluster.kafka(1), "a group, for which the topic is made");
     wire.try_produce("__consumer_offsets", batch(b"forged"));
     assert_eq!(

@@ -27,6 +27,7 @@ fn a_user_who_may_only_describe_is_refused_dry_runs() {
         ("node undrain 1", "Alter"),
         ("node remove 1", "Alter"),
         ("node readmit 1", "Alter"),
+        ("node set-log-level 1 debug", "AlterConfigs"),
         ("cluster upgrade finalize", "Alter"),
         ("cluster secure", "Alter"),
     ] {

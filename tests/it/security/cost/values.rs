@@ -47,6 +47,7 @@ pub fn text(filler: &Filler<'_>, path: &str) -> String {
         (_, "operation") => return "read".to_owned(),
         ("key_schema" | "value_schema", "message") => return String::new(),
         (_, "effect") => return "allow".to_owned(),
+        (_, "level") if operation == "Configs/SetLogLevel" => return "info".to_owned(),
         ("sha512", "stored_key" | "server_key") => return "k".repeat(64),
         (_, "stored_key" | "server_key" | "salted_password") => return "k".repeat(32),
 
