@@ -59,7 +59,7 @@ impl Condition {
         }
     }
 
-    /// Returns the clause that tells an operator that this condition is unmet.
+    /// Returns the clause that reports this condition as unmet.
     pub(crate) fn describe_unmet(self) -> &'static str {
         match self {
             Self::DataDirectory => "it has not locked its data directory yet",

@@ -45,7 +45,7 @@ fn the_service_manager_is_notified_of_readiness_and_shutdown() {
 }
 
 #[test]
-fn health_says_why_a_node_without_a_cluster_is_not_ready() {
+fn health_reports_why_a_node_without_a_cluster_is_not_ready() {
     let data = TempDir::new().unwrap();
     let (dead_seed, admin) = (free_address(), free_address());
     let mut command = Command::new(DOHLE);
