@@ -1,5 +1,6 @@
 //! Tests the commands that move partitions, change replication factors, throttle copies and elect leaders.
 
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
@@ -10,7 +11,7 @@ use crate::cluster::Cluster;
 use crate::health::{dohle, json, wait_for_output};
 use crate::kafka_api::wire::{batch, produce_request};
 use crate::kafka_api::{WireClient, create, topic_on};
-use crate::process::{DOHLE, poll_until};
+use crate::process::{DOHLE, poll_until, with_timeout};
 
 /// Runs a command against node 1, and checks its exit code and a part of its output.
 fn expect(cluster: &Cluster, command: &str, code: i32, part: &str) {
@@ -78,6 +79,14 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
 
     // The throttle has ended with its move, or this would not finish.
     expect(&cluster, "partition move orders-0 --replicas 1,2", 0, "moved orders-0 from 1 to 1,2");
+
+    // The second command starts while the topic has two replicas, so it has no consent to delete the third.
+    let mut slow = Command::new(DOHLE);
+    slow.args("topic set-replication-factor orders 3 --throttle 1KB/s --admin".split(' ')).arg(cluster.admin(1));
+    let mut slow = slow.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    wait_for_field(&cluster, "orders", "adding", &json!([3]));
+    expect(&cluster, "topic set-replication-factor orders 2 --throttle 100MB/s", 5, "orders-0 now has 3 replicas");
+    assert_eq!(slow.wait().unwrap().code(), Some(0));
     expect(&cluster, "topic set-replication-factor orders 3", 0, "has replication factor 3");
     assert_eq!(first_partition(&cluster, "orders")["isr"], json!([1, 2, 3]));
     let has_all_ends = |events: &String| {
@@ -104,6 +113,33 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
     expect(&cluster, "topic set-replication-factor orders 2 --yes", 0, "has replication factor 2");
     let partition = first_partition(&cluster, "orders");
     assert_eq!((partition["replicas"].as_array().unwrap().len(), &partition["leader"]), (2, &json!(2)));
+}
+
+/// Starts to decommission node 2, runs `change` while that command waits for the node to stop, and returns its error.
+fn disturb_decommissioning(cluster: &Cluster, change: &str) -> String {
+    let mut command = with_timeout(DOHLE);
+    command.args(["node", "decommission", "2", "--yes", "--admin", cluster.admin(1)]);
+    let mut waiting = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut lines = BufReader::new(waiting.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.contains("stop it now")), "the command should wait for the node");
+
+    json(cluster, 1, change);
+    let error = lines.collect::<Vec<_>>().join("\n");
+    assert_eq!(waiting.wait().unwrap().code(), Some(1), "{error}");
+    error
+}
+
+#[test]
+fn decommissioning_stops_if_the_node_is_used_again() {
+    let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1"]);
+    cluster.join();
+    json(&cluster, 1, "status --wait --brokers 2");
+    create(&mut WireClient::connect(cluster.kafka(1)), vec![topic_on("orders", &[1])], false);
+
+    let error = disturb_decommissioning(&cluster, "node undrain 2");
+    assert!(error.contains("node 2 is no longer draining"), "{error}");
+    let error = disturb_decommissioning(&cluster, "partition move orders-0 --replicas 2");
+    assert!(error.contains("node 2 has 1 replica(s) again"), "{error}");
 }
 
 /// Checks that the throttle of a rebalance slows its moves, and ends with them. The cluster must have two empty nodes.

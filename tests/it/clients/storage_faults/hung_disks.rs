@@ -130,8 +130,16 @@ fn retention_continues_on_the_other_disk_while_a_disk_hangs() {
     for setting in ["retention.ms=100", "segment.ms=100", "file.delete.delay.ms=0"] {
         json(&cluster, 1, &format!("topic alter events --config {setting}"));
     }
-    let _hung = HungDisk::hang(disk);
+    let _hung = HungDisk::hang(disk.clone());
     cluster.wait_for_event(1, "log_dir.stalled");
+
+    // A move to or from the hung disk would never end, so no command may plan one.
+    let disks = || json_at(cluster.admin(1), "node disks 1");
+    poll_until("the disk is shown as stalled", disks, |node| node["disks"][1]["is_stalled"] == true);
+    for source in [dir.parent().unwrap(), disk.as_path()] {
+        let (code, text) = dohle(&cluster, 1, &format!("node drain-disk 1 {} --dry-run", source.display()));
+        assert_eq!(code, Some(5), "{text}");
+    }
 
     for round in 0..3 {
         let newest_segment = || {
