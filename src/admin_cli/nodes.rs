@@ -355,7 +355,7 @@ pub(super) async fn evacuate(
     remove_voter(admin, node_id, progress).await
 }
 
-/// Waits for a drained node to stop, then unregisters it.
+/// Waits for a drained node to stop, then unregisters it. Fails if the node does not stay drained and empty.
 pub(super) async fn unregister(
     admin: &AdminClient,
     node_id: i32,
@@ -430,11 +430,30 @@ async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress
 }
 
 async fn wait_until_stopped(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
-    while describe(admin, node_id).await?.state() != NodeState::Fenced {
+    loop {
+        let node = describe(admin, node_id).await?;
+        ensure_still_empty(&node)?;
+        if node.state() == NodeState::Fenced {
+            return Ok(());
+        }
         progress.report(&format!("node {node_id} is empty; stop it now to finish decommissioning"));
         sleep(POLL_INTERVAL).await;
     }
-    Ok(())
+}
+
+/// Fails if a node that was emptied is in use again. The wait for its stop can last for days, and the operator
+/// discards the node's disks once the command has succeeded.
+fn ensure_still_empty(node: &Node) -> Result<(), CliError> {
+    let node_id = node.node_id;
+    let change = if node.replicas > 0 {
+        format!("has {} replica(s) again", node.replicas)
+    } else if node.draining {
+        return ensure_no_sole_deleted(node);
+    } else {
+        "is no longer draining".to_owned()
+    };
+    let hint = format!("keep its disks; if you still want to remove it, run `dohle node decommission {node_id}` again");
+    Err(CliError::failed(format!("node {node_id} {change}, so it was not removed")).with_hint(hint))
 }
 
 /// Returns the reason why stopping the node is unsafe, or `None` if it is safe.
