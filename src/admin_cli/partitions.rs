@@ -140,7 +140,7 @@ pub(super) async fn set_replication_factor(
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
-    let goal = Goal::ReplicationFactor { topic: &topic, replicas };
+    let mut goal = Goal::ReplicationFactor { topic: &topic, replicas, may_lower: yes };
     if dry_run.is_set() {
         return rebalance::preview(goal, limit, dry_run, admin, output).await;
     }
@@ -150,6 +150,7 @@ pub(super) async fn set_replication_factor(
         rebalance::check_goal(admin, goal).await?;
         let warning = format!("topic {topic} has {present} replicas, and all but {replicas} would be deleted");
         console.confirm_always(&warning, yes)?;
+        goal = Goal::ReplicationFactor { topic: &topic, replicas, may_lower: true };
     }
     let moved = rebalance::execute(admin, goal, Vec::new(), limit, &mut Progress::new(console, output)).await?;
     let result = ReplicationFactorResult { topic: &topic, replication_factor: replicas, partitions: moved.partitions };

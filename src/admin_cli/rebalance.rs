@@ -97,12 +97,12 @@ Examples:
 #[derive(Clone, Copy)]
 pub(super) enum Goal<'a> {
     /// Balance the brokers or, if any are given, move all replicas off them.
-    Balance {
-        brokers_to_empty: &'a [i32],
-    },
+    Balance { brokers_to_empty: &'a [i32] },
     ReplicationFactor {
         topic: &'a str,
         replicas: u32,
+        /// Whether the operator has agreed to delete replicas.
+        may_lower: bool,
     },
 }
 
@@ -324,6 +324,7 @@ pub(super) async fn execute(
         let mut ended = std::mem::replace(&mut running, current);
         ended.retain(|key, _| !moving.contains(key));
         check_ended_moves(admin, &ended).await?;
+        ensure_confirmed(goal, &plan, &moving)?;
 
         // Keep following `first_plan`, because replanning midway would undo a half-finished replica swap. Switch to the
         // new plan only if a move is stuck, which shows as the new plan listing a partition that is still moving.
@@ -406,6 +407,19 @@ async fn check_ended_moves(admin: &AdminClient, ended: &Targets) -> Result<(), C
     Ok(())
 }
 
+/// Fails if the plan deletes replicas without the operator's consent. Another command may have added them since this
+/// one checked whether it needs a confirmation.
+fn ensure_confirmed(goal: Goal<'_>, plan: &[Reassignment], moving: &BTreeSet<PartitionKey>) -> Result<(), CliError> {
+    let Goal::ReplicationFactor { replicas, may_lower: false, .. } = goal else { return Ok(()) };
+
+    // The replicas of a moving partition include both the old and the new ones, so their number is too high.
+    let lowering = plan.iter().find(|m| m.replicas.len() < m.before.len() && !moving.contains(&key_of(m)));
+    let Some(Reassignment { topic, partition, before, .. }) = lowering else { return Ok(()) };
+    let message = format!("{topic}-{partition} now has {} replicas, so no further moves were started", before.len());
+    let hint = format!("to delete all but {replicas} of them, run the command again and confirm that");
+    Err(CliError::refused(message).with_hint(hint))
+}
+
 /// Fails unless a partition whose move has ended is on the `target` brokers.
 pub(super) fn ensure_arrived(partition: &Partition, target: &[i32]) -> Result<(), CliError> {
     let Partition { topic, partition: index, replicas, .. } = partition;
@@ -438,7 +452,7 @@ fn progress_bar(done: usize, moving: usize, waiting: usize) -> String {
 async fn fetch_plan(admin: &AdminClient, goal: Goal<'_>, sizes: &Sizes) -> Result<Vec<Reassignment>, CliError> {
     let brokers_to_empty = match goal {
         Goal::Balance { brokers_to_empty } => brokers_to_empty,
-        Goal::ReplicationFactor { topic, replicas } => {
+        Goal::ReplicationFactor { topic, replicas, .. } => {
             let request = PlanReplicationRequest { topic: topic.to_owned(), replicas };
             return admin.call_stream(PartitionsClient::new(admin.channel()).plan_replication(request)).await;
         }
@@ -543,7 +557,7 @@ fn format_plan(plan: &RebalancePlan, goal: Goal<'_>) -> String {
     let RebalancePlan { moves, bytes, estimated_seconds: seconds, in_progress } = plan;
     let (command, reached) = match goal {
         Goal::Balance { .. } => ("dohle rebalance apply".to_owned(), "the cluster is already balanced".to_owned()),
-        Goal::ReplicationFactor { topic, replicas } => (
+        Goal::ReplicationFactor { topic, replicas, .. } => (
             format!("dohle topic set-replication-factor {topic} {replicas}"),
             format!("topic {topic} already has replication factor {replicas}"),
         ),
