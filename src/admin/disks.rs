@@ -19,8 +19,8 @@ use crate::grpc::admin::{
     ReplicaMove,
 };
 use crate::grpc::join_hints;
-use crate::grpc::peer::ListDiskRequest;
 use crate::grpc::peer::leader_logs_client::LeaderLogsClient;
+use crate::grpc::peer::{ListDiskRequest, StalledDisksRequest};
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::alter_replica_log_dirs::{
     AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
@@ -32,9 +32,27 @@ use crate::peer_transport::{Lane, Peer};
 /// How long a broker may take to list a log directory. It has to wait for the disk once.
 const LIST_DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(super) async fn describe(session: RelaySession, request: DescribeNodeRequest) -> Result<NodeDisks, Status> {
-    let disks = fetch_disks(&connect(&session, request.node_id).await?).await?;
-    Ok(NodeDisks { node_id: request.node_id, disks })
+pub(super) async fn describe(
+    node: NodeHandle,
+    session: RelaySession,
+    DescribeNodeRequest { node_id }: DescribeNodeRequest,
+) -> Result<NodeDisks, Status> {
+    let mut disks = fetch_disks(&connect(&session, node_id).await?).await?;
+
+    // Kafka's response cannot say that a directory hangs without saying that it has failed.
+    let state = node.state()?;
+    let address = &find_running_broker(&session, node_id)?.registration.peer_address;
+    let request = StalledDisksRequest { cluster_id: Bytes::copy_from_slice(&state.services.cluster.id.0.0) };
+    let list = |channel| async move { LeaderLogsClient::new(channel).list_stalled_disks(request).await };
+    let peer = Peer::new(&state.world, address.as_str(), Lane::CatchUp);
+    let stalled = Box::pin(peer.call(LIST_DISK_TIMEOUT, list)).await.map_err(|error| {
+        let message = format!("node {node_id} failed to report the state of its disks: {error}");
+        Status::unavailable(join_hints(message, ["run `dohle status`"]))
+    })?;
+    for disk in &mut disks {
+        disk.is_stalled = stalled.paths.contains(&disk.path);
+    }
+    Ok(NodeDisks { node_id, disks })
 }
 
 pub(super) async fn describe_contents(
@@ -164,6 +182,7 @@ fn to_disk(dir: DescribeLogDirsResult) -> Disk {
         path: dir.log_dir.to_string(),
         is_failed: dir.error_code.is_error(),
         is_cordoned: dir.is_cordoned,
+        is_stalled: false,
         total_bytes: bytes(dir.total_bytes),
         free_bytes: bytes(dir.usable_bytes),
         replicas: replicas.collect(),

@@ -44,7 +44,11 @@ impl Nodes for NodesService {
     }
 
     async fn describe_disks(&self, request: Request<DescribeNodeRequest>) -> Result<Response<NodeDisks>, Status> {
-        self.relay.run_session(request, disks::describe).await.map(Response::new)
+        let node = self.node.clone();
+        self.relay
+            .run_session(request, move |session, request| disks::describe(node, session, request))
+            .await
+            .map(Response::new)
     }
 
     async fn describe_disk_contents(

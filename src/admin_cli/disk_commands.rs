@@ -177,8 +177,10 @@ fn find_disk<'a>(node_id: i32, disks: &'a [Disk], dir: &str) -> Result<&'a Disk,
 /// Plans the moves that empty a directory. Fails if the broker's other directories cannot take all of its replicas.
 fn plan_checked_drain(node_id: i32, disks: &[Disk], path: &str) -> Result<NodeMoves, CliError> {
     let name = printable(path);
-    if find_disk(node_id, disks, path)?.is_failed {
-        let message = format!("{name} has failed, so nothing can be moved off it");
+    let source = find_disk(node_id, disks, path)?;
+    if source.is_failed || source.is_stalled {
+        let problem = if source.is_failed { "has failed" } else { "does not respond" };
+        let message = format!("{name} {problem}, so nothing can be moved off it");
         return Err(CliError::refused(message).with_hint(format!("run `dohle explain node {node_id}`")));
     }
     let plan = plan_drain(disks, path);

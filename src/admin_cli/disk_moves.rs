@@ -181,9 +181,24 @@ async fn wait_until_idle(
     loop {
         let disks = fetch(admin, node_id).await?.disks;
         let Some(remaining) = count_remaining_bytes(&disks, only) else { return Ok(disks) };
+        if let Some(disk) = find_blocking_disk(&disks) {
+            let message =
+                format!("{} of node {node_id} does not respond, and a move waits for it", printable(&disk.path));
+            let hint = "the move continues when the disk responds; then run the command again";
+            return Err(CliError::failed(message).with_hint(hint));
+        }
         report_remaining(remaining);
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Returns a stalled disk that is the source or the target of a queued move. That move may never end.
+fn find_blocking_disk(disks: &[Disk]) -> Option<&Disk> {
+    let incoming = disks.iter().flat_map(|disk| &disk.replicas).filter(|it| it.is_incoming);
+    let moving: BTreeSet<_> = incoming.map(|it| (&it.topic, it.partition)).collect();
+    disks
+        .iter()
+        .find(|disk| disk.is_stalled && disk.replicas.iter().any(|it| moving.contains(&(&it.topic, it.partition))))
 }
 
 /// Returns the bytes that the queued moves have yet to copy, or `None` if no move is queued.
@@ -304,5 +319,28 @@ impl DiskRebalance {
         let Some(first) = self.unchecked_nodes.first() else { return String::new() };
         let hint = format_hint(&format!("run `dohle node disks {first}`"));
         format!("the disks of node(s) {} could not be checked{hint}\n", join_ids(&self.unchecked_nodes))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::grpc::admin::DiskReplica;
+
+    #[test]
+    fn a_stalled_disk_blocks_only_the_moves_that_use_it() {
+        let find = |stalled: &str| {
+            let disks = [("/source", 0, false), ("/target", 0, true), ("/other", 1, false)];
+            let disks = disks.map(|(path, partition, is_incoming)| Disk {
+                path: path.to_owned(),
+                is_stalled: path == stalled,
+                replicas: vec![DiskReplica { topic: "orders".to_owned(), partition, size_bytes: 0, is_incoming }],
+                ..Disk::default()
+            });
+            find_blocking_disk(&disks).map(|disk| disk.path.clone())
+        };
+        assert_eq!(find("/source").as_deref(), Some("/source"));
+        assert_eq!(find("/target").as_deref(), Some("/target"));
+        assert_eq!(find("/other"), None);
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A disk's *capacity* is the size of its replicas plus its free space, so other files on it count against it. Its
 //! *load* is the weight of its replicas, and its *fill* is the load divided by the capacity. A balanced broker has
-//! about the same fill on every disk. Failed and cordoned disks take no part.
+//! about the same fill on every disk. Failed, stalled and cordoned disks take no part.
 //!
 //! Balancing converges, because each move lowers the sum of `load² / capacity` over all disks. A plan moves a replica
 //! at most once, and does not count on the space that its moves free, so they may run in any order. A further plan can
@@ -105,7 +105,7 @@ fn sort_by_size(disk: &Disk) -> Vec<&DiskReplica> {
 }
 
 pub(super) fn takes_replicas(disk: &Disk) -> bool {
-    !disk.is_failed && !disk.is_cordoned
+    !disk.is_failed && !disk.is_stalled && !disk.is_cordoned
 }
 
 /// Plans the moves that even out the fill of a broker's disks.
@@ -241,6 +241,15 @@ mod tests {
         let plan = plan_drain(&[disk("/a", 100 * GIB, &[GIB, 20 * GIB]), disk("/b", 10 * GIB, &[])], "/a");
         assert_eq!(plan.moves.iter().map(|it| it.size_bytes).collect::<Vec<_>>(), [GIB]);
         assert_eq!(plan.unplaced, 1);
+    }
+
+    #[test]
+    fn a_stalled_disk_is_neither_a_target_nor_a_source_of_balancing() {
+        let stalled = |sizes: &[u64]| Disk { is_stalled: true, ..disk("/b", 100 * GIB, sizes) };
+        let disks = [disk("/a", 100 * GIB, &[GIB; 4]), stalled(&[]), disk("/c", 100 * GIB, &[GIB; 4])];
+        assert_eq!(plan_balance(&disks), []);
+        assert_eq!(plan_drain(&disks, "/a").moves.iter().map(|it| it.to.as_str()).collect::<Vec<_>>(), ["/c"; 4]);
+        assert_eq!(plan_balance(&[disk("/a", 100 * GIB, &[]), stalled(&[GIB; 4])]), []);
     }
 
     #[test]

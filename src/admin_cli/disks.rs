@@ -98,13 +98,17 @@ fn format_all(brokers: &[BrokerDisks], format: fn(&[Disk]) -> String) -> String 
 
 fn format_disks(disks: &[Disk]) -> String {
     let mut table = TextTable::new(["DIRECTORY", "STATE", "REPLICAS", "INCOMING", "USED", "FREE", "TOTAL"]);
-    for Disk { path, is_failed, is_cordoned, total_bytes, free_bytes, replicas } in disks {
+    for Disk { path, is_failed, is_cordoned, is_stalled, total_bytes, free_bytes, replicas } in disks {
         let incoming = replicas.iter().filter(|replica| replica.is_incoming).count();
         let used = replicas.iter().map(|replica| replica.size_bytes).sum();
         let size = |bytes: u64| if *is_failed { String::new() } else { format_bytes(bytes as f64) };
         let [used, free, total] = [used, *free_bytes, *total_bytes].map(size);
         let count = |count: usize| if *is_failed { String::new() } else { count.to_string() };
-        let health = if *is_failed { "failed" } else { "online" };
+        let health = match (is_failed, is_stalled) {
+            (true, _) => "failed",
+            (false, true) => "stalled",
+            (false, false) => "online",
+        };
         let state = if *is_cordoned { format!("{health},cordoned") } else { health.to_owned() };
         let held = count(replicas.len() - incoming);
         table.push([printable(path), state, held, count(incoming), used, free, total]);

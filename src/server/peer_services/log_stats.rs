@@ -1,5 +1,5 @@
 //! The peer service through which a broker reports the sizes, offsets and traffic of the partitions that it leads.
-//! It also lists what remains on a disk that is being drained.
+//! The service also lists what remains on a disk that is being drained, and the disks that hang.
 //!
 //! Kafka's APIs cannot do this for the admin port: DescribeLogDirs needs a permission on the whole cluster, and no API
 //! returns traffic counters. The calling node has already checked its caller's ACLs (`admin/logs.rs`).
@@ -15,6 +15,7 @@ use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::leader_logs_server::{LeaderLogs, LeaderLogsServer};
 use crate::grpc::peer::{
     FollowersReply, FollowersRequest, LeaderLog, LeaderLogsReply, LeaderLogsRequest, ListDiskReply, ListDiskRequest,
+    StalledDisksReply, StalledDisksRequest,
 };
 use crate::partition::{Isolation, Partition, TrafficKind};
 use crate::quorum::SetOnce;
@@ -64,6 +65,16 @@ impl LeaderLogs for LeaderLogsService {
             unknown_dirs: contents.unknown_dirs.iter().map(|path| path.display().to_string()).collect(),
             data_dir: contents.data_dir.display().to_string(),
         }))
+    }
+
+    async fn list_stalled_disks(
+        &self,
+        request: Request<StalledDisksRequest>,
+    ) -> Result<Response<StalledDisksReply>, Status> {
+        let request = request.into_inner();
+        let disks = self.0.get()?.broker_for(&request.cluster_id)?.disk_statuses();
+        let paths = disks.iter().filter(|disk| disk.is_stalled).map(|disk| disk.path.display().to_string()).collect();
+        Ok(Response::new(StalledDisksReply { paths }))
     }
 
     async fn describe(&self, request: Request<LeaderLogsRequest>) -> Result<Response<LeaderLogsReply>, Status> {
