@@ -95,3 +95,29 @@ fn literal_prefix(pattern: &str) -> &str {
     // A repetition can make the last character optional, also when it follows another repetition.
     &rest[..end.saturating_sub(rest[end..].starts_with(['?', '*', '+', '{']).into())]
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn groups_add_nothing_to_a_compiled_pattern() {
+        let size_class = |item: &str| {
+            let compiled = compile(&item.repeat(200), &mut Budget::default()).unwrap();
+            compiled.expect("the pattern should be supported").1
+        };
+        assert_eq!(size_class("(((((((([ab]))))))))"), size_class("[ab]"));
+    }
+
+    #[test]
+    fn a_request_can_afford_only_one_of_the_slowest_searches() {
+        let text = "b".repeat(20_000);
+        let mut budget = Budget::default();
+        let mut search = || {
+            budget.start_operation();
+            Patterns::default().find("a[ab]{2500}[cd]", &text, &mut budget)
+        };
+        assert_eq!(search(), Ok(Some(false)));
+        assert!(search().unwrap_err().0.contains("the request exceeds"));
+    }
+}

@@ -275,6 +275,20 @@ fn encoding_is_bounded() {
 }
 
 #[test]
+fn encoding_pays_for_searching_extensions() {
+    let extensions: String = (2..1_002).map(|number| format!("optional int32 e{number} = {number};")).collect();
+    let schema = parse(&format!("message A {{ optional A a = 1; extensions 2 to max; }} extend A {{ {extensions} }}"));
+    let encode = |levels: usize, values: usize| {
+        let members = vec![r#""[e2]":1"#; values].join(",");
+        let json = format!("{}{{{members}}}{}", r#"{"a":"#.repeat(levels), "}".repeat(levels));
+        schema.encode(&json, None, &mut Vec::new(), &mut Budget::default())
+    };
+    encode(0, 1_000).unwrap();
+    assert!(encode(0, 10_000).unwrap_err().0.contains("steps"));
+    assert!(encode(60, 1_000).unwrap_err().0.contains("steps"));
+}
+
+#[test]
 fn short_json_cannot_become_unlimited_messages() {
     let encode = |body: &str, json: &str| proto3(body).encode(json, None, &mut Vec::new(), &mut Budget::default());
     let import = |file: &str, name: &str| {
