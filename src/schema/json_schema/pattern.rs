@@ -2,10 +2,13 @@
 //!
 //! A pattern is compiled when it is first needed. A schema therefore stays valid if it uses look-around, back
 //! references or Unicode classes, which our build of the `regex` crate does not support.
+//!
+//! Each pattern is a `RegexSet` of its own, because a set does not capture. A search with a `Regex` may allocate a slot
+//! for each pair of a group and a state, even in `is_match`. That takes gigabytes, and no size limit covers it.
 
 use std::collections::BTreeMap;
 
-use regex::{Regex, RegexBuilder};
+use regex::{RegexSet, RegexSetBuilder};
 
 use super::value::text_cost;
 use crate::schema::{Budget, SchemaError};
@@ -19,7 +22,7 @@ const SPACES: &str = r"\t-\r \xA0\u1680\u2000-\u200A\u2028\u2029\u202F\u205F\u30
 
 /// The patterns that one validation or comparison has compiled, each with its size class.
 #[derive(Default)]
-pub(super) struct Patterns<'a>(BTreeMap<&'a str, Option<(Regex, usize)>>);
+pub(super) struct Patterns<'a>(BTreeMap<&'a str, Option<(RegexSet, usize)>>);
 
 impl<'a> Patterns<'a> {
     /// Returns whether `pattern` matches a part of `text`, or `None` if the pattern is not supported.
@@ -40,11 +43,11 @@ impl<'a> Patterns<'a> {
     }
 }
 
-fn compile(pattern: &str, budget: &mut Budget) -> Result<Option<(Regex, usize)>, SchemaError> {
+fn compile(pattern: &str, budget: &mut Budget) -> Result<Option<(RegexSet, usize)>, SchemaError> {
     let translated = translate(pattern);
     for size in SCHEMA_PATTERN_SIZE_CLASSES {
         budget.spend(size / 8 + translated.len() * 8)?;
-        match RegexBuilder::new(&translated).size_limit(size).dfa_size_limit(size).build() {
+        match RegexSetBuilder::new([&translated]).size_limit(size).dfa_size_limit(size).build() {
             Ok(regex) => return Ok(Some((regex, size))),
             Err(regex::Error::CompiledTooBig(_)) => {}
             Err(_) => break,
