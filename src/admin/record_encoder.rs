@@ -12,7 +12,9 @@ use super::record_decoder::{call_catching_panic, parse_schema};
 use super::registry_client::{RegistryClient, version_path};
 use crate::base::quote::shorten;
 use crate::coordinator::registry::SchemaMessage;
-use crate::grpc::admin::{ProduceRecordsRequest, ProducedRecord, ProducedRecords, RecordSchema, SchemaDependency};
+use crate::grpc::admin::{
+    ProduceRecordsRequest, ProducedRecord, ProducedRecords, RecordSchema, SchemaDependency, TopicRecord,
+};
 use crate::grpc::limits::MAX_ADMIN_PRODUCE_BYTES;
 use crate::grpc::{join_hints, split_hints};
 use crate::schema::{Budget, Schema, SchemaError, SchemaType};
@@ -47,39 +49,50 @@ pub(super) async fn encode_records(
     let keys = fetch(client, request.key_schema.take()).await?;
     let values = fetch(client, request.value_schema.take()).await?;
     let records = std::mem::take(&mut request.records);
-    let encode = move || -> Result<_, SchemaError> {
-        let budget = &mut Budget::default();
-        let keys = keys.map(|schema| schema.parse(budget)).transpose()?;
-        let values = values.map(|schema| schema.parse(budget)).transpose()?;
-        let mut report = EncodingReport {
-            key_schema_id: keys.as_ref().map(|encoder| encoder.id),
-            value_schema_id: values.as_ref().map(|encoder| encoder.id),
-            invalid: None,
-        };
-
-        let mut encoded = Vec::new();
-        let mut bytes = 0;
-        for mut record in records {
-            // A key and a value take two operations, like the most expensive parse. Defaults can make records grow.
-            if !encoded.is_empty() && (!budget.can_afford_parse() || bytes > MAX_ADMIN_PRODUCE_BYTES) {
-                break;
-            }
-            let result = encode_part(keys.as_ref(), "key", &mut record.key, budget)
-                .and_then(|()| encode_part(values.as_ref(), "value", &mut record.value, budget));
-            if let Err(SchemaError(reason)) = result {
-                let partition = record.partition.unwrap_or(-1);
-                report.invalid = Some(ProducedRecord { partition, offset: None, error: Some(reason) });
-                break;
-            }
-            bytes += record.encoded_len();
-            encoded.push(record);
-        }
-        Ok((encoded, report))
-    };
+    let encode = move || encode_within_budget(keys, values, records);
     let result = call_catching_panic(&client.worker, &client.caller.owner(), encode).await;
     let (records, report) = result.map_err(|error| Status::invalid_argument(error.0))?;
     request.records = records;
     Ok(report)
+}
+
+/// Parses the schemas, and encodes as many of the first records as one budget allows.
+fn encode_within_budget(
+    keys: Option<FetchedSchema>,
+    values: Option<FetchedSchema>,
+    records: Vec<TopicRecord>,
+) -> Result<(Vec<TopicRecord>, EncodingReport), SchemaError> {
+    let budget = &mut Budget::default();
+    let keys = keys.map(|schema| schema.parse(budget)).transpose()?;
+    let values = values.map(|schema| schema.parse(budget)).transpose()?;
+    let mut report = EncodingReport {
+        key_schema_id: keys.as_ref().map(|encoder| encoder.id),
+        value_schema_id: values.as_ref().map(|encoder| encoder.id),
+        invalid: None,
+    };
+
+    let mut encoded = Vec::new();
+    let mut bytes = 0;
+    for mut record in records {
+        // A key and a value take two operations, like the most expensive parse. Defaults can make records grow.
+        if !encoded.is_empty() && (!budget.can_afford_parse() || bytes > MAX_ADMIN_PRODUCE_BYTES) {
+            break;
+        }
+        let result = encode_part(keys.as_ref(), "key", &mut record.key, budget)
+            .and_then(|()| encode_part(values.as_ref(), "value", &mut record.value, budget));
+        if let Err(SchemaError(reason)) = result {
+            // Patterns can use up the budget within one record, which may still fit in that of the next call.
+            if !encoded.is_empty() && budget.check_request().is_err() {
+                break;
+            }
+            let partition = record.partition.unwrap_or(-1);
+            report.invalid = Some(ProducedRecord { partition, offset: None, error: Some(reason) });
+            break;
+        }
+        bytes += record.encoded_len();
+        encoded.push(record);
+    }
+    Ok((encoded, report))
 }
 
 /// A schema that has not been parsed yet.
@@ -151,4 +164,25 @@ fn encode_part(
     }
     *data = encoded.into();
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_for_which_no_budget_is_left_is_not_reported_as_invalid() {
+        let schema = SchemaMessage {
+            schema: r#"{"not":{"pattern":"a[ab]{2500}[cd]"}}"#.to_owned(),
+            schema_type: SchemaType::Json,
+            ..Default::default()
+        };
+        let values = FetchedSchema { id: 1, schema, dependencies: Vec::new(), message: None };
+        let json = format!("\"{}\"", "b".repeat(20_000));
+        let record = TopicRecord { value: Some(json.into()), ..Default::default() };
+
+        let (encoded, report) = encode_within_budget(None, Some(values), vec![record; 2]).unwrap();
+        assert_eq!(encoded.len(), 1);
+        assert_eq!(report.invalid, None);
+    }
 }

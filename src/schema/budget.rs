@@ -61,6 +61,12 @@ impl Budget {
         self.spend(bytes / BYTES_PER_STEP)
     }
 
+    /// Charges for work that allocates nothing, and so does not count towards the operation.
+    pub(super) fn spend_on_time(&mut self, steps: usize) -> Result<(), SchemaError> {
+        self.request_steps = self.request_steps.saturating_sub(steps);
+        self.check_request()
+    }
+
     /// Charges the request for the JSON text of a record, which can be large even if it took few steps. The text has a
     /// size limit of its own, so it does not count towards the operation.
     pub(super) fn spend_on_output(&mut self, bytes: usize) {

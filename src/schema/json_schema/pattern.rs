@@ -17,6 +17,9 @@ use crate::schema::{Budget, SchemaError};
 /// not report a pattern's size, so the limit that sufficed determines the steps that a match costs.
 const SCHEMA_PATTERN_SIZE_CLASSES: [usize; 4] = [4 << 10, 32 << 10, 256 << 10, 2 << 20];
 
+/// How many times longer than other steps a step of a search can take. It may visit over a hundred states.
+const SEARCH_STEP_SLOWDOWN: usize = 8;
+
 /// The characters that `\s` matches in ECMAScript.
 const SPACES: &str = r"\t-\r \xA0\u1680\u2000-\u200A\u2028\u2029\u202F\u205F\u3000\uFEFF";
 
@@ -38,7 +41,9 @@ impl<'a> Patterns<'a> {
         }
         let Some((regex, size)) = &self.0[pattern] else { return Ok(None) };
         // In the worst case, a search visits the whole compiled pattern for each byte.
-        budget.spend(text.len().saturating_mul(size / SCHEMA_PATTERN_SIZE_CLASSES[0]))?;
+        let steps = text.len().saturating_mul(size / SCHEMA_PATTERN_SIZE_CLASSES[0]);
+        budget.spend(steps)?;
+        budget.spend_on_time(steps.saturating_mul(SEARCH_STEP_SLOWDOWN - 1))?;
         Ok(Some(regex.is_match(text)))
     }
 }
