@@ -126,12 +126,14 @@ pub(super) fn encode(
 
 /// Charges for converting `json` before `prost-reflect` sees it. Each value and each message takes as much memory as in
 /// decoding. For each value, the conversion may also visit all fields of its message, and each enclosing message
-/// measures the value again.
+/// measures the value again. Both search the message's extensions one by one.
 fn charge_for_json(file: &FileDescriptor, json: &str, budget: &mut Budget) -> Result<()> {
     let mut max_fields = 0;
+    let mut max_extensions = 0;
     for message in file.parent_pool().all_messages() {
         budget.spend(1)?;
         max_fields = max_fields.max(message.fields().len());
+        max_extensions = max_extensions.max(message.extensions().len());
 
         // The deserializer would decode the bytes of a JSON string with the schema's definition, without any limit.
         let is_googles = find_replaced_message(&message).is_none();
@@ -163,7 +165,10 @@ fn charge_for_json(file: &FileDescriptor, json: &str, budget: &mut Budget) -> Re
             _ => {}
         }
         ensure(depth <= MAX_JSON_NESTING, || bounds::too_deep(MAX_JSON_NESTING))?;
-        budget.spend(memory_cost + (depth + max_fields) / 16)?;
+
+        // The first search for an extension compares names, which takes longer than comparing numbers.
+        let extension_visits = max_extensions * (4 + depth);
+        budget.spend(memory_cost + (depth + max_fields + extension_visits) / 16)?;
     }
     Ok(())
 }
