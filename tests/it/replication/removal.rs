@@ -487,6 +487,20 @@ fn a_broker_deletes_only_the_copies_that_it_was_ordered_to_drop() {
 }
 
 #[test]
+fn a_batch_that_runs_after_the_stop_changes_no_file_and_fails_no_disk() {
+    let (machine, mut node) = start_empty();
+    create(&mut node, OLD, NAME);
+    node.apply_without_queues(&[soft_deletion(OLD)]);
+    node.log_dirs.close_all();
+    let at_stop = files(&machine);
+
+    // The batch would close the log a second time, and set it aside.
+    node.run_batch(0);
+    assert_eq!(node.log_dirs.failed_count(), 0);
+    assert!(files(&machine) == at_stop, "the files were changed after the stop");
+}
+
+#[test]
 fn a_restored_log_is_not_moved_onto_a_copy_that_still_has_its_name() {
     let (machine, mut node) = start_empty();
     create_restorable_topic(&mut node);

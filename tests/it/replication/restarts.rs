@@ -132,6 +132,14 @@ fn removing_an_empty_disk_leaves_the_logs_of_the_other_disk_intact() {
 }
 
 #[test]
+fn a_log_that_its_worker_closes_during_a_stop_stays_intact() {
+    let (machine, node) = start_with_records();
+    node.log_dirs.close(&node.replica(TOPIC)).unwrap();
+    node.log_dirs.close_all();
+    assert_eq!(state(&start(&machine)), LogState::Intact);
+}
+
+#[test]
 fn a_truncation_that_a_killed_process_did_not_sync_is_synced_by_recovery() {
     let machine = new_machine(1);
     let node = start(&machine);
