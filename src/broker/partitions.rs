@@ -512,8 +512,9 @@ impl Partitions {
             OpenError::Unusable(_) => OfflineCause::Unusable,
         };
         let replica = OfflineReplica { topic: Arc::clone(name), index: key.1, reason: error.to_string().into(), cause };
-        // Opening may be retried many times, so only a new error is logged.
-        if self.offline.send_if_modified(|offline| offline.insert(key, replica.clone()) != Some(replica)) {
+        // Opening may be retried many times, so only a new error is logged. One that a stop has caused is no failure.
+        let is_new = self.offline.send_if_modified(|offline| offline.insert(key, replica.clone()) != Some(replica));
+        if is_new && !self.log_dirs.is_closed() {
             log_failure(name, key.1, error);
         }
     }

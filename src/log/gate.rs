@@ -1,21 +1,25 @@
 //! The gate through which all I/O of one log directory passes.
 //!
 //! A hung disk returns no error, so only a count of the calls that have not returned can reveal it. The gate keeps that
-//! count for the broker's watchdog, and records the latency and the errors of the calls. It never delays or rejects a
-//! call. It also limits the number of files that the directory's logs keep open (`file_cache.rs`).
+//! count for the broker's watchdog, and records the latency and the errors of the calls. It also limits the number of
+//! files that the directory's logs keep open (`file_cache.rs`).
+//!
+//! The gate rejects no call until the broker stops and closes it. From then on, it rejects every call that would change
+//! a file, because the disk's workers may still have jobs when the last checkpoint has been written.
 
 use std::io::{self, ErrorKind, IoSlice};
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::Ordering::{Relaxed, SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::file_cache::FileCache;
 use crate::base::disk::{BootId, DirEntry, Disk, DiskSpace, File, FileLock, KeptFile, OpenMode, is_out_of_resources};
+use crate::base::sync::RwLock;
 
 /// The upper bounds of the buckets in which syncs are counted. They range from a fast SSD to a disk that is stalling.
 pub const SYNC_BOUNDS_SECONDS: [f64; 15] =
@@ -74,6 +78,9 @@ struct Meter {
     others: CallCounters,
     sync_counts: [AtomicU64; SYNC_BUCKETS],
     open_files: AtomicUsize,
+    is_closed: AtomicBool,
+    /// Each running change holds this lock for reading, so that a stop can wait for it.
+    changes: RwLock<()>,
 }
 
 #[derive(Default)]
@@ -132,8 +139,26 @@ impl DiskGate {
         self.cache.set_capacity(max);
     }
 
+    /// Rejects all further changes, also those to files that are already open. Reads and syncs still pass.
+    pub(crate) fn close(&self) {
+        self.meter.is_closed.store(true, SeqCst);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.meter.is_closed.load(SeqCst)
+    }
+
+    /// Waits for the changes that began before the gate was closed. Blocks for as long as the disk hangs.
+    pub(crate) fn wait_for_changes(&self) {
+        drop(self.meter.changes.write());
+    }
+
     fn measure<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         self.meter.measure(&self.meter.others, call)
+    }
+
+    fn change<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        self.meter.admit_change(|| self.measure(call))
     }
 
     fn open_with(&self, open: impl FnOnce() -> io::Result<Arc<dyn File>>) -> io::Result<Arc<dyn File>> {
@@ -147,6 +172,20 @@ impl DiskGate {
 }
 
 impl Meter {
+    /// Runs a call that changes a file or a directory, unless the gate is closed.
+    fn admit_change<T>(&self, call: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
+        // The lock is taken before the check, so a stop waits for every change that it has not rejected.
+        let _running = self.changes.read();
+        if self.is_closed.load(SeqCst) {
+            return Err(io::Error::other("the broker has stopped, and has closed the log directory"));
+        }
+        call()
+    }
+
+    fn write(&self, call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        self.admit_change(|| self.measure(&self.writes, call))
+    }
+
     /// Counts a running call, and returns the group to pass to `end_call`.
     fn begin_call(&self) -> usize {
         let group = self.current_group.load(Relaxed);
@@ -210,7 +249,11 @@ impl Drop for DiskCall {
 
 impl Disk for DiskGate {
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn File>> {
-        self.open_with(|| self.disk.open(path, mode))
+        let open = || self.open_with(|| self.disk.open(path, mode));
+        match mode {
+            OpenMode::Read | OpenMode::Write => open(),
+            OpenMode::Create | OpenMode::CreateNew => self.meter.admit_change(open),
+        }
     }
 
     fn keep_open(&self, file: &Arc<dyn File>) -> KeptFile {
@@ -218,11 +261,11 @@ impl Disk for DiskGate {
     }
 
     fn create_private(&self, path: &Path, template: &Path) -> io::Result<Arc<dyn File>> {
-        self.open_with(|| self.disk.create_private(path, template))
+        self.meter.admit_change(|| self.open_with(|| self.disk.create_private(path, template)))
     }
 
     fn make_dir_private(&self, dir: &Path) -> io::Result<()> {
-        self.measure(|| self.disk.make_dir_private(dir))
+        self.change(|| self.disk.make_dir_private(dir))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -230,19 +273,19 @@ impl Disk for DiskGate {
     }
 
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        self.measure(|| self.disk.create_dir(dir))
+        self.change(|| self.disk.create_dir(dir))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.measure(|| self.disk.rename(from, to))
+        self.change(|| self.disk.rename(from, to))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.measure(|| self.disk.remove_file(path))
+        self.change(|| self.disk.remove_file(path))
     }
 
     fn remove_dir(&self, dir: &Path) -> io::Result<()> {
-        self.measure(|| self.disk.remove_dir(dir))
+        self.change(|| self.disk.remove_dir(dir))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
@@ -250,7 +293,7 @@ impl Disk for DiskGate {
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn FileLock>> {
-        self.measure(|| self.disk.lock(path))
+        self.change(|| self.disk.lock(path))
     }
 
     fn space(&self, path: &Path) -> io::Result<DiskSpace> {
@@ -277,7 +320,7 @@ impl File for GatedFile {
     }
 
     fn write_at(&self, slices: &[IoSlice<'_>], position: u64) -> io::Result<()> {
-        self.meter.measure(&self.meter.writes, || self.file.write_at(slices, position))
+        self.meter.write(|| self.file.write_at(slices, position))
     }
 
     fn sync_data(&self) -> io::Result<()> {
@@ -285,11 +328,11 @@ impl File for GatedFile {
     }
 
     fn set_len(&self, length: u64) -> io::Result<()> {
-        self.meter.measure(&self.meter.writes, || self.file.set_len(length))
+        self.meter.write(|| self.file.set_len(length))
     }
 
     fn reserve(&self, length: u64) -> io::Result<()> {
-        self.meter.measure(&self.meter.writes, || self.file.reserve(length))
+        self.meter.write(|| self.file.reserve(length))
     }
 
     fn len(&self) -> io::Result<u64> {
@@ -332,6 +375,37 @@ mod tests {
             assert_eq!(gate.tick(), 0);
             drop(std::mem::replace(&mut running, gate.begin_call()));
         }
+    }
+
+    #[test]
+    fn a_closed_gate_rejects_every_change_and_still_reads() {
+        let disk = MemoryDisk::default();
+        let gate = DiskGate::new(Arc::new(disk.clone()));
+        let [dir, path, other] = ["/log", "/log/file", "/log/other"].map(Path::new);
+        gate.create_dir(dir).unwrap();
+        let file = gate.open(path, OpenMode::Create).unwrap();
+        file.write_at(&[IoSlice::new(b"data")], 0).unwrap();
+
+        gate.close();
+        gate.wait_for_changes();
+        let calls_at_close = disk.calls();
+        let outcomes = [
+            file.write_at(&[IoSlice::new(b"late")], 0),
+            file.set_len(0),
+            file.reserve(100),
+            gate.open(other, OpenMode::Create).map(drop),
+            gate.open(other, OpenMode::CreateNew).map(drop),
+            gate.create_private(other, path).map(drop),
+            gate.make_dir_private(dir),
+            gate.create_dir(other),
+            gate.rename(path, other),
+            gate.remove_file(path),
+            gate.remove_dir(dir),
+        ];
+        assert!(outcomes.iter().all(Result::is_err), "{outcomes:?}");
+        assert_eq!(disk.calls(), calls_at_close);
+        let reader: &dyn Disk = &*gate;
+        assert_eq!(reader.read(path).unwrap().unwrap(), b"data");
     }
 
     #[test]

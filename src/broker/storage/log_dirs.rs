@@ -5,6 +5,7 @@
 //! - Every directory that is named like a partition has one entry in the catalog, which its manifest identifies.
 //! - A copy is moved or deleted only as `copies::classify` decides, and only while it has no user.
 //! - A checkpoint never claims more than is durable, and marks a log as open before the log is written to.
+//! - No change to a disk begins after its last checkpoint of a run, because its gate is closed with that checkpoint.
 //! - A method that blocks on disk I/O touches only one disk, except while the broker starts or stops.
 
 mod catalog;
@@ -287,7 +288,7 @@ impl LogDirs {
         self.usable().next().is_none()
     }
 
-    /// Marks a log directory as failed. Returns false if it had already failed.
+    /// Marks a log directory as failed. Returns false if it had already failed, or has been closed.
     pub fn fail(&self, disk: DiskIndex, reason: &str) -> bool {
         self.set_stalled(disk, false);
         self.dirs[disk].fail(reason)
@@ -415,6 +416,13 @@ impl LogDirs {
 
     /// Flushes and closes a replica's log, so that it needs no recovery. Blocks on disk I/O.
     pub fn close(&self, partition: &Arc<Partition>) -> Result<(), PartitionError> {
+        // A second close would fail, and that would look like a loss of records.
+        let _guard = self.dirs[self.disk_of(partition)].close_lock.lock();
+        let shutdown = self.catalog().used_by(partition).map(|(_, entry)| entry.shutdown);
+        if shutdown == Some(LastShutdown::CleanStop) {
+            return Ok(());
+        }
+
         let closed = partition.close();
         let offsets = SavedOffsets::of(partition);
         self.update_used(partition, |entry| {
@@ -451,6 +459,11 @@ impl LogDirs {
             }
         }
         self.end_run();
+    }
+
+    /// Returns whether the run is ending or has ended, so that changes are rejected although the disks are healthy.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.dirs.iter().any(|dir| dir.gate.is_closed())
     }
 
     /// Ends a replica's use of its copy. The replica can no longer touch the files. Waits for its running disk calls,

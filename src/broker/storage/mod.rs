@@ -52,6 +52,7 @@ impl Storage {
             LogError::NoSpace { .. } => self.context.full_log_dirs.mark_full(&self.log_dirs.dirs()[disk].path),
             LogError::TooManyFiles { .. } => self.context.warn_out_of_resources(),
             LogError::Failed { .. } => {}
+            _ if self.log_dirs.is_closed() => {}
             error => {
                 warn!(event = "log.checkpoint_failed", %error, "failed to write a checkpoint");
                 if !error.is_retriable() {

@@ -45,6 +45,8 @@ pub(crate) struct Dir {
     spare_file_bytes: Mutex<u64>,
     /// Held while the checkpoint is prepared and written. Older offsets can therefore never overwrite newer ones.
     checkpoint_lock: Mutex<()>,
+    /// Held while a log is closed. During a stop, the disk's worker may want to close the same log.
+    pub(super) close_lock: Mutex<()>,
     /// The recovery points in the checkpoint file, sorted by copy. The list is empty after a failed write, which may
     /// have left either version of the file. It is used only under the checkpoint lock.
     pub(super) recovery_points: Mutex<Vec<(CopyId, Offset)>>,
@@ -71,6 +73,7 @@ impl Dir {
             space_trend: Mutex::default(),
             spare_file_bytes: Mutex::default(),
             checkpoint_lock: Mutex::default(),
+            close_lock: Mutex::default(),
             recovery_points: Mutex::default(),
             failure: OnceLock::new(),
         }
@@ -81,8 +84,11 @@ impl Dir {
     }
 
     /// Marks the directory as failed. Returns false, and keeps the first reason, if it had already failed.
+    ///
+    /// A closed directory cannot fail. The errors of its gate say nothing about the disk, and the next start would
+    /// distrust all of its logs.
     pub(super) fn fail(&self, reason: &str) -> bool {
-        self.failure.set(reason.into()).is_ok()
+        !self.gate.is_closed() && self.failure.set(reason.into()).is_ok()
     }
 
     pub fn failure_reason(&self) -> Option<&Arc<str>> {

@@ -227,11 +227,20 @@ impl LogDirs {
         // The checkpoints are written before the record of the run. The next start takes a disk whose checkpoint is
         // behind that record for outdated, which is right only for a disk that was skipped or failed here.
         self.update_stamp(|stamp| stamp.has_stopped = true);
-        for (disk, _) in self.usable().filter(|(disk, _)| !self.is_stalled(*disk)) {
-            if let Err(error) = self.write_checkpoint(disk) {
+        let responding: Vec<_> = self.usable().filter(|(disk, _)| !self.is_stalled(*disk)).collect();
+        for (disk, dir) in &responding {
+            // Workers may still have jobs. The gate closes under the lock, so none of them can replace this checkpoint.
+            // A job that is cut short leaves what a crash would, which the next start can repair.
+            let guard = dir.lock_checkpoint();
+            if let Err(error) = self.write_locked(*disk, &guard) {
                 warn!(event = "log.checkpoint_failed", %error, "failed to write a log directory's last checkpoint");
             }
+            dir.gate.close();
         }
+
+        // The other disks are closed too, but not waited for, because their calls may never return.
+        self.dirs.iter().for_each(|dir| dir.gate.close());
+        responding.iter().for_each(|(_, dir)| dir.gate.wait_for_changes());
         self.write_session();
     }
 

@@ -348,7 +348,10 @@ impl LogDirs {
             return;
         }
         for path in discarded {
-            if let Err(error) = dir.files.remove_all(&path) {
+            // After a stop, the next start deletes the rest.
+            if let Err(error) = dir.files.remove_all(&path)
+                && !dir.gate.is_closed()
+            {
                 let path = path.display();
                 warn!(event = "partition.delete_failed", %path, %error, "failed to delete a removed partition");
             }
