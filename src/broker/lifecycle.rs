@@ -1,11 +1,10 @@
 //! Starts, registers and stops the broker.
 
-use std::future::{pending, ready};
+use std::future::pending;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
 
@@ -166,10 +165,8 @@ impl RunningBroker {
         };
         drop(timeout(SHUTDOWN_NOTICE_TIMEOUT, handed_over).await);
 
-        // A task that ran after the logs were closed would take that for a failure, or could reopen one. The task
-        // thread may still be polling a cancelled task, so wait for it too, unless a hung disk blocks it.
-        join_all(tasks.map(Task::cancel)).await;
-        drop(timeout(SHUTDOWN_NOTICE_TIMEOUT, broker.0.task_thread.run(Box::pin(ready(())))).await);
+        // A task that ran after the logs were closed would take that for a failure, or could reopen one.
+        broker.0.task_thread.cancel_all(tasks.into(), SHUTDOWN_NOTICE_TIMEOUT).await;
 
         let worker = broker.0.context.world.executor.worker("log-close");
         worker.call(move || broker.storage().log_dirs.close_all()).await;
