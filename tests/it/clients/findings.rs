@@ -187,6 +187,10 @@ fn the_election_after_a_volume_returns_is_explained() {
     fs::rename(&unmounted, &volume).unwrap();
     cluster.restart(3);
     follow(&cluster, 1, "unclean_election", "nothing was lost if a volume was only unmounted");
+    for command in ["events --topic clicks", "explain partition clicks-0"] {
+        let output = || dohle(&cluster, 1, command).1;
+        poll_until("the election is explained", output, |text| text.contains("compared all logs"));
+    }
 }
 
 #[test]
