@@ -5,14 +5,15 @@
 use std::collections::BTreeSet;
 
 use super::convert::{self, node_state};
-use crate::base::ids::{NodeId, TopicId};
+use super::unclean::{has_compared_all_logs, is_unclean_election};
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::config::{ValueType, table};
 use crate::grpc::admin as proto;
 use crate::metadata::configs::{ConfigScope, is_delegation_key};
 use crate::metadata::delta::TopicDelta;
 use crate::metadata::features::FEATURES;
 use crate::metadata::nodes::NodeState;
-use crate::metadata::partitions::{LeaderRecovery, Partition};
+use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
 use crate::metadata::{Delta, Image, MetadataRecord};
 use proto::event::Kind;
@@ -112,30 +113,37 @@ fn topic_events<'a>(
         let (before, after) = both?;
         Some((after, *index, before.partition(*index)?, after.partition(*index)?))
     });
-    topic_event.into_iter().chain(partitions.flat_map(|(topic, index, before, after)| {
-        let describers = [replicas_event, leader_event, isr_event, offline_event, impaired_event];
-        describers.into_iter().filter_map(move |describe| describe(topic, index.0, before, after))
+    topic_event.into_iter().chain(partitions.flat_map(move |(topic, index, before, after)| {
+        let events = [
+            replicas_event(topic, index.0, before, after),
+            leader_event([old, new], topic, index, before, after),
+            isr_event(topic, index.0, before, after),
+            offline_event(topic, index.0, before, after),
+            impaired_event(topic, index.0, before, after),
+        ];
+        events.into_iter().flatten()
     }))
 }
 
-fn leader_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {
+fn leader_event(
+    images: [&Image; 2],
+    topic: &Topic,
+    index: PartitionIndex,
+    before: &Partition,
+    after: &Partition,
+) -> Option<Kind> {
     let has_changed = before.state.leader_epoch != after.state.leader_epoch;
     has_changed.then(|| {
         Kind::LeaderChanged(proto::LeaderChanged {
             topic: topic.name.to_string(),
-            partition,
+            partition: index.0,
             before: before.state.leader.map(|leader| leader.0),
             after: after.state.leader.map(|leader| leader.0),
             leader_epoch: after.state.leader_epoch.0,
             is_unclean: is_unclean_election(before, after),
+            has_compared_all_logs: has_compared_all_logs(images, (topic.id, index)),
         })
     })
-}
-
-pub(super) fn is_unclean_election(old: &Partition, new: &Partition) -> bool {
-    // A safe election that compared logs also sets `unclean_epoch`, but only an unclean one starts a leader recovery.
-    let is_elected = new.state.leader.is_some() && new.state.unclean_epoch != old.state.unclean_epoch;
-    is_elected && new.state.recovery == LeaderRecovery::Recovering
 }
 
 fn isr_event(topic: &Topic, partition: i32, before: &Partition, after: &Partition) -> Option<Kind> {

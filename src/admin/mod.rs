@@ -78,6 +78,7 @@ mod rejections;
 mod relay;
 mod restore_access;
 mod session;
+mod unclean;
 
 // The parts of one service each.
 mod diagnosis;

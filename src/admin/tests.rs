@@ -304,6 +304,7 @@ fn node_failure_emits_node_isr_and_leader_events() {
             after: None,
             leader_epoch: 1,
             is_unclean: false,
+            has_compared_all_logs: false,
         }),
         isr(2, &[1, 2, 3], &[], &[1, 2, 3]),
     ];

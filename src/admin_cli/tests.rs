@@ -298,6 +298,7 @@ fn json_uses_proto_field_names_and_enum_strings() {
         "sequence": 4, "timestamp_ms": 5, "applied_index": 6, "sentence": "text",
         "leader_changed": {
             "topic": "orders", "partition": 0, "before": null, "after": 1, "leader_epoch": 0, "is_unclean": false,
+            "has_compared_all_logs": false,
         },
     });
     assert_eq!(event, expected);

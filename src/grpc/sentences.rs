@@ -57,6 +57,10 @@ fn describe_leader(change: &LeaderChanged) -> String {
     let epoch = change.leader_epoch;
     match (change.before, change.after) {
         // The warning comes first, because a summary cuts off a long sentence.
+        (_, Some(new)) if change.has_compared_all_logs => format!(
+            "an election that counts as unclean, because it compared all logs but could not prove the best one \
+             complete, made node {new} the leader of {partition} in epoch {epoch}"
+        ),
         (_, Some(new)) if change.is_unclean => format!(
             "an unclean election, which may have lost committed records, made node {new} the leader of {partition} in \
              epoch {epoch}"
@@ -234,6 +238,7 @@ mod tests {
                 after,
                 leader_epoch: 5,
                 is_unclean,
+                has_compared_all_logs: false,
             }))
         };
         assert_eq!(leader(Some(3), Some(1), false), "the leader of orders-2 moved from node 3 to node 1 in epoch 5");

@@ -19,8 +19,13 @@ pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
     if let Some(leader) = state.leader {
         let led = inputs.finding(INFO, "leader", format!("{name} is led by node {leader}{since}."));
         findings.push(led.with_event(event).with_nodes(&[leader]));
-        if event.is_some_and(|event| event.is_unclean) {
-            let sentence = "That election was unclean, so the leader may lack records that were committed before it.";
+        if let Some(election) = event.filter(|event| event.is_unclean) {
+            let sentence = if election.has_compared_all {
+                "That election compared all logs, and counts as unclean because nothing proves that the best one has \
+                 every committed record. Nothing was lost if a volume was only unmounted, and is back unchanged."
+            } else {
+                "That election was unclean, so the leader may lack records that were committed before it."
+            };
             findings.push(inputs.finding(WARNING, "unclean_election", sentence.to_owned()));
         }
         if inputs.followers.is_none() {

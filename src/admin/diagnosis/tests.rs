@@ -134,6 +134,38 @@ fn missing_logs_are_explained_with_both_remedies() {
 }
 
 #[test]
+fn an_unclean_election_is_qualified_only_if_it_saw_a_log_that_had_all_records() {
+    let cases = [(0b10, LogState::Truncated, true), (0b10, LogState::Missing, false), (0, LogState::Intact, false)];
+    for (elr, log, has_compared_all) in cases {
+        let mut before = build_image(&[], PartitionState { elr: ReplicaSet(elr), ..Default::default() });
+        let leader_epoch = PartitionState::default().leader_epoch;
+        for (node, state) in [(NodeId(1), LogState::Truncated), (NodeId(2), log)] {
+            let report = LogReport { leader_epoch, state, end: Some(LogEnd::EMPTY) };
+            let log_reports = Arc::new(LogReports::from([((ORDERS, PartitionIndex(0)), report)]));
+            Arc::make_mut(&mut before).apply(MetadataIndex(2), &MetadataRecord::NodeLogReports { node, log_reports });
+        }
+        let elected = PartitionState {
+            leader_epoch: leader_epoch.next(),
+            unclean_epoch: Some(leader_epoch.next()),
+            recovery: LeaderRecovery::Recovering,
+            ..led_by(2, 0b10)
+        };
+        let change = Change {
+            index: MetadataIndex(5),
+            time: WallMillis(1_000),
+            origin: RecordOrigin::default(),
+            records: Vec::new(),
+            before,
+            after: build_image(&[], elected),
+        };
+        let inputs = Inputs { image: Arc::clone(&change.after), ..Default::default() };
+        let text = explain(&partition(), inputs, Some(&change));
+        assert_eq!(text.contains("That election compared all logs"), has_compared_all, "{text}");
+        assert_eq!(text.contains("That election was unclean"), !has_compared_all, "{text}");
+    }
+}
+
+#[test]
 fn an_impaired_replica_in_the_isr_makes_the_cluster_unhealthy() {
     let image = build_image(&[], PartitionState { impaired: ReplicaSet(0b01), ..led_by(2, 0b11) });
     for subject in [Subject::Cluster, Subject::Topic("orders".into()), Subject::Node(NodeId(1)), partition()] {

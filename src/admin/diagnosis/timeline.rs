@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::admin::changes::is_unclean_election;
 use crate::admin::history::replay::Change;
+use crate::admin::unclean::{has_compared_all_logs, is_unclean_election};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, PartitionIndex, TopicId};
 use crate::config::{ValueType, table};
@@ -120,6 +120,8 @@ pub(super) struct Event {
     pub cause: Cause,
     /// Whether the change elected a leader that may lack committed records.
     pub is_unclean: bool,
+    /// Whether that election compared the logs of all replicas.
+    pub has_compared_all: bool,
 }
 
 /// The result of a search of the metadata history.
@@ -140,8 +142,16 @@ impl Timeline {
     pub fn record(&mut self, watches: &[Watch], change: &Change, origin: impl Fn() -> ChangeOrigin) {
         for watch in watches.iter().filter(|watch| watch.is_changed_by(change)) {
             let (cause, is_unclean) = classify(watch, change);
+            let has_compared_all = match watch {
+                Watch::Leader(topic, index) => {
+                    has_compared_all_logs([&*change.before, &*change.after], (*topic, *index))
+                }
+                _ => false,
+            };
+            let event =
+                Event { index: change.index, time: change.time, origin: origin(), cause, is_unclean, has_compared_all };
             let events = self.events.entry(watch.clone()).or_default();
-            events.insert(0, Event { index: change.index, time: change.time, origin: origin(), cause, is_unclean });
+            events.insert(0, event);
             events.truncate(MAX_EXPLAINED_CHANGES);
         }
     }

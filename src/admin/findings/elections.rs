@@ -4,11 +4,10 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use crate::admin::unclean::{has_compared_all_logs, is_unclean_election};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::base::sync::Mutex;
 use crate::grpc::controller::UncleanElection;
-use crate::metadata::partitions::{LeaderRecovery, Partition};
 use crate::metadata::{Delta, Image};
 
 /// How long an unclean election stays a finding.
@@ -28,11 +27,8 @@ impl RecentElections {
             let (Some(before), Some(topic)) = (old.topics().get(*id), new.topics().get(*id)) else { continue };
             for index in &changed.partitions {
                 let (Some(before), Some(after)) = (before.partition(*index), topic.partition(*index)) else { continue };
-                let is_elected = after.state.leader_epoch != before.state.leader_epoch && after.state.leader.is_some();
-                if is_elected && after.state.recovery == LeaderRecovery::Recovering {
-                    // The reports can arrive with the election, or be withdrawn with it.
-                    let has_compared_all = !before.state.awaits_recovery
-                        && [old, new].into_iter().any(|image| has_all_logs(image, (*id, *index), after));
+                if is_unclean_election(before, after) {
+                    let has_compared_all = has_compared_all_logs([old, new], (*id, *index));
                     self.push(UncleanElection {
                         topic: topic.name.to_string(),
                         partition: index.0,
@@ -57,17 +53,6 @@ impl RecentElections {
     pub(super) fn list(&self, now: WallMillis) -> Vec<UncleanElection> {
         self.0.lock().iter().filter(|election| now.0 - election.time_ms < MEMORY_MS).cloned().collect()
     }
-}
-
-/// Returns whether every replica had reported a readable log just before the election of the `elected` partition.
-fn has_all_logs(image: &Image, key: (TopicId, PartitionIndex), elected: &Partition) -> bool {
-    let has_log = |id: &NodeId| {
-        let node = image.nodes().get(*id).filter(|node| node.is_active());
-        node.and_then(|node| node.log_reports.get(&key)).is_some_and(|report| {
-            report.leader_epoch.next() == elected.state.leader_epoch && report.state > LogState::Missing
-        })
-    };
-    elected.state.offline.is_empty() && elected.replicas.iter().all(has_log)
 }
 
 #[cfg(test)]

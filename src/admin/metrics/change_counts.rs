@@ -5,11 +5,12 @@ use std::sync::Arc;
 use tokio::sync::watch;
 
 use crate::admin::findings::RecentElections;
+use crate::admin::unclean::is_unclean_election;
 use crate::base::World;
 use crate::base::ids::NodeId;
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
-use crate::metadata::partitions::{LeaderRecovery, Partition};
+use crate::metadata::partitions::Partition;
 use crate::metadata::{Delta, Image};
 
 /// Compares consecutive metadata images, and counts the changes. Clones share the counts.
@@ -78,8 +79,7 @@ impl ChangeCounts {
             self.isr_shrinks += old_isr.without(new_isr).len() as u64;
             self.isr_expands += new_isr.without(old_isr).len() as u64;
         }
-        let is_elected = after.state.leader_epoch != before.state.leader_epoch && after.state.leader.is_some();
-        if is_active && is_elected && after.state.recovery == LeaderRecovery::Recovering {
+        if is_active && is_unclean_election(before, after) {
             self.unclean_elections += 1;
         }
     }
