@@ -97,7 +97,6 @@ impl InvariantChecker {
                 let is_requested = match command {
                     Command::PurgeTopics { topics } => topics.contains(&topic.id),
                     Command::PurgeExpiredTopics => true,
-                    Command::DropDeletedCopies { topics, .. } => topics.iter().any(|(id, _)| *id == topic.id),
                     _ => is_deletion, // a deletion can exceed the limits on deleted topics
                 };
                 assert!(is_requested, "topic {} was purged by {command:?}", topic.name);

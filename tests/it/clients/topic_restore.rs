@@ -177,8 +177,19 @@ fn deleting_a_topic_frees_a_full_disk() {
     mounts::fill(&cluster.data_directory(1).join("ballast"));
     let id = json(&cluster, 1, "topic delete orders")["topic_id"].as_str().unwrap().to_owned();
     let dirs = ["orders-0".to_owned(), format!("stray/{id}/orders-0")].map(|name| cluster.partition_dir(1, &name));
-    cluster.wait_for_event(1, "topic.purged_for_space");
+    cluster.wait_for_event(1, "topic.copies_dropped");
     cluster.wait_until("the files are deleted", || dirs.iter().all(|dir| !dir.exists()));
+    assert_eq!(json(&cluster, 1, "topic list --deleted")[0]["lost_partitions"], json!([0]));
+
+    // The topic is still there, but its only partition is never presented as complete.
+    std::fs::remove_file(cluster.data_directory(1).join("ballast")).unwrap();
+    let (code, text) = dohle(&cluster, 1, "topic restore orders");
+    assert!(code == Some(5) && text.contains("partition 0") && text.contains("--accept-loss"), "{text}");
+    let restored = json(&cluster, 1, "topic restore orders --accept-loss");
+    assert_eq!(restored["topic"]["lost_partitions"], json!([0]));
+    assert_eq!(restored["waiting"][0]["partition"], 0);
+    let elect = || dohle(&cluster, 1, "partition elect orders-0 --unclean --yes");
+    poll_until("the empty partition gets a leader", elect, |(code, _)| *code == Some(0));
 }
 
 #[test]
