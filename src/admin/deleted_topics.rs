@@ -22,6 +22,7 @@ use crate::config::key;
 use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
+use crate::grpc::sentences::name_partitions;
 use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
@@ -51,7 +52,8 @@ impl DeletedTopics for DeletedTopicsService {
         let image = self.node.image()?;
         let mut deleted = image.restorable().oldest_first();
         deleted.retain(|it| caller.may(&image, Operation::Describe, ResourceType::Topic, &it.topic.name));
-        Ok(Response::new(proto::RestorableTopics { topics: deleted.into_iter().map(to_message).collect() }))
+        let topics = deleted.into_iter().map(|it| to_message(&image, it)).collect();
+        Ok(Response::new(proto::RestorableTopics { topics }))
     }
 
     async fn restore(
@@ -73,6 +75,13 @@ impl DeletedTopics for DeletedTopicsService {
         }
         let [deleted] = found.as_slice() else { return Err(ambiguous_name(&request, &found)) };
 
+        // The controller accepts only the losses that the response lists.
+        let summary = to_message(&image, deleted);
+        if !summary.lost_partitions.is_empty() && !request.accept_loss {
+            return Err(unaccepted_loss(&request, &summary));
+        }
+        let accepted_losses = summary.lost_partitions.iter().copied().map(PartitionIndex).collect();
+
         let topic = deleted.topic.id;
         let holder = image.topics().named(name).map(|holder| holder.id);
         let replaced = holder.filter(|_| request.replace);
@@ -88,7 +97,7 @@ impl DeletedTopics for DeletedTopicsService {
             self.relay.run_session(check, ensure_unconsumed).await?;
         }
 
-        let command = Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced };
+        let command = Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced, accepted_losses };
         if let Err(status) = self.node.submit_or_validate(command, &origin, request.validate_only).await {
             // The controller's message would name a colliding topic, which the caller may not be allowed to see.
             return Err(match status.code() {
@@ -107,7 +116,7 @@ impl DeletedTopics for DeletedTopicsService {
         };
         let dropped: BTreeSet<i32> = deleted.dropped.iter().map(|(node, _)| node.0).collect();
         Ok(Response::new(proto::RestoredTopic {
-            topic: Some(to_message(deleted)),
+            topic: Some(summary),
             waiting,
             name: name.to_owned(),
             replaced_topic_id: replaced.map(|id| id.to_string()),
@@ -122,10 +131,12 @@ impl DeletedTopics for DeletedTopicsService {
         let caller = Caller::of(&request)?;
         let proto::SelectDeletedTopics { name, topic_id, .. } = request.get_ref();
         let found = self.select_deleted(&caller, name, topic_id.as_deref(), &[Operation::Delete]).await?;
+        let image = self.node.image()?;
+        let topics = found.iter().map(|it| to_message(&image, it)).collect();
         let command = Command::PurgeTopics { topics: found.iter().map(|it| it.topic.id).collect() };
         let origin = origin(&request, "DeletedTopics/Purge");
         self.node.submit_or_validate(command, &origin, request.get_ref().validate_only).await?;
-        Ok(Response::new(proto::RestorableTopics { topics: found.iter().map(to_message).collect() }))
+        Ok(Response::new(proto::RestorableTopics { topics }))
     }
 }
 
@@ -192,13 +203,29 @@ fn invalid_name(name: &str) -> Status {
     Status::invalid_argument(join_hints(format!("{} is not a valid topic name", excerpt(name)), [hint]))
 }
 
-/// Returns the error that makes the caller choose. The newest topic is often one that a producer created by accident.
-fn ambiguous_name(request: &proto::RestoreTopicRequest, oldest_first: &[RestorableTopic]) -> Status {
-    let name = &request.name;
+/// Returns the options that a suggested command must repeat from the request, each with a leading space.
+fn format_options(request: &proto::RestoreTopicRequest) -> String {
     let mut options = request.new_name.as_ref().map(|new_name| format!(" --as {new_name}")).unwrap_or_default();
     if request.replace {
         options += " --replace";
     }
+    options
+}
+
+fn unaccepted_loss(request: &proto::RestoreTopicRequest, topic: &proto::RestorableTopic) -> Status {
+    let proto::RestorableTopic { name, topic_id, lost_partitions, .. } = topic;
+    let message = format!("topic {name} has lost the last complete copy of {}", name_partitions(lost_partitions));
+    let hint = format!(
+        "to restore the rest of the topic, run `dohle topic restore {name} --id {topic_id}{} --accept-loss`",
+        format_options(request)
+    );
+    Status::failed_precondition(join_hints(message, [hint]))
+}
+
+/// Returns the error that makes the caller choose. The newest topic is often one that a producer created by accident.
+fn ambiguous_name(request: &proto::RestoreTopicRequest, oldest_first: &[RestorableTopic]) -> Status {
+    let name = &request.name;
+    let options = format_options(request);
     let offer = |it: &RestorableTopic| {
         format!(
             "for the one that was deleted at {} (partitions {}), run `dohle topic restore {name} --id {}{options}`",
@@ -291,12 +318,13 @@ fn to_waiting(image: &Image, located: Located<'_>, wait: ElectionWait) -> proto:
     }
 }
 
-fn to_message(deleted: &RestorableTopic) -> proto::RestorableTopic {
+fn to_message(image: &Image, deleted: &RestorableTopic) -> proto::RestorableTopic {
     proto::RestorableTopic {
         name: deleted.topic.name.to_string(),
         topic_id: deleted.topic.id.to_string(),
         partitions: deleted.topic.partition_count() as u32,
         deleted_ms: deleted.deletion.deleted_at.0,
         restorable_until_ms: deleted.deletion.expires_at.0,
+        lost_partitions: deleted.lost_partitions(image.nodes()).iter().map(|index| index.0).collect(),
     }
 }

@@ -55,6 +55,9 @@ pub(super) fn explain_verdict(image: &Image, located: Located<'_>, verdict: Verd
             "after a metadata recovery, the logs of all replicas must be compared"
         }
         WaitReason::AbsentReplicas => "no available replica is known to have all committed records",
+        WaitReason::LogsMissing if nodes.is_empty() => {
+            "the last log that had all committed records was given up, so an unclean election is needed"
+        }
         WaitReason::LogsMissing => {
             "every log that had all committed records is missing, so one must return or an unclean election is needed"
         }
@@ -117,19 +120,22 @@ fn describe_node(image: &Image, located: Located<'_>, node: NodeId) -> String {
 
 fn suggest_remedy(image: &Image, located: Located<'_>, reason: WaitReason, nodes: &[NodeId]) -> Option<String> {
     let (topic, index, _) = located;
+    let command = format!("dohle partition elect {}-{index} --unclean", topic.name);
     let safe = match reason {
         WaitReason::Reports => return nodes.first().map(|node| suggest_inspection(image, located, *node)),
         WaitReason::AbsentBrokers => {
             return Some("start, repair or remove these brokers; see docs/recovery.md".to_owned());
         }
         WaitReason::AbsentReplicas => suggest_inspection(image, located, *nodes.first()?),
+        WaitReason::LogsMissing if nodes.is_empty() => {
+            return Some(format!("to go on without the lost records, run `{command}`"));
+        }
         WaitReason::LogsMissing => "bring back a volume that has the log, and restart its node".to_owned(),
     };
 
     if !can_elect_unclean(image, located) {
         return Some(safe);
     }
-    let command = format!("dohle partition elect {}-{index} --unclean", topic.name);
     Some(format!("{safe}; or, to accept a loss of records, run `{command}`"))
 }
 

@@ -13,6 +13,7 @@ use crate::grpc::admin::deleted_topics_client::DeletedTopicsClient;
 use crate::grpc::admin::{
     DeletedTopic, ListDeletedTopicsRequest, RestorableTopic, RestoreTopicRequest, RestoredTopic, SelectDeletedTopics,
 };
+use crate::grpc::sentences::{list_partitions, name_partitions};
 
 #[derive(Args)]
 pub(crate) struct DeletedTopicArgs {
@@ -38,6 +39,9 @@ pub(crate) struct RestoreArgs {
     /// Restore even if consumers of another topic with the name may be running; they can skip or repeat records
     #[arg(long)]
     force: bool,
+    /// Restore even if partitions have lost their last complete copy; those need an unclean election
+    #[arg(long)]
+    accept_loss: bool,
     /// Skip the confirmation prompt of --replace
     #[arg(short, long)]
     yes: bool,
@@ -58,11 +62,12 @@ async fn fetch_all(admin: &AdminClient) -> Result<Vec<RestorableTopic>, CliError
 }
 
 fn format_list(topics: &[RestorableTopic]) -> String {
-    let mut table = TextTable::new(["NAME", "PARTITIONS", "DELETED", "RESTORABLE-UNTIL", "ID"]);
-    for RestorableTopic { name, topic_id, partitions, deleted_ms, restorable_until_ms } in topics {
+    let mut table = TextTable::new(["NAME", "PARTITIONS", "DELETED", "RESTORABLE-UNTIL", "ID", "LOST-PARTITIONS"]);
+    for RestorableTopic { name, topic_id, partitions, deleted_ms, restorable_until_ms, lost_partitions } in topics {
         let deleted = format_utc(*deleted_ms);
         let until = format_utc(*restorable_until_ms);
-        table.push([printable(name), partitions.to_string(), deleted, until, topic_id.clone()]);
+        let lost = if lost_partitions.is_empty() { "-".to_owned() } else { list_partitions(lost_partitions) };
+        table.push([printable(name), partitions.to_string(), deleted, until, topic_id.clone(), lost]);
     }
     table.render()
 }
@@ -73,9 +78,9 @@ pub(super) async fn restore(
     output: Output,
     console: &mut Console,
 ) -> Result<String, CliError> {
-    let RestoreArgs { deleted, new_name, replace, force, yes } = args;
+    let RestoreArgs { deleted, new_name, replace, force, accept_loss, yes } = args;
     let SelectDeletedTopics { name, topic_id, validate_only } = deleted.into_request();
-    let mut request = RestoreTopicRequest { name, topic_id, new_name, replace, force, validate_only };
+    let mut request = RestoreTopicRequest { name, topic_id, new_name, replace, force, accept_loss, validate_only };
     let mut client = DeletedTopicsClient::new(admin.channel());
     if replace && will_prompt(yes || validate_only) {
         let preview =
@@ -89,7 +94,8 @@ pub(super) async fn restore(
 }
 
 fn format_restored(restored: &RestoredTopic, is_dry_run: bool) -> String {
-    let RestorableTopic { name: old_name, topic_id, partitions, .. } = restored.topic.clone().unwrap_or_default();
+    let RestorableTopic { name: old_name, topic_id, partitions, lost_partitions, .. } =
+        restored.topic.clone().unwrap_or_default();
     let name = &restored.name;
     let verb = if is_dry_run { "would restore" } else { "restored" };
     let renaming = if *name == old_name { String::new() } else { format!(" as {name}") };
@@ -105,6 +111,16 @@ fn format_restored(restored: &RestoredTopic, is_dry_run: bool) -> String {
     }
     for node in &restored.nodes_with_dropped_copies {
         text += &format!("note: node {node} dropped copies of the topic to free disk space, and needs room for them\n");
+    }
+    if let Some(first) = lost_partitions.first() {
+        text += &format!(
+            "warning: the last complete copy of {} is lost\n\
+             note: a lost partition stays offline until `dohle partition elect {name}-{first} --unclean`, unless the \
+             topic allows unclean elections\n\
+             note: it then uses its offsets again, so reset each group before you produce to it, with \
+             `dohle group reset GROUP --topic {name}:{first} --to-earliest --execute`\n",
+            name_partitions(&lost_partitions)
+        );
     }
     if !restored.waiting.is_empty() {
         let mut table = TextTable::new(["PARTITION", "REASON"]);

@@ -72,11 +72,14 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::DeleteTopics(it) => {
             Request::DeleteTopics(proto::DeleteTopics { topics: it.topics.iter().map(encode_topic_ref).collect() })
         }
-        Command::RestoreTopic { topic, name, replaced } => Request::RestoreTopic(proto::RestoreTopic {
-            topic_id: id(topic.0),
-            name: name.clone(),
-            replaced_topic_id: replaced.map(|replaced| id(replaced.0)),
-        }),
+        Command::RestoreTopic { topic, name, replaced, accepted_losses } => {
+            Request::RestoreTopic(proto::RestoreTopic {
+                topic_id: id(topic.0),
+                name: name.clone(),
+                replaced_topic_id: replaced.map(|replaced| id(replaced.0)),
+                accepted_losses: accepted_losses.iter().map(|index| index.0).collect(),
+            })
+        }
         Command::DropDeletedCopies { node, topics } => encode_dropped_copies(*node, topics),
         Command::PurgeTopics { topics } => {
             Request::PurgeTopics(proto::PurgeTopics { topic_ids: topics.iter().map(|topic| id(topic.0)).collect() })
@@ -147,7 +150,8 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         }
         Request::RestoreTopic(it) => {
             let replaced = it.replaced_topic_id.as_ref().map(topic).transpose()?;
-            Command::RestoreTopic { topic: topic(&it.topic_id)?, name: it.name, replaced }
+            let accepted_losses = it.accepted_losses.into_iter().map(PartitionIndex).collect();
+            Command::RestoreTopic { topic: topic(&it.topic_id)?, name: it.name, replaced, accepted_losses }
         }
         Request::DropDeletedCopies(it) => decode_dropped_copies(&it)?,
         Request::PurgeTopics(it) => {

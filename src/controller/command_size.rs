@@ -96,7 +96,10 @@ impl CommandSize {
                     }
                 }
             }
-            Command::RestoreTopic { name, .. } => self.add_name(name.as_deref().unwrap_or_default()),
+            Command::RestoreTopic { name, accepted_losses, .. } => {
+                self.add_name(name.as_deref().unwrap_or_default());
+                self.add_fields(accepted_losses.len());
+            }
             Command::PurgeTopics { topics } => self.add_fields(2 * topics.len()),
             Command::ElectLeaders(request) => {
                 self.add_partition_outcomes(request.partitions.as_ref().map_or(0, Vec::len));

@@ -5,10 +5,13 @@
 //! it is like any other partition without a leader (`election_rule.rs`). Both epochs continue, so a request from before
 //! the deletion is rejected as stale.
 //!
-//! A broker that is low on space may drop its own copies, which then do not join the ELR. A topic is purged instead if
-//! that would leave a partition without a complete copy, so a restore never brings back only a part of a topic.
+//! A broker that is low on space may drop its own copies, which then do not join the ELR. A partition is *lost* once it
+//! has no complete copy left. The topic is then restored only if the request accepts that loss. No replica of a lost
+//! partition is eligible, so it takes an unclean election to give it a leader and to use its offsets again.
 //!
 //! The clock decides only when a topic is purged. A topic can be restored until its purge is committed.
+
+use std::collections::BTreeSet;
 
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, topics};
@@ -111,21 +114,10 @@ pub(super) fn drop_copies(
 ) -> Result<(), Rejection> {
     draft.registered(node)?;
     for (topic, requested) in topics {
-        let image = draft.image();
-        let Some(deleted) = image.restorable().get(*topic) else { continue };
+        let Some(deleted) = draft.image().restorable().get(*topic) else { continue };
         let partitions: Vec<PartitionIndex> =
             requested.iter().copied().filter(|index| !deleted.is_dropped(node, *index)).collect();
-
-        // A node that has been removed from the cluster does not bring its copy back.
-        let is_last_copy = |index: &PartitionIndex| {
-            deleted.topic.partition(*index).is_some_and(|partition| {
-                let mut holders = partition.members(deleted.complete_replicas(*index, partition));
-                !holders.any(|holder| holder != node && image.nodes().get(holder).is_some())
-            })
-        };
-        if partitions.iter().any(is_last_copy) {
-            draft.record(MetadataRecord::TopicPurged { topic: *topic });
-        } else if !partitions.is_empty() {
+        if !partitions.is_empty() {
             draft.record(MetadataRecord::DeletedCopiesDropped { topic: *topic, node, partitions });
         }
     }
@@ -133,12 +125,14 @@ pub(super) fn drop_copies(
 }
 
 /// Restores a topic, under `new_name` if that is given. The topic `replaced`, which has the name, is deleted in the
-/// same batch of records, so no client can create another topic in between.
+/// same batch of records, so no client can create another topic in between. `accepted_losses` must list each lost
+/// partition, so that a consent does not cover one that was lost after it was given.
 pub(super) fn restore(
     draft: &mut Draft<'_>,
     topic: TopicId,
     new_name: Option<&str>,
     replaced: Option<TopicId>,
+    accepted_losses: &[PartitionIndex],
 ) -> Result<(), Rejection> {
     // A repeated request succeeds, because the response to the first one may have been lost.
     if let Some(existing) = draft.image().topics().get(topic) {
@@ -159,6 +153,13 @@ pub(super) fn restore(
     if involves_internal && (name != old_name || replaced.is_some()) {
         let reason = "an internal topic cannot be renamed or replaced, and no other topic can take its name";
         return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+
+    let lost = deleted.lost_partitions(draft.image().nodes());
+    let accepted: BTreeSet<PartitionIndex> = accepted_losses.iter().copied().collect();
+    if let Some(index) = lost.iter().find(|index| !accepted.contains(*index)) {
+        let reason = format!("partition {index} has lost its last complete copy, and that loss was not accepted");
+        return Err(RejectionCode::EligibleLeadersNotAvailable.because(reason));
     }
 
     // If the name has passed to another topic since the request was made, that one stays, and the restore fails.
@@ -182,7 +183,7 @@ pub(super) fn restore(
         changes.push(PartitionChange { partition: index, state });
     }
     draft.record(MetadataRecord::TopicRestored { topic, changes });
-    check_complete_copies(draft.image(), &deleted)?;
+    check_complete_copies(draft.image(), &deleted, &lost)?;
     if replaced.is_some() {
         enforce_limits(draft);
     }
@@ -205,11 +206,12 @@ fn delete_restorably(draft: &mut Draft<'_>, topic: &Topic) -> Result<(), Rejecti
 
 /// Fails if a broker that has dropped its copy could be elected with an empty log, while the complete ones are away.
 /// Only a topic that allows unclean elections does not wait for them. `image` must contain the restored topic.
-fn check_complete_copies(image: &Image, deleted: &RestorableTopic) -> Result<(), Rejection> {
+/// The `lost` partitions, which are in order, have no copy to wait for.
+fn check_complete_copies(image: &Image, deleted: &RestorableTopic, lost: &[PartitionIndex]) -> Result<(), Rejection> {
     if !image.configs().unclean_leader_election(deleted.topic.id) {
         return Ok(());
     }
-    for &(_, index) in deleted.dropped.iter() {
+    for &(_, index) in deleted.dropped.iter().filter(|(_, index)| lost.binary_search(index).is_err()) {
         let Some(partition) = deleted.topic.partition(index) else { continue };
         let mut holders = partition.members(deleted.complete_replicas(index, partition));
         if !holders.any(|node| image.nodes().is_active(node)) {

@@ -181,6 +181,8 @@ pub enum Command {
         name: Option<String>,
         /// The topic that has that name. It is deleted in the same step, and can itself be restored.
         replaced: Option<TopicId>,
+        /// The partitions that may be restored although they have lost their last complete copy.
+        accepted_losses: Vec<PartitionIndex>,
     },
     /// Lets a broker whose disk is low on space delete its own copies of some partitions of deleted topics.
     DropDeletedCopies {
@@ -320,8 +322,8 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
-        Command::RestoreTopic { topic, name, replaced } => {
-            deleted_topics::restore(draft, *topic, name.as_deref(), *replaced).map(|()| Reply::Done)
+        Command::RestoreTopic { topic, name, replaced, accepted_losses } => {
+            deleted_topics::restore(draft, *topic, name.as_deref(), *replaced, accepted_losses).map(|()| Reply::Done)
         }
         Command::DropDeletedCopies { node, topics } => {
             deleted_topics::drop_copies(draft, *node, topics).map(|()| Reply::Done)

@@ -48,6 +48,22 @@ pub(crate) fn name_nodes(nodes: &[i32]) -> String {
     }
 }
 
+/// Lists partition numbers, as in "0, 3, 4". A topic can have thousands, so only the first few are spelled out.
+pub(crate) fn list_partitions(partitions: &[i32]) -> String {
+    const MAX_LISTED: usize = 10;
+    let listed: Vec<String> = partitions.iter().take(MAX_LISTED).map(i32::to_string).collect();
+    match partitions.len() - listed.len() {
+        0 => listed.join(", "),
+        rest => format!("{} and {rest} more", listed.join(", ")),
+    }
+}
+
+/// Names partitions, as in "partitions 0, 3, 4".
+pub(crate) fn name_partitions(partitions: &[i32]) -> String {
+    let noun = if partitions.len() == 1 { "partition" } else { "partitions" };
+    format!("{noun} {}", list_partitions(partitions))
+}
+
 fn without(nodes: &[i32], excluded: &[i32]) -> Vec<i32> {
     nodes.iter().copied().filter(|node| !excluded.contains(node)).collect()
 }

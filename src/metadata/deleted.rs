@@ -20,6 +20,7 @@ use imbl::OrdMap;
 
 use super::configs::{self, ConfigScope};
 use super::hash::{Digest, DigestKind, StateHash};
+use super::nodes::Nodes;
 use super::partitions::{Partition, ReplicaSet};
 use super::topics::{Topic, partition_digest};
 use crate::base::clock::WallMillis;
@@ -60,6 +61,15 @@ impl RestorableTopic {
         let complete = partition.state.isr.with(partition.state.elr);
         let dropped = partition.members(complete).filter(|node| self.is_dropped(*node, index));
         dropped.fold(complete, |rest, node| rest.without(partition.only(node)))
+    }
+
+    /// Returns the partitions of which no complete copy is left, in order. A node that has been removed from the
+    /// cluster does not bring its copy back.
+    pub fn lost_partitions(&self, nodes: &Nodes) -> Vec<PartitionIndex> {
+        let is_lost = |index: PartitionIndex, partition: &Partition| {
+            partition.members(self.complete_replicas(index, partition)).all(|holder| nodes.get(holder).is_none())
+        };
+        self.topic.partitions().filter(|(index, it)| is_lost(*index, it)).map(|(index, _)| index).collect()
     }
 
     /// Adds this topic to `hash`, or removes it if it was added before.

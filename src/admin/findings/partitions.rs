@@ -165,6 +165,10 @@ fn describe(
                 return finding;
             }
             let election = format_command(&["partition", "elect", "--unclean"], &[&example]).unwrap_or_default();
+            if nodes.is_empty() {
+                let hint = format!("no log can return. To go on without the lost records, run `{election}`");
+                return finding.with_hint(hint);
+            }
             name_nodes_without_log(state, finding, affected.example).with_hint(format!(
                 "first check that all of the node's volumes are mounted. If one is not, stop the node, mount the \
                  volume, and start the node. Only if the log is gone for good, give up the records with \

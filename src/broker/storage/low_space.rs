@@ -2,7 +2,7 @@
 //!
 //! The broker never deletes those files by its own decision. It requests an order from the controller first, so that
 //! a restore knows which copies are left. Without an active controller, the files therefore stay. The other brokers
-//! keep their copies, unless this one was the last complete copy of a partition. The controller then purges the topic.
+//! keep their copies, and the topic stays restorable, even if this was the last complete copy of a partition.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -58,7 +58,7 @@ pub(crate) async fn purge_when_low(broker: Broker, disk: DiskIndex) {
         let topics = select(&image, &sizes, &dir, needed, |topic| remaining(topic).is_empty());
         let copies: Vec<_> = topics.into_iter().map(|topic| (topic, remaining(topic))).collect();
         if !copies.is_empty() {
-            drop_copies(&broker, &image, copies).await;
+            drop_copies(&broker, copies).await;
         }
     }
 }
@@ -124,7 +124,7 @@ fn select(
     selected
 }
 
-async fn drop_copies(broker: &Broker, image: &Image, topics: Vec<(TopicId, Vec<PartitionIndex>)>) {
+async fn drop_copies(broker: &Broker, topics: Vec<(TopicId, Vec<PartitionIndex>)>) {
     let reason = format!("node {} is low on disk space", broker.node());
     let origin = RecordOrigin { reason, ..broker_origin("DropDeletedCopies") };
     let command = Command::DropDeletedCopies { node: broker.node(), topics: topics.clone() };
@@ -133,22 +133,14 @@ async fn drop_copies(broker: &Broker, image: &Image, topics: Vec<(TopicId, Vec<P
         return;
     }
     let after = broker.image();
-    for deleted in topics.iter().filter_map(|(topic, _)| image.restorable().get(*topic)) {
-        if after.topics().was_deleted(deleted.topic.id) {
-            warn!(
-                event = "topic.purged_for_space",
-                topic = %deleted.topic.name,
-                topic_id = %deleted.topic.id,
-                "purged a deleted topic before the end of its grace period, because disk space is low"
-            );
-        } else if after.restorable().get(deleted.topic.id).is_some() {
-            warn!(
-                event = "topic.copies_dropped",
-                topic = %deleted.topic.name,
-                topic_id = %deleted.topic.id,
-                "dropped copies of a deleted topic because disk space is low. Other brokers still have the topic"
-            );
-        }
+    for deleted in topics.iter().filter_map(|(topic, _)| after.restorable().get(*topic)) {
+        warn!(
+            event = "topic.copies_dropped",
+            topic = %deleted.topic.name,
+            topic_id = %deleted.topic.id,
+            lost_partitions = deleted.lost_partitions(after.nodes()).len(),
+            "dropped copies of a deleted topic because disk space is low"
+        );
     }
 }
 

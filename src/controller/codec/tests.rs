@@ -85,6 +85,7 @@ fn commands() -> Vec<Command> {
             topic: TopicId(Uuid([1; 16])),
             name: Some("orders".to_owned()),
             replaced: Some(TopicId(Uuid([2; 16]))),
+            accepted_losses: vec![PartitionIndex(3)],
         },
         Command::DropDeletedCopies { node, topics: vec![(TopicId(Uuid([1; 16])), vec![PartitionIndex(3)])] },
         Command::ReportDiskSize { node, epoch, bytes: 1 << 40 },

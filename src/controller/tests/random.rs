@@ -124,8 +124,7 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         // Without a grace period there is nothing to restore or purge, so these steps advance reassignments instead.
         85..88 if world.defaults.delete_grace_ms == 0 => reassign(rng, world),
         88..92 if world.defaults.delete_grace_ms == 0 => alter(rng, world),
-        85..88 => Command::RestoreTopic { topic: deleted_topic(rng, world), name: None, replaced: None }
-            .dry_run_if(rng.one_in(8)),
+        85..88 => restore(rng, world).dry_run_if(rng.one_in(8)),
         88..89 => Command::PurgeTopics { topics: (0..=rng.below(2)).map(|_| deleted_topic(rng, world)).collect() },
         89..90 => Command::PurgeExpiredTopics,
         90..92 => delete(rng),
@@ -140,6 +139,13 @@ fn deleted_topic(rng: &mut Rng, world: &World) -> TopicId {
         return rng.choose(&deleted);
     }
     world.image.topics().named(&name(rng)).map_or(TopicId(text_id("no-such-topic")), |topic| topic.id)
+}
+
+/// Restores a topic, also if the removal of a node has taken the last complete copy of a partition.
+fn restore(rng: &mut Rng, world: &World) -> Command {
+    let topic = deleted_topic(rng, world);
+    let lost = world.image.restorable().get(topic).map(|it| it.lost_partitions(world.image.nodes()));
+    Command::RestoreTopic { topic, name: None, replaced: None, accepted_losses: lost.unwrap_or_default() }
 }
 
 /// Lets some of the nodes report whose reports an election is waiting for. The others stay silent a little longer, so

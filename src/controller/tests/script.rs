@@ -196,7 +196,9 @@ impl ScriptRunner {
         let name = args.named.get("as").copied();
         let replaced = args.has("replace").then(|| self.topic(name.unwrap_or(args.plain[0])));
         let topic = self.deleted_topic(args.plain[0]);
-        Command::RestoreTopic { topic, name: name.map(str::to_owned), replaced }.dry_run_if(args.has("validate-only"))
+        let accepted_losses = if args.has("accept-loss") { vec![PartitionIndex(0)] } else { Vec::new() };
+        Command::RestoreTopic { topic, name: name.map(str::to_owned), replaced, accepted_losses }
+            .dry_run_if(args.has("validate-only"))
     }
 
     fn partition(&self, text: &str) -> (String, PartitionIndex) {

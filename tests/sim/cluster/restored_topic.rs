@@ -5,7 +5,8 @@
 //! - A restore fails only because the topic was purged or its name is in use. The client then starts a new topic.
 //! - A topic that the client has purged can be neither restored nor adopted.
 //!
-//! In the mixed suite, a topic may also replace another under a second name, and one broker may drop its copy.
+//! In the mixed suite, a topic may also replace another under a second name, and one broker may drop its copy. A
+//! topic under that name may lose its only copy. It must then be restored only by a request that accepts the loss.
 //!
 //! If a recovery of the metadata has forgotten the topic, the client adopts its logs, and the same checks apply.
 //!
@@ -21,7 +22,8 @@ use dohle::base::ids::{Offset, PartitionIndex, TopicId};
 use dohle::broker::SubmitError;
 use dohle::client::{KafkaCluster as Client, Producer, TopicSpec};
 use dohle::controller::{
-    AdoptStrays, Command, CreateTopics, DeleteTopics, NewTopic, Rejection, RejectionCode, TopicNameOrId,
+    AdoptStrays, Command, CreateTopics, DeleteTopics, ElectLeaders, ElectionKind, NewTopic, Rejection, RejectionCode,
+    TopicNameOrId,
 };
 use dohle::kafka_wire::Text;
 use dohle::metadata::Image;
@@ -84,7 +86,7 @@ pub async fn delete_and_restore(cluster: &Cluster, client: &Client, rng: SharedR
         let Err(rejection) = result else { break };
         topic.trace(format_args!("was not restored: {rejection}"));
         cluster.restores().rejected += 1;
-        // A clock jump or a full disk can end the grace period early, and a delayed creation can take the name.
+        // A clock jump or full disks can lead to an early purge, and a delayed creation can take the name.
         if !matches!(rejection.code, RejectionCode::UnknownTopicId | RejectionCode::TopicAlreadyExists) {
             cluster.report_violation(format!("topic {NAME} got an unexpected rejection: {rejection}"));
         }
@@ -199,6 +201,9 @@ impl TestTopic<'_> {
         if self.draws(25) {
             self.drop_one_copy().await;
         }
+        if self.draws(10) {
+            Box::pin(self.lose_only_copy()).await?;
+        }
         self.restore().await?;
 
         // A purge skips a topic that a recovery has forgotten, and that topic can still be adopted.
@@ -224,7 +229,8 @@ impl TestTopic<'_> {
         let other = NewTopic { name: ALIAS.to_owned(), partitions: 1, replication_factor: 1, ..Default::default() };
         drop(self.submit(Command::CreateTopics(CreateTopics { topics: vec![other] })).await);
         let replaced = self.newest_image().topics().named(ALIAS).map(|topic| topic.id);
-        drop(self.submit(Command::RestoreTopic { topic: self.id, name: Some(ALIAS.to_owned()), replaced }).await);
+        let name = Some(ALIAS.to_owned());
+        drop(self.submit(Command::RestoreTopic { topic: self.id, name, replaced, accepted_losses: Vec::new() }).await);
         sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300]))).await;
         self.delete(self.id).await
     }
@@ -242,6 +248,36 @@ impl TestTopic<'_> {
                     .await,
             );
         }
+    }
+
+    /// Drops the only copy of another deleted topic, restores it without that copy, and elects an empty log.
+    async fn lose_only_copy(&self) -> Result<(), Rejection> {
+        let other = NewTopic { name: ALIAS.to_owned(), partitions: 1, replication_factor: 1, ..Default::default() };
+        drop(self.submit(Command::CreateTopics(CreateTopics { topics: vec![other] })).await);
+        let index = PartitionIndex(0);
+        let found = self.newest_image().topics().named(ALIAS).and_then(|it| {
+            let replicas = &it.partition(index)?.replicas;
+            (it.id != self.id && replicas.len() == 1).then(|| (it.id, replicas[0]))
+        });
+        let Some((topic, node)) = found else { return Ok(()) };
+        self.delete(topic).await?;
+        drop(self.submit(Command::DropDeletedCopies { node, topics: vec![(topic, vec![index])] }).await);
+
+        let is_lost = {
+            let image = self.newest_image();
+            image.restorable().get(topic).is_some_and(|it| !it.lost_partitions(image.nodes()).is_empty())
+        };
+        let restore = |accepted_losses| Command::RestoreTopic { topic, name: None, replaced: None, accepted_losses };
+        let is_restored = self.submit(restore(Vec::new())).await.is_ok();
+        if is_lost && is_restored && self.cluster.replaced_metadata().is_none() && self.cluster.phase() != Phase::Done {
+            self.cluster.report_violation(format!("topic {ALIAS} was restored although its loss was not accepted"));
+        }
+
+        drop(self.submit(restore(vec![index])).await);
+        sleep(Duration::from_millis(*self.rng.pick(&[0, 300, 1_500]))).await;
+        let election = ElectLeaders { kind: ElectionKind::Unclean, partitions: Some(vec![(ALIAS.to_owned(), index)]) };
+        drop(self.submit(Command::ElectLeaders(election)).await);
+        self.delete(topic).await
     }
 
     /// Returns a unique value. It is also used as the key, so that compaction removes no record.
@@ -318,7 +354,14 @@ impl TestTopic<'_> {
     async fn restore(&self) -> Result<(), Rejection> {
         loop {
             let name = Some(NAME.to_owned());
-            let restored = self.submit(Command::RestoreTopic { topic: self.id, name, replaced: None }).await;
+            let restore = Command::RestoreTopic { topic: self.id, name, replaced: None, accepted_losses: Vec::new() };
+            let restored = self.submit(restore).await;
+
+            // Full disks have dropped the last complete copy, so the client gives the topic up.
+            if restored.as_ref().is_err_and(|it| it.code == RejectionCode::EligibleLeadersNotAvailable) {
+                drop(self.submit(Command::PurgeTopics { topics: vec![self.id] }).await);
+                continue;
+            }
 
             // A delayed command or a recovery has brought the topic back as `ALIAS`.
             if restored.as_ref().is_err_and(|rejection| rejection.code == RejectionCode::PolicyViolation) {

@@ -39,6 +39,7 @@ export function DeletedTopicsPage({ filter }) {
     textColumn('Name', (it) => it.name, { link: (it) => linkTo(['history'], { topic: it.name, since: 'all' }) }),
     textColumn('Id', (it) => it.topicId, { width: 15, isMinor: true }),
     numberColumn('Partitions', (it) => it.partitions, formatCount, { isMinor: true }),
+    textColumn('Lost partitions', (it) => it.lostPartitions.join(', '), { width: 9 }),
     timeColumn('Deleted', 'deletedMs'),
     timeColumn('Restorable until', 'restorableUntilMs', { isMinor: true }),
     {
@@ -52,23 +53,29 @@ export function DeletedTopicsPage({ filter }) {
   const table = ({ topics }) => html`
     <${Table} label="Deleted topics" columns=${columns} empty=${empty}
       rows=${topics.filter((it) => matches(filter, it.name)).reverse()} />`;
+  // A partition can be lost while the dialog is open.
+  const current = query.data?.topics.find((it) => it.topicId === selected?.topicId) ?? selected;
   return html`
-    <${Page} title="Deleted topics" parent="topics" subtitle="Low disk space can end a grace period early.">
+    <${Page} title="Deleted topics" parent="topics" subtitle="A disk that is low on space drops its own copies.">
       <${Card} actions=${html`<${Filter} label="Filter deleted topics" value=${filter} />`}>
         <${Result} query=${query}>${table}<//>
       <//>
-      ${selected && html`<${RestoreTopic} ...${selected} onClose=${() => setSelected()} />`}
+      ${selected && html`<${RestoreTopic} ...${current} onClose=${() => setSelected()} />`}
     <//>`;
 }
 
-function RestoreTopic({ name, topicId, partitions, deletedMs, onClose }) {
+function RestoreTopic({ name, topicId, partitions, lostPartitions, deletedMs, onClose }) {
   const [newName, setNewName] = useState(name);
   // The consent names a topic, so it does not carry over to another name that is typed afterwards.
   const [replacedName, setReplacedName] = useState();
   const isTaken = useLive().topics.has(newName);
   const replace = isTaken && replacedName === newName;
-  const request = { name, topicId, newName, replace };
-  const isComplete = newName !== '' && (!isTaken || replace);
+  // This consent names the partitions, so it does not cover one that is lost afterwards.
+  const [acceptedLoss, setAcceptedLoss] = useState();
+  const lost = lostPartitions.join(', ');
+  const acceptLoss = acceptedLoss === lost;
+  const request = { name, topicId, newName, replace, acceptLoss };
+  const isComplete = newName !== '' && (!isTaken || replace) && (lost === '' || acceptLoss);
   const preview = useQuery(
     async (signal) => isComplete && call('DeletedTopics/Restore', { ...request, validateOnly: true }, { signal }),
     [request, isComplete],
@@ -94,6 +101,16 @@ function RestoreTopic({ name, topicId, partitions, deletedMs, onClose }) {
         <//>
         <${Checkbox} label="Replace the existing topic" checked=${replace}
           onChange=${(event) => setReplacedName(event.target.checked ? newName : undefined)} />`
+      }
+      ${
+        lost !== '' &&
+        html`
+        <${Notice} tone="warning" title="No complete copy is left of ${pluralize(lostPartitions.length, 'partition')}">
+          Lost: ${lost}. A lost partition stays offline until an unclean election. It then uses its offsets again, so
+          reset the offsets of its groups before you produce to it.
+        <//>
+        <${Checkbox} label="Accept the loss of these records" checked=${acceptLoss}
+          onChange=${(event) => setAcceptedLoss(event.target.checked ? lost : undefined)} />`
       }
       <${ErrorNotice} error=${preview.error} />
       ${
