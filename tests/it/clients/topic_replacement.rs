@@ -5,8 +5,10 @@ use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use dohle::record::BatchBuilder;
-use rdkafka::consumer::{BaseConsumer, Consumer};
-use rdkafka::producer::Producer;
+use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
+use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
+use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
+use rdkafka::{Message, Offset, TopicPartitionList};
 
 use super::create_topic;
 use super::transactions::{begin_with, read_committed_through};
@@ -84,15 +86,18 @@ fn consumers_prevent_a_replacement_and_other_clients_stay_with_their_topic_id() 
     assert_eq!(start_offset_and_lag(cluster.kafka(1), "workers", "jobs").0, finished as i64);
     assert_eq!(worker.fetch(1)[0], (finished as i64, 1));
 
-    // The restored topic has not seen the producer's last batch, so the producer needs a new epoch.
-    assert_eq!(produce(&cluster, producer, (0, 2), "rejected"), ErrorCode::OutOfOrderSequenceNumber);
+    // The restored topic has not seen the producer's last batch, so it accepts one gap. It still detects retries.
+    assert_eq!(produce(&cluster, producer, (0, 0), "first epoch"), ErrorCode::None);
+    assert_eq!(produce(&cluster, producer, (0, 2), "after the gap"), ErrorCode::None);
+    assert_eq!(produce(&cluster, producer, (0, 2), "after the gap"), ErrorCode::None);
+    assert_eq!(produce(&cluster, producer, (0, 4), "rejected"), ErrorCode::OutOfOrderSequenceNumber);
     assert_eq!(produce(&cluster, producer, (1, 0), "second epoch"), ErrorCode::None);
 
     aborted.abort_transaction(TIMEOUT).unwrap();
     committed.commit_transaction(TIMEOUT).unwrap();
     before.commit_transaction(TIMEOUT).unwrap();
     let restored = read_committed_through(&cluster.client(), "jobs", "second epoch");
-    assert_eq!(restored, ["before", "first epoch", "job", "second epoch"]);
+    assert_eq!(restored, ["after the gap", "before", "first epoch", "job", "second epoch"]);
 
     json(&cluster, 1, "topic restore jobs --as gap");
     poll_until("the session follows the topic", &mut fetch, |code| *code == Some(ErrorCode::None));
@@ -102,4 +107,59 @@ fn consumers_prevent_a_replacement_and_other_clients_stay_with_their_topic_id() 
     // The offsets of a deleted topic are stored under such a name.
     let reserved = format!("jobs:{original}");
     assert_eq!(create(&mut wire, vec![topic(&reserved, 1, 1)], false)[0].1, ErrorCode::InvalidTopicException);
+}
+
+/// Starts a consumer of the group `billing` that assigns itself the only partition of `jobs`, from its beginning.
+fn assign(cluster: &Cluster, reset_policy: &str) -> BaseConsumer {
+    let mut config = cluster.client();
+    config.set("group.id", "billing").set("enable.auto.commit", "false").set("auto.offset.reset", reset_policy);
+    let consumer: BaseConsumer = config.create().unwrap();
+    let mut partitions = TopicPartitionList::new();
+    partitions.add_partition_offset("jobs", 0, Offset::Beginning).unwrap();
+    consumer.assign(&partitions).unwrap();
+    consumer
+}
+
+/// Returns the value of the consumer's next record, or the error that it reports instead.
+fn next_value(consumer: &BaseConsumer) -> KafkaResult<String> {
+    let record = consumer.poll(TIMEOUT).expect("the consumer should get a record or an error")?;
+    Ok(String::from_utf8_lossy(record.payload().unwrap()).into_owned())
+}
+
+#[test]
+fn running_clients_do_not_carry_their_progress_into_the_restored_topic() {
+    let cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
+    let producer: BaseProducer = cluster.client().set("enable.idempotence", "true").create().unwrap();
+    let send = |values: &[&str]| {
+        for value in values {
+            let record = BaseRecord::<(), str>::to("jobs").partition(0).payload(*value);
+            producer.send(record).map_err(|(error, _)| error).unwrap();
+        }
+        producer.flush(TIMEOUT).unwrap();
+    };
+    create_topic(&cluster.client(), "jobs", (1, 1), &[]);
+    send(&["a", "b", "c", "d"]);
+    json(&cluster, 1, "group reset billing --topic jobs --to-offset 1 --execute --yes");
+    let original = json(&cluster, 1, "topic delete jobs")["topic_id"].as_str().unwrap().to_owned();
+
+    // The consumers reach offset 2, which the original topic has too. They are in no group, so no check finds them.
+    create_topic(&cluster.client(), "jobs", (1, 1), &[]);
+    send(&["x", "y"]);
+    let resetting = assign(&cluster, "earliest");
+    let failing = assign(&cluster, "error");
+    for consumer in [&resetting, &failing] {
+        assert_eq!([next_value(consumer).unwrap(), next_value(consumer).unwrap()], ["x", "y"]);
+    }
+    let replace = format!("topic restore jobs --id {original} --replace --yes");
+    poll_until("the topic is replaced", || dohle(&cluster, 1, &replace), |(code, _)| *code == Some(0));
+
+    assert_eq!(next_value(&failing), Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)));
+    let refused = Err(KafkaError::ConsumerCommit(RDKafkaErrorCode::OffsetOutOfRange));
+    poll_until("the commit is refused", || failing.commit_consumer_state(CommitMode::Sync), |it| *it == refused);
+    assert_eq!(json(&cluster, 1, "group describe billing")["partitions"][0]["committed"], 1);
+
+    send(&["e"]);
+    for expected in ["a", "b", "c", "d", "e"] {
+        assert_eq!(next_value(&resetting).unwrap(), expected);
+    }
 }

@@ -243,7 +243,12 @@ fn a_topic_that_was_created_again_is_replaced_and_each_topic_keeps_its_records_a
     json(&cluster, 1, "config set dohle.topic.delete.grace.ms=0");
     let (_, text) = dohle(&cluster, 1, "topic restore mistake --as orders --replace");
     assert!(text.contains("replacing it needs --id"), "{text}");
-    let (_, text) = dohle(&cluster, 1, &format!("topic restore mistake --id {accidental} --as orders --replace"));
+
+    // Under their different names, the two topics have used the same leader epochs.
+    let replace = format!("topic restore mistake --id {accidental} --as orders --replace");
+    let (code, text) = dohle(&cluster, 1, &replace);
+    assert!(code != Some(0) && text.contains("same leader epochs") && text.contains("--force"), "{text}");
+    let (_, text) = dohle(&cluster, 1, &format!("{replace} --force"));
     assert!(text.contains("would be erased"), "{text}");
 }
 
