@@ -93,6 +93,7 @@ impl DeletedTopics for DeletedTopicsService {
         let follows_another = image.past_names().may_follow_another(topic, name);
         let takes_over = if holder.is_some() { request.replace } else { follows_another };
         if takes_over && !request.force {
+            check_epochs_differ(&image, &deleted.topic, name)?;
             let check = Request::from_parts(metadata, extensions, name.to_owned());
             self.relay.run_session(check, ensure_unconsumed).await?;
         }
@@ -262,6 +263,24 @@ fn check_replaces_newer(deleted: &RestorableTopic, new_name: Option<&str>) -> Re
         deleted.topic.id
     );
     Err(Status::failed_precondition(join_hints(message, [hint])))
+}
+
+/// Fails if a position in the topic that has `name`, or had it last, could pass for one in the deleted topic. That is
+/// the case if they have used the same leader epochs, usually while they had different names.
+fn check_epochs_differ(image: &Image, deleted: &Topic, name: &str) -> Result<(), Status> {
+    let other = match image.topics().named(name) {
+        Some(holder) => Some(holder.own_epochs()),
+        None => image.past_names().holders_since(deleted.id, name).first().map(|past| past.epochs.clone()),
+    };
+    if other.is_none_or(|other| !other.overlaps(&deleted.own_epochs())) {
+        return Ok(());
+    }
+    let message = format!(
+        "another topic called {name} has used the same leader epochs, so its consumers would skip or repeat records \
+         of the restored one without noticing"
+    );
+    let hints = ["stop all consumers of that name, and add --force", "or restore under an unused name with --as"];
+    Err(Status::failed_precondition(join_hints(message, hints)))
 }
 
 /// Returns the error for a name that another topic has or, unless `is_exact`, collides with.

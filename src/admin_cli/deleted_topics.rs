@@ -105,8 +105,7 @@ fn format_restored(restored: &RestoredTopic, is_dry_run: bool) -> String {
         text += &format!(
             "{verb} the other topic {name} (id {replaced})\n\
              to get its records back, run `dohle topic restore {name} --id {replaced} --as NAME`\n\
-             note: consumers that assign their own partitions cannot be detected, and must be stopped first\n\
-             note: an idempotent producer that wrote to both topics may fail, and must then be restarted\n"
+             note: running consumers of {name} start over or fail; those that use no leader epochs must be stopped\n"
         );
     }
     for node in &restored.nodes_with_dropped_copies {

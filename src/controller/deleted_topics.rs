@@ -3,7 +3,8 @@
 //! Nothing is committed to a deleted topic, so the members of its last ISR and ELR have received all committed records.
 //! A restored partition starts in a new leader epoch, without a leader, and with those replicas as its ELR. From there,
 //! it is like any other partition without a leader (`election_rule.rs`). Both epochs continue, so a request from before
-//! the deletion is rejected as stale.
+//! the deletion is rejected as stale. Topics that share a name use different leader epochs
+//! (`metadata/foreign_epochs.rs`).
 //!
 //! A broker that is low on space may drop its own copies, which then do not join the ELR. A partition is *lost* once it
 //! has no complete copy left. The topic is then restored only if the request accepts that loss. No replica of a lost
@@ -11,15 +12,16 @@
 //!
 //! The clock decides only when a topic is purged. A topic can be restored until its purge is committed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, topics};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::{Ledger, Usage};
 use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
 use crate::metadata::deleted::{Deletion, RestorableTopic};
+use crate::metadata::foreign_epochs::ForeignEpochs;
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::PartitionChange;
 use crate::metadata::topics::Topic;
@@ -172,23 +174,57 @@ pub(super) fn restore(
         draft.record(MetadataRecord::DeletedTopicRenamed { topic, name: name.to_owned() });
     }
 
+    let foreign = extend_foreign_epochs(draft.image(), &deleted.topic, name);
     let mut changes = Vec::new();
     for (index, partition) in deleted.topic.partitions() {
         let mut state = restored(&deleted, index, partition);
-
-        // A client that tracks leader epochs by topic name ignores metadata with a lower epoch than it has seen.
-        if let Some(other) = replaced.as_ref().and_then(|replaced| replaced.partition(index)) {
-            state.leader_epoch = state.leader_epoch.max(other.state.leader_epoch.next());
-        }
+        state.leader_epoch = state.leader_epoch.max(foreign.end());
         changes.push(PartitionChange { partition: index, state });
     }
     draft.record(MetadataRecord::TopicRestored { topic, changes });
+    if foreign != deleted.topic.foreign_epochs {
+        draft.record(MetadataRecord::ForeignEpochsSet { topic, epochs: foreign });
+    }
     check_complete_copies(draft.image(), &deleted, &lost)?;
     if replaced.is_some() {
         enforce_limits(draft);
     }
     super::schema_registry::configure_topic(draft);
     Ok(())
+}
+
+/// Returns the foreign epochs that a deleted topic has once it is restored as `name`.
+///
+/// The topic must continue above all epochs of the name. A client validates its position only when the epoch rises, and
+/// ignores metadata with a lower epoch than it has seen.
+fn extend_foreign_epochs(image: &Image, topic: &Topic, name: &str) -> ForeignEpochs {
+    let own = topic.own_epochs();
+    let Some(highest_other) = image.past_names().highest_epoch_since(topic.id, name) else { return own.foreign };
+
+    // At least one epoch is skipped, because the range also shows that producers may have written elsewhere.
+    let first = own.highest.next();
+    own.foreign.with(first..highest_other.max(first).next())
+}
+
+/// Returns the first leader epoch for a new topic with each of the wanted names that a restorable topic has.
+pub(super) fn first_free_epochs(image: &Image, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, LeaderEpoch> {
+    let mut first_epochs: BTreeMap<String, LeaderEpoch> = BTreeMap::new();
+    for deleted in image.restorable().iter() {
+        let name: &str = &deleted.topic.name;
+        if is_wanted(name) {
+            let first = first_epochs.entry(name.to_owned()).or_default();
+            *first = deleted.topic.own_epochs().highest.next().max(*first);
+        }
+    }
+    first_epochs
+}
+
+/// Raises the leader epochs of new partitions above the foreign epochs of their topic.
+pub(super) fn skip_foreign_epochs(image: &Image, topic: TopicId, partitions: &mut [Partition]) {
+    let first_epoch = image.topics().get(topic).map(|topic| topic.foreign_epochs.end()).unwrap_or_default();
+    for partition in partitions {
+        partition.state.leader_epoch = partition.state.leader_epoch.max(first_epoch);
+    }
 }
 
 /// Deletes a topic that a restore replaces. Fails if its records would be erased.

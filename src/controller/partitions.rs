@@ -2,7 +2,7 @@
 
 use super::draft::Draft;
 use super::placement::{self, Assignment};
-use super::{Rejection, RejectionCode, elections};
+use super::{Rejection, RejectionCode, deleted_topics, elections};
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::metadata::MetadataRecord;
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
@@ -100,6 +100,7 @@ fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(), Rejectio
     };
     let mut partitions = assignment.into_partitions(draft.image(), id);
     elections::skip_lost_epochs(draft, &mut partitions);
+    deleted_topics::skip_foreign_epochs(draft.image(), id, &mut partitions);
     draft.record(MetadataRecord::PartitionsCreated { topic: id, first: PartitionIndex(current as i32), partitions });
     Ok(())
 }

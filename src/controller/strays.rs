@@ -70,6 +70,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
     let mut partitions = build_partitions(&holders, first)?;
     elections::skip_lost_epochs(draft, &mut partitions);
+    super::deleted_topics::skip_foreign_epochs(image, topic, &mut partitions);
     match existing {
         Some(existing) if partitions.is_empty() || request.name.is_some() || !request.configs.is_empty() => {
             return Err(topic_exists(existing));

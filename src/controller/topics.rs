@@ -6,8 +6,9 @@
 use super::draft::Draft;
 use super::placement::{self, Assignment};
 use super::{Rejection, RejectionCode, configs, deleted_topics, schema_registry};
-use crate::base::ids::{NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue};
+use crate::metadata::foreign_epochs::ForeignEpochs;
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
 use crate::metadata::topics::check_name;
 use crate::metadata::{Image, MetadataRecord};
@@ -79,19 +80,25 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreateTopics) -> Result<Ve
     for topic in &request.topics {
         *occurrences.entry(&topic.name).or_default() += 1;
     }
+    let first_epochs = deleted_topics::first_free_epochs(draft.image(), |name| occurrences.contains_key(name));
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
         let outcome = if occurrences[topic.name.as_str()] > 1 {
             Err(RejectionCode::InvalidRequest.because("Duplicate topic name."))
         } else {
-            create_one(draft, topic)
+            create_one(draft, topic, first_epochs.get(&topic.name).copied())
         };
         results.push(CreatedTopic { name: topic.name.clone(), outcome });
     }
     Ok(results)
 }
 
-fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, Rejection> {
+/// `first_epoch` is set if a deleted topic with the same name can still be restored.
+fn create_one(
+    draft: &mut Draft<'_>,
+    topic: &NewTopic,
+    first_epoch: Option<LeaderEpoch>,
+) -> Result<TopicSummary, Rejection> {
     check_new_name(draft, &topic.name)?;
     check_no_internal_strays(draft.image(), &topic.name)?;
     let size = TopicSize::resolve(topic, draft)?;
@@ -112,6 +119,10 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
         None => Assignment::automatic(draft.image(), id, 0..size.partitions, size.replication_factor)?,
     };
     draft.record(MetadataRecord::TopicCreated { topic: id, name: topic.name.clone() });
+    if let Some(first_epoch) = first_epoch {
+        let epochs = ForeignEpochs::default().with(LeaderEpoch(0)..first_epoch);
+        draft.record(MetadataRecord::ForeignEpochsSet { topic: id, epochs });
+    }
     let mut defaults = draft.image().internal_topic_configs(&topic.name).to_vec();
     defaults.retain(|(key, _)| topic.configs.iter().all(|(requested, _)| requested != key));
     let defaults = defaults.into_iter().map(|(key, value)| (ConfigName::from(key), ConfigValue::from(value)));
@@ -119,7 +130,8 @@ fn create_one(draft: &mut Draft<'_>, topic: &NewTopic) -> Result<TopicSummary, R
         let scope = ConfigScope::Topic(id);
         draft.record(MetadataRecord::ConfigSet { scope, key, value });
     }
-    let partitions = assignment.into_partitions(draft.image(), id);
+    let mut partitions = assignment.into_partitions(draft.image(), id);
+    deleted_topics::skip_foreign_epochs(draft.image(), id, &mut partitions);
     draft.record(MetadataRecord::PartitionsCreated { topic: id, first: PartitionIndex(0), partitions });
     Ok(TopicSummary { id, partitions: size.partitions, replication_factor: size.replication_factor })
 }

@@ -8,6 +8,7 @@ use super::codec::MetadataError;
 use super::configs::{self, ConfigScope};
 use super::deleted::{Deletion, RestorableTopic};
 use super::features::Feature;
+use super::foreign_epochs::ForeignEpochs;
 use super::image::{ActiveController, Cluster};
 use super::nodes::{Node, NodeState, Registration, node_id_digest};
 use super::partitions::Partition;
@@ -115,11 +116,12 @@ impl Image {
                 topics.iter().try_for_each(|topic| self.add_tombstone(*topic))
             }
             MetadataRecord::PastNamesSet { names } => {
-                self.past_names.0 = names.iter().copied().collect();
+                self.past_names.0 = names.iter().cloned().collect();
                 Ok(())
             }
             MetadataRecord::NodeRemoved { node } => self.remove_node(*node),
             MetadataRecord::TopicCreated { topic, name } => self.create_topic(*topic, name),
+            MetadataRecord::ForeignEpochsSet { topic, epochs } => self.set_foreign_epochs(*topic, epochs),
             MetadataRecord::TopicDeleted { topic } => self.delete_topic(*topic),
             MetadataRecord::TopicSoftDeleted { topic, deletion } => self.soft_delete_topic(*topic, deletion.clone()),
             MetadataRecord::TopicRestored { topic, changes } => self.restore_topic(*topic, changes),
@@ -279,6 +281,16 @@ impl Image {
         Ok(())
     }
 
+    fn set_foreign_epochs(&mut self, id: TopicId, epochs: &ForeignEpochs) -> Result<(), Violation> {
+        let topic = self.topics.get_mut(id).ok_or("no such topic")?;
+        let is_skipped = topic.partitions().all(|(_, partition)| partition.state.leader_epoch >= epochs.end());
+        require(is_skipped, "a partition has not skipped the foreign epochs")?;
+        self.hash.toggle(topic.digest());
+        topic.foreign_epochs = epochs.clone();
+        self.hash.toggle(topic.digest());
+        Ok(())
+    }
+
     fn delete_topic(&mut self, id: TopicId) -> Result<(), Violation> {
         self.remove_topic(id)?;
         self.remove_owner(&ConfigScope::Topic(id));
@@ -287,7 +299,7 @@ impl Image {
 
     fn remove_topic(&mut self, id: TopicId) -> Result<Arc<Topic>, Violation> {
         let topic = self.topics.remove(id).ok_or("no such topic")?;
-        self.past_names.push(id, &topic.name);
+        self.past_names.push(id, &topic.name, topic.own_epochs());
         self.owners.subtract(&ConfigScope::Topic(id), size::topic(&topic));
         self.owners.subtract_partitions(&ConfigScope::Topic(id), topic.partition_count());
         self.hash.toggle(topic.digest());
@@ -333,6 +345,7 @@ impl Image {
             partitions.push(Partition { replicas: Arc::clone(&old.replicas), state: *state });
         }
         self.create_topic(id, &topic.name)?;
+        self.set_foreign_epochs(id, &topic.foreign_epochs)?;
         self.create_partitions(id, PartitionIndex(0), &partitions)?;
         let namesakes: Vec<TopicId> = self.restorable.named(&topic.name).map(|it| it.topic.id).collect();
         for namesake in namesakes {

@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::Deletion;
 use super::features::Feature;
+use super::foreign_epochs::{ForeignEpochs, OwnEpochs};
 use super::limits::MAX_SECURITY_NAME_BYTES;
 use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
 use super::past_names::PastName;
@@ -275,6 +276,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         NodeLogReports { node, log_reports } => Kind::NodeLogReports(node_logs(*node, encode_log_reports(log_reports))),
         TopicTombstones { topics } => Kind::TopicTombstones(encode_tombstones(topics)),
         PastNamesSet { names } => encode_past_names(names),
+        ForeignEpochsSet { topic, epochs } => encode_foreign_epochs(*topic, epochs),
         NodeRemoved { node } => Kind::NodeRemoved(proto::NodeRemoved { node_id: node.0 }),
         TopicCreated { topic, name } => {
             Kind::TopicCreated(proto::TopicCreated { topic_id: id(topic.0), name: name.clone() })
@@ -374,16 +376,39 @@ fn encode_tombstones(topics: &[TopicId]) -> proto::TopicTombstones {
 }
 
 fn encode_past_names(names: &[PastName]) -> Kind {
-    let encode = |past: &PastName| proto::PastName { topic_id: id(past.topic.0), name_digest: past.name_digest };
+    let encode = |past: &PastName| proto::PastName {
+        topic_id: id(past.topic.0),
+        name_digest: past.name_digest,
+        highest_epoch: past.epochs.highest.0,
+        foreign_epochs: encode_ranges(&past.epochs.foreign),
+    };
     Kind::PastNamesSet(proto::PastNamesSet { names: names.iter().map(encode).collect() })
 }
 
 fn decode_past_names(record: &proto::PastNamesSet) -> Result<MetadataRecord, MalformedRecord> {
     let mut names = Vec::with_capacity(record.names.len());
     for past in &record.names {
-        names.push(PastName { topic: topic(&past.topic_id)?, name_digest: past.name_digest });
+        let epochs =
+            OwnEpochs { highest: LeaderEpoch(past.highest_epoch), foreign: decode_ranges(&past.foreign_epochs) };
+        names.push(PastName { topic: topic(&past.topic_id)?, name_digest: past.name_digest, epochs });
     }
     Ok(MetadataRecord::PastNamesSet { names })
+}
+
+fn encode_foreign_epochs(topic: TopicId, epochs: &ForeignEpochs) -> Kind {
+    Kind::ForeignEpochsSet(proto::ForeignEpochsSet { topic_id: id(topic.0), ranges: encode_ranges(epochs) })
+}
+
+fn decode_foreign_epochs(record: &proto::ForeignEpochsSet) -> Result<MetadataRecord, MalformedRecord> {
+    Ok(MetadataRecord::ForeignEpochsSet { topic: topic(&record.topic_id)?, epochs: decode_ranges(&record.ranges) })
+}
+
+fn encode_ranges(epochs: &ForeignEpochs) -> Vec<proto::EpochRange> {
+    epochs.0.iter().map(|range| proto::EpochRange { start: range.start.0, end: range.end.0 }).collect()
+}
+
+fn decode_ranges(ranges: &[proto::EpochRange]) -> ForeignEpochs {
+    ForeignEpochs(ranges.iter().map(|range| LeaderEpoch(range.start)..LeaderEpoch(range.end)).collect())
 }
 
 fn decode_feature(it: &proto::FeatureSet) -> Result<MetadataRecord, MalformedRecord> {
@@ -435,6 +460,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
             TopicTombstones { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }
         }
         Kind::PastNamesSet(it) => decode_past_names(&it)?,
+        Kind::ForeignEpochsSet(it) => decode_foreign_epochs(&it)?,
         Kind::NodeRemoved(it) => NodeRemoved { node: NodeId(it.node_id) },
         Kind::TopicCreated(it) => TopicCreated { topic: topic(&it.topic_id)?, name: it.name },
         Kind::TopicDeleted(it) => TopicDeleted { topic: topic(&it.topic_id)? },

@@ -96,7 +96,7 @@ impl Delta {
             | MetadataRecord::NodeRemoved { node } => {
                 self.nodes.insert(*node);
             }
-            MetadataRecord::TopicCreated { topic, .. } => {
+            MetadataRecord::TopicCreated { topic, .. } | MetadataRecord::ForeignEpochsSet { topic, .. } => {
                 self.topics.entry(*topic).or_default();
             }
             MetadataRecord::TopicDeleted { topic } | MetadataRecord::TopicSoftDeleted { topic, .. } => {

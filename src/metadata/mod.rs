@@ -26,6 +26,7 @@ pub mod acls;
 pub mod configs;
 pub mod deleted;
 pub mod features;
+pub mod foreign_epochs;
 pub mod image;
 pub mod nodes;
 pub mod owners;

@@ -2,24 +2,27 @@
 //!
 //! A consumer keeps its position by name until it notices that its topic is gone. A restore must look for such
 //! consumers only if another topic had the name last (`admin/groups/consumers.rs`).
+//! The restored topic also skips the leader epochs of such topics (`foreign_epochs.rs`).
 //!
-//! The state hash omits this list, as it omits removed nodes, because no decision of the controller depends on it.
+//! The state hash omits this list. Only the active controller decides by it, and its records contain the results.
 
 use imbl::Vector;
 
+use super::foreign_epochs::OwnEpochs;
 use super::hash::{Digest, DigestKind, StateHash};
-use crate::base::ids::TopicId;
+use crate::base::ids::{LeaderEpoch, TopicId};
 
-/// How many deletions are remembered. They take 240 kB. Consumers notice a deletion within minutes, so the oldest
-/// entries no longer matter.
+/// How many deletions are remembered. They take about 600 kB. Consumers notice a deletion within minutes, so the
+/// oldest entries no longer matter.
 const MAX_PAST_NAMES: usize = 10_000;
 
 /// A topic and the name that it had when it was deleted.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PastName {
     pub topic: TopicId,
     /// A digest of the name. It keeps the entries small.
     pub name_digest: u64,
+    pub epochs: OwnEpochs,
 }
 
 /// The most recent deletions, oldest first.
@@ -42,8 +45,20 @@ impl PastNames {
         self.0.iter().rev().find(|past| past.name_digest == name_digest).map(|past| past.topic)
     }
 
-    pub(super) fn push(&mut self, topic: TopicId, name: &str) {
-        self.0.push_back(PastName { topic, name_digest: digest_name(name) });
+    /// Returns the other topics that have had this name since the deleted `topic` last had it, newest first.
+    pub(crate) fn holders_since(&self, topic: TopicId, name: &str) -> Vec<&PastName> {
+        let name_digest = digest_name(name);
+        let holders = self.0.iter().rev().filter(|past| past.name_digest == name_digest);
+        holders.take_while(|past| past.topic != topic).collect()
+    }
+
+    /// Returns the highest leader epoch of the topics that `holders_since` returns, if there are any.
+    pub(crate) fn highest_epoch_since(&self, topic: TopicId, name: &str) -> Option<LeaderEpoch> {
+        self.holders_since(topic, name).iter().map(|past| past.epochs.highest).max()
+    }
+
+    pub(super) fn push(&mut self, topic: TopicId, name: &str, epochs: OwnEpochs) {
+        self.0.push_back(PastName { topic, name_digest: digest_name(name), epochs });
         if self.0.len() > MAX_PAST_NAMES {
             self.0.pop_front();
         }
@@ -101,12 +116,23 @@ mod tests {
     }
 
     #[test]
+    fn only_later_holders_of_the_name_have_epochs_to_skip() {
+        let mut names = PastNames::default();
+        for (number, name, highest) in [(1, "orders", 9), (2, "orders", 0), (3, "orders", 4), (4, "bills", 7)] {
+            names.push(id(number), name, OwnEpochs { highest: LeaderEpoch(highest), ..OwnEpochs::default() });
+        }
+        assert_eq!(names.highest_epoch_since(id(2), "orders"), Some(LeaderEpoch(4)));
+        assert_eq!(names.highest_epoch_since(id(3), "orders"), None);
+        assert_eq!(names.highest_epoch_since(id(4), "orders"), Some(LeaderEpoch(9)));
+    }
+
+    #[test]
     fn the_oldest_name_is_forgotten_when_the_list_is_full() {
         let mut names = PastNames::default();
-        names.push(id(1), "oldest");
-        names.push(id(2), "second");
+        names.push(id(1), "oldest", OwnEpochs::default());
+        names.push(id(2), "second", OwnEpochs::default());
         for _ in 1..MAX_PAST_NAMES {
-            names.push(id(3), "later");
+            names.push(id(3), "later", OwnEpochs::default());
         }
         assert_eq!(names.last_holder("oldest"), None);
         assert_eq!(names.last_holder("second"), Some(id(2)));

@@ -8,6 +8,7 @@ use super::acls::Acl;
 use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::Deletion;
 use super::features::TEST_FEATURE;
+use super::foreign_epochs::ForeignEpochs;
 use super::nodes::{LogReports, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
 use super::past_names::PastName;
@@ -50,6 +51,7 @@ pub enum MetadataRecord {
     TopicDeleted { topic: TopicId },
     TopicTombstones { topics: Vec<TopicId> },
     PastNamesSet { names: Vec<PastName> },
+    ForeignEpochsSet { topic: TopicId, epochs: ForeignEpochs },
     PartitionsCreated { topic: TopicId, first: PartitionIndex, partitions: Vec<Partition> },
     PartitionsChanged { topic: TopicId, changes: Vec<PartitionChange> },
     PartitionsReassigned { topic: TopicId, partitions: Vec<(PartitionIndex, Partition)> },
@@ -111,6 +113,7 @@ impl MetadataRecord {
             | Self::TopicDeleted { .. }
             | Self::TopicTombstones { .. }
             | Self::PastNamesSet { .. }
+            | Self::ForeignEpochsSet { .. }
             | Self::PartitionsCreated { .. }
             | Self::PartitionsChanged { .. }
             | Self::PartitionsReassigned { .. }

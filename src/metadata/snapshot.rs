@@ -111,8 +111,10 @@ fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
 fn topic_records(it: &Topic) -> impl Iterator<Item = MetadataRecord> + '_ {
     let topic = it.id;
     let created = MetadataRecord::TopicCreated { topic, name: it.name.to_string() };
+    let foreign = (!it.foreign_epochs.0.is_empty())
+        .then(|| MetadataRecord::ForeignEpochsSet { topic, epochs: it.foreign_epochs.clone() });
     let mut partitions = it.partitions().peekable();
-    std::iter::once(created).chain(std::iter::from_fn(move || {
+    std::iter::once(created).chain(foreign).chain(std::iter::from_fn(move || {
         let first: PartitionIndex = partitions.peek()?.0;
         let partitions = partitions.by_ref().take(PARTITIONS_PER_RECORD).map(|(_, partition)| partition.clone());
         Some(MetadataRecord::PartitionsCreated { topic, first, partitions: partitions.collect() })
@@ -134,7 +136,7 @@ fn restorable_records(it: &RestorableTopic) -> impl Iterator<Item = MetadataReco
 }
 
 fn past_names_record(image: &Image) -> Option<MetadataRecord> {
-    let names: Vec<_> = image.past_names().0.iter().copied().collect();
+    let names: Vec<_> = image.past_names().0.iter().cloned().collect();
     (!names.is_empty()).then_some(MetadataRecord::PastNamesSet { names })
 }
 

@@ -198,6 +198,10 @@ fn topic_history() -> Vec<MetadataRecord> {
         one_change(0, leaderless),
         MetadataRecord::PartitionsReassigned { topic: ORDERS, partitions: vec![(PartitionIndex(130), moving)] },
         MetadataRecord::TopicCreated { topic: TRACES, name: "traces".into() },
+        MetadataRecord::ForeignEpochsSet {
+            topic: TRACES,
+            epochs: super::foreign_epochs::ForeignEpochs::default().with(LeaderEpoch(0)..LeaderEpoch(3)),
+        },
         config_set(ConfigScope::Topic(TRACES), "retention.ms", "1000"),
         MetadataRecord::TopicDeleted { topic: TRACES },
         config_set(ConfigScope::Topic(ORDERS), "durability", "fsync"),

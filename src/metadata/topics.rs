@@ -4,6 +4,7 @@
 //! replaces dots with underscores, so one lookup finds either the topic or a colliding one. Partitions are numbered
 //! from 0 without gaps.
 
+use super::foreign_epochs::{ForeignEpochs, OwnEpochs};
 use super::hash::{Digest, DigestKind};
 use super::partitions::Partition;
 use crate::base::error::HintedError;
@@ -47,13 +48,14 @@ pub(crate) fn check_name(name: &str) -> Result<(), HintedError> {
 pub struct Topic {
     pub id: TopicId,
     pub name: Arc<str>,
+    pub foreign_epochs: ForeignEpochs,
     /// The partitions in chunks of `CHUNK_PARTITIONS`. Only the last chunk may be shorter.
     chunks: Vec<Arc<Vec<Partition>>>,
 }
 
 impl Topic {
     pub(super) fn new(id: TopicId, name: &str) -> Self {
-        Self { id, name: name.into(), chunks: Vec::new() }
+        Self { id, name: name.into(), foreign_epochs: ForeignEpochs::default(), chunks: Vec::new() }
     }
 
     pub(crate) fn partition_count(&self) -> usize {
@@ -72,6 +74,12 @@ impl Topic {
         all.enumerate().map(|(position, partition)| (PartitionIndex(position as i32), partition))
     }
 
+    /// Returns the leader epochs that any of the partitions may have used.
+    pub fn own_epochs(&self) -> OwnEpochs {
+        let highest = self.partitions().map(|(_, partition)| partition.state.leader_epoch).max();
+        OwnEpochs { highest: highest.unwrap_or_default(), foreign: self.foreign_epochs.clone() }
+    }
+
     /// Returns a mutable reference to a partition. Partitions are stored in chunks, and a shared chunk is copied first.
     pub(super) fn partition_mut(&mut self, index: PartitionIndex) -> Option<&mut Partition> {
         let position = usize::try_from(index.0).ok()?;
@@ -87,7 +95,8 @@ impl Topic {
     }
 
     pub(super) fn digest(&self) -> Digest {
-        Digest::new(DigestKind::Topic).bytes(&self.id.0.0).bytes(self.name.as_bytes())
+        let digest = Digest::new(DigestKind::Topic).bytes(&self.id.0.0).bytes(self.name.as_bytes());
+        self.foreign_epochs.0.iter().fold(digest, |digest, range| digest.pair(range.start.0 as u32, range.end.0 as u32))
     }
 }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{NodeId, TopicId};
+use crate::base::ids::{LeaderEpoch, NodeId, TopicId};
 use crate::base::time::to_millis;
 use crate::config::key::{Key, Value};
 use crate::config::{ResolvedConfig, TopicKeyName, key, table};
@@ -37,6 +37,8 @@ pub struct TopicSettings {
     /// The fields whose schema ids are validated.
     pub schema_fields: &'static [RecordField],
     pub producer_idle_ms: u64,
+    /// The leader epoch in which the topic was last restored after another topic had its name.
+    pub resumed_epoch: Option<LeaderEpoch>,
 }
 
 /// The limits on unflushed data: `flush.ms` and `flush.messages`.
@@ -88,6 +90,7 @@ impl TopicSettings {
             validates_compressed: lookup.boolean(key!("compression.validation.enable")),
             schema_fields: lookup.schema_fields(),
             producer_idle_ms: node.number(key!("producer.id.expiration.ms")).unsigned_abs(),
+            resumed_epoch: image.topics().get(topic).and_then(|topic| topic.foreign_epochs.resumed_epoch()),
         }
     }
 

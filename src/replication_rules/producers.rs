@@ -208,6 +208,21 @@ impl Producers {
         }
     }
 
+    /// Returns whether a batch skips sequences of a producer that has written no records at or after `offset`. Such a
+    /// batch cannot be a duplicate, because it follows all of that producer's batches in the log.
+    pub(crate) fn skips_sequences_since(&self, stamp: &ProducerStamp, offset: Offset) -> bool {
+        let Some(producer) = self.by_id.get(&stamp.id) else { return false };
+        let Some(first_sequence) = stamp.first_sequence else { return false };
+        let last_offset = producer.window.last().map_or(producer.last_offset(), |batch| batch.last_offset);
+        if last_offset >= offset || stamp.epoch < producer.epoch {
+            return false;
+        }
+        match producer.window.last_sequence().filter(|_| stamp.epoch == producer.epoch) {
+            Some(last) => last.plus(1).is_before(first_sequence),
+            None => first_sequence != Sequence(0),
+        }
+    }
+
     /// Checks that the producer epoch is not stale. This is the only check for transactional offset commits.
     pub(crate) fn check_epoch(&self, id: ProducerId, epoch: ProducerEpoch) -> Result<(), FencedError> {
         match self.by_id.get(&id) {

@@ -1,8 +1,8 @@
 //! Checks that no group consumes a topic name that a restore is about to give to another topic.
 //!
-//! A consumer remembers its position by name. It would continue at that offset in the restored topic and commit it, and
-//! so skip or repeat records. A coordinator cannot recognize such a commit, because both topics use the same offsets
-//! and leader epochs. Share groups are safe, because their requests and their state have topic ids.
+//! A consumer remembers its position by name. If the position has a leader epoch, the consumer starts over in the
+//! restored topic (`metadata/foreign_epochs.rs`), and not at its group's restored offset. Otherwise it continues at its
+//! old offset and commits it. Share groups are safe, because their requests and their state have topic ids.
 //!
 //! The check fails whenever it is in doubt, because the operator can override it but cannot undo a commit.
 

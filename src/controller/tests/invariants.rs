@@ -50,6 +50,7 @@ impl InvariantChecker {
         self.check_deleted(before, after, command);
         self.track_restart(before, after, command);
         for topic in after.topics().iter() {
+            check_foreign_epochs(before, topic, command);
             let min_insync_replicas = after.configs().min_insync_replicas(topic.id);
             for (index, new) in topic.partitions() {
                 let key = (topic.id, index);
@@ -229,6 +230,23 @@ fn check_leaderless(image: &Image, key: PartitionKey, partition: &Partition, com
         let verdict = evaluate_leaderless(image, key.0, key.1, partition);
         let is_waiting = matches!(verdict, Verdict::Wait { .. });
         assert!(is_waiting, "no leader after {command:?}, although the verdict is {verdict:?}: {partition:?}");
+    }
+}
+
+/// Checks that a topic uses no leader epoch of the topics with which it takes turns under its name.
+fn check_foreign_epochs(before: &Image, topic: &Topic, command: &Command) {
+    let lowest = topic.partitions().map(|(_, partition)| partition.state.leader_epoch).min().unwrap_or_default();
+    assert!(lowest >= topic.foreign_epochs.end(), "a partition is in a foreign epoch: {topic:?}");
+    if before.topics().get(topic.id).is_some() {
+        return;
+    }
+    if matches!(command, Command::CreateTopics(_)) {
+        for deleted in before.restorable().named(&topic.name) {
+            assert!(!deleted.topic.own_epochs().overlaps(&topic.own_epochs()), "{topic:?} overlaps {deleted:?}");
+        }
+    }
+    if let Some(replaced) = before.topics().named(&topic.name) {
+        assert!(lowest > replaced.own_epochs().highest, "{topic:?} is not above {replaced:?}");
     }
 }
 

@@ -559,6 +559,10 @@ impl Printer<'_> {
             MetadataRecord::TopicDeleted { topic } => format!("TopicDeleted {}", self.name(*topic)),
             MetadataRecord::TopicSoftDeleted { topic, .. } => format!("TopicSoftDeleted {}", self.name(*topic)),
             MetadataRecord::TopicRestored { topic, .. } => format!("TopicRestored {}", self.name(*topic)),
+            MetadataRecord::ForeignEpochsSet { topic, epochs } => {
+                let ranges: Vec<String> = epochs.0.iter().map(|it| format!("{}..{}", it.start, it.end)).collect();
+                format!("ForeignEpochsSet {} {}", self.name(*topic), ranges.join(","))
+            }
             MetadataRecord::TopicPurged { .. } => "TopicPurged".to_owned(),
             MetadataRecord::DeletedTopicRenamed { name, .. } => format!("DeletedTopicRenamed {name}"),
             MetadataRecord::DeletedCopiesDropped { node, .. } => format!("DeletedCopiesDropped {node}"),

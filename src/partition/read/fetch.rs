@@ -437,6 +437,16 @@ impl Partition {
         Ok(state.log.epoch_end(epoch))
     }
 
+    /// Handles OffsetForLeaderEpoch for an epoch of another topic, whose records differ from the start of the log on.
+    /// The result has this log's first epoch, because the consumer stores it in its new position.
+    pub(crate) fn foreign_epoch_end(&self, current: Option<LeaderEpoch>) -> Result<LogEpochEnd, PartitionError> {
+        let state = self.lock();
+        let leader_epoch = state.role.as_leader(state.leader_hint)?.leader_epoch();
+        check_epoch(current, leader_epoch)?;
+        let epoch = state.log.epochs().first().map_or(leader_epoch, |first| first.epoch);
+        Ok(LogEpochEnd { epoch, end: state.log.log_start() })
+    }
+
     /// Returns the log end, the start of the leader epoch and the followers' log ends, or `None` on a follower.
     pub(crate) fn replication_progress(&self) -> Option<(Offset, Offset, FollowerEnds)> {
         let state = self.lock();

@@ -19,7 +19,7 @@ use crate::partition::{AppendResult, Moment, NotLeaderReason, PartitionError};
 use crate::record::Batch;
 use crate::replication_rules::follower::Watermarks;
 use crate::replication_rules::leader::{Acks, Leader};
-use crate::replication_rules::producers::{BatchCheck, BatchInfo};
+use crate::replication_rules::producers::{BatchCheck, BatchInfo, ProducerStamp};
 
 /// Bytes of batches that one partition holds while it waits for a leader. Further batches are rejected.
 const MAX_PARKED_BYTES: usize = 4 * 1024 * 1024;
@@ -194,11 +194,27 @@ impl PartitionInner {
         }
         leader.may_append(acks)?;
         let infos: Vec<BatchInfo> = batches.iter().map(batch_info).collect();
-        let verdict = self.producers.check(&infos, leader.high_watermark());
+
+        // A gap fails a group of batches, which `produce_each` then validates separately.
+        let verdict = match infos.as_slice() {
+            [BatchInfo { stamp: Some(stamp), .. }] if self.continues_from_other_topic(stamp) => BatchCheck::Append,
+            _ => self.producers.check(&infos, leader.high_watermark()),
+        };
         if verdict == BatchCheck::Append {
             self.check_transactions(&infos)?;
         }
         Ok((leader.leader_epoch(), verdict))
+    }
+
+    /// Returns whether the sequences that a batch skips may have gone to another topic, while that had this one's name.
+    ///
+    /// The batch is then accepted like the first one of an unknown producer, and `check_order` guards it in the same
+    /// way. No error would do: librdkafka treats even UNKNOWN_PRODUCER_ID as fatal for a batch that it has retried.
+    pub(crate) fn continues_from_other_topic(&self, stamp: &ProducerStamp) -> bool {
+        let Some(resumed_epoch) = self.settings.resumed_epoch else { return false };
+        let epochs = self.log.epochs();
+        let resumed = epochs.get(epochs.partition_point(|entry| entry.epoch < resumed_epoch));
+        resumed.is_some_and(|resumed| self.producers.skips_sequences_since(stamp, resumed.start))
     }
 
     /// Returns the leader state. Fails if this replica is not the leader, or is cut off and may have been replaced.

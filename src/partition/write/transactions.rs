@@ -259,7 +259,7 @@ impl PartitionInner {
     /// Known producers skip this check, because their exact next sequence is already enforced. For them, the lowest
     /// verified sequence could be wrong: it may come from a delayed duplicate of an earlier transaction's batch.
     fn check_first_sequence(&self, stamp: &ProducerStamp) -> Result<(), PartitionError> {
-        if self.producers.contains(stamp.id) {
+        if self.producers.contains(stamp.id) && !self.continues_from_other_topic(stamp) {
             return Ok(());
         }
         let lowest = self.verifications.min_sequence(stamp.id, stamp.epoch);

@@ -3,3 +3,4 @@
 mod eviction;
 mod protocol;
 mod script;
+mod skipped_sequences;

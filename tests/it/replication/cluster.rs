@@ -505,5 +505,6 @@ pub fn settings() -> TopicSettings {
         validates_compressed: true,
         schema_fields: &[],
         producer_idle_ms: 60_000,
+        resumed_epoch: None,
     }
 }

@@ -308,6 +308,9 @@ impl Monitor {
         }
         let older = std::mem::replace(&mut self.newest, Arc::clone(image));
         self.trace_changes(&older, image);
+        for message in restored_topic::check_replacements(&older, image) {
+            self.report_violation(message);
+        }
         self.topics.extend(image.topics().iter().map(|topic| topic.id));
         self.note_rejoins(image);
         let elected = |image: &Image| {

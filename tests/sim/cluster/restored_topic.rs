@@ -3,6 +3,7 @@
 //! - After each restore, and again after the faults end, every acknowledged record can be read at its offset.
 //! - A transaction that ends while the topic is deleted has the same outcome in the restored topic.
 //! - A restore fails only because the topic was purged or its name is in use. The client then starts a new topic.
+//! - A topic that replaces another continues above that one's leader epochs, and marks those it skips as foreign.
 //! - A topic that the client has purged can be neither restored nor adopted.
 //!
 //! In the mixed suite, a topic may also replace another under a second name, and one broker may drop its copy. A
@@ -92,6 +93,26 @@ pub async fn delete_and_restore(cluster: &Cluster, client: &Client, rng: SharedR
         }
     }
     cluster.restores().is_running = false;
+}
+
+/// Checks the leader epochs of each topic that has replaced another between two images, and returns the violations.
+pub fn check_replacements(older: &Image, newer: &Image) -> Vec<String> {
+    let mut violations = Vec::new();
+    // A recovery of the metadata makes the index jump, and can bring a topic back without a restore.
+    if newer.applied().0 - older.applied().0 > 100_000 {
+        return violations;
+    }
+    for deleted in older.restorable().iter() {
+        let Some(restored) = newer.topics().get(deleted.topic.id) else { continue };
+        let Some(replaced) = older.topics().named(&restored.name) else { continue };
+        let epoch = replaced.own_epochs().highest;
+        let is_above = restored.partitions().all(|(_, partition)| partition.state.leader_epoch > epoch);
+        let is_skipped = epoch > deleted.topic.own_epochs().highest;
+        if !is_above || (is_skipped && !restored.foreign_epochs.contains(epoch)) {
+            violations.push(format!("{restored:?} would accept a position in epoch {epoch} of the topic it replaced"));
+        }
+    }
+    violations
 }
 
 /// The records that a `read_committed` consumer must see, and those that it must not see. All values are unique.

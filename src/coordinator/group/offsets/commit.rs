@@ -1,7 +1,7 @@
 //! Handles OffsetCommit, which stores a group's position in each partition.
 
 use super::{offset_bytes, pending_bytes};
-use crate::base::ids::{PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
 use crate::base::time::Millis;
 use crate::coordinator::Reply;
@@ -210,6 +210,11 @@ impl CommitContext<'_> {
         let index = PartitionIndex(position.partition);
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         self.permission?.check(topic.id, index)?;
+
+        // The consumer has read up to this offset in another topic with the same name. Clients do not retry this error.
+        if topic.foreign_epochs.contains(LeaderEpoch(position.leader_epoch)) {
+            return Err(ErrorCode::OffsetOutOfRange);
+        }
 
         // Kafka limits the length of the Java string, although the setting's name refers to bytes.
         let metadata = position.metadata.filter(|text| !text.is_empty()).map(Text::detached).unwrap_or_default();

@@ -5,6 +5,10 @@
 //! treat -1 as a truncation. Epoch and offset are -1 only if the requested epoch has had no leader yet and the
 //! controller has confirmed this broker's leadership (`broker/controller_client/metadata_feed.rs`).
 //!
+//! An epoch of another topic with the same name ends at the start of the log (`metadata/foreign_epochs.rs`). The result
+//! -1 would not be safe. librdkafka then resets to the earliest offset, but if it had also started there, it takes that
+//! for no change and keeps its position.
+//!
 //! Errors: FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
 
 use std::rc::Rc;
@@ -64,8 +68,14 @@ fn find_epoch_end(
 ) -> Result<Option<LogEpochEnd>, PartitionError> {
     let is_broker = context.access().is_granted(Operation::ClusterAction, Resource::Cluster);
     let view = context.view_with(if is_broker { Permission::cluster(Operation::ClusterAction) } else { NEEDS });
-    let partition = partitions::partition(context, view.topic(TopicRef::Name(topic))?, query.partition)?;
-    partition.epoch_end(fields::parse_epoch(query.current_leader_epoch), LeaderEpoch(query.leader_epoch))
+    let topic = view.topic(TopicRef::Name(topic))?;
+    let partition = partitions::partition(context, topic, query.partition)?;
+    let current = fields::parse_epoch(query.current_leader_epoch);
+    let epoch = LeaderEpoch(query.leader_epoch);
+    if topic.foreign_epochs.contains(epoch) {
+        return partition.foreign_epoch_end(current).map(Some);
+    }
+    partition.epoch_end(current, epoch)
 }
 
 fn to_end_offset(
