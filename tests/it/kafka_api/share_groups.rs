@@ -521,6 +521,10 @@ fn new_records_are_delivered_at_offsets_that_the_log_has_lost() {
     std::fs::write(&checkpoint, first_epochs).unwrap();
     cluster.restart(1);
     assert_eq!(Worker::join(&cluster, 1, "worker").fetch(1), [(8, 1)]);
+
+    // The group has passed over the returned record at offset 7, which it never accepted.
+    let is_reported = |lines: &Vec<String>| lines.iter().any(|line| line.contains("share.divergence_unknown"));
+    poll_until("the leader warns of skipped records", || cluster.log(1), is_reported);
 }
 
 #[test]
