@@ -313,7 +313,16 @@ fn validate(
     // If this log lacks the old epoch, it may have diverged before `valid_end`. Only the records' own epoch shows that.
     let record_epoch = LeaderEpoch(stored.record_epoch);
     if (LeaderEpoch(0)..leader_epoch).contains(&record_epoch) {
-        cut_from = forget_unverified_failures(&mut stored, find_end(record_epoch)?).or(cut_from);
+        let found = find_end(record_epoch)?;
+        cut_from = forget_unverified_failures(&mut stored, found).or(cut_from);
+
+        // Finished offsets stay finished, because the only safe alternative is to deliver the whole log again. Any
+        // other record at such an offset was missing from an earlier leader's log, so it had already been lost once.
+        if found.epoch != record_epoch {
+            warn!(event = "share.divergence_unknown", group = %group.id.escape_debug(), topic = %name,
+                partition = %index, before_offset = stored_end.min(valid_end),
+                "a share group may skip records that an earlier leader lacked; reset its offsets to deliver them");
+        }
     }
 
     let Some(from_offset) = cut_from else { return Ok((stored, false)) };
@@ -328,7 +337,8 @@ fn validate(
 ///
 /// Delivered records are committed, so this discards nothing unless the partition has lost committed records.
 fn forget_unverified_failures(stored: &mut StoredState, found: LogEpochEnd) -> Option<i64> {
-    // A log without that epoch has diverged at an unknown offset.
+    // A log without that epoch has diverged at an unknown offset. An epoch that retention has deleted still counts as
+    // found, and ends at the start of the log.
     let has_epoch = found.epoch.0 == stored.record_epoch;
     let verified_end = if has_epoch { found.end.0 } else { 0 };
     if !has_epoch {
