@@ -4,6 +4,7 @@
 //! a search for the finding's id shows.
 
 use std::fs;
+use std::time::{Duration, Instant};
 
 use dohle::kafka_wire::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use serde_json::{Value, json};
@@ -16,13 +17,17 @@ use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::{WireClient, create, topic, topic_on};
 use crate::mounts;
-use crate::process::{http_text, poll_until};
+use crate::process::{eventually, http_text, poll_until};
 
 /// The setting for a test that expects no warning, because this machine's own disk may be nearly full.
 pub(crate) const IGNORE_FREE_SPACE: &str = "dohle.findings.disk.min.free.percent=0";
 
 /// The findings that a node causes if it gets no CPU for a second or two, which any test's node can.
 const PAUSE_FINDINGS: [&str; 4] = ["no_controller", "voter_unavailable", "node_unresponsive", "metadata_behind"];
+
+/// How long a healthy cluster must show no finding. A node reuses the reports of the others for a second, so this spans
+/// several of them, and a false finding that comes and goes cannot hide.
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
 
 /// Returns the findings that `node` shows, or null if it gives no status.
 fn list(cluster: &Cluster, node: usize) -> Value {
@@ -82,6 +87,27 @@ fn wait_for_metric(cluster: &Cluster, node: usize, id: &str, severity: &str) {
     poll_until(&format!("{id} is exported"), || scrape().contains(&line), |is_exported| *is_exported);
 }
 
+/// Waits until `node` has shown no finding for [`QUIET_PERIOD`]. Fails at once on a finding that no pause explains.
+#[track_caller]
+fn wait_for_quiet_period(cluster: &Cluster, node: usize) {
+    let mut quiet_since: Option<Instant> = None;
+    let mut last_findings = Value::Null;
+    eventually("the cluster stays without findings", || {
+        // The clock is read first, so that one slow response cannot fill the period.
+        let is_long_enough = quiet_since.is_some_and(|since| since.elapsed() >= QUIET_PERIOD);
+        let findings = list(cluster, node);
+        let follows_pause = |finding: &Value| PAUSE_FINDINGS.iter().any(|id| finding["id"] == *id);
+        assert!(findings.as_array().into_iter().flatten().all(follows_pause), "{findings}");
+        if findings == json!([]) {
+            quiet_since = quiet_since.or(Some(Instant::now()));
+        } else {
+            quiet_since = None;
+            last_findings = findings;
+        }
+        if is_long_enough && quiet_since.is_some() { Ok(()) } else { Err(last_findings.clone()) }
+    });
+}
+
 #[test]
 fn a_loaded_cluster_has_no_findings_and_advice_ends_with_its_command() {
     let mut cluster = Cluster::start(3, &[IGNORE_FREE_SPACE]);
@@ -90,13 +116,7 @@ fn a_loaded_cluster_has_no_findings_and_advice_ends_with_its_command() {
     let load = Load::librdkafka(&cluster.client());
     for node in 1..=3 {
         load.acks.wait_for(node * 500);
-        let list_and_check = || {
-            let findings = list(&cluster, node);
-            let follows_pause = |finding: &Value| PAUSE_FINDINGS.iter().any(|id| finding["id"] == *id);
-            assert!(findings.as_array().into_iter().flatten().all(follows_pause), "{findings}");
-            findings
-        };
-        poll_until("the loaded cluster has no findings", list_and_check, |findings| *findings == json!([]));
+        wait_for_quiet_period(&cluster, node);
     }
     load.finish();
 
