@@ -7,7 +7,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::timeout;
 
-use super::{ClientError, Consumer, Delivery, KafkaCluster, Producer, ProducerOptions, TopicPartition};
+use super::{
+    ClientError, Consumer, Delivery, KafkaCluster, Producer, ProducerOptions, ReadOptions, StartPosition,
+    TopicPartition, TopicReader,
+};
 use crate::base::ids::{Offset, PartitionIndex};
 use crate::kafka_wire::{ErrorCode, Text};
 use broker::{MockBrokers, ProduceAction, TOPIC};
@@ -227,4 +230,32 @@ async fn consumer_starts_with_the_partitions_that_a_full_response_has_left_out()
 fn text(value: Option<&Bytes>) -> String {
     let value = value.expect("every record should have a value");
     Text::try_from(value.clone()).expect("values should be UTF-8").to_string()
+}
+
+#[tokio::test(start_paused = true)]
+async fn reader_does_not_continue_in_a_topic_that_has_replaced_its_own() {
+    // The reader's position, which is 2, is beyond the end of the shorter topic, and within the longer one.
+    for batches in [1, 3] {
+        let brokers = MockBrokers::new();
+        let producer = known_producer(&brokers).await;
+        send(&producer, "second").await.unwrap();
+        let options = ReadOptions {
+            topic: TOPIC,
+            partitions: Vec::new(),
+            start: StartPosition::BeforeEnd(0),
+            group: None,
+            commits_start: false,
+            follow: true,
+            is_read_committed: false,
+            max_records: None,
+            auto_create: false,
+        };
+        let mut reader = Box::pin(TopicReader::open(&cluster(&brokers), options)).await.unwrap();
+        let mut next = Box::pin(reader.next());
+        assert!(timeout(Duration::from_millis(100), &mut next).await.is_err(), "the reader should wait at the end");
+
+        brokers.replace_topic(batches);
+        let error = next.await.err().expect("the reader should return no record of the new topic");
+        assert_eq!(error.to_string(), "topic orders was replaced by another topic with the same name");
+    }
 }

@@ -582,4 +582,21 @@ fn a_replica_that_is_behind_names_the_throttle_of_another_partitions_move() {
     let behind = findings.iter().find(|finding| finding.id == Id::UnderReplicated).unwrap();
     let expected = ("throttle of rebuilds", "700 bytes per second".to_owned());
     assert!(behind.evidence.contains(&expected), "{:?}", behind.evidence);
+    let source = ("throttle set by", "the move of moving-0".to_owned());
+    assert!(behind.evidence.contains(&source), "{:?}", behind.evidence);
+}
+
+#[test]
+fn a_stuck_move_names_the_throttle_that_it_keeps_in_force() {
+    let findings = diagnose_after(|state| {
+        let mut moving = on(&[1, 2, 3]);
+        moving.state.isr = ReplicaSet(0b011);
+        moving.state.adding = ReplicaSet(0b100);
+        moving.state.offline = ReplicaSet(0b100);
+        moving.state.throttle = std::num::NonZeroU64::new(700);
+        add_topic(state, "moving", vec![moving]);
+    });
+    let stuck = findings.iter().find(|finding| finding.id == Id::MoveStuck).unwrap();
+    let expected = ("throttle of rebuilds", "700 bytes per second".to_owned());
+    assert!(stuck.evidence.contains(&expected), "{:?}", stuck.evidence);
 }

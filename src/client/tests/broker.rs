@@ -22,6 +22,9 @@ use crate::kafka_wire::frame::next_frame;
 use crate::kafka_wire::messages::api_versions::{ApiVersion, ApiVersionsRequest, ApiVersionsResponse};
 use crate::kafka_wire::messages::fetch::{FetchRequest, FetchResponse, FetchableTopicResponse, PartitionData};
 use crate::kafka_wire::messages::init_producer_id::InitProducerIdResponse;
+use crate::kafka_wire::messages::list_offsets::{
+    ListOffsetsPartitionResponse, ListOffsetsResponse, ListOffsetsTopicResponse,
+};
 use crate::kafka_wire::messages::metadata::{
     MetadataResponse, MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
 };
@@ -64,6 +67,7 @@ struct MockInner {
 type CachedBatch = (i32, i32, i64);
 
 struct MockState {
+    topic_id: Uuid,
     leader: i32,
     epoch: i32,
     stopped: BTreeSet<i32>,
@@ -81,6 +85,7 @@ struct MockState {
 impl MockBrokers {
     pub(super) fn new() -> Self {
         let state = MockState {
+            topic_id: TOPIC_ID,
             leader: 1,
             epoch: 0,
             stopped: BTreeSet::new(),
@@ -124,6 +129,19 @@ impl MockBrokers {
 
     pub(super) fn set_partition_count(&self, count: i32) {
         self.change(|state| state.partition_count = count);
+    }
+
+    /// Replaces the topic with another one that has the same name, and holds `batches` copies of the first batch.
+    pub(super) fn replace_topic(&self, batches: usize) {
+        self.change(|state| {
+            state.topic_id = Uuid([8; 16]);
+            let first = std::mem::take(&mut state.log).swap_remove(0);
+            for _ in 0..batches {
+                let mut batch = first.clone();
+                batch.assign(Offset(state.end()), LeaderEpoch(state.epoch));
+                state.log.push(batch);
+            }
+        });
     }
 
     /// Stops a broker, which closes its connections and accepts no new ones.
@@ -234,6 +252,13 @@ impl MockBrokers {
                 let response = InitProducerIdResponse { producer_id: 1000, ..Default::default() };
                 Frame::response(&mut Writer::new(), &header, &response).ok()
             }
+            ApiKey::ListOffsets => {
+                // Every lookup returns the end of the log, which is enough for a reader that starts there.
+                let part = ListOffsetsPartitionResponse { offset: self.state().end(), ..Default::default() };
+                let topic = ListOffsetsTopicResponse { name: TOPIC, partitions: vec![part], ..Default::default() };
+                let response = ListOffsetsResponse { topics: vec![topic], ..Default::default() };
+                Frame::response(&mut Writer::new(), &header, &response).ok()
+            }
             ApiKey::Produce => {
                 let request = ProduceRequest::decode(header.version, body).unwrap();
                 encode_response::<ProduceRequest>(&header, &self.produce(broker, &request).await?)
@@ -304,7 +329,8 @@ impl MockState {
             ..Default::default()
         };
         let partitions = (0..self.partition_count).map(partition).collect();
-        let topic = MetadataResponseTopic { name: Some(TOPIC), topic_id: TOPIC_ID, partitions, ..Default::default() };
+        let topic =
+            MetadataResponseTopic { name: Some(TOPIC), topic_id: self.topic_id, partitions, ..Default::default() };
         MetadataResponse { brokers: brokers.map(broker).collect(), topics: vec![topic], ..Default::default() }
     }
 
@@ -330,7 +356,8 @@ impl MockState {
             part.current_leader =
                 LeaderIdAndEpoch { leader_id: self.leader, leader_epoch: self.epoch, ..Default::default() };
         }
-        let topic = TopicProduceResponse { topic_id: TOPIC_ID, partition_responses: vec![part], ..Default::default() };
+        let topic =
+            TopicProduceResponse { topic_id: self.topic_id, partition_responses: vec![part], ..Default::default() };
         ProduceResponse { responses: vec![topic], ..Default::default() }
     }
 
@@ -376,7 +403,7 @@ impl MockState {
             let bytes: Vec<u8> = batches.flat_map(|batch| batch.parts()).flatten().copied().collect();
             part.records = Some(bytes.into());
         }
-        let topic = FetchableTopicResponse { topic_id: TOPIC_ID, partitions: vec![part], ..Default::default() };
+        let topic = FetchableTopicResponse { topic_id: self.topic_id, partitions: vec![part], ..Default::default() };
         FetchResponse { responses: vec![topic], ..Default::default() }
     }
 }

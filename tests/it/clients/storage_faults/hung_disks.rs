@@ -140,6 +140,8 @@ fn retention_continues_on_the_other_disk_while_a_disk_hangs() {
         let (code, text) = dohle(&cluster, 1, &format!("node drain-disk 1 {} --dry-run", source.display()));
         assert_eq!(code, Some(5), "{text}");
     }
+    let (code, text) = dohle(&cluster, 1, &format!("node move-replica 1 events 0 --to {}", disk.display()));
+    assert!(code == Some(5) && text.contains("does not respond"), "{text}");
 
     for round in 0..3 {
         let newest_segment = || {
