@@ -127,6 +127,7 @@ fn to_code(error: &ClientError) -> tonic::Code {
         ClientError::UnsupportedVersion { .. } => Code::FailedPrecondition,
         ClientError::Encode(_) => Code::InvalidArgument,
         ClientError::Record(..) => Code::DataLoss,
+        ClientError::TopicReplaced(_) => Code::NotFound,
         _ => Code::Unavailable,
     }
 }

@@ -42,6 +42,8 @@ pub enum ClientError {
     BufferFull,
     #[error("failed to decode the batch at offset {1} of {0}: {2}")]
     Record(Box<TopicPartition>, Offset, RecordError),
+    #[error("topic {0} was replaced by another topic with the same name")]
+    TopicReplaced(String),
     #[error("the client has been closed")]
     Closed,
 }
@@ -77,6 +79,7 @@ impl ClientError {
             | Self::NoResponse
             | Self::BufferFull
             | Self::Record(..)
+            | Self::TopicReplaced(_)
             | Self::Closed => false,
         }
     }

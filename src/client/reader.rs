@@ -211,7 +211,9 @@ impl TopicReader {
             if self.ends.is_empty() && self.unlocated.is_empty() && !expects_partitions {
                 break;
             }
-            match self.wait_for_fetch().await {
+            let result = self.wait_for_fetch().await;
+            self.ensure_same_topic()?;
+            match result {
                 Some(Ok(fetched)) if self.ends.contains_key(&fetched.partition.index) => self.fetched = Some(fetched),
                 Some(Ok(_)) => {}
                 Some(Err(error)) => {
@@ -228,6 +230,16 @@ impl TopicReader {
             }
         }
         Ok(self.outages.take_report().map(ReaderEvent::Outages))
+    }
+
+    /// Fails if the topic's name now belongs to another topic. The consumer follows the name, so it would continue in
+    /// that topic at the old offsets, and skip its first records.
+    fn ensure_same_topic(&self) -> Result<(), ClientError> {
+        let cached = self.cluster.topic_id(&self.options.topic);
+        if cached.is_zero() || cached == self.topic_id.0 {
+            return Ok(());
+        }
+        Err(ClientError::TopicReplaced(self.options.topic.to_string()))
     }
 
     /// Returns `None` if nothing arrives for `IDLE_INTERVAL`.
@@ -329,8 +341,9 @@ impl TopicReader {
             Err(error) if !error.is_retriable() => return Err(error),
             _ => {} // the cached metadata remains in use
         }
+        self.ensure_same_topic()?;
         let deleted = || ClientError::rejected(name, ErrorCode::UnknownTopicOrPartition, Some("the topic was deleted"));
-        let topic = self.cluster.topic(name).filter(|topic| topic.id == self.topic_id).ok_or_else(deleted)?;
+        let topic = self.cluster.topic(name).ok_or_else(deleted)?;
         if self.options.follow && self.options.partitions.is_empty() && topic.partitions.len() > self.known_partitions {
             self.known_partitions = topic.partitions.len();
             self.needs_assignment = true;
