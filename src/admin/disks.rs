@@ -37,11 +37,23 @@ pub(super) async fn describe(
     session: RelaySession,
     DescribeNodeRequest { node_id }: DescribeNodeRequest,
 ) -> Result<NodeDisks, Status> {
-    let mut disks = fetch_disks(&connect(&session, node_id).await?).await?;
+    let connection = connect(&session, node_id).await?;
+    let disks = Box::pin(inspect_disks(&node, &session, &connection, node_id)).await?;
+    Ok(NodeDisks { node_id, disks })
+}
+
+/// Lists the disks of the broker at the other end of `connection`, and marks those that are stalled.
+async fn inspect_disks(
+    node: &NodeHandle,
+    session: &RelaySession,
+    connection: &BrokerConnection,
+    node_id: i32,
+) -> Result<Vec<Disk>, Status> {
+    let mut disks = fetch_disks(connection).await?;
 
     // Kafka's response cannot say that a directory hangs without saying that it has failed.
     let state = node.state()?;
-    let address = &find_running_broker(&session, node_id)?.registration.peer_address;
+    let address = &find_running_broker(session, node_id)?.registration.peer_address;
     let request = StalledDisksRequest { cluster_id: Bytes::copy_from_slice(&state.services.cluster.id.0.0) };
     let list = |channel| async move { LeaderLogsClient::new(channel).list_stalled_disks(request).await };
     let peer = Peer::new(&state.world, address.as_str(), Lane::CatchUp);
@@ -52,7 +64,7 @@ pub(super) async fn describe(
     for disk in &mut disks {
         disk.is_stalled = stalled.paths.contains(&disk.path);
     }
-    Ok(NodeDisks { node_id, disks })
+    Ok(disks)
 }
 
 pub(super) async fn describe_contents(
@@ -88,9 +100,14 @@ pub(super) async fn describe_contents(
     })
 }
 
-pub(super) async fn move_replica(session: RelaySession, request: MoveReplicaRequest) -> Result<ReplicaMove, Status> {
+pub(super) async fn move_replica(
+    node: NodeHandle,
+    session: RelaySession,
+    request: MoveReplicaRequest,
+) -> Result<ReplicaMove, Status> {
     let connection = connect(&session, request.node_id).await?;
-    let planned = plan(&fetch_disks(&connection).await?, &request)?;
+    let disks = Box::pin(inspect_disks(&node, &session, &connection, request.node_id)).await?;
+    let planned = plan(&disks, &request)?;
     if request.validate_only {
         return Ok(planned);
     }
@@ -130,6 +147,15 @@ fn plan(disks: &[Disk], request: &MoveReplicaRequest) -> Result<ReplicaMove, Sta
     let is_requested = |it: &&DiskReplica| (&it.topic, it.partition, it.is_incoming) == (topic, *partition, false);
     let source = disks.iter().find_map(|disk| Some((disk, disk.replicas.iter().find(is_requested)?)));
     let (source, replica) = source.ok_or_else(|| missing(format!("replica {}-{partition}", excerpt(topic))))?;
+
+    // A request for the replica's own directory only cancels its move, which needs neither disk.
+    if source.path != target.path
+        && let Some(stalled) = [source, target].into_iter().find(|disk| disk.is_stalled)
+    {
+        let message = format!("{} does not respond, so the move would not finish", stalled.path);
+        return Err(Status::failed_precondition(join_hints(message, [format!("run `dohle explain node {node_id}`")])));
+    }
+
     if source.path != target.path && target.is_cordoned {
         let message = format!("{} is cordoned, so it takes no replicas", target.path);
         let command = format_command(&["node", "undrain-disk", &node_id.to_string()], &[&target.path]);

@@ -63,7 +63,11 @@ impl Nodes for NodesService {
     }
 
     async fn move_replica(&self, request: Request<MoveReplicaRequest>) -> Result<Response<ReplicaMove>, Status> {
-        self.relay.run_session(request, disks::move_replica).await.map(Response::new)
+        let node = self.node.clone();
+        self.relay
+            .run_session(request, move |session, request| disks::move_replica(node, session, request))
+            .await
+            .map(Response::new)
     }
 
     async fn remove(&self, request: Request<RemoveNodeRequest>) -> Result<Response<RemovedNode>, Status> {

@@ -181,7 +181,7 @@ async fn wait_until_idle(
     loop {
         let disks = fetch(admin, node_id).await?.disks;
         let Some(remaining) = count_remaining_bytes(&disks, only) else { return Ok(disks) };
-        if let Some(disk) = find_blocking_disk(&disks) {
+        if let Some(disk) = find_blocking_disk(&disks, only) {
             let message =
                 format!("{} of node {node_id} does not respond, and a move waits for it", printable(&disk.path));
             let hint = "the move continues when the disk responds; then run the command again";
@@ -192,9 +192,14 @@ async fn wait_until_idle(
     }
 }
 
-/// Returns a stalled disk that is the source or the target of a queued move. That move may never end.
-fn find_blocking_disk(disks: &[Disk]) -> Option<&Disk> {
-    let incoming = disks.iter().flat_map(|disk| &disk.replicas).filter(|it| it.is_incoming);
+/// Returns whether a replica is that of the move `only`. Without such a move, every replica is awaited.
+fn is_awaited(replica: &DiskReplica, only: Option<&DiskMove>) -> bool {
+    only.is_none_or(|it| it.topic == replica.topic && it.partition == replica.partition)
+}
+
+/// Returns a stalled disk that is the source or the target of an awaited move. That move may never end.
+fn find_blocking_disk<'a>(disks: &'a [Disk], only: Option<&DiskMove>) -> Option<&'a Disk> {
+    let incoming = disks.iter().flat_map(|disk| &disk.replicas).filter(|it| it.is_incoming && is_awaited(it, only));
     let moving: BTreeSet<_> = incoming.map(|it| (&it.topic, it.partition)).collect();
     disks
         .iter()
@@ -203,9 +208,7 @@ fn find_blocking_disk(disks: &[Disk]) -> Option<&Disk> {
 
 /// Returns the bytes that the queued moves have yet to copy, or `None` if no move is queued.
 fn count_remaining_bytes(disks: &[Disk], only: Option<&DiskMove>) -> Option<u64> {
-    let is_awaited =
-        |replica: &&DiskReplica| only.is_none_or(|it| it.topic == replica.topic && it.partition == replica.partition);
-    let replicas = || disks.iter().flat_map(|disk| &disk.replicas).filter(is_awaited);
+    let replicas = || disks.iter().flat_map(|disk| &disk.replicas).filter(|it| is_awaited(it, only));
     let moving: BTreeSet<_> = replicas().filter(|it| it.is_incoming).map(|it| (&it.topic, it.partition)).collect();
     let sources = replicas().filter(|it| !it.is_incoming && moving.contains(&(&it.topic, it.partition)));
     let total: u64 = sources.map(|it| it.size_bytes).sum();
@@ -325,7 +328,6 @@ impl DiskRebalance {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grpc::admin::DiskReplica;
 
     #[test]
     fn a_stalled_disk_blocks_only_the_moves_that_use_it() {
@@ -337,7 +339,15 @@ mod tests {
                 replicas: vec![DiskReplica { topic: "orders".to_owned(), partition, size_bytes: 0, is_incoming }],
                 ..Disk::default()
             });
-            find_blocking_disk(&disks).map(|disk| disk.path.clone())
+            let unrelated = DiskMove {
+                topic: "orders".to_owned(),
+                partition: 1,
+                from: "/other".to_owned(),
+                to: "/spare".to_owned(),
+                size_bytes: 0,
+            };
+            assert!(find_blocking_disk(&disks, Some(&unrelated)).is_none(), "the broker skips a blocked move");
+            find_blocking_disk(&disks, None).map(|disk| disk.path.clone())
         };
         assert_eq!(find("/source").as_deref(), Some("/source"));
         assert_eq!(find("/target").as_deref(), Some("/target"));
