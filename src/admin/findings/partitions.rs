@@ -49,6 +49,13 @@ struct Affected<'a> {
     example: Located<'a>,
 }
 
+/// The lowest throttle of any reassignment. It also limits all other moves and rebuilds.
+#[derive(Clone, Copy)]
+struct RunningRate<'a> {
+    bytes_per_second: u64,
+    set_by: Located<'a>,
+}
+
 pub(crate) fn is_under_min_isr(image: &Image, (topic, _, partition): Located<'_>) -> bool {
     partition.state.isr.len() < partition.effective_min_isr(image.configs().min_insync_replicas(topic.id))
 }
@@ -59,11 +66,13 @@ pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     let resource = focus.map_or(Resource::Cluster, |topic| Resource::Topic(topic.name.to_string()));
 
     let mut groups: BTreeMap<Cause, Affected<'_>> = BTreeMap::new();
-    let mut running_rate = None;
+    let mut running_rate: Option<RunningRate<'_>> = None;
     for topic in state.topics() {
         for (index, partition) in topic.partitions() {
-            running_rate = partition.state.throttle.map(u64::from).into_iter().chain(running_rate).min();
             let located = (topic, index, partition);
+            let own =
+                partition.state.throttle.map(|rate| RunningRate { bytes_per_second: rate.get(), set_by: located });
+            running_rate = running_rate.into_iter().chain(own).min_by_key(|rate| rate.bytes_per_second);
             for cause in find_causes(state, located) {
                 let affected =
                     groups.entry(cause).or_insert(Affected { partitions: 0, under_min_isr: 0, example: located });
@@ -121,13 +130,13 @@ fn cannot_catch_up(image: &Image, partition: &Partition, id: NodeId) -> bool {
     !is_usable || partition.is_in(id, partition.state.offline.with(partition.state.impaired))
 }
 
-/// Builds the finding for one cause. `running_rate` is the lowest throttle of any reassignment.
+/// Builds the finding for one cause.
 fn describe(
     state: &ClusterState,
     resource: Resource,
     cause: &Cause,
     affected: &Affected<'_>,
-    running_rate: Option<u64>,
+    running_rate: Option<RunningRate<'_>>,
 ) -> Finding {
     let image = &*state.image;
     let (topic, index, partition) = affected.example;
@@ -150,11 +159,10 @@ fn describe(
     };
 
     let add_rate = |finding: Finding, name: &'static str, receivers: ReplicaSet| {
-        let lowest = find_lowest_setting(image, partition, receivers).into_iter().chain(running_rate).min();
-        match lowest {
-            Some(rate) if sees_cluster => finding.with_evidence(name, format!("{rate} bytes per second")),
-            _ => finding,
+        if !sees_cluster {
+            return finding;
         }
+        add_lowest_rate(finding, name, find_lowest_setting(image, partition, receivers), running_rate)
     };
     let add_throttle = |finding: Finding| add_rate(finding, "lowest throttle", partition.state.adding);
 
@@ -191,7 +199,10 @@ fn describe(
         Cause::MoveStuck(node) => {
             let sentence = format!("{subject} stuck in a move, because node {node} cannot take the new replicas.");
             let hint = format!("repair node {node}, or cancel all moves");
-            new(Id::MoveStuck, sentence, &[*node]).with_hint(hint).with_command(&["rebalance", "cancel"])
+            let finding = new(Id::MoveStuck, sentence, &[*node]).with_hint(hint).with_command(&["rebalance", "cancel"]);
+
+            // A throttle ends only with its move, so a stuck move keeps it in force.
+            add_lowest_rate(finding, "throttle of rebuilds", None, running_rate.filter(|_| sees_cluster))
         }
         Cause::MoveTooSlow(node) => {
             let sentence = format!("{subject} stuck in a move, because the copies on node {node} gain no ground.");
@@ -224,6 +235,20 @@ fn name_nodes_without_log(state: &ClusterState, mut finding: Finding, example: L
         }
     }
     finding
+}
+
+/// Adds the lower of the two rates as the evidence `name`. If it is the throttle of a move, also names that move.
+fn add_lowest_rate(
+    finding: Finding,
+    name: &'static str,
+    setting: Option<u64>,
+    running: Option<RunningRate<'_>>,
+) -> Finding {
+    let running = running.filter(|running| setting.is_none_or(|setting| running.bytes_per_second <= setting));
+    let Some(rate) = running.map(|running| running.bytes_per_second).or(setting) else { return finding };
+    let finding = finding.with_evidence(name, format!("{rate} bytes per second"));
+    let Some(RunningRate { set_by: (topic, index, _), .. }) = running else { return finding };
+    finding.with_evidence("throttle set by", format!("the move of {}-{index}", topic.name))
 }
 
 /// Returns the lowest configured rate that limits a copy from the partition's leader to one of `receivers`.
