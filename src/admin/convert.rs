@@ -134,15 +134,8 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
         leaders += u64::from(partition.state.leader == Some(node.id));
         impaired_replicas += u64::from(partition.is_in(node.id, partition.state.impaired));
     }
-    let mut sole_deleted_replicas = 0;
-    for deleted in image.restorable().iter() {
-        for (index, partition) in deleted.topic.partitions() {
-            let holders = partition.members(deleted.complete_replicas(index, partition));
-            sole_deleted_replicas += u64::from(holders.filter(|it| image.nodes().get(*it).is_some()).eq([node.id]));
-        }
-    }
     proto::Node {
-        sole_deleted_replicas,
+        sole_deleted_replicas: image.restorable().count_sole_copies(image.nodes(), node.id),
         node_id: node.id.0,
         broker_epoch: node.epoch.0,
         state: node_state(node.state).into(),

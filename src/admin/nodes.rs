@@ -72,7 +72,7 @@ impl Nodes for NodesService {
 
     async fn remove(&self, request: Request<RemoveNodeRequest>) -> Result<Response<RemovedNode>, Status> {
         let origin = origin(&request, "Nodes/Remove");
-        let RemoveNodeRequest { node_id, validate_only } = request.into_inner();
+        let RemoveNodeRequest { node_id, validate_only, must_be_empty } = request.into_inner();
         let image = self.node.image()?;
         let node = find_node(&image, node_id)?;
         if !node.is_fenced() {
@@ -81,7 +81,7 @@ impl Nodes for NodesService {
             return Err(Status::failed_precondition(join_hints(message, [hint])));
         }
         if !validate_only {
-            self.node.submit(&Command::Remove { node: node.id }, &origin).await?;
+            self.node.submit(&Command::Remove { node: node.id, must_be_empty }, &origin).await?;
         }
         self.node
             .read_on_worker(&image, move |image| convert::removal_impact(image, NodeId(node_id)))

@@ -275,8 +275,9 @@ async fn remove(
     console: &mut Console,
 ) -> Result<String, CliError> {
     let mut client = NodesClient::new(admin.channel());
+    let request = RemoveNodeRequest { node_id, validate_only: false, must_be_empty: !yes };
     if dry_run || !yes {
-        let impact = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: true })).await?;
+        let impact = admin.call(client.remove(RemoveNodeRequest { validate_only: true, ..request })).await?;
         if dry_run {
             return Ok(render(&impact, output, |impact| format_removal("would remove", impact)));
         }
@@ -284,7 +285,7 @@ async fn remove(
         ensure_no_sole_deleted(&describe(admin, node_id).await?)?;
     }
     console.confirm(&format!("Remove node {node_id} from the cluster?"), yes)?;
-    let removed = admin.call(client.remove(RemoveNodeRequest { node_id, validate_only: false })).await?;
+    let removed = admin.call(client.remove(request)).await?;
     Ok(render(&removed, output, format_removed))
 }
 
@@ -362,7 +363,7 @@ pub(super) async fn unregister(
     progress: &mut Progress<'_>,
 ) -> Result<RemovedNode, CliError> {
     wait_until_stopped(admin, node_id, progress).await?;
-    let request = RemoveNodeRequest { node_id, validate_only: false };
+    let request = RemoveNodeRequest { node_id, validate_only: false, must_be_empty: true };
     admin.call(NodesClient::new(admin.channel()).remove(request)).await
 }
 

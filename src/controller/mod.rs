@@ -130,6 +130,8 @@ pub enum Command {
     },
     Remove {
         node: NodeId,
+        /// Whether to reject the removal if the cluster still needs any of the node's data.
+        must_be_empty: bool,
     },
     /// Lets a removed node that has started again take replicas and vote.
     Readmit {
@@ -299,7 +301,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
             nodes::shut_down(draft, *node, *epoch).map(|still_leads| Reply::ShuttingDown { still_leads })
         }
         Command::Drain { node, draining } => nodes::drain(draft, *node, *draining).map(|()| Reply::Done),
-        Command::Remove { node } => nodes::remove(draft, *node).map(|()| Reply::Done),
+        Command::Remove { node, must_be_empty } => nodes::remove(draft, *node, *must_be_empty).map(|()| Reply::Done),
         Command::Readmit { node } => nodes::readmit(draft, *node).map(|()| Reply::Done),
         Command::ReportHealth(request) => isr::report_health(draft, request).map(|()| Reply::Done),
         Command::ReportLogDirs(request) => nodes::report_log_dirs(draft, request).map(|()| Reply::Done),

@@ -16,9 +16,9 @@ use super::draft::Draft;
 use super::elections::{self, ChangePlan, Election, update_hosted};
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, ProducerId};
-use crate::metadata::MetadataRecord;
 use crate::metadata::nodes::{BootKind, Node, NodeState, Registration};
 use crate::metadata::partitions::Partition;
+use crate::metadata::{Image, MetadataRecord};
 use std::collections::BTreeSet;
 
 /// A request to register a newly started node process with the controller.
@@ -321,15 +321,31 @@ pub(super) fn report_cordoned(
     Ok(())
 }
 
-pub(super) fn remove(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Rejection> {
+pub(super) fn remove(draft: &mut Draft<'_>, node: NodeId, must_be_empty: bool) -> Result<(), Rejection> {
     if is_alive(draft, draft.registered(node)?) {
         return Err(RejectionCode::InvalidRequest.because(format!("node {node} is still running; stop it first")));
+    }
+    if must_be_empty {
+        check_empty(draft.image(), node)?;
     }
     draft.record(MetadataRecord::NodeReadmission { node, is_awaited: true });
     draft.record(MetadataRecord::NodeRemoved { node });
     elections::resume_after_recovery(draft);
     elections::retry_leaderless(draft, node);
     Ok(())
+}
+
+/// Checks that the node's disks can be discarded. A client's own check is not enough, because a move, a restore or the
+/// removal of another node can be committed between that check and this removal.
+fn check_empty(image: &Image, node: NodeId) -> Result<(), Rejection> {
+    let contents = if image.topics().hosted_by(node).next().is_some() {
+        "replicas"
+    } else if image.restorable().count_sole_copies(image.nodes(), node) > 0 {
+        "the only complete copy of a deleted topic's partition"
+    } else {
+        return Ok(());
+    };
+    Err(RejectionCode::InvalidRequest.because(format!("node {node} has {contents}; keep its disks")))
 }
 
 /// Lets a removed node that has started again take replicas and vote. Does nothing for any other node.

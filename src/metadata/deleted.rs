@@ -104,6 +104,18 @@ impl RestorableTopics {
         self.0.get(&id)
     }
 
+    /// Counts the partitions of which `node` is the only registered node with a complete copy.
+    pub(crate) fn count_sole_copies(&self, nodes: &Nodes, node: NodeId) -> u64 {
+        let mut count = 0;
+        for deleted in self.iter() {
+            for (index, partition) in deleted.topic.partitions() {
+                let holders = partition.members(deleted.complete_replicas(index, partition));
+                count += u64::from(holders.filter(|it| nodes.get(*it).is_some()).eq([node]));
+            }
+        }
+        count
+    }
+
     /// Returns the topics, ordered by id.
     pub fn iter(&self) -> impl Iterator<Item = &RestorableTopic> {
         self.0.values()

@@ -105,7 +105,7 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         44..48 => Command::ShutDown { node, epoch },
         48..51 if awaits_readmission => Command::Readmit { node },
         48..51 => Command::Drain { node, draining: rng.one_in(2) },
-        51..52 => Command::Remove { node },
+        51..52 => Command::Remove { node, must_be_empty: false },
         71..74 => {
             let full = vec!["/log".to_owned(); rng.below(2)];
             Command::ReportLogDirs(ReportLogDirs { node, epoch, full, failed: Vec::new() })

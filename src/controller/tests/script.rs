@@ -280,7 +280,7 @@ impl ScriptRunner {
                 Command::ReportSchemaRegistry { node, epoch: epoch_of(node), is_enabled: args.plain[1] == "on" }
             }
             "log-ends" | "strays" | "adopt" | "purge" => self.log_command(verb, args),
-            "remove" => Command::Remove { node: args.node() },
+            "remove" => Command::Remove { node: args.node(), must_be_empty: args.has("empty") },
             "readmit" => Command::Readmit { node: args.node() },
             "online" => self.report_health(args, ReplicaHealth::Online),
             "impaired" => self.report_health(args, ReplicaHealth::Impaired),

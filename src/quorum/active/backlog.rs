@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn routine_commands_wait_for_a_batch_only_until_its_deadline() {
-        let backlog = mixed_backlog(pending(Command::Remove { node: NODE }));
+        let backlog = mixed_backlog(pending(Command::Remove { node: NODE, must_be_empty: false }));
         assert!(!backlog.is_cluster_due(Some(Instant::now() + MAX_BATCH_WAIT)));
         assert!(backlog.is_cluster_due(Some(Instant::now())));
         assert!(backlog.is_cluster_due(None));
@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn the_wait_doubles_until_a_slow_command_finishes() {
-        let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE }));
+        let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE, must_be_empty: false }));
         backlog.discard_batch(Duration::ZERO);
         backlog.discard_batch(Duration::ZERO);
         let (turns, _) = backlog.next_batch(1);
@@ -142,14 +142,14 @@ mod tests {
 
     #[test]
     fn one_discard_makes_the_wait_long_enough_for_a_slow_command() {
-        let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE }));
+        let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE, must_be_empty: false }));
         backlog.discard_batch(10 * BATCH_WAIT);
         assert_eq!(backlog.batch_wait(), 20 * BATCH_WAIT);
     }
 
     #[test]
     fn fencing_never_waits_for_a_user() {
-        let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE }));
+        let mut backlog = mixed_backlog(pending(Command::Remove { node: NODE, must_be_empty: false }));
         backlog.push(pending(Command::Fence(Fence { node: NODE, epoch: EPOCH })));
         assert!(backlog.is_cluster_due(Some(Instant::now() + MAX_BATCH_WAIT)));
     }
@@ -157,7 +157,10 @@ mod tests {
     #[test]
     fn a_command_whose_caller_has_gone_is_skipped_and_holds_nothing_back() {
         let (responder, response) = oneshot::channel();
-        let command = PendingCommand { responder: Some(responder), ..pending(Command::Remove { node: NODE }) };
+        let command = PendingCommand {
+            responder: Some(responder),
+            ..pending(Command::Remove { node: NODE, must_be_empty: false })
+        };
         let mut backlog = mixed_backlog(command);
         backlog.discard_batch(Duration::ZERO);
         drop(response);

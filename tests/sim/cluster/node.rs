@@ -132,7 +132,7 @@ impl AdminOp {
                     vec![ConfigAlteration { target: ConfigTarget::Node(node), operations, replace_all: false }];
                 vec![Command::AlterConfigs(AlterConfigs { resources })]
             }
-            Self::Remove { node } => vec![Command::Remove { node }],
+            Self::Remove { node } => vec![Command::Remove { node, must_be_empty: false }],
             Self::Readmit { node } => vec![Command::Readmit { node }],
             Self::Cordon { node, dir } => {
                 let change = dir.map_or(ConfigOperation::Delete, |dir| ConfigOperation::Set(dir.to_owned()));

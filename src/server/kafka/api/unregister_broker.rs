@@ -20,7 +20,7 @@ use crate::server::kafka::request::context::RequestContext;
 pub(crate) const NEEDS: Permission = Permission::cluster(Operation::Alter);
 
 pub(crate) async fn handle(context: Rc<RequestContext>, request: UnregisterBrokerRequest) -> UnregisterBrokerResponse {
-    let command = Command::Remove { node: NodeId(request.broker_id) };
+    let command = Command::Remove { node: NodeId(request.broker_id), must_be_empty: false };
     let outcome = match context.authorize_strictly(Resource::Cluster) {
         Ok(authorized) => context.submit(&command, authorized, ALTER_CONFIGS_TIMEOUT).await,
         Err(error) => Err(error),
