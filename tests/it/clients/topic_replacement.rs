@@ -4,6 +4,9 @@ use dohle::base::ids::{ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::messages::offset_commit::{
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+};
 use dohle::record::BatchBuilder;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
@@ -13,7 +16,7 @@ use rdkafka::{Message, Offset, TopicPartitionList};
 use super::create_topic;
 use super::transactions::{begin_with, read_committed_through};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json};
+use crate::health::{dohle, json, wait_for_output};
 use crate::kafka_api::share_groups::{Worker, start};
 use crate::kafka_api::wire::now;
 use crate::kafka_api::{WireClient, create, start_offset_and_lag, topic};
@@ -61,10 +64,26 @@ fn consumers_prevent_a_replacement_and_other_clients_stay_with_their_topic_id() 
     create_topic(&cluster.client(), "jobs", (1, 1), &[]);
     assert_eq!(produce(&cluster, producer, (0, 1), "gap"), ErrorCode::None);
     let [committed, aborted] = ["committed", "aborted"].map(|id| begin_with(&cluster.client(), id, "jobs", id));
+
+    let consumer = start_consumer(&cluster);
+    let replace = format!("topic restore jobs --id {original} --replace --yes");
+    let (code, text) = dohle(&cluster, 1, &replace);
+    assert!(code != Some(0) && text.contains("billing") && text.contains("--force"), "{text}");
+    drop(consumer);
+    let dry_run = format!("{replace} --dry-run");
+    wait_for_output(&cluster, 1, &dry_run, 0, "would restore");
+
+    // A fetch that waits for a long time is found, even if another client has read the partition since.
     let topic_id = wire.topic_id("jobs");
     let partitions = vec![FetchPartition { fetch_offset: 3, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
-    let session_id = wire.call_latest(&FetchRequest { session_epoch: 0, topics, ..Default::default() }).session_id;
+    let request = FetchRequest { topics, ..Default::default() };
+    let mut waiting = WireClient::connect(cluster.kafka(1));
+    waiting.send(13, &FetchRequest { max_wait_ms: i32::MAX, min_bytes: i32::MAX, ..request.clone() });
+    WireClient::connect(cluster.kafka(1)).call_latest(&request);
+    wait_for_output(&cluster, 1, &dry_run, 5, "is being read by");
+
+    let session_id = wire.call_latest(&FetchRequest { session_epoch: 0, ..request }).session_id;
     let mut session_epoch = 0;
     let mut fetch = || {
         session_epoch += 1;
@@ -72,14 +91,7 @@ fn consumers_prevent_a_replacement_and_other_clients_stay_with_their_topic_id() 
         assert_eq!(response.error_code, ErrorCode::None);
         response.responses.first().map(|topic| topic.partitions[0].error_code)
     };
-
-    let consumer = start_consumer(&cluster);
-    let replace = format!("topic restore jobs --id {original} --replace --yes");
-    let (code, text) = dohle(&cluster, 1, &replace);
-    assert!(code != Some(0) && text.contains("billing") && text.contains("--force"), "{text}");
-    json(&cluster, 1, &format!("{replace} --force --dry-run"));
-    drop(consumer);
-    poll_until("the topic is replaced", || dohle(&cluster, 1, &replace), |(code, _)| *code == Some(0));
+    json(&cluster, 1, &format!("{replace} --force"));
 
     // The session must not pass on the restored topic's records as those of the replaced one.
     poll_until("the session reports the deletion", &mut fetch, |code| *code == Some(ErrorCode::UnknownTopicId));
@@ -99,6 +111,10 @@ fn consumers_prevent_a_replacement_and_other_clients_stay_with_their_topic_id() 
     let restored = read_committed_through(&cluster.client(), "jobs", "second epoch");
     assert_eq!(restored, ["after the gap", "before", "first epoch", "job", "second epoch"]);
 
+    // The log now starts after the producer's last batch. That must not pass for a restore, and allow another gap.
+    json(&cluster, 1, "topic trim jobs --all --yes");
+    assert_eq!(produce(&cluster, producer, (1, 2), "rejected"), ErrorCode::OutOfOrderSequenceNumber);
+
     json(&cluster, 1, "topic restore jobs --as gap");
     poll_until("the session follows the topic", &mut fetch, |code| *code == Some(ErrorCode::None));
     begin_with(&cluster.client(), "last", "gap", "last").commit_transaction(TIMEOUT).unwrap();
@@ -113,7 +129,7 @@ fn consumers_prevent_a_replacement_and_other_clients_stay_with_their_topic_id() 
 fn assign(cluster: &Cluster, reset_policy: &str) -> BaseConsumer {
     let mut config = cluster.client();
     config.set("group.id", "billing").set("enable.auto.commit", "false").set("auto.offset.reset", reset_policy);
-    let consumer: BaseConsumer = config.create().unwrap();
+    let consumer: BaseConsumer = config.set("client.id", "invoicer").create().unwrap();
     let mut partitions = TopicPartitionList::new();
     partitions.add_partition_offset("jobs", 0, Offset::Beginning).unwrap();
     consumer.assign(&partitions).unwrap();
@@ -142,8 +158,15 @@ fn running_clients_do_not_carry_their_progress_into_the_restored_topic() {
     json(&cluster, 1, "group reset billing --topic jobs --to-offset 1 --execute --yes");
     let original = json(&cluster, 1, "topic delete jobs")["topic_id"].as_str().unwrap().to_owned();
 
-    // The consumers reach offset 2, which the original topic has too. They are in no group, so no check finds them.
+    // As in Kafka, a topic that is merely created again accepts a commit with an epoch of its predecessor.
     create_topic(&cluster.client(), "jobs", (1, 1), &[]);
+    let partitions = vec![OffsetCommitRequestPartition { committed_leader_epoch: 0, ..Default::default() }];
+    let topics = vec![OffsetCommitRequestTopic { name: "jobs".into(), partitions, ..Default::default() }];
+    let request = OffsetCommitRequest { group_id: "audit".into(), topics, ..Default::default() };
+    let commit = || WireClient::connect(cluster.kafka(1)).call(8, &request).topics[0].partitions[0].error_code;
+    poll_until("the commit is accepted", commit, |code| *code == ErrorCode::None);
+
+    // The consumers reach offset 2, which the original topic has too. They are in no group.
     send(&["x", "y"]);
     let resetting = assign(&cluster, "earliest");
     let failing = assign(&cluster, "error");
@@ -151,7 +174,8 @@ fn running_clients_do_not_carry_their_progress_into_the_restored_topic() {
         assert_eq!([next_value(consumer).unwrap(), next_value(consumer).unwrap()], ["x", "y"]);
     }
     let replace = format!("topic restore jobs --id {original} --replace --yes");
-    poll_until("the topic is replaced", || dohle(&cluster, 1, &replace), |(code, _)| *code == Some(0));
+    wait_for_output(&cluster, 1, &replace, 5, "client invoicer");
+    json(&cluster, 1, &format!("{replace} --force"));
 
     assert_eq!(next_value(&failing), Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)));
     let refused = Err(KafkaError::ConsumerCommit(RDKafkaErrorCode::OffsetOutOfRange));
