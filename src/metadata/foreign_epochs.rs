@@ -13,7 +13,7 @@
 //! Progress from the time when another topic had the name does not apply to this one:
 //!
 //! - OffsetForLeaderEpoch reports that a foreign epoch ended at the start of the log.
-//! - A group coordinator rejects an offset with a foreign epoch.
+//! - A group coordinator rejects an offset with a foreign epoch, if the topic has been restored.
 //! - A partition does not know the next sequence of a producer that last wrote to it before the foreign epochs.
 //!
 //! The ranges apply to all partitions of a topic, including those that are added later.

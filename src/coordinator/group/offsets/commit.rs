@@ -211,8 +211,11 @@ impl CommitContext<'_> {
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         self.permission?.check(topic.id, index)?;
 
-        // The consumer has read up to this offset in another topic with the same name. Clients do not retry this error.
-        if topic.foreign_epochs.contains(LeaderEpoch(position.leader_epoch)) {
+        // The consumer has read up to this offset in another topic with the same name, and would overwrite a restored
+        // offset. A topic that was only created again accepts it, as in Kafka, because the error stops most
+        // applications, and some clients always send epoch 0.
+        let is_restored = topic.foreign_epochs.resumed_epoch().is_some();
+        if is_restored && topic.foreign_epochs.contains(LeaderEpoch(position.leader_epoch)) {
             return Err(ErrorCode::OffsetOutOfRange);
         }
 
