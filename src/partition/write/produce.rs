@@ -213,7 +213,10 @@ impl PartitionInner {
     pub(crate) fn continues_from_other_topic(&self, stamp: &ProducerStamp) -> bool {
         let Some(resumed_epoch) = self.settings.resumed_epoch else { return false };
         let epochs = self.log.epochs();
-        let resumed = epochs.get(epochs.partition_point(|entry| entry.epoch < resumed_epoch));
+        let earlier_count = epochs.partition_point(|entry| entry.epoch < resumed_epoch);
+
+        // The first entry's start moves with the start of the log, so it does not show where the topic was restored.
+        let resumed = epochs.get(earlier_count).filter(|_| earlier_count > 0);
         resumed.is_some_and(|resumed| self.producers.skips_sequences_since(stamp, resumed.start))
     }
 
