@@ -35,6 +35,11 @@ use crate::metadata::{Image, MetadataRecord};
 const MAX_RESTORABLE_TOPICS: usize = 1_000;
 const MAX_RESTORABLE_PARTITIONS: usize = 10_000;
 
+/// A topic may take a name in a leader epoch of at most `EPOCH_BASE + EPOCH_ALLOWANCE`. The epoch of the last recovery
+/// of the metadata replaces the base if it is higher.
+const EPOCH_BASE: i32 = 1 << 29;
+const EPOCH_ALLOWANCE: i32 = 1 << 24;
+
 /// Deletes a topic. It stays restorable if the cluster has a grace period and the topic is within the size limit.
 pub(super) fn delete(draft: &mut Draft<'_>, topic: TopicId, partition_count: usize) {
     let default_ms = draft.env.defaults.delete_grace_ms;
@@ -175,6 +180,7 @@ pub(super) fn restore(
     }
 
     let foreign = extend_foreign_epochs(draft.image(), &deleted.topic, name);
+    check_epoch_limit(draft, name, foreign.end().max(deleted.topic.own_epochs().highest.next()))?;
     let mut changes = Vec::new();
     for (index, partition) in deleted.topic.partitions() {
         let mut state = restored(&deleted, index, partition);
@@ -217,6 +223,19 @@ pub(super) fn first_free_epochs(image: &Image, is_wanted: impl Fn(&str) -> bool)
         }
     }
     first_epochs
+}
+
+/// Fails if a topic would take `name` in too high a leader epoch.
+///
+/// A user can raise a name's epoch without end, by deleting its topic and creating or restoring it again. The metadata
+/// of the whole cluster cannot be recovered once any epoch reaches 2^30 (`RecoveryId::after`).
+pub(super) fn check_epoch_limit(draft: &Draft<'_>, name: &str, epoch: LeaderEpoch) -> Result<(), Rejection> {
+    if epoch.0 <= draft.env.recovery.epoch().0.max(EPOCH_BASE) + EPOCH_ALLOWANCE {
+        return Ok(());
+    }
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "the name {name} has used up its leader epochs: purge the deleted topics with that name, and create a new one"
+    )))
 }
 
 /// Raises the leader epochs of new partitions above the foreign epochs of their topic.

@@ -101,6 +101,7 @@ fn create_one(
 ) -> Result<TopicSummary, Rejection> {
     check_new_name(draft, &topic.name)?;
     check_no_internal_strays(draft.image(), &topic.name)?;
+    deleted_topics::check_epoch_limit(draft, &topic.name, first_epoch.unwrap_or_default())?;
     let size = TopicSize::resolve(topic, draft)?;
     schema_registry::check_new_topic(draft.image(), &topic.name, size.partitions, &topic.configs)?;
     let id = draft.generate_topic_id();

@@ -12,8 +12,8 @@ use super::foreign_epochs::OwnEpochs;
 use super::hash::{Digest, DigestKind, StateHash};
 use crate::base::ids::{LeaderEpoch, TopicId};
 
-/// How many deletions are remembered. They take about 600 kB. Consumers notice a deletion within minutes, so the
-/// oldest entries no longer matter.
+/// How many deletions are remembered. They take 600 kB, or twice that with the most foreign epochs. Consumers notice a
+/// deletion within minutes, so the oldest entries no longer matter.
 const MAX_PAST_NAMES: usize = 10_000;
 
 /// A topic and the name that it had when it was deleted.
