@@ -15,6 +15,7 @@ use super::groups::ensure_unconsumed;
 use super::handle::NodeHandle;
 use super::relay::Relay;
 use super::restore_access::check_access;
+use super::topic_readers::ensure_unread;
 use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
@@ -96,6 +97,12 @@ impl DeletedTopics for DeletedTopicsService {
             check_epochs_differ(&image, &deleted.topic, name)?;
             let check = Request::from_parts(metadata, extensions, name.to_owned());
             self.relay.run_session(check, ensure_unconsumed).await?;
+            if let Some(replaced) = replaced {
+                let node = self.node.clone();
+                let may_see_clients = caller.may_on_cluster(&image, Operation::Describe);
+                let check = move || ensure_unread(node, replaced, may_see_clients);
+                self.relay.run_relayed(&caller.principal, check).await?;
+            }
         }
 
         let command = Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced, accepted_losses };

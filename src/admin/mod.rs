@@ -88,6 +88,7 @@ mod record_encoder;
 mod record_stream;
 mod search;
 mod stop_check;
+mod topic_readers;
 
 #[cfg(test)]
 mod tests;

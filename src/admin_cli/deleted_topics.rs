@@ -104,8 +104,7 @@ fn format_restored(restored: &RestoredTopic, is_dry_run: bool) -> String {
         let verb = if is_dry_run { "would delete" } else { "deleted" };
         text += &format!(
             "{verb} the other topic {name} (id {replaced})\n\
-             to get its records back, run `dohle topic restore {name} --id {replaced} --as NAME`\n\
-             note: running consumers of {name} start over or fail; those that use no leader epochs must be stopped\n"
+             to get its records back, run `dohle topic restore {name} --id {replaced} --as NAME`\n"
         );
     }
     for node in &restored.nodes_with_dropped_copies {

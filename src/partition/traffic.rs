@@ -37,7 +37,12 @@ impl TrafficKind {
 
 /// The traffic counters of one partition since this broker opened it.
 #[derive(Default)]
-pub struct Traffic([AtomicU64; TrafficKind::ALL.len()]);
+pub struct Traffic {
+    counters: [AtomicU64; TrafficKind::ALL.len()],
+    /// The numbers of the last direct and the last relayed connection that sent a Fetch request, or 0. They are kept
+    /// apart, so that an operator's look at the records does not hide an application's consumer.
+    last_readers: [AtomicU64; 2],
+}
 
 /// A snapshot of the traffic counters of one partition, or their sum over several partitions.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -45,7 +50,15 @@ pub(crate) struct TrafficCounts([u64; TrafficKind::ALL.len()]);
 
 impl Traffic {
     pub(crate) fn add(&self, kind: TrafficKind, count: u64) {
-        self.0[kind as usize].fetch_add(count, Ordering::Relaxed);
+        self.counters[kind as usize].fetch_add(count, Ordering::Relaxed);
+    }
+
+    pub(crate) fn note_reader(&self, connection: u64, is_relayed: bool) {
+        self.last_readers[usize::from(is_relayed)].store(connection, Ordering::Relaxed);
+    }
+
+    pub(crate) fn last_readers(&self) -> [u64; 2] {
+        self.last_readers.each_ref().map(|reader| reader.load(Ordering::Relaxed))
     }
 
     pub(super) fn on_append(&self, batches: &[Batch]) {
@@ -55,7 +68,7 @@ impl Traffic {
     }
 
     pub(crate) fn counts(&self) -> TrafficCounts {
-        TrafficCounts(std::array::from_fn(|kind| self.0[kind].load(Ordering::Relaxed)))
+        TrafficCounts(std::array::from_fn(|kind| self.counters[kind].load(Ordering::Relaxed)))
     }
 }
 

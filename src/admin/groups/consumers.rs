@@ -26,7 +26,7 @@ const MAX_LISTED_GROUPS: usize = 5;
 /// Fails unless it is certain that no member of a group holds a position in the topic `name`.
 pub(in crate::admin) async fn ensure_unconsumed(session: RelaySession, name: String) -> Result<(), Status> {
     let Some(offsets) = session.image.topics().named(CONSUMER_OFFSETS.name) else { return Ok(()) };
-    let undecided = |reason: &str| refuse(format!("cannot check whether topic {name} has consumers: {reason}"));
+    let undecided = |reason: &str| refuse_restore(format!("cannot check whether topic {name} has consumers: {reason}"));
 
     // No broker lists the groups of such a partition, but their members keep running.
     if offsets.partitions().any(|(_, partition)| partition.state.leader.is_none()) {
@@ -48,7 +48,7 @@ pub(in crate::admin) async fn ensure_unconsumed(session: RelaySession, name: Str
     if !found.is_empty() {
         let listed = found[..found.len().min(MAX_LISTED_GROUPS)].join(", ");
         let rest = if found.len() > MAX_LISTED_GROUPS { " and others" } else { "" };
-        return Err(refuse(format!("topic {name} may be consumed by the running groups {listed}{rest}")));
+        return Err(refuse_restore(format!("topic {name} may be consumed by the running groups {listed}{rest}")));
     }
     if has_hidden.get() {
         return Err(undecided("you may not describe all groups"));
@@ -101,7 +101,8 @@ fn may_consume(group: &GroupView, name: &str, is_deleted: bool) -> bool {
     !shows_assignments || assigned.any(|partition| partition.topic.as_str() == name)
 }
 
-fn refuse(message: String) -> Status {
+/// Returns the error for a restore whose topic may have consumers.
+pub(in crate::admin) fn refuse_restore(message: String) -> Status {
     let hints = [
         "stop the topic's consumers, because they would keep their position in the other topic and skip or repeat \
          records",

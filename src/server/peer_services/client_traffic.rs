@@ -1,22 +1,29 @@
 //! The peer service through which a broker reports its busiest clients and the largest uses of its shared totals
-//! (`admin/clients.rs`), and its traffic counters (`admin/cluster.rs`), to an admin port.
+//! (`admin/clients.rs`), and its traffic counters (`admin/cluster.rs`), to an admin port. It also finds the readers
+//! of a topic (`admin/topic_readers.rs`).
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
-use crate::base::ids::NodeId;
+use crate::base::ids::{NodeId, TopicId};
 use crate::base::ledger::Usage;
 use crate::broker::Broker;
 use crate::config::key;
 use crate::controller::{metadata_usage, partition_usage};
 use crate::grpc::admin::{BrokerTraffic, BusiestClients, ClientRates, DiskUsage, ResourceUsage};
 use crate::grpc::controller::client_traffic_server::{ClientTraffic, ClientTrafficServer};
-use crate::grpc::controller::{BrokerTrafficRequest, MeasureTrafficRequest};
+use crate::grpc::controller::{BrokerTrafficRequest, FindReaderRequest, FoundReader, MeasureTrafficRequest};
 use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, MAX_REPORTED_CLIENTS, PRODUCE_LATENCY_BOUNDS_SECONDS};
 use crate::partition::TrafficKind;
 use crate::quorum::SetOnce;
 use crate::server::kafka::{PeerRequestHandler, sum_traffic};
+
+/// How many times a search for readers looks at each replica, and how long it waits after each look.
+const READER_SAMPLES: usize = 4;
+const READER_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 struct ClientTrafficService(SetOnce<PeerRequestHandler>);
 
@@ -62,6 +69,33 @@ impl ClientTraffic for ClientTrafficService {
             history,
             disks: describe_disks(broker),
         }))
+    }
+
+    async fn find_reader(&self, request: Request<FindReaderRequest>) -> Result<Response<FoundReader>, Status> {
+        let handler = self.0.get()?;
+        let request = request.into_inner();
+        handler.broker().cluster_identity().check_peer(&request.cluster_id)?;
+        let topic: TopicId = request.topic_id.parse().map_err(|_| Status::invalid_argument("invalid topic id"))?;
+
+        // The last wait gives a client that reads only once the time to disconnect.
+        let mut connections = BTreeSet::new();
+        for _ in 0..READER_SAMPLES {
+            sample_readers(handler.broker(), topic, &mut connections);
+            sleep(READER_SAMPLE_INTERVAL).await;
+        }
+        Ok(Response::new(FoundReader { client: handler.clients().find_connected(&connections) }))
+    }
+}
+
+/// Adds the connections that have last fetched from this broker's replicas of a topic.
+fn sample_readers(broker: &Broker, topic: TopicId, connections: &mut BTreeSet<u64>) {
+    let image = broker.image();
+    let Some(known) = image.topics().get(topic) else { return };
+    for replica in known.partitions().filter_map(|(index, _)| broker.partition(topic, index).ok()) {
+        connections.extend(replica.traffic.last_readers());
+
+        // A waiting fetch or a fetch session does not read a partition again until it is woken.
+        replica.try_wake_readers();
     }
 }
 
