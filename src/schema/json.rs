@@ -126,3 +126,15 @@ impl<'de> Visitor<'de> for JsonVisitor {
         Ok(Json::Object(members))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn short_arrays_and_objects_have_no_spare_capacity() {
+        let Ok(Json::Array(items)) = Json::parse(r#"[{"":0}]"#) else { panic!("expected an array") };
+        let Json::Object(members) = &items[0] else { panic!("expected an object") };
+        assert_eq!((items.capacity(), members.capacity()), (1, 1));
+    }
+}

@@ -296,3 +296,17 @@ fn an_impossible_item_count_is_rejected_before_any_item_is_decoded() {
     assert_fails(parse("{'type':'array','items':'null'}").decode(&huge_count, &mut budget), "items exceeds");
     assert_eq!(budget.check(), Ok(()));
 }
+
+#[test]
+fn each_enclosing_union_pays_for_copying_a_value() {
+    let schema = parse(
+        "{'type':'record','name':'R','fields':[{'name':'next','type':['null','R'],'default':null},\
+        {'name':'text','type':'string','default':''}]}",
+    );
+    let encode_nested = |levels: usize| {
+        let value = format!("{}{{'text':'{}'}}{}", "{'next':".repeat(levels), "x".repeat(64_000), "}".repeat(levels));
+        schema.encode(&json(&value), &mut Vec::new(), &mut Budget::with_steps(5_000))
+    };
+    encode_nested(1).unwrap();
+    assert_fails(encode_nested(40), "the request exceeds");
+}

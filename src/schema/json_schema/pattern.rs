@@ -128,4 +128,14 @@ mod tests {
         assert_eq!(search(), Ok(Some(false)));
         assert!(search().unwrap_err().0.contains("the request exceeds"));
     }
+
+    #[test]
+    fn a_request_cannot_afford_to_compile_many_long_patterns() {
+        // The pattern is invalid, so that the test does not take the time that it is charged for.
+        let pattern = format!("){}", "^".repeat(150_000));
+        let mut budget = Budget::default();
+        assert!(compile(&pattern, &mut budget).is_ok());
+        budget.start_operation();
+        assert!(compile(&pattern, &mut budget).is_err());
+    }
 }

@@ -260,6 +260,56 @@ fn decoding_is_bounded() {
     );
 }
 
+#[test]
+fn decoding_pays_for_the_definitions_that_it_searches() {
+    let repeat = |item: fn(usize) -> String| -> String { (10..1_010).map(item).collect() };
+    let fields = repeat(|number| format!("optional int32 f{number} = {number};"));
+    let messages = repeat(|number| format!("message M{number} {{}}"));
+    let own_fields = "repeated A a = 1; map<int32, A> m = 2; optional int32 b = 3;";
+    let wide = parse(&format!("message A {{ {own_fields} {fields} }} {messages}"));
+    let extended = parse(&format!("message A {{ {own_fields} extensions 10 to max; }} extend A {{ {fields} }}"));
+    let narrow = parse(&format!("message A {{ {own_fields} }}"));
+    let decode = |schema: &ProtobufSchema, record: &[u8]| schema.decode(record, &mut Budget::with_steps(900));
+
+    // These are an empty message, a map entry without a value, and an ordinary number.
+    for (schema, field) in [(&wide, [10_u8, 0]), (&wide, [18, 0]), (&extended, [24, 1])] {
+        let record = [vec![0], field.repeat(10)].concat();
+        decode(&narrow, &record).unwrap();
+        assert!(decode(schema, &record).unwrap_err().0.contains("steps"), "{field:?}");
+    }
+
+    // These select the messages with the indexes 1 and 960.
+    decode(&wide, &[2, 2]).unwrap();
+    assert!(decode(&wide, &[2, 0x80, 15]).unwrap_err().0.contains("steps"));
+}
+
+#[test]
+fn a_descriptor_is_paid_for_before_it_is_decoded() {
+    let nested = (0..30).fold(vec![26, 0], |message, _| wrap(26, message));
+    let descriptor = STANDARD.encode(wrap(34, nested).repeat(4_000));
+    let error = ProtobufSchema::parse(&descriptor, &[], &mut Budget::default()).err().unwrap();
+    assert!(error.0.contains("steps"), "{error}");
+}
+
+#[test]
+fn an_option_pays_for_its_nesting() {
+    let extensions: String = (2..1_002).map(|number| format!("optional int32 e{number} = {number};")).collect();
+    let values: String = (2..1_002).map(|number| format!("[e{number}]: 1 ")).collect();
+    let parse_nested = |levels: usize| {
+        // The unknown field leaves the option unresolved, so that printing it does not search the extensions.
+        let value = format!("{}unknown: 1 {values}{}", "a { ".repeat(levels), "} ".repeat(levels));
+        let text = format!(
+            "import 'google/protobuf/descriptor.proto'; option (o){} = {{ {value} }};
+            message A {{ optional A a = 1; extensions 2 to max; }} extend A {{ {extensions} }}
+            extend google.protobuf.FileOptions {{ optional A o = 5000; }}",
+            ".a".repeat(levels)
+        );
+        ProtobufSchema::parse(&text, &[], &mut Budget::default()).map(drop)
+    };
+    parse_nested(0).unwrap();
+    assert!(parse_nested(35).unwrap_err().0.contains("steps"));
+}
+
 /// Runs on a test thread, whose stack has the size of a worker's.
 #[test]
 fn encoding_is_bounded() {
