@@ -155,7 +155,21 @@ fn check_ranges<'a>(name: &str, ranges: impl Iterator<Item = &'a Range>, end_off
     ensure(is_valid, || format!("'{name}' has an empty range, or ranges that overlap"))
 }
 
-/// Charges for the memory that decoding `data` will take, and checks its nesting. It consumes `data` up to its end,
+/// Returns how often `prost-reflect` may visit an extension for one value. It searches them one by one: a few times for
+/// the value itself, and again whenever an enclosing message measures it.
+pub(super) fn count_extension_visits(extensions: usize, depth: usize) -> usize {
+    extensions * (4 + depth)
+}
+
+/// Returns the number of fields that the JSON serializer visits for a message, whether or not they are set.
+fn count_printed_fields(message: &MessageDescriptor) -> usize {
+    // A map entry without a value stands for an empty message, which is printed although it is not in the data.
+    let value_kind = message.get_field(2).filter(|_| message.is_map_entry()).map(|field| field.kind());
+    let value_fields = value_kind.as_ref().and_then(Kind::as_message).map_or(0, |value| value.fields().len());
+    message.fields().len() + value_fields
+}
+
+/// Charges for decoding and printing `data`, and checks its nesting. It consumes `data` up to its end,
 /// or up to the end of the group if `is_group` is set. `message` is `None` inside an unknown group.
 pub(super) fn check_encoded(
     message: Option<&MessageDescriptor>,
@@ -166,15 +180,19 @@ pub(super) fn check_encoded(
 ) -> Result<()> {
     ensure(depth < MAX_SCHEMA_DEPTH, || too_deep(MAX_SCHEMA_DEPTH))?;
     budget.spend(if data.is_empty() { 0 } else { MESSAGE_COST })?;
+    budget.spend(message.map_or(0, count_printed_fields) / 8)?;
+
+    // Listing the values of a message searches its extensions for each of them, even for an ordinary field.
+    let extension_cost = count_extension_visits(message.map_or(0, |it| it.extensions().len()), depth) / 16;
     while !data.is_empty() {
         let (number, wire_type) = decode_key(data).map_err(invalid)?;
-        // Setting a member of a oneof clears the others one by one, and extensions are searched linearly.
-        let (kind, searched) = match message.map(|it| (it, it.get_field(number))) {
+        // Setting a member of a oneof clears the others one by one.
+        let (kind, cleared) = match message.map(|it| (it, it.get_field(number))) {
             Some((_, Some(field))) => (Some(field.kind()), field.containing_oneof().map_or(0, |it| it.fields().len())),
-            Some((message, None)) => (message.get_extension(number).map(|it| it.kind()), message.extensions().len()),
+            Some((message, None)) => (message.get_extension(number).map(|it| it.kind()), 0),
             None => (None, 0),
         };
-        budget.spend(VALUE_COST + searched / 4)?;
+        budget.spend(VALUE_COST + cleared / 4 + extension_cost)?;
         let is_map = kind.as_ref().and_then(Kind::as_message).is_some_and(MessageDescriptor::is_map_entry);
         let length = match wire_type {
             WireType::EndGroup if is_group => break,

@@ -40,7 +40,14 @@ impl Linker<'_> {
         ensure(!text.trim().is_empty(), || format!("{name} is empty"))?;
         let encoded = if is_base64(text) {
             let encoded = STANDARD_NO_PAD.decode(text.trim().trim_end_matches('='));
-            encoded.map_err(|_| invalid(format!("{name} is neither .proto text nor base64")))?
+            let encoded = encoded.map_err(|_| invalid(format!("{name} is neither .proto text nor base64")))?;
+
+            // Two bytes of a descriptor can become a definition of hundreds of bytes.
+            let definition = DescriptorPool::global().get_message_by_name("google.protobuf.FileDescriptorProto");
+            let checked = bounds::check_encoded(definition.as_ref(), &mut encoded.as_slice(), 0, false, self.budget);
+            self.budget.check()?;
+            checked.map_err(|error| invalid(format!("{name} is not a file descriptor: {error}")))?;
+            encoded
         } else {
             let parsed = protox::file::File::from_source(name, &bounds::sanitize_text(text, self.budget)?);
             // Only the debug form of the error contains the line and the column.

@@ -76,6 +76,10 @@ impl<'a> Interpreter<'a> {
             let text = self.to_text_format(scope, &option).unwrap_or_default();
             let fields = text.matches([':', '{', '<']).count();
             self.budget.spend(text.len() / 4 + fields * (8 + self.search_length / 8))?;
+
+            // Each enclosing message repeats the search when it measures a field. The name and the value can both nest.
+            let max_depth = text.matches(['{', '<']).count().min(2 * MAX_PROTOBUF_NESTING);
+            self.budget.spend(fields * self.search_length * max_depth / 32)?;
             match DynamicMessage::parse_text_format(message.clone(), &text) {
                 Ok(value) if !text.is_empty() => resolved.extend(value.encode_to_vec()),
                 _ => unresolved.options.push(option),

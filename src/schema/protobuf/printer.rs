@@ -48,13 +48,17 @@ impl<'a> Scope<'a> {
     fn new(name: &'a str, messages: &'a [Message], fields: impl Iterator<Item = &'a Field>) -> Self {
         let mut explicit: BTreeMap<_, _> = messages.iter().map(|it| (it.name(), it)).collect();
         let mut implicit = BTreeMap::new();
+
+        // Recognizing an entry decodes all of its options, and thousands of fields can name the same message.
+        let map_entries: BTreeSet<_> =
+            messages.iter().filter(|it| it.as_map_entry().is_some()).map(|it| it.name()).collect();
         for field in fields {
             let type_name = field.type_name().rsplit('.').next().unwrap_or_default();
             let Some(&message) = explicit.get(type_name) else { continue };
             let is_map = field.label() == Label::Repeated
                 && field.extendee.is_none()
                 && type_name == camel_case(&format!("_{}", field.name())) + "Entry"
-                && message.as_map_entry().is_some();
+                && map_entries.contains(type_name);
             if (is_map || field.kind() == Type::Group)
                 && format!(".{}", join(name, type_name)).ends_with(field.type_name())
             {

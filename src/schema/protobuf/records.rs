@@ -18,8 +18,10 @@ use crate::schema::limits::MAX_DECODED_RECORD_BYTES;
 /// Maximum nesting of the JSON of a record. The deserializer needs several large stack frames for each level.
 const MAX_JSON_NESTING: usize = 64;
 
+const INVALID_INDEX: &str = "the record's message index is invalid";
+
 pub(super) fn decode(file: &FileDescriptor, mut payload: &[u8], budget: &mut Budget) -> Result<String> {
-    let message = read_path(file, &mut payload).ok_or_else(|| invalid("the record's message index is invalid"))?;
+    let message = read_path(file, &mut payload, budget)?;
     let message = decode_message(message, payload, 0, budget)?;
     let mut output = BoundedOutput(Vec::new());
     let written = serde_json::to_writer(&mut output, &message);
@@ -28,11 +30,26 @@ pub(super) fn decode(file: &FileDescriptor, mut payload: &[u8], budget: &mut Bud
     String::from_utf8(output.0).map_err(invalid)
 }
 
-fn read_path(file: &FileDescriptor, payload: &mut &[u8]) -> Option<MessageDescriptor> {
-    let mut read = || usize::try_from(decode_varint(payload).ok().filter(|it| it % 2 == 0)? / 2).ok();
-    let count = read()?;
-    let first = file.messages().nth(if count == 0 { 0 } else { read()? })?;
-    (1..count).try_fold(first, |parent, _| parent.child_messages().nth(read()?))
+fn read_path(file: &FileDescriptor, payload: &mut &[u8], budget: &mut Budget) -> Result<MessageDescriptor> {
+    let count = read_index(payload)?;
+    let first_index = if count == 0 { 0 } else { read_index(payload)? };
+    let first = select_message(file.messages(), first_index, budget)?;
+    (1..count).try_fold(first, |parent, _| select_message(parent.child_messages(), read_index(payload)?, budget))
+}
+
+fn read_index(payload: &mut &[u8]) -> Result<usize> {
+    let zigzag = decode_varint(payload).ok().filter(|it| it % 2 == 0);
+    zigzag.and_then(|it| usize::try_from(it / 2).ok()).ok_or_else(|| invalid(INVALID_INDEX))
+}
+
+fn select_message(
+    mut messages: impl ExactSizeIterator<Item = MessageDescriptor>,
+    index: usize,
+    budget: &mut Budget,
+) -> Result<MessageDescriptor> {
+    // The iterator looks up each message that it skips.
+    budget.spend(index.min(messages.len()))?;
+    messages.nth(index).ok_or_else(|| invalid(INVALID_INDEX))
 }
 
 fn decode_message(
@@ -166,8 +183,7 @@ fn charge_for_json(file: &FileDescriptor, json: &str, budget: &mut Budget) -> Re
         }
         ensure(depth <= MAX_JSON_NESTING, || bounds::too_deep(MAX_JSON_NESTING))?;
 
-        // The first search for an extension compares names, which takes longer than comparing numbers.
-        let extension_visits = max_extensions * (4 + depth);
+        let extension_visits = bounds::count_extension_visits(max_extensions, depth);
         budget.spend(memory_cost + (depth + max_fields + extension_visits) / 16)?;
     }
     Ok(())
