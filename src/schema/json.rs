@@ -109,7 +109,13 @@ impl<'de> Visitor<'de> for JsonVisitor {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut access: A) -> Result<Json, A::Error> {
-        std::iter::from_fn(|| access.next_element().transpose()).collect::<Result<_, _>>().map(Json::Array)
+        let mut items = Vec::<Json>::new();
+        while let Some(item) = access.next_element()? {
+            items.push(item);
+        }
+        // A vector starts with room for four items, and the text of nested arrays pays for only one.
+        items.shrink_to_fit();
+        Ok(Json::Array(items))
     }
 
     /// A repeated key keeps its first position and its last value, as in Java's parsers.
@@ -123,6 +129,7 @@ impl<'de> Visitor<'de> for JsonVisitor {
                 None => members.push((key, value)),
             }
         }
+        members.shrink_to_fit();
         Ok(Json::Object(members))
     }
 }

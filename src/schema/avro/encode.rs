@@ -201,7 +201,11 @@ impl<'a> Encoder<'a> {
             match self.encode_value(branch, value, depth) {
                 Ok(()) if in_default => return Ok(()),
                 Ok(()) if encoding.is_some() => return Err(AMBIGUOUS),
-                Ok(()) => encoding = Some(self.output.split_off(start)),
+                Ok(()) => {
+                    // Each enclosing union copies the encoding again.
+                    self.budget.spend_on_time((self.output.len() - start) / 256)?;
+                    encoding = Some(self.output.split_off(start));
+                }
                 Err(error @ EncodeError::Limit(_)) => return Err(error),
                 Err(error) => {
                     is_inexact |= matches!(error, EncodeError::Inexact(_));

@@ -20,6 +20,10 @@ const SCHEMA_PATTERN_SIZE_CLASSES: [usize; 4] = [4 << 10, 32 << 10, 256 << 10, 2
 /// How many times longer than other steps a step of a search can take. It may visit over a hundred states.
 const SEARCH_STEP_SLOWDOWN: usize = 8;
 
+/// The steps of time that compiling one byte of a pattern can take. For each `^`, the compiler may copy over a hundred
+/// literal prefixes, and for each `\d` in a class, it sorts all ranges of that class.
+const COMPILE_STEPS_PER_BYTE: usize = 64;
+
 /// The characters that `\s` matches in ECMAScript.
 const SPACES: &str = r"\t-\r \xA0\u1680\u2000-\u200A\u2028\u2029\u202F\u205F\u3000\uFEFF";
 
@@ -52,6 +56,7 @@ fn compile(pattern: &str, budget: &mut Budget) -> Result<Option<(RegexSet, usize
     let translated = translate(pattern);
     for size in SCHEMA_PATTERN_SIZE_CLASSES {
         budget.spend(size / 8 + translated.len() * 8)?;
+        budget.spend_on_time(translated.len() * COMPILE_STEPS_PER_BYTE)?;
         match RegexSetBuilder::new([&translated]).size_limit(size).dfa_size_limit(size).build() {
             Ok(regex) => return Ok(Some((regex, size))),
             Err(regex::Error::CompiledTooBig(_)) => {}
