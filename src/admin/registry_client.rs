@@ -22,14 +22,14 @@ use crate::server::registry::SchemaRegistry;
 pub(super) struct RegistryClient {
     registry: SchemaRegistry,
     pub caller: Caller,
-    /// The thread that converts JSON, parses schemas and decodes records. Principals take turns at it.
+    /// The threads that convert JSON, parse schemas and decode records. Principals take turns at them.
     pub worker: Arc<FairWorkers>,
 }
 
-/// Creates the clients of the `Schemas` and `Records` services, which share one worker.
+/// Creates the clients of the `Schemas` and `Records` services, which share their workers.
 pub(super) struct RegistryClientFactory {
     node: NodeHandle,
-    /// The worker starts with the first request that needs it.
+    /// The workers start with the first request that needs them.
     worker: OnceLock<Arc<FairWorkers>>,
 }
 
@@ -40,7 +40,7 @@ impl RegistryClientFactory {
 
     pub fn client(&self, caller: Caller) -> Result<RegistryClient, Status> {
         let state = self.node.state()?;
-        let start_worker = || Arc::new(FairWorkers::new(vec![state.world.executor.background_worker("admin-schemas")]));
+        let start_worker = || Arc::new(FairWorkers::with_pauses(&state.world.executor, "admin-schemas"));
         let worker = Arc::clone(self.worker.get_or_init(start_worker));
         Ok(RegistryClient { registry: state.services.schema_registry.clone(), caller, worker })
     }

@@ -331,6 +331,7 @@ pub(crate) mod tests {
     #[derive(Default)]
     pub(crate) struct TestExecutor {
         pub jobs: Arc<QueuedJobs>,
+        pub thread_cpu_time: Mutex<Duration>,
         failure: FailureSignal,
     }
 
@@ -350,6 +351,10 @@ pub(crate) mod tests {
 
         fn reactor(&self, name: &'static str) -> Arc<dyn Reactor> {
             unreachable!("the test should not start the reactor {name}")
+        }
+
+        fn thread_cpu_time(&self) -> Duration {
+            *self.thread_cpu_time.lock()
         }
 
         fn failure(&self) -> &FailureSignal {

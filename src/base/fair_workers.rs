@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 
-use super::executor::Worker;
+use super::executor::{Executor, Worker};
 use super::fair_queue::{FairQueue, Turn};
 use super::ledger::Owner;
 use super::sync::Mutex;
@@ -18,7 +18,9 @@ pub struct FairWorkers {
     workers: Vec<Arc<dyn Worker>>,
     /// The number of running and queued jobs of each worker.
     loads: Arc<Mutex<Vec<usize>>>,
-    turns: FairQueue<Owner>,
+    turns: Arc<FairQueue<Owner>>,
+    /// Measures the CPU time of jobs. It is `None` if principals never pause.
+    executor: Option<Arc<dyn Executor>>,
 }
 
 /// A job's place at a worker. It counts towards the worker's load and the principal's share until it is dropped.
@@ -38,15 +40,35 @@ impl FairWorkers {
     pub(crate) fn new(workers: Vec<Arc<dyn Worker>>) -> Self {
         // A running job cannot be interrupted, so one principal must leave a worker free for the others.
         let share = if workers.len() > 1 { workers.len() - 1 } else { JOBS_AT_SOLE_WORKER };
-        let turns = FairQueue::without_total_limit(share);
+        let turns = Arc::new(FairQueue::without_total_limit(share));
         let loads = Arc::new(Mutex::new(vec![0; workers.len()]));
-        Self { workers, loads, turns }
+        Self { workers, loads, turns, executor: None }
+    }
+
+    /// Creates workers for jobs that can take seconds. A principal runs one job at a time, so it leaves a worker free,
+    /// and it pauses after a long job, so that several such principals do too. See [`FairQueue::charge`].
+    pub(crate) fn with_pauses(executor: &Arc<dyn Executor>, name: &'static str) -> Self {
+        let workers = vec![executor.background_worker(name), executor.background_worker(name)];
+        Self { executor: Some(Arc::clone(executor)), ..Self::new(workers) }
+    }
+
+    /// Wraps a job so that its CPU time is charged to `owner`.
+    fn meter<T, F: FnOnce() -> T>(&self, owner: &Owner, job: F) -> impl FnOnce() -> T + use<T, F> {
+        let meter = self.executor.clone().map(|executor| (executor, Arc::clone(&self.turns), owner.clone()));
+        move || {
+            let Some((executor, turns, owner)) = meter else { return job() };
+            let started = executor.thread_cpu_time();
+            let result = job();
+            turns.charge(&owner, executor.thread_cpu_time().saturating_sub(started));
+            result
+        }
     }
 
     /// Runs `job` on a worker and returns its result.
     pub async fn call<T: Send + 'static>(&self, owner: &Owner, job: impl FnOnce() -> T + Send + 'static) -> T {
         let assignment = self.assign(owner).await;
         let worker = &self.workers[assignment.worker];
+        let job = self.meter(owner, job);
 
         // The job holds the assignment, because it stays queued if its connection closes.
         let job = move || {
@@ -65,6 +87,7 @@ impl FairWorkers {
     ) -> T {
         let assignment = self.assign(owner).await;
         let worker = &self.workers[assignment.worker];
+        let job = self.meter(owner, job);
 
         // A panic on the worker would stop the node. It is rethrown in the caller, which may be only a connection.
         let job = move || {
@@ -125,11 +148,12 @@ impl Computation<'_> {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
+    use std::time::Duration;
 
     use futures_util::FutureExt;
 
     use super::*;
-    use crate::base::executor::tests::QueuedJobs;
+    use crate::base::executor::tests::{QueuedJobs, TestExecutor};
 
     #[test]
     fn a_principal_queues_only_a_few_jobs_even_if_it_abandons_them() {
@@ -218,5 +242,37 @@ mod tests {
             job();
         }
         assert_eq!(slow.0.lock().len(), 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_principal_pauses_for_the_measured_time_of_its_job() {
+        const LONG: Duration = Duration::from_secs(2);
+        let executor = Arc::new(TestExecutor::default());
+        let workers = FairWorkers::with_pauses(&(Arc::clone(&executor) as Arc<dyn Executor>), "test");
+        let submit = |name: &str, cpu_time: Duration| {
+            let executor = Arc::clone(&executor);
+            let job = move || *executor.thread_cpu_time.lock() += cpu_time;
+            assert!(workers.call(&Owner::new(name), job).now_or_never().is_none());
+        };
+        let run_jobs = || {
+            let jobs = std::mem::take(&mut *executor.jobs.0.lock());
+            let count = jobs.len();
+            for job in jobs {
+                job();
+            }
+            count
+        };
+        submit("User:eve", LONG);
+        submit("User:bob", Duration::ZERO);
+        assert_eq!(run_jobs(), 2);
+
+        submit("User:eve", LONG);
+        assert_eq!(run_jobs(), 0);
+        submit("User:bob", Duration::ZERO);
+        assert_eq!(run_jobs(), 1);
+
+        tokio::time::advance(LONG).await;
+        submit("User:eve", LONG);
+        assert_eq!(run_jobs(), 1);
     }
 }

@@ -60,14 +60,16 @@ struct Route {
 
 impl Forwarder {
     pub fn new(dialer: Dialer, cluster: ClusterIdentity, images: watch::Receiver<Arc<Image>>) -> Self {
+        // A principal that pauses on the leader still holds its places here, so it must not have all of them.
+        let new_queue = |capacity: usize| FairQueue::with_share(capacity, capacity / 2);
         Self {
             dialer,
             cluster,
             images,
             peer: Mutex::default(),
-            lists: FairQueue::new(MAX_FORWARDED_REGISTRY_LISTS),
-            lookups: FairQueue::new(MAX_FORWARDED_REGISTRY_READS),
-            other_reads: FairQueue::new(MAX_FORWARDED_REGISTRY_READS),
+            lists: new_queue(MAX_FORWARDED_REGISTRY_LISTS),
+            lookups: new_queue(MAX_FORWARDED_REGISTRY_READS),
+            other_reads: new_queue(MAX_FORWARDED_REGISTRY_READS),
         }
     }
 

@@ -52,9 +52,9 @@ pub(super) struct Leader {
     /// Reads and writes have separate workers, so that a slow registration does not delay reads.
     reader: LazyReactor,
     writer: LazyReactor,
-    reads: FairQueue<Principal>,
+    reads: Arc<FairQueue<Principal>>,
     /// A write has its turn from its snapshot until its append, so that the state cannot change in between.
-    writes: FairQueue<Principal>,
+    writes: Arc<FairQueue<Principal>>,
     /// The bytes of the requests in progress, which bound the workers' queues.
     pending: Limiter,
 }
@@ -64,8 +64,8 @@ impl Leader {
         Self {
             reader: LazyReactor::background(broker.world(), "registry-read"),
             writer: LazyReactor::background(broker.world(), "registry-write"),
-            reads: FairQueue::new(1),
-            writes: FairQueue::new(1),
+            reads: Arc::new(FairQueue::new(1)),
+            writes: Arc::new(FairQueue::new(1)),
             pending: Limiter::new("bytes_of_requests", MAX_REGISTRY_BUFFERED_BYTES),
             broker,
             security,
@@ -183,22 +183,31 @@ impl Leader {
         caller: &Caller,
         turn: Option<Arc<Turn>>,
     ) -> Outcome {
-        let kind = request.kind();
-        let has_turn = turn.is_some();
+        let (worker, queue) = match request.kind() {
+            RequestKind::Write => (&self.writer, &self.writes),
+            _ => (&self.reader, &self.reads),
+        };
         let image = self.broker.image();
         let now = self.broker.world().clock.now();
         let registry = snapshot.registry.clone();
         let request = request.clone();
         let caller = caller.clone();
-        let job = move || async move {
-            // A job that has started cannot be cancelled, so it keeps the turn even if its caller has gone.
-            let _turn = turn;
-            Ok(catch_panic(async { access::handle(&registry, &request, now.0, &caller, &image) }).await)
-        };
-        let result = match kind {
-            _ if !has_turn => job().await,
-            RequestKind::Write => self.writer.call(job).await,
-            _ => self.reader.call(job).await,
+        let handle = move |caller: &Caller| access::handle(&registry, &request, now.0, caller, &image);
+        let result = match turn {
+            None => Ok(catch_panic(async move { handle(&caller) }).await),
+            Some(turn) => {
+                let executor = Arc::clone(&self.broker.world().executor);
+                let queue = Arc::clone(queue);
+                let job = move || async move {
+                    // A job that has started cannot be cancelled, so it keeps the turn even if its caller has gone.
+                    let _turn = turn;
+                    let started = executor.thread_cpu_time();
+                    let outcome = catch_panic(async { handle(&caller) }).await;
+                    queue.charge(&caller.principal, executor.thread_cpu_time().saturating_sub(started));
+                    Ok(outcome)
+                };
+                worker.call(job).await
+            }
         };
         let result = result.unwrap_or_else(|status| Err(Response::error(codes::UNAVAILABLE, status.message())));
         result.unwrap_or_else(|response| Outcome { response, records: Vec::new(), event: None })
