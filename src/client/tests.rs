@@ -257,5 +257,6 @@ async fn reader_does_not_continue_in_a_topic_that_has_replaced_its_own() {
         brokers.replace_topic(batches);
         let error = next.await.err().expect("the reader should return no record of the new topic");
         assert_eq!(error.to_string(), "topic orders was replaced by another topic with the same name");
+        assert_eq!(reader.commit().await, Err(error), "a commit would set the group's offset in the new topic");
     }
 }

@@ -127,6 +127,15 @@ mod tests {
     }
 
     #[test]
+    fn a_crafted_name_does_not_pass_its_epochs_to_another() {
+        // The digest of the state hash is the same for this name as for `orders`.
+        let mut names = PastNames::default();
+        names.push(id(1), "orders", OwnEpochs::default());
+        names.push(id(2), "mallory-00080392_nv1F_6P", OwnEpochs::default());
+        assert_eq!(names.highest_epoch_since(id(1), "orders"), None);
+    }
+
+    #[test]
     fn the_oldest_name_is_forgotten_when_the_list_is_full() {
         let mut names = PastNames::default();
         names.push(id(1), "oldest", OwnEpochs::default());

@@ -392,6 +392,18 @@ describe('a secure cluster', () => {
     await heading('carts-rescued').waitFor();
     await eventuallyEqual(() => readValues('carts-rescued'), 'accident\n');
     assert.equal(await readValues('carts'), 'original\n');
+
+    // The consumers of a topic that had the name in between cannot be found, so the operator must vouch for them.
+    await dohle('topic delete carts --yes');
+    await createWith('accident\n');
+    await dohle('topic delete carts --purge --yes');
+    await openDialog();
+    const consent = dialog().getByLabel('I have stopped all consumers of carts');
+    await consent.waitFor();
+    assert.ok(await dialog().getByRole('button', { name: 'Restore' }).isDisabled(), 'restoring should need consent');
+    await consent.check();
+    await submit('Restore');
+    await eventuallyEqual(() => readValues('carts'), 'original\n');
   });
 
   test('records are found by search, offset and time, and by a tail', async () => {

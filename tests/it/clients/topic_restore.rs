@@ -39,11 +39,22 @@ fn restore_brings_back_records_and_settings_unless_the_name_is_in_use() {
     let (code, text) = dohle(&cluster, 1, "topic restore orders");
     assert!(code == Some(1) && text.contains("is in use"), "{text}");
     json(&cluster, 1, "topic delete orders --purge");
-    json(&cluster, 1, "topic restore orders --dry-run");
+
+    // No broker knows the readers of the purged topic. That remains so when a third topic has taken the name.
+    let expect_rejection = |command: &str| {
+        let (code, text) = dohle(&cluster, 1, command);
+        assert!(code == Some(5) && text.contains("stop every consumer of orders"), "{text}");
+        assert!(text.contains("dohle topic restore orders --id") && text.contains("--force"), "{text}");
+    };
+    expect_rejection("topic restore orders");
+    json(&cluster, 1, "topic create orders");
+    expect_rejection("topic restore orders --replace --yes");
+    json(&cluster, 1, "topic delete orders --purge");
+    json(&cluster, 1, "topic restore orders --force --dry-run");
     assert_eq!(json(&cluster, 1, "topic list --deleted").as_array().unwrap().len(), 1);
     assert_eq!(json(&cluster, 1, "stray list"), json!([]));
 
-    assert_eq!(json(&cluster, 1, "topic restore orders")["waiting"], json!([]));
+    assert_eq!(json(&cluster, 1, "topic restore orders --force")["waiting"], json!([]));
     assert_eq!(json(&cluster, 1, "topic describe orders")["configs"]["retention.ms"], "123456789");
     produce_numbers(&cluster.client(), "orders", 100..150);
     assert_eq!(count(&cluster), 150);
@@ -133,7 +144,7 @@ fn trimmed_records_stay_deleted_and_a_stopped_node_keeps_its_replica_when_the_na
     (1..=3).for_each(|id| cluster.launch(id));
     (1..=3).for_each(|id| cluster.wait_ready(id));
     for _ in 0..2 {
-        json(&cluster, 1, &format!("topic restore orders --id {id}"));
+        json(&cluster, 1, &format!("topic restore orders --id {id} --force"));
         assert_eq!(count(&cluster), 60);
         delete(&mut cluster, 3);
     }

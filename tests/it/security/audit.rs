@@ -10,6 +10,9 @@ use dohle::grpc::admin::partitions_client::PartitionsClient;
 use dohle::grpc::admin::topics_client::TopicsClient;
 use dohle::grpc::admin::{Acl, AclList, DeleteTopicRequest, ReassignRequest, Reassignment};
 use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::alter_replica_log_dirs::{
+    AlterReplicaLogDir, AlterReplicaLogDirTopic, AlterReplicaLogDirsRequest,
+};
 use dohle::kafka_wire::messages::delete_groups::DeleteGroupsRequest;
 use dohle::kafka_wire::messages::delete_topics::{DeleteTopicState, DeleteTopicsRequest};
 use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
@@ -136,6 +139,13 @@ fn each_change_is_recorded_once_with_its_own_result() {
     ];
     assert_eq!(actions, expected);
 
+    let topics = vec![AlterReplicaLogDirTopic { name: "orders".into(), partitions: vec![0], ..Default::default() }];
+    let dirs = vec![AlterReplicaLogDir { path: "/nowhere".into(), topics, ..Default::default() }];
+    let moves = AlterReplicaLogDirsRequest { dirs, throttle_rate: 700, ..Default::default() };
+    WireClient::connect(cluster.kafka(1)).call_latest(&moves);
+    let detail = "partition 0 to /nowhere (throttle 700 bytes per second)";
+    poll_until(detail, || read_text(&audit), |text| text.contains(detail));
+
     let sequences: Vec<_> = read_events(&audit).iter().map(|event| event["sequence"].as_u64().unwrap()).collect();
     assert_eq!(sequences, Vec::from_iter(1..=sequences.len() as u64));
     assert!(!read_text(&audit).contains("a-secret"));
@@ -190,9 +200,11 @@ async fn a_failing_entry_hides_no_change_and_a_connection_hides_no_login() {
 
     let id = i32::try_from(read_events(&audit)[0]["node"].as_i64().unwrap()).unwrap();
     let plan = |before| Reassignment { topic: "orders".into(), partition: 0, before, replicas: vec![id] };
-    let twice = ReassignRequest { partitions: vec![plan(vec![id]), plan(vec![id + 1])], ..Default::default() };
+    let partitions = vec![plan(vec![id]), plan(vec![id + 1])];
+    let twice = ReassignRequest { partitions, throttle: 700, ..Default::default() };
     PartitionsClient::new(channel.clone()).reassign(request(twice, &mallory)).await.unwrap();
     wait_for(&audit, "User:mallory admin change Partitions/Reassign TOPIC:orders ok");
+    assert!(read_text(&audit).contains(&format!("partition 0 to nodes {id} (throttle 700 bytes per second)")));
 
     let deletion = DeleteTopicRequest { name: "orders".into(), ..Default::default() };
     TopicsClient::new(channel).delete(request(deletion, &eve)).await.unwrap_err();
