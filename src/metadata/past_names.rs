@@ -6,10 +6,10 @@
 //!
 //! The state hash omits this list. Only the active controller decides by it, and its records contain the results.
 
+use aws_lc_rs::digest::{SHA256, digest};
 use imbl::Vector;
 
 use super::foreign_epochs::OwnEpochs;
-use super::hash::{Digest, DigestKind, StateHash};
 use crate::base::ids::{LeaderEpoch, TopicId};
 
 /// How many deletions are remembered. They take 600 kB, or twice that with the most foreign epochs. Consumers notice a
@@ -65,10 +65,10 @@ impl PastNames {
     }
 }
 
+/// The digest is cryptographic, because a user who could match another's name would pass leader epochs on to it.
 fn digest_name(name: &str) -> u64 {
-    let mut hash = StateHash::default();
-    hash.toggle(Digest::new(DigestKind::Topic).bytes(name.as_bytes()));
-    hash.0
+    let hash = digest(&SHA256, name.as_bytes());
+    u64::from_le_bytes(std::array::from_fn(|index| hash.as_ref()[index]))
 }
 
 #[cfg(test)]
