@@ -180,7 +180,15 @@ pub(super) fn restore(
     }
 
     let foreign = extend_foreign_epochs(draft.image(), &deleted.topic, name);
-    check_epoch_limit(draft, name, foreign.end().max(deleted.topic.own_epochs().highest.next()))?;
+    if exceeds_epoch_limit(draft, deleted.topic.own_epochs().highest.next()) {
+        let reason = format!("topic {old_name} has used up its leader epochs, so it cannot be restored");
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+    if exceeds_epoch_limit(draft, foreign.end()) {
+        return Err(RejectionCode::PolicyViolation.because(format!(
+            "other topics have used up the leader epochs of the name {name}: restore under another name with --as"
+        )));
+    }
     let mut changes = Vec::new();
     for (index, partition) in deleted.topic.partitions() {
         let mut state = restored(&deleted, index, partition);
@@ -225,17 +233,12 @@ pub(super) fn first_free_epochs(image: &Image, is_wanted: impl Fn(&str) -> bool)
     first_epochs
 }
 
-/// Fails if a topic would take `name` in too high a leader epoch.
+/// Returns whether `epoch` is too high for a topic to take a name in it.
 ///
 /// A user can raise a name's epoch without end, by deleting its topic and creating or restoring it again. The metadata
 /// of the whole cluster cannot be recovered once any epoch reaches 2^30 (`RecoveryId::after`).
-pub(super) fn check_epoch_limit(draft: &Draft<'_>, name: &str, epoch: LeaderEpoch) -> Result<(), Rejection> {
-    if epoch.0 <= draft.env.recovery.epoch().0.max(EPOCH_BASE) + EPOCH_ALLOWANCE {
-        return Ok(());
-    }
-    Err(RejectionCode::PolicyViolation.because(format!(
-        "the name {name} has used up its leader epochs: purge the deleted topics with that name, and create a new one"
-    )))
+pub(super) fn exceeds_epoch_limit(draft: &Draft<'_>, epoch: LeaderEpoch) -> bool {
+    epoch.0 > draft.env.recovery.epoch().0.max(EPOCH_BASE) + EPOCH_ALLOWANCE
 }
 
 /// Raises the leader epochs of new partitions above the foreign epochs of their topic.

@@ -101,7 +101,13 @@ fn create_one(
 ) -> Result<TopicSummary, Rejection> {
     check_new_name(draft, &topic.name)?;
     check_no_internal_strays(draft.image(), &topic.name)?;
-    deleted_topics::check_epoch_limit(draft, &topic.name, first_epoch.unwrap_or_default())?;
+    if first_epoch.is_some_and(|epoch| deleted_topics::exceeds_epoch_limit(draft, epoch)) {
+        return Err(RejectionCode::PolicyViolation.because(format!(
+            "the name {} has used up its leader epochs: choose another name, or purge the deleted topics with that \
+             name",
+            topic.name
+        )));
+    }
     let size = TopicSize::resolve(topic, draft)?;
     schema_registry::check_new_topic(draft.image(), &topic.name, size.partitions, &topic.configs)?;
     let id = draft.generate_topic_id();
