@@ -303,6 +303,8 @@ impl TopicReader {
 
     /// Commits all records that the reader has returned. Returns `false` if a rebalance prevented the commit.
     pub(crate) async fn commit(&mut self) -> Result<bool, ClientError> {
+        // A commit names the topic, so it would apply the old positions to one that has replaced it.
+        self.ensure_same_topic()?;
         if let Some(membership) = &mut self.membership
             && !self.uncommitted.is_empty()
             && !membership.commit(&self.uncommitted).await?
