@@ -11,7 +11,7 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::election_wait::{self, ElectionWait, Located, reported_state};
-use super::groups::ensure_unconsumed;
+use super::groups::{refuse_restore, search_groups};
 use super::handle::NodeHandle;
 use super::relay::Relay;
 use super::restore_access::check_access;
@@ -96,7 +96,13 @@ impl DeletedTopics for DeletedTopicsService {
         if takes_over && !request.force {
             check_epochs_differ(&image, &deleted.topic, name)?;
             let check = Request::from_parts(metadata, extensions, name.to_owned());
-            self.relay.run_session(check, ensure_unconsumed).await?;
+            let groups = self.relay.run_session(check, search_groups).await?;
+            if follows_another {
+                return Err(unknown_readers(&request, topic, name, groups));
+            }
+            if let Some(problem) = groups {
+                return Err(refuse_restore(problem));
+            }
             if let Some(replaced) = replaced {
                 let node = self.node.clone();
                 let may_see_clients = caller.may_on_cluster(&image, Operation::Describe);
@@ -217,6 +223,9 @@ fn format_options(request: &proto::RestoreTopicRequest) -> String {
     if request.replace {
         options += " --replace";
     }
+    if request.accept_loss {
+        options += " --accept-loss";
+    }
     options
 }
 
@@ -228,6 +237,23 @@ fn unaccepted_loss(request: &proto::RestoreTopicRequest, topic: &proto::Restorab
         format_options(request)
     );
     Status::failed_precondition(join_hints(message, [hint]))
+}
+
+/// Returns the error for a name that another deleted topic may have had. `groups` is the result of `search_groups`.
+///
+/// No broker knows who has read a deleted topic. Such a consumer need not fetch from a topic that has the name now
+/// either, because that may lack its partition. If its position has no leader epoch, it would silently skip records.
+fn unknown_readers(request: &proto::RestoreTopicRequest, topic: TopicId, name: &str, groups: Option<String>) -> Status {
+    let message = format!(
+        "another deleted topic may have had the name {name}, and its consumers could skip records of the restored one"
+    );
+    let stop = format!(
+        "stop every consumer of {name}, including those that assign their own partitions, which cannot be found"
+    );
+    let force =
+        format!("then run `dohle topic restore {} --id {topic}{} --force`", request.name, format_options(request));
+    let rename = "or restore under an unused name with --as".to_owned();
+    Status::failed_precondition(join_hints(message, groups.into_iter().chain([stop, force, rename])))
 }
 
 /// Returns the error that makes the caller choose. The newest topic is often one that a producer created by accident.

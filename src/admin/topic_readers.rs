@@ -26,7 +26,10 @@ const FIND_READER_TIMEOUT: Duration = Duration::from_secs(7);
 pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId, may_see_clients: bool) -> Result<(), Status> {
     let state = node.state()?;
     let image = node.image()?;
-    let Some(topic) = image.topics().get(id) else { return Ok(()) };
+
+    // The brokers forget the readers of a topic when it is deleted.
+    let deleted = || refuse_restore("the topic to replace was deleted during the check for its readers".to_owned());
+    let topic = image.topics().get(id).ok_or_else(deleted)?;
     let name = &topic.name;
     let undecided = |reason: String| refuse_restore(format!("cannot check whether topic {name} is read: {reason}"));
 
@@ -48,6 +51,9 @@ pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId, may_see_clients
             "a client".to_owned()
         };
         return Err(refuse_restore(format!("topic {name} is being read by {reader}")));
+    }
+    if node.image()?.topics().get(id).is_none() {
+        return Err(deleted());
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! Remembers the names of the most recently deleted topics, even after they have been purged or renamed.
 //!
-//! A consumer keeps its position by name until it notices that its topic is gone. A restore must look for such
-//! consumers only if another topic had the name last (`admin/groups/consumers.rs`).
+//! A consumer keeps its position by name until it notices that its topic is gone. Such consumers cannot all be
+//! found, so a restore must be forced if another topic had the name last (`admin/deleted_topics.rs`).
 //! The restored topic also skips the leader epochs of such topics (`foreign_epochs.rs`).
 //!
 //! The state hash omits this list. Only the active controller decides by it, and its records contain the results.

@@ -23,14 +23,15 @@ use crate::metadata::acls::{Operation, ResourceType};
 /// A few groups are enough to find the applications, and an error must fit in an HTTP header.
 const MAX_LISTED_GROUPS: usize = 5;
 
-/// Fails unless it is certain that no member of a group holds a position in the topic `name`.
-pub(in crate::admin) async fn ensure_unconsumed(session: RelaySession, name: String) -> Result<(), Status> {
-    let Some(offsets) = session.image.topics().named(CONSUMER_OFFSETS.name) else { return Ok(()) };
-    let undecided = |reason: &str| refuse_restore(format!("cannot check whether topic {name} has consumers: {reason}"));
+/// Returns `None` if it is certain that no member of a group holds a position in the topic `name`. Otherwise returns a
+/// sentence that names the groups, or explains why they are unknown.
+pub(in crate::admin) async fn search_groups(session: RelaySession, name: String) -> Result<Option<String>, Status> {
+    let Some(offsets) = session.image.topics().named(CONSUMER_OFFSETS.name) else { return Ok(None) };
+    let undecided = |reason: &str| format!("cannot check whether topic {name} has consumers: {reason}");
 
     // No broker lists the groups of such a partition, but their members keep running.
     if offsets.partitions().any(|(_, partition)| partition.state.leader.is_none()) {
-        return Err(undecided("some groups have no coordinator"));
+        return Ok(Some(undecided("some groups have no coordinator")));
     }
 
     // Without `Describe` on the cluster, the brokers leave out the groups that the caller may not describe.
@@ -42,18 +43,17 @@ pub(in crate::admin) async fn ensure_unconsumed(session: RelaySession, name: Str
     };
     let is_deleted = session.image.topics().named(&name).is_none();
     let search = async |coordinator: &Coordinator| find_consumers(coordinator, &name, is_deleted, &may_describe).await;
-    let found = session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, search).await;
-    let found = found.map_err(|error| undecided(&error.to_string()))?;
+    let found = match session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, search).await {
+        Ok(found) => found,
+        Err(error) => return Ok(Some(undecided(&error.to_string()))),
+    };
 
     if !found.is_empty() {
         let listed = found[..found.len().min(MAX_LISTED_GROUPS)].join(", ");
         let rest = if found.len() > MAX_LISTED_GROUPS { " and others" } else { "" };
-        return Err(refuse_restore(format!("topic {name} may be consumed by the running groups {listed}{rest}")));
+        return Ok(Some(format!("topic {name} may be consumed by the running groups {listed}{rest}")));
     }
-    if has_hidden.get() {
-        return Err(undecided("you may not describe all groups"));
-    }
-    Ok(())
+    Ok(has_hidden.get().then(|| undecided("you may not describe all groups")))
 }
 
 /// Returns the id and state of each of a coordinator's groups that passes `filter` and may consume the topic `name`.

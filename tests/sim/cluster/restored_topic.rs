@@ -11,7 +11,8 @@
 //!
 //! If a recovery of the metadata has forgotten the topic, the client adopts its logs, and the same checks apply.
 //!
-//! Restores are not part of the Kafka protocol, so a random broker submits the commands to the controller.
+//! Restores are not part of the Kafka protocol, so a random broker submits the commands to the controller. They skip
+//! the admin API's check for consumers, like a restore with `--force`.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -74,7 +74,11 @@ function RestoreTopic({ name, topicId, partitions, lostPartitions, deletedMs, on
   const [acceptedLoss, setAcceptedLoss] = useState();
   const lost = lostPartitions.join(', ');
   const acceptLoss = acceptedLoss === lost;
-  const request = { name, topicId, newName, replace, acceptLoss };
+  // This consent covers one name, and does not extend to a topic that takes that name afterwards.
+  const [forcedTarget, setForcedTarget] = useState();
+  const target = JSON.stringify([newName, isTaken]);
+  const force = forcedTarget === target;
+  const request = { name, topicId, newName, replace, acceptLoss, force };
   const isComplete = newName !== '' && (!isTaken || replace) && (lost === '' || acceptLoss);
   const preview = useQuery(
     async (signal) => isComplete && call('DeletedTopics/Restore', { ...request, validateOnly: true }, { signal }),
@@ -87,6 +91,7 @@ function RestoreTopic({ name, topicId, partitions, lostPartitions, deletedMs, on
     location.hash = linkTo(['topics', newName]);
   };
   const waiting = preview.data?.waiting ?? [];
+  const offersForce = force || Boolean(preview.error?.hint?.includes('--force'));
   return html`
     <${Dialog} title="Restore ${name}" submit=${replace ? 'Replace' : 'Restore'} isDangerous=${replace}
       isDisabled=${!preview.data} onSubmit=${restore} onClose=${onClose}>
@@ -113,6 +118,12 @@ function RestoreTopic({ name, topicId, partitions, lostPartitions, deletedMs, on
           onChange=${(event) => setAcceptedLoss(event.target.checked ? lost : undefined)} />`
       }
       <${ErrorNotice} error=${preview.error} />
+      ${
+        offersForce &&
+        html`
+        <${Checkbox} label="I have stopped all consumers of ${newName}" checked=${force}
+          onChange=${(event) => setForcedTarget(event.target.checked ? target : undefined)} />`
+      }
       ${
         waiting.length > 0 &&
         html`
