@@ -36,7 +36,7 @@ use tokio::time::timeout;
 
 use self::backlog::Backlog;
 pub use self::event::AuditEvent;
-pub(crate) use self::event::{Actor, Category, Outcome, Port, describe_setting, resource_name};
+pub(crate) use self::event::{Actor, Category, Outcome, Port, describe_setting, describe_throttle, resource_name};
 use self::files::{AuditFiles, FileLimits};
 pub(crate) use self::floods::VARIOUS;
 pub(crate) use self::offline::record_offline;

@@ -240,6 +240,11 @@ pub(crate) fn resource_name(kind: impl Display, name: &str) -> String {
     format!("{kind}:{}", shorten(name, MAX_TEXT_BYTES))
 }
 
+/// Formats the throttle of a move as a suffix of its detail. A rate of 0 sets no throttle.
+pub(crate) fn describe_throttle(bytes_per_second: u64) -> String {
+    if bytes_per_second == 0 { String::new() } else { format!(" (throttle {bytes_per_second} bytes per second)") }
+}
+
 /// Formats a new value of a setting. The value of an unknown key is hidden too, since it may be a misspelled password.
 pub(crate) fn describe_setting(name: &str, value: &str) -> String {
     let key = table::topic_key(name).or_else(|| table::group_key(name)).or_else(|| table::server_key(name));

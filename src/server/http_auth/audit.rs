@@ -22,7 +22,8 @@ use crate::grpc::admin::reset_group_request::Target;
 use crate::grpc::{ReceivedMessage, admin as proto};
 use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
 use crate::server::audit::{
-    Actor, Admission, AuditLog, Category, Outcome, PartResult, Port, RequestEvents, describe_setting, resource_name,
+    Actor, Admission, AuditLog, Category, Outcome, PartResult, Port, RequestEvents, describe_setting,
+    describe_throttle, resource_name,
 };
 
 const ADMIN_PACKAGE: &str = "/dohle.admin.v1.";
@@ -337,11 +338,12 @@ fn describe_trim(call: &Call, request: &proto::TrimTopicRequest) {
 }
 
 fn describe_reassignments(call: &Call, request: &proto::ReassignRequest) {
+    let throttle = describe_throttle(request.throttle);
     for it in &request.partitions {
         let detail = if request.cancel {
             format!("cancel the move of partition {}", it.partition)
         } else {
-            format!("partition {} to nodes {}", it.partition, join(it.replicas.iter().map(i32::to_string)))
+            format!("partition {} to nodes {}{throttle}", it.partition, join(it.replicas.iter().map(i32::to_string)))
         };
         call.add_part(&partition_key(&it.topic, it.partition), &topic(&it.topic), &detail);
     }

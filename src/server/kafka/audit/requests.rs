@@ -29,7 +29,7 @@ use crate::kafka_wire::messages::update_features::UpdateFeaturesRequest;
 use crate::kafka_wire::messages::write_txn_markers::WriteTxnMarkersRequest;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::{CLUSTER_NAME, Effect, Operation, PatternType, ResourceType};
-use crate::server::audit::{describe_setting, resource_name};
+use crate::server::audit::{describe_setting, describe_throttle, resource_name};
 use crate::server::kafka::request::context::RequestContext;
 
 /// The start of the client id that Kafka's `AdminClient` and the tools built on it have by default.
@@ -211,11 +211,12 @@ impl Audited for AlterReplicaLogDirsRequest {
         });
         let results = Results::new(codes);
 
+        let throttle = describe_throttle(u64::try_from(self.throttle_rate).unwrap_or(0));
         for dir in &self.dirs {
             for topic in &dir.topics {
                 let resource = topic_resource(&topic.name);
                 for index in &topic.partitions {
-                    let detail = format!("partition {index} to {}", excerpt(&dir.path));
+                    let detail = format!("partition {index} to {}{throttle}", excerpt(&dir.path));
                     changes.add(&resource, &detail, results.get(&(&topic.name, *index)));
                 }
             }
