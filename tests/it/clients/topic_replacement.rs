@@ -178,8 +178,9 @@ fn running_clients_do_not_carry_their_progress_into_the_restored_topic() {
     json(&cluster, 1, &format!("{replace} --force"));
 
     assert_eq!(next_value(&failing), Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)));
-    let refused = Err(KafkaError::ConsumerCommit(RDKafkaErrorCode::OffsetOutOfRange));
-    poll_until("the commit is refused", || failing.commit_consumer_state(CommitMode::Sync), |it| *it == refused);
+    let refused = Some(KafkaError::ConsumerCommit(RDKafkaErrorCode::OffsetOutOfRange));
+    let commit = || failing.commit_consumer_state(CommitMode::Sync).err();
+    poll_until("the commit is refused", commit, |error| *error == refused);
     assert_eq!(json(&cluster, 1, "group describe billing")["partitions"][0]["committed"], 1);
 
     send(&["e"]);
