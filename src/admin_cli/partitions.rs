@@ -305,6 +305,12 @@ fn format_warning(elections: &[Election]) -> String {
     warning
 }
 
+/// The advice that follows an unclean election. Not every client validates the offset that it resumes at (KIP-320).
+const CONSUMERS_NOTE: &str = "\
+warning: a group that has committed past the first lost offset can skip the new records that reuse those offsets
+hint: stop such a group, and run `dohle group reset GROUP --topic TOPIC:PARTITION --to-offset FIRST_LOST --execute`
+";
+
 fn format_elections(elections: &[Election], unclean: bool, is_dry_run: bool) -> String {
     let mut text = String::new();
     for election in elections {
@@ -324,5 +330,25 @@ fn format_elections(elections: &[Election], unclean: bool, is_dry_run: bool) -> 
         let leader = if unclean { "a leader" } else { "its preferred leader" };
         return format!("each selected partition already has {leader}\n");
     }
+    if unclean && !is_dry_run && elections.iter().any(|election| election.is_elected) {
+        text += CONSUMERS_NOTE;
+    }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_completed_unclean_election_names_the_groups_to_reset() {
+        let advises_reset = |is_elected, unclean, is_dry_run| {
+            let elections = [Election { is_elected, ..Default::default() }];
+            format_elections(&elections, unclean, is_dry_run).contains("dohle group reset")
+        };
+        assert!(advises_reset(true, true, false));
+        assert!(!advises_reset(true, true, true));
+        assert!(!advises_reset(true, false, false));
+        assert!(!advises_reset(false, true, false));
+    }
 }

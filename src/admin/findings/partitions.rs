@@ -301,9 +301,10 @@ fn check_unclean_elections(state: &ClusterState, findings: &mut Vec<Finding>) {
             (sentence, "notify the owners of the topic")
         };
         let end = WallMillis(latest_ms.saturating_add(MEMORY_MS)).to_rfc3339();
+        let groups = "If records were lost, reset the groups that have committed past them, or they can skip new ones";
         let finding = Finding::new(Id::UncleanElection, Resource::Topic(name.to_owned()), sentence)
             .with_evidence("time", WallMillis(latest_ms).to_rfc3339())
-            .with_hint(format!("{hint}. This finding ends by itself at {end}"))
+            .with_hint(format!("{hint}. {groups}. This finding ends by itself at {end}"))
             .with_named_command(&["explain", "partition"], &[&format!("{name}-{first}")]);
         findings.push(Finding { count: Some(partitions.len() as u64), ..finding });
     }
