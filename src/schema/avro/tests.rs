@@ -310,3 +310,11 @@ fn each_enclosing_union_pays_for_copying_a_value() {
     encode_nested(1).unwrap();
     assert_fails(encode_nested(40), "the request exceeds");
 }
+
+#[test]
+fn parsing_pays_for_the_table_of_types() {
+    let fields = list(500, |index| format!("{{'name':'f{index}','type':['null','int']}}"));
+    let mut budget = Budget::default();
+    let schema = AvroSchema::parse(&json(&record("R", &fields)), &[], &mut budget).unwrap();
+    assert!(budget.operation_bytes() >= schema.types.capacity() * size_of::<super::Type>());
+}

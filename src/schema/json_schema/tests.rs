@@ -335,3 +335,12 @@ fn a_compatible_reader_accepts_the_documents_of_the_writer() {
     }
     assert!(compatible > 300 && incompatible > 200 && valid > 6000, "{compatible}, {incompatible}, {valid}");
 }
+
+#[test]
+fn a_comparison_pays_for_the_pairs_that_it_tests_for_equality() {
+    let properties = list(1000, |index| format!("'p{index}':{{'type':'string'}}"));
+    let schema = parse(&format!("{{'properties':{{{properties}}}}}")).unwrap();
+    let mut budget = Budget::default();
+    assert_eq!(schema.check_reads(&schema, &mut budget), Ok(vec![]));
+    assert!(budget.operation_bytes() > 1000 * 200, "{}", budget.operation_bytes());
+}

@@ -292,6 +292,24 @@ fn a_descriptor_is_paid_for_before_it_is_decoded() {
 }
 
 #[test]
+fn an_empty_definition_in_a_descriptor_is_paid_for() {
+    let descriptor = STANDARD.encode([34_u8, 0].repeat(100_000));
+    let error = ProtobufSchema::parse(&descriptor, &[], &mut Budget::default()).err().unwrap();
+    assert!(error.0.contains("steps"), "{error}");
+}
+
+#[test]
+fn a_comparison_pays_for_the_names_that_it_keeps() {
+    let messages: String = (0..100).map(|number| format!("message M{number}{} {{}}", "a".repeat(500))).collect();
+    let schema = proto3(&messages);
+    let mut budget = Budget::default();
+    assert_eq!(schema.check_reads(&schema, &mut budget), Ok(Vec::new()));
+
+    // Finding a message in the reader pays for two copies of its name, and the pair keeps two more.
+    assert!(budget.operation_bytes() > 100 * 4 * 500, "{}", budget.operation_bytes());
+}
+
+#[test]
 fn an_option_pays_for_its_nesting() {
     let extensions: String = (2..1_002).map(|number| format!("optional int32 e{number} = {number};")).collect();
     let values: String = (2..1_002).map(|number| format!("[e{number}]: 1 ")).collect();
