@@ -31,30 +31,34 @@ impl AvroSchema {
             namespace_ids: BTreeMap::from([(String::new(), NO_NAMESPACE)]),
             named_types: BTreeMap::new(),
             undefined: BTreeSet::new(),
+            budget,
         };
         for Dependency { name, text } in dependencies {
             parser.parse_text(text).map_err(|error| SchemaError(format!("in the reference '{name}': {error}")))?;
         }
         parser.schema.first_own_type = parser.schema.types.len();
         parser.schema.root = parser.parse_text(text)?;
+        parser.schema.types.shrink_to_fit();
+
         // The printed text can be longer and deeper than the original, and the registry must be able to parse it again.
         let printed = parser.schema.try_print(false)?;
-        budget.spend(printed.len() / 8)?;
+        parser.budget.spend(printed.len() / 8)?;
         Json::parse(&printed)?;
         Ok(parser.schema)
     }
 }
 
-struct Parser {
+struct Parser<'a> {
     schema: AvroSchema,
     namespace_ids: BTreeMap<String, NamespaceId>,
     named_types: BTreeMap<Name, TypeId>,
     /// The forward references, which are named types that have been used but not yet defined. Each must be defined
     /// before the end of the schema text that uses it.
     undefined: BTreeSet<TypeId>,
+    budget: &'a mut Budget,
 }
 
-impl Parser {
+impl Parser<'_> {
     fn parse_text(&mut self, text: &str) -> Result<TypeId, SchemaError> {
         let root = self.parse_type(&Json::parse(&strip_comments(text))?, NO_NAMESPACE, 0)?;
         match self.undefined.first() {
@@ -65,6 +69,9 @@ impl Parser {
 
     fn parse_type(&mut self, json: &Json, namespace: NamespaceId, depth: usize) -> Result<TypeId, SchemaError> {
         let depth = descend(depth)?;
+
+        // A few bytes of text can add an entry to the table of types.
+        self.budget.spend_on_memory(size_of::<Type>())?;
         let keyword = match json {
             Json::String(keyword) => keyword,
             Json::Object(_) => required_text(json, "type")?,

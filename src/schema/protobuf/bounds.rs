@@ -169,6 +169,10 @@ fn count_printed_fields(message: &MessageDescriptor) -> usize {
     message.fields().len() + value_fields
 }
 
+fn is_descriptor_part(message: &MessageDescriptor) -> bool {
+    message.parent_file().name() == "google/protobuf/descriptor.proto"
+}
+
 /// Charges for decoding and printing `data`, and checks its nesting. It consumes `data` up to its end,
 /// or up to the end of the group if `is_group` is set. `message` is `None` inside an unknown group.
 pub(super) fn check_encoded(
@@ -179,7 +183,10 @@ pub(super) fn check_encoded(
     budget: &mut Budget,
 ) -> Result<()> {
     ensure(depth < MAX_SCHEMA_DEPTH, || too_deep(MAX_SCHEMA_DEPTH))?;
-    budget.spend(if data.is_empty() { 0 } else { MESSAGE_COST })?;
+
+    // An empty message of a record allocates nothing, but a part of a descriptor becomes a struct with all its fields.
+    let is_free = data.is_empty() && message.is_none_or(|it| !is_descriptor_part(it));
+    budget.spend(if is_free { 0 } else { MESSAGE_COST })?;
     budget.spend(message.map_or(0, count_printed_fields) / 8)?;
 
     // Listing the values of a message searches its extensions for each of them, even for an ordinary field.

@@ -10,6 +10,9 @@ use prost_reflect::{Cardinality, FieldDescriptor, FileDescriptor, Kind, MessageD
 use super::{Budget, Incompatibility, Result};
 use crate::schema::limits::MAX_INCOMPATIBILITIES;
 
+/// The memory that a pair of messages takes in a [`Checker`], apart from their names.
+const PAIR_BYTES: usize = 192;
+
 pub(super) fn check_reads(
     reader: &FileDescriptor,
     writer: &FileDescriptor,
@@ -27,7 +30,7 @@ pub(super) fn check_reads(
         let name = format!("{package}.{}", local_name(&message));
         if let Some(found) = reader.parent_pool().get_message_by_name(name.trim_start_matches('.')) {
             declared.extend(message.child_messages().filter(|it| !it.is_map_entry()));
-            checker.enqueue(found, message);
+            checker.enqueue(found, message, budget)?;
         } else {
             checker
                 .report("MESSAGE_REMOVED", format!("the reader lacks the writer's message '{}'", message.full_name()));
@@ -35,7 +38,7 @@ pub(super) fn check_reads(
     }
     while let Some((reader, writer)) = checker.pending.pop_front() {
         budget.spend((1 + reader.fields().len() + writer.fields().len()) * (2 + reader.full_name().len() / 64))?;
-        checker.compare_fields(&reader, &writer);
+        checker.compare_fields(&reader, &writer, budget)?;
         checker.compare_oneofs(&reader, &writer);
     }
     Ok(checker.found)
@@ -56,13 +59,20 @@ impl Checker {
         }
     }
 
-    fn enqueue(&mut self, reader: MessageDescriptor, writer: MessageDescriptor) {
+    fn enqueue(&mut self, reader: MessageDescriptor, writer: MessageDescriptor, budget: &mut Budget) -> Result<()> {
         if self.seen.insert((reader.full_name().to_owned(), writer.full_name().to_owned())) {
+            budget.spend_on_memory(PAIR_BYTES + reader.full_name().len() + writer.full_name().len())?;
             self.pending.push_back((reader, writer));
         }
+        Ok(())
     }
 
-    fn compare_fields(&mut self, reader: &MessageDescriptor, writer: &MessageDescriptor) {
+    fn compare_fields(
+        &mut self,
+        reader: &MessageDescriptor,
+        writer: &MessageDescriptor,
+        budget: &mut Budget,
+    ) -> Result<()> {
         for field in reader.fields() {
             let written = writer.get_field(field.number());
             if is_required(&field) && !written.as_ref().is_some_and(is_required) {
@@ -70,7 +80,7 @@ impl Checker {
                 self.report("REQUIRED_FIELD_ADDED", description);
             }
             if let Some(written) = written {
-                self.compare_types(&field, &written);
+                self.compare_types(&field, &written, budget)?;
             }
         }
         for field in writer.fields().filter(|it| is_required(it) && reader.get_field(it.number()).is_none()) {
@@ -79,24 +89,25 @@ impl Checker {
                 format!("the reader lacks the writer's required {}", describe(&field)),
             );
         }
+        Ok(())
     }
 
-    fn compare_types(&mut self, reader: &FieldDescriptor, writer: &FieldDescriptor) {
+    fn compare_types(&mut self, reader: &FieldDescriptor, writer: &FieldDescriptor, budget: &mut Budget) -> Result<()> {
         let rule = match (reader.kind(), writer.kind()) {
             _ if (reader.is_map(), reader.is_group()) != (writer.is_map(), writer.is_group()) => "FIELD_KIND_CHANGED",
             (Kind::Message(read), Kind::Message(written)) => {
                 if reader.is_map() || local_name(&read) == local_name(&written) {
-                    return self.enqueue(read, written);
+                    return self.enqueue(read, written, budget);
                 }
                 "FIELD_NAMED_TYPE_CHANGED"
             }
             (Kind::Message(_), _) | (_, Kind::Message(_)) => "FIELD_KIND_CHANGED",
             (read, written) if encoding(&read) != encoding(&written) => "FIELD_SCALAR_KIND_CHANGED",
-            (Kind::String | Kind::Bytes, _) => return,
+            (Kind::String | Kind::Bytes, _) => return Ok(()),
             _ => match (label(reader), label(writer)) {
                 // A singular field cannot read a packed list.
                 ("", "repeated ") => "FIELD_NUMERIC_LABEL_CHANGED",
-                (read, written) if read == written || read.is_empty() || written.is_empty() => return,
+                (read, written) if read == written || read.is_empty() || written.is_empty() => return Ok(()),
                 _ => "FIELD_NUMERIC_LABEL_CHANGED",
             },
         };
@@ -104,6 +115,7 @@ impl Checker {
         let read = describe_type(reader);
         let written = describe_type(writer);
         self.report(rule, format!("{field} is '{read}' in the reader and '{written}' in the writer"));
+        Ok(())
     }
 
     fn compare_oneofs(&mut self, reader: &MessageDescriptor, writer: &MessageDescriptor) {

@@ -9,6 +9,9 @@ use crate::schema::json_schema::value::text_cost;
 
 type Pair = (NodeId, NodeId);
 
+/// The memory that reaching a pair can take: its result, its list of parents, and its places in the two stacks.
+const PAIR_BYTES: usize = 192;
+
 /// The pairs of nodes from two models that have been compared, and whether they are equal.
 #[derive(Default)]
 pub(super) struct Equality(BTreeMap<Pair, bool>);
@@ -28,6 +31,7 @@ impl Equality {
             let nodes = (left.at(pair.0).node(), right.at(pair.1).node());
             budget.spend(size(nodes.0))?;
             let children = pair_children(nodes.0, nodes.1);
+            budget.spend_on_memory(children.as_ref().map_or(0, Vec::len) * PAIR_BYTES)?;
             self.0.insert(pair, children.is_some());
             different.extend(children.is_none().then_some(pair));
             for child in children.into_iter().flatten().map(|child| (left.at(child.0).id, right.at(child.1).id)) {
