@@ -242,6 +242,12 @@ fn client_certificates_are_verified_and_mapped_to_principals() {
     TestCa::new("Test CA").issue("app-Alice").write(Path::new(&setup.path("forged")));
     let expired = setup.ca.issue_with("app-Alice", |params| params.not_after = rcgen::date_time_ymd(2020, 1, 1));
     expired.write(Path::new(&setup.path("expired")));
+
+    // Different CAs with one name can be chained in any order. Copies of one CA add no paths.
+    let alice = std::fs::read_to_string(setup.path("app-Alice")).unwrap();
+    let namesakes = ["Test CA"; 4].map(|name| TestCa::new(name).pem()).concat();
+    std::fs::write(setup.path("many-paths"), format!("{alice}{namesakes}")).unwrap();
+    std::fs::write(setup.path("repeated-ca"), format!("{alice}{}", setup.ca.pem().repeat(4))).unwrap();
     let settings = [
         KEY_STORE,
         "ssl.truststore.location=ca.pem",
@@ -262,14 +268,15 @@ fn client_certificates_are_verified_and_mapped_to_principals() {
     for listener in [0, 1] {
         assert_eq!(describe(listener, Some("app-Alice")), Some(ErrorCode::UnknownTopicOrPartition));
         assert_eq!(describe(listener, Some("app-bob")), Some(ErrorCode::TopicAuthorizationFailed));
-        for rejected in ["unmapped", "forged", "expired"] {
+        assert_eq!(describe(listener, Some("repeated-ca")), Some(ErrorCode::UnknownTopicOrPartition));
+        for rejected in ["unmapped", "forged", "expired", "many-paths"] {
             assert_eq!(describe(listener, Some(rejected)), None, "{rejected}");
         }
     }
     assert_eq!(describe(0, None), None);
     assert_eq!(describe(1, None), Some(ErrorCode::TopicAuthorizationFailed));
     let failures = || node.metric(r#"dohle_handshakes_total{listener="SSL",outcome="tls_failed"}"#);
-    poll_until("the failures are counted", failures, |count| *count == Some(4));
+    poll_until("the failures are counted", failures, |count| *count == Some(5));
 }
 
 #[test]
