@@ -7,6 +7,7 @@
 //! The cryptography provider and the clock are passed to every configuration, because a process may run several nodes.
 
 pub mod authority;
+mod chain;
 mod client;
 mod provider;
 mod server;

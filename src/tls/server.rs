@@ -16,6 +16,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 
+use super::chain::BoundedVerifier;
 use super::provider::{TlsError, provider};
 use super::stores::{StoreFiles, TlsSettings};
 use crate::base::World;
@@ -158,7 +159,7 @@ impl Source {
             let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
             let verifier =
                 if mode.eq_ignore_ascii_case("requested") { verifier.allow_unauthenticated() } else { verifier };
-            builder.with_client_cert_verifier(verifier.build().map_err(|_| no_roots())?)
+            builder.with_client_cert_verifier(Arc::new(BoundedVerifier(verifier.build().map_err(|_| no_roots())?)))
         } else {
             builder.with_no_client_auth()
         };
