@@ -45,7 +45,7 @@ Examples:
     #[command(after_help = "\
 A producer that still uses the transactional id is fenced, as if a new producer had replaced it. Consumers with
 isolation.level=read_committed skip the aborted records. The command fails if the producer ends or begins a transaction
-while the prompt waits. Without a prompt, it aborts whichever transaction is open.
+while the prompt waits. With --yes, which a script must pass, it aborts whichever transaction is open.
 
 If a transaction hangs and its outcome is unknown, its partition's leader logs transaction.outcome_unknown. Abort such
 a transaction with the producer id and the topic from that event.
@@ -112,7 +112,8 @@ pub(super) async fn run(
         }
         TransactionCommand::Abort { producer_id: Some(producer_id), topic: Some(topic), dry_run, yes, .. } => {
             let transaction = format!("the transaction of producer {producer_id} in topic {}", printable(&topic));
-            console.confirm(&format!("Abort {transaction}? It may have been committed elsewhere."), yes || dry_run)?;
+            let warning = format!("an abort discards {transaction}, which may have been committed elsewhere");
+            console.confirm_always(&warning, yes || dry_run)?;
             let unknown = Some(UnknownTransaction { producer_id, topic, commit: false });
             let request = AbortTransactionRequest { unknown, validate_only: dry_run, ..Default::default() };
             let before = admin.call(client.abort(request)).await?;
@@ -139,6 +140,10 @@ pub(super) async fn run(
                 let shown = admin.call(client.abort(preview)).await?;
                 console.confirm(&format_question(&shown), false)?;
                 request.if_start_time_ms = Some(shown.start_time_ms.unwrap_or(0));
+            } else {
+                let id = printable(&request.transactional_id);
+                let warning = format!("an abort discards the open transaction of {id}, and fences its producer");
+                console.confirm_always(&warning, yes || dry_run)?;
             }
             let before = admin.call(client.abort(request)).await?;
             Ok(render(&before, output, |before| format_aborted(before, dry_run)))

@@ -214,6 +214,8 @@ fn transaction_is_listed_described_and_aborted() {
     send(&producer, OUTPUT, "a third order").unwrap();
     producer.flush(TIMEOUT).unwrap();
     let (code, output) = dohle(&cluster, 3, "transaction abort till");
+    assert!(code == Some(5) && output.contains("add --yes to confirm"), "{output}");
+    let (code, output) = dohle(&cluster, 3, "transaction abort till --yes");
     assert_eq!(code, Some(0), "{output}");
     assert_eq!(json(&cluster, 1, "transaction list")[0]["state"], "Empty");
     assert!(producer.commit_transaction(TIMEOUT).is_err());
