@@ -118,6 +118,25 @@ fn describe_node(image: &Image, located: Located<'_>, node: NodeId) -> String {
     }
 }
 
+/// Returns what must precede any step that stops one of `nodes`. While another node is down, that step can cost the
+/// quorum or the last replica of a partition.
+pub(super) fn advise_before_stop(nodes: &[NodeId]) -> String {
+    let node = match nodes {
+        [node] => node.to_string(),
+        _ => "NODE".to_owned(),
+    };
+    format!("repair any other node that is down, and check with `dohle node can-stop {node}`")
+}
+
+/// Returns the steps that bring back the logs of `nodes`, if those have started without a volume.
+pub(super) fn advise_mounting(nodes: &[NodeId]) -> String {
+    format!(
+        "first check that all of the node's volumes are mounted. If one is not, {}. Then stop the node, move the \
+         contents of the mount point away, mount the volume, and start the node",
+        advise_before_stop(nodes)
+    )
+}
+
 fn suggest_remedy(image: &Image, located: Located<'_>, reason: WaitReason, nodes: &[NodeId]) -> Option<String> {
     let (topic, index, _) = located;
     let command = format!("dohle partition elect {}-{index} --unclean", topic.name);
@@ -130,7 +149,11 @@ fn suggest_remedy(image: &Image, located: Located<'_>, reason: WaitReason, nodes
         WaitReason::LogsMissing if nodes.is_empty() => {
             return Some(format!("to go on without the lost records, run `{command}`"));
         }
-        WaitReason::LogsMissing => "bring back a volume that has the log, and restart its node".to_owned(),
+        WaitReason::LogsMissing if can_elect_unclean(image, located) => {
+            let mounting = advise_mounting(nodes);
+            return Some(format!("{mounting}. Only if the log is gone for good, give up the records with `{command}`"));
+        }
+        WaitReason::LogsMissing => advise_mounting(nodes),
     };
 
     if !can_elect_unclean(image, located) {

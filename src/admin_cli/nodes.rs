@@ -322,6 +322,7 @@ async fn preview_drain(admin: &AdminClient, node_id: i32, leaders_only: bool) ->
             return Err(CliError::refused(message).with_hint(STUCK_REPLICAS_HINT));
         }
         text += &format!("would move {} replica(s) to other brokers\n", node.replicas);
+        text += "would also even out the preferred leaders, which counts as moves but copies no data\n";
     }
     Ok((node, text))
 }

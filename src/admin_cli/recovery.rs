@@ -161,7 +161,7 @@ pub(super) async fn recover(
     let wait_for: Vec<_> = wait_for.iter().copied().map(NodeId).collect();
     let recovery = PreparedRecovery::from_survivor(world, &host::absolute(data_dir), &wait_for).await?;
     let unconfirmed = HintedError::new("the recovery was not confirmed, so nothing was changed")
-        .with_hint("add --yes if the lost voters cannot be started again");
+        .with_hint("add --yes if the lost voters cannot be started with their data");
     finish(&recovery, (!yes).then_some(unconfirmed), *dry_run, world, output, console)
 }
 

@@ -21,7 +21,7 @@ pub enum StartError {
     #[error("the data directory {} is in use by a running node", .path.display())]
     InUse { path: PathBuf },
     #[error("failed to bind {port_name} to {address}: {cause}")]
-    Listen { port_name: &'static str, flag: &'static str, address: String, cause: io::Error },
+    Listen { port_name: &'static str, flag: &'static str, key: &'static str, address: String, cause: io::Error },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("failed to open the log directories: {}", .cause.message)]
@@ -84,7 +84,7 @@ impl StartError {
         let hint = match self {
             Self::DataDirectory { .. } => "check its permissions, or set another --data-dir".to_owned(),
             Self::InUse { .. } => "stop that node, or set another --data-dir".to_owned(),
-            Self::Listen { flag, .. } => format!("set another address with {flag}"),
+            Self::Listen { flag, key, .. } => format!("set another address with {flag} or the setting {key}"),
             Self::DataDirectoryElsewhere { found, .. } => format!("start the node with --data-dir {}", found.display()),
             Self::ForeignLogDir { .. } => {
                 "set --data-dir to the directory with that node's node.toml, or use empty log.dirs for a new cluster"

@@ -39,30 +39,40 @@ pub(super) struct Port {
 
 impl Ports {
     pub async fn bind(world: &World, config: &NodeConfig) -> Result<Self, StartError> {
-        let admin = Port::bind(world, "the admin port", "--admin-listen", &config.admin_listen).await?;
-        let peer = Port::bind(world, "the peer port", "--peer-listen", &config.peer_listen).await?;
+        let admin =
+            Port::bind(world, "the admin port", ("--admin-listen", "dohle.admin.listen"), &config.admin_listen).await?;
+        let peer =
+            Port::bind(world, "the peer port", ("--peer-listen", "dohle.peer.listen"), &config.peer_listen).await?;
         let mut kafka = Vec::with_capacity(config.listeners.len());
         for listener in &config.listeners {
-            kafka.push(Port::bind(world, "a Kafka listener", "--listen", &listener.bind).await?);
+            kafka.push(Port::bind(world, "a Kafka listener", ("--listen", "listeners"), &listener.bind).await?);
         }
         let mut registry = None;
         if let Some(address) = &config.schema_registry_listen {
-            registry = Some(Port::bind(world, "the schema registry", "--schema-registry-listen", address).await?);
+            registry = Some(
+                Port::bind(
+                    world,
+                    "the schema registry",
+                    ("--schema-registry-listen", "dohle.schema.registry.listen"),
+                    address,
+                )
+                .await?,
+            );
         }
         Ok(Self { admin, peer, kafka, registry })
     }
 }
 
 impl Port {
-    /// Listens on `address`. An error mentions `port_name` and the `flag` that sets the address.
+    /// Listens on `address`. An error mentions `port_name` and the `flag` and `key` that set the address.
     async fn bind(
         world: &World,
         port_name: &'static str,
-        flag: &'static str,
+        (flag, key): (&'static str, &'static str),
         address: &Address,
     ) -> Result<Self, StartError> {
         let address = address.to_string();
-        let failed = |cause| StartError::Listen { port_name, flag, address: address.clone(), cause };
+        let failed = |cause| StartError::Listen { port_name, flag, key, address: address.clone(), cause };
         let listener = world.network.listen(&address).await.map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         Ok(Self { listener, address, tls: None })

@@ -144,7 +144,7 @@ fn a_bind_error_stops_startup_before_the_bootstrap() {
         let output = node(port, &[]).output().unwrap();
         let text = String::from_utf8(output.stderr).unwrap();
         assert!(output.status.code() == Some(1) && text.contains(&format!(" to {taken}: ")), "{text}");
-        assert!(text.contains(&format!("\nhint: set another address with {port}\n")), "{text}");
+        assert!(text.contains(&format!("\nhint: set another address with {port} or the setting ")), "{text}");
         // The failed start left no state behind, so the node can still join the seed's cluster.
         let mut second = Server::start("the second server", &mut node("", &["--seeds", peer]));
         assert_eq!(&second.wait_for_event("node.started")["cluster"], cluster, "{port}");

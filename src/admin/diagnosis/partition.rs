@@ -1,7 +1,7 @@
 //! Explains one partition.
 
 use super::inputs::{CRITICAL, INFO, Inputs, WARNING, verb_before};
-use super::timeline::Watch;
+use super::timeline::{Cause, Watch};
 use crate::admin::election_wait::{self, Located, reported_state, suggest_inspection};
 use crate::admin::findings::{IMPAIRMENT, count, is_under_min_isr, list_nodes};
 use crate::base::ids::NodeId;
@@ -39,7 +39,14 @@ pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
             findings.push(inputs.finding(INFO, "in_sync", "All replicas are in sync.".to_owned()));
         }
     } else {
-        let sentence = format!("{name} {} without a leader{since}.", verb_before(&since));
+        // The event that took the leader away need not be what the election still waits for.
+        let returned = match event.map(|event| &event.cause) {
+            Some(Cause::Fenced(node) | Cause::ShutDown(node)) if inputs.image.nodes().is_active(*node) => {
+                format!(" Node {node} is running again, but that is not enough.")
+            }
+            _ => String::new(),
+        };
+        let sentence = format!("{name} {} without a leader{since}.{returned}", verb_before(&since));
         findings.push(inputs.finding(CRITICAL, "no_leader", sentence).with_event(event));
         findings.push(explain_wait(inputs, located));
     }
@@ -65,7 +72,7 @@ fn explain_wait(inputs: &Inputs, located: Located<'_>) -> Finding {
     let wait = election_wait::explain(&inputs.image, located);
     let sentence = format!("No leader can be elected yet: {}.", wait.description);
     let finding = inputs.finding(CRITICAL, "election_blocked", sentence).with_nodes(&wait.nodes);
-    // The other remedies name commands that need permission to describe the cluster.
+    // The other remedies only inspect a node, which needs permission to describe the cluster.
     let hint = wait.remedy.filter(|_| inputs.sees_cluster || wait.reason == Some(WaitReason::LogsMissing));
     Finding { hint, ..finding }
 }

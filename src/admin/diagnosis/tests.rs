@@ -130,7 +130,7 @@ fn missing_logs_are_explained_with_both_remedies() {
     let findings = partition().explain(&Inputs { image, ..Default::default() }).unwrap();
     let blocked = findings.iter().find(|finding| finding.id == "election_blocked").unwrap();
     assert!(blocked.sentence.ends_with("(waiting for node 2, whose log is missing)."), "{blocked:?}");
-    assert!(blocked.hint().contains("bring back a volume") && blocked.hint().contains("unclean"), "{blocked:?}");
+    assert!(blocked.hint().contains("volumes are mounted") && blocked.hint().contains("unclean"), "{blocked:?}");
 }
 
 #[test]

@@ -5,6 +5,7 @@ use super::finding::{Finding, Resource};
 use super::ids::Id;
 use super::phrases::{format_period, format_size};
 use super::state::ClusterState;
+use crate::admin::election_wait::advise_before_stop;
 use crate::base::ids::NodeId;
 use crate::grpc::controller::{DiskReport, NodeReport};
 use crate::metadata::configs::ConfigScope;
@@ -121,8 +122,10 @@ fn describe_failure(id: NodeId, path: &str, directory_id: Option<&str>) -> Findi
         None => "`dohle.lost.log.dir.ids` set to the id that its error names".to_owned(),
     };
     let hint = format!(
-        "mount or repair the disk, and restart the node. If you replace the disk, start the node with {setting}. \
-         See docs/disks.md"
+        "first {}. Then mount or repair the disk, and restart the node. If you replace the disk, start the node with \
+         {setting}, or put that setting in its configuration file. Then fill the new disk with \
+         `dohle node balance-disks {id}`. See docs/disks.md",
+        advise_before_stop(&[id])
     );
     Finding::new(Id::DiskFailed, Resource::Node(id), sentence)
         .with_evidence("directory", path)

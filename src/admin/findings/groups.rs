@@ -10,7 +10,7 @@ use super::finding::{Finding, Resource};
 use super::ids::Id;
 use super::phrases::{count, format_period};
 use super::state::ClusterState;
-use crate::base::quote::excerpt;
+use crate::base::quote::{excerpt, format_command};
 use crate::grpc::controller::{GroupProblem, GroupsReport, LongTransaction, ProblemKind};
 use crate::metadata::acls::ResourceType;
 
@@ -98,12 +98,18 @@ fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64)
     let finding = finding.with_evidence("no write for", silence).with_evidence("times out", time_left);
 
     // A slow producer can still commit the records that an abort would discard, so only the hint names an abort.
+    let abort = format_command(&["transaction", "abort"], &[name]);
+    let abort = abort.as_deref().unwrap_or("dohle transaction abort");
     let hint = if transaction.timeout_ms.is_some() {
-        "if the producer is stuck or gone, wait for the timeout or run `dohle transaction abort`. Both discard only \
-         what this transaction has written, and release the other records"
+        format!(
+            "if the producer is stuck or gone, wait for the timeout or run `{abort}`. Both discard only what this \
+             transaction has written, and release the other records. The command also fences the producer"
+        )
     } else {
-        "if the producer is gone for good, run `dohle transaction abort`. That discards only what this transaction \
-         has written, and releases the other records"
+        format!(
+            "if the producer is gone for good, run `{abort}`. That fences the producer, discards only what this \
+             transaction has written, and releases the other records"
+        )
     };
     finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint)
 }

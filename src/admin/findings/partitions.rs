@@ -178,9 +178,8 @@ fn describe(
                 return finding.with_hint(hint);
             }
             name_nodes_without_log(state, finding, affected.example).with_hint(format!(
-                "first check that all of the node's volumes are mounted. If one is not, stop the node, mount the \
-                 volume, and start the node. Only if the log is gone for good, give up the records with \
-                 `{election}`. See docs/recovery.md"
+                "{}. Only if the log is gone for good, give up the records with `{election}`. See docs/recovery.md",
+                election_wait::advise_mounting(nodes)
             ))
         }
         Cause::NodeDown(node) => describe_lag(*node, "is unavailable"),
@@ -198,7 +197,10 @@ fn describe(
         }
         Cause::MoveStuck(node) => {
             let sentence = format!("{subject} stuck in a move, because node {node} cannot take the new replicas.");
-            let hint = format!("repair node {node}, or cancel all moves");
+            let hint = format!(
+                "repair node {node}, or cancel all moves. If you decommission the node, you can cancel before that, \
+                 but need not"
+            );
             let finding = new(Id::MoveStuck, sentence, &[*node]).with_hint(hint).with_command(&["rebalance", "cancel"]);
 
             // A throttle ends only with its move, so a stuck move keeps it in force.

@@ -476,7 +476,9 @@ fn a_node_that_started_without_the_only_log_is_named_with_its_directories() {
     let directory = ("log directory", "/a on node 3".to_owned());
     assert!(finding.sentence.ends_with("The log was not there when node 3 started."), "{finding:?}");
     assert!(finding.evidence.contains(&directory), "{finding:?}");
-    assert!(finding.hint.unwrap().starts_with("first check that all of the node's volumes are mounted"));
+    let hint = finding.hint.unwrap();
+    assert!(hint.starts_with("first check that all of the node's volumes are mounted"), "{hint}");
+    assert!(hint.contains("`dohle node can-stop 3`. Then stop the node, move the contents"), "{hint}");
 
     state.focus = Some(topic);
     assert!(!diagnose(&state)[0].evidence.contains(&directory), "a tenant should not learn the paths of a node");
