@@ -276,3 +276,77 @@ impl<S: ByteStream> DetachedStream for Detached<S> {
         Ok(stream)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+    use rustls::RootCertStore;
+    use rustls::pki_types::PrivatePkcs8KeyDer;
+    use tokio::io::{AsyncWriteExt, DuplexStream};
+    use tokio::task::yield_now;
+
+    use super::*;
+    use crate::base::network::forward_stream;
+    use crate::tls::provider::provider;
+
+    struct Pipe(DuplexStream);
+
+    forward_stream!(Pipe, 0);
+
+    impl ByteStream for Pipe {
+        fn peer_addr(&self) -> io::Result<SocketAddr> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn local_addr(&self) -> io::Result<SocketAddr> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    /// Returns the server's end of a connection on which `length` bytes have arrived in records of `record_length`.
+    async fn receive_records(length: usize, record_length: usize) -> Connection {
+        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let certificate = generated.cert.der().clone();
+        let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
+        let mut roots = RootCertStore::empty();
+        roots.add(certificate.clone()).unwrap();
+        let client = ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+        let client = Arc::new(client.with_root_certificates(roots).with_no_client_auth());
+        let server = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().unwrap();
+        let server = Arc::new(server.with_no_client_auth().with_single_cert(vec![certificate], key.into()).unwrap());
+
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let connecting = Box::pin(connect(Box::new(Pipe(near)), client, ServerName::try_from("localhost").unwrap()));
+        let (connected, accepted) = tokio::join!(connecting, Box::pin(accept(Box::new(Pipe(far)), server)));
+        let mut client = connected.unwrap();
+        let data = vec![7; length];
+        for record in data.chunks(record_length) {
+            client.write_all(record).await.unwrap();
+        }
+        client.flush().await.unwrap();
+        yield_now().await; // renews Tokio's own budget, which would also end a poll
+        accepted.unwrap().0
+    }
+
+    #[tokio::test]
+    async fn records_with_little_data_take_several_polls() {
+        let mut data = vec![0; 4_000];
+        let mut server = receive_records(data.len(), 1).await;
+        assert!(server.read_exact(&mut data).now_or_never().is_none());
+
+        let mut server = receive_records(data.len(), 1).await;
+        server.read_exact(&mut data).await.unwrap();
+        assert_eq!(data, vec![7; 4_000]);
+    }
+
+    #[tokio::test]
+    async fn full_records_take_one_poll() {
+        let mut data = vec![0; 128 * 1024];
+        let mut server = receive_records(data.len(), 16 * 1024).await;
+        assert!(matches!(server.read_exact(&mut data).now_or_never(), Some(Ok(_))));
+    }
+}

@@ -485,3 +485,32 @@ fn ten_thousand_hostile_connections_are_bounded_and_closed() {
     assert!(all_accepted.elapsed() < Duration::from_secs(12), "the limit is 10 s, and the machine may be busy");
     assert!(node.metric(r#"dohle_handshakes_total{listener="SASL_SSL",outcome="timed_out"}"#) > Some(0));
 }
+
+#[test]
+fn the_bytes_beneath_tls_are_limited_until_the_login() {
+    let setup = Setup::new();
+    let users = "sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_alice=\"pw\";";
+    let node = setup.start(&["SASL_SSL"], &[KEY_STORE, "sasl.enabled.mechanisms=PLAIN", users]);
+    let start_login = || {
+        let mut client = TlsClient::connect(&node.kafka[0], &setup.client(None));
+        client.call(1, &SaslHandshakeRequest { mechanism: "PLAIN".into() }).unwrap();
+        client
+    };
+    // Each write becomes a record of 23 bytes.
+    let call_bytewise = |client: &mut TlsClient, frame: &[u8]| -> std::io::Result<()> {
+        frame.chunks(1).try_for_each(|byte| client.0.write_all(byte))?;
+        let mut length = [0; 4];
+        client.0.read_exact(&mut length)?;
+        client.0.read_exact(&mut vec![0; u32::from_be_bytes(length) as usize])
+    };
+
+    let login = SaslAuthenticateRequest { auth_bytes: vec![b'x'; 4_000].into(), ..Default::default() };
+    assert!(start_login().call(1, &login).is_ok(), "the message itself should be within the limits");
+    assert!(call_bytewise(&mut start_login(), &framed(1, 1, &login)).is_err());
+
+    let mut client = start_login();
+    assert_eq!(client.authenticate(b"\0alice\0pw".to_vec()).unwrap().error_code, ErrorCode::None);
+    for _ in 0..300 {
+        call_bytewise(&mut client, &framed(0, 1, &ApiVersionsRequest::default())).unwrap();
+    }
+}
