@@ -63,6 +63,10 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {
     /// Tells the peer that the stream ends on purpose, if the protocol has a message for that. Never waits.
     fn notify_close(&mut self) {}
 
+    /// Makes reads fail once the peer has sent `bytes` more of ciphertext, or lifts that limit. It bounds the work for
+    /// records without data, which the reader never sees. It has no effect on a stream that is not encrypted.
+    fn limit_ciphertext(&mut self, _bytes: Option<usize>) {}
+
     /// Unregisters the stream from its runtime.
     fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>>;
 }

@@ -26,6 +26,12 @@ use crate::base::network::{ByteStream, Connection, DetachedStream};
 /// Bytes that a client may send during a TLS handshake. Java has the same limit for one handshake message.
 const MAX_TLS_HANDSHAKE_BYTES: usize = 32 * 1024;
 
+/// The ciphertext that a server reads beyond the data that it gets, before it lets the thread's other tasks run.
+///
+/// rustls reads until it has data, so records without any, such as key updates, would make one poll very long. The
+/// limit leaves room for a full record whose end has not been read yet.
+const MAX_OVERHEAD_BYTES_PER_POLL: usize = 24 * 1024;
+
 /// Ciphertext that a busy TLS connection buffers in each direction. Four full records share one system call.
 const TLS_BUFFER_BYTES: usize = 64 * 1024;
 
@@ -46,6 +52,7 @@ pub async fn accept(
     let mut stream = Box::pin(TlsAcceptor::from(config).accept(transport)).await?;
     let (transport, session) = stream.get_mut();
     transport.handshake_allowance = None;
+    transport.overhead = Some(0);
     session.set_buffer_limit(Some(TLS_BUFFER_BYTES));
     let certificate = session.peer_certificates().and_then(<[_]>::first).cloned();
     Ok((Box::new(TlsStream(stream.into())), certificate))
@@ -107,6 +114,10 @@ impl ByteStream for TlsStream {
         let _ = self.poll_drain(&mut Context::from_waker(Waker::noop()));
     }
 
+    fn limit_ciphertext(&mut self, bytes: Option<usize>) {
+        self.0.get_mut().0.handshake_allowance = bytes;
+    }
+
     fn detach(mut self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
         let socket = self.0.get_mut().0.take_socket()?;
         Ok(Box::new(Detached { stream: self, socket, transport: |stream| stream.0.get_mut().0 }))
@@ -115,8 +126,13 @@ impl ByteStream for TlsStream {
 
 impl AsyncRead for TlsStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        self.0.get_mut().0.may_read_ahead = buffer.remaining() > MIN_READ_AHEAD_REQUEST_BYTES;
-        Pin::new(&mut self.0).poll_read(cx, buffer)
+        let before = buffer.remaining();
+        self.0.get_mut().0.may_read_ahead = before > MIN_READ_AHEAD_REQUEST_BYTES;
+        let outcome = Pin::new(&mut self.0).poll_read(cx, buffer);
+        if let Some(overhead) = &mut self.0.get_mut().0.overhead {
+            *overhead = overhead.saturating_sub(before - buffer.remaining());
+        }
+        outcome
     }
 }
 
@@ -163,15 +179,18 @@ struct Transport {
     may_read_ahead: bool,
     /// Whether the last read filled its buffer, so that the socket probably has more data.
     has_backlog: bool,
-    /// The number of bytes that a client may still send before it must have finished its handshake.
+    /// The number of bytes that a client may still send before it must have finished its handshake or its login.
     handshake_allowance: Option<usize>,
+    /// The ciphertext that has been read since the last forced yield, less the data that it contained. It is `None`
+    /// except on a server after the TLS handshake.
+    overhead: Option<usize>,
 }
 
 impl Transport {
     fn new(socket: Connection) -> Self {
         let socket = Some(socket);
         let unread = BytesMut::new();
-        Self { socket, unread, may_read_ahead: false, has_backlog: false, handshake_allowance: None }
+        Self { socket, unread, may_read_ahead: false, has_backlog: false, handshake_allowance: None, overhead: None }
     }
 
     fn socket(&mut self) -> Pin<&mut dyn ByteStream> {
@@ -213,7 +232,13 @@ impl ByteStream for Transport {
 impl AsyncRead for Transport {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         if self.handshake_allowance == Some(0) {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "the TLS handshake is too large")));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "the handshake is too large")));
+        }
+        if self.overhead.is_some_and(|bytes| bytes > MAX_OVERHEAD_BYTES_PER_POLL) {
+            self.overhead = Some(0);
+            // The socket may have more data, in which case it does not wake the task again.
+            cx.waker().wake_by_ref();
+            return Poll::Pending;
         }
         let before = buffer.remaining();
         if self.unread.is_empty() && self.may_read_ahead && self.has_backlog {
@@ -230,6 +255,9 @@ impl AsyncRead for Transport {
         }
         if let Some(allowance) = &mut self.handshake_allowance {
             *allowance = allowance.saturating_sub(before - buffer.remaining());
+        }
+        if let Some(overhead) = &mut self.overhead {
+            *overhead += before - buffer.remaining();
         }
         Poll::Ready(Ok(()))
     }

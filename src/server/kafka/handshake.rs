@@ -22,6 +22,10 @@ use crate::server::audit::{Actor, Outcome, Port};
 use crate::server::limits::MAX_STARTUP_HOLD;
 use crate::tls::{self, ServerTls};
 
+/// The ciphertext that a client may send between its TLS handshake and its login. It leaves room for the largest token.
+/// Records without data cost time too, and no quota or turn applies to a client that has not logged in.
+const MAX_LOGIN_CIPHERTEXT_BYTES: usize = 48 * 1024;
+
 /// A client's identity, as established by the TLS or SASL handshake of its connection.
 pub(super) enum Identity {
     /// A client without TLS or SASL, on a `PLAINTEXT` listener.
@@ -125,8 +129,10 @@ async fn run_handshakes(
     }
 
     // Every other connection must log in, including one that has used TLS on a `PLAINTEXT` listener.
+    stream.limit_ciphertext(Some(MAX_LOGIN_CIPHERTEXT_BYTES));
     let session = Box::pin(sasl::authenticate(&mut stream, context, from)).await;
     let session = session.inspect_err(|_| stream.notify_close())?;
+    stream.limit_ciphertext(None);
     Ok((stream, Identity::Sasl(session)))
 }
 
