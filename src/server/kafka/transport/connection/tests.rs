@@ -528,3 +528,56 @@ async fn an_open_cluster_whose_requests_hold_too_much_runs_one_at_a_time_on_each
         assert_eq!(read_number(&mut client).await, number);
     }
 }
+
+/// A connection on which each read spends a whole slice, and yields one byte of a long request. It counts its reads.
+struct SlowStream(Arc<AtomicUsize>);
+
+impl AsyncRead for SlowStream {
+    fn poll_read(self: Pin<&mut Self>, _: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        spend_slice();
+        let position = self.0.fetch_add(1, Ordering::Relaxed);
+        if position >= 100 {
+            return Poll::Pending;
+        }
+        into.put_slice(&[u8::from(position == 2)]); // the length is 256
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for SlowStream {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, from: &[u8]) -> Poll<io::Result<usize>> {
+        Poll::Ready(Ok(from.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl ByteStream for SlowStream {
+    fn peer_addr(&self) -> io::Result<SocketAddr> {
+        Ok(ADDRESS)
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        Ok(ADDRESS)
+    }
+
+    fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+}
+
+#[tokio::test]
+async fn reads_that_complete_no_request_spend_the_slice() {
+    let reads = Arc::new(AtomicUsize::new(0));
+    let stream = Box::new(SlowStream(reads.clone()));
+    let share = MemoryBudget::new(1 << 20).reservation();
+    let serving = Box::pin(serve(stream, DelayedHandler::default(), share, CONFIG, LastUse::now()));
+    assert!(futures_util::FutureExt::now_or_never(serving).is_none());
+    assert_eq!(reads.load(Ordering::Relaxed), 2, "the first read should start the slice, and the second spend it");
+}
