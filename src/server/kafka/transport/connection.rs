@@ -351,6 +351,10 @@ impl<A: RequestHandler> ClientConnection<A> {
             Poll::Ready(Ok(0)) => Err(DisconnectReason::TruncatedRequest { received: self.read_buffer.partial_len() }),
             Poll::Ready(Ok(_)) => {
                 self.timeouts.record_activity();
+                // With TLS, a client can make each byte of a request slow to read.
+                if !self.read_buffer.has_next() {
+                    self.slice.update(Instant::now());
+                }
                 Ok(Poll::Ready(()))
             }
             Poll::Ready(Err(error)) => Err(error.into()),
