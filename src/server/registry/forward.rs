@@ -282,35 +282,43 @@ mod tests {
         }
     }
 
-    fn get(target: &str) -> Operation {
+    fn get(user: &str, target: &str) -> Operation {
         let rest = RestRequest { method: "GET".into(), target: target.into(), body: Bytes::new() };
         let Ok(request) = Request::parse("GET", target, Bytes::new()) else { panic!("{target} has no route") };
-        Operation::Rest { rest, request, caller: Caller::local_operator() }
+        let mut caller = Caller::local_operator();
+        caller.principal = Principal::user(user);
+        Operation::Rest { rest, request, caller }
     }
 
     #[tokio::test]
-    async fn reads_in_flight_are_limited_separately_for_each_kind() {
+    async fn reads_in_flight_are_limited_for_each_kind_and_each_principal() {
         let images = watch::channel(Arc::default()).1;
         let dialer = Dialer { network: Arc::new(SilentNetwork), executor: Arc::new(StubExecutor::default()) };
         let forwarder = Forwarder::new(dialer, ClusterIdentity::default(), images);
         let kinds = [
-            (get("/schemas"), MAX_FORWARDED_REGISTRY_LISTS),
-            (get("/subjects/s/versions/1"), MAX_FORWARDED_REGISTRY_READS),
-            (get("/schemas/ids/1"), MAX_FORWARDED_REGISTRY_READS),
+            ("/schemas", MAX_FORWARDED_REGISTRY_LISTS),
+            ("/subjects/s/versions/1", MAX_FORWARDED_REGISTRY_READS),
+            ("/schemas/ids/1", MAX_FORWARDED_REGISTRY_READS),
         ];
+        let operations = kinds.map(|(target, limit)| (["ann", "bob", "eve"].map(|user| get(user, target)), limit));
         let has_room = |operation| forwarder.acquire(operation).now_or_never().is_some();
         let mut calls = Vec::new();
-        for (operation, limit) in &kinds {
-            for _ in 0..*limit {
-                tokio::task::yield_now().await; // renews the task's budget, without which a semaphore is never ready
-                assert!(has_room(operation));
-                let mut call = Box::pin(forwarder.call("leader:1", operation, None));
-                assert!(call.as_mut().now_or_never().is_none());
-                calls.push(call);
+        for ([first, second, third], limit) in &operations {
+            for operation in [first, second] {
+                for _ in 0..limit / 2 {
+                    // Yielding renews the task's budget, without which a semaphore is never ready.
+                    tokio::task::yield_now().await;
+                    assert!(has_room(operation));
+                    let mut call = Box::pin(forwarder.call("leader:1", operation, None));
+                    assert!(call.as_mut().now_or_never().is_none());
+                    calls.push(call);
+                }
+                assert!(!has_room(operation), "a principal should get only half of the places");
             }
-            assert!(!has_room(operation));
+            assert!(!has_room(third), "two principals should have filled all places");
         }
         drop(calls);
-        assert!(kinds.iter().all(|(operation, _)| has_room(operation)), "a cancelled call should release its permit");
+        let is_released = operations.iter().all(|([first, ..], _)| has_room(first));
+        assert!(is_released, "a cancelled call should release its permit");
     }
 }
