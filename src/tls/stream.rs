@@ -372,9 +372,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn full_records_take_one_poll() {
+    async fn full_records_take_one_read() {
         let mut data = vec![0; 128 * 1024];
         let mut server = receive_records(data.len(), 16 * 1024).await;
-        assert!(matches!(server.read_exact(&mut data).now_or_never(), Some(Ok(_))));
+        assert_eq!(server.read(&mut data).now_or_never().unwrap().unwrap(), 128 * 1024);
+    }
+
+    #[tokio::test]
+    async fn data_is_returned_before_the_error_that_follows_it() {
+        let mut data = [0; 100];
+        let mut server = receive_records(10, 10).await;
+        assert_eq!(server.read(&mut data).await.unwrap(), 10);
+        // The client has left without a `close_notify`.
+        assert_eq!(server.read(&mut data).await.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 }
