@@ -17,7 +17,7 @@ use std::task::{Context, Poll, Waker, ready};
 use bytes::{Buf, BytesMut};
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ServerConfig};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufRead, AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::base::disk::{FileRange, truncated_error};
@@ -82,6 +82,26 @@ impl TlsStream {
     fn poll_drain(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         if self.0.get_ref().1.wants_write() { Pin::new(&mut self.0).poll_flush(cx) } else { Poll::Ready(Ok(())) }
     }
+
+    /// Decrypts records until `buffer` is full or the stream ends. `buffer` may have grown even if the result is
+    /// `Pending` or an error.
+    ///
+    /// tokio-rustls has the same loop, but each record's data must be deducted from the overhead before the next read.
+    fn poll_fill(&mut self, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        while buffer.remaining() > 0 {
+            let data = ready!(Pin::new(&mut self.0).poll_fill_buf(cx))?;
+            let length = data.len().min(buffer.remaining());
+            if length == 0 {
+                break;
+            }
+            buffer.put_slice(&data[..length]);
+            Pin::new(&mut self.0).consume(length);
+            if let Some(overhead) = &mut self.0.get_mut().0.overhead {
+                *overhead = overhead.saturating_sub(length);
+            }
+        }
+        Poll::Ready(Ok(()))
+    }
 }
 
 impl ByteStream for TlsStream {
@@ -127,10 +147,22 @@ impl ByteStream for TlsStream {
 impl AsyncRead for TlsStream {
     fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let before = buffer.remaining();
-        self.0.get_mut().0.may_read_ahead = before > MIN_READ_AHEAD_REQUEST_BYTES;
-        let outcome = Pin::new(&mut self.0).poll_read(cx, buffer);
-        if let Some(overhead) = &mut self.0.get_mut().0.overhead {
-            *overhead = overhead.saturating_sub(before - buffer.remaining());
+        let transport = self.0.get_mut().0;
+        if let Some(error) = transport.postponed_error.take() {
+            return Poll::Ready(Err(error));
+        }
+        transport.may_read_ahead = before > MIN_READ_AHEAD_REQUEST_BYTES;
+        let outcome = self.poll_fill(cx, buffer);
+        let transport = self.0.get_mut().0;
+        if buffer.remaining() < before {
+            if let Poll::Ready(Err(error)) = outcome {
+                transport.postponed_error = Some(error);
+            }
+            return Poll::Ready(Ok(()));
+        }
+        // A caller that gets data reads on, so the count starts again only when the caller has to wait.
+        if outcome.is_pending() {
+            transport.overhead = transport.overhead.map(|_| 0);
         }
         outcome
     }
@@ -181,16 +213,24 @@ struct Transport {
     has_backlog: bool,
     /// The number of bytes that a client may still send before it must have finished its handshake or its login.
     handshake_allowance: Option<usize>,
-    /// The ciphertext that has been read since the last forced yield, less the data that it contained. It is `None`
-    /// except on a server after the TLS handshake.
+    /// The ciphertext that has been read since the reader last had to wait, less the data that it contained. It is
+    /// `None` except on a server after the TLS handshake.
     overhead: Option<usize>,
+    /// An error that followed the data of the TLS stream's last read. The next read returns it.
+    postponed_error: Option<io::Error>,
 }
 
 impl Transport {
     fn new(socket: Connection) -> Self {
-        let socket = Some(socket);
-        let unread = BytesMut::new();
-        Self { socket, unread, may_read_ahead: false, has_backlog: false, handshake_allowance: None, overhead: None }
+        Self {
+            socket: Some(socket),
+            unread: BytesMut::new(),
+            may_read_ahead: false,
+            has_backlog: false,
+            handshake_allowance: None,
+            overhead: None,
+            postponed_error: None,
+        }
     }
 
     fn socket(&mut self) -> Pin<&mut dyn ByteStream> {
@@ -235,7 +275,6 @@ impl AsyncRead for Transport {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, "the handshake is too large")));
         }
         if self.overhead.is_some_and(|bytes| bytes > MAX_OVERHEAD_BYTES_PER_POLL) {
-            self.overhead = Some(0);
             // The socket may have more data, in which case it does not wake the task again.
             cx.waker().wake_by_ref();
             return Poll::Pending;
