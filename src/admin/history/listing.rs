@@ -141,9 +141,11 @@ impl Listing {
         entry.summary = summary.render(entry.origin.as_ref().map_or("", |origin| origin.reason.as_str()));
         entry.change_count = summary.count;
 
+        // The iterator takes several kilobytes, so it is boxed to keep it out of the futures of all callers.
+        let included = self.includes_changes.then(|| Box::new(changes()));
         let mut sequence = 0;
         let mut bytes = 0;
-        for kind in self.includes_changes.then(&changes).into_iter().flatten() {
+        for kind in included.into_iter().flatten() {
             if bytes >= MAX_LOG_MESSAGE_BYTES {
                 let part = MetadataLogEntry { changes: std::mem::take(&mut entry.changes), ..entry.clone() };
                 self.send(MetadataLogReply { entry: Some(part), ..Default::default() }).await?;
