@@ -292,8 +292,9 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
              while the cluster was open, do not count.",
         ),
         long("dohle.topic.delete.grace.ms", 3_600_000).at_least(0).doc(
-            "How long a deleted topic's files are kept, so that `dohle topic restore` can bring it back. Low disk \
-             space ends the period early. With 0, files are deleted at once. A change affects only later deletions.",
+            "How long a deleted topic's files are kept, so that `dohle topic restore` can bring it back. A nearly \
+             full disk drops its copies early. With 0, files are deleted at once. A change affects only later \
+             deletions.",
         ),
         int("dohle.quorum.voters", 3).allow(Constraint::Within(1, MAX_INITIAL_VOTERS as i64)).doc(
             "Number of voters in the controller quorum. Nodes with the controller role fill free slots automatically, \

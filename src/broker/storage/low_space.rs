@@ -129,7 +129,7 @@ async fn drop_copies(broker: &Broker, topics: Vec<(TopicId, Vec<PartitionIndex>)
     let origin = RecordOrigin { reason, ..broker_origin("DropDeletedCopies") };
     let command = Command::DropDeletedCopies { node: broker.node(), topics: topics.clone() };
     if let Err(error) = broker.submit(&command, &origin, COMMAND_TIMEOUT).await {
-        info!(event = "topic.purge_delayed", %error, "failed to purge deleted topics to free disk space, retrying");
+        info!(event = "topic.drop_delayed", %error, "failed to drop copies of deleted topics, retrying");
         return;
     }
     let after = broker.image();
