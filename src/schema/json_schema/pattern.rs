@@ -135,6 +135,17 @@ mod tests {
     }
 
     #[test]
+    fn a_search_in_an_empty_string_costs_the_size_of_the_pattern() {
+        let can_afford_many = |pattern: &str| {
+            let mut patterns = Patterns::default();
+            let mut budget = Budget::default();
+            (0..100_000).all(|_| patterns.find(pattern, "", &mut budget).is_ok())
+        };
+        assert!(can_afford_many("a[ab][cd]"));
+        assert!(!can_afford_many("a[ab]{2500}[cd]"));
+    }
+
+    #[test]
     fn a_request_cannot_afford_to_compile_many_long_patterns() {
         // The pattern is invalid, so that the test does not take the time that it is charged for.
         let pattern = format!("){}", "^".repeat(150_000));
