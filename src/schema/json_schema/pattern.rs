@@ -44,8 +44,9 @@ impl<'a> Patterns<'a> {
             self.0.insert(pattern, compile(pattern, budget)?);
         }
         let Some((regex, size)) = &self.0[pattern] else { return Ok(None) };
-        // In the worst case, a search visits the whole compiled pattern for each byte.
-        let steps = text.len().saturating_mul(size / SCHEMA_PATTERN_SIZE_CLASSES[0]);
+        // In the worst case, a search visits the whole compiled pattern for each byte, and once more at the end. Even
+        // an empty text takes that long once an earlier search has filled the pattern's cache.
+        let steps = (text.len() + 1).saturating_mul(size / SCHEMA_PATTERN_SIZE_CLASSES[0]);
         budget.spend(steps)?;
         budget.spend_on_time(steps.saturating_mul(SEARCH_STEP_SLOWDOWN - 1))?;
         Ok(Some(regex.is_match(text)))
