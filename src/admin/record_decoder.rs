@@ -19,6 +19,7 @@ use crate::base::ledger::Owner;
 use crate::base::sync::Mutex;
 use crate::coordinator::registry::SchemaMessage;
 use crate::grpc::admin::{DecodedData, SchemaDependency};
+use crate::grpc::join_hints;
 use crate::record::split_schema_id;
 use crate::schema::{Budget, Dependency, MAX_OPERATION_BYTES, Schema, SchemaError};
 use crate::server::registry::catch_panic;
@@ -90,14 +91,32 @@ impl RecordDecoder {
         Self { is_search: true, ..Self::new(client) }
     }
 
-    pub async fn decode(&mut self, part: Part, data: Option<&Bytes>) -> Option<DecodedData> {
+    /// Returns the JSON of `data`, or `None` if it cannot be decoded.
+    ///
+    /// # Errors
+    /// Fails if a job has used too much CPU time. The reader must then stop, because the data may well be valid.
+    pub async fn decode(&mut self, part: Part, data: Option<&Bytes>) -> Result<Option<DecodedData>, Status> {
+        let decoded = self.try_decode(part, data).await;
+        self.cache.budget.lock().check_time().map_err(|error| {
+            let message = format!("cannot decode a record: {error}");
+            Status::resource_exhausted(join_hints(message, ["add --raw to read only the bytes"]))
+        })?;
+        Ok(decoded)
+    }
+
+    async fn try_decode(&mut self, part: Part, data: Option<&Bytes>) -> Option<DecodedData> {
         let (schema_id, payload) = split_schema_id(data?)?;
         let schema = self.find(part, schema_id).await?;
         let payload = data?.slice_ref(payload);
         self.wait_for_budget().await;
 
         let budget = Arc::clone(&self.cache.budget);
-        let decode = move || schema.decode(&payload, &mut budget.lock());
+        let cpu_clock = self.client.cpu_clock();
+        let decode = move || {
+            let mut budget = budget.lock();
+            budget.start_job(cpu_clock);
+            schema.decode(&payload, &mut budget)
+        };
         let json = call_catching_panic(&self.client.worker, &self.client.caller.owner(), decode).await.ok()?;
         Some(DecodedData { schema_id, json })
     }
@@ -119,6 +138,8 @@ impl RecordDecoder {
         let cache = &mut self.cache;
         let result = Box::pin(load(&self.client, id, Arc::clone(&cache.budget))).await;
         cache.expires_at.get_or_insert_with(|| Instant::now() + READER_SCHEMA_LIFETIME);
+        // Running out of time is not a property of the schema, so it is not cached.
+        cache.budget.lock().check_time().ok()?;
         match &result {
             Ok(_) => {}
             // The registry is off or has no leader, so other lookups would fail too, and each might take seconds.
@@ -157,7 +178,12 @@ impl RecordDecoder {
 async fn load(client: &RegistryClient, id: i32, budget: Arc<Mutex<Budget>>) -> Result<Arc<Schema>, Status> {
     let message: SchemaMessage = client.get(&format!("/schemas/ids/{id}")).await?;
     let dependencies = client.resolve(&message).await?;
-    let parse = move || parse_schema(&message, &dependencies, &mut budget.lock()).map(Arc::new);
+    let cpu_clock = client.cpu_clock();
+    let parse = move || {
+        let mut budget = budget.lock();
+        budget.start_job(cpu_clock);
+        parse_schema(&message, &dependencies, &mut budget).map(Arc::new)
+    };
     let owner = client.caller.owner();
     call_catching_panic(&client.worker, &owner, parse).await.map_err(|error| Status::invalid_argument(error.0))
 }

@@ -49,9 +49,14 @@ pub(super) async fn encode_records(
     let keys = fetch(client, request.key_schema.take()).await?;
     let values = fetch(client, request.value_schema.take()).await?;
     let records = std::mem::take(&mut request.records);
-    let encode = move || encode_within_budget(keys, values, records);
+    let cpu_clock = client.cpu_clock();
+    let encode = move || {
+        let mut budget = Budget::default();
+        budget.start_job(cpu_clock);
+        Ok(encode_within_budget(keys, values, records, &mut budget))
+    };
     let result = call_catching_panic(&client.worker, &client.caller.owner(), encode).await;
-    let (records, report) = result.map_err(|error| Status::invalid_argument(error.0))?;
+    let (records, report) = result.map_err(|error| Status::invalid_argument(error.0))??;
     request.records = records;
     Ok(report)
 }
@@ -61,8 +66,8 @@ fn encode_within_budget(
     keys: Option<FetchedSchema>,
     values: Option<FetchedSchema>,
     records: Vec<TopicRecord>,
-) -> Result<(Vec<TopicRecord>, EncodingReport), SchemaError> {
-    let budget = &mut Budget::default();
+    budget: &mut Budget,
+) -> Result<(Vec<TopicRecord>, EncodingReport), Status> {
     let keys = keys.map(|schema| schema.parse(budget)).transpose()?;
     let values = values.map(|schema| schema.parse(budget)).transpose()?;
     let mut report = EncodingReport {
@@ -85,6 +90,7 @@ fn encode_within_budget(
             if !encoded.is_empty() && budget.check_request().is_err() {
                 break;
             }
+            check_time(budget)?;
             let partition = record.partition.unwrap_or(-1);
             report.invalid = Some(ProducedRecord { partition, offset: None, error: Some(reason) });
             break;
@@ -93,6 +99,11 @@ fn encode_within_budget(
         encoded.push(record);
     }
     Ok((encoded, report))
+}
+
+/// Fails the whole call if it has used too much CPU time, because that makes neither a schema nor a record invalid.
+fn check_time(budget: &Budget) -> Result<(), Status> {
+    budget.check_time().map_err(|error| Status::resource_exhausted(format!("cannot encode the records: {error}")))
 }
 
 /// A schema that has not been parsed yet.
@@ -136,10 +147,13 @@ fn add_hint(status: Status) -> Status {
 }
 
 impl FetchedSchema {
-    fn parse(self, budget: &mut Budget) -> Result<Encoder, SchemaError> {
+    fn parse(self, budget: &mut Budget) -> Result<Encoder, Status> {
         let id = self.id;
-        let schema = parse_schema(&self.schema, &self.dependencies, budget)
-            .map_err(|error| SchemaError(format!("cannot use schema {id}: {}", shorten(&error.0, MAX_REASON_BYTES))))?;
+        let result = parse_schema(&self.schema, &self.dependencies, budget);
+        check_time(budget)?;
+        let schema = result.map_err(|error| {
+            Status::invalid_argument(format!("cannot use schema {id}: {}", shorten(&error.0, MAX_REASON_BYTES)))
+        })?;
         Ok(Encoder { id, schema, message: self.message })
     }
 }
@@ -171,6 +185,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_record_that_runs_out_of_time_is_not_reported_as_invalid() {
+        let schema = SchemaMessage { schema: r#""string""#.to_owned(), ..Default::default() };
+        let values = FetchedSchema { id: 1, schema, dependencies: Vec::new(), message: None };
+        let json = format!("\"{}\"", "b".repeat(40_000));
+        let record = TopicRecord { value: Some(json.into()), ..Default::default() };
+
+        let result = encode_within_budget(None, Some(values), vec![record], &mut Budget::with_no_time());
+        let status = result.err().unwrap();
+        assert_eq!(status.code(), Code::ResourceExhausted);
+        assert!(status.message().contains("seconds of CPU time"), "{status}");
+    }
+
+    #[test]
     fn a_record_for_which_no_budget_is_left_is_not_reported_as_invalid() {
         let schema = SchemaMessage {
             schema: r#"{"not":{"pattern":"a[ab]{2500}[cd]"}}"#.to_owned(),
@@ -181,7 +208,8 @@ mod tests {
         let json = format!("\"{}\"", "b".repeat(20_000));
         let record = TopicRecord { value: Some(json.into()), ..Default::default() };
 
-        let (encoded, report) = encode_within_budget(None, Some(values), vec![record; 2]).unwrap();
+        let (encoded, report) =
+            encode_within_budget(None, Some(values), vec![record; 2], &mut Budget::default()).unwrap();
         assert_eq!(encoded.len(), 1);
         assert_eq!(report.invalid, None);
     }

@@ -209,7 +209,8 @@ impl ReaderTask {
 
             let mut unscanned = VecDeque::from(records);
             while !unscanned.is_empty() && !search.is_finished() && self.continue_search(&mut search, &mut report_at) {
-                let candidates = Box::pin(take_candidates(&mut unscanned, &search, decoder.as_mut(), report_at)).await;
+                let candidates =
+                    Box::pin(take_candidates(&mut unscanned, &search, decoder.as_mut(), report_at)).await?;
                 check_decoded(decoder.as_ref())?;
                 let filter = move || {
                     let matches = to_messages(partition, search.filter(candidates));
@@ -270,10 +271,10 @@ impl ReaderTask {
 
             // A search has already decoded the parts that it looked at.
             if record.decoded_key.is_none() {
-                record.decoded_key = decoder.decode(Part::Key, record.key.as_ref()).await;
+                record.decoded_key = decoder.decode(Part::Key, record.key.as_ref()).await?;
             }
             if record.decoded_value.is_none() {
-                record.decoded_value = decoder.decode(Part::Value, record.value.as_ref()).await;
+                record.decoded_value = decoder.decode(Part::Value, record.value.as_ref()).await?;
             }
             json_bytes += record.decoded_key.iter().chain(&record.decoded_value).map(|it| it.json.len()).sum::<usize>();
             message.records.push(record);
@@ -298,17 +299,17 @@ async fn take_candidates(
     search: &Search,
     decoder: Option<&mut RecordDecoder>,
     deadline: Instant,
-) -> Vec<Candidate> {
-    let Some(decoder) = decoder else { return records.drain(..).map(Candidate::new).collect() };
+) -> Result<Vec<Candidate>, Status> {
+    let Some(decoder) = decoder else { return Ok(records.drain(..).map(Candidate::new).collect()) };
     let mut candidates = Vec::new();
     let mut json_bytes = 0;
     while let Some(consumed) = records.pop_front() {
         let mut candidate = Candidate::new(consumed);
         if search.reads_keys() {
-            candidate.decoded_key = decoder.decode(Part::Key, candidate.consumed.record.key.as_ref()).await;
+            candidate.decoded_key = decoder.decode(Part::Key, candidate.consumed.record.key.as_ref()).await?;
         }
         if search.reads_values() {
-            candidate.decoded_value = decoder.decode(Part::Value, candidate.consumed.record.value.as_ref()).await;
+            candidate.decoded_value = decoder.decode(Part::Value, candidate.consumed.record.value.as_ref()).await?;
         }
         json_bytes += candidate.json_bytes();
         candidates.push(candidate);
@@ -316,7 +317,7 @@ async fn take_candidates(
             break;
         }
     }
-    candidates
+    Ok(candidates)
 }
 
 /// Fails if the registry could not return a schema. A search would otherwise pass over records whose JSON matches.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use http::Method;
 use serde::de::DeserializeOwned;
@@ -9,6 +10,7 @@ use serde_json::Value;
 use tonic::{Code, Status};
 
 use super::handle::NodeHandle;
+use crate::base::executor::Executor;
 use crate::base::fair_workers::FairWorkers;
 use crate::coordinator::registry::{ErrorMessage, SchemaMessage, encode_path_segment};
 use crate::grpc::admin::SchemaDependency;
@@ -24,6 +26,7 @@ pub(super) struct RegistryClient {
     pub caller: Caller,
     /// The threads that convert JSON, parse schemas and decode records. Principals take turns at them.
     pub worker: Arc<FairWorkers>,
+    executor: Arc<dyn Executor>,
 }
 
 /// Creates the clients of the `Schemas` and `Records` services, which share their workers.
@@ -42,11 +45,18 @@ impl RegistryClientFactory {
         let state = self.node.state()?;
         let start_worker = || Arc::new(FairWorkers::with_pauses(&state.world.executor, "admin-schemas"));
         let worker = Arc::clone(self.worker.get_or_init(start_worker));
-        Ok(RegistryClient { registry: state.services.schema_registry.clone(), caller, worker })
+        let executor = Arc::clone(&state.world.executor);
+        Ok(RegistryClient { registry: state.services.schema_registry.clone(), caller, worker, executor })
     }
 }
 
 impl RegistryClient {
+    /// Returns a function that reads the CPU time of the thread that calls it.
+    pub fn cpu_clock(&self) -> impl Fn() -> Duration + Send + Sync + use<> {
+        let executor = Arc::clone(&self.executor);
+        move || executor.thread_cpu_time()
+    }
+
     pub async fn get<T: DeserializeOwned + Send + 'static>(&self, target: &str) -> Result<T, Status> {
         self.call(Method::GET, target, None).await
     }

@@ -93,6 +93,7 @@ impl Schema {
             SchemaType::Json => Format::Json(JsonSchema::parse(text, dependencies, budget)?),
             SchemaType::Protobuf => Format::Protobuf(ProtobufSchema::parse(text, dependencies, budget)?),
         };
+        budget.check_time()?;
         Ok(Self { format, size: budget.operation_bytes() })
     }
 
@@ -122,7 +123,7 @@ impl Schema {
     /// Fails if the comparison exceeds `budget` or the nesting limit. The result is then unknown.
     pub fn check_reads(&self, writer: &Self, budget: &mut Budget) -> Result<Vec<Incompatibility>, SchemaError> {
         budget.start_operation();
-        match (&self.format, &writer.format) {
+        let result = match (&self.format, &writer.format) {
             (Format::Avro(reader), Format::Avro(writer)) => reader.check_reads(writer, budget),
             (Format::Json(reader), Format::Json(writer)) => reader.check_reads(writer, budget),
             (Format::Protobuf(reader), Format::Protobuf(writer)) => reader.check_reads(writer, budget),
@@ -130,7 +131,9 @@ impl Schema {
                 rule: "SCHEMA_TYPE_CHANGED",
                 description: "the reader and the writer have different schema types".to_owned(),
             }]),
-        }
+        };
+        // A comparison that was cut short must not pass for a verdict.
+        budget.check_time().and(result)
     }
 
     /// Converts the bytes that follow a record's schema id to one line of JSON, as one operation of `budget`.
@@ -163,6 +166,7 @@ impl Schema {
             Format::Json(schema) => schema.encode(json, &mut output, budget)?,
             Format::Protobuf(schema) => schema.encode(json, message, &mut output, budget)?,
         }
+        budget.check_time()?;
         Ok(output)
     }
 }

@@ -69,9 +69,10 @@ impl<'a> Context<'a> {
         request: &'a Request,
         now_ms: i64,
         caller: &'a Owner,
+        budget: Budget,
         is_allowed: &'a dyn Fn(Permission<'_>) -> bool,
     ) -> Self {
-        Self { registry, request, now_ms, caller, budget: RefCell::default(), is_allowed }
+        Self { registry, request, now_ms, caller, budget: RefCell::new(budget), is_allowed }
     }
 
     pub fn may_read(&self, subject: &str) -> bool {

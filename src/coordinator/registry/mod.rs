@@ -30,6 +30,7 @@ pub use state::{Counts, Registry};
 pub use summaries::SummaryMessage;
 
 use crate::base::ledger::Owner;
+use crate::schema::Budget;
 use context::Context;
 use records::KeyType;
 use request::Route;
@@ -42,9 +43,10 @@ impl Registry {
         request: &Request,
         now_ms: i64,
         caller: &Owner,
+        budget: Budget,
         is_allowed: &dyn Fn(Permission<'_>) -> bool,
     ) -> Outcome {
-        let context = Context::new(self, request, now_ms, caller, is_allowed);
+        let context = Context::new(self, request, now_ms, caller, budget, is_allowed);
         let mut outcome = dispatch(&context).unwrap_or_else(Outcome::from);
         if request.is_dry_run {
             return outcome.response.into();
@@ -60,7 +62,7 @@ impl Registry {
     pub fn is_quick_lookup(&self, request: &Request, is_allowed: &dyn Fn(Permission<'_>) -> bool) -> bool {
         let is_lookup = request.kind() == RequestKind::ById { needs_worker: false };
         let caller = Owner::CLUSTER; // a lookup adds nothing that needs an owner
-        is_lookup && Context::new(self, request, 0, &caller, is_allowed).is_quick_lookup()
+        is_lookup && Context::new(self, request, 0, &caller, Budget::default(), is_allowed).is_quick_lookup()
     }
 }
 

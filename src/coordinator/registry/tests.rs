@@ -46,8 +46,9 @@ struct TestRegistry {
 impl TestRegistry {
     fn call(&mut self, method: &str, target: &str, body: &str) -> (u16, Value) {
         let response = Request::parse(method, target, Bytes::from(body.to_owned())).map(|request| {
-            let outcome =
-                self.registry.handle(&request, 7, &self.caller, &|it| !self.denied.contains(&(it.action, it.subject)));
+            let outcome = self.registry.handle(&request, 7, &self.caller, Budget::default(), &|it| {
+                !self.denied.contains(&(it.action, it.subject))
+            });
             assert!(outcome.records.is_empty() || request.kind() == RequestKind::Write, "{target} appended");
             assert_eq!(outcome.records.is_empty(), outcome.event.is_none(), "{target}");
             outcome.records.into_iter().for_each(|record| self.append(record).unwrap());

@@ -14,11 +14,19 @@
 use crate::coordinator::registry::{Action, Outcome, Permission, Purpose, Registry, Request};
 use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
+use crate::schema::Budget;
 use crate::server::http_auth::Caller;
 
 /// Handles a request with the permissions of `caller`. A denial is logged only if it fails the request, or would
 /// do so after an audit, because listings check every subject.
-pub(super) fn handle(registry: &Registry, request: &Request, now_ms: i64, caller: &Caller, image: &Image) -> Outcome {
+pub(super) fn handle(
+    registry: &Registry,
+    request: &Request,
+    now_ms: i64,
+    caller: &Caller,
+    image: &Image,
+    budget: Budget,
+) -> Outcome {
     let is_allowed = |permission: Permission<'_>| {
         let Some((operation, kind, name)) = required_access(permission) else { return true };
         match permission.purpose {
@@ -28,7 +36,7 @@ pub(super) fn handle(registry: &Registry, request: &Request, now_ms: i64, caller
             Purpose::Search => caller.may(image, operation, kind, name),
         }
     };
-    registry.handle(request, now_ms, &caller.owner(), &is_allowed)
+    registry.handle(request, now_ms, &caller.owner(), budget, &is_allowed)
 }
 
 /// Returns whether `request` is a lookup by id that is cheap enough for the registry's thread.

@@ -21,6 +21,7 @@ use crate::controller::RejectionCode;
 use crate::coordinator::AppendError;
 use crate::coordinator::registry::{Outcome, Registry, RegistryEvent, Request, RequestKind, Response};
 use crate::grpc::peer::RestRequest;
+use crate::schema::Budget;
 use crate::security::Principal;
 use crate::server::http_auth::{Caller, Limiter};
 use crate::server::lazy_reactor::LazyReactor;
@@ -192,9 +193,10 @@ impl Leader {
         let registry = snapshot.registry.clone();
         let request = request.clone();
         let caller = caller.clone();
-        let handle = move |caller: &Caller| access::handle(&registry, &request, now.0, caller, &image);
+        let handle =
+            move |caller: &Caller, budget: Budget| access::handle(&registry, &request, now.0, caller, &image, budget);
         let result = match turn {
-            None => Ok(catch_panic(async move { handle(&caller) }).await),
+            None => Ok(catch_panic(async move { handle(&caller, Budget::default()) }).await),
             Some(turn) => {
                 let executor = Arc::clone(&self.broker.world().executor);
                 let queue = Arc::clone(queue);
@@ -202,7 +204,10 @@ impl Leader {
                     // A job that has started cannot be cancelled, so it keeps the turn even if its caller has gone.
                     let _turn = turn;
                     let started = executor.thread_cpu_time();
-                    let outcome = catch_panic(async { handle(&caller) }).await;
+                    let clock = Arc::clone(&executor);
+                    let mut budget = Budget::default();
+                    budget.start_job(move || clock.thread_cpu_time());
+                    let outcome = catch_panic(async { handle(&caller, budget) }).await;
                     queue.charge(&caller.principal, executor.thread_cpu_time().saturating_sub(started));
                     Ok(outcome)
                 };

@@ -45,6 +45,7 @@ use crate::broker::Broker;
 use crate::coordinator::registry::{Registry, Request, RequestKind, Response};
 use crate::grpc::peer::{RegistryReply, RegistryRequest, RestRequest};
 use crate::metadata::Image;
+use crate::schema::Budget;
 use crate::server::http_auth::Caller;
 
 /// The error codes that this service adds to those of the state machine.
@@ -172,7 +173,7 @@ impl SchemaRegistry {
     /// Returns the response to a request that does not need the leader.
     fn handle_locally(&self, request: &Request, caller: &Caller) -> Option<Response> {
         let image = Some(Arc::clone(&self.0.images.borrow())).filter(|image| image.has_schema_registry())?;
-        let respond = |registry| access::handle(&registry, request, 0, caller, &image).response;
+        let respond = |registry| access::handle(&registry, request, 0, caller, &image, Budget::default()).response;
         match request.kind() {
             RequestKind::Static => Some(respond(Registry::default())),
             RequestKind::ById { needs_worker: false } => {

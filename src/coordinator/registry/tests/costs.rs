@@ -1,4 +1,4 @@
-//! Tests that one user cannot make another's requests expensive. They count checks of permissions.
+//! Tests that one user cannot make another's requests expensive. Most count checks of permissions.
 
 use std::cell::Cell;
 
@@ -11,6 +11,7 @@ use crate::coordinator::registry::read::MAX_QUICK_LOOKUP_VERSIONS;
 use crate::coordinator::registry::records::{Key, KeyType, SubjectDeletion};
 use crate::coordinator::registry::request::MAX_QUERY_PARAMETERS;
 use crate::coordinator::registry::{Permission, Registry, Request};
+use crate::schema::Budget;
 
 const LOOKUPS: [&str; 3] = ["/schemas/ids/1", "/schemas/ids/1?subject=app-7", "/schemas/guids/abc"];
 
@@ -42,6 +43,20 @@ fn get(target: &str) -> Request {
 }
 
 #[test]
+fn a_registration_that_runs_out_of_time_names_the_limit_and_can_be_repeated() {
+    let body = json!({ "schema": format!("\"int\"{}", " ".repeat(40_000)) });
+    let request = Request::parse("POST", "/subjects/s/versions", Bytes::from(body.to_string())).unwrap();
+    let registry = Registry::default();
+    let register = |budget: Budget| registry.handle(&request, 0, &Owner::new("User:eve"), budget, &|_| true);
+
+    let outcome = register(Budget::with_no_time());
+    let message = String::from_utf8_lossy(&outcome.response.body);
+    assert!(message.contains("seconds of CPU time") && !message.contains("Invalid schema"), "{message}");
+    assert!(outcome.records.is_empty());
+    assert_eq!(register(Budget::default()).response.status, 200);
+}
+
+#[test]
 fn a_lookup_by_id_does_not_check_all_subjects_of_another_user() {
     let registry = flooded_registry();
     for target in LOOKUPS {
@@ -50,7 +65,7 @@ fn a_lookup_by_id_does_not_check_all_subjects_of_another_user() {
             checks.set(checks.get() + 1);
             permission.subject == Some("payments")
         };
-        let outcome = registry.handle(&get(target), 0, &Owner::new("User:bob"), &is_allowed);
+        let outcome = registry.handle(&get(target), 0, &Owner::new("User:bob"), Budget::default(), &is_allowed);
         assert_eq!(outcome.response.status, 200, "{target}");
         assert!(checks.get() <= 5, "{target} checked {} subjects", checks.get());
         assert!(registry.is_quick_lookup(&get(target), &is_allowed), "{target}");
@@ -69,7 +84,7 @@ fn a_lookup_that_must_check_many_subjects_needs_a_worker_and_is_still_exact() {
             };
             assert!(!registry.is_quick_lookup(&get(target), &is_allowed), "{target}");
             assert_eq!(checks.get(), MAX_QUICK_LOOKUP_VERSIONS, "{target}");
-            let outcome = registry.handle(&get(target), 0, &Owner::new("User:bob"), &is_allowed);
+            let outcome = registry.handle(&get(target), 0, &Owner::new("User:bob"), Budget::default(), &is_allowed);
             assert_eq!(outcome.response.status, status, "{target}");
         }
     }
