@@ -61,7 +61,9 @@ pub(super) fn arguments(finding: &Value) -> &str {
 
 /// Returns the arguments of the command that loses data, which only a finding's hint may name.
 fn last_resort(finding: &Value) -> &str {
-    finding["hint"].as_str().and_then(|hint| hint.split('`').nth(1)?.strip_prefix("dohle ")).unwrap()
+    let quoted = finding["hint"].as_str().unwrap().split('`').skip(1).step_by(2);
+    let mut commands = quoted.filter_map(|text| text.strip_prefix("dohle "));
+    commands.find(|command| !command.starts_with("node can-stop")).unwrap()
 }
 
 /// Waits for a finding, runs its command, which must succeed, and returns the output.
