@@ -251,6 +251,23 @@ fn a_commit_that_the_coordinator_repeats_after_a_loss_does_not_end_a_later_trans
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "next"), ["committed", "next"]);
 }
 
+#[test]
+fn an_abort_after_a_loss_leaves_an_earlier_transaction_to_the_operator() {
+    let mut cluster = start_for_adoption();
+    let first = begin_with(&cluster.client(), "billing", TOPIC, "committed");
+    let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
+    let without_marker = fs::read(&segment).unwrap();
+    first.commit_transaction(TIMEOUT).unwrap();
+    wait_for_state(&cluster, "billing", "CompleteCommit");
+    let _second = begin_with(&cluster.client(), "billing", TOPIC, "open");
+    cluster.kill(1);
+    fs::write(segment, without_marker).unwrap();
+    adopt_all(&mut cluster);
+
+    end_when_reported(&mut cluster, "commit");
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
+}
+
 /// Initializes the transactional id `billing`, and returns its producer id.
 fn init_billing(cluster: &Cluster) -> i64 {
     drop(txn_producer(&cluster.client(), "billing").unwrap());

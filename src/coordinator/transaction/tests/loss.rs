@@ -2,7 +2,9 @@
 
 use super::hanging::verdict;
 use super::harness::*;
+use crate::base::ids::{PartitionIndex, TopicId, Uuid};
 use crate::kafka_wire::ErrorCode;
+use crate::metadata::MetadataRecord;
 
 const FENCED: TxnResult = Err(ErrorCode::ProducerFenced);
 
@@ -99,5 +101,30 @@ fn a_deferred_marker_outlives_its_outdated_producer() {
     let markers = shard.write_markers();
     assert!(markers[0].marker.is_commit && markers[0].follows_loss);
     assert_eq!(markers[0].marker.producer, old.id);
+    assert_eq!(verdict(&mut shard, old, 0), "Unknown");
+}
+
+#[test]
+fn a_purged_topic_that_a_recovery_brings_back_does_not_get_the_marker_of_a_later_transaction() {
+    const NEW_ORDERS: TopicId = TopicId(Uuid([3; 16]));
+
+    let mut shard = TestShard::new();
+    let backup = shard.image.clone();
+    let old = shard.new_producer();
+    shard.send_add(3, ID, old, &[0], false);
+    shard.delete(ORDERS);
+    shard.send_end(3, ID, old, true);
+    shard.write_markers();
+    shard.change_topics(&MetadataRecord::TopicPurged { topic: ORDERS });
+    assert_eq!(shard.transactions.deferred_marker_count(), 0);
+
+    // Both transactions have the same epoch, so a leader would take the abort of the second for that of the first.
+    shard.create_orders(NEW_ORDERS);
+    shard.send_add(3, ID, old, &[0], false);
+    shard.image = backup;
+    shard.lose_records_after(usize::MAX);
+    shard.advance(1);
+
+    assert_eq!(shard.write_markers()[0].partitions, [(NEW_ORDERS, PartitionIndex(0))]);
     assert_eq!(verdict(&mut shard, old, 0), "Unknown");
 }
