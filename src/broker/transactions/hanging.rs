@@ -53,8 +53,8 @@ pub(super) enum IfUncertain {
     /// Log it, and leave the decision to the operator.
     LeaveOpen,
     /// Abort it, because its producer has begun a new transaction in the partition. The marker of that transaction
-    /// would end this one too, and could expose records that were aborted. Refusing the producer's batches would not
-    /// prevent that marker.
+    /// would end this one too, and could expose records that were aborted. This is only for a producer that can go on
+    /// writing, which one from before a loss in its coordinator's log cannot.
     Abort,
 }
 
@@ -121,15 +121,17 @@ impl Transactions<'_> {
         }
     }
 
-    /// Ends `open`, an earlier transaction than that of `marker`, whose outcome it would otherwise share.
+    /// Ends `open`, an earlier transaction than that of `marker`, whose outcome it would otherwise share. Returns false
+    /// if it was left open because of `if_uncertain`.
     pub(super) async fn end_earlier(
         self,
         partition: &Arc<Partition>,
         open: UnendedTransaction,
         marker: &TransactionMarker,
-    ) -> Result<(), PartitionError> {
+        if_uncertain: IfUncertain,
+    ) -> Result<bool, PartitionError> {
         // A coordinator may know that the transaction has committed, so wait for its response. If that has no outcome,
-        // the transaction must still end, or `marker` would have to wait for ever.
+        // decide without one, or `marker` would have to wait for ever.
         let transaction = (Arc::clone(partition), open);
         let (known, have_all_responded) = self.query_coordinators(slice::from_ref(&transaction), false).await;
         let abort = TransactionOutcome {
@@ -143,11 +145,16 @@ impl Transactions<'_> {
             None if have_all_responded => abort,
             None => return Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable }),
         };
-        self.apply_outcome(&transaction, outcome, Certainty::of(&transaction, outcome)).await;
+        let certainty = Certainty::of(&transaction, outcome);
+        if certainty == Certainty::Presumed && if_uncertain == IfUncertain::LeaveOpen {
+            return Ok(false);
+        }
+
+        self.apply_outcome(&transaction, outcome, certainty).await;
         if partition.open_transaction(open.producer).is_some_and(|now| now.first_offset == open.first_offset) {
             return Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions });
         }
-        Ok(())
+        Ok(true)
     }
 
     /// Appends an operator's marker, unless a coordinator is going to end the transaction or may know its outcome.

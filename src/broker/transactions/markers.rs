@@ -15,6 +15,7 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::Transactions;
+use super::hanging::IfUncertain;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
@@ -294,11 +295,23 @@ impl Transactions<'_> {
         if let Some(open) = partition.open_transaction(marker.producer)
             && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, evidence.previous))
         {
-            Box::pin(self.end_earlier(partition, open, &marker)).await?;
+            // The marker's own transaction has no batch here. After a loss, its producer id never writes again either,
+            // so the marker can be left out, and nothing forces a decision on the earlier transaction.
+            let if_uncertain = if evidence.follows_loss { IfUncertain::LeaveOpen } else { IfUncertain::Abort };
+            let has_ended = Box::pin(self.end_earlier(partition, open, &marker, if_uncertain)).await?;
+
+            // A replaced leader must not leave the marker out, because its successor may have batches that need it.
+            if !has_ended && !Box::pin(self.broker.sync_metadata()).await {
+                return Err(PartitionError::RequestTimedOut);
+            }
 
             // If this replica has followed another leader since, a truncation may have reopened an older transaction.
             if partition.require_leader()? != leader_epoch {
                 return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Resigned });
+            }
+            if !has_ended {
+                self.report_unknown(&(Arc::clone(partition), open));
+                return Ok(MarkerOutcome::Settled);
             }
         }
 

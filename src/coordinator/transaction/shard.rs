@@ -396,7 +396,7 @@ impl TxnCoordinatorShard {
         // record and abort a transaction that some partitions have already committed.
         entry.absent = Vec::new();
         if let Some(decision) = entry.transaction.decision() {
-            entry.pending_markers = marker_targets(env.image, &entry.transaction);
+            entry.pending_markers = marker_targets(env.image, &entry.transaction, follows_loss);
             if entry.pending_markers.is_empty() {
                 entry.due = Some(env.now); // a log written by Kafka can hold a Prepare record with no partitions
             } else {
@@ -555,11 +555,17 @@ impl TxnCoordinatorShard {
 }
 
 /// Returns the partitions that need the marker of a transaction.
-fn marker_targets(image: &Image, txn: &TxnMetadata) -> BTreeSet<PartitionId> {
+fn marker_targets(image: &Image, txn: &TxnMetadata, follows_loss: bool) -> BTreeSet<PartitionId> {
     let mut targets = BTreeSet::new();
     for partition in &txn.partitions {
         if !partition.topic_id.0.is_zero() {
             targets.insert(partition.id());
+
+            // Older metadata can give the name back to a purged topic. That topic may await an earlier marker, which
+            // the purge has dropped, so nothing shows any longer that this one would end the wrong transaction.
+            if follows_loss {
+                continue;
+            }
         }
         // If verification is switched off, the producer may have written unnoticed to a topic that took over the name.
         // If that is a restored topic which awaits an earlier marker, this one would end the earlier transaction.
