@@ -2,7 +2,7 @@
 
 use std::future::ready;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
@@ -39,9 +39,10 @@ const SILENCE: Duration = Duration::from_secs(2);
 struct HangingExecutor {
     inner: Arc<dyn Executor>,
     disk: PathBuf,
-    /// Whether that disk's periodic checkpoints may run.
+    /// Whether the periodic checkpoints may run, on any disk.
     allows_checkpoints: watch::Sender<bool>,
-    has_checkpoint_worker: AtomicBool,
+    is_probe_submitted: watch::Sender<bool>,
+    checkpoint_workers: AtomicUsize,
     task_thread: OnceLock<Arc<dyn Reactor>>,
 }
 
@@ -56,13 +57,19 @@ impl Executor for HangingExecutor {
 
     fn disk_worker(&self, name: &'static str, dir: &Path) -> Arc<dyn Worker> {
         let inner = self.inner.worker(name);
-        if name != "log-checkpoint" || dir != self.disk.as_path() {
+        if name != "log-checkpoint" {
             return inner;
         }
         // A disk has two workers of this name. The first writes the checkpoints, and the second runs the probes.
-        let is_probe = self.has_checkpoint_worker.swap(true, Ordering::Relaxed);
-        let is_released = if is_probe { watch::Sender::new(false) } else { self.allows_checkpoints.clone() };
-        Arc::new(HeldWorker { inner, is_released })
+        let is_probe = self.checkpoint_workers.fetch_add(1, Ordering::Relaxed) % 2 == 1;
+        if !is_probe {
+            let is_released = self.allows_checkpoints.clone();
+            return Arc::new(HeldWorker { inner, has_job: watch::Sender::new(false), is_released });
+        }
+        if dir != self.disk.as_path() {
+            return inner;
+        }
+        Arc::new(HeldWorker { inner, has_job: self.is_probe_submitted.clone(), is_released: watch::Sender::new(false) })
     }
 
     fn cores(&self) -> usize {
@@ -84,11 +91,13 @@ impl Executor for HangingExecutor {
 
 struct HeldWorker {
     inner: Arc<dyn Worker>,
+    has_job: watch::Sender<bool>,
     is_released: watch::Sender<bool>,
 }
 
 impl Worker for HeldWorker {
     fn submit(&self, job: Job) -> BoxFuture<'_, ()> {
+        self.has_job.send_replace(true);
         Box::pin(async move {
             let mut is_released = self.is_released.subscribe();
             is_released.wait_for(|is_released| *is_released).await.map(drop).unwrap();
@@ -110,7 +119,7 @@ struct Fixture {
 impl Fixture {
     async fn start(deadline_ms: u64) -> Self {
         let dir = TempDir::new().unwrap();
-        let (on_heartbeat, heartbeats) = watch::channel(());
+        let (on_heartbeat, mut heartbeats) = watch::channel(());
         let (on_failure, has_reported_failure) = watch::channel(false);
         let controller = MockController {
             scripts: Arc::new(Mutex::new([register_two_brokers(&dir)].into_iter().collect())),
@@ -125,7 +134,8 @@ impl Fixture {
             inner: Arc::clone(&world.executor),
             disk: dir.path().join("second"),
             allows_checkpoints: watch::Sender::new(false),
-            has_checkpoint_worker: AtomicBool::new(false),
+            is_probe_submitted: watch::Sender::new(false),
+            checkpoint_workers: AtomicUsize::new(0),
             task_thread: OnceLock::new(),
         });
         let world = World { executor: Arc::<HangingExecutor>::clone(&executor), ..world };
@@ -137,6 +147,14 @@ impl Fixture {
 
         let applied = timeout(TIMEOUT, running.broker.wait_for_index(MetadataIndex(8))).await;
         applied.expect("the broker should apply the metadata");
+
+        // The watchdog starts no probe of a disk that has failed, so the call must hang before a test fails the disk.
+        let mut is_probe_submitted = executor.is_probe_submitted.subscribe();
+        let submitted = timeout(TIMEOUT, is_probe_submitted.wait_for(|is_submitted| *is_submitted));
+        submitted.await.expect("the watchdog should probe the disk").map(drop).unwrap();
+
+        // The registration may use a connection that the task thread drives, so it must end before a test blocks that.
+        timeout(TIMEOUT, heartbeats.changed()).await.expect("the broker should start its heartbeats").unwrap();
         Self { _running: running, executor, heartbeats, has_reported_failure, _port: port, _dir: dir }
     }
 
@@ -231,7 +249,8 @@ async fn a_stalled_disk_stops_the_heartbeats_only_while_the_task_thread_is_block
 async fn a_hung_call_on_a_failed_disk_stops_the_heartbeats_too() {
     let mut fixture = Fixture::start(SHORT_DEADLINE_MS).await;
 
-    // The disk's checkpoint lacks the latest metadata index, so the broker writes it, and fails.
+    // The disk's checkpoint lacks the latest metadata index, so the broker writes it, and fails. Nothing can have saved
+    // that index earlier, because only the periodic checkpoints take note of it.
     std::fs::rename(&fixture.executor.disk, fixture.executor.disk.with_file_name("unmounted")).unwrap();
     fixture.executor.allows_checkpoints.send_replace(true);
     let reported = fixture.has_reported_failure.wait_for(|has_reported| *has_reported);
