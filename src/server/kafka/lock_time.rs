@@ -294,9 +294,8 @@ impl ConnectionPause {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc::sync_channel;
-
-    use tokio::time::{advance, pause};
+    use futures_util::FutureExt;
+    use tokio::time::advance;
 
     use super::*;
     use crate::base::executor::tests::StubExecutor;
@@ -353,18 +352,17 @@ mod tests {
         assert_eq!(lock_time.debts.lock()[&eve].slow.len(), MAX_SLOW_KINDS);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn calls_after_a_slow_one_are_charged_for_work_but_not_for_waiting() {
         let executor = Arc::new(StubExecutor::default());
         let lock_time = Arc::new(LockTime::new(Arc::<StubExecutor>::clone(&executor)));
         let owner = Owner::new("User:ada");
 
-        // Each call blocks as an append to a stalled disk does.
-        let (_sender, receiver) = sync_channel::<()>(1);
+        // Time passes in each call, as in an append to a stalled disk. The first poll of `advance` moves the clock.
         let call = |cpu_time: Duration| {
             lock_time.timer(&owner, COMMIT).measure(|| {
                 *executor.thread_cpu_time.lock() += cpu_time;
-                receiver.recv_timeout(MIN_SLOW_CALL * 2).unwrap_err();
+                assert!(advance(MIN_SLOW_CALL * 2).now_or_never().is_none());
             });
         };
 
@@ -376,7 +374,6 @@ mod tests {
         call(CREDIT);
         assert!(lock_time.find_pause_end(&owner, COMMIT).is_some());
 
-        pause();
         advance(MEASURING_TIME).await;
         lock_time.timer(&owner, COMMIT).measure(|| ());
         assert!(!lock_time.is_measuring(Instant::now()));
