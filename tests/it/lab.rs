@@ -136,7 +136,7 @@ fn keys_and_http_requests_fail_nodes_and_no_record_is_lost() {
         let output = command.env("DOHLE_ADMIN_LISTEN", lab.admin.split(',').nth(1).unwrap()).output().unwrap();
         (output.status.code(), String::from_utf8(output.stderr).unwrap())
     };
-    assert_eq!(without_address(&["node", "list"]).0, Some(0));
+    poll_until("another node responds", || without_address(&["node", "list"]), |(code, _)| *code == Some(0));
     assert_eq!(without_address(&["health"]).0, Some(3), "a health check should not use another node");
     let (code, error) = without_address(&["lab", "restart", "--rolling"]);
     assert!(code == Some(5) && error.contains("node 2 is not running"), "{error}");

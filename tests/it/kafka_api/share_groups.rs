@@ -472,8 +472,10 @@ fn dead_letters_are_written_after_their_members_and_their_leader_are_gone() {
     assert_eq!(delete(&cluster), ErrorCode::NonEmptyGroup);
     for command in ["group reset workers --to-latest --topic jobs --execute --yes", "group delete workers --yes"] {
         // While the stopped node's coordinators move, the first attempt can fail, and its outcome is then unknown.
-        let run = || dohle(&cluster, source, command).1;
-        let output = poll_until("the outcome is known", run, |output| !output.contains("may or may not"));
+        // The lookups before that attempt can time out too, which makes the command exit with status 3.
+        let run = || dohle(&cluster, source, command);
+        let is_known = |(code, output): &(Option<i32>, String)| *code != Some(3) && !output.contains("may or may not");
+        let (_, output) = poll_until("the outcome is known", run, is_known);
         assert!(output.contains("was not changed, because its dead letters are still waiting"), "{output}");
     }
 
