@@ -171,3 +171,14 @@ pub(super) fn can_elect_unclean(image: &Image, located: Located<'_>) -> bool {
     };
     partition.replicas.iter().copied().any(can_lead)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn several_nodes_are_stopped_one_at_a_time() {
+        assert!(advise_mounting(&[NodeId(2), NodeId(3)]).contains("one node at a time"));
+        assert!(!advise_mounting(&[NodeId(2)]).contains("one node at a time"));
+    }
+}

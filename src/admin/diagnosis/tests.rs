@@ -123,6 +123,22 @@ fn a_partition_without_a_leader_names_what_it_waits_for() {
 }
 
 #[test]
+fn a_node_that_has_returned_is_not_called_insufficient_before_it_has_reported() {
+    let leaderless = PartitionState { elr: ReplicaSet(0b01), ..Default::default() };
+    let change = Change {
+        index: MetadataIndex(5),
+        time: WallMillis(1_000),
+        origin: RecordOrigin::default(),
+        records: vec![MetadataRecord::NodeFenced { node: NodeId(1), epoch: BrokerEpoch(1) }],
+        before: build_image(&[], led_by(1, 0b01)),
+        after: build_image(&[1], leaderless),
+    };
+    let text =
+        explain(&partition(), Inputs { image: build_image(&[], leaderless), ..Default::default() }, Some(&change));
+    assert!(text.contains(" Node 1 is running again.\n"), "{text}");
+}
+
+#[test]
 fn missing_logs_are_explained_with_both_remedies() {
     let mut image = build_leaderless(0b10, Some(LogState::Missing));
     let removal = MetadataRecord::NodeRemoved { node: NodeId(1) };

@@ -102,7 +102,7 @@ fn added_disk_fills_and_drained_disk_can_be_removed() {
     json(&cluster, 1, "topic create later --partitions 2");
     wait_for_counts(&cluster, &[0, 8]);
     assert_eq!(request_move(&cluster, &first), ErrorCode::InvalidReplicaAssignment);
-    expect(&cluster, "node balance-disks 1", 0, "already balanced");
+    expect(&cluster, "node balance-disks 1", 0, &format!("left out {}, which is cordoned", first.display()));
     expect(&cluster, "node disks 1", 0, "online,cordoned");
     expect(&cluster, &format!("node drain-disk 1 {}", second.display()), 5, "no log directory other than");
 
@@ -184,4 +184,16 @@ fn startup_cordon_applies_and_data_directory_is_reported() {
     expect(&cluster, &format!("node drain-disk 1 {}", dir.display()), 5, "still holds the node's data directory");
     expect(&cluster, &format!("node undrain-disk 1 {}", dir.display()), 0, "takes replicas again");
     assert!(cordons().contains("/elsewhere"), "{}", cordons());
+
+    // Each of two simultaneous drains counts on the other's disk. Either may fail, but one disk must stay in use.
+    let drains = [dir.display().to_string(), format!("{}-second", dir.display())].map(|path| {
+        let mut drain = Command::new(DOHLE);
+        drain.args(["node", "drain-disk", "1", path.as_str(), "--admin"]).arg(cluster.admin(1));
+        drain.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    });
+    for mut drain in drains {
+        drain.wait().unwrap();
+    }
+    let list = || dohle(&cluster, 1, "node disks 1");
+    poll_until("a disk takes replicas", list, |(code, text)| *code == Some(0) && text.matches(",cordoned").count() < 2);
 }

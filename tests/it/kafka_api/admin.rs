@@ -365,6 +365,12 @@ fn logging_is_bounded_for_a_request_with_many_partition_errors() {
     let rejections = events.iter().filter(|event| event["event"] == "partition.request_rejected");
     let bytes: usize = rejections.map(|event| event.to_string().len()).sum();
     assert!((1..10_000).contains(&bytes), "{bytes} bytes");
+
+    // The event is a warning, but it is logged both on the way to the level ERROR and on the way back.
+    for level in ["ERROR", "WARN"] {
+        alter(&mut wire, set(level));
+        assert_eq!(cluster.wait_for_event(1, "log.level_changed")["to"], level);
+    }
 }
 
 #[test]
