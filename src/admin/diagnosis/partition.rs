@@ -39,10 +39,11 @@ pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
             findings.push(inputs.finding(INFO, "in_sync", "All replicas are in sync.".to_owned()));
         }
     } else {
-        // The event that took the leader away need not be what the election still waits for.
+        // The event that took the leader away need not be what the election still waits for. Whether the node's
+        // return is enough may not be known yet, so that is left to `explain_wait`.
         let returned = match event.map(|event| &event.cause) {
             Some(Cause::Fenced(node) | Cause::ShutDown(node)) if inputs.image.nodes().is_active(*node) => {
-                format!(" Node {node} is running again, but that is not enough.")
+                format!(" Node {node} is running again.")
             }
             _ => String::new(),
         };
