@@ -130,9 +130,11 @@ pub(super) fn advise_before_stop(nodes: &[NodeId]) -> String {
 
 /// Returns the steps that bring back the logs of `nodes`, if those have started without a volume.
 pub(super) fn advise_mounting(nodes: &[NodeId]) -> String {
+    // Each node can pass the check although stopping all of them would cost the quorum.
+    let order = if nodes.len() > 1 { ". Do this for one node at a time" } else { "" };
     format!(
         "first check that all of the node's volumes are mounted. If one is not, {}. Then stop the node, move the \
-         contents of the mount point away, mount the volume, and start the node",
+         contents of the mount point away, mount the volume, and start the node{order}",
         advise_before_stop(nodes)
     )
 }
