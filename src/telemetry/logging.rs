@@ -21,8 +21,8 @@ pub(crate) enum LogFormat {
     Json,
 }
 
-/// The lowest severity that is logged.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// The lowest severity that is logged. A greater level logs more.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum LogLevel {
     Error,
     Warn,

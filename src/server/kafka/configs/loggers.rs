@@ -51,6 +51,9 @@ pub(crate) fn alter(context: &RequestContext, change: &Alteration, validate_only
     if let Some(level) = levels.last().filter(|level| !validate_only && Some(**level) != LogLevel::current()) {
         let by = context.client.address;
         let to = LEVELS.into_iter().find(|(_, known)| known == level).map(|(name, _)| name);
+
+        // The level ERROR would hide the event, whether it is the old level or the new one.
+        LogLevel::Warn.max(*level).set_current();
         warn!(event = "log.level_changed", to, %by, "changed the log level until the next restart");
         level.set_current();
     }
