@@ -93,14 +93,34 @@ pub(super) async fn balance(
         let mut progress = Progress::new(console, output);
         run_plans(admin, node_id, &plan_balance, throttle, &mut |line: &str| progress.report(line)).await?
     };
-    let text = if moves.moves.is_empty() {
+    let left_out = format_left_out(node_id, &fetch(admin, node_id).await?.disks);
+    let text = if moves.moves.is_empty() && left_out.is_empty() {
         format!("the disks of node {node_id} are already balanced\n")
+    } else if moves.moves.is_empty() {
+        format!("there is nothing to move between the disks of node {node_id} that take replicas\n")
     } else if dry_run.is_set() {
         format!("{}would move {} between the disks of node {node_id}\n", format_preview(&moves), moves.summarize())
     } else {
         format!("moved {} between the disks of node {node_id}\n", moves.summarize())
     };
-    Ok(render(&moves, output, |_| text))
+    Ok(render(&moves, output, |_| text + &left_out))
+}
+
+/// Names the disks that take no part in balancing. A new disk inherits the cordon of its path, and would otherwise stay
+/// empty without an explanation.
+fn format_left_out(node_id: i32, disks: &[Disk]) -> String {
+    let format_one = |disk: &Disk| {
+        let name = printable(&disk.path);
+        if disk.is_failed || disk.is_stalled {
+            let problem = if disk.is_failed { "has failed" } else { "does not respond" };
+            return format!("left out {name}, which {problem}\n");
+        }
+        let command = format_command(&["node", "undrain-disk", &node_id.to_string()], &[&disk.path]);
+        let command = command.as_deref().unwrap_or("dohle node undrain-disk");
+        let hint = format_hint(&format!("unless you are going to remove that disk, run `{command}`"));
+        format!("left out {name}, which is cordoned{hint}\n")
+    };
+    disks.iter().filter(|disk| !takes_replicas(disk)).map(format_one).collect()
 }
 
 pub(super) async fn drain(
