@@ -130,7 +130,8 @@ pub(super) async fn drain(
     console: &mut Console,
 ) -> Result<String, CliError> {
     let disks = fetch(admin, node_id).await?.disks;
-    let path = find_disk(node_id, &disks, &dir)?.path.clone();
+    let source = find_disk(node_id, &disks, &dir)?;
+    let path = source.path.clone();
     let planned = plan_checked_drain(node_id, &disks, &path)?;
     set_cordoned(admin, node_id, &disks, &path, true, dry_run).await?;
     let name = printable(&path);
@@ -142,6 +143,16 @@ pub(super) async fn drain(
             text += &format!("it would still hold {leftover}\n");
         }
         return Ok(render(&DrainedDisk { moves: planned, path, contents }, output, |_| text));
+    }
+
+    // A concurrent drain may have cordoned the disks that the plan counts on. The broker applies cordons in order, so
+    // at least the later drain sees both, and withdraws its own.
+    let current = fetch(admin, node_id).await?.disks;
+    if let Err(error) = plan_checked_drain(node_id, &current, &path) {
+        if !source.is_cordoned {
+            withdraw_cordon(admin, node_id, &path).await?;
+        }
+        return Err(error);
     }
 
     let mut progress = Progress::new(console, output);
@@ -251,6 +262,14 @@ async fn set_cordoned(
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+/// Removes the entry that this command has added. Unlike `set_cordoned`, it appends nothing, because that could restore
+/// a cordon that a concurrent drain has just withdrawn.
+async fn withdraw_cordon(admin: &AdminClient, node_id: i32, path: &str) -> Result<(), CliError> {
+    let subtract = [(CORDONED_LOG_DIRS.to_owned(), path.to_owned())].into();
+    let request = AlterConfigRequest { node_id: Some(node_id), subtract, ..Default::default() };
+    admin.call(ConfigsClient::new(admin.channel()).alter(request)).await.map(drop)
 }
 
 /// Returns the entries of `cordoned.log.dirs` that may stand for `path`, separated by commas. They include `*` and the
