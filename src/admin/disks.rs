@@ -38,20 +38,17 @@ pub(super) async fn describe(
     DescribeNodeRequest { node_id }: DescribeNodeRequest,
 ) -> Result<NodeDisks, Status> {
     let connection = connect(&session, node_id).await?;
-    let disks = Box::pin(inspect_disks(&node, &session, &connection, node_id)).await?;
+    let mut disks = Box::pin(fetch_disks(&connection)).await?;
+
+    // The sizes and the replicas are still useful if only this second request fails.
+    let stalled = Box::pin(fetch_stalled(&node, &session, node_id)).await.ok();
+    mark_stalled(&mut disks, stalled.as_deref());
     Ok(NodeDisks { node_id, disks })
 }
 
-/// Lists the disks of the broker at the other end of `connection`, and marks those that are stalled.
-async fn inspect_disks(
-    node: &NodeHandle,
-    session: &RelaySession,
-    connection: &BrokerConnection,
-    node_id: i32,
-) -> Result<Vec<Disk>, Status> {
-    let mut disks = fetch_disks(connection).await?;
-
-    // Kafka's response cannot say that a directory hangs without saying that it has failed.
+/// Returns the paths of a broker's stalled disks. Kafka's response cannot say that a directory hangs without saying
+/// that it has failed.
+async fn fetch_stalled(node: &NodeHandle, session: &RelaySession, node_id: i32) -> Result<Vec<String>, Status> {
     let state = node.state()?;
     let address = &find_running_broker(session, node_id)?.registration.peer_address;
     let request = StalledDisksRequest { cluster_id: Bytes::copy_from_slice(&state.services.cluster.id.0.0) };
@@ -61,10 +58,15 @@ async fn inspect_disks(
         let message = format!("node {node_id} failed to report the state of its disks: {error}");
         Status::unavailable(join_hints(message, ["run `dohle status`"]))
     })?;
-    for disk in &mut disks {
-        disk.is_stalled = stalled.paths.contains(&disk.path);
+    Ok(stalled.paths)
+}
+
+/// Marks the disks whose paths are in `stalled`, which is `None` if the broker has not reported them.
+fn mark_stalled(disks: &mut [Disk], stalled: Option<&[String]>) {
+    for disk in disks {
+        disk.is_stalled = stalled.is_some_and(|paths| paths.contains(&disk.path));
+        disk.is_stall_unknown = stalled.is_none();
     }
-    Ok(disks)
 }
 
 pub(super) async fn describe_contents(
@@ -106,7 +108,9 @@ pub(super) async fn move_replica(
     request: MoveReplicaRequest,
 ) -> Result<ReplicaMove, Status> {
     let connection = connect(&session, request.node_id).await?;
-    let disks = Box::pin(inspect_disks(&node, &session, &connection, request.node_id)).await?;
+    let mut disks = Box::pin(fetch_disks(&connection)).await?;
+    let stalled = Box::pin(fetch_stalled(&node, &session, request.node_id)).await?;
+    mark_stalled(&mut disks, Some(stalled.as_slice()));
     let planned = plan(&disks, &request)?;
     if request.validate_only {
         return Ok(planned);
@@ -209,8 +213,26 @@ fn to_disk(dir: DescribeLogDirsResult) -> Disk {
         is_failed: dir.error_code.is_error(),
         is_cordoned: dir.is_cordoned,
         is_stalled: false,
+        is_stall_unknown: true,
         total_bytes: bytes(dir.total_bytes),
         free_bytes: bytes(dir.usable_bytes),
         replicas: replicas.collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn disks_are_not_called_responsive_without_a_report() {
+        let mark = |stalled: Option<&[String]>| {
+            let mut disks = ["/a", "/b"].map(|path| Disk { path: path.to_owned(), ..Disk::default() });
+            mark_stalled(&mut disks, stalled);
+            disks.map(|disk| (disk.is_stalled, disk.is_stall_unknown))
+        };
+        let stalled = ["/b".to_owned()];
+        assert_eq!(mark(Some(stalled.as_slice())), [(false, false), (true, false)]);
+        assert_eq!(mark(None), [(false, true), (false, true)]);
     }
 }

@@ -98,7 +98,8 @@ fn format_all(brokers: &[BrokerDisks], format: fn(&[Disk]) -> String) -> String 
 
 fn format_disks(disks: &[Disk]) -> String {
     let mut table = TextTable::new(["DIRECTORY", "STATE", "REPLICAS", "INCOMING", "USED", "FREE", "TOTAL"]);
-    for Disk { path, is_failed, is_cordoned, is_stalled, total_bytes, free_bytes, replicas } in disks {
+    for Disk { path, is_failed, is_cordoned, is_stalled, is_stall_unknown, total_bytes, free_bytes, replicas } in disks
+    {
         let incoming = replicas.iter().filter(|replica| replica.is_incoming).count();
         let used = replicas.iter().map(|replica| replica.size_bytes).sum();
         let size = |bytes: u64| if *is_failed { String::new() } else { format_bytes(bytes as f64) };
@@ -107,6 +108,7 @@ fn format_disks(disks: &[Disk]) -> String {
         let health = match (is_failed, is_stalled) {
             (true, _) => "failed",
             (false, true) => "stalled",
+            (false, false) if *is_stall_unknown => "unknown",
             (false, false) => "online",
         };
         let state = if *is_cordoned { format!("{health},cordoned") } else { health.to_owned() };
@@ -153,4 +155,15 @@ pub(super) async fn move_replica(
     let queued = DiskMove { topic, partition, from: from.clone(), to: to.clone(), size_bytes: planned.size_bytes };
     wait_for_move(admin, node_id, &queued, &mut |line: &str| progress.report(line)).await?;
     report(format!("moved {name} ({size}) from {from} to {to}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_may_be_stalled_is_not_shown_as_online() {
+        let text = format_disks(&[Disk { path: "/a".to_owned(), is_stall_unknown: true, ..Disk::default() }]);
+        assert!(text.contains("unknown") && !text.contains("online"), "{text}");
+    }
 }
