@@ -63,13 +63,16 @@ impl RestorableTopic {
         dropped.fold(complete, |rest, node| rest.without(partition.only(node)))
     }
 
-    /// Returns the partitions of which no complete copy is left, in order. A node that has been removed from the
-    /// cluster does not bring its copy back.
+    /// Returns the nodes that have a complete copy of a partition. A node that has been removed from the cluster does
+    /// not bring its copy back.
+    fn holders(&self, nodes: &Nodes, index: PartitionIndex, partition: &Partition) -> impl Iterator<Item = NodeId> {
+        partition.members(self.complete_replicas(index, partition)).filter(move |node| nodes.get(*node).is_some())
+    }
+
+    /// Returns the partitions of which no complete copy is left, in order.
     pub fn lost_partitions(&self, nodes: &Nodes) -> Vec<PartitionIndex> {
-        let is_lost = |index: PartitionIndex, partition: &Partition| {
-            partition.members(self.complete_replicas(index, partition)).all(|holder| nodes.get(holder).is_none())
-        };
-        self.topic.partitions().filter(|(index, it)| is_lost(*index, it)).map(|(index, _)| index).collect()
+        let lost = self.topic.partitions().filter(|(index, it)| self.holders(nodes, *index, it).next().is_none());
+        lost.map(|(index, _)| index).collect()
     }
 
     /// Adds this topic to `hash`, or removes it if it was added before.
@@ -109,8 +112,7 @@ impl RestorableTopics {
         let mut count = 0;
         for deleted in self.iter() {
             for (index, partition) in deleted.topic.partitions() {
-                let holders = partition.members(deleted.complete_replicas(index, partition));
-                count += u64::from(holders.filter(|it| nodes.get(*it).is_some()).eq([node]));
+                count += u64::from(deleted.holders(nodes, index, partition).eq([node]));
             }
         }
         count
