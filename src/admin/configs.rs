@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use clap::ValueEnum;
 use tonic::{Request, Response, Status};
 
 use super::handle::NodeHandle;
@@ -33,6 +34,7 @@ use crate::metadata::Image;
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
 use crate::metadata::configs::MIN_INSYNC_REPLICAS;
 use crate::server::http_auth::Caller;
+use crate::telemetry::LogLevel;
 
 /// Keys in one request of the `Configs` service. Each is looked up on the thread that all callers share.
 const MAX_ADMIN_CONFIG_KEYS: usize = 100;
@@ -45,8 +47,6 @@ const SUBTRACT: i8 = 3;
 
 /// The resource type of a broker's log level in IncrementalAlterConfigs.
 const BROKER_LOGGER: i8 = 8;
-
-const LOG_LEVELS: [&str; 5] = ["error", "warn", "info", "debug", "trace"];
 
 /// A function that looks up a key in one of the tables of keys.
 type FindKey = fn(&str) -> Option<&'static Key>;
@@ -194,8 +194,9 @@ impl Configs for ConfigsService {
     }
 
     async fn set_log_level(&self, request: Request<SetLogLevelRequest>) -> Result<Response<NodeLogLevel>, Status> {
-        if !LOG_LEVELS.contains(&request.get_ref().level.as_str()) {
-            return Err(Status::invalid_argument(format!("the log level must be one of {}", LOG_LEVELS.join(", "))));
+        let names: Vec<String> = LogLevel::value_variants().iter().map(|level| level.name()).collect();
+        if !names.contains(&request.get_ref().level) {
+            return Err(Status::invalid_argument(format!("the log level must be one of {}", names.join(", "))));
         }
         self.relay.run_session(request, set_log_level).await.map(Response::new)
     }

@@ -22,6 +22,7 @@ use crate::grpc::admin::{
     ListNodesRequest, Node, NodeState, ReadmitNodeRequest, RemoveNodeRequest, RemovedNode, SetLogLevelRequest,
 };
 use crate::grpc::words;
+use crate::telemetry::LogLevel;
 
 #[derive(Subcommand)]
 pub(crate) enum NodeCommand {
@@ -86,8 +87,8 @@ Examples:
         /// Id of the broker
         node: i32,
         /// The least severe level to log
-        #[arg(value_parser = ["error", "warn", "info", "debug", "trace"], ignore_case = true)]
-        level: String,
+        #[arg(value_enum, ignore_case = true)]
+        level: LogLevel,
         #[command(flatten)]
         dry_run: DryRun,
     },
@@ -248,7 +249,7 @@ pub(super) async fn run(
         NodeCommand::BalanceDisks(args) => disk_commands::balance(args, admin, output, console).await,
         NodeCommand::DrainDisk(args) => disk_commands::drain(args, admin, output, console).await,
         NodeCommand::UndrainDisk(args) => disk_commands::undrain(args, admin, output).await,
-        NodeCommand::SetLogLevel { node, level, dry_run } => set_log_level(admin, node, &level, dry_run, output).await,
+        NodeCommand::SetLogLevel { node, level, dry_run } => set_log_level(admin, node, level, dry_run, output).await,
         NodeCommand::Remove(args) => remove(args, admin, output, console).await,
         NodeCommand::Readmit { node, dry_run } => readmit(admin, node, dry_run, output).await,
     }
@@ -257,11 +258,11 @@ pub(super) async fn run(
 async fn set_log_level(
     admin: &AdminClient,
     node_id: i32,
-    level: &str,
+    level: LogLevel,
     dry_run: DryRun,
     output: Output,
 ) -> Result<String, CliError> {
-    let request = SetLogLevelRequest { node_id, level: level.to_ascii_lowercase(), validate_only: dry_run.is_set() };
+    let request = SetLogLevelRequest { node_id, level: level.name(), validate_only: dry_run.is_set() };
     let changed = admin.call(ConfigsClient::new(admin.channel()).set_log_level(request)).await?;
     let verb = if dry_run.is_set() { "would set" } else { "set" };
     let text = format!("{verb} the log level of node {node_id} to {}, until it restarts\n", changed.level);

@@ -66,24 +66,15 @@ pub(crate) struct ServerArgs {
     #[arg(long, value_enum, value_name = "FORMAT", default_value_t = LogFormatArg::Text)]
     log: LogFormatArg,
     /// Minimum log level; change it at runtime with `dohle node set-log-level`
-    #[arg(long, value_enum, default_value_t = LogLevelArg::Info, value_name = "LEVEL")]
+    #[arg(long, value_enum, default_value_t = LogLevel::Info, value_name = "LEVEL")]
     #[arg(env = "DOHLE_LOG_LEVEL", ignore_case = true)]
-    log_level: LogLevelArg,
+    log_level: LogLevel,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
 enum LogFormatArg {
     Text,
     Json,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-enum LogLevelArg {
-    Error,
-    Warn,
-    Info,
-    Debug,
-    Trace,
 }
 
 impl ServerArgs {
@@ -120,23 +111,13 @@ impl ServerArgs {
             LogFormatArg::Json => LogFormat::Json,
         }
     }
-
-    fn log_level(&self) -> LogLevel {
-        match self.log_level {
-            LogLevelArg::Error => LogLevel::Error,
-            LogLevelArg::Warn => LogLevel::Warn,
-            LogLevelArg::Info => LogLevel::Info,
-            LogLevelArg::Debug => LogLevel::Debug,
-            LogLevelArg::Trace => LogLevel::Trace,
-        }
-    }
 }
 
 pub(crate) fn run(args: &ServerArgs, world: &World, console: &mut Console) -> Exit {
     let Some((mut config, problems)) = load_config(args, world, console) else { return Exit::Usage };
     config.hostname = host::hostname();
     config.make_paths_absolute(host::absolute);
-    start_logging(args.log_format(), args.log_level());
+    start_logging(args.log_format(), args.log_level);
     if cfg!(unoptimised) {
         warn!(event = "process.unoptimised_build", "{UNOPTIMISED_WARNING}");
     }

@@ -5,6 +5,7 @@
 
 use std::io;
 
+use clap::ValueEnum;
 use tracing::subscriber::Interest;
 use tracing::{Metadata, Subscriber, callsite, dispatcher};
 use tracing_subscriber::filter::LevelFilter;
@@ -22,7 +23,7 @@ pub(crate) enum LogFormat {
 }
 
 /// The lowest severity that is logged. A greater level logs more.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 pub(crate) enum LogLevel {
     Error,
     Warn,
@@ -32,6 +33,11 @@ pub(crate) enum LogLevel {
 }
 
 impl LogLevel {
+    /// Returns the name that the command line and the admin API use.
+    pub fn name(self) -> String {
+        format!("{self:?}").to_lowercase()
+    }
+
     /// Returns the current log level, or `None` if `start_logging` was not called, as in the simulator.
     pub fn current() -> Option<Self> {
         dispatcher::get_default(|log| log.downcast_ref::<Threshold>().map(Threshold::level))

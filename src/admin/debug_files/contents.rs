@@ -81,7 +81,7 @@ impl Sources {
             "node_id": self.node.state().ok().map(|state| state.services.node.0),
             "version": env!("CARGO_PKG_VERSION"),
             "time": self.clock.now().to_rfc3339(),
-            "log_level": LogLevel::current().map(|level| format!("{level:?}").to_lowercase()),
+            "log_level": LogLevel::current().map(LogLevel::name),
             "applied_index": self.node.image().ok().map(|image| image.applied().0),
             "missing": unmet,
             "degraded": self.health.degraded(),
