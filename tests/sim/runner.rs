@@ -221,6 +221,9 @@ impl Action {
         }
         Ok(match (child_seed, trace, from, count) {
             (Some(seed), Some(trace), ..) => Self::Child { suite, seed, defect, mutant, trace },
+            (Some(_), None, ..) | (None, Some(_), ..) => {
+                return Err("--one and --trace-file must be used together; use --from to rerun one seed".to_owned());
+            }
             _ if mutants => Self::MutantSearch(MutantSearch {
                 mutants: mutant.map_or(Mutant::ALL.to_vec(), |only| vec![only]),
                 from: from.unwrap_or(1),
