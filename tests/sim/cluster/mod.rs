@@ -529,7 +529,7 @@ impl Driver {
             violations.extend(self.liveness.check(&self.cluster.hosts, &self.monitor, faults, sim.elapsed()));
         }
         for (index, next) in std::mem::take(&mut self.cluster.deliveries().unchecked_reads) {
-            if next > self.monitor.committed(index) {
+            if next > self.monitor.max_high_watermark(index) {
                 violations.push(format!("a consumer read partition {index} up to {next}, beyond its high watermark"));
             }
         }

@@ -97,6 +97,10 @@ pub struct Monitor {
     undetected_at: BTreeMap<usize, Duration>,
     /// The highest high watermark ever observed for each partition.
     committed: BTreeMap<PartitionIndex, Offset>,
+    /// The leaders that could commit records after the previous step, as (host, partition, log end offset).
+    last_leaders: Vec<(usize, PartitionIndex, Offset)>,
+    /// The highest high watermark that a leader of each partition can have reached in the step in which it vanished.
+    unobserved_commits: BTreeMap<PartitionIndex, Offset>,
     /// The times at which each node was recently fenced.
     fenced: BTreeMap<NodeId, Vec<Duration>>,
     /// The log directory in which each replica was last seen.
@@ -175,9 +179,9 @@ impl Monitor {
         self.log_dirs.get(&(host, index)).map(|dir| &**dir)
     }
 
-    /// Returns the highest high watermark that any replica of a partition has had.
-    pub fn committed(&self, index: PartitionIndex) -> Offset {
-        self.committed.get(&index).copied().unwrap_or_default()
+    /// Returns the highest high watermark that any replica of a partition can have had.
+    pub fn max_high_watermark(&self, index: PartitionIndex) -> Offset {
+        self.committed.get(&index).max(self.unobserved_commits.get(&index)).copied().unwrap_or_default()
     }
 
     /// Returns the number of leader epochs observed, not counting the first epoch of each partition.
@@ -269,6 +273,7 @@ impl Monitor {
             }
         }
         hosts.iter().for_each(|host| self.note_final_ends(host));
+        self.note_vanished_leaders(hosts, &nodes);
         self.check_joined(&nodes);
         self.check_committing(&nodes);
         self.check_isr(&nodes);
@@ -281,6 +286,37 @@ impl Monitor {
             let end = partition.log_ends().end;
             self.replicas.entry((host.index, index)).and_modify(|replica| replica.end = end);
         }
+    }
+
+    /// Records what a leader can have committed in the step in which its disk failed or its process exited.
+    ///
+    /// Its last high watermark cannot be read any more. Keeping the replica alive to read it would change the run,
+    /// because dropping a replica wakes its readers.
+    fn note_vanished_leaders(&mut self, hosts: &[NodeHost], nodes: &[(usize, Arc<NodeHandle>)]) {
+        for (host, index, end) in std::mem::take(&mut self.last_leaders) {
+            // A process is killed between two steps, so it has done nothing since it was inspected.
+            let was_killed = hosts[host].node().is_none() && !hosts[host].process().has_exited;
+            if was_killed || self.live_replica(nodes, host, index).is_some() {
+                continue;
+            }
+            let reachable = self.in_sync_follower_ends(host, index).into_iter().fold(end, Offset::min);
+            let known = self.unobserved_commits.entry(index).or_default();
+            *known = reachable.max(*known);
+        }
+        for ((host, index), replica) in &self.replicas {
+            if replica.seen_at == self.now && replica.led_epoch.is_some() && replica.may_commit {
+                self.last_leaders.push((*host, *index, replica.end));
+            }
+        }
+    }
+
+    /// Returns the offset that each ISR member other than `leader` can have acknowledged (R7).
+    fn in_sync_follower_ends(&self, leader: usize, index: PartitionIndex) -> Vec<Offset> {
+        let partition = self.newest.topics().named(TOPIC).and_then(|topic| topic.partition(index));
+        let members = partition.into_iter().flat_map(PartitionInfo::isr).map(host_of);
+        let followers = members.filter(|host| *host != leader && !self.has_undetected_loss(*host));
+        let replicas = followers.filter_map(|host| self.replica(host, index));
+        replicas.map(|replica| if self.is_fsync { replica.flushed_end } else { replica.end }).collect()
     }
 
     fn on_voters(&mut self, host: usize, voters: VoterSets) {
