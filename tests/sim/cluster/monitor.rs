@@ -7,7 +7,8 @@
 //!   before its disk was wiped.
 //! - No reassignment shrinks an ISR below `min.insync.replicas`.
 //! - Each leader epoch has one leader (I7).
-//! - Within a process run, high watermarks never decrease and logs are never truncated below them (I5, I9).
+//! - Within a process run, high watermarks never decrease and logs are never truncated below them (I5, I9). Only a
+//!   compacted log may be discarded and copied again, for a reassignment or after an unclean election.
 //! - A leader never commits based on acknowledgements from an earlier epoch (R6).
 //! - A replica that joins the ISR has every record up to the start of the leader's epoch (R8). With `durability=fsync`,
 //!   only flushed records count.
@@ -90,6 +91,8 @@ pub struct Monitor {
     /// The hosts that may have lost data, each as (broker epoch at the time of the loss, whether logs were wiped).
     losses: BTreeMap<usize, (Option<BrokerEpoch>, bool)>,
     suspects: BTreeMap<usize, Suspect>,
+    /// The replicas that have discarded their logs to copy them again, and have not been in the ISR since.
+    emptied: BTreeSet<(usize, TopicId, PartitionIndex)>,
     /// Every topic that the metadata has had.
     topics: BTreeSet<TopicId>,
     /// For each host, the last time at which it may have been missing records without the cluster knowing, for example
@@ -129,10 +132,13 @@ pub struct ReplicaState {
     known_epoch: Option<LeaderEpoch>,
     /// Whether the ISR was large enough to commit records, according to this node's metadata or the newest metadata.
     may_commit: bool,
-    /// Whether this replica may discard its log and copy the leader's from the start. This is allowed only if a
-    /// reassignment is adding the replica, and its log has not grown since the process started. It may first truncate
-    /// a tail that has diverged.
+    /// Whether this replica may discard its compacted log and copy the leader's from the start, because a reassignment
+    /// is adding the replica, and its log has not grown since the process started. It may first truncate a tail that
+    /// has diverged.
     may_start_over: bool,
+    /// Whether this replica is outside the ISR, with a compacted log that is older than an unclean election (R3). It
+    /// may then discard the whole log, but not just a part of its committed records.
+    predates_unclean_election: bool,
 }
 
 impl Monitor {
@@ -217,7 +223,8 @@ impl Monitor {
             return false; // the ELR may be older than the logs
         }
         let key = (topic.id, index);
-        let is_suspect = self.suspects.get(&host).is_some_and(|suspect| !suspect.rejoined.contains(&key));
+        let had_fault = self.suspects.get(&host).is_some_and(|suspect| !suspect.rejoined.contains(&key));
+        let is_suspect = had_fault || self.emptied.contains(&(host, topic.id, index));
         let report = node.log_reports.get(&key).filter(|report| report.leader_epoch == state.leader_epoch);
         let claims_intact = report.is_some_and(|report| report.state == LogState::Intact);
         partition.is_in(node.id, state.isr) || partition.is_in(node.id, state.elr) && (!is_suspect || claims_intact)
@@ -365,6 +372,9 @@ impl Monitor {
             }
             let removed = before.iter().flat_map(|it| it.replicas.iter()).filter(|node| now.position(**node).is_none());
             self.removals.extend(removed.map(|node| (host_of(*node), index, image.applied())));
+            for node in now.isr() {
+                self.emptied.remove(&(host_of(node), topic.id, index));
+            }
             let epoch = now.state.leader_epoch;
             if let Some(before) = before.filter(|before| before.state.leader_epoch == epoch) {
                 let new = now.isr().filter(|node| !before.isr().any(|old| old == *node));
@@ -458,10 +468,14 @@ impl Monitor {
         };
         let published_epoch = topic.partition(index).map(|partition| partition.state.leader_epoch);
         let last = self.replica(host, index).filter(|last| last.incarnation == node.incarnation);
+        let newest = self.newest.topics().named(TOPIC).and_then(|topic| topic.partition(index));
+        let outside_isr = newest.filter(|it| !it.is_in(node.broker.node(), it.state.isr));
+        let unclean_epoch = outside_isr.and_then(|it| it.state.unclean_epoch);
         let now = ReplicaState {
             may_start_over: self.is_compacted
                 && is_being_added
                 && last.is_none_or(|last| last.may_start_over && ends.end <= last.end),
+            predates_unclean_election: self.is_compacted && unclean_epoch > Some(partition.end_with_epoch().epoch),
             incarnation: node.incarnation,
             seen_at: self.now,
             end: ends.end,
@@ -486,7 +500,7 @@ impl Monitor {
             }
         }
         if let Some(before) = before {
-            self.check_progress(host, index, before, now);
+            self.check_progress(host, topic.id, index, before, now);
         }
     }
 
@@ -522,9 +536,24 @@ impl Monitor {
     }
 
     /// Compares two observations of a replica, between which its node has not restarted.
-    fn check_progress(&mut self, host: usize, index: PartitionIndex, before: ReplicaState, now: ReplicaState) {
+    fn check_progress(
+        &mut self,
+        host: usize,
+        topic: TopicId,
+        index: PartitionIndex,
+        before: ReplicaState,
+        now: ReplicaState,
+    ) {
         self.truncations += usize::from(now.end < before.end);
         let name = NAMES[host];
+
+        // The high watermark drops when a reset begins, which can be several steps before the log is empty.
+        let drops_to_zero = |old: Offset, new: Offset| old > Offset(0) && new == Offset(0);
+        let is_emptied = drops_to_zero(before.high_watermark, now.high_watermark) || drops_to_zero(before.end, now.end);
+        if is_emptied && (before.may_start_over || before.predates_unclean_election) {
+            self.emptied.insert((host, topic, index));
+            return;
+        }
         if before.may_start_over && now.high_watermark < before.high_watermark {
             return;
         }
