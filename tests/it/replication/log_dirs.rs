@@ -547,6 +547,20 @@ fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
             "truncation to {offset}; compaction may have reached 3"
         );
     }
+
+    // The replica may be in the ELR, so no election may trust its log from the start of the reset, even after a crash.
+    let node = dirs.setup.start(dohle::host::world(), &image);
+    let partition = node.replica(TOPIC);
+    diverge_at(&partition, Offset(2));
+    assert_ne!(node.log_dirs.state_of(&partition), LogState::Missing, "the reset can still be cancelled");
+    let checkpoint = || -> Result<(), PartitionError> {
+        assert_eq!(node.log_dirs.state_of(&partition), LogState::Missing);
+        Ok(node.log_dirs.reset_log_start(&partition, Offset(0))?)
+    };
+    partition.reset_log(Offset(0), LeaderEpoch(1), checkpoint).unwrap();
+    assert_eq!((partition.log_ends().end, node.log_dirs.state_of(&partition)), (Offset(0), LogState::Missing));
+    let node = dirs.setup.start(dohle::host::world(), &image);
+    assert_eq!(node.log_dirs.state_of(&node.replica(TOPIC)), LogState::Missing);
 }
 
 #[test]
