@@ -363,14 +363,17 @@ impl LogDirs {
         self.catalog().on_disk(disk).filter(|(_, entry)| !entry.is_free()).map(|(id, _)| id.0).collect()
     }
 
-    /// Returns the state to report for an open replica's log.
+    /// Returns the state to report for an open replica's log. Takes the partition lock.
     pub fn state_of(&self, partition: &Partition) -> LogState {
+        // A reset reaches the catalog after it has begun and before it ends, so ask the partition first.
+        let is_being_emptied = partition.is_being_emptied();
         let catalog = self.catalog();
         let Some((id, entry)) = catalog.used_by(partition) else { return LogState::Unreadable };
         let has_unreadable_copy = catalog.of(id.0).any(|(_, other)| self.info_of(other).access == Access::Unreadable);
         let may_have_unreadable_copy = has_unreadable_copy || self.dirs.iter().any(|dir| dir.is_unscanned);
+        let state = if is_being_emptied { LogState::Missing } else { entry.state };
         // A log that replaces one on a failed disk says nothing about the old one, until it has rejoined the ISR.
-        match entry.state {
+        match state {
             LogState::Missing if may_have_unreadable_copy => LogState::Unreadable,
             LogState::Truncated if has_unreadable_copy => LogState::Unreadable,
             state => state,
@@ -574,6 +577,11 @@ impl LogDirs {
 
     /// Durably checkpoints `start` as a partition's log start offset. Must be called before resetting the log.
     pub fn reset_log_start(&self, partition: &Partition, start: Offset) -> Result<(), LogError> {
+        // The replica may be in the ELR. If its log still counted as intact, it would be elected without any records
+        // when the leader fails before the copy is done.
+        if partition.is_being_emptied() {
+            self.update_used(partition, |entry| entry.distrust(LogState::Missing));
+        }
         self.expect_missed_sync(partition);
         self.change_offsets(partition, |offsets| {
             offsets.high_watermark = offsets.high_watermark.min(start);

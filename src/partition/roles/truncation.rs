@@ -119,6 +119,12 @@ impl Partition {
         self.lock().needs_reset(at, epoch)
     }
 
+    /// Returns whether a reset can no longer be cancelled, and discards records that must then be copied again.
+    pub(crate) fn is_being_emptied(&self) -> bool {
+        let state = self.lock();
+        state.pending_reset().is_some_and(|at| at < state.log.log_end())
+    }
+
     /// Flushes the log if it was `changed` successfully. The caller must hold the flush lock.
     fn finish_truncation(self: &Arc<Self>, changed: Result<(), PartitionError>) -> Result<(), PartitionError> {
         let report_failure = |error| self.context.effects.push([PartitionEffect::DiskFailed(Arc::clone(self), error)]);
