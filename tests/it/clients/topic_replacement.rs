@@ -14,7 +14,7 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Message, Offset, TopicPartitionList};
 
 use super::create_topic;
-use super::transactions::{begin_with, read_committed_through};
+use super::transactions::{begin_with, produce_numbers, read_committed_through};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, wait_for_output};
 use crate::kafka_api::share_groups::{Worker, start};
@@ -70,19 +70,11 @@ fn consumers_prevent_a_replacement_and_other_clients_stay_with_their_topic_id() 
     let (code, text) = dohle(&cluster, 1, &replace);
     assert!(code != Some(0) && text.contains("billing") && text.contains("--force"), "{text}");
     drop(consumer);
-    let dry_run = format!("{replace} --dry-run");
-    wait_for_output(&cluster, 1, &dry_run, 0, "would restore");
 
-    // A fetch that waits for a long time is found, even if another client has read the partition since.
     let topic_id = wire.topic_id("jobs");
     let partitions = vec![FetchPartition { fetch_offset: 3, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
     let request = FetchRequest { topics, ..Default::default() };
-    let mut waiting = WireClient::connect(cluster.kafka(1));
-    waiting.send(13, &FetchRequest { max_wait_ms: i32::MAX, min_bytes: i32::MAX, ..request.clone() });
-    WireClient::connect(cluster.kafka(1)).call_latest(&request);
-    wait_for_output(&cluster, 1, &dry_run, 5, "is being read by");
-
     let session_id = wire.call_latest(&FetchRequest { session_epoch: 0, ..request }).session_id;
     let mut session_epoch = 0;
     let mut fetch = || {
@@ -129,7 +121,7 @@ fn consumers_prevent_a_replacement_and_other_clients_stay_with_their_topic_id() 
 fn assign(cluster: &Cluster, reset_policy: &str) -> BaseConsumer {
     let mut config = cluster.client();
     config.set("group.id", "billing").set("enable.auto.commit", "false").set("auto.offset.reset", reset_policy);
-    let consumer: BaseConsumer = config.set("client.id", "invoicer").create().unwrap();
+    let consumer: BaseConsumer = config.create().unwrap();
     let mut partitions = TopicPartitionList::new();
     partitions.add_partition_offset("jobs", 0, Offset::Beginning).unwrap();
     consumer.assign(&partitions).unwrap();
@@ -174,7 +166,7 @@ fn running_clients_do_not_carry_their_progress_into_the_restored_topic() {
         assert_eq!([next_value(consumer).unwrap(), next_value(consumer).unwrap()], ["x", "y"]);
     }
     let replace = format!("topic restore jobs --id {original} --replace --yes");
-    wait_for_output(&cluster, 1, &replace, 5, "client invoicer");
+    wait_for_output(&cluster, 1, &replace, 5, "a client has read");
     json(&cluster, 1, &format!("{replace} --force"));
 
     assert_eq!(next_value(&failing), Err(KafkaError::MessageConsumption(RDKafkaErrorCode::AutoOffsetReset)));
@@ -187,4 +179,50 @@ fn running_clients_do_not_carry_their_progress_into_the_restored_topic() {
     for expected in ["a", "b", "c", "d", "e"] {
         assert_eq!(next_value(&resetting).unwrap(), expected);
     }
+}
+
+#[test]
+fn a_replacement_needs_force_once_a_consumer_may_have_a_position() {
+    let mut cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
+
+    // Deletes a topic and creates it again. Returns the command that checks whether the new one can be replaced.
+    let create_twice = |name: &str| {
+        create_topic(&cluster.client(), name, (1, 1), &[]);
+        json(&cluster, 1, &format!("topic delete {name}"));
+        create_topic(&cluster.client(), name, (1, 1), &[]);
+        format!("topic restore {name} --replace --dry-run")
+    };
+
+    // Neither a producer nor an operator who looks at the records takes a position into the restored topic.
+    let replace = create_twice("jobs");
+    produce_numbers(&cluster.client(), "jobs", 0..2);
+    wait_for_output(&cluster, 1, "topic consume jobs", 0, "1");
+    wait_for_output(&cluster, 1, &replace, 0, "would restore");
+
+    // This consumer is in no group, sends no more fetches, and is not the last one to have read the partition.
+    let paused = assign(&cluster, "earliest");
+    next_value(&paused).unwrap();
+    paused.pause(&paused.assignment().unwrap()).unwrap();
+    next_value(&assign(&cluster, "earliest")).unwrap();
+    let text = wait_for_output(&cluster, 1, &replace, 5, "a client has read partition 0 of topic jobs");
+    assert!(text.contains("--force") && text.contains("skip"), "{text}");
+    drop(paused);
+
+    // A consumer that starts at the end needs no fetch to get a position. At offset 0, it would skip nothing.
+    let replace = create_twice("events");
+    let wait_for_end = |end: i64| {
+        let producer: BaseProducer = cluster.client().create().unwrap();
+        let list_offsets = || producer.client().fetch_watermarks("events", 0, TIMEOUT).ok();
+        poll_until("the leader reports the offsets", list_offsets, |offsets| *offsets == Some((0, end)));
+    };
+    wait_for_end(0);
+    wait_for_output(&cluster, 1, &replace, 0, "would restore");
+    produce_numbers(&cluster.client(), "events", 0..2);
+    wait_for_end(2);
+    wait_for_output(&cluster, 1, &replace, 5, "a client has read partition 0 of topic events");
+
+    // The broker forgets its readers when it restarts.
+    cluster.kill(1);
+    cluster.restart(1);
+    wait_for_output(&cluster, 1, &replace, 5, "partition 0 has had a change of its leader or replicas");
 }

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::transactions::{begin_with, payload_counts, produce_numbers, read_committed_through};
 use super::{create_topic, delete_topic};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at};
+use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::WireClient;
 use crate::mounts;
 use crate::process::{TIMEOUT, http_text, poll_until};
@@ -233,7 +233,10 @@ fn a_topic_that_was_created_again_is_replaced_and_each_topic_keeps_its_records_a
         let (_, text) = dohle(&cluster, 1, command);
         assert!(text.contains(&replace), "{text}");
     }
-    assert_eq!(json(&cluster, 1, &replace)["replaced_topic_id"], accidental.as_str());
+
+    // A consumer outside the group may have taken the group's offset as its position.
+    wait_for_output(&cluster, 1, &format!("{replace} --dry-run"), 5, "the groups billing");
+    assert_eq!(json(&cluster, 1, &format!("{replace} --force"))["replaced_topic_id"], accidental.as_str());
     let (code, text) = dohle(&cluster, 1, "topic restore orders --replace --yes");
     assert!(code == Some(5) && text.contains("has already been restored") && text.contains(&accidental), "{text}");
     assert_eq!(count(&cluster), 100);
