@@ -90,25 +90,9 @@ impl DeletedTopics for DeletedTopicsService {
             check_replaces_newer(deleted, new_name)?;
         }
 
-        // The consumers of another topic with this name may not have noticed that it is gone, even if it was purged.
-        let follows_another = image.past_names().may_follow_another(topic, name);
-        let takes_over = if holder.is_some() { request.replace } else { follows_another };
-        if takes_over && !request.force {
-            check_epochs_differ(&image, &deleted.topic, name)?;
-            let check = Request::from_parts(metadata, extensions, name.to_owned());
-            let groups = self.relay.run_session(check, search_groups).await?;
-            if follows_another {
-                return Err(unknown_readers(&request, topic, name, groups));
-            }
-            if let Some(problem) = groups {
-                return Err(refuse_restore(problem));
-            }
-            if let Some(replaced) = replaced {
-                let node = self.node.clone();
-                let may_see_clients = caller.may_on_cluster(&image, Operation::Describe);
-                let check = move || ensure_unread(node, replaced, may_see_clients);
-                self.relay.run_relayed(&caller.principal, check).await?;
-            }
+        if !request.force {
+            let search = Request::from_parts(metadata, extensions, name.to_owned());
+            Box::pin(self.check_no_positions(&image, &caller, &request, &deleted.topic, search)).await?;
         }
 
         let command = Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced, accepted_losses };
@@ -189,6 +173,39 @@ impl DeletedTopicsService {
             return Err(Status::not_found(join_hints(problem, ["run `dohle topic list --deleted`"])));
         }
         Ok(found.into_iter().cloned().collect())
+    }
+
+    /// Fails if a consumer may have a position in another topic, and would take it into the `deleted` one. These are
+    /// all the checks that `--force` skips. `search` has the name to restore under, and the caller's credentials.
+    async fn check_no_positions(
+        &self,
+        image: &Image,
+        caller: &Caller,
+        request: &proto::RestoreTopicRequest,
+        deleted: &Topic,
+        search: Request<String>,
+    ) -> Result<(), Status> {
+        let name = search.get_ref().clone();
+        let holder = image.topics().named(&name).map(|holder| holder.id);
+
+        // The consumers of another topic with this name may not have noticed that it is gone, even if it was purged.
+        let follows_another = image.past_names().may_follow_another(deleted.id, &name);
+        let takes_over = if holder.is_some() { request.replace } else { follows_another };
+        if !takes_over {
+            return Ok(());
+        }
+
+        check_epochs_differ(image, deleted, &name)?;
+        let groups = self.relay.run_session(search, search_groups).await?;
+        if follows_another {
+            return Err(unknown_readers(request, deleted.id, &name, groups));
+        }
+        if let Some(problem) = groups {
+            return Err(refuse_restore(problem));
+        }
+        let Some(replaced) = holder else { return Ok(()) };
+        let node = self.node.clone();
+        self.relay.run_relayed(&caller.principal, move || ensure_unread(node, replaced)).await
     }
 
     /// Waits briefly until all partitions of a restored topic have leaders. Returns those that still have none.

@@ -1,10 +1,14 @@
-//! Checks that no client fetches from a topic that a restore is about to replace.
+//! Checks that no client has ever read a topic that a restore is about to replace.
 //!
-//! This finds the consumers that assign their own partitions, and so are members of no group. Each replica remembers
-//! the connection that last fetched from it, which counts as a reader for as long as it is open. A consumer that has
-//! paused is therefore found too, unless another client has read all its partitions since.
+//! A consumer that assigns its own partitions is in no group, and can keep a position for any time without sending a
+//! request. No broker can know that it has stopped. Each replica therefore remembers whether any client has fetched
+//! from it, or has looked up an offset above 0.
+//!
+//! A replica remembers that only while it is open. A leader or an ISR member cannot restart, fail or move to another
+//! broker without a new partition epoch, and no other replica serves consumers. The replicas of a partition that is
+//! still in its first partition epoch therefore know its whole history. Any other partition may have been read.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -12,56 +16,80 @@ use tonic::Status;
 
 use super::groups::refuse_restore;
 use super::handle::{JoinedNode, NodeHandle};
-use crate::base::ids::{NodeId, TopicId};
-use crate::base::quote::excerpt;
+use crate::base::ids::{NodeId, PartitionEpoch, TopicId};
 use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
 use crate::grpc::controller::{FindReaderRequest, FoundReader};
-use crate::metadata::nodes::Node;
+use crate::grpc::node_unavailable;
+use crate::metadata::Image;
+use crate::metadata::partitions::PartitionState;
 use crate::peer_transport::{Lane, Peer};
 
-/// How long a broker may take to respond. It watches its replicas for two seconds.
-const FIND_READER_TIMEOUT: Duration = Duration::from_secs(7);
+/// How long a broker may take to respond. The restore must still have time to finish within the caller's deadline.
+const FIND_READER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fails if a topic has a reader, or if that is in doubt. The error names the client only if `may_see_clients` is set.
-pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId, may_see_clients: bool) -> Result<(), Status> {
+/// Fails if a client has read a topic, or if that is in doubt.
+pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId) -> Result<(), Status> {
     let state = node.state()?;
     let image = node.image()?;
-
-    // The brokers forget the readers of a topic when it is deleted.
     let deleted = || refuse_restore("the topic to replace was deleted during the check for its readers".to_owned());
     let topic = image.topics().get(id).ok_or_else(deleted)?;
     let name = &topic.name;
-    let undecided = |reason: String| refuse_restore(format!("cannot check whether topic {name} is read: {reason}"));
+    let undecided = |reason: String| refuse_restore(format!("cannot check whether topic {name} was read: {reason}"));
 
-    // The consumers of such a partition cannot fetch, but they keep their positions.
-    if let Some((index, _)) = topic.partitions().find(|(_, partition)| partition.state.leader.is_none()) {
-        return Err(undecided(format!("partition {index} has no leader")));
+    // Followers serve consumers too, so every replica is queried.
+    let mut held: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
+    for (index, partition) in topic.partitions() {
+        if !is_as_created(&partition.state) {
+            return Err(undecided(format!("partition {index} has had a change of its leader or replicas")));
+        }
+        for broker in partition.replicas.iter() {
+            held.entry(*broker).or_default().push(index.0);
+        }
     }
 
-    // Followers serve consumers too.
-    let holders: BTreeSet<NodeId> = topic.partitions().flat_map(|(_, it)| it.replicas.iter().copied()).collect();
-    let brokers: Vec<&Node> = image.nodes().iter().filter(|it| holders.contains(&it.id) && !it.is_fenced()).collect();
-    let replies = join_all(brokers.iter().map(|broker| ask_broker(state, broker, id))).await;
-    for (broker, reply) in brokers.iter().zip(replies) {
-        let reply = reply.ok_or_else(|| undecided(format!("node {} did not respond", broker.id)))?;
-        let Some(client) = reply.client else { continue };
-        let reader = if may_see_clients && !client.address.is_empty() {
-            format!("client {} of {} at {}", excerpt(&client.client_id), excerpt(&client.principal), client.address)
-        } else {
-            "a client".to_owned()
-        };
-        return Err(refuse_restore(format!("topic {name} is being read by {reader}")));
+    let questions = held.iter().map(|(broker, partitions)| ask_broker(state, &image, *broker, id, partitions.clone()));
+    let replies = join_all(questions).await;
+    for (broker, reply) in held.keys().zip(replies) {
+        let reply = reply.ok_or_else(|| undecided(format!("node {broker} did not respond")))?;
+        if let Some(index) = reply.read_partition {
+            return Err(refuse_restore(format!(
+                "a client has read partition {index} of topic {name} or looked up an offset in it, and may still have \
+                 a position there"
+            )));
+        }
+        if let Some(index) = reply.closed_partition {
+            return Err(undecided(format!("the replica of partition {index} on node {broker} is not open")));
+        }
     }
-    if node.image()?.topics().get(id).is_none() {
-        return Err(deleted());
+
+    // A broker may have restarted just before it replied. Only metadata that is newer than the replies rules that out.
+    if !node.broker()?.sync_metadata().await {
+        return Err(node_unavailable("this node cannot reach the active controller"));
+    }
+    if node.image()?.topics().get(id) != Some(topic) {
+        return Err(undecided("the topic changed during the check".to_owned()));
     }
     Ok(())
 }
 
-/// Returns a broker's reply, or `None` if it is dead or slow.
-async fn ask_broker(state: &JoinedNode, broker: &Node, topic: TopicId) -> Option<FoundReader> {
-    let request = FindReaderRequest { cluster_id: state.services.cluster.encode(), topic_id: topic.to_string() };
+/// Returns whether a partition still has the leader and the replicas with which it began. One that was adopted from
+/// stray replicas has an earlier history, and starts with an unclean epoch.
+fn is_as_created(state: &PartitionState) -> bool {
+    state.partition_epoch == PartitionEpoch(0) && state.unclean_epoch.is_none()
+}
+
+/// Returns a broker's reply, or `None` if it is removed, dead or slow.
+async fn ask_broker(
+    state: &JoinedNode,
+    image: &Image,
+    broker: NodeId,
+    topic: TopicId,
+    partitions: Vec<i32>,
+) -> Option<FoundReader> {
+    let address = image.nodes().get(broker)?.registration.peer_address.as_str();
+    let cluster_id = state.services.cluster.encode();
+    let request = FindReaderRequest { cluster_id, topic_id: topic.to_string(), partitions };
     let find = |channel| async move { ClientTrafficClient::new(channel).find_reader(request).await };
-    let peer = Peer::new(&state.world, broker.registration.peer_address.as_str(), Lane::CatchUp);
+    let peer = Peer::new(&state.world, address, Lane::CatchUp);
     peer.call(FIND_READER_TIMEOUT, find).await.ok()
 }

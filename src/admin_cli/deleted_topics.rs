@@ -36,7 +36,7 @@ pub(crate) struct RestoreArgs {
     /// Delete the topic that now has the name, in the same step; that topic can then be restored too
     #[arg(long)]
     replace: bool,
-    /// Restore even if consumers of another topic with the name may be running; they can skip or repeat records
+    /// Restore even if another topic with the name may have been read; running consumers can skip or repeat records
     #[arg(long)]
     force: bool,
     /// Restore even if partitions have lost their last complete copy; those need an unclean election

@@ -4,7 +4,7 @@
 //! One reactor at a time works on a partition, so updates are nearly free, whereas per-topic counters would bounce
 //! between CPU caches. There are no per-group counters, because a Fetch request does not name a consumer group.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use crate::record::Batch;
 
@@ -39,9 +39,8 @@ impl TrafficKind {
 #[derive(Default)]
 pub struct Traffic {
     counters: [AtomicU64; TrafficKind::ALL.len()],
-    /// The numbers of the last direct and the last relayed connection that sent a Fetch request, or 0. They are kept
-    /// apart, so that an operator's look at the records does not hide an application's consumer.
-    last_readers: [AtomicU64; 2],
+    /// Whether a Kafka client may have a position in the partition (`admin/topic_readers.rs`). It is never cleared.
+    has_reader: AtomicBool,
 }
 
 /// A snapshot of the traffic counters of one partition, or their sum over several partitions.
@@ -53,12 +52,12 @@ impl Traffic {
         self.counters[kind as usize].fetch_add(count, Ordering::Relaxed);
     }
 
-    pub(crate) fn note_reader(&self, connection: u64, is_relayed: bool) {
-        self.last_readers[usize::from(is_relayed)].store(connection, Ordering::Relaxed);
+    pub(crate) fn note_reader(&self) {
+        self.has_reader.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn last_readers(&self) -> [u64; 2] {
-        self.last_readers.each_ref().map(|reader| reader.load(Ordering::Relaxed))
+    pub(crate) fn has_reader(&self) -> bool {
+        self.has_reader.load(Ordering::Relaxed)
     }
 
     pub(super) fn on_append(&self, batches: &[Batch]) {

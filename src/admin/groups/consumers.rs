@@ -23,8 +23,8 @@ use crate::metadata::acls::{Operation, ResourceType};
 /// A few groups are enough to find the applications, and an error must fit in an HTTP header.
 const MAX_LISTED_GROUPS: usize = 5;
 
-/// Returns `None` if it is certain that no member of a group holds a position in the topic `name`. Otherwise returns a
-/// sentence that names the groups, or explains why they are unknown.
+/// Returns `None` if it is certain that no group has a position in the topic `name`. Otherwise returns a sentence
+/// that names the groups, or explains why they are unknown.
 pub(in crate::admin) async fn search_groups(session: RelaySession, name: String) -> Result<Option<String>, Status> {
     let Some(offsets) = session.image.topics().named(CONSUMER_OFFSETS.name) else { return Ok(None) };
     let undecided = |reason: &str| format!("cannot check whether topic {name} has consumers: {reason}");
@@ -51,7 +51,7 @@ pub(in crate::admin) async fn search_groups(session: RelaySession, name: String)
     if !found.is_empty() {
         let listed = found[..found.len().min(MAX_LISTED_GROUPS)].join(", ");
         let rest = if found.len() > MAX_LISTED_GROUPS { " and others" } else { "" };
-        return Ok(Some(format!("topic {name} may be consumed by the running groups {listed}{rest}")));
+        return Ok(Some(format!("topic {name} may be consumed by the groups {listed}{rest}")));
     }
     Ok(has_hidden.get().then(|| undecided("you may not describe all groups")))
 }
@@ -83,6 +83,11 @@ fn may_consume(group: &GroupView, name: &str, is_deleted: bool) -> bool {
         return false;
     }
 
+    // A consumer that assigns its own partitions takes its position from the group's offset, without being a member.
+    if group.committed.iter().any(|(partition, offset)| partition.topic.as_str() == name && offset.0 > 0) {
+        return true;
+    }
+
     if group.members.iter().any(|member| member.has_unread_assignment) {
         return true;
     }
@@ -104,9 +109,10 @@ fn may_consume(group: &GroupView, name: &str, is_deleted: bool) -> bool {
 /// Returns the error for a restore whose topic may have consumers.
 pub(in crate::admin) fn refuse_restore(message: String) -> Status {
     let hints = [
-        "stop the topic's consumers, because they would keep their position in the other topic and skip or repeat \
-         records",
-        "if none is running, or you accept that, add --force",
+        "stop every consumer of the topic, including those that are paused or assign their own partitions",
+        "then add --force; a consumer that still runs keeps its position, and can skip or repeat records of the \
+         restored topic without an error",
+        "or restore under an unused name with --as",
     ];
     Status::failed_precondition(join_hints(message, hints))
 }
@@ -116,7 +122,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::base::ids::PartitionIndex;
+    use crate::base::ids::{Offset, PartitionIndex};
     use crate::client::{MemberView, TopicPartition};
 
     /// Returns a group whose member is assigned a partition of `topic`.
@@ -157,6 +163,19 @@ mod tests {
 
         group.members[0].has_pattern = true;
         assert!(may_consume(&group, "bills", true));
+        assert!(!may_consume(&group, "bills", false));
+    }
+
+    #[test]
+    fn an_empty_group_counts_if_it_has_an_offset_above_zero() {
+        let partition = TopicPartition::new(&Text::from("orders"), PartitionIndex(0));
+        let mut group = group_on("classic", "Empty", "other");
+        group.members.clear();
+        group.committed.insert(partition.clone(), Offset(0));
+        assert!(!may_consume(&group, "orders", false));
+
+        group.committed.insert(partition, Offset(1));
+        assert!(may_consume(&group, "orders", false));
         assert!(!may_consume(&group, "bills", false));
     }
 

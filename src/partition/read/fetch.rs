@@ -459,15 +459,6 @@ impl Partition {
         Some(state.role.as_leader(state.leader_hint).ok()?.progress())
     }
 
-    /// Makes the waiting fetches read again. Does nothing while the partition is locked, as by a hung write.
-    pub(crate) fn try_wake_readers(&self) {
-        let mut effects = PostUnlock::default();
-        if let Ok(mut state) = self.state.try_lock() {
-            state.wake_readers(&mut effects);
-        }
-        effects.run(&self.context.effects);
-    }
-
     /// Returns the log size in bytes, for DescribeLogDirs.
     pub fn size(&self) -> u64 {
         self.lock().log.size()

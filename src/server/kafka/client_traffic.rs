@@ -5,7 +5,7 @@
 //! closes. A measurement therefore includes connections that open or close while it runs.
 
 use std::cell::Cell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -39,8 +39,7 @@ pub(crate) struct ClientTable(Arc<Mutex<TableState>>);
 #[derive(Default)]
 struct TableState {
     clients: BTreeMap<ClientKey, TrackedClient>,
-    /// The number of the newest connection. Numbers start at 1.
-    last_connection: u64,
+    next_connection: u64,
     expired_at: Option<Instant>,
 }
 
@@ -117,17 +116,14 @@ impl ClientTable {
             }
             let [requests, bytes_in, bytes_out, throttled_micros] =
                 std::array::from_fn(|i| new[i].saturating_sub(old[i]) as f64 / seconds);
+            let (principal, client_id, address) = match key.as_deref() {
+                Some((principal, id, address)) => (principal.as_str().to_owned(), id.clone(), address.to_string()),
+                None => (String::new(), "(others)".to_owned(), String::new()),
+            };
             let throttled_ms = throttled_micros / 1_000.0;
-            Some(ClientRates { requests, bytes_in, bytes_out, throttled_ms, ..describe(&key) })
+            Some(ClientRates { principal, client_id, address, requests, bytes_in, bytes_out, throttled_ms })
         };
         after.into_iter().filter_map(to_rates).collect()
-    }
-
-    /// Returns a client that still has one of these connections open, without its rates.
-    pub fn find_connected(&self, connections: &BTreeSet<u64>) -> Option<ClientRates> {
-        let table = self.lock();
-        let is_connected = |client: &TrackedClient| client.open.keys().any(|number| connections.contains(number));
-        table.clients.iter().find(|(_, client)| is_connected(client)).map(|(key, _)| describe(key))
     }
 
     /// Adds a connection to a client. Returns the key under which it is counted, and its number.
@@ -140,8 +136,8 @@ impl ClientTable {
         }
         let key =
             if table.clients.len() < MAX_TRACKED_CLIENTS || table.clients.contains_key(&key) { key } else { None };
-        table.last_connection += 1;
-        let number = table.last_connection;
+        let number = table.next_connection;
+        table.next_connection += 1;
         let new = || TrackedClient { serial: number, open: BTreeMap::new(), closed: [0; 4], last_close: now };
         table.clients.entry(key.clone()).or_insert_with(new).open.insert(number, counters);
         (key, number)
@@ -150,15 +146,6 @@ impl ClientTable {
     fn lock(&self) -> MutexGuard<'_, TableState> {
         self.0.lock()
     }
-}
-
-/// Returns a message that names a client, and has no rates.
-fn describe(key: &ClientKey) -> ClientRates {
-    let (principal, client_id, address) = match key.as_deref() {
-        Some((principal, id, address)) => (principal.as_str().to_owned(), id.clone(), address.to_string()),
-        None => (String::new(), "(others)".to_owned(), String::new()),
-    };
-    ClientRates { principal, client_id, address, ..ClientRates::default() }
 }
 
 impl TrackedClient {
@@ -191,11 +178,6 @@ impl TrafficMeter {
         }
         increase(&self.counters.requests, 1);
         increase(&self.counters.bytes_in, LENGTH_PREFIX_BYTES + frame.len());
-    }
-
-    /// Returns the connection's number, or 0 before its first request.
-    pub fn connection(&self) -> u64 {
-        self.entry.as_ref().map_or(0, |(_, number)| *number)
     }
 
     pub fn on_response(&mut self, bytes: usize) {
@@ -265,17 +247,6 @@ mod tests {
             drop(reader);
         });
         assert_eq!(rates.await, [("cron".into(), [2.0, 36.0, 200.0]), ("reader".into(), [0.0, 0.0, 25.0])]);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_connection_names_its_client_only_while_it_is_open() {
-        let table = ClientTable::default();
-        let _other = connect(&table, "other");
-        let reader = connect(&table, "reader");
-        let connections = BTreeSet::from([0, reader.connection()]);
-        assert_eq!(table.find_connected(&connections).unwrap().client_id, "reader");
-        drop(reader);
-        assert_eq!(table.find_connected(&connections), None);
     }
 
     #[tokio::test(start_paused = true)]

@@ -261,7 +261,6 @@ impl Dispatcher {
         self.check_no_late_request()?;
         match decoded {
             Ok((header, body)) => {
-                self.client.connection.set(self.traffic.connection());
                 self.client
                     .coordinator_lookups
                     .update(|count| count + u64::from(header.api == ApiKey::FindCoordinator));

@@ -1,14 +1,12 @@
 //! The peer service through which a broker reports its busiest clients and the largest uses of its shared totals
-//! (`admin/clients.rs`), and its traffic counters (`admin/cluster.rs`), to an admin port. It also finds the readers
-//! of a topic (`admin/topic_readers.rs`).
+//! (`admin/clients.rs`), and its traffic counters (`admin/cluster.rs`), to an admin port. It also reports whether
+//! a topic has been read (`admin/topic_readers.rs`).
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
-use crate::base::ids::{NodeId, TopicId};
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::Usage;
 use crate::broker::Broker;
 use crate::config::key;
@@ -20,10 +18,6 @@ use crate::grpc::limits::{CLIENT_MEASUREMENT_TIME, MAX_REPORTED_CLIENTS, PRODUCE
 use crate::partition::TrafficKind;
 use crate::quorum::SetOnce;
 use crate::server::kafka::{PeerRequestHandler, sum_traffic};
-
-/// How many times a search for readers looks at each replica, and how long it waits after each look.
-const READER_SAMPLES: usize = 4;
-const READER_SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 
 struct ClientTrafficService(SetOnce<PeerRequestHandler>);
 
@@ -77,25 +71,15 @@ impl ClientTraffic for ClientTrafficService {
         handler.broker().cluster_identity().check_peer(&request.cluster_id)?;
         let topic: TopicId = request.topic_id.parse().map_err(|_| Status::invalid_argument("invalid topic id"))?;
 
-        // The last wait gives a client that reads only once the time to disconnect.
-        let mut connections = BTreeSet::new();
-        for _ in 0..READER_SAMPLES {
-            sample_readers(handler.broker(), topic, &mut connections);
-            sleep(READER_SAMPLE_INTERVAL).await;
+        let mut found = FoundReader::default();
+        for index in request.partitions {
+            match handler.broker().partition(topic, PartitionIndex(index)) {
+                Ok(replica) if replica.traffic.has_reader() => found.read_partition = Some(index),
+                Ok(_) => {}
+                Err(_) => found.closed_partition = Some(index),
+            }
         }
-        Ok(Response::new(FoundReader { client: handler.clients().find_connected(&connections) }))
-    }
-}
-
-/// Adds the connections that have last fetched from this broker's replicas of a topic.
-fn sample_readers(broker: &Broker, topic: TopicId, connections: &mut BTreeSet<u64>) {
-    let image = broker.image();
-    let Some(known) = image.topics().get(topic) else { return };
-    for replica in known.partitions().filter_map(|(index, _)| broker.partition(topic, index).ok()) {
-        connections.extend(replica.traffic.last_readers());
-
-        // A waiting fetch or a fetch session does not read a partition again until it is woken.
-        replica.try_wake_readers();
+        Ok(Response::new(found))
     }
 }
 

@@ -91,7 +91,15 @@ async fn list_partition(
         return ListOffsetsPartitionResponse { error_code: ErrorCode::UnsupportedVersion, ..unknown };
     }
     let found = match partition {
-        Ok(partition) => find_offset(&partition, query, isolation, context.client.owner()).await,
+        Ok(partition) => {
+            let found = find_offset(&partition, query, isolation, context.client.owner()).await;
+
+            // The offset may become a consumer's position. From offset 0, it would skip nothing in any topic.
+            if matches!(&found, Ok(Some(position)) if position.offset.0 > 0) {
+                partitions::note_reader(context, &partition);
+            }
+            found
+        }
         Err(error) => Err(error),
     };
     match found {

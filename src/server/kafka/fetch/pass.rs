@@ -148,7 +148,7 @@ fn read(
     watch: Option<&Arc<Watch>>,
     replicas: &ReplicaChoice,
 ) -> Result<FetchResult, PartitionError> {
-    partition.traffic.note_reader(context.client.connection.get(), context.listener_context().is_relayed);
+    partitions::note_reader(context, partition);
     let mut fetched = partition.fetch_from_replica(spec, watch, *replicas == ReplicaChoice::Local)?;
     if let ReplicaChoice::Remote(rack) = replicas
         && fetched.diverging.is_none()

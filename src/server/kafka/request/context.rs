@@ -35,8 +35,6 @@ use crate::server::kafka::transport::memory_meter::MemoryMeter;
 pub struct Client {
     pub listener_context: Arc<ListenerContext>,
     pub address: SocketAddr,
-    /// The connection's number in the table of clients (`client_traffic.rs`), or 0 if it has none.
-    pub(crate) connection: Cell<u64>,
     pub sequence_gaps: RefCell<SequenceGaps>,
     /// The number of FindCoordinator requests received on this connection. Responses are sent in request order, so a
     /// Fetch that is waiting for records returns early when this number rises, to let FindCoordinator be answered.
@@ -144,7 +142,6 @@ impl Client {
         Self {
             listener_context,
             address,
-            connection: Cell::new(0),
             sequence_gaps,
             coordinator_lookups,
             throttle,

@@ -24,6 +24,15 @@ pub fn partition(context: &RequestContext, topic: &Topic, index: i32) -> Result<
     context.listener_context().raw_broker().partition(topic.id, index)
 }
 
+/// Records that the client may now have a position in the partition, which makes it unsafe to replace the topic.
+///
+/// The admin port's readers do not count, because they stop when the name passes to another topic (`client/reader.rs`).
+pub(crate) fn note_reader(context: &RequestContext, partition: &Partition) {
+    if !context.listener_context().is_relayed {
+        partition.traffic.note_reader();
+    }
+}
+
 /// Looks up a topic and its partition in one step, for handlers that access each partition once.
 pub fn find(context: &RequestContext, topic: TopicRef<'_>, index: i32) -> Result<Arc<Partition>, PartitionError> {
     partition(context, context.view().topic(topic)?, index)
