@@ -187,6 +187,28 @@ fn an_abort_that_bumps_the_epoch_is_told_apart_from_the_commit_of_an_older_clien
 }
 
 #[test]
+fn a_commit_is_not_reported_for_an_older_protocols_transaction_in_the_same_epoch() {
+    let mut shard = TestShard::new();
+    let producer = abort_as_older_client(&mut shard, at(1, 10));
+    shard.add(producer, &[0]).unwrap();
+    shard.end(producer, true).unwrap();
+    shard.write_markers();
+
+    // The position of a later marker must not hide which transaction was committed.
+    shard.add(producer.bump(), &[0]).unwrap();
+    shard.end(producer.bump(), false).unwrap();
+    store_marker(&mut shard, at(1, 20));
+    shard.write_markers();
+
+    let open = |end| OpenTransaction { partition: (ORDERS, PartitionIndex(0)), producer, end: Some(end) };
+    for _ in 0..2 {
+        assert_eq!(check(&mut shard, open(at(1, 9))), "abort in epoch 0");
+        assert_eq!(check(&mut shard, open(at(1, 11))), "commit in epoch 1");
+        shard.fail_over();
+    }
+}
+
+#[test]
 fn a_coordinator_decides_nothing_about_producers_and_epochs_that_it_does_not_know() {
     let mut shard = TestShard::new();
     let current = shard.new_producer();
