@@ -24,6 +24,13 @@ pub struct OpenTransaction {
     pub end: Option<LogEnd>,
 }
 
+impl OpenTransaction {
+    /// Returns whether the transaction had ended by the time that its producer's marker was stored at `marker`.
+    fn precedes(&self, marker: Option<LogEnd>) -> bool {
+        self.end.zip(marker).is_some_and(|(end, marker)| end < marker)
+    }
+}
+
 /// A coordinator's knowledge of an [`OpenTransaction`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
@@ -50,8 +57,7 @@ impl TxnCoordinatorShard {
             // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
             let is_behind = |known: ProducerIdAndEpoch| known.id == txn.producer.id && known.epoch < txn.producer.epoch;
             let owner = owner.filter(|(_, entry)| !is_behind(entry.transaction.producer));
-            let last_marker = self.last_markers.get(txn.producer.id, txn.partition);
-            let has_lost_marker = txn.end.zip(last_marker).is_some_and(|(end, marker)| end < marker);
+            let has_lost_marker = txn.precedes(self.last_markers.get(txn.producer.id, txn.partition));
             verdicts.push(match owner {
                 None => Verdict::Unknown,
                 Some((_, entry)) if !has_lost_marker && expects_marker(env, &entry.transaction, txn) => {
@@ -102,10 +108,11 @@ fn expects_marker(env: &Env<'_>, txn: &TxnMetadata, open: &OpenTransaction) -> b
 /// Returns the commit of a transaction that has ended, or an abort if no commit is known.
 fn decide(entry: &TxnEntry, open: &OpenTransaction) -> Decision {
     // The last commit applies only if it ended this very epoch and included this partition. Otherwise its marker could
-    // expose records that were never part of a committed transaction.
+    // expose records that were never part of a committed transaction. A client that has switched protocols can have
+    // earlier transactions in the same epoch, which precede its previous marker.
     if let Some((commit, partitions)) = &entry.last_commit
         && commit.producer == open.producer.bump()
-        && partitions.contains(&open.partition)
+        && partitions.get(&open.partition).is_some_and(|previous| !open.precedes(*previous))
     {
         return *commit;
     }

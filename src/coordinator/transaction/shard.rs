@@ -84,8 +84,9 @@ pub(super) struct TxnEntry {
     /// The positions of the markers that were written, until the log has them too.
     unsaved_markers: LastMarkers,
     /// The last committed transaction and its partitions, unless compaction has removed its records. It is kept only
-    /// with transaction version 2, in which the producer epoch identifies the transaction.
-    pub last_commit: Option<(Decision, BTreeSet<PartitionId>)>,
+    /// with transaction version 2, whose commit is the last of its producer epoch. Each partition has the position of
+    /// the producer's marker before that commit, if one is known.
+    pub last_commit: Option<(Decision, BTreeMap<PartitionId, Option<LogEnd>>)>,
     /// The requests waiting for the transaction to complete, or for a deferred marker to be written.
     pub waiting: Vec<PendingRequest>,
     /// When the transaction times out or, if aborting or completing it failed, when to try again.
@@ -320,7 +321,9 @@ impl TxnCoordinatorShard {
             // `hanging.rs` needs to commit a transaction in a partition that has lost its marker.
             let completed = previous.decision().filter(|decision| entry.transaction.decision() != Some(*decision));
             if let Some(decision) = completed.filter(|it| it.is_commit && it.version >= TXN_VERSION_2) {
-                entry.last_commit = Some((decision, previous.partitions.iter().map(TxnPartition::id).collect()));
+                let partitions = previous.partitions.iter().map(TxnPartition::id);
+                let positions = partitions.map(|it| (it, self.last_markers.get(decision.producer.id, it)));
+                entry.last_commit = Some((decision, positions.collect()));
             }
 
             // A replaced producer ID stays known while it has deferred markers, because their leaders may query it.
