@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use super::admin::{basic, get};
 use super::certificates::TestCa;
-use super::commands::shell;
+use super::commands::{Outcome, shell};
 use super::peers::{SECRET_FILE, Secret};
 use super::sasl::{bearer, key_set, plain, token};
 use super::secrets::{JAAS, PASSWORD, Secrets, value};
@@ -43,6 +43,10 @@ impl Bundle {
             files.insert(path.split_once('/').unwrap().1.to_owned(), text);
         }
         Self(files)
+    }
+
+    fn has(&self, path: &str) -> bool {
+        self.0.contains_key(path)
     }
 
     #[track_caller]
@@ -99,6 +103,33 @@ impl Bundle {
             secrets.assert_absent(path, text, "");
         }
     }
+}
+
+/// Runs `dohle debug bundle` on a node's machine until its bundle satisfies `is_ready`, because a bundle leaves out
+/// whatever a node is too slow to return. Checks every bundle for secrets, including those that it discards.
+#[track_caller]
+fn take_bundle(
+    cluster: &Cluster,
+    node: usize,
+    (name, options): (&str, &str),
+    secrets: &Secrets,
+    is_ready: impl Fn(&Bundle) -> bool,
+) -> (Outcome, Bundle) {
+    let path = cluster.data_directory(1).with_file_name(name);
+    assert!(!path.exists(), "{name} should not exist yet");
+    eventually("the bundle has the expected files", || {
+        let outcome = shell(cluster, node, &format!("dohle debug bundle {name} {options}"));
+        if !path.exists() {
+            return Err(outcome);
+        }
+        let bundle = Bundle::read(cluster, name);
+        bundle.assert_has_none_of(secrets);
+        if !is_ready(&bundle) {
+            fs::remove_file(&path).unwrap();
+            return Err(outcome);
+        }
+        Ok((outcome, bundle))
+    })
 }
 
 /// Gives a node its secret file and the keys that verify OAuth tokens, and starts it.
@@ -213,26 +244,23 @@ fn a_bundle_has_every_reachable_node_and_no_secret_with_or_without_a_quorum() {
     let as_carol = shell(&cluster, 1, "dohle debug bundle full.tar.gz --command-config carol.properties");
     as_carol.assert_fails(1, "User:carol is not a super user");
 
-    let outcome = shell(&cluster, 1, "dohle debug bundle full.tar.gz");
+    let is_complete = |bundle: &Bundle| bundle.json("manifest.json")["is_complete"] == true;
+    let (outcome, bundle) = take_bundle(&cluster, 1, ("full.tar.gz", ""), &secrets, is_complete);
     assert!(outcome.err.contains("[3/3] node "), "{outcome:?}");
     assert!(outcome.ok().starts_with("wrote full.tar.gz ("), "the command should name the file");
     shell(&cluster, 1, "dohle debug bundle full.tar.gz").assert_fails(5, "full.tar.gz already exists");
     let unwritable = shell(&cluster, 1, "dohle debug bundle missing/full.tar.gz");
     unwritable.assert_fails(1, "failed to write missing/full.tar.gz");
     assert!(!unwritable.err.contains("reading"), "nothing should be collected: {unwritable:?}");
-    let bundle = Bundle::read(&cluster, "full.tar.gz");
-    assert_eq!(bundle.json("manifest.json")["is_complete"], true);
     bundle.assert_has_cluster_files();
     (1..=3).for_each(|node| bundle.assert_has_node_files(node));
     bundle.expect_line("nodes/2/debug-log.jsonl", "event", "sasl.logged_in");
-    bundle.assert_has_none_of(&secrets);
     let audit = || shell(&cluster, 1, "dohle audit --category read --action DebugFiles/Read --resource NODE:2 -o json");
     poll_until("the read is audited", audit, |outcome| outcome.out.contains("log.jsonl"));
 
     cluster.kill(3);
-    let outcome = shell(&cluster, 1, "dohle debug bundle dead.tar.gz -o json");
+    let (outcome, bundle) = take_bundle(&cluster, 1, ("dead.tar.gz", "-o json"), &secrets, |it| it.has("status.json"));
     outcome.assert_fails(6, "the bundle is incomplete");
-    let bundle = Bundle::read(&cluster, "dead.tar.gz");
     assert_eq!(serde_json::from_str::<Value>(&outcome.out).unwrap()["manifest"], bundle.json("manifest.json"));
     assert!(bundle.problem_of(3).contains("cannot be reached"), "{outcome:?}");
 
@@ -245,22 +273,26 @@ fn a_bundle_has_every_reachable_node_and_no_secret_with_or_without_a_quorum() {
     eventually("no controller is active", || shell(&cluster, 1, "dohle status").err.find("no controller").ok_or(()));
 
     // A password must work too, although no controller can confirm that it is current.
-    let outcome = shell(&cluster, 1, "dohle debug bundle broken.tar.gz --command-config 1/client.properties");
+    let arguments = ("broken.tar.gz", "--command-config 1/client.properties");
+    let has_own_files = |bundle: &Bundle| {
+        let shared = ["status.json", "dynamic-settings.jsonl", "history.jsonl"];
+        let own = ["nodes/1/log.jsonl", "nodes/1/startup-settings.jsonl", "nodes/1/metrics.txt"];
+        shared.into_iter().chain(own).all(|path| bundle.has(path))
+    };
+    let (outcome, bundle) = take_bundle(&cluster, 1, arguments, &secrets, has_own_files);
     outcome.assert_fails(6, "the bundle is incomplete");
-    let bundle = Bundle::read(&cluster, "broken.tar.gz");
     assert_eq!(bundle.json("status.json")["controller"], Value::Null);
     assert_eq!(bundle.json("findings.json")[0]["severity"], "critical");
     bundle.assert_has_cluster_files();
     bundle.assert_has_node_files(1);
     assert!(bundle.problem_of(2).contains(cluster.peer(2)), "{outcome:?}");
     assert!(bundle.problem_of(3).contains("still starting"), "{outcome:?}");
-    bundle.assert_has_none_of(&secrets);
 
     // On its own machine, the starting node returns the log that shows what it is waiting for.
-    shell(&cluster, 3, "dohle debug bundle starting.tar.gz").assert_fails(6, "status.json: ");
-    let bundle = Bundle::read(&cluster, "starting.tar.gz");
+    let has_log = |bundle: &Bundle| bundle.has("nodes/contacted/log.jsonl");
+    let (outcome, bundle) = take_bundle(&cluster, 3, ("starting.tar.gz", ""), &secrets, has_log);
+    outcome.assert_fails(6, "status.json: ");
     bundle.expect_line("nodes/contacted/log.jsonl", "event", "node.vote_lost");
     bundle.expect_line("nodes/contacted/startup-settings.jsonl", "value", "[hidden]");
-    bundle.assert_has_none_of(&secrets);
     cluster.kill(2);
 }

@@ -63,6 +63,10 @@ fn start_audit(cluster: &Cluster) {
         shell(cluster, 1, "dohle cluster secure --timeout 0");
         fs::read(secret(1))
     });
+
+    // Until the node has loaded the file, it would record the secret's creation again.
+    let status = || shell(cluster, 1, "dohle cluster secure --status -o json").json();
+    poll_until("the secret is loaded", status, |status| status["nodes"][0]["secret_fingerprint"].is_string());
     (2..=NODES).for_each(|node| fs::write(secret(node), &text).unwrap());
     shell(cluster, 1, "dohle cluster secure").ok();
 }
@@ -88,12 +92,21 @@ fn registry_clients_and_prometheus_follow_the_stages_of_kafka_clients() {
     wait_for_status(&registries, ANONYMOUS, (REGISTER, SCHEMA), 200);
     wait_for_status(&registries, ANONYMOUS, lookup, 200);
     wait_for_status(&admins, ANONYMOUS, scrape, 200);
-    assert!(send(&registries[0], ANONYMOUS, "GET /subjects", "").1.contains("orders-value"));
+    let list_subjects = || send(&registries[0], ANONYMOUS, "GET /subjects", "");
+    let (_, subjects) = poll_until("the registry has a leader", list_subjects, |(status, _)| *status < 500);
+    assert!(subjects.contains("orders-value"), "{subjects}");
     wait_for_status(&registries, ANONYMOUS, ("PUT /mode", r#"{"mode":"READONLY"}"#), 403);
     for method in ["Cluster/Status", "Schemas/List", "Clients/Measure"] {
         assert_eq!(send(&admins[0], ANONYMOUS, &format!("POST /dohle.admin.v1.{method}"), "").0, 401, "{method}");
     }
-    let status = sh("dohle cluster secure --status -o json").json();
+
+    // The status omits a node that is slow to respond, and a client that has been silent for a minute.
+    let describe = || {
+        wait_for_status(&registries, ANONYMOUS, lookup, 200);
+        wait_for_status(&admins, ANONYMOUS, scrape, 200);
+        sh("dohle cluster secure --status -o json").json()
+    };
+    let status = poll_until("node 2 responds", describe, |status| status["nodes"][1]["node_id"] == 2);
     let listed = status["nodes"][1]["plaintext_clients"].as_array().unwrap();
     let probes = listed.iter().filter(|client| client["client_id"] == "probe/1.0");
     let services: Vec<Value> = probes.map(|client| client["service"].clone()).collect();
@@ -121,7 +134,10 @@ fn registry_clients_and_prometheus_follow_the_stages_of_kafka_clients() {
     run_logged_in_traffic();
 
     sh("dohle cluster secure --enforce-acls").assert_fails(5, "dohle acl missing");
-    let commands = sh("dohle acl missing").ok();
+
+    // Only the registry's leader knows of the denied writes, and the command omits a node that is slow to respond.
+    let list_missing = || sh("dohle acl missing");
+    let commands = poll_until("all nodes respond", list_missing, |it| !it.err.contains("did not respond")).ok();
     assert!(commands.contains("User:prometheus") && commands.contains("write --topic=orders"), "{commands}");
     sh(&commands).ok();
     eventually("every node has the ACLs", || {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::{Command, Output, Stdio};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -98,13 +98,15 @@ impl Node {
         let run = |arguments: &str| {
             let mut command = with_timeout(DOHLE);
             let output = command.args(arguments.split(' ')).args(["--admin", &self.admin]).output().unwrap();
-            assert!(output.status.success(), "{arguments}: {output:?}");
-            String::from_utf8(output.stdout).unwrap()
+            if output.status.success() { Ok(String::from_utf8(output.stdout).unwrap()) } else { Err(output) }
         };
+
+        // `dohle status` fails whenever the controller needs more than a second to respond.
         let label = format!("[{id}]");
-        let status = poll_until("the status has the finding", || run("status"), |status| status.contains(&label));
+        let has_finding = |result: &Result<String, Output>| result.as_ref().is_ok_and(|status| status.contains(&label));
+        let status = poll_until("the status has the finding", || run("status"), has_finding).unwrap();
         let (_, finding) = status.split_once(&label).unwrap();
-        run(finding.lines().find_map(|line| line.strip_prefix("  run: dohle ")).unwrap())
+        run(finding.lines().find_map(|line| line.strip_prefix("  run: dohle ")).unwrap()).unwrap()
     }
 
     /// Returns a memory size from the process status, such as `VmRSS`, in KiB.

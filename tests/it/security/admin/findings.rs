@@ -29,7 +29,10 @@ async fn a_user_sees_only_the_findings_whose_resources_it_may_describe() {
     node.as_operator("config set dohle.metadata.max.bytes=1");
     let count_lost = |text: &str| text.matches("[group_records_lost]").count();
     let has_all = |text: &String| count_lost(text.as_str()) == 4 && text.contains("[metadata_nearly_full]");
-    poll_until("the operator sees everything", || node.as_operator("status"), has_all);
+
+    // The command fails whenever the controller needs more than a second to respond.
+    let status = || node.run(&[("DOHLE_DATA_DIR", "data")], "status");
+    poll_until("the operator sees everything", status, |result| result.as_ref().is_ok_and(has_all));
 
     let assert_restricted = |command: &str, expected: usize| {
         // The findings about groups are missing while the node is too slow to finish its own report.
