@@ -853,6 +853,13 @@ describe('an open node with a schema registry', () => {
   });
 
   test('the charts start with the traffic from before the page was opened', async () => {
+    // The page loads the history only when it opens, and the broker adds a sample only every ten seconds.
+    await open('topics');
+    await eventually(async () => assert.ok(await page.evaluate(async () => {
+      const { call } = await import('./console/lib/api.js');
+      const { brokers } = await call('Cluster/DescribeTraffic', { includeHistory: true });
+      return brokers.some(({ history }) => history.some((sample) => sample.recordsIn > 0));
+    }), 'a sample should have records'));
     await open('cluster');
     // The earlier tests produced the records. Samples that the page takes itself would all be zero.
     await page.getByRole('figure').filter({ hasText: 'Records per second' }).getByText(/^Peak (?!0$)/).waitFor();
