@@ -22,7 +22,10 @@ pub fn dohle(cluster: &Cluster, node: usize, args: &str) -> (Option<i32>, String
 pub fn json(cluster: &Cluster, node: usize, args: &str) -> Value {
     let (code, text) = dohle(cluster, node, &format!("{args} -o json"));
     assert_eq!(code, Some(0), "{text}");
-    serde_json::from_str(&text).unwrap()
+
+    // This warning follows the output of any command that runs during an election.
+    let document = text.split("warning: this data may be stale").next().unwrap();
+    serde_json::from_str(document).unwrap()
 }
 
 /// Repeats an admin command until it exits with `code` and prints `part`, and returns its output.
