@@ -21,13 +21,15 @@ const FIRST_DISK: &str = "log.dirs={data}/first";
 const SECOND_DISK: &str = "log.dirs={data}/second";
 const BOTH_DISKS: &str = "log.dirs={data}/first,{data}/second";
 
-/// Waits until the disks of node 1 have these numbers of replicas in use.
+/// Returns the number of replicas in use on each disk of node 1, or nothing if the command fails.
+fn count_replicas(cluster: &Cluster) -> Vec<usize> {
+    let node = json_at(cluster.admin(1), "node disks 1");
+    let disks = node["disks"].as_array().into_iter().flatten();
+    disks.map(|disk| disk["replicas"].as_array().unwrap().len()).collect()
+}
+
 fn wait_for_counts(cluster: &Cluster, expected: &[usize]) {
-    let count = || -> Vec<usize> {
-        let node = json_at(cluster.admin(1), "node disks 1");
-        let disks = node["disks"].as_array().into_iter().flatten();
-        disks.map(|disk| disk["replicas"].as_array().unwrap().len()).collect()
-    };
+    let count = || count_replicas(cluster);
     poll_until(&format!("the disks have {expected:?} replicas"), count, |counts| counts == expected);
 }
 
@@ -75,10 +77,16 @@ fn added_disk_fills_and_drained_disk_can_be_removed() {
     wait_for_counts(&cluster, &[3, 3]);
     expect(&cluster, "rebalance plan", 0, "already balanced");
 
+    // The broker may put both new logs on one disk, because it avoids a slow disk, and still counts the sources of the
+    // recent moves.
+    json(&cluster, 1, "topic create gone --partitions 2");
+    for (partition, dir) in [&first, &second].into_iter().enumerate() {
+        wait_for_output(&cluster, 1, &format!("node move-replica 1 gone {partition} --to {}", dir.display()), 0, "");
+    }
+    wait_for_counts(&cluster, &[4, 4]);
+
     // A drain moves the replicas, and reports the data that it cannot move. The broker sets the logs of a deleted topic
     // aside, and later deletes them, in the background.
-    json(&cluster, 1, "topic create gone --partitions 2");
-    wait_for_counts(&cluster, &[4, 4]);
     json(&cluster, 1, "topic delete gone");
     wait_for_counts(&cluster, &[3, 3]);
     std::fs::create_dir_all(first.join("truncated/old")).unwrap();
@@ -175,8 +183,15 @@ fn startup_cordon_applies_and_data_directory_is_reported() {
 
     // The dynamic value overrides the startup value, even if it is empty.
     expect(&cluster, &format!("node undrain-disk 1 {}", dir.display()), 0, "takes replicas again");
-    json(&cluster, 1, "topic create later --partitions 2");
-    wait_for_counts(&cluster, &[2, 2]);
+
+    // New logs avoid a disk while it is slow, so this may take several topics.
+    let mut topics = 0;
+    let create_and_count = || {
+        topics += 1;
+        json(&cluster, 1, &format!("topic create later{topics} --partitions 1"));
+        count_replicas(&cluster).first().copied().unwrap_or(0)
+    };
+    poll_until("the first disk gets a new log", create_and_count, |count| *count > 0);
 
     // The commands change only their own entry, however it is spelled, so they cannot undo a concurrent drain.
     let cordons = || dohle(&cluster, 1, "config get cordoned.log.dirs --node 1").1;

@@ -285,10 +285,14 @@ fn a_missing_seed_and_a_wiped_majority_are_named() {
 #[test]
 fn a_failed_disk_and_nearly_full_metadata_are_found() {
     let mut cluster = Cluster::start(1, &["log.dirs={data}/first,{data}/second", IGNORE_FREE_SPACE]);
-    let disk = cluster.data_directory(1).join("second");
-    fs::rename(&disk, disk.with_extension("away")).unwrap();
+
+    // The broker recognizes an unmount by this file. If the whole directory went, a checkpoint could fail first, and
+    // the finding would name that error as the cause.
+    let meta_path = cluster.data_directory(1).join("second/meta.properties");
+    let away = cluster.data_directory(1).with_extension("away");
+    fs::rename(&meta_path, &away).unwrap();
     assert!(follow(&cluster, 1, "disk_failed", "unmounted").contains("failed"));
-    let meta = fs::read_to_string(disk.with_extension("away").join("meta.properties")).unwrap();
+    let meta = fs::read_to_string(&away).unwrap();
     let directory_id = meta.lines().find_map(|line| line.strip_prefix("directory.id=")).unwrap();
     wait_for_finding(&cluster, 1, "disk_failed", &format!("`--set dohle.lost.log.dir.ids={directory_id}`"));
     for args in ["explain cluster", "explain node 1"] {
@@ -299,7 +303,7 @@ fn a_failed_disk_and_nearly_full_metadata_are_found() {
     assert_eq!(dohle(&cluster, 1, "status --wait --timeout 0").0, Some(1));
 
     cluster.stop(1);
-    fs::rename(disk.with_extension("away"), &disk).unwrap();
+    fs::rename(&away, &meta_path).unwrap();
     cluster.restart(1);
     run(&cluster, 1, "topic create solo");
     poll_until("nothing is left", || list(&cluster, 1), |findings| *findings == json!([]));

@@ -131,6 +131,9 @@ fn place(cluster: &Cluster, node: usize, name: &str, disk: &str) -> PathBuf {
         // The directory appears shortly before the replica is open and can be moved.
         let command = format!("node move-replica {node} {name} 0 --to {}", target.display());
         poll_until("the replica is moved", || dohle(cluster, 1, &command), |(code, _)| *code == Some(0));
+
+        // The command ends at the switch. The broker then flushes the new log, and only afterwards removes the old one.
+        poll_until("the old copy is gone", || has_replica(&first) && has_replica(&second), |has_both| !has_both);
     }
     target
 }
