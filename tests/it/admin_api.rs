@@ -14,7 +14,7 @@ use tokio::task::block_in_place;
 use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, LONG_SESSION};
 use crate::health::{dohle, json};
 use crate::process::poll_until;
 
@@ -77,9 +77,14 @@ async fn a_search_returns_only_matches_and_reports_its_progress() {
     }
 }
 
+fn describe_traffic(client: &mut ClusterClient<Channel>, include_history: bool) -> ClusterTraffic {
+    let reply = client.describe_traffic(DescribeTrafficRequest { include_history });
+    block_in_place(|| Handle::current().block_on(reply)).unwrap().into_inner()
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn traffic_is_collected_from_the_brokers_that_respond() {
-    let mut cluster = Cluster::start(2, &[]);
+    let mut cluster = Cluster::start(2, &[LONG_SESSION]);
     let mut client = ClusterClient::new(connect(&cluster, 1).await);
     let me = client.describe_capabilities(DescribeCapabilitiesRequest {}).await.unwrap().into_inner();
     assert_eq!((me.principal.as_str(), me.is_locked, me.node_id), ("User:ANONYMOUS", false, 1));
@@ -87,10 +92,7 @@ async fn traffic_is_collected_from_the_brokers_that_respond() {
     assert_eq!(dohle(&cluster, 1, "topic consume pets").0, Some(0));
 
     // A broker that takes a second to respond is left out, and a disk has no size until it has been measured.
-    let mut describe = |include_history| {
-        let reply = client.describe_traffic(DescribeTrafficRequest { include_history });
-        block_in_place(|| Handle::current().block_on(reply)).unwrap().into_inner()
-    };
+    let mut describe = |include_history| describe_traffic(&mut client, include_history);
     let is_measured = |broker: &BrokerTraffic| broker.disks[0].total_bytes > 0;
     let is_complete = |it: &ClusterTraffic| it.brokers.len() == 2 && it.brokers.iter().all(is_measured);
     let traffic = poll_until("both brokers respond", || describe(false), is_complete);
@@ -116,9 +118,9 @@ async fn traffic_is_collected_from_the_brokers_that_respond() {
     let frozen = 3 - cluster.active_controller();
     let mut client = ClusterClient::new(connect(&cluster, 3 - frozen).await);
     cluster.freeze(frozen);
-    let traffic = client.describe_traffic(DescribeTrafficRequest::default()).await;
+    let has_reply = |traffic: &ClusterTraffic| !traffic.brokers.is_empty();
+    let traffic = poll_until("the other broker responds", || describe_traffic(&mut client, false), has_reply);
     cluster.kill(frozen);
-    let traffic = traffic.unwrap().into_inner();
     assert_eq!((traffic.brokers.len(), traffic.missing_brokers), (1, vec![frozen as i32]));
 }
 

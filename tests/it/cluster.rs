@@ -23,6 +23,10 @@ use crate::harness;
 use crate::health::json_at;
 use crate::process::{DOHLE, Server, freeze, http_get, poll_until, send_signal};
 
+/// The setting that keeps a slow node from being fenced, while one that stops or dies still is at once. It is enough
+/// only with one or two nodes, because a third can confirm that a node is silent.
+pub const LONG_SESSION: &str = "broker.session.timeout.ms=60000";
+
 pub struct Cluster {
     /// The server program to run, if it is not the `dohle` binary under test.
     program: Option<PathBuf>,
@@ -222,6 +226,12 @@ impl Cluster {
     /// Returns all lines that a running node has logged.
     pub fn log(&self, id: usize) -> Vec<String> {
         self.nodes[id - 1].server.as_ref().expect("the node is not running").log()
+    }
+
+    /// Returns whether a running node has logged that it fences a node. A pause of a second can cause that.
+    pub fn has_fenced_node(&self) -> bool {
+        let servers = self.nodes.iter().filter_map(|node| node.server.as_ref());
+        servers.flat_map(Server::log).any(|line| line.contains(r#""node.fencing""#))
     }
 
     /// Returns the process id of a running node.

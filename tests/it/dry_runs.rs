@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use dohle::grpc::ADMIN_DESCRIPTORS;
 use prost::Message;
 
-use crate::cluster::Cluster;
-use crate::health::{dohle, json};
+use crate::cluster::{Cluster, LONG_SESSION};
+use crate::health::{dohle, json, json_at};
 use crate::process::poll_until;
 use crate::security::commands::shell;
 
@@ -74,14 +74,16 @@ fn every_method_that_changes_something_has_validate_only() {
 
 #[test]
 fn dry_runs_leave_the_metadata_unchanged() {
-    let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1"]);
+    let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1", LONG_SESSION]);
     json(&cluster, 1, "topic create orders --partitions 2 --replication-factor 1");
     json(&cluster, 1, "user create alice");
     assert_eq!(dohle(&cluster, 1, "acl grant alice --operation read --topic orders").0, Some(0));
     cluster.join();
     json(&cluster, 1, "status --wait --brokers 2");
     poll_until("node 2 reports its disk", || json(&cluster, 1, "node list"), |it| it[1]["disk_bytes"].is_u64());
-    let index = || json(&cluster, 1, "status")["applied_index"].take();
+
+    // This command prints the index even when it fails because the controller responds late.
+    let index = || json_at(cluster.admin(1), "status")["applied_index"].as_u64().unwrap();
     for (command, expected) in [
         ("topic create audit -r 1 -c min.insync.replicas=2", "warning: min.insync.replicas is 2"),
         ("topic alter orders -c min.insync.replicas=2", "warning: min.insync.replicas is 2"),

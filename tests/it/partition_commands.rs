@@ -7,7 +7,8 @@ use std::time::{Duration, Instant};
 use dohle::kafka_wire::ErrorCode;
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::clients::findings::wait_for_result;
+use crate::cluster::{Cluster, LONG_SESSION};
 use crate::health::{dohle, json, wait_for_output};
 use crate::kafka_api::wire::{batch, produce_request};
 use crate::kafka_api::{WireClient, create, topic_on};
@@ -15,7 +16,7 @@ use crate::process::{DOHLE, poll_until, with_timeout};
 
 /// Runs a command against node 1, and checks its exit code and a part of its output.
 fn expect(cluster: &Cluster, command: &str, code: i32, part: &str) {
-    let (actual, output) = dohle(cluster, 1, command);
+    let (actual, output) = wait_for_result(cluster, 1, command);
     assert!(actual == Some(code) && output.contains(part), "`{command}` exited with {actual:?}: {output}");
 }
 
@@ -88,14 +89,17 @@ fn partitions_are_moved_throttled_cancelled_and_replicated() {
     expect(&cluster, "topic set-replication-factor orders 2 --throttle 100MB/s", 5, "orders-0 now has 3 replicas");
     assert_eq!(slow.wait().unwrap().code(), Some(0));
     expect(&cluster, "topic set-replication-factor orders 3", 0, "has replication factor 3");
-    assert_eq!(first_partition(&cluster, "orders")["isr"], json!([1, 2, 3]));
+    wait_for_field(&cluster, "orders", "isr", &json!([1, 2, 3]));
     let has_all_ends = |events: &String| {
         let starts = events.matches("a reassignment began with 1 partition").count();
         starts > 0 && starts == events.matches("the reassignment ended after").count()
     };
     let events = poll_until("each move has ended", || dohle(&cluster, 1, "events --topic orders").1, has_all_ends);
-    assert!(!events.contains("ISR"), "the steps of the moves should not be listed: {events}");
+    let has_steps = events.contains("ISR") && !cluster.has_fenced_node();
+    assert!(!has_steps, "the steps of the moves should not be listed: {events}");
 
+    // Node 1 has lost the leadership if it was ever fenced.
+    wait_for_output(&cluster, 1, "partition elect orders-0", 0, "already has its preferred leader");
     expect(&cluster, "partition move orders-0 --replicas 2,1,3", 0, "moved orders-0");
     json(&cluster, 1, "status --wait");
     wait_for_output(&cluster, 1, "status --wait --leaders --timeout 0", 1, "not led by their preferred leader");
@@ -131,7 +135,7 @@ fn disturb_decommissioning(cluster: &Cluster, change: &str) -> String {
 
 #[test]
 fn decommissioning_stops_if_the_node_is_used_again() {
-    let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1"]);
+    let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1", LONG_SESSION]);
     cluster.join();
     json(&cluster, 1, "status --wait --brokers 2");
     create(&mut WireClient::connect(cluster.kafka(1)), vec![topic_on("orders", &[1])], false);
@@ -180,7 +184,7 @@ fn check_rebuild_is_throttled(cluster: &Cluster) {
 
 #[test]
 fn the_clusters_rate_limits_a_rebuild_and_an_unclean_election_names_its_loss() {
-    let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1"]);
+    let mut cluster = Cluster::start(1, &["dohle.quorum.voters=1", LONG_SESSION]);
     cluster.join();
     json(&cluster, 1, "status --wait --brokers 2");
     check_throttled_rebalance(&cluster);

@@ -1,9 +1,10 @@
 //! Tests of `dohle topic consume` with filters and unreadable partitions, and of `dohle topic replay`.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::clients::findings::wait_for_finding;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, LONG_SESSION};
+use crate::health::json_at;
 use crate::process::poll_until;
 use crate::security::commands::shell;
 
@@ -76,6 +77,9 @@ fn records_are_selected_by_key_and_end_and_a_corrupt_batch_is_located() {
     std::fs::write(&segment, bytes).unwrap();
     cluster.restart(1);
 
+    // A reader gives up a partition that has no leader for three seconds.
+    let has_leaders = |topic: &Value| (0..2_usize).all(|index| topic["partitions"][index]["leader"] == 1);
+    poll_until("both partitions have a leader", || json_at(cluster.admin(1), "topic describe a"), has_leaders);
     let outcome = shell(&cluster, 1, "dohle topic consume a");
     outcome.assert_fails(1, "could not read a-0 from offset 1: failed to decode the batch at offset 1 of a-0");
     let mut printed: Vec<_> = outcome.out.lines().collect();
@@ -150,7 +154,8 @@ fn rejected_records_are_replayed_once_and_forged_letters_write_nothing() {
 
 #[test]
 fn another_record_at_the_offset_of_a_dead_letter_is_not_replayed() {
-    let cluster = Cluster::start(1, &SETTINGS);
+    // A fencing would raise the leader epochs.
+    let cluster = Cluster::start(1, &[SETTINGS.as_slice(), &[LONG_SESSION]].concat());
     let setup = "dohle topic create jobs -p 1
         dohle topic create dlq.jobs -p 1
         dohle group enable-dead-letters workers dlq.jobs --copy-records

@@ -25,6 +25,9 @@ pub(crate) const IGNORE_FREE_SPACE: &str = "dohle.findings.disk.min.free.percent
 /// The findings that a node causes if it gets no CPU for a second or two, which any test's node can.
 const PAUSE_FINDINGS: [&str; 4] = ["no_controller", "voter_unavailable", "node_unresponsive", "metadata_behind"];
 
+/// The findings that follow if such a node is fenced.
+const FENCING_FINDINGS: [&str; 5] = ["node_down", "no_leader", "under_min_isr", "under_replicated", "leaders_skewed"];
+
 /// How long a healthy cluster must show no finding. A node reuses the reports of the others for a second, so this spans
 /// several of them, and a false finding that comes and goes cannot hide.
 const QUIET_PERIOD: Duration = Duration::from_secs(3);
@@ -72,12 +75,19 @@ pub(crate) fn follow(cluster: &Cluster, node: usize, id: &str, text: &str) -> St
     run(cluster, node, arguments(&wait_for_finding(cluster, node, id, text)))
 }
 
-/// Runs a command that must succeed. It is repeated only if a node or the active controller did not respond in time.
+/// Returns the exit code and the output of a command. It is repeated only if a node or the active controller did not
+/// respond in time.
 #[track_caller]
-pub(super) fn run(cluster: &Cluster, node: usize, args: &str) -> String {
+pub(crate) fn wait_for_result(cluster: &Cluster, node: usize, args: &str) -> (Option<i32>, String) {
     let has_result =
         |(code, output): &(Option<i32>, String)| *code != Some(3) && !output.contains("error: no controller is active");
-    let (code, output) = poll_until(&format!("`{args}` has a result"), || dohle(cluster, node, args), has_result);
+    poll_until(&format!("`{args}` has a result"), || dohle(cluster, node, args), has_result)
+}
+
+/// Runs a command that must succeed, with the retries of [`wait_for_result`].
+#[track_caller]
+pub(super) fn run(cluster: &Cluster, node: usize, args: &str) -> String {
+    let (code, output) = wait_for_result(cluster, node, args);
     assert_eq!(code, Some(0), "{args}: {output}");
     output
 }
@@ -89,7 +99,7 @@ fn wait_for_metric(cluster: &Cluster, node: usize, id: &str, severity: &str) {
     poll_until(&format!("{id} is exported"), || scrape().contains(&line), |is_exported| *is_exported);
 }
 
-/// Waits until `node` has shown no finding for [`QUIET_PERIOD`]. Fails at once on a finding that no pause explains.
+/// Waits until `node` has shown no finding for [`QUIET_PERIOD`]. Fails on any finding that no pause explains.
 #[track_caller]
 fn wait_for_quiet_period(cluster: &Cluster, node: usize) {
     let mut quiet_since: Option<Instant> = None;
@@ -98,8 +108,14 @@ fn wait_for_quiet_period(cluster: &Cluster, node: usize) {
         // The clock is read first, so that one slow response cannot fill the period.
         let is_long_enough = quiet_since.is_some_and(|since| since.elapsed() >= QUIET_PERIOD);
         let findings = list(cluster, node);
-        let follows_pause = |finding: &Value| PAUSE_FINDINGS.iter().any(|id| finding["id"] == *id);
-        assert!(findings.as_array().into_iter().flatten().all(follows_pause), "{findings}");
+        for finding in findings.as_array().into_iter().flatten() {
+            let id = finding["id"].as_str().unwrap();
+            if FENCING_FINDINGS.contains(&id) {
+                poll_until(&format!("a log explains {finding}"), || cluster.has_fenced_node(), |is_logged| *is_logged);
+            } else {
+                assert!(PAUSE_FINDINGS.contains(&id), "{findings}");
+            }
+        }
         if findings == json!([]) {
             quiet_since = quiet_since.or(Some(Instant::now()));
         } else {
@@ -173,8 +189,9 @@ fn a_lost_node_is_found_with_all_its_effects() {
     wait_until_gone(&cluster, 1, "move_stuck");
     run(&cluster, 1, "topic alter strict --config min.insync.replicas=2");
     assert!(follow(&cluster, 1, "under_replicated", "strict-").contains("out of the ISR"));
-    let disks = json(&cluster, 1, "node disks");
-    assert!(disks[0]["disks"][0]["path"].is_string() && disks[2]["error"].is_string(), "{disks}");
+    let has_first_node = |disks: &Value| disks[0]["disks"][0]["path"].is_string();
+    let disks = poll_until("node 1 lists its disks", || json_at(cluster.admin(1), "node disks"), has_first_node);
+    assert!(disks[2]["error"].is_string(), "{disks}");
 
     run(&cluster, 1, "config set leader.replication.throttled.rate=1000000000 --node 1");
     fs::remove_dir_all(cluster.data_directory(3)).unwrap();
@@ -376,7 +393,7 @@ fn uneven_disks_and_a_nearly_full_data_directory_are_found() {
     let ballast = dir.join("ballast");
     fs::write(&ballast, vec![1; free - (10 << 20)]).unwrap();
     let filling = wait_for_finding(&cluster, 1, "disk_nearly_full", "The disk of the data directory");
-    assert_eq!(dohle(&cluster, 1, arguments(&filling)).0, Some(5), "the only node cannot be stopped safely");
+    assert_eq!(wait_for_result(&cluster, 1, arguments(&filling)).0, Some(5), "the only node cannot be stopped safely");
     fs::remove_file(ballast).unwrap();
     wait_until_gone(&cluster, 1, "disk_nearly_full");
 }

@@ -38,7 +38,7 @@ fn check_open_transaction(cluster: &Cluster) {
     config.set("transactional.id", "ledger-writer").set("transaction.timeout.ms", "600000");
     let writer: BaseProducer = config.create().unwrap();
     writer.init_transactions(TIMEOUT).unwrap();
-    produce(&cluster.client().create().unwrap(), "ledger", 0, 1, now_ms());
+    produce(&new_producer(cluster), "ledger", 0, 1, now_ms());
     writer.begin_transaction().unwrap();
     produce(&writer, "ledger", 0, 3, now_ms());
     let reports = consume(cluster, "reports", "ledger", 1);
@@ -47,7 +47,7 @@ fn check_open_transaction(cluster: &Cluster) {
     assert!(run_command(cluster, &finding, "").contains("Ongoing"));
 
     // The advice becomes a warning once the transaction is older than this setting. The later checks need it too.
-    json(cluster, 1, "config set dohle.findings.group.stall.ms=1000");
+    run(cluster, 1, "config set dohle.findings.group.stall.ms=1000");
 
     // Without the report of the transaction's coordinator, the finding names only a producer id.
     let finding = wait_for_finding(cluster, "reports", "group_blocked", "ledger-writer", || poll(&reports));
@@ -58,10 +58,10 @@ fn check_open_transaction(cluster: &Cluster) {
         assert!(explanation.contains(text), "{explanation}");
     }
     assert!(run_command(cluster, &finding, "").contains("Ongoing"));
-    json(cluster, 1, "transaction abort ledger-writer --yes");
+    run(cluster, 1, "transaction abort ledger-writer --yes");
 
     // The group's offset stays before the aborted records and their marker, which it can never receive.
-    let lag = || json(cluster, 1, "group describe reports")["lag"].clone();
+    let lag = || json_at(cluster.admin(1), "group describe reports")["lag"].clone();
     poll_until("the marker is written", lag, |lag| *lag == 4);
     wait_for_sample(cluster, r#"dohle_group_lag_seconds{consumergroup="reports",topic="ledger",partition="0"} 0"#);
     wait_for_no_finding(cluster, "reports");
@@ -69,7 +69,7 @@ fn check_open_transaction(cluster: &Cluster) {
 
 fn check_stalled_group(cluster: &Cluster) {
     create_topic(&cluster.client(), "orders", (2, 3), &[]);
-    let producer: BaseProducer = cluster.client().create().unwrap();
+    let producer = new_producer(cluster);
     produce(&producer, "orders", 0, 2, now_ms());
     let billing = consume(cluster, "billing", "orders", 2);
     produce(&producer, "orders", 0, 5, now_ms() - 100 * MINUTE_MS);
@@ -95,23 +95,23 @@ fn check_stalled_group(cluster: &Cluster) {
 
 fn check_retention(cluster: &Cluster) {
     create_topic(&cluster.client(), "clicks", (1, 3), &[("retention.ms", "3600000")]);
-    produce(&cluster.client().create().unwrap(), "clicks", 0, 10, now_ms() - 50 * MINUTE_MS);
-    json(cluster, 1, "group reset archive --topic clicks --to-earliest --execute --yes");
+    produce(&new_producer(cluster), "clicks", 0, 10, now_ms() - 50 * MINUTE_MS);
+    run(cluster, 1, "group reset archive --topic clicks --to-earliest --execute --yes");
 
     let finding = wait_for_finding(cluster, "archive", "group_records_expiring", "clicks-0", || {});
     assert_eq!(finding["command"], "dohle topic alter -c retention.ms=7200000 clicks");
     run_command(cluster, &finding, "");
     wait_for_no_finding(cluster, "archive");
 
-    json(cluster, 1, "topic trim clicks --before-offset 6 --yes");
+    run(cluster, 1, "topic trim clicks --before-offset 6 --yes");
     wait_for_finding(cluster, "archive", "group_records_lost", "clicks-0", || {});
 
     // The warning becomes advice once the group has not advanced for this long.
-    json(cluster, 1, "config set dohle.findings.group.idle.ms=1");
+    run(cluster, 1, "config set dohle.findings.group.idle.ms=1");
     let finding = wait_for_finding(cluster, "archive", "group_idle", "has missed up to 6 records", || {});
     let output = run_command(cluster, &finding, "");
     assert!(output.contains("clicks"), "the command should show the group's offsets: {output}");
-    json(cluster, 1, "config unset dohle.findings.group.idle.ms");
+    run(cluster, 1, "config unset dohle.findings.group.idle.ms");
 
     let finding = wait_for_finding(cluster, "archive", "group_records_lost", "clicks-0", || {});
     run_command(cluster, &finding, " --yes");
@@ -122,13 +122,13 @@ fn check_retention(cluster: &Cluster) {
 fn check_retention_by_size(cluster: &Cluster) {
     // Each record fills a segment. The log stays below its limit, but exceeds 80 % of it by more than one segment.
     create_topic(&cluster.client(), "images", (1, 3), &[("segment.bytes", "1048576"), ("retention.bytes", "6500000")]);
-    let producer: BaseProducer = cluster.client().create().unwrap();
+    let producer = new_producer(cluster);
     let image = vec![0_u8; 600_000];
     for _ in 0..10 {
         producer.send(BaseRecord::<(), _>::to("images").payload(&image)).map_err(|(error, _)| error).unwrap();
         producer.flush(TIMEOUT).unwrap();
     }
-    json(cluster, 1, "group reset gallery --topic images --to-earliest --execute --yes");
+    run(cluster, 1, "group reset gallery --topic images --to-earliest --execute --yes");
 
     let finding = wait_for_finding(cluster, "gallery", "group_records_expiring", "images-0", || {});
     assert_eq!(finding["command"], "dohle topic alter -c retention.bytes=13000000 images");
@@ -138,6 +138,11 @@ fn check_retention_by_size(cluster: &Cluster) {
 
 fn now_ms() -> i64 {
     SystemTime::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64
+}
+
+/// The checks count records, so a retry after a change of the leader must not repeat one.
+fn new_producer(cluster: &Cluster) -> BaseProducer {
+    cluster.client().set("enable.idempotence", "true").create().unwrap()
 }
 
 fn produce(producer: &BaseProducer, topic: &str, partition: i32, count: usize, timestamp_ms: i64) {

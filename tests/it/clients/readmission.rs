@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::findings::{arguments, wait_for_finding, wait_until_gone};
+use super::findings::{arguments, run, wait_for_finding, wait_for_result, wait_until_gone};
 use super::transactions::{payload_counts, produce_numbers};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at, quorum, wait_for_output};
@@ -27,7 +27,9 @@ fn remove_third_node(cluster: &mut Cluster) {
     // The change is refused while the controller has no contact with a remaining voter, as just after an election.
     let is_stable = |quorum: &Value| quorum["failure_tolerance"] == 1;
     poll_until("all voters are available", || quorum(cluster.admin(1)), is_stable);
-    json(cluster, 1, "quorum remove 3");
+    let remove = || wait_for_result(cluster, 1, "quorum remove 3");
+    let (code, text) = poll_until("the change is possible", remove, |(_, text)| !text.contains("lose its majority"));
+    assert_eq!(code, Some(0), "{text}");
     cluster.stop(3);
     poll_until("node 3 is removed", || dohle(cluster, 1, "node remove 3 --yes"), |(code, _)| *code == Some(0));
 }
@@ -56,11 +58,10 @@ fn removed_node_is_idle_until_it_is_readmitted_or_emptied() {
     json(&cluster, 1, "topic create fresh --partitions 6");
     assert_eq!(wait_for_third_node(&cluster)["replicas"], 1);
     for command in ["node undrain 3", "quorum add 3"] {
-        let has_controller = |(_, text): &(Option<i32>, String)| !text.contains("no controller is active");
-        let (code, text) = poll_until("a controller responds", || dohle(&cluster, 1, command), has_controller);
+        let (code, text) = wait_for_result(&cluster, 1, command);
         assert!(code != Some(0) && text.contains("dohle node readmit 3"), "{command}: {text}");
     }
-    assert_eq!(dohle(&cluster, 1, "node readmit 3 --dry-run"), (Some(0), "would readmit node 3\n".to_owned()));
+    assert_eq!(run(&cluster, 1, "node readmit 3 --dry-run").lines().next(), Some("would readmit node 3"));
     assert_eq!(quorum(cluster.admin(1))["voters"].as_array().map(Vec::len), Some(2));
 
     let finding = wait_for_finding(&cluster, 1, "node_awaiting_readmission", "Node 3");

@@ -11,7 +11,7 @@ use super::{
     MIN_ISR_OF_TWO, NO_REBALANCE, TOPIC, TWO_DISKS, append, assert_records, create_on, describe, elect_node_1,
     has_logged, place, segments, start, start_nodes, start_with_one_controller, wait_for_isr,
 };
-use crate::clients::findings::{arguments, run, wait_for_finding, wait_until_gone};
+use crate::clients::findings::{arguments, run, wait_for_finding, wait_for_result, wait_until_gone};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{WireClient, create, topic_on};
@@ -61,7 +61,8 @@ fn leader_on_a_hung_disk_is_replaced_and_rejoins_without_a_rebuild() {
     let health = || dohle(&cluster, 1, "health").1;
     poll_until("the node reports the disk", health, |health| health.contains("a log directory does not respond"));
     let stalled = wait_for_finding(&cluster, 2, "disk_stalled", disk.to_str().unwrap());
-    assert!(matches!(dohle(&cluster, 2, arguments(&stalled)).0, Some(0 | 5)), "the command should give a verdict");
+    let (code, text) = wait_for_result(&cluster, 2, arguments(&stalled));
+    assert!(matches!(code, Some(0 | 5)), "the command should give a verdict: {text}");
 
     let _writer = hung.release();
     wait_until_gone(&cluster, 2, "disk_stalled");
@@ -137,10 +138,10 @@ fn retention_continues_on_the_other_disk_while_a_disk_hangs() {
     let disks = || json_at(cluster.admin(1), "node disks 1");
     poll_until("the disk is shown as stalled", disks, |node| node["disks"][1]["is_stalled"] == true);
     for source in [dir.parent().unwrap(), disk.as_path()] {
-        let (code, text) = dohle(&cluster, 1, &format!("node drain-disk 1 {} --dry-run", source.display()));
+        let (code, text) = wait_for_result(&cluster, 1, &format!("node drain-disk 1 {} --dry-run", source.display()));
         assert_eq!(code, Some(5), "{text}");
     }
-    let (code, text) = dohle(&cluster, 1, &format!("node move-replica 1 events 0 --to {}", disk.display()));
+    let (code, text) = wait_for_result(&cluster, 1, &format!("node move-replica 1 events 0 --to {}", disk.display()));
     assert!(code == Some(5) && text.contains("does not respond"), "{text}");
 
     for round in 0..3 {
@@ -215,12 +216,16 @@ fn broker_that_has_stopped_applying_metadata_is_a_finding() {
     place(&cluster, 1, TOPIC, "first");
     let epochs = place(&cluster, 1, TOPIC, "second").join("orders-0/leader-epoch-checkpoint.tmp");
     fs::write(&epochs, "").unwrap();
+
+    // Node 1 can succeed node 2 only if it is in the ISR.
+    wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
     let lease = Lease::take(&epochs);
     cluster.kill(2);
 
     let behind = wait_for_finding(&cluster, 3, "metadata_behind", "Node 1");
     let stalled = wait_for_finding(&cluster, 3, "metadata_stalled", "Node 1");
-    assert_eq!(dohle(&cluster, 3, arguments(&stalled)).0, Some(5), "the quorum needs node 1 while node 2 is down");
+    let (code, text) = wait_for_result(&cluster, 3, arguments(&stalled));
+    assert_eq!(code, Some(5), "the quorum needs node 1 while node 2 is down: {text}");
     drop(lease);
     wait_until_gone(&cluster, 3, "metadata_stalled");
     cluster.restart(2);
