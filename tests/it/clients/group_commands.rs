@@ -5,12 +5,12 @@ use std::time::Duration;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, CommitMode, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::create_topic;
 use crate::cluster::Cluster;
 use crate::health::{dohle, json};
-use crate::process::TIMEOUT;
+use crate::process::{TIMEOUT, poll_until};
 
 const TOPIC: &str = "orders";
 
@@ -37,7 +37,10 @@ fn check_group_commands(protocol: &str) {
         "group": "billing", "type": protocol, "state": "Stable", "members": 1, "lag": 5, "topic_lags": {TOPIC: 5},
     }]);
     (1..=3).for_each(|node| assert_eq!(json(&cluster, node, "group list"), listed, "as reported by node {node}"));
-    let described = json(&cluster, 1, "group describe billing");
+
+    // A lag is unknown if a leader responds late.
+    let has_lags = |group: &Value| (0..3_usize).all(|index| group["partitions"][index]["lag_seconds"].is_i64());
+    let described = poll_until("all lags are known", || json(&cluster, 1, "group describe billing"), has_lags);
     let partitions = described["partitions"].as_array().unwrap();
     let offsets = partitions.iter().map(|it| json!([it["partition"], it["committed"], it["end_offset"], it["lag"]]));
     assert_eq!(offsets.collect::<Vec<_>>(), [json!([0, 10, 15, 5]), json!([1, 10, 10, 0]), json!([2, null, 0, 0])]);

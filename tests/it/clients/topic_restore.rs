@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use rdkafka::producer::Producer;
 use serde_json::{Value, json};
 
+use super::findings::run;
 use super::transactions::{begin_with, payload_counts, produce_numbers, read_committed_through};
 use super::{create_topic, delete_topic};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, LONG_SESSION};
 use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::WireClient;
 use crate::mounts;
@@ -15,6 +16,12 @@ use crate::process::{TIMEOUT, http_text, poll_until};
 
 fn count(cluster: &Cluster) -> usize {
     payload_counts(&cluster.client(), "orders", "read_committed").into_values().sum()
+}
+
+/// Waits until the restored topic has `expected` records. Its leader's high watermark can lag until a follower is back.
+#[track_caller]
+fn wait_for_records(cluster: &Cluster, expected: usize) {
+    poll_until(&format!("{expected} records are readable"), || count(cluster), |count| *count == expected);
 }
 
 /// Deletes the topic with a Kafka client. Returns the directories in which the first `nodes` nodes keep its replicas.
@@ -144,8 +151,8 @@ fn trimmed_records_stay_deleted_and_a_stopped_node_keeps_its_replica_when_the_na
     (1..=3).for_each(|id| cluster.launch(id));
     (1..=3).for_each(|id| cluster.wait_ready(id));
     for _ in 0..2 {
-        json(&cluster, 1, &format!("topic restore orders --id {id} --force"));
-        assert_eq!(count(&cluster), 60);
+        run(&cluster, 1, &format!("topic restore orders --id {id} --force"));
+        wait_for_records(&cluster, 60);
         delete(&mut cluster, 3);
     }
 }
@@ -205,7 +212,8 @@ fn deleting_a_topic_frees_a_full_disk() {
 
 #[test]
 fn a_topic_that_was_created_again_is_replaced_and_each_topic_keeps_its_records_and_offsets() {
-    let mut cluster = Cluster::start(1, &[]);
+    // A fencing would change the leader epochs.
+    let mut cluster = Cluster::start(1, &[LONG_SESSION]);
     let create = |cluster: &Cluster, records, offset: i64| {
         create_topic(&cluster.client(), "orders", (1, 1), &[]);
         produce_numbers(&cluster.client(), "orders", 0..records);
@@ -277,10 +285,13 @@ fn a_full_disk_drops_only_its_own_copy() {
     let kept = delete(&mut cluster, 3);
     let ballast = cluster.data_directory(3).join("ballast");
     mounts::fill(&ballast);
-    cluster.wait_for_event(3, "topic.copies_dropped");
+
+    // Node 3 may be the active controller. Its request can then time out and still take effect, which logs no event.
     cluster.wait_until("the copy is deleted", || !kept[2].join("orders-0").exists());
     std::fs::remove_file(ballast).unwrap();
 
-    assert_eq!(json(&cluster, 1, "topic restore orders")["nodes_with_dropped_copies"], json!([3]));
-    assert_eq!(count(&cluster), 100);
+    let restored = run(&cluster, 1, "topic restore orders");
+    assert!(restored.contains("node 3 dropped copies"), "{restored}");
+    assert_eq!(restored.matches("dropped copies").count(), 1, "{restored}");
+    wait_for_records(&cluster, 100);
 }

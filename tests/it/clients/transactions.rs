@@ -217,7 +217,10 @@ fn transaction_is_listed_described_and_aborted() {
     assert!(code == Some(5) && output.contains("add --yes to confirm"), "{output}");
     let (code, output) = dohle(&cluster, 3, "transaction abort till --yes");
     assert_eq!(code, Some(0), "{output}");
-    assert_eq!(json(&cluster, 1, "transaction list")[0]["state"], "Empty");
+
+    // An abort that takes seconds returns once its decision is committed, and may then not reach `Empty`.
+    let state = || json(&cluster, 1, "transaction list")[0]["state"].take();
+    poll_until("the abort is complete", state, |state| *state == "Empty" || *state == "CompleteAbort");
     assert!(producer.commit_transaction(TIMEOUT).is_err());
 }
 
