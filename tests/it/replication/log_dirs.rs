@@ -519,6 +519,11 @@ fn an_unclean_election_lowers_the_checkpointed_high_watermark() {
 /// remove a key's newest record after compaction has removed the older ones, which would lose the key.
 #[test]
 fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
+    check_recopy(|node, partition| node.log_dirs.reset_log_start(partition, Offset(0)));
+    check_recopy(|node, _| node.log_dirs.checkpoint_all(0)); // a periodic checkpoint can precede that of the reset
+}
+
+fn check_recopy(write_checkpoint: impl Fn(&Node, &Partition) -> Result<(), LogError>) {
     let dirs = TestDirs::new();
     let mut settings = settings();
     settings.log.segment_bytes = 100; // one batch per segment
@@ -555,7 +560,7 @@ fn a_compacted_log_is_recopied_after_an_unclean_election_even_if_reopened() {
     assert_ne!(node.log_dirs.state_of(&partition), LogState::Missing, "the reset can still be cancelled");
     let checkpoint = || -> Result<(), PartitionError> {
         assert_eq!(node.log_dirs.state_of(&partition), LogState::Missing);
-        Ok(node.log_dirs.reset_log_start(&partition, Offset(0))?)
+        Ok(write_checkpoint(&node, &partition)?)
     };
     partition.reset_log(Offset(0), LeaderEpoch(1), checkpoint).unwrap();
     assert_eq!((partition.log_ends().end, node.log_dirs.state_of(&partition)), (Offset(0), LogState::Missing));
