@@ -505,6 +505,7 @@ impl LogDirs {
             if partition.is_removed() {
                 continue;
             }
+            self.distrust_if_emptied(partition); // after the offsets are read, because a reset can begin at any time
             let mut catalog = self.catalog();
             if let Some((id, entry)) = catalog.used_by(partition)
                 && entry.disk == disk
@@ -577,17 +578,24 @@ impl LogDirs {
 
     /// Durably checkpoints `start` as a partition's log start offset. Must be called before resetting the log.
     pub fn reset_log_start(&self, partition: &Partition, start: Offset) -> Result<(), LogError> {
-        // The replica may be in the ELR. If its log still counted as intact, it would be elected without any records
-        // when the leader fails before the copy is done.
-        if partition.is_being_emptied() {
-            self.update_used(partition, |entry| entry.distrust(LogState::Missing));
-        }
+        self.distrust_if_emptied(partition);
         self.expect_missed_sync(partition);
         self.change_offsets(partition, |offsets| {
             offsets.high_watermark = offsets.high_watermark.min(start);
             offsets.recovery_point = Offset(0);
             offsets.log_start = start;
         })
+    }
+
+    /// Marks a log as missing if it is being emptied. This must precede every checkpoint of the reset's offsets, with
+    /// which a recovery may discard the records. Takes the partition lock.
+    ///
+    /// The replica may be in the ELR. If its log still counted as intact, it would be elected without any records when
+    /// the leader fails before the copy is done.
+    fn distrust_if_emptied(&self, partition: &Partition) {
+        if partition.is_being_emptied() {
+            self.update_used(partition, |entry| entry.distrust(LogState::Missing));
+        }
     }
 
     /// Makes the next recovery sync a log that is about to lose a leader epoch, in case the process dies before it has
