@@ -24,6 +24,9 @@ use crate::process::{TIMEOUT, poll_until};
 
 const ACCEPT: i8 = 1;
 
+/// The check for readers trusts only a partition that has never lost its leader, so a slow broker must not be fenced.
+const NEVER_FENCED: [&str; 2] = ["auto.create.topics.enable=false", "broker.session.timeout.ms=600000"];
+
 /// Sends an idempotent producer's batch to the topic that is now called `jobs`, and returns the final result.
 fn produce(cluster: &Cluster, producer: ProducerId, (epoch, sequence): (i16, i32), value: &str) -> ErrorCode {
     let builder = BatchBuilder::idempotent(producer, ProducerEpoch(epoch), sequence);
@@ -136,7 +139,7 @@ fn next_value(consumer: &BaseConsumer) -> KafkaResult<String> {
 
 #[test]
 fn running_clients_do_not_carry_their_progress_into_the_restored_topic() {
-    let cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
+    let cluster = Cluster::start(1, &NEVER_FENCED);
     let producer: BaseProducer = cluster.client().set("enable.idempotence", "true").create().unwrap();
     let send = |values: &[&str]| {
         for value in values {
@@ -183,7 +186,7 @@ fn running_clients_do_not_carry_their_progress_into_the_restored_topic() {
 
 #[test]
 fn a_replacement_needs_force_once_a_consumer_may_have_a_position() {
-    let mut cluster = Cluster::start(1, &["auto.create.topics.enable=false"]);
+    let mut cluster = Cluster::start(1, &NEVER_FENCED);
 
     // Deletes a topic and creates it again. Returns the command that checks whether the new one can be replaced.
     let create_twice = |name: &str| {
