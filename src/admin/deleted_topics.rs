@@ -15,7 +15,7 @@ use super::groups::{refuse_restore, search_groups};
 use super::handle::NodeHandle;
 use super::relay::Relay;
 use super::restore_access::check_access;
-use super::topic_readers::ensure_unread;
+use super::topic_readers::{ensure_stayed_unread, ensure_unread, report_late_reader};
 use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
@@ -23,7 +23,7 @@ use crate::config::key;
 use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
-use crate::grpc::sentences::name_partitions;
+use crate::grpc::sentences::{advise_late_consumers, name_partitions};
 use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
@@ -95,12 +95,16 @@ impl DeletedTopics for DeletedTopicsService {
             Box::pin(self.check_no_positions(&image, &caller, &request, &deleted.topic, search)).await?;
         }
 
+        let to_check_again = replaced.filter(|_| !request.force && !request.validate_only);
         let command = Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced, accepted_losses };
         if let Err(status) = self.node.submit_or_validate(command, &origin, request.validate_only).await {
             // The controller's message would name a colliding topic, which the caller may not be allowed to see.
             return Err(match status.code() {
                 tonic::Code::AlreadyExists => name_in_use(deleted, name, true),
                 tonic::Code::InvalidArgument => name_in_use(deleted, name, false),
+                tonic::Code::Unknown if to_check_again.is_some() => {
+                    Status::unknown(join_hints(status.message(), [advise_late_consumers(name)]))
+                }
                 _ => status,
             });
         }
@@ -110,6 +114,11 @@ impl DeletedTopics for DeletedTopicsService {
         } else {
             let principal = &origin.principal;
             info!(event = "admin.topic_restored", topic = %name, topic_id = %topic, %principal, "restored a topic");
+            if let Some(replaced) = to_check_again {
+                let node = self.node.clone();
+                let check = self.relay.run_relayed(&caller.principal, move || ensure_stayed_unread(node, replaced));
+                Box::pin(check).await.map_err(|cause| report_late_reader(name, &cause))?;
+            }
             self.wait_for_leaders(deleted).await?
         };
         let dropped: BTreeSet<i32> = deleted.dropped.iter().map(|(node, _)| node.0).collect();

@@ -2,10 +2,13 @@
 //! (`admin/clients.rs`), and its traffic counters (`admin/cluster.rs`), to an admin port. It also reports whether
 //! a topic has been read (`admin/topic_readers.rs`).
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
+use super::checked_topics::{CheckedTopics, ReplicaTraffic};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::Usage;
 use crate::broker::Broker;
@@ -19,17 +22,26 @@ use crate::partition::TrafficKind;
 use crate::quorum::SetOnce;
 use crate::server::kafka::{PeerRequestHandler, sum_traffic};
 
-struct ClientTrafficService(SetOnce<PeerRequestHandler>);
+/// How long the second check for readers waits for this broker to apply the deletion of the topic.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct ClientTrafficService {
+    handler: SetOnce<PeerRequestHandler>,
+    checked: CheckedTopics,
+}
 
 /// Creates the service for the peer port.
-pub(crate) fn service(handler: SetOnce<PeerRequestHandler>) -> ClientTrafficServer<impl ClientTraffic> {
-    ClientTrafficServer::new(ClientTrafficService(handler))
+pub(crate) fn service(
+    handler: SetOnce<PeerRequestHandler>,
+    checked: CheckedTopics,
+) -> ClientTrafficServer<impl ClientTraffic> {
+    ClientTrafficServer::new(ClientTrafficService { handler, checked })
 }
 
 #[tonic::async_trait]
 impl ClientTraffic for ClientTrafficService {
     async fn measure(&self, request: Request<MeasureTrafficRequest>) -> Result<Response<BusiestClients>, Status> {
-        let handler = self.0.get()?;
+        let handler = self.handler.get()?;
         let request = request.into_inner();
         handler.broker().cluster_identity().check_peer(&request.cluster_id)?;
         let (min, max) = CLIENT_MEASUREMENT_TIME.into_inner();
@@ -46,7 +58,7 @@ impl ClientTraffic for ClientTrafficService {
     }
 
     async fn describe(&self, request: Request<BrokerTrafficRequest>) -> Result<Response<BrokerTraffic>, Status> {
-        let handler = self.0.get()?;
+        let handler = self.handler.get()?;
         let broker = handler.broker();
         broker.cluster_identity().check_peer(&request.get_ref().cluster_id)?;
         let epoch = broker.epoch().ok_or_else(|| Status::unavailable("this broker has not registered yet"))?;
@@ -66,20 +78,29 @@ impl ClientTraffic for ClientTrafficService {
     }
 
     async fn find_reader(&self, request: Request<FindReaderRequest>) -> Result<Response<FoundReader>, Status> {
-        let handler = self.0.get()?;
+        let handler = self.handler.get()?;
         let request = request.into_inner();
         handler.broker().cluster_identity().check_peer(&request.cluster_id)?;
         let topic: TopicId = request.topic_id.parse().map_err(|_| Status::invalid_argument("invalid topic id"))?;
 
-        let mut found = FoundReader::default();
-        for index in request.partitions {
-            match handler.broker().partition(topic, PartitionIndex(index)) {
-                Ok(replica) if replica.traffic.has_reader() => found.read_partition = Some(index),
-                Ok(_) => {}
-                Err(_) => found.closed_partition = Some(index),
+        if request.is_replaced {
+            // The replicas serve clients until this broker has applied the deletion, so only then is the reply final.
+            let mut images = handler.broker().images();
+            let deletion = images.wait_for(|image| image.topics().get(topic).is_none());
+            let is_deleted = matches!(timeout(DELETION_TIMEOUT, deletion).await, Ok(Ok(_)));
+            if !is_deleted {
+                return Err(Status::unavailable("this broker has not applied the deletion of the topic"));
+            }
+            return Ok(Response::new(self.checked.check_again(topic, &request.partitions)));
+        }
+
+        let mut open = ReplicaTraffic::new();
+        for index in &request.partitions {
+            if let Ok(replica) = handler.broker().partition(topic, PartitionIndex(*index)) {
+                open.insert(*index, Arc::clone(&replica.traffic));
             }
         }
-        Ok(Response::new(found))
+        Ok(Response::new(self.checked.check(topic, &request.partitions, open)))
     }
 }
 

@@ -224,6 +224,11 @@ fn a_replacement_needs_force_once_a_consumer_may_have_a_position() {
     wait_for_end(2);
     wait_for_output(&cluster, 1, &replace, 5, "a client has read partition 0 of topic events");
 
+    // An unread topic also passes the second check, after its replica has closed. A slow broker can miss the deadline.
+    wait_for_output(&cluster, 1, &create_twice("tasks"), 0, "would restore");
+    let (code, text) = dohle(&cluster, 1, "topic restore tasks --replace --yes");
+    assert!(code == Some(0) || text.contains("did not respond"), "{text}");
+
     // The broker forgets its readers when it restarts.
     cluster.kill(1);
     cluster.restart(1);

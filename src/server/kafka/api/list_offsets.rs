@@ -96,9 +96,10 @@ async fn list_partition(
 
             // The offset may become a consumer's position. From offset 0, it would skip nothing in any topic.
             if matches!(&found, Ok(Some(position)) if position.offset.0 > 0) {
-                partitions::note_reader(context, &partition);
+                partitions::note_late_reader(context, &partition).and(found)
+            } else {
+                found
             }
-            found
         }
         Err(error) => Err(error),
     };

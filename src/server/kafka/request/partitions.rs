@@ -33,6 +33,17 @@ pub(crate) fn note_reader(context: &RequestContext, partition: &Partition) {
     }
 }
 
+/// Like [`note_reader`], for a lookup that has already read the partition. Fails if the topic has been deleted since,
+/// because a restore may then have finished its last check for readers.
+pub(crate) fn note_late_reader(context: &RequestContext, partition: &Partition) -> Result<(), PartitionError> {
+    note_reader(context, partition);
+    let image = context.listener_context().raw_broker().image();
+    if image.topics().get(partition.topic).is_none() {
+        return Err(PartitionError::UnknownTopicOrPartition);
+    }
+    Ok(())
+}
+
 /// Looks up a topic and its partition in one step, for handlers that access each partition once.
 pub fn find(context: &RequestContext, topic: TopicRef<'_>, index: i32) -> Result<Arc<Partition>, PartitionError> {
     partition(context, context.view().topic(topic)?, index)
