@@ -142,7 +142,8 @@ fn recorded_frames_decode_completely_and_encode_to_the_same_bytes() {
     let mut differ = BTreeSet::new();
     let mut same = 0;
     for RecordedFrame { name, api, version, is_request, bytes } in recorded() {
-        if api == ApiKey::ApiVersions && version > api.entry().versions.last {
+        // The recorded release of Kafka does not support this version, so it has responded in version 0.
+        if api == ApiKey::ApiVersions && version == 5 && !is_request {
             continue; // covered by the ApiVersions test below
         }
         let codec = codec(api);
@@ -165,9 +166,11 @@ fn recorded_frames_decode_completely_and_encode_to_the_same_bytes() {
 #[test]
 fn an_unsupported_api_versions_request_gets_a_version_0_response() {
     let [request, response] = ["request", "response"].map(|direction| recorded_frame("18-v5-1", direction));
-    let error = RequestHeader::decode(request).unwrap_err();
+    let mut request = request.to_vec();
+    request[2..4].copy_from_slice(&i16::MAX.to_be_bytes());
+    let error = RequestHeader::decode(Bytes::from(request)).unwrap_err();
     let HeaderError::UnsupportedVersion { api, version, correlation_id } = error else { panic!("{error}") };
-    assert_eq!((api, version), (ApiKey::ApiVersions, 5));
+    assert_eq!((api, version), (ApiKey::ApiVersions, i16::MAX));
 
     let encoded = (codec(api).response)(&RequestHeader { correlation_id, ..header(api, 0) }, response.clone());
     assert_eq!(encoded, Ok(response));

@@ -17,7 +17,7 @@ use super::produce::schema_validation::SchemaIdCache;
 use crate::base::World;
 use crate::base::executor::Worker;
 use crate::base::fair_workers::FairWorkers;
-use crate::base::ids::NodeId;
+use crate::base::ids::{ClusterId, NodeId};
 use crate::base::ledger::{Owner, SharedLedger};
 use crate::broker::Broker;
 use crate::config::{RACK_AWARE_SELECTOR, ResolvedConfig, key};
@@ -119,6 +119,10 @@ impl ListenerContext {
     /// Returns the broker without an authorization check. Handlers must use `RequestContext::broker` instead.
     pub(crate) fn raw_broker(&self) -> &Broker {
         &self.broker
+    }
+
+    pub(crate) fn cluster_id(&self) -> ClusterId {
+        self.broker.cluster()
     }
 
     pub(crate) fn node(&self) -> NodeId {

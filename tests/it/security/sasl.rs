@@ -568,3 +568,30 @@ fn a_quota_of_a_user_throttles_only_that_user() {
     let is_throttled = |user| node.log_in(user).call_latest(&request).throttle_time_ms > 0;
     assert_eq!(["bob", "alice", "bob"].map(is_throttled), [false, true, false]);
 }
+
+/// Some clients send ApiVersions only before they log in, so the node must check it on both kinds of listener.
+#[test]
+fn a_client_that_expects_another_cluster_or_node_must_rebootstrap() {
+    let node = Node::start(&[]);
+    let metadata = WireClient::connect(&node.open).call(12, &MetadataRequest::default());
+    let ours = metadata.cluster_id.unwrap().to_string();
+    for address in [&node.open, &node.sasl] {
+        let call = |cluster_id: &str, node_id| {
+            let request = ApiVersionsRequest {
+                client_software_name: "test".into(),
+                client_software_version: "1".into(),
+                cluster_id: Some(cluster_id.into()),
+                node_id,
+                ..Default::default()
+            };
+            let response = WireClient::connect(address).call(5, &request);
+            (response.error_code, response.api_keys.len())
+        };
+        assert!(matches!(call(&ours, 1), (ErrorCode::None, 1..)), "{address}");
+        assert_eq!(call(&ours, 2), (ErrorCode::RebootstrapRequired, 0));
+        assert_eq!(call("MkU3OEVBNTcwNTJENDM2Qk", 1), (ErrorCode::RebootstrapRequired, 0));
+    }
+    let sample = r#"kafka_network_requestmetrics_errors_total{request="ApiVersions",error="REBOOTSTRAP_REQUIRED"} 4"#;
+    let (_, metrics) = http_text(&node.admin, "/metrics").unwrap();
+    assert!(metrics.lines().any(|line| line == sample), "{metrics}");
+}

@@ -92,6 +92,9 @@ async fn read_handshake(
             }
             Err(error) => return Err(error.into()),
         };
+        if response.error_code.is_error() {
+            context.metrics.errors.record(ApiKey::ApiVersions, [(response.error_code, 1)].into());
+        }
         respond(stream, &header, &response).await?;
     }
     Err(DisconnectReason::NotLoggedIn { api: ApiKey::ApiVersions })
