@@ -81,6 +81,7 @@ mod session;
 mod unclean;
 
 // The parts of one service each.
+mod catch_up;
 mod diagnosis;
 mod disks;
 mod record_decoder;

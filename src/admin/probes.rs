@@ -3,13 +3,16 @@
 //! `/livez` returns 200 whenever the process can respond. `/readyz` returns 200 if the node can serve clients, and
 //! otherwise 503 with the unmet conditions. A degraded node that still serves clients is ready, and lists its problems.
 //! Otherwise a supervisor would restart it needlessly, or stall a rolling update.
+//!
+//! `/readyz?caught-up` also fails after a start, until the node has caught up once (`catch_up.rs`).
 
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
 use axum::routing::get;
 use axum::{Json, Router};
 use serde::Serialize;
 
+use super::catch_up::{Latch, find_own_backlog};
 use super::findings::Surveyor;
 use super::handle::NodeHandle;
 use crate::telemetry::{Condition, Health};
@@ -23,6 +26,7 @@ struct Probed {
     health: Health,
     node: NodeHandle,
     surveyor: Surveyor,
+    caught_up: Latch,
 }
 
 /// The JSON body of both probes.
@@ -46,6 +50,7 @@ pub(super) fn routes(health: Health, node: NodeHandle, surveyor: Surveyor) -> Ro
         health,
         node,
         surveyor,
+        caught_up: Latch::default(),
     })
 }
 
@@ -53,11 +58,21 @@ async fn livez() -> Json<HealthResponse> {
     Json(HealthResponse { status: "alive", ..HealthResponse::default() })
 }
 
-async fn readyz(State(Probed { health, node, surveyor }): State<Probed>) -> (StatusCode, Json<HealthResponse>) {
+async fn readyz(State(probed): State<Probed>, uri: Uri) -> (StatusCode, Json<HealthResponse>) {
+    let Probed { health, node, surveyor, caught_up } = probed;
+
     // A node meets its conditions in order, so the first unmet one is the cause of the others.
     let unmet = health.missing();
-    let reason = unmet.first().copied().map(Condition::describe_unmet);
-    let missing: Vec<_> = unmet.into_iter().map(Condition::name).collect();
+    let mut reason = unmet.first().copied().map(Condition::describe_unmet);
+    let mut missing: Vec<_> = unmet.into_iter().map(Condition::name).collect();
+    let must_catch_up = uri.query().unwrap_or_default().split('&').any(|it| it.split('=').next() == Some("caught-up"));
+    if must_catch_up
+        && missing.is_empty()
+        && let Some(backlog) = caught_up.check(find_own_backlog(&node)).await
+    {
+        missing.push(backlog.name());
+        reason = Some(backlog.describe());
+    }
     let mut degraded = health.degraded();
     let broker = node.state().ok().and_then(|node| node.services.broker.as_ref());
     if broker.is_some_and(|broker| broker.failed_log_dirs() > 0) {

@@ -23,7 +23,7 @@ use proto::event::Kind;
 use tonic::Code;
 
 const CLUSTER: ClusterId = ClusterId(Uuid([9; 16]));
-const ORDERS: TopicId = TopicId(Uuid([7; 16]));
+pub(super) const ORDERS: TopicId = TopicId(Uuid([7; 16]));
 
 fn registration(number: i32) -> Box<Registration> {
     let rack = (number == 2).then(|| "cellar".into());

@@ -152,10 +152,12 @@ pub enum Mutant {
     ReplacedCoordinatorAccepted,
     /// Planted bug: a coordinator that is cut off holds its responses back for as long as one with a slow disk.
     IsolatedCoordinatorWaits,
+    /// Planted bug: a restarted node reports that it has caught up as soon as it serves clients.
+    CatchUpSkipped,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 71] = [
+    pub const ALL: [Self; 72] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -227,6 +229,7 @@ impl Mutant {
         Self::TombstoneNotAwaited,
         Self::ReplacedCoordinatorAccepted,
         Self::IsolatedCoordinatorWaits,
+        Self::CatchUpSkipped,
     ];
 
     /// Returns whether this mutant is enabled.

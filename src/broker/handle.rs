@@ -25,7 +25,9 @@ use super::task_thread::TaskThread;
 use crate::base::World;
 use crate::base::executor::{BoxFuture, Reactor, Worker};
 use crate::base::fair_workers::FairWorkers;
-use crate::base::ids::{BrokerEpoch, ClusterId, ClusterIdentity, MetadataIndex, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{
+    BrokerEpoch, ClusterId, ClusterIdentity, IncarnationId, MetadataIndex, NodeId, PartitionIndex, TopicId,
+};
 use crate::base::ledger::Usage;
 use crate::base::limits::LEADER_TRANSFER_TIMEOUT;
 use crate::base::time::Millis;
@@ -180,6 +182,11 @@ impl Broker {
             false => self.peers().is_advertised(node),
         };
         drop(self.0.image.subscribe().wait_for(|image| image.nodes().iter().any(serves)).await);
+    }
+
+    /// Returns the id with which this process registers. Each start of a node has a new one.
+    pub(crate) fn incarnation(&self) -> IncarnationId {
+        self.0.controller.incarnation()
     }
 
     /// Returns the registration of this process, if `image` contains it.

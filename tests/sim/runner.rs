@@ -586,6 +586,7 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::RolledBackMoveDeleted
         | Mutant::TombstoneNotAwaited
         | Mutant::ReplacedCoordinatorAccepted
+        | Mutant::CatchUpSkipped
         | Mutant::IsolatedCoordinatorWaits => Suite::Accidents,
         Mutant::TopicIdNotAuthorized
         | Mutant::DenyIgnored

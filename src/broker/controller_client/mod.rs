@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use crate::base::cooldown::Cooldown;
-use crate::base::ids::{BrokerEpoch, NodeId, ProducerId};
+use crate::base::ids::{BrokerEpoch, IncarnationId, NodeId, ProducerId};
 use crate::base::shared_work::SharedWork;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::metadata::nodes::{Node, Registration};
@@ -72,7 +72,11 @@ impl ControllerAccess {
 
     /// Returns whether `node` was registered by this process.
     pub(super) fn is_this_incarnation(&self, node: &Node) -> bool {
-        node.registration.incarnation == self.registration.incarnation
+        node.registration.incarnation == self.incarnation()
+    }
+
+    pub(super) fn incarnation(&self) -> IncarnationId {
+        self.registration.incarnation
     }
 
     /// Allocates the id of an idempotent producer. Returns `None` if none is left and the controller assigns no more.
