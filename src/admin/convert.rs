@@ -185,7 +185,10 @@ pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatu
     let keeps_quorum = quorum.leader.is_some() && !quorum.is_reconfiguring && (!is_voter || tolerance > 0);
     let failure_tolerance = tolerance.saturating_sub(is_voter.into());
 
+    // A stable quorum of one or two voters needs all of them, however long the caller waits.
+    let is_minimal_quorum = quorum.leader.is_some() && !quorum.is_reconfiguring && quorum.voters.len() < 3;
     let mut impact = proto::CanStopReply { node_id: id.0, keeps_quorum, failure_tolerance, ..Default::default() };
+    impact.is_worth_waiting = !keeps_quorum && !is_minimal_quorum;
     for (topic, _, partition) in image.topics().hosted_by(id) {
         let state = &partition.state;
         if !partition.is_in(id, state.isr) {
@@ -195,8 +198,13 @@ pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatu
         let others = state.isr.without(partition.only(id)).without(state.offline);
         let remaining = partition.members(others).filter(|node| !is_down(*node)).count();
         let min_isr = partition.effective_min_isr(image.configs().min_insync_replicas(topic.id));
-        impact.under_min_isr += u64::from(state.isr.len() >= min_isr && remaining < min_isr);
+        let falls_below_min_isr = state.isr.len() >= min_isr && remaining < min_isr;
+        impact.under_min_isr += u64::from(falls_below_min_isr);
         impact.offline += u64::from(remaining == 0);
+
+        // At best, all other replicas will be in sync.
+        let at_best = partition.replicas.len() - 1;
+        impact.is_worth_waiting |= (falls_below_min_isr && at_best >= min_isr) || (remaining == 0 && at_best > 0);
     }
     impact
 }

@@ -124,7 +124,12 @@ impl Nodes for NodesService {
 
     async fn can_stop(&self, request: Request<CanStopRequest>) -> Result<Response<CanStopReply>, Status> {
         let (image, quorum) = stop_check::collect_evidence(&self.node).await?;
-        let node = find_node(&image, request.into_inner().node_id)?.id;
+        let node = NodeId(request.into_inner().node_id);
+
+        // A node without the broker role never registers, but it can be a voter.
+        if !image.nodes().is_allocated_only(node) {
+            find_node(&image, node.0)?;
+        }
         self.node
             .read_on_worker(&image, move |image| convert::stop_impact(image, node, &quorum))
             .await

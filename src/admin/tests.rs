@@ -241,6 +241,27 @@ fn stopping_is_unsafe_while_another_node_only_seems_to_be_running() {
 }
 
 #[test]
+fn waiting_to_stop_is_worthwhile_only_if_a_healthy_cluster_would_suffer_less() {
+    let voters = [(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(0), 3, "")];
+    let check = |image: &Image, voter_count: usize, unreachable: &[i32]| {
+        let state = quorum_state(&voters[..voter_count]);
+        let quorum = proto::QuorumStatus { unreachable: unreachable.to_vec(), ..convert::quorum(image, &state) };
+        let impact = convert::stop_impact(image, NodeId(1), &quorum);
+        (impact.keeps_quorum, impact.under_min_isr, impact.is_worth_waiting)
+    };
+    assert_eq!(check(&healthy_image(), 3, &[]), (true, 0, false));
+    assert_eq!(check(&healthy_image(), 2, &[]), (false, 0, false));
+    assert_eq!(check(&healthy_image(), 2, &[3]), (false, 3, true));
+
+    // These partitions need all of their replicas, but that does not hide another reason to wait.
+    let scope = ConfigScope::Topic(ORDERS);
+    let strict = MetadataRecord::ConfigSet { scope, key: "min.insync.replicas".into(), value: "3".into() };
+    let strict = apply_records(healthy_image(), vec![strict]);
+    assert_eq!(check(&strict, 3, &[]), (true, 3, false));
+    assert_eq!(check(&strict, 3, &[3]), (false, 3, true));
+}
+
+#[test]
 fn old_disk_of_a_voter_is_not_listed_as_a_learner() {
     let mut state = quorum_state(&[(1, Some(0), 1, ""), (2, Some(0), 2, ""), (3, Some(0), 3, ""), (3, None, 9, "")]);
     state.learners.extend(state.voters.pop());

@@ -18,6 +18,7 @@ mod throttle;
 
 mod acls;
 mod audit;
+mod can_stop;
 mod cluster;
 mod configs;
 mod dead_letters;
@@ -162,6 +163,9 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::RestartLab(args) => return restart::run(&args, world, console).await,
         AdminCommand::Cluster(WithTarget { command, target }) => {
             return cluster::run(command, &target, world, console).await;
+        }
+        AdminCommand::Node(WithTarget { command: nodes::NodeCommand::CanStop(args), target }) => {
+            return Box::pin(can_stop::run(&args, &target, world, console)).await;
         }
         AdminCommand::Quorum(WithTarget { command: QuorumCommand::Recover(args), .. }) => {
             return recovery::recover(&args, world, output, console).await;

@@ -1,11 +1,12 @@
-//! `dohle node list|disks|move-replica|can-stop|drain|undrain|decommission|remove|readmit|set-log-level`. The commands
-//! that balance and drain disks are in `disk_commands.rs`.
+//! `dohle node list|disks|move-replica|drain|undrain|decommission|remove|readmit|set-log-level`. The commands that
+//! balance and drain disks are in `disk_commands.rs`, and `dohle node can-stop` is in `can_stop.rs`.
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use tokio::time::sleep;
 
+use super::can_stop::CanStopArgs;
 use super::disk_commands::{self, BalanceDisksArgs, DrainDiskArgs, UndrainDiskArgs};
 use super::disks::{self, DisksArgs, MoveReplicaArgs};
 use super::dry_run::DryRun;
@@ -18,8 +19,8 @@ use crate::cli_core::error::CliError;
 use crate::grpc::admin::configs_client::ConfigsClient;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::{
-    CanStopReply, CanStopRequest, ChangeQuorumRequest, ClusterStatusRequest, DescribeNodeRequest, DrainNodeRequest,
-    ListNodesRequest, Node, NodeState, ReadmitNodeRequest, RemoveNodeRequest, RemovedNode, SetLogLevelRequest,
+    ChangeQuorumRequest, ClusterStatusRequest, DescribeNodeRequest, DrainNodeRequest, ListNodesRequest, Node,
+    NodeState, ReadmitNodeRequest, RemoveNodeRequest, RemovedNode, SetLogLevelRequest,
 };
 use crate::grpc::words;
 use crate::telemetry::LogLevel;
@@ -94,14 +95,13 @@ Examples:
     },
     /// Check whether a node can be stopped safely; exit with status 5 if it cannot
     #[command(after_help = "\
-Use this in scripts, Kubernetes hooks and systemd units. If the check fails, wait and try again.
+Use this in scripts, Kubernetes hooks and systemd units. --wait fails early if waiting would not help, as with a topic
+that has one replica, or if the node that --self checks does not serve clients.
 
 Examples:
-  dohle node can-stop 3 && systemctl stop dohle")]
-    CanStop {
-        /// Id of the node to check
-        node: i32,
-    },
+  dohle node can-stop 3 && systemctl stop dohle
+  dohle node can-stop --self --wait --timeout 600  # Delay the stop of the node in this container")]
+    CanStop(CanStopArgs),
     /// Move all leaders and replicas off a node
     #[command(after_help = "\
 Moves leadership first, then replicas in batches. Partitions stay available. It is safe to press Ctrl-C and rerun.
@@ -200,18 +200,7 @@ pub(super) async fn run(
     console: &mut Console,
 ) -> Result<String, CliError> {
     match command {
-        NodeCommand::CanStop { node: node_id } => {
-            let request = CanStopRequest { node_id };
-            let impact = admin.call(NodesClient::new(admin.channel()).can_stop(request)).await?;
-            match unsafe_reason(&impact) {
-                None => Ok(render(&impact, output, format_can_stop)),
-                Some(reason) => {
-                    let message = format!("node {node_id} cannot be stopped safely: {reason}");
-                    let hint = "run `dohle explain cluster` to see which nodes and replicas are unavailable";
-                    Err(CliError::refused(message).with_hint(hint))
-                }
-            }
-        }
+        NodeCommand::CanStop(_) => unreachable!("`node can-stop` should have been handled before connecting"),
         NodeCommand::Drain(DrainArgs { node: node_id, leaders_only, pace, dry_run }) => {
             if dry_run.is_set() {
                 let (node, text) = preview_drain(admin, node_id, leaders_only).await?;
@@ -341,11 +330,6 @@ async fn preview_decommission(admin: &AdminClient, node_id: i32, output: Output)
     Ok(render(&node, output, |_| format!("{text}would remove node {node_id} once it has stopped\n")))
 }
 
-fn format_can_stop(impact: &CanStopReply) -> String {
-    let CanStopReply { node_id, failure_tolerance, .. } = impact;
-    format!("node {node_id} can be stopped safely; the quorum would tolerate {failure_tolerance} more failure(s)\n")
-}
-
 /// Prepares a node to stop permanently: moves its leaders and replicas away and removes it from the quorum.
 pub(super) async fn evacuate(
     admin: &AdminClient,
@@ -457,17 +441,6 @@ fn ensure_still_empty(node: &Node) -> Result<(), CliError> {
     };
     let hint = format!("keep its disks; if you still want to remove it, run `dohle node decommission {node_id}` again");
     Err(CliError::failed(format!("node {node_id} {change}, so it was not removed")).with_hint(hint))
-}
-
-/// Returns the reason why stopping the node is unsafe, or `None` if it is safe.
-fn unsafe_reason(impact: &CanStopReply) -> Option<String> {
-    let CanStopReply { under_min_isr, offline, keeps_quorum, .. } = impact;
-    if !keeps_quorum {
-        return Some("the remaining controllers would not form a majority".to_owned());
-    }
-    (*under_min_isr > 0 || *offline > 0).then(|| {
-        format!("{under_min_isr} partition(s) would fall below min.insync.replicas and {offline} would have no leader")
-    })
 }
 
 fn format_drained(node: &Node) -> String {

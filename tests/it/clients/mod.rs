@@ -9,6 +9,7 @@
 //! - `storage_faults.rs`: elections and repairs after lost writes, damaged segments and hung disks.
 //! - `reassignments.rs`, `upgrades.rs`, `group_commands.rs`: moving partitions, rolling upgrades and `dohle group`.
 //! - `readmission.rs`: a removed node that starts again.
+//! - `rollouts.rs`: `/readyz?caught-up`, `dohle node can-stop --wait` and `dohle cluster resize`.
 //! - `findings.rs`: what `dohle status` finds in a broken cluster, and the commands that it suggests.
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
 //! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
@@ -44,6 +45,7 @@ mod readmission;
 mod reassignments;
 mod records;
 mod recovery;
+mod rollouts;
 mod security;
 mod share_groups;
 mod storage_faults;
