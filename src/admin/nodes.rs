@@ -111,11 +111,10 @@ impl Nodes for NodesService {
     async fn drain(&self, request: Request<DrainNodeRequest>) -> Result<Response<Node>, Status> {
         let caller = Caller::of(&request)?;
         let origin = origin(&request, "Nodes/Drain");
-        let DrainNodeRequest { node_id, draining, validate_only } = request.into_inner();
-        find_node(&*self.node.image()?, node_id)?;
-        self.node
-            .submit_or_validate(Command::Drain { node: NodeId(node_id), draining }, &origin, validate_only)
-            .await?;
+        let DrainNodeRequest { node_id, draining, retire, validate_only } = request.into_inner();
+        let node = find_node(&*self.node.image()?, node_id)?.id;
+        let command = if draining && retire { Command::Retire { node } } else { Command::Drain { node, draining } };
+        self.node.submit_or_validate(command, &origin, validate_only).await?;
 
         // The change is committed, but the request still fails if the node has been removed since.
         caller.results.set_in_doubt();

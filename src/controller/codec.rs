@@ -48,6 +48,7 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::Remove { node, must_be_empty } => {
             Request::Remove(proto::Remove { node_id: node.0, must_be_empty: *must_be_empty })
         }
+        Command::Retire { node } => Request::Retire(proto::Retire { node_id: node.0 }),
         Command::Readmit { node } => Request::Readmit(proto::Readmit { node_id: node.0 }),
         Command::ReportHealth(it) => Request::ReportHealth(encode_report_health(it)),
         Command::ReportDiskSize { node, epoch, bytes } => {
@@ -117,6 +118,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::ShutDown(it) => Command::ShutDown { node: NodeId(it.node_id), epoch: BrokerEpoch(it.broker_epoch) },
         Request::Drain(it) => Command::Drain { node: NodeId(it.node_id), draining: it.draining },
         Request::Remove(it) => Command::Remove { node: NodeId(it.node_id), must_be_empty: it.must_be_empty },
+        Request::Retire(it) => Command::Retire { node: NodeId(it.node_id) },
         Request::Readmit(it) => Command::Readmit { node: NodeId(it.node_id) },
         Request::ReportHealth(it) => Command::ReportHealth(decode_report_health(it)?),
         Request::ReportDiskSize(it) => {

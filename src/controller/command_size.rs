@@ -143,6 +143,7 @@ impl CommandSize {
             // These commands have a fixed size, or a node chooses their contents.
             Command::Drain { .. }
             | Command::Remove { .. }
+            | Command::Retire { .. }
             | Command::Readmit { .. }
             | Command::PurgeStrays { .. }
             | Command::DropDeletedCopies { .. }

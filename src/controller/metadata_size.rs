@@ -136,6 +136,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::ShutDown { .. }
         | Command::Drain { .. }
         | Command::Remove { .. }
+        | Command::Retire { .. }
         | Command::Readmit { .. }
         | Command::ReportHealth(_)
         | Command::ReportLogDirs(_)

@@ -133,7 +133,11 @@ pub enum Command {
         /// Whether to reject the removal if the cluster still needs any of the node's data.
         must_be_empty: bool,
     },
-    /// Lets a removed node that has started again take replicas and vote.
+    /// Treats a node that may still run like a removed one: it gets no new replicas or vote until it is readmitted.
+    Retire {
+        node: NodeId,
+    },
+    /// Lets a retired node, or a removed node that has started again, take replicas and vote.
     Readmit {
         node: NodeId,
     },
@@ -302,6 +306,7 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         }
         Command::Drain { node, draining } => nodes::drain(draft, *node, *draining).map(|()| Reply::Done),
         Command::Remove { node, must_be_empty } => nodes::remove(draft, *node, *must_be_empty).map(|()| Reply::Done),
+        Command::Retire { node } => nodes::retire(draft, *node).map(|()| Reply::Done),
         Command::Readmit { node } => nodes::readmit(draft, *node).map(|()| Reply::Done),
         Command::ReportHealth(request) => isr::report_health(draft, request).map(|()| Reply::Done),
         Command::ReportLogDirs(request) => nodes::report_log_dirs(draft, request).map(|()| Reply::Done),

@@ -10,12 +10,13 @@
 //!
 //! A service manager may start a removed node again. That node registers, because it may have the only copy of a
 //! partition, but it stays drained until an operator readmits it. A node with other disks is a new one, and is not held
-//! back.
+//! back. A node that is about to be removed can be put in the same state while it still runs, which is called retiring.
 
 use super::draft::Draft;
 use super::elections::{self, ChangePlan, Election, update_hosted};
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{BrokerEpoch, ClusterId, DirectoryId, MetadataIndex, NodeId, ProducerId};
+use crate::metadata::configs::{ConfigScope, QUORUM_MEMBER};
 use crate::metadata::nodes::{BootKind, Node, NodeState, Registration};
 use crate::metadata::partitions::Partition;
 use crate::metadata::{Image, MetadataRecord};
@@ -267,11 +268,25 @@ pub(super) fn drain(draft: &mut Draft<'_>, node: NodeId, draining: bool) -> Resu
     }
     draft.record(MetadataRecord::NodeDraining { node, draining });
     if draining {
-        update_hosted(draft, node, |_, _, partition| {
-            (partition.state.leader == Some(node)).then(|| ChangePlan::new(partition, Election::Move))
-        });
+        move_leaders(draft, node);
     }
     Ok(())
+}
+
+/// Drains a node until it is readmitted. Unlike an ordinary drain, this also stops moves that were planned earlier, and
+/// keeps the node from becoming a voter.
+pub(super) fn retire(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Rejection> {
+    if !draft.registered(node)?.awaits_readmission {
+        draft.record(MetadataRecord::NodeReadmission { node, is_awaited: true });
+        move_leaders(draft, node);
+    }
+    Ok(())
+}
+
+fn move_leaders(draft: &mut Draft<'_>, node: NodeId) {
+    update_hosted(draft, node, |_, _, partition| {
+        (partition.state.leader == Some(node)).then(|| ChangePlan::new(partition, Election::Move))
+    });
 }
 
 /// Records which log directories are full or have failed. If a leader is out of space, tries to elect another replica.
@@ -348,10 +363,17 @@ fn check_empty(image: &Image, node: NodeId) -> Result<(), Rejection> {
     Err(RejectionCode::InvalidRequest.because(format!("node {node} has {contents}; keep its disks")))
 }
 
-/// Lets a removed node that has started again take replicas and vote. Does nothing for any other node.
+/// Lets a retired node, or a removed node that has started again, take replicas and vote. Does nothing for any other.
 pub(super) fn readmit(draft: &mut Draft<'_>, node: NodeId) -> Result<(), Rejection> {
-    if draft.registered(node)?.awaits_readmission {
-        draft.record(MetadataRecord::NodeReadmission { node, is_awaited: false });
+    if !draft.registered(node)?.awaits_readmission {
+        return Ok(());
+    }
+    draft.record(MetadataRecord::NodeReadmission { node, is_awaited: false });
+
+    // This setting took the node out of the quorum. A removal deletes it, but a retired node still has it.
+    let scope = ConfigScope::Node(node);
+    if draft.image().configs().value(&scope, QUORUM_MEMBER) == Some("never") {
+        draft.record(MetadataRecord::ConfigUnset { scope, key: QUORUM_MEMBER.to_owned() });
     }
     Ok(())
 }

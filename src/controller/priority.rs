@@ -39,6 +39,7 @@ impl Command {
             Self::DryRun(_)
             | Self::Drain { .. }
             | Self::Remove { .. }
+            | Self::Retire { .. }
             | Self::Readmit { .. }
             | Self::AdoptStrays(_)
             | Self::PurgeStrays { .. }

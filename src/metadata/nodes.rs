@@ -39,8 +39,8 @@ pub struct Node {
     /// Whether the node is being drained. A draining node gets no new partitions, and leads only if no other replica
     /// can. The flag survives re-registration.
     pub draining: bool,
-    /// Whether an operator has removed the node and not readmitted it. Such a node is always draining, and does not
-    /// become a voter. The flag survives the removal and re-registration.
+    /// Whether an operator has removed or retired the node and not readmitted it. Such a node is always draining, and
+    /// does not become a voter. The flag survives the removal and re-registration.
     pub awaits_readmission: bool,
     /// The log directories reported full since registration. If any is full, other nodes are preferred as leaders.
     pub full_log_dirs: Vec<String>,

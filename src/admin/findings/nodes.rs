@@ -47,15 +47,15 @@ fn check_state(state: &ClusterState, node: &Node) -> Option<Finding> {
     Some(finding.with_command(&["explain", "node", &id.to_string()]))
 }
 
-/// Reports a removed node that runs again. One that has stopped since is reported as down.
+/// Reports a retired node, or a removed one that runs again. One that has stopped since is reported as down.
 fn check_readmission(node: &Node) -> Option<Finding> {
     if !node.awaits_readmission || !node.is_active() {
         return None;
     }
     let id = node.id;
-    let sentence = format!("Node {id} was removed and has started again, so it takes no new replicas.");
+    let sentence = format!("Node {id} is leaving or was removed, so it takes no new replicas.");
     let finding = Finding::new(Id::NodeAwaitingReadmission, Resource::Node(id), sentence)
-        .with_hint(format!("if it has started by accident, run `dohle node decommission {id}` instead"))
+        .with_hint(format!("if it is to leave, run `dohle node decommission {id}` instead"))
         .with_command(&["node", "readmit", &id.to_string()]);
     Some(finding)
 }

@@ -98,6 +98,7 @@ fn commands() -> Vec<Command> {
             failed: vec!["/b".to_owned()],
         }),
         Command::Remove { node, must_be_empty: true },
+        Command::Retire { node },
         Command::Readmit { node },
         Command::DryRun(Box::new(Command::Remove { node, must_be_empty: false })),
         Command::CreateTopics(CreateTopics { topics: vec![new_topic(), NewTopic::default()] }).dry_run_if(true),

@@ -104,6 +104,7 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         28..44 => Command::Unfence(Unfence { node, epoch, applied: world.index }),
         44..48 => Command::ShutDown { node, epoch },
         48..51 if awaits_readmission => Command::Readmit { node },
+        50 if node == NodeId(1) => Command::Retire { node },
         48..51 => Command::Drain { node, draining: rng.one_in(2) },
         51..52 => Command::Remove { node, must_be_empty: false },
         71..74 => {

@@ -281,6 +281,7 @@ impl ScriptRunner {
             }
             "log-ends" | "strays" | "adopt" | "purge" => self.log_command(verb, args),
             "remove" => Command::Remove { node: args.node(), must_be_empty: args.has("empty") },
+            "retire" => Command::Retire { node: args.node() },
             "readmit" => Command::Readmit { node: args.node() },
             "online" => self.report_health(args, ReplicaHealth::Online),
             "impaired" => self.report_health(args, ReplicaHealth::Impaired),

@@ -174,6 +174,7 @@ fn check_config(_: &ConfigScope, key: &str, value: &str) -> Result<(), HintedErr
         | "dohle.topic.delete.grace.ms"
         | "dohle.value.schema.validation"
         | "unclean.leader.election.enable"
+        | "dohle.quorum.member"
         | "log.cleaner.threads" => Ok(()),
         _ => Err(HintedError::new(format!("there is no configuration {key}"))),
     }

@@ -224,7 +224,7 @@ recorded! {
     "Cluster/Secure" => SecureRequest describe_security_step(call, &request);
     "Nodes/Remove" => RemoveNodeRequest call.add(&node(request.node_id), "");
     "Nodes/Readmit" => ReadmitNodeRequest call.add(&node(request.node_id), "");
-    "Nodes/Drain" => DrainNodeRequest call.add(&node(request.node_id), &format!("draining={}", request.draining));
+    "Nodes/Drain" => DrainNodeRequest call.add(&node(request.node_id), &describe_drain(&request));
     "Nodes/MoveReplica" => MoveReplicaRequest call.add(&topic(&request.topic), &json(&request));
     "Quorum/Change" => ChangeQuorumRequest call.add(&cluster(), &json(&request));
     "Topics/Create" => CreateTopicRequest describe_creation(call, &request);
@@ -301,6 +301,11 @@ fn describe_security_step(call: &Call, request: &proto::SecureRequest) {
     };
     let forced = if request.force { " (forced)" } else { "" };
     call.add(&cluster(), &format!("{step}{forced}"));
+}
+
+fn describe_drain(request: &proto::DrainNodeRequest) -> String {
+    let retire = if request.retire { " retire=true" } else { "" };
+    format!("draining={}{retire}", request.draining)
 }
 
 fn describe_creation(call: &Call, request: &proto::CreateTopicRequest) {
