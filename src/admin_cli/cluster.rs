@@ -1,4 +1,4 @@
-//! `dohle cluster status|upgrade|secure`, and `dohle status`.
+//! `dohle cluster status|resize|upgrade|secure`, and `dohle status`.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::dry_run::DryRun;
 use super::findings::format_finding;
 use super::nodes::format_nodes;
 use super::target::{AdminClient, Target};
-use super::{join_ids, quorum, readiness, render, secure};
+use super::{join_ids, quorum, readiness, render, resize, secure};
 use crate::base::World;
 use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
@@ -24,6 +24,17 @@ pub(crate) enum ClusterCommand {
   dohle cluster status --wait --timeout 120              # Wait until the cluster is healthy
   dohle cluster status -o json | jq .partitions.offline  # Count offline partitions")]
     Status(StatusArgs),
+    /// Prepare or finish a change to the nodes 1 to N, such as the scaling of a StatefulSet
+    #[command(after_help = "\
+The first step empties the nodes above N and takes them out of the quorum, while they keep running. Then stop those
+nodes, or start new ones, and run the command again with --finish. Both steps readmit removed nodes up to N, and are
+safe to interrupt and to repeat. To undo the first step, resize to the previous size.
+
+Examples:
+  dohle cluster resize --to 3 --dry-run
+  dohle cluster resize --to 3           # Before you stop the nodes above 3
+  dohle cluster resize --to 3 --finish  # Unregister them once they have stopped")]
+    Resize(resize::ResizeArgs),
     /// Check or finalize a rolling upgrade, after restarting each node with the new release
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
@@ -80,6 +91,7 @@ pub(super) async fn run(
 ) -> Result<(), CliError> {
     match command {
         ClusterCommand::Status(arguments) => print_status(&arguments, target, world, console).await,
+        ClusterCommand::Resize(arguments) => Box::pin(resize::run(&arguments, target, world, console)).await,
         ClusterCommand::Secure(arguments) => secure::run(&arguments, target, world, console).await,
         ClusterCommand::Upgrade(command) => {
             let node = AdminClient::connect(target.address(host::environment()), world).await?;

@@ -38,6 +38,7 @@ mod record_format;
 mod records;
 mod recovery;
 mod replay;
+mod resize;
 mod restart;
 mod schemas;
 mod secure;
@@ -75,7 +76,7 @@ pub(crate) enum AdminCommand {
     /// Runs `dohle lab restart`, which is parsed as a subcommand of `dohle lab`.
     #[command(skip)]
     RestartLab(RestartArgs),
-    /// Check, upgrade and secure the cluster
+    /// Check, resize, upgrade and secure the cluster
     Cluster(WithTarget<cluster::ClusterCommand>),
     /// Manage the controller quorum that replicates the cluster metadata
     Quorum(WithTarget<QuorumCommand>),

@@ -37,7 +37,7 @@ pub(crate) enum NodeCommand {
 
 Flags shown after the state:
   draining       The node gets no new replicas, and leads only partitions that no other node can lead
-  removed        The node was removed and has started again. It is drained until you run `dohle node readmit`
+  removed        The node is leaving, or was removed and has started again. It is drained until it is readmitted
   full           A log directory is out of space, so the node leads only partitions that no other node can lead
 
 Examples:
@@ -230,8 +230,8 @@ pub(super) async fn run(
             Ok(render(&removed, output, format_removed))
         }
         NodeCommand::List => {
-            let reply = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?;
-            Ok(render(&reply.nodes, output, |nodes| format_nodes(nodes) + &format_returned(nodes)))
+            let nodes = list(admin).await?;
+            Ok(render(&nodes, output, |nodes| format_nodes(nodes) + &format_returned(nodes)))
         }
         NodeCommand::Disks(args) => disks::describe(args, admin, output).await,
         NodeCommand::MoveReplica(args) => disks::move_replica(args, admin, output, console).await,
@@ -280,13 +280,11 @@ async fn remove(
 }
 
 async fn readmit(admin: &AdminClient, node_id: i32, dry_run: DryRun, output: Output) -> Result<String, CliError> {
-    let mut client = NodesClient::new(admin.channel());
-
     // A dry run returns the unchanged node. Unlike `describe`, it also explains why a removed node is missing.
-    let mut node = admin.call(client.readmit(ReadmitNodeRequest { node_id, validate_only: true })).await?;
+    let mut node = submit_readmission(admin, node_id, true).await?;
     let was_awaited = node.awaits_readmission;
     if !dry_run.is_set() {
-        node = admin.call(client.readmit(ReadmitNodeRequest { node_id, validate_only: false })).await?;
+        node = submit_readmission(admin, node_id, false).await?;
     }
     let text = if !was_awaited {
         format!("node {node_id} needs no readmission\n")
@@ -359,10 +357,23 @@ pub(super) async fn drain(
     draining: bool,
     validate_only: bool,
 ) -> Result<Node, CliError> {
-    admin.call(NodesClient::new(admin.channel()).drain(DrainNodeRequest { node_id, draining, validate_only })).await
+    let request = DrainNodeRequest { node_id, draining, retire: false, validate_only };
+    admin.call(NodesClient::new(admin.channel()).drain(request)).await
 }
 
-async fn describe(admin: &AdminClient, node_id: i32) -> Result<Node, CliError> {
+pub(super) async fn list(admin: &AdminClient) -> Result<Vec<Node>, CliError> {
+    Ok(admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes)
+}
+
+pub(super) async fn submit_readmission(
+    admin: &AdminClient,
+    node_id: i32,
+    validate_only: bool,
+) -> Result<Node, CliError> {
+    admin.call(NodesClient::new(admin.channel()).readmit(ReadmitNodeRequest { node_id, validate_only })).await
+}
+
+pub(super) async fn describe(admin: &AdminClient, node_id: i32) -> Result<Node, CliError> {
     admin.call(NodesClient::new(admin.channel()).describe(DescribeNodeRequest { node_id })).await
 }
 
@@ -375,18 +386,23 @@ async fn move_replicas(
 ) -> Result<Node, CliError> {
     reassign(admin, &[node_id], Vec::new(), limit, progress).await?;
     let node = describe(admin, node_id).await?;
-    if node.replicas == 0 {
-        return Ok(node);
-    }
-    let message = format!(
-        "failed to move {} replica(s) off node {node_id}: every eligible broker already has a replica of those \
-         partitions",
-        node.replicas
-    );
     let still_drained = format!(
         "until you run `dohle node undrain {node_id}`, the node leads only partitions that no other node can lead"
     );
-    Err(CliError::refused(message).with_hint(STUCK_REPLICAS_HINT).with_hint(still_drained))
+    ensure_emptied(&node).map_err(|error| error.with_hint(still_drained))?;
+    Ok(node)
+}
+
+/// Fails if a node still has replicas, although no further move is possible.
+pub(super) fn ensure_emptied(&Node { node_id, replicas, .. }: &Node) -> Result<(), CliError> {
+    if replicas == 0 {
+        return Ok(());
+    }
+    let message = format!(
+        "failed to move {replicas} replica(s) off node {node_id}: every eligible broker already has a replica of those \
+         partitions"
+    );
+    Err(CliError::refused(message).with_hint(STUCK_REPLICAS_HINT))
 }
 
 /// Fails if `admin` is connected to the node being decommissioned, because that node stops during the command.
@@ -401,7 +417,11 @@ async fn ensure_other_node(admin: &AdminClient, node_id: i32) -> Result<(), CliE
 }
 
 /// Removes the node from the quorum if it is a voter. A non-voting controller, if there is one, takes its place.
-async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
+pub(super) async fn remove_voter(
+    admin: &AdminClient,
+    node_id: i32,
+    progress: &mut Progress<'_>,
+) -> Result<(), CliError> {
     let quorum = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), progress).await?;
     if quorum.voters.iter().any(|voter| voter.node_id == node_id) {
         let request = ChangeQuorumRequest { add: Vec::new(), remove: vec![node_id], validate_only: false };
@@ -416,7 +436,11 @@ async fn remove_voter(admin: &AdminClient, node_id: i32, progress: &mut Progress
     Ok(())
 }
 
-async fn wait_until_stopped(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
+pub(super) async fn wait_until_stopped(
+    admin: &AdminClient,
+    node_id: i32,
+    progress: &mut Progress<'_>,
+) -> Result<(), CliError> {
     loop {
         let node = describe(admin, node_id).await?;
         ensure_still_empty(&node)?;
@@ -449,7 +473,9 @@ fn format_drained(node: &Node) -> String {
 }
 
 /// Fails if a deleted topic could no longer be restored without the node. Replicas of deleted topics are not moved.
-fn ensure_no_sole_deleted(&Node { node_id, sole_deleted_replicas: count, .. }: &Node) -> Result<(), CliError> {
+pub(super) fn ensure_no_sole_deleted(
+    &Node { node_id, sole_deleted_replicas: count, .. }: &Node,
+) -> Result<(), CliError> {
     if count == 0 {
         return Ok(());
     }
@@ -508,14 +534,14 @@ pub(super) fn format_nodes(nodes: &[Node]) -> String {
     table.render()
 }
 
-/// Explains why the removed nodes that have started again are idle.
+/// Explains why the nodes that await readmission are idle.
 fn format_returned(nodes: &[Node]) -> String {
     let mut text = String::new();
     for Node { node_id, .. } in nodes.iter().filter(|node| node.awaits_readmission) {
         let hint = format_hint(&format!(
             "run `dohle node readmit {node_id}` to use it, or `dohle node decommission {node_id}` to remove it again"
         ));
-        text += &format!("\nnode {node_id} was removed and has started again, so it takes no new replicas{hint}\n");
+        text += &format!("\nnode {node_id} is leaving or was removed, so it takes no new replicas{hint}\n");
     }
     text
 }

@@ -122,12 +122,18 @@ const ENABLE: KeyName<bool> = key!("dohle.auto.rebalance.enable");
 /// This does the same as `dohle rebalance apply`, and then idles until the set of brokers differs from the one that
 /// this controller last balanced. It pauses while a broker is down, because its return would upset the balance.
 async fn run_partition_balancer(controller: Controller, settings: ResolvedConfig, worker: Arc<dyn Worker>) {
-    let mut balanced_brokers = Vec::new();
+    let mut balanced_brokers: Vec<NodeId> = Vec::new();
     loop {
         sleep(REBALANCE_PAUSE).await;
         let image = controller.image();
+
+        // A broker can be drained and return before the others are balanced, or while another controller is active.
+        if !image.nodes().assignable().map(|node| node.id).eq(balanced_brokers.iter().copied()) {
+            balanced_brokers.clear();
+        }
         if controller.leader_term().is_leader
             && is_enabled(&image, &settings)
+            && !is_shrinking(&image)
             && let Some(brokers) = eligible_brokers(&image).filter(|brokers| *brokers != balanced_brokers)
             && start_moves(&controller, &*worker, &image).await
         {
@@ -139,6 +145,12 @@ async fn run_partition_balancer(controller: Controller, settings: ResolvedConfig
 fn is_enabled(image: &Image, settings: &ResolvedConfig) -> bool {
     let set = image.configs().value(&ConfigScope::Cluster, ENABLE.name());
     set.map_or_else(|| settings.boolean(ENABLE), |value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+/// Returns whether a retired node still has replicas. A rebalance would replace the moves that are emptying it.
+fn is_shrinking(image: &Image) -> bool {
+    let mut retired = image.nodes().iter().filter(|node| node.awaits_readmission);
+    retired.any(|node| image.topics().hosted_by(node.id).next().is_some())
 }
 
 /// Returns all brokers that may get new replicas. Returns `None` if any of them is fenced or shutting down.

@@ -1,0 +1,398 @@
+//! `dohle cluster resize`, which changes a cluster to the nodes 1 to N in two steps, around their stop or start.
+//!
+//! The first step retires the nodes above N, and then empties them as `dohle node decommission` does. The controller
+//! gives a retired node no replica and no vote, so it stays empty however long the second step takes to follow. That
+//! state also differs from an operator's drain, so a resize to the previous size undoes exactly what the first step did.
+//!
+//! The controller can readmit a removed node only once it has started again. Both steps therefore readmit the nodes that
+//! have, and the second one waits for the others.
+
+use std::time::Duration;
+
+use clap::Args;
+use serde::Serialize;
+use tokio::time::sleep;
+
+use super::dry_run::DryRun;
+use super::rebalance::{MoveLimit, Progress, list_partitions, reassign};
+use super::target::{AdminAddress, AdminClient, Target};
+use super::{can_stop, join_ids, nodes, quorum, render};
+use crate::base::World;
+use crate::base::error::format_hint;
+use crate::cli_core::console::{Console, Exit};
+use crate::cli_core::error::CliError;
+use crate::grpc::admin::nodes_client::NodesClient;
+use crate::grpc::admin::quorum_client::QuorumClient;
+use crate::grpc::admin::{ChangeQuorumRequest, Condition, DrainNodeRequest, Node, QuorumStatusRequest};
+use crate::host;
+
+/// The fewest nodes, and the fewest voters, that tolerate a failure.
+const MIN_SIZE: usize = 3;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often an action is repeated after a lost connection. The node that the command uses may stop or restart as part
+/// of the same change.
+const MAX_RECONNECTS: u32 = 60;
+
+#[derive(Args)]
+pub(crate) struct ResizeArgs {
+    /// The new number of nodes, which is also the highest id that stays
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i32).range(1..=1000))]
+    to: i32,
+    /// Wait until the nodes above N have stopped and the removed nodes up to N have started, and complete the change
+    #[arg(long)]
+    finish: bool,
+    #[command(flatten)]
+    pace: MoveLimit,
+    #[command(flatten)]
+    dry_run: DryRun,
+    /// Skip the confirmation prompt
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// The state of the cluster from which a resize is planned.
+#[derive(Default)]
+struct Survey {
+    nodes: Vec<Node>,
+    voters: Vec<i32>,
+    /// The removed nodes up to the new size that had not registered again when `nodes` was read.
+    absent: Vec<i32>,
+    /// The highest replication factor, and a topic that has it. Only known if nodes are to be drained.
+    widest: Option<(usize, String)>,
+}
+
+/// The changes that one step makes, which are also its output.
+#[derive(Default, PartialEq, Eq, Debug, Serialize)]
+struct Plan {
+    readmitted: Vec<i32>,
+    /// The removed nodes that `--finish` will readmit.
+    not_started: Vec<i32>,
+    drained: Vec<i32>,
+    removed: Vec<i32>,
+}
+
+/// A part of a plan that is safe to repeat.
+#[derive(Clone, Copy)]
+enum Action<'a> {
+    Readmit(i32),
+    Retire(i32),
+    Empty(&'a [i32]),
+    RemoveVoter(i32),
+    Unregister(i32),
+}
+
+pub(super) async fn run(
+    args: &ResizeArgs,
+    target: &Target,
+    world: &World,
+    console: &mut Console,
+) -> Result<(), CliError> {
+    let address = target.address(host::environment());
+    let admin = AdminClient::connect(address.clone(), world).await?;
+    let survey = Box::pin(fetch_survey(&admin, args)).await?;
+    let plan = make_plan(&survey, args.to, args.finish)?;
+    if !args.dry_run.is_set() {
+        if !plan.drained.is_empty() || !plan.removed.is_empty() {
+            console.confirm(&format!("Take the nodes above {} out of the cluster?", args.to), args.yes)?;
+        }
+        let mut progress = Progress::new(console, target.output);
+        let result = Box::pin(execute(&plan, args.pace, admin, &address, world, &mut progress)).await;
+        result.map_err(|error| match survey.nodes.last().filter(|_| !plan.drained.is_empty()) {
+            Some(Node { node_id, .. }) => {
+                error.with_hint(format!("run the command again to resume, or `dohle cluster resize --to {node_id}`"))
+            }
+            None => error,
+        })?;
+    }
+    console.print_report(&render(&plan, target.output, |plan| format_plan(plan, args)));
+    Ok(())
+}
+
+async fn fetch_survey(admin: &AdminClient, args: &ResizeArgs) -> Result<Survey, CliError> {
+    // The previous step may have used another node. This check waits until the metadata is as new as the controller's.
+    can_stop::fetch_impact(admin, None).await?;
+
+    let mut survey = Survey { nodes: nodes::list(admin).await?, ..Survey::default() };
+    let status = admin.call(QuorumClient::new(admin.channel()).status(QuorumStatusRequest {})).await?;
+    survey.voters = status.voters.iter().map(|voter| voter.node_id).collect();
+    for node_id in 1..=args.to {
+        if survey.nodes.iter().any(|node| node.node_id == node_id) {
+            continue;
+        }
+        // A dry run of a readmission tells a removed node from one that has never been registered.
+        match nodes::submit_readmission(admin, node_id, true).await {
+            Ok(node) => survey.absent.extend(node.awaits_readmission.then_some(node_id)),
+            Err(error) if error.exit == Exit::Unsafe => survey.absent.push(node_id),
+            Err(error) if error.exit == Exit::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    if !args.finish && survey.nodes.iter().any(|node| node.node_id > args.to) {
+        let partitions = list_partitions(admin, None, Condition::Any).await?;
+        survey.widest = partitions.into_iter().map(|it| (it.replicas.len() - it.removing.len(), it.topic)).max();
+    }
+    Ok(survey)
+}
+
+fn make_plan(survey: &Survey, size: i32, finish: bool) -> Result<Plan, CliError> {
+    let (staying, leaving): (Vec<&Node>, Vec<&Node>) = survey.nodes.iter().partition(|node| node.node_id <= size);
+    let is_registered = |id: i32| survey.nodes.iter().any(|node| node.node_id == id);
+    if let Some(id) = survey.voters.iter().find(|id| **id > size && !is_registered(**id)) {
+        let message = format!("node {id} is a voter, but not a registered broker, so this command cannot remove it");
+        return Err(CliError::refused(message).with_hint(format!("if it is to leave, run `dohle quorum remove {id}`")));
+    }
+    if !leaving.is_empty() && staying.len() < MIN_SIZE {
+        let count = staying.len();
+        let message =
+            format!("only {count} node(s) would remain, but at least {MIN_SIZE} are needed to survive a failure");
+        return Err(CliError::refused(message).with_hint("to shrink the cluster anyway, use `dohle node decommission`"));
+    }
+
+    let readmitted = staying.iter().filter(|node| node.awaits_readmission).map(|node| node.node_id).collect();
+    let mut plan = Plan { readmitted, ..Plan::default() };
+    let is_ready =
+        |node: &Node| node.awaits_readmission && node.replicas == 0 && !survey.voters.contains(&node.node_id);
+    let unready: Vec<i32> = leaving.iter().filter(|node| !is_ready(node)).map(|node| node.node_id).collect();
+    leaving.iter().copied().try_for_each(nodes::ensure_no_sole_deleted)?;
+    if finish {
+        if let Some(id) = unready.first() {
+            let message = format!("node {id} is not ready to be removed: it has, or may get, a replica or a vote");
+            return Err(CliError::refused(message).with_hint(format!("run `dohle cluster resize --to {size}` first")));
+        }
+        plan.readmitted.extend(&survey.absent);
+        plan.removed = leaving.iter().map(|node| node.node_id).collect();
+    } else {
+        if !unready.is_empty() {
+            check_capacity(survey, &staying, size)?;
+        }
+        plan.not_started.clone_from(&survey.absent);
+        plan.drained = unready;
+    }
+    Ok(plan)
+}
+
+/// Fails if the nodes that stay cannot take over all replicas and votes.
+fn check_capacity(survey: &Survey, staying: &[&Node], size: i32) -> Result<(), CliError> {
+    // A node that awaits readmission is draining now, but is readmitted before any move.
+    let brokers = staying.iter().filter(|node| node.is_broker && (!node.draining || node.awaits_readmission)).count();
+    if let Some((factor, topic)) = survey.widest.as_ref().filter(|(factor, _)| *factor > brokers) {
+        let message = format!("topic {topic} has {factor} replicas, but only {brokers} broker(s) could take replicas");
+        let hint = format!("keep or undrain more nodes, or run `dohle topic set-replication-factor {topic} {brokers}`");
+        return Err(CliError::refused(message).with_hint(hint));
+    }
+
+    let kept_voters = survey.voters.iter().filter(|id| **id <= size).count();
+    let standbys = staying.iter().filter(|node| node.is_controller && !survey.voters.contains(&node.node_id)).count();
+    let controllers = kept_voters + standbys;
+    if controllers < survey.voters.len().min(MIN_SIZE) {
+        let message = format!("only {controllers} node(s) with the controller role would remain for the quorum");
+        return Err(CliError::refused(message).with_hint("restart more of the nodes that stay with that role"));
+    }
+    Ok(())
+}
+
+async fn execute(
+    plan: &Plan,
+    pace: MoveLimit,
+    mut admin: AdminClient,
+    address: &AdminAddress,
+    world: &World,
+    progress: &mut Progress<'_>,
+) -> Result<(), CliError> {
+    // All nodes are retired before the first move, so that no replica moves to another node that is leaving.
+    let mut actions: Vec<Action<'_>> = plan.drained.iter().copied().map(Action::Retire).collect();
+    actions.extend(plan.removed.iter().copied().map(Action::Unregister));
+    actions.extend(plan.readmitted.iter().copied().map(Action::Readmit));
+    if !plan.drained.is_empty() {
+        actions.push(Action::Empty(&plan.drained));
+    }
+    actions.extend(plan.drained.iter().copied().map(Action::RemoveVoter));
+
+    for action in actions {
+        let mut reconnects = 0;
+        while let Err(error) = Box::pin(perform(action, pace, &admin, progress)).await {
+            if error.exit != Exit::CannotConnect || reconnects == MAX_RECONNECTS {
+                return Err(error);
+            }
+            reconnects += 1;
+            progress.report(&format!("trying again: {}", error.message));
+            sleep(POLL_INTERVAL).await;
+            if let Ok(reconnected) = AdminClient::connect(address.clone(), world).await {
+                admin = reconnected;
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn perform(
+    action: Action<'_>,
+    pace: MoveLimit,
+    admin: &AdminClient,
+    progress: &mut Progress<'_>,
+) -> Result<(), CliError> {
+    match action {
+        Action::Readmit(node_id) => {
+            while nodes::list(admin).await?.iter().all(|node| node.node_id != node_id) {
+                progress.report(&format!("waiting for node {node_id} to start, so that it can be readmitted"));
+                sleep(POLL_INTERVAL).await;
+            }
+            nodes::submit_readmission(admin, node_id, false).await.map(drop)
+        }
+        Action::Retire(node_id) => {
+            let request = DrainNodeRequest { node_id, draining: true, retire: true, validate_only: false };
+            admin.call(NodesClient::new(admin.channel()).drain(request)).await.map(drop)
+        }
+        Action::Empty(node_ids) => Box::pin(empty(admin, node_ids, pace, progress)).await,
+        Action::RemoveVoter(node_id) => nodes::remove_voter(admin, node_id, progress).await,
+        Action::Unregister(node_id) => match Box::pin(unregister(admin, node_id, progress)).await {
+            // An earlier attempt has succeeded, and its response was lost.
+            Err(error) if error.exit == Exit::NotFound => Ok(()),
+            result => result,
+        },
+    }
+}
+
+async fn empty(
+    admin: &AdminClient,
+    node_ids: &[i32],
+    pace: MoveLimit,
+    progress: &mut Progress<'_>,
+) -> Result<(), CliError> {
+    let moved = reassign(admin, node_ids, Vec::new(), pace, progress).await;
+    for node_id in node_ids {
+        let node = nodes::describe(admin, *node_id).await?;
+        // An automatic rebalance resumes once the nodes are empty, and may replace the last moves. That is no failure.
+        if let Err(stuck) = nodes::ensure_emptied(&node) {
+            return Err(moved.err().unwrap_or(stuck));
+        }
+        nodes::ensure_no_sole_deleted(&node)?;
+    }
+    Ok(())
+}
+
+async fn unregister(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
+    nodes::wait_until_stopped(admin, node_id, progress).await?;
+
+    // The controller checks the node's replicas itself, but not its vote. The plan may be days old by now.
+    let status = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), progress).await?;
+    if status.voters.iter().any(|voter| voter.node_id == node_id) {
+        let message = format!("node {node_id} is a voter, so it was not removed");
+        return Err(CliError::refused(message).with_hint("run the command without --finish first"));
+    }
+    nodes::unregister(admin, node_id, progress).await.map(drop)
+}
+
+fn format_plan(plan: &Plan, args: &ResizeArgs) -> String {
+    let size = args.to;
+    if *plan == Plan::default() {
+        return format!("nothing to do for a size of {size}\n");
+    }
+    let is_dry_run = args.dry_run.is_set();
+    let changes = [
+        (&plan.readmitted, "would readmit", "readmitted"),
+        (&plan.drained, "would drain", "drained"),
+        (&plan.removed, "would remove", "removed"),
+        (&plan.not_started, "cannot yet readmit", "cannot yet readmit"),
+    ];
+    let mut lines = Vec::new();
+    for (ids, planned, done) in changes.into_iter().filter(|(ids, ..)| !ids.is_empty()) {
+        lines.push(format!("{} node(s) {}", if is_dry_run { planned } else { done }, join_ids(ids)));
+    }
+
+    let mut text = lines.join("\n");
+    let finish = format!("run `dohle cluster resize --to {size} --finish`");
+    if !is_dry_run && !plan.drained.is_empty() {
+        text += &format_hint(&format!("stop the nodes above {size}, and {finish}"));
+    }
+    if !is_dry_run && !plan.not_started.is_empty() {
+        text += &format_hint(&format!("start node(s) {}, and {finish}", join_ids(&plan.not_started)));
+    }
+    text + "\n"
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a cluster of `size` nodes with replicas, of which the first three are voters.
+    fn survey(size: i32) -> Survey {
+        let node = |node_id| Node { node_id, is_broker: true, is_controller: true, replicas: 4, ..Node::default() };
+        Survey {
+            nodes: (1..=size).map(node).collect(),
+            voters: (1..=size.min(3)).collect(),
+            absent: Vec::new(),
+            widest: Some((3, "orders".to_owned())),
+        }
+    }
+
+    /// Returns a cluster of five nodes after the first step of a resize to three.
+    fn prepared() -> Survey {
+        let mut prepared = survey(5);
+        for node in &mut prepared.nodes[3..] {
+            node.draining = true;
+            node.awaits_readmission = true;
+            node.replicas = 0;
+        }
+        prepared
+    }
+
+    #[track_caller]
+    fn assert_refused(survey: &Survey, size: i32, finish: bool, reason: &str) {
+        let error = make_plan(survey, size, finish).unwrap_err();
+        assert!(error.exit == Exit::Unsafe && error.message.contains(reason), "{error:?}");
+    }
+
+    #[test]
+    fn a_small_cluster_may_keep_its_size_but_not_shrink() {
+        for size in [1, 2, 3] {
+            assert_eq!(make_plan(&survey(1), size, false), Ok(Plan::default()));
+        }
+        assert_refused(&survey(2), 1, false, "at least 3");
+        assert_refused(&survey(5), 2, false, "at least 3");
+    }
+
+    #[test]
+    fn the_nodes_that_stay_must_be_able_to_take_all_replicas_and_votes() {
+        assert_eq!(make_plan(&survey(5), 3, false), Ok(Plan { drained: vec![4, 5], ..Plan::default() }));
+        assert_refused(&Survey { widest: Some((4, "wide".to_owned())), ..survey(5) }, 3, false, "topic wide has 4");
+        assert_refused(&Survey { voters: vec![1, 2, 9], ..survey(5) }, 3, false, "node 9 is a voter");
+
+        let mut drained = survey(5);
+        drained.nodes[1].draining = true;
+        assert_refused(&drained, 3, false, "only 2 broker(s)");
+
+        let mut broker_only = Survey { voters: vec![1, 2, 5], ..survey(5) };
+        broker_only.nodes[2].is_controller = false;
+        assert_refused(&broker_only, 3, false, "controller role");
+
+        let mut sole_copy = survey(5);
+        sole_copy.nodes[4].sole_deleted_replicas = 1;
+        assert_refused(&sole_copy, 3, false, "deleted topics");
+    }
+
+    #[test]
+    fn only_retired_nodes_without_a_replica_or_a_vote_are_removed() {
+        assert_eq!(make_plan(&prepared(), 3, false), Ok(Plan::default()));
+        assert_eq!(make_plan(&prepared(), 3, true), Ok(Plan { removed: vec![4, 5], ..Plan::default() }));
+        let changes: [fn(&mut Survey); 3] =
+            [|it| it.nodes[4].replicas = 1, |it| it.nodes[4].awaits_readmission = false, |it| it.voters.push(5)];
+        for change in changes {
+            let mut changed = prepared();
+            change(&mut changed);
+            assert_refused(&changed, 3, true, "node 5 is not ready");
+            assert_eq!(make_plan(&changed, 3, false), Ok(Plan { drained: vec![5], ..Plan::default() }));
+        }
+    }
+
+    #[test]
+    fn growing_readmits_retired_and_removed_nodes_but_keeps_an_ordinary_drain() {
+        let mut cluster = Survey { absent: vec![6], ..prepared() };
+        cluster.nodes[1].draining = true;
+        let first = Plan { readmitted: vec![4, 5], not_started: vec![6], ..Plan::default() };
+        assert_eq!(make_plan(&cluster, 6, false), Ok(first));
+        assert_eq!(make_plan(&cluster, 6, true), Ok(Plan { readmitted: vec![4, 5, 6], ..Plan::default() }));
+    }
+}
