@@ -15,7 +15,7 @@ use crate::metadata::Image;
 use crate::metadata::partitions::Partition;
 use crate::quorum::Member;
 
-/// What a node must still regain before it has caught up.
+/// The state that a node must still regain before it has caught up.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Backlog {
     Registration,

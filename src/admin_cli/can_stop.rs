@@ -47,7 +47,7 @@ pub(crate) struct CanStopArgs {
     timeout: u32,
 }
 
-/// What one check says about the use of waiting.
+/// The prospect of a further wait, according to one check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Situation {
     /// The stop is as safe as it will get. `rank` is the number of nodes with a lower id.
@@ -140,7 +140,7 @@ async fn check(
     address: &AdminAddress,
     world: &World,
 ) -> (Situation, Outcome) {
-    // Without `--self`, a failed connection says nothing about the node that is to stop.
+    // Without `--self`, a failed connection may concern another node than the one that is to stop.
     let unavailable = if args.is_self { Situation::NotServing } else { Situation::Blocked };
     let admin = match connection.take() {
         Some(admin) => admin,

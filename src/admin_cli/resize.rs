@@ -2,10 +2,10 @@
 //!
 //! The first step retires the nodes above N, and then empties them as `dohle node decommission` does. The controller
 //! gives a retired node no replica and no vote, so it stays empty however long the second step takes to follow. That
-//! state also differs from an operator's drain, so a resize to the previous size undoes exactly what the first step did.
+//! state also differs from an operator's drain, so a resize to the previous size undoes only what the first step did.
 //!
-//! The controller can readmit a removed node only once it has started again. Both steps therefore readmit the nodes that
-//! have, and the second one waits for the others.
+//! The controller can readmit a removed node only once it has started again. Both steps therefore readmit the nodes
+//! that have, and the second one waits for the others.
 
 use std::time::Duration;
 
@@ -121,7 +121,7 @@ async fn fetch_survey(admin: &AdminClient, args: &ResizeArgs) -> Result<Survey, 
         if survey.nodes.iter().any(|node| node.node_id == node_id) {
             continue;
         }
-        // A dry run of a readmission tells a removed node from one that has never been registered.
+        // A dry run of a readmission distinguishes a removed node from one that was never registered.
         match nodes::submit_readmission(admin, node_id, true).await {
             Ok(node) => survey.absent.extend(node.awaits_readmission.then_some(node_id)),
             Err(error) if error.exit == Exit::Unsafe => survey.absent.push(node_id),

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::create_topic;
 use super::transactions::{payload_counts, produce_numbers};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at, quorum, wait_for_output};
+use crate::health::{dohle, json_at, quorum, wait_for_output};
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::{http_get, poll_until};
 
@@ -16,11 +16,13 @@ fn a_rollout_waits_for_a_wiped_node_but_not_for_a_single_replica() {
     let mut cluster = Cluster::start(3, &[]);
     let mut wire = WireClient::connect(cluster.kafka(1));
     create(&mut wire, vec![topic_on("shared", &[1, 2, 3])], false);
-    produce_numbers(&cluster.client(), "shared", 0..RECORDS);
+
+    // A throttle lets the first frame of a rebuild through, so the log must fill several.
+    produce_numbers(&cluster.client(), "shared", 0..80 * RECORDS);
     wait_for_output(&cluster, 2, "node can-stop --self --wait", 0, "node 2 can be stopped safely");
 
     // A rate of 0 pauses the rebuild, so the node serves clients and votes without having caught up.
-    json(&cluster, 1, "config set follower.replication.throttled.rate=0");
+    wait_for_output(&cluster, 1, "config set follower.replication.throttled.rate=0", 0, "");
     cluster.stop(3);
     std::fs::remove_dir_all(cluster.data_directory(3)).unwrap();
     cluster.restart(3);
