@@ -92,6 +92,7 @@ fn add_admin_json(config: &mut Config) {
         .field_attribute(".dohle.admin.v1.RecordSearch", "#[serde(skip)]")
         .field_attribute(".dohle.admin.v1.ConsumeRecordsRequest.key", "#[serde(skip)]")
         .field_attribute(".dohle.admin.v1.ScramKeys", "#[serde(skip)]")
+        .field_attribute(".dohle.admin.v1.ScramSalt.salt", "#[serde(skip)]")
         // Without a leading dot, prost applies the attribute only to the `kind` field, not to its oneof variants.
         .field_attribute("dohle.admin.v1.Event.kind", "#[serde(flatten)]")
         .field_attribute("other_members", "#[serde(skip_serializing_if = \"Vec::is_empty\")]")

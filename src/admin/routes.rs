@@ -117,7 +117,7 @@ pub(super) fn routes(
             .add_service(MetadataServer::new(MetadataService { node: node.clone(), queries: Arc::clone(&queries) }))
             .add_service(EventsServer::new(EventsService { node: node.clone(), queries }))
             .add_service(ExplainServer::new(explain).max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES))
-            .add_service(UsersServer::new(UsersService { node: node.clone() }))
+            .add_service(UsersServer::new(UsersService::new(node.clone())))
             .add_service(AclsServer::new(AclsService { node: node.clone(), security: security.clone() }))
             .add_service(QuotasServer::new(QuotasService { node: node.clone() }))
             .add_service(AuditServer::new(audit).max_decoding_message_size(MAX_AUDIT_REQUEST_BYTES))

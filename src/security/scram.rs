@@ -307,6 +307,7 @@ fn xor(left: &[u8], right: &[u8]) -> Vec<u8> {
 }
 
 /// Returns whether two byte strings are equal, comparing them in constant time.
-fn is_equal(left: &[u8], right: &[u8]) -> bool {
+/// Compares two keys in constant time.
+pub(crate) fn is_equal(left: &[u8], right: &[u8]) -> bool {
     verify_slices_are_equal(left, right).is_ok()
 }
