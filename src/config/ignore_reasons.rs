@@ -164,10 +164,7 @@ const VARIABLES: &[Rule] = &[
         ],
         note("nodes bootstrap the cluster automatically, so storage needs no formatting"),
     ),
-    (
-        &["KAFKA_CREATE_TOPICS"],
-        warning("create topics with `dohle topic create`, or rely on auto.create.topics.enable"),
-    ),
+    (&["KAFKA_CREATE_TOPICS_SEPARATOR"], note("every character that an entry cannot contain separates topics")),
     (
         &[
             "KAFKA_CLIENT_PASSWORDS",

@@ -47,6 +47,7 @@ mod cluster_settings;
 pub mod listener;
 pub mod node_config;
 pub mod sasl;
+pub(crate) mod startup_topics;
 
 pub mod report;
 

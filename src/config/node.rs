@@ -6,6 +6,7 @@ use crate::base::limits::MAX_INITIAL_VOTERS;
 use super::key::{Constraint, DAY, HOUR, INT_MAX, KIB, Key, MIB, MINUTE, SECOND, Scope, ValueType};
 use super::key::{boolean, class, int, list, long, scoped, text, unset};
 use super::listener::{Address, PEER_PORT};
+use super::startup_topics;
 
 const ADDRESS: Constraint =
     Constraint::Format("HOST:PORT, :PORT or HOST", |text| Address::parse(text, PEER_PORT).is_some());
@@ -24,6 +25,9 @@ const CLUSTER_ID: Constraint =
 const OVERRIDES: Constraint = Constraint::Format("comma-separated ADDRESS:COUNT pairs", |text| {
     let is_pair = |(host, count): (&str, &str)| !host.is_empty() && count.parse::<u32>().is_ok();
     text.is_empty() || text.split(',').all(|item| item.trim().rsplit_once(':').is_some_and(is_pair))
+});
+const TOPICS: Constraint = Constraint::Format("comma-separated NAME:PARTITIONS:REPLICAS[:CLEANUP_POLICY]", |text| {
+    startup_topics::parse(text).is_some()
 });
 
 fn is_connectable(text: &str) -> bool {
@@ -45,6 +49,10 @@ pub(super) const STATIC: &[Key] = &scoped(
         unset("dohle.cluster.id", ValueType::Text).allow(CLUSTER_ID).doc(
             "Id of a new cluster, which must be the same on all nodes that bootstrap it. If not set, a random id is \
              used. Ignored on a node that already belongs to a cluster.",
+        ),
+        text("dohle.create.topics", "").allow(TOPICS).alias(&["create.topics"]).doc(
+            "Topics that this broker creates at each start if they do not exist, such as orders:6:3,users:1:3:compact. \
+             KAFKA_CREATE_TOPICS also sets this key. An existing topic is never changed.",
         ),
         unset("broker.rack", ValueType::Text)
             .doc("Rack of this broker. The replicas of a partition are spread across racks."),

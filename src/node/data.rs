@@ -10,6 +10,7 @@ use super::error::StartError;
 use super::health::{watch_controllers, watch_disks};
 use super::membership::Membership;
 use super::ports::Port;
+use super::startup_topics::PendingTopics;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::IncarnationId;
@@ -134,12 +135,17 @@ async fn check_authorizer(broker: Broker, authorizer: NodeAuthorizer) {
     authorizer.warn_about_policy(&broker.image());
 }
 
-/// Updates the node's health when the broker is fenced or unfenced.
+/// Updates the node's health when the broker is fenced or unfenced, and creates the topics of `dohle.create.topics`.
 async fn watch_broker_state(broker: Broker, incarnation: IncarnationId, health: Health) {
+    let mut topics = PendingTopics::new(&broker);
     let mut image = broker.image();
     loop {
         let me = image.nodes().get(broker.node());
         let is_unfenced = me.is_some_and(|me| me.is_active() && me.registration.incarnation == incarnation);
+        if is_unfenced {
+            // The topics come first, so that a client which waits until the node is ready finds them.
+            Box::pin(topics.create_missing(&broker, &image)).await;
+        }
         health.set(Condition::Broker, is_unfenced);
         image = broker.image_after(image.applied()).await;
     }

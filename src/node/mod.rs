@@ -18,6 +18,7 @@ mod membership;
 mod ports;
 pub mod recovery;
 mod security;
+mod startup_topics;
 
 use std::io;
 use std::net::SocketAddr;

@@ -166,13 +166,13 @@ fn reports_image_variables_and_skips_kubernetes_variables() {
         ("KAFKA_HEAP_OPTS", "-Xmx1G"),
         ("KAFKA_PORT", "tcp://10.0.0.1:9092"),
     ];
-    let (_, problems) = NodeConfig::load(None, environment(&variables), &[]);
+    let (config, problems) = NodeConfig::load(None, environment(&variables), &[]);
+    assert_eq!(config.settings.setting("dohle.create.topics").unwrap().value.to_string(), "orders:6:1");
     assert_eq!(
         lines(&problems),
         "CLUSTER_ID: warning: this variable is ignored: dohle.cluster.id = \"production\": expected 22 characters from \
          A-Z a-z 0-9 - _, ending in A, Q, g or w\nKAFKA_CLIENT_USERS: warning: KAFKA_CLIENT_USERS is ignored: \
-         create users with `dohle user create`\nKAFKA_CREATE_TOPICS: warning: KAFKA_CREATE_TOPICS is ignored: create \
-         topics with `dohle topic create`, or rely on auto.create.topics.enable\nKAFKA_ENABLE_KRAFT: note: \
+         create users with `dohle user create`\nKAFKA_ENABLE_KRAFT: note: \
          KAFKA_ENABLE_KRAFT is ignored: nodes bootstrap the cluster automatically, so storage needs no \
          formatting\nKAFKA_HEAP_OPTS: note: KAFKA_HEAP_OPTS is ignored: Dohle does not run on a JVM\n"
     );
