@@ -140,14 +140,19 @@ pub(crate) struct RuleArgs {
     dry_run: DryRun,
 }
 
+/// Returns the operations that a producer needs on a type of resource, and those that a consumer needs.
+pub(super) fn shortcut_operations(resource_type: &str) -> (&'static [&'static str], &'static [&'static str]) {
+    match resource_type {
+        "topic" => (&["write", "describe", "create"], &["read", "describe"]),
+        "transactional-id" => (&["write", "describe"], &[]),
+        "group" => (&[], &["read"]),
+        _ => (&[], &[]),
+    }
+}
+
 impl RuleArgs {
     fn operations_on(&self, resource_type: &str) -> BTreeSet<&str> {
-        let (producer, consumer): (&[&str], &[&str]) = match resource_type {
-            "topic" => (&["write", "describe", "create"], &["read", "describe"]),
-            "transactional-id" => (&["write", "describe"], &[]),
-            "group" => (&[], &["read"]),
-            _ => (&[], &[]),
-        };
+        let (producer, consumer) = shortcut_operations(resource_type);
         let shortcuts = producer.iter().filter(|_| self.producer).chain(consumer.iter().filter(|_| self.consumer));
         shortcuts.copied().chain(self.operation.iter().map(String::as_str)).collect()
     }

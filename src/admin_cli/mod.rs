@@ -17,6 +17,7 @@ mod target;
 mod throttle;
 
 mod acls;
+mod apply;
 mod audit;
 mod can_stop;
 mod cluster;
@@ -106,6 +107,10 @@ pub(crate) enum AdminCommand {
     Acl(WithTarget<acls::AclCommand>),
     /// Limit the throughput and request rate of clients
     Quota(WithTarget<quotas::QuotaCommand>),
+    /// Make topics, settings, users, ACLs, quotas and schemas match a file
+    Apply(apply::ApplyArgs),
+    /// Print the topics, settings, users, ACLs, quotas and schemas as a file for `dohle apply`
+    Export(apply::ExportArgs),
     /// Find out why the cluster, a node, a topic, a partition or a group is in its current state
     Explain(WithTarget<explain::ExplainCommand>),
     /// Print changes to leaders, ISRs, nodes, topics and the active controller
@@ -162,6 +167,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
             return cluster::print_status(&args, &target, world, console).await;
         }
         AdminCommand::RestartLab(args) => return restart::run(&args, world, console).await,
+        AdminCommand::Apply(args) => return Box::pin(apply::run(&args, world, console)).await,
         AdminCommand::Cluster(WithTarget { command, target }) => {
             return cluster::run(command, &target, world, console).await;
         }
@@ -192,6 +198,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         }
         AdminCommand::Status(_)
         | AdminCommand::RestartLab(_)
+        | AdminCommand::Apply(_)
         | AdminCommand::Cluster(_)
         | AdminCommand::Metadata(_) => {
             unreachable!("this command should have been handled earlier in `dispatch`")
@@ -212,6 +219,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         }
         AdminCommand::Acl(args) => acls::run(args.command, &admin, output, console).await?,
         AdminCommand::Quota(args) => quotas::run(args.command, &admin, output, console).await?,
+        AdminCommand::Export(_) => return Box::pin(apply::export(&admin, output, console)).await,
         AdminCommand::Explain(args) => explain::run(args.command, &admin, output).await?,
         AdminCommand::Events(args) => return events::run(&args, &admin, world, console).await,
         AdminCommand::Audit(args) => return audit::run(&args, admin, world, console).await,
@@ -240,7 +248,7 @@ impl AdminCommand {
             Self::User(_) => Some("user"),
             Self::Acl(_) => Some("acl"),
             Self::Quota(_) => Some("quota"),
-            Self::Status(_) | Self::RestartLab(_) | Self::Debug(_) => None,
+            Self::Status(_) | Self::RestartLab(_) | Self::Debug(_) | Self::Apply(_) | Self::Export(_) => None,
             Self::Cluster(_) | Self::Metadata(_) | Self::Rebalance(_) | Self::Events(_) | Self::Health(_) => None,
         }
     }
@@ -264,6 +272,8 @@ impl AdminCommand {
             Self::User(args) => &args.target,
             Self::Acl(args) => &args.target,
             Self::Quota(args) => &args.target,
+            Self::Apply(args) => &args.target,
+            Self::Export(args) => &args.target,
             Self::Explain(args) => &args.target,
             Self::Events(args) => &args.target,
             Self::Audit(args) => &args.target,

@@ -80,7 +80,7 @@ pub(crate) struct EntityArgs {
     default_ip: bool,
 }
 
-fn parse_limit(text: &str) -> Result<(String, f64), HintedError> {
+pub(super) fn parse_limit(text: &str) -> Result<(String, f64), HintedError> {
     let (key, value) = parse_key_value(text)?;
     let limit = match (value.parse::<f64>(), Quantity::of(&key)) {
         (Ok(plain), _) => plain,

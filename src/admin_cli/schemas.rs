@@ -22,7 +22,7 @@ use crate::grpc::admin::{
 use crate::host;
 use crate::schema::limits::MAX_SCHEMA_BYTES;
 
-const COMPATIBILITY_LEVELS: [&str; 7] =
+pub(super) const COMPATIBILITY_LEVELS: [&str; 7] =
     ["BACKWARD", "BACKWARD_TRANSITIVE", "FORWARD", "FORWARD_TRANSITIVE", "FULL", "FULL_TRANSITIVE", "NONE"];
 
 #[derive(Subcommand)]

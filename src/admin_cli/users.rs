@@ -302,13 +302,17 @@ fn read_password() -> Result<String, CliError> {
     line.filter(|line| !line.is_empty()).ok_or_else(|| CliError::usage(message).with_hint(hint))
 }
 
-fn derive(mechanism: ScramMechanism, password: &str, world: &World) -> ScramKeys {
+/// Derives the keys for a password with a new salt.
+pub(super) fn derive(mechanism: ScramMechanism, password: &str, world: &World) -> ScramKeys {
     let mut random = [0; 32];
     world.entropy.fill(&mut random);
-    let salt = scram::new_salt(random);
-    let salted = scram::salt_password(mechanism, password, &salt, DEFAULT_ITERATIONS);
+    derive_with_salt(mechanism, password, &scram::new_salt(random), DEFAULT_ITERATIONS)
+}
+
+pub(super) fn derive_with_salt(mechanism: ScramMechanism, password: &str, salt: &[u8], iterations: u32) -> ScramKeys {
+    let salted = scram::salt_password(mechanism, password, salt, iterations);
     let ScramCredential { salt, iterations, stored_key, server_key } =
-        scram::credential(mechanism, &salted, &salt, DEFAULT_ITERATIONS);
+        scram::credential(mechanism, &salted, salt, iterations);
     ScramKeys { salt: salt.into(), iterations, stored_key: stored_key.into(), server_key: server_key.into() }
 }
 

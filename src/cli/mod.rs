@@ -1,7 +1,7 @@
 //! The `dohle` command line: parses the arguments, runs the command and returns its exit code.
 //!
 //! Exit codes: 0 success, 1 failure, 2 invalid usage, 3 cannot connect, 4 not found, 5 rejected as unsafe, 6
-//! inconclusive lab run, or an incomplete audit listing, search or debug bundle.
+//! inconclusive lab run, or an incomplete audit listing, search or debug bundle, 7 drift found by a dry run.
 //!
 //! Results go to stdout, as text or as JSON with `-o json`. Errors and logs go to stderr. With `-o json`, an error is
 //! printed as `{"error":"…","hint":"…"}`, where the hint may be null.
@@ -44,7 +44,8 @@ const EXAMPLES: &str = "Examples:
   dohle config explain log.retention.hours      # Describe a configuration key and show where it is set
 
 Exit status:
-  0 success, 1 failure, 2 invalid input, 3 no response, 4 not found, 5 refused as unsafe, 6 inconclusive or incomplete";
+  0 success, 1 failure, 2 invalid input, 3 no response, 4 not found, 5 refused as unsafe, 6 inconclusive or incomplete,
+  7 the cluster differs from the file of `dohle apply --dry-run`";
 
 #[derive(Subcommand)]
 enum CliCommand {

@@ -29,6 +29,8 @@ pub(crate) enum Exit {
     NotFound = 4,
     Unsafe = 5,
     Inconclusive = 6,
+    /// `dohle apply --dry-run` found that the cluster differs from the file.
+    Drift = 7,
 }
 
 /// The stdout and stderr of a command.

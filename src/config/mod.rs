@@ -51,6 +51,7 @@ pub(crate) mod startup_topics;
 
 pub mod report;
 
+pub(crate) use self::toml::to_property_value;
 pub(crate) use broker::RACK_AWARE_SELECTOR;
 pub(crate) use cluster_settings::{CLUSTER_SETTING_KEYS, cluster_settings};
 pub(crate) use group::OffsetReset;

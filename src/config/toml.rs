@@ -50,7 +50,7 @@ impl Flattener<'_> {
 }
 
 /// Converts a TOML value to the text used in a properties file. Returns `None` if there is no equivalent.
-fn to_property_value(value: &DeValue<'_>) -> Option<String> {
+pub(crate) fn to_property_value(value: &DeValue<'_>) -> Option<String> {
     match value {
         DeValue::String(text) => Some(text.to_string()),
         DeValue::Integer(number) => Some(i64::from_str_radix(number.as_str(), number.radix()).ok()?.to_string()),

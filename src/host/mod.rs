@@ -20,6 +20,7 @@ mod screen;
 mod stdin;
 mod store;
 mod terminal;
+mod text_file;
 mod workers;
 
 use std::sync::Arc;
@@ -42,6 +43,7 @@ pub use process::{cpu_time, id};
 pub(crate) use screen::{FullScreen, ScreenWriter, read_keys};
 pub(crate) use stdin::{for_each_stdin_line, read_stdin_line, stdin_line_batches};
 pub(crate) use terminal::{is_stdin_terminal, stderr_has_colour, stdout_has_colour};
+pub(crate) use text_file::read_text_file;
 
 /// Returns a [`World`] backed by this machine's network, disk, threads, clock and randomness.
 pub fn world() -> World {

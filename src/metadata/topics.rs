@@ -19,7 +19,7 @@ use std::sync::Arc;
 const MAX_TOPIC_TOMBSTONES: usize = 100_000;
 
 /// The topics that are always internal. See [`Image::is_internal_topic`](super::Image::is_internal_topic).
-pub(super) const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];
+pub(crate) const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__share_group_state", "__transaction_state"];
 
 /// Kafka's maximum topic name length. It leaves room for the partition index in a partition's directory name.
 pub(crate) const MAX_NAME_LEN: usize = 249;
