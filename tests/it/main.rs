@@ -9,6 +9,7 @@ mod accidents;
 mod admin;
 mod admin_api;
 mod allocations;
+mod apply;
 mod bench;
 mod clients;
 mod cluster;

@@ -67,7 +67,7 @@ pub(super) fn kcat(cluster: &Cluster, node: usize, login: Option<(&str, &str)>) 
 }
 
 /// Starts a single node and locks it.
-fn locked_node() -> Cluster {
+pub(super) fn locked_node() -> Cluster {
     let cluster = Cluster::start(1, &[]);
     let out = shell(&cluster, 1, "dohle cluster secure --enforce-acls --force").ok();
     assert!(out.ends_with("the cluster is locked\n"), "{out}");

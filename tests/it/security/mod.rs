@@ -2,6 +2,7 @@
 mod acls;
 mod admin;
 mod apis;
+mod apply;
 mod audit;
 mod audit_reading;
 mod authorization;
