@@ -12,3 +12,4 @@ pub(crate) mod credentials;
 pub(crate) mod error;
 pub(crate) mod lab_manifest;
 pub(crate) mod server;
+pub(crate) mod temp_dir;

@@ -16,11 +16,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::node::{CUT_OFF, RECONNECT};
 use crate::admin_cli::Operator;
 use crate::base::World;
-use crate::base::disk::{Disk, OpenMode};
+use crate::base::disk::OpenMode;
 use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
 use crate::cli_core::error::CliError;
 use crate::cli_core::lab_manifest::{LAB_DIR_PREFIX, LabManifest, ManifestNode};
+use crate::cli_core::temp_dir::TempDir;
 use crate::client::ClientError;
 use crate::grpc::split_hints;
 use crate::host::{self, Child, ChildExit};
@@ -90,7 +91,8 @@ impl NodeProcess {
 impl LabNodes {
     /// Starts the initial nodes without waiting for them to become ready.
     pub(super) async fn start(world: &World, options: NodeOptions) -> Result<Self, LabError> {
-        let mut nodes = Self { world: world.clone(), options, nodes: BTreeMap::new(), dir: TempDir::create(world)? };
+        let dir = TempDir::create(world, LAB_DIR_PREFIX).map_err(io_error("create a temporary directory"))?;
+        let mut nodes = Self { world: world.clone(), options, nodes: BTreeMap::new(), dir };
         for node in (1..=INITIAL_NODES).map(NodeId) {
             nodes.assign_addresses(node).await?;
         }
@@ -165,7 +167,7 @@ impl LabNodes {
     }
 
     pub(super) fn dir(&self) -> &Path {
-        &self.dir.path
+        self.dir.path()
     }
 
     /// Returns the Kafka addresses of all nodes.
@@ -270,7 +272,7 @@ impl LabNodes {
             process: node.child.as_ref().and_then(Child::id),
             admin: node.admin.clone(),
         };
-        LabManifest::new(&self.dir.path, self.nodes.iter().map(entry).collect())
+        LabManifest::new(self.dir.path(), self.nodes.iter().map(entry).collect())
     }
 
     /// Restarts one node that exited cleanly although the lab did not stop it. Returns its id, or `None` if none did.
@@ -328,7 +330,7 @@ impl LabNodes {
 
     /// Keeps the temporary directory when the lab exits.
     pub(super) fn keep_dir(&mut self) {
-        self.dir.is_kept = true;
+        self.dir.keep();
     }
 
     fn arguments(&self, id: NodeId) -> Vec<String> {
@@ -349,11 +351,11 @@ impl LabNodes {
     }
 
     fn data_dir(&self, node: NodeId) -> PathBuf {
-        self.dir.path.join(format!("n{node}"))
+        self.dir.path().join(format!("n{node}"))
     }
 
     fn log_path(&self, node: NodeId) -> PathBuf {
-        self.dir.path.join(format!("n{node}.log"))
+        self.dir.path().join(format!("n{node}.log"))
     }
 
     /// Returns the last lines of a node's log. A node that has failed ends its log with an error, which may have hints.
@@ -418,30 +420,6 @@ async fn try_bind(world: &World, ports: Range<u16>) -> io::Result<Vec<String>> {
 
 pub(super) fn io_error(action: &'static str) -> impl Fn(io::Error) -> LabError {
     move |cause| LabError::Io { action, cause }
-}
-
-/// A temporary directory that is deleted on drop, unless `is_kept` is set.
-struct TempDir {
-    disk: Arc<dyn Disk>,
-    path: PathBuf,
-    is_kept: bool,
-}
-
-impl TempDir {
-    fn create(world: &World) -> Result<Self, LabError> {
-        let path = host::temp_dir().join(format!("{LAB_DIR_PREFIX}{:016x}", world.entropy.next_u64()));
-        world.disk.create_dir(&path).map_err(io_error("create a temporary directory"))?;
-        Ok(Self { disk: world.disk.clone(), path, is_kept: false })
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        if !self.is_kept {
-            // Ignore errors: at worst, the files remain in the system's temporary directory.
-            let _ = self.disk.remove_dir(&self.path);
-        }
-    }
 }
 
 #[derive(Debug, thiserror::Error)]
