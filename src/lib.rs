@@ -17,6 +17,7 @@ pub mod client;
 pub mod config;
 pub mod controller;
 pub mod coordinator;
+mod dev;
 pub mod grpc;
 pub mod host;
 mod kafka_tools;

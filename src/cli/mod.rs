@@ -2,6 +2,7 @@
 //!
 //! Exit codes: 0 success, 1 failure, 2 invalid usage, 3 cannot connect, 4 not found, 5 rejected as unsafe, 6
 //! inconclusive lab run, or an incomplete audit listing, search or debug bundle, 7 drift found by a dry run.
+//! `dohle dev -- COMMAND` returns the exit code of that command.
 //!
 //! Results go to stdout, as text or as JSON with `-o json`. Errors and logs go to stderr. With `-o json`, an error is
 //! printed as `{"error":"…","hint":"…"}`, where the hint may be null.
@@ -19,7 +20,7 @@ use clap::{Command, CommandFactory, Parser, Subcommand};
 use crate::cli_core::colour::Colours;
 use crate::cli_core::console::{Console, Exit};
 use crate::cli_core::server;
-use crate::{admin_cli, bench, host, kafka_tools, lab};
+use crate::{admin_cli, bench, dev, host, kafka_tools, lab};
 
 /// A Kafka-compatible broker cluster in one binary.
 #[derive(Parser)]
@@ -36,6 +37,7 @@ const EXAMPLES: &str = "Examples:
   dohle server                                  # Run a single node with its data in ./dohle-data
   dohle server --secure                         # Run a single node with TLS, logins and ACLs
   dohle server --seeds a:9093,b:9093,c:9093     # Run one node of a three-node cluster
+  dohle dev --topic orders:3                    # Run a temporary node for development and tests
   dohle lab                                     # Start a local test cluster and inject failures
   dohle bench --records 16 --record-bytes 1000  # Benchmark the cluster at localhost:9092
   dohle status                                  # Show the cluster's nodes and health
@@ -51,6 +53,8 @@ Exit status:
 enum CliCommand {
     /// Run a node until it receives SIGTERM or Ctrl-C
     Server(Box<server::ServerArgs>),
+    /// Run a temporary cluster for development and tests
+    Dev(Box<dev::DevArguments>),
     /// Run a local three-node cluster under load, fail its nodes and watch it recover
     Lab(lab::LabArguments),
     /// Run a node of a lab
@@ -105,6 +109,7 @@ pub fn main() -> ExitCode {
     };
     let exit = match cli.command {
         CliCommand::Server(args) => server::run(&args, &host::world(), &mut console),
+        CliCommand::Dev(args) => return ExitCode::from(dev::run(&args, &host::world(), &mut console)),
         CliCommand::Lab(args) => lab::run(&args, &host::world(), &mut console),
         CliCommand::LabNode(args) => lab::run_node(&args, &host::world(), &mut console),
         CliCommand::Busy(args) => lab::run_busy(&args, &mut console),

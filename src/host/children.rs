@@ -5,12 +5,15 @@
 
 use std::fs::File;
 use std::io;
+use std::os::unix::process::ExitStatusExt;
 use std::path::Path;
 use std::process::{ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
+
+use super::signals::{StopSignal, signal_exit_code};
 
 /// A running child process.
 pub(crate) struct Child(tokio::process::Child);
@@ -34,6 +37,20 @@ impl Child {
         Self::spawn(command, log)
     }
 
+    /// Runs a program with the standard streams and the process group of this process, so that it can use the terminal.
+    /// `variables` changes its environment, where `None` removes a variable. It survives if this process is killed.
+    pub fn attached(program: &str, arguments: &[String], variables: &[(&str, Option<&str>)]) -> io::Result<Self> {
+        let mut command = Command::new(program);
+        command.args(arguments).kill_on_drop(true);
+        for (name, value) in variables {
+            match value {
+                Some(value) => command.env(name, value),
+                None => command.env_remove(name),
+            };
+        }
+        Ok(Self(command.spawn()?))
+    }
+
     fn spawn(mut command: Command, log: &Path) -> io::Result<Self> {
         let log = File::options().create(true).append(true).open(log)?;
         command.process_group(0).kill_on_drop(true);
@@ -50,6 +67,20 @@ impl Child {
     pub async fn stop(&mut self) -> io::Result<()> {
         self.signal(Signal::TERM)?;
         self.0.wait().await.map(drop)
+    }
+
+    /// Waits for the child to exit, and returns the exit code that a shell would report.
+    pub async fn wait(&mut self) -> io::Result<u8> {
+        let status = self.0.wait().await?;
+        Ok(match status.signal() {
+            Some(number) => signal_exit_code(number),
+            None => status.code().and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX),
+        })
+    }
+
+    /// Sends the child a signal that this process has received.
+    pub fn forward(&self, signal: StopSignal) -> io::Result<()> {
+        self.signal(signal.0)
     }
 
     /// Suspends the child with SIGSTOP until it is resumed. Its sockets stay open.

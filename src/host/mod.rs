@@ -17,6 +17,7 @@ mod process;
 mod queue;
 mod reserve;
 mod screen;
+mod signals;
 mod stdin;
 mod store;
 mod terminal;
@@ -41,6 +42,7 @@ pub(crate) use process::{
 };
 pub use process::{cpu_time, id};
 pub(crate) use screen::{FullScreen, ScreenWriter, read_keys};
+pub(crate) use signals::StopSignals;
 pub(crate) use stdin::{for_each_stdin_line, read_stdin_line, stdin_line_batches};
 pub(crate) use terminal::{is_stdin_terminal, stderr_has_colour, stdout_has_colour};
 pub(crate) use text_file::read_text_file;

@@ -114,7 +114,7 @@ impl<'a> SeedProbe<'a> {
 /// A broker connects to its co-located controller through the advertised address, like any other controller. That
 /// address may be unreachable from the node itself, for example if it is a container's published port, a name that only
 /// other hosts can resolve, or an address from a previous network.
-pub(super) fn with_loopback(world: &World, advertised: &str, bound: SocketAddr) -> World {
+pub(crate) fn with_loopback(world: &World, advertised: &str, bound: SocketAddr) -> World {
     let ip = if bound.ip().is_unspecified() { IpAddr::V4(Ipv4Addr::LOCALHOST) } else { bound.ip() };
     let bound = SocketAddr::new(ip, bound.port()).to_string();
     let network = LoopbackNetwork { inner: Arc::clone(&world.network), advertised: advertised.to_owned(), bound };

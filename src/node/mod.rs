@@ -43,6 +43,7 @@ use crate::server::peer_services;
 use crate::server::registry::{RegistryPort, SchemaRegistry};
 use crate::server::security::NodeSecurity;
 use crate::telemetry::{Condition, Health};
+pub(crate) use address::with_loopback;
 use control::{ControlPlane, ControlServices, Startup};
 use data::{DataPlane, NodeHealth};
 pub use error::{SecurityError, StartError};
@@ -103,7 +104,7 @@ impl RunningNode {
         admin.attach_settings(&config.settings);
 
         let peer_address = address::advertised_peer(world, config, known.as_ref(), peer_bound.port()).await;
-        let world = &security.peers.secure_world(&address::with_loopback(world, &peer_address, peer_bound));
+        let world = &security.peers.secure_world(&with_loopback(world, &peer_address, peer_bound));
         let initial_stage = manager.initial_stage();
         let gate = manager.gate();
         let started = SetOnce::default();

@@ -17,6 +17,7 @@ mod command_line;
 mod console;
 mod controller;
 mod controllers;
+mod dev;
 mod docs;
 mod dry_runs;
 mod explain;

@@ -1,0 +1,97 @@
+//! Builds the configuration of a development node from its flags.
+//!
+//! Environment variables are not read. A developer's shell or a CI job often has `KAFKA_` and `DOHLE_` variables that
+//! are meant for another cluster, and they could make the node join that cluster or use its directories.
+
+use crate::cli_core::error::CliError;
+use crate::config::{Level, NodeConfig, Origin, Problem, RawSetting, table};
+use crate::host;
+
+/// The settings in which a development node differs from `dohle server`. `--set` overrides them.
+const DEVELOPMENT_DEFAULTS: [(&str, &str); 5] = [
+    ("group.initial.rebalance.delay.ms", "0"),
+    // All nodes stop together, so none could take over the partitions of another.
+    ("controlled.shutdown.enable", "false"),
+    // Fewer partitions are created sooner. Three still give each node of the usual cluster something to coordinate.
+    ("offsets.topic.num.partitions", "3"),
+    ("transaction.state.log.num.partitions", "3"),
+    ("share.coordinator.state.topic.num.partitions", "3"),
+];
+
+/// The keys that `--set` rejects. They decide which cluster a node belongs to, where its data is, and how the printed
+/// addresses are reached.
+const MANAGED_KEYS: [&str; 18] = [
+    "advertised.listeners",
+    "controller.listener.names",
+    "controller.quorum.bootstrap.servers",
+    "controller.quorum.voters",
+    "dohle.admin.listen",
+    "dohle.data.dir",
+    "dohle.peer.advertised",
+    "dohle.peer.listen",
+    "dohle.schema.registry.listen",
+    "dohle.secret.file",
+    "dohle.secure",
+    "dohle.seeds",
+    "listener.security.protocol.map",
+    "listeners",
+    "log.dirs",
+    "metadata.log.dir",
+    "node.id",
+    "process.roles",
+];
+
+/// Returns the settings that all nodes share, given the values of `--set`.
+pub(super) fn shared_settings(assignments: &[String]) -> Result<Vec<RawSetting>, CliError> {
+    let mut settings = Vec::new();
+    for assignment in assignments {
+        let setting = RawSetting::from_set_arg(assignment).map_err(|problem| CliError::usage(problem.to_string()))?;
+        if table::server_key(&setting.key).is_some_and(|key| MANAGED_KEYS.contains(&key.name)) {
+            let error = CliError::usage(format!("--set cannot change {}, because `dohle dev` chooses it", setting.key));
+            return Err(error.with_hint("use --port, --host, --advertise, --nodes or --data-dir, or `dohle server`"));
+        }
+        settings.push(setting);
+    }
+    for (key, value) in DEVELOPMENT_DEFAULTS {
+        if !settings.iter().any(|setting| setting.key == key) {
+            let origin = Origin::Flag("dohle dev".to_owned());
+            settings.push(RawSetting { key: key.to_owned(), value: value.to_owned(), origin });
+        }
+    }
+    Ok(settings)
+}
+
+/// Validates the settings of one node. Also returns the warnings about `--set`. The user could not act on the others.
+pub(super) fn load(settings: &[RawSetting]) -> Result<(NodeConfig, Vec<Problem>), CliError> {
+    let (mut config, mut problems) = NodeConfig::load(None, [], settings);
+    let errors = problems.iter().filter(|problem| problem.level == Level::Error);
+    let errors: Vec<String> = errors.map(ToString::to_string).collect();
+    if !errors.is_empty() {
+        return Err(CliError::usage(errors.join("\n")));
+    }
+    config.hostname = host::hostname();
+    problems.retain(|problem| problem.level == Level::Warning && problem.origin.to_string().starts_with("--set"));
+    Ok((config, problems))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::key;
+
+    #[test]
+    fn set_overrides_a_development_default_without_a_warning() {
+        let settings = shared_settings(&["offsets.topic.num.partitions=7".to_owned()]).unwrap();
+        let (config, warnings) = load(&settings).unwrap();
+        assert_eq!(config.settings.number(key!("offsets.topic.num.partitions")), 7);
+        assert_eq!(config.settings.number(key!("group.initial.rebalance.delay.ms")), 0);
+        assert!(warnings.is_empty(), "{warnings:?}");
+    }
+
+    #[test]
+    fn set_rejects_the_managed_keys_and_their_aliases() {
+        for key in MANAGED_KEYS.into_iter().chain(["broker.id", "log.dir"]) {
+            assert!(shared_settings(&[format!("{key}=1")]).is_err(), "{key}");
+        }
+    }
+}
