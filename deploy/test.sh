@@ -99,7 +99,10 @@ install_areas() {
 add_requirements() {
     local language
     case $1 in
-        java) packages+=(default-jre-headless maven curl iproute2) clients+=(kafka-tools) ;;
+        java)
+            command -v javac >/dev/null || packages+=(default-jdk-headless)
+            packages+=(default-jre-headless maven curl iproute2) clients+=(kafka-tools)
+            ;;
         python) packages+=(python3-venv) clients+=(python-client) ;;
         go)
             command -v go >/dev/null || packages+=(golang-go)

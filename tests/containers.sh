@@ -305,8 +305,14 @@ secure_pods() {
 
 testcontainers() {
     echo "Starting the image with the Kafka modules of Testcontainers"
-    KAFKA_TOOLS_LOG=error TESTCONTAINERS_RYUK_DISABLED=true TESTCONTAINERS_HOST_OVERRIDE=localhost \
-        tests/clients/kafka-tools.sh tests/clients/java/Containers.java dohle:kafka
+    export KAFKA_TOOLS_LOG=error TESTCONTAINERS_RYUK_DISABLED=true TESTCONTAINERS_HOST_OVERRIDE=localhost
+    tests/clients/kafka-tools.sh tests/clients/java/Containers.java dohle:kafka
+
+    echo "Starting \`dohle dev\` with the example in docs/dev.md"
+    local example=$workdir/DohleContainer.java output
+    sed -n '/^import com.github.dockerjava/,/^}/p' docs/dev.md >"$example"
+    output=$(tests/clients/kafka-tools.sh "$example") || fail "the example failed"
+    [ "$output" = '[orders]' ] || fail "the example printed: $output"
 }
 
 if [ "${1:-}" != within ]; then

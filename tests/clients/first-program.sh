@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs commands from docs/first-program.md with a client library installed: `first-program.sh INSTALL_COMMANDS COMMAND`.
+# Runs commands from a page in docs/ with a client library installed: `first-program.sh INSTALL_COMMANDS COMMAND`.
 #
 # The working directory contains the files of the page's program. The first call copies them to a cache directory, and
 # runs the install commands there. A change to the files or to those commands selects a new directory.

@@ -1,4 +1,5 @@
 //! Runs the programs of `docs/first-program.md` with the page's own commands, and compares their output with the page.
+//! Also runs the test suites of `docs/dev.md`, which start their own clusters.
 
 use std::fs;
 use std::path::Path;
@@ -15,7 +16,7 @@ use crate::programs::is_missing;
 
 /// Follows the page's instructions for one language. Only the address of the node differs from the page.
 fn check_program(language: &str) {
-    let section = read_section(language);
+    let section = read_section("first-program.md", language);
     let files = TempDir::new().unwrap();
     save_files(&section, files.path());
     let run_with_client = |command: &str| {
@@ -26,7 +27,7 @@ fn check_program(language: &str) {
 
     // By default, a new group waits three seconds for more members.
     let cluster = Cluster::start(1, &["group.initial.rebalance.delay.ms=0"]);
-    run_dohle(&cluster, code_block(&read_section("Create the topic"), "sh"));
+    run_dohle(&cluster, code_block(&read_section("first-program.md", "Create the topic"), "sh"));
 
     let session = code_block(&section, "console").strip_prefix("$ ").unwrap();
     let (command, expected_output) = session.split_once('\n').unwrap();
@@ -38,9 +39,30 @@ fn check_program(language: &str) {
     assert_eq!(group["partitions"][0]["committed"], 3, "{group}");
 }
 
-/// Returns the part of the page between this heading and the next.
-fn read_section(heading: &str) -> String {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/first-program.md")).unwrap();
+/// Follows the instructions for one test framework. `success` is what that framework prints if one test has passed.
+fn check_test_suite(framework: &str, success: &str) {
+    let section = read_section("dev.md", framework);
+    let files = TempDir::new().unwrap();
+    save_files(&section, files.path());
+    let bin = Path::new(DOHLE).parent().unwrap();
+    let path = format!("{}:{}", bin.display(), std::env::var("PATH").unwrap());
+    let run_with_client = |command: &str| {
+        let mut script = with_timeout(&client_path("first-program.sh"));
+        // `go test` would otherwise analyse the client library, which takes longer than the test.
+        script.env("PATH", &path).env("GOFLAGS", format!("{} -vet=off", std::env::var("GOFLAGS").unwrap_or_default()));
+        run(script.current_dir(&files).args([code_block(&section, "sh"), command]), "")
+    };
+    harness::setup("install a client", || run_with_client("true"));
+
+    harness::acquire_process_permit();
+    let (_, last_step) = section.split_once("Run the test:").unwrap();
+    let result = run_with_client(code_block(last_step, "sh"));
+    assert!(result.output.contains(success), "{}{}", result.output, result.errors);
+}
+
+/// Returns the part of a page between this heading and the next.
+fn read_section(page: &str, heading: &str) -> String {
+    let page = fs::read_to_string(format!("{}/docs/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
     let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect("the page should have this heading");
     rest.split("\n## ").next().unwrap().to_owned()
 }
@@ -76,6 +98,14 @@ mod java {
         }
         check_program("Java");
     }
+
+    #[test]
+    fn dev_example_for_junit_passes() {
+        if is_missing(&["java", "javac", "mvn"]) {
+            return;
+        }
+        check_test_suite("JUnit", " 1 tests successful");
+    }
 }
 
 mod python {
@@ -88,6 +118,14 @@ mod python {
         }
         check_program("Python");
     }
+
+    #[test]
+    fn dev_example_for_pytest_passes() {
+        if is_missing(&["python3"]) {
+            return;
+        }
+        check_test_suite("pytest", "1 passed");
+    }
 }
 
 mod go {
@@ -99,5 +137,13 @@ mod go {
             return;
         }
         check_program("Go");
+    }
+
+    #[test]
+    fn dev_example_for_go_test_passes() {
+        if is_missing(&["go"]) {
+            return;
+        }
+        check_test_suite("go test", "PASS");
     }
 }

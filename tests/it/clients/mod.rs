@@ -17,7 +17,7 @@
 //! - `share_groups.rs`: Kafka's share consumer and its tools for share groups.
 //! - `console.rs`: the web console in a browser.
 //! - `tour.rs`: the commands shown in the README and the getting-started page.
-//! - `first_programs.rs`: the Java, Python and Go programs shown in the documents.
+//! - `first_programs.rs`: the Java, Python and Go programs and test suites shown in the documents.
 //! - `load.rs`, `checker.rs`: the load generator, and the check of acked records against consumed records.
 
 mod checker;
