@@ -4,6 +4,7 @@
 //
 //   create BOOTSTRAP TOPIC PARTITIONS REPLICAS   creates a topic, and waits until every partition accepts a record
 //   delete BOOTSTRAP TOPIC                       deletes a topic
+//   first BOOTSTRAP TOPIC                        creates a topic, and returns the time when a new group had its record
 //   produce ARGUMENTS…                           runs kafka-producer-perf-test, and returns its summary
 //   consume ARGUMENTS…                           runs kafka-consumer-perf-test, and returns its summary
 //   acknowledge BOOTSTRAP TOPIC RATE SECONDS     measures the time until records are acknowledged
@@ -51,6 +52,7 @@ public class Driver {
         switch (words[0]) {
             case "create" -> create(bootstrap, topic, Integer.parseInt(words[3]), Short.parseShort(words[4]));
             case "delete" -> delete(bootstrap, topic);
+            case "first" -> firstRecord(bootstrap, topic);
             case "produce" -> ProducerPerformance.main(arguments);
             case "consume" -> ConsumerPerformance.main(arguments);
             case "acknowledge" -> acknowledge(bootstrap, topic, Long.parseLong(words[3]), Long.parseLong(words[4]));
@@ -78,6 +80,20 @@ public class Driver {
             for (var result : results) {
                 result.get();
             }
+        }
+    }
+
+    static void firstRecord(String bootstrap, String topic) throws Exception {
+        create(bootstrap, topic, 1, (short) 1);
+        Map<String, Object> settings =
+                Map.of("bootstrap.servers", bootstrap, "group.id", topic, "auto.offset.reset", "earliest");
+        try (var consumer = new KafkaConsumer<>(settings, new ByteArrayDeserializer(), new ByteArrayDeserializer())) {
+            consumer.subscribe(List.of(topic));
+            if (consumer.poll(Duration.ofSeconds(60)).isEmpty()) {
+                throw new TimeoutException("the group received no record");
+            }
+            // Closing the consumer takes time that is not part of the measurement.
+            System.out.println(System.currentTimeMillis());
         }
     }
 

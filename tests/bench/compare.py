@@ -258,10 +258,28 @@ def failover(cluster):
         return {"gap": gap, "restart": time.monotonic() - start}
 
 
+def first_record(variant):
+    """Starts a node without data, and measures the time until a new group has received a record."""
+    start = time.time()
+    with contextlib.ExitStack() as node:
+        if variant == "kafka":
+            environment = {"KAFKA_SERVER_JVM": KAFKA_JVM, "KAFKA_SERVER_LOG": "warn"}
+            settings = SETTINGS + ["offsets.topic.num.partitions=3"]  # as in `dohle dev`
+            address = node.enter_context(Cluster(KAFKA, 1, settings, environment=environment)).address()
+        else:
+            command = [args.baseline if variant == "baseline" else args.dohle, *"dev --port 0 -o json".split()]
+            command += ["--stop-on-eof", *(word for setting in SETTINGS for word in ("--set", setting))]
+            process = node.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
+            address = json.loads(process.stdout.readline())["bootstrap_servers"]
+        ready = time.time()
+        received = int(driver.call("first", address, f"{TOPIC_PREFIX}first")) / 1000
+        return {"ready": ready - start, "first_record": received - start}
+
+
 @dataclasses.dataclass
 class Case:
     title: str
-    nodes: int
+    nodes: int  # if this is 0, `measure` gets the name of a variant instead of its cluster, and starts its own node
     measure: callable
     floor_bytes: int = 0
     with_fsync: bool = False
@@ -280,6 +298,7 @@ def java_case(title, records_per_second, is_slow=False, **options):
 
 
 CASES = {
+    "first-record": Case("1 new node, start to a group's first record", 0, first_record),
     "r1-record": raw_case("1 replica, one-record requests", 1, 1, 100),
     "r1-16k": raw_case("1 replica, 16 KiB requests", 1, 16),
     "r1-1m": raw_case("1 replica, 1 MB requests", 1, 1000),
@@ -306,7 +325,10 @@ def run_round(case, variant, result):
     idle = server_pids(except_variant=variant)
     start, before = time.monotonic(), cpu_seconds(idle)
     try:
-        values = floor(case.nodes, case.floor_bytes) if variant == "floor" else case.measure(clusters[variant])
+        if variant == "floor":
+            values = floor(case.nodes, case.floor_bytes)
+        else:
+            values = case.measure(clusters[variant] if case.nodes else variant)
     except Exception as error:
         if "repeated" in result:
             raise
@@ -323,9 +345,9 @@ def run_case(case, result):
     variants = ["kafka"] * args.kafka + ["dohle"] + ["baseline"] * bool(args.baseline)
     variants += ["floor"] * bool(case.floor_bytes) + [*FSYNC_DELAYS_MS] * (case.with_fsync and args.fsync)
     stop_clusters(keep=lambda variant, cluster: variant == "kafka" and len(cluster.ports) == case.nodes)
-    is_new_jvm = args.kafka and "kafka" not in clusters
+    is_new_jvm = args.kafka and case.nodes and "kafka" not in clusters
     for variant in variants:
-        if variant != "floor" and variant not in clusters:
+        if case.nodes and variant != "floor" and variant not in clusters:
             clusters[variant] = start_cluster(variant, case.nodes)
 
     print("  warm-up", flush=True)

@@ -16,6 +16,8 @@ MEASUREMENTS = {
     "cold_throughput": "Cold reads, MB/s",
     "gap": "Longest gap, s",
     "restart": "Restart, s",
+    "ready": "Ready, s",
+    "first_record": "First record, s",
 }
 OTHERS = {"kafka": "Kafka", "floor": "floor", "baseline": "baseline"}
 FSYNC = {"dohle": "No fsync", "fsync": "fsync", "fsync+2ms": "fsync + 2 ms", "fsync+10ms": "fsync + 10 ms"}
@@ -23,7 +25,10 @@ FSYNC = {"dohle": "No fsync", "fsync": "fsync", "fsync+2ms": "fsync + 2 ms", "fs
 CHARTS = {
     "cpu": ("CPU per GB, Dohle / Kafka (lower is better)", ["cpu"]),
     "throughput": ("Throughput, Dohle / Kafka (higher is better)", ["throughput"]),
-    "latency": ("Latency, Dohle / Kafka (lower is better)", ["p99", "p999", "p99_cold", "gap", "restart"]),
+    "latency": (
+        "Latency, Dohle / Kafka (lower is better)",
+        ["p99", "p999", "p99_cold", "gap", "restart", "first_record"],
+    ),
 }
 GREY, BLUE = "#768390", "#2f81f7"  # both are readable on white and on black
 
@@ -67,6 +72,9 @@ METHOD = """\
   with Kafka.
 - **Cold reads** fetch up to 200 MB/s of data that was evicted from the page cache. The p99 is that of a producer that
   sends 1,000 records per second to another topic.
+- **The first record** is timed from the start of `dohle dev`, or of the script that formats Kafka's directory and
+  starts it. A Java client that is already running then creates a topic, writes a record and reads it in a new group.
+  The offsets topic has three partitions in both systems.
 - **The longest gap** is the longest time for which a partition acknowledged nothing after a node was killed. The
   client is an idempotent Java producer with `linger.ms=0`, which sends 1,000 records per second. Both systems keep
   their default `broker.session.timeout.ms`, which is 9 s in Kafka and 3 s in Dohle. **Restart** is the time from
