@@ -58,6 +58,7 @@ mod tests;
 
 use clap::{Args, Subcommand};
 
+pub(crate) use self::apply::DevelopmentFile;
 pub(crate) use self::configs::{ClusterAccess, Owner, SettingCommand};
 pub(crate) use self::operator::Operator;
 pub(crate) use self::restart::RestartArgs;

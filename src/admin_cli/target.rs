@@ -16,7 +16,7 @@ use super::login::{AdminChannel, Login, log_in};
 use crate::base::World;
 use crate::base::error::HintedError;
 use crate::cli_core::console::{Console, Exit, Output};
-use crate::cli_core::credentials::{ADMIN_CONNECT_TIMEOUT, CredentialArgs};
+use crate::cli_core::credentials::{ADMIN_CONNECT_TIMEOUT, ClientProperties, CredentialArgs};
 use crate::cli_core::error::CliError;
 use crate::client::limits::MAX_CLIENT_RESPONSE_BYTES;
 use crate::config::NodeConfig;
@@ -96,6 +96,15 @@ impl AdminClient {
         let AdminAddress { address, credentials, .. } = target;
         let address = strip_scheme(&address)?.to_owned();
         let explicit = credentials.explicit(world).map_err(CliError::usage)?;
+        Self::connect_with_credentials(address, explicit, world).await
+    }
+
+    /// Connects to `HOST:PORT`, and ignores `DOHLE_COMMAND_CONFIG`. Without `explicit`, it tries the local credentials.
+    pub(super) async fn connect_with_credentials(
+        address: String,
+        explicit: Option<ClientProperties>,
+        world: &World,
+    ) -> Result<Self, CliError> {
         let requires_tls = explicit.as_ref().is_some_and(|it| it.security.tls().is_some());
         let result = timeout(ADMIN_CONNECT_TIMEOUT, Box::pin(log_in(world, &address, explicit))).await;
         let result = result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));

@@ -20,11 +20,14 @@ Examples:
   dohle dev --port 0 -- make test  # Run a command against a new cluster, and return its exit code
 
 COMMAND gets the variables KAFKA_BOOTSTRAP_SERVERS, SCHEMA_REGISTRY_URL and DOHLE_ADMIN.
-The nodes read no settings from environment variables.")]
+The nodes read no settings from environment variables, apart from the topics in KAFKA_CREATE_TOPICS.")]
 pub(crate) struct DevArguments {
     /// Create a topic, unless it exists (repeatable)
     #[arg(long = "topic", value_name = "NAME[:PARTITIONS]", value_parser = parse_topic)]
     pub(super) topics: Vec<TopicArgument>,
+    /// Apply a file of topics, settings and schemas like `dohle apply`, with at most one replica per node
+    #[arg(long, value_name = "FILE")]
+    pub(super) apply: Option<PathBuf>,
     /// Kafka port of the first node; 0 picks free ports for everything [default: 9092 if it is free]
     #[arg(long)]
     pub(super) port: Option<u16>,

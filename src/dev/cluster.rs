@@ -11,13 +11,14 @@ use super::arguments::{DevArguments, TopicArgument};
 use super::directories::DataDirs;
 use super::ports::{BoundNetwork, NodeAddresses};
 use super::settings;
+use crate::admin_cli::DevelopmentFile;
 use crate::base::World;
 use crate::base::error::HintedError;
 use crate::cli_core::error::CliError;
 use crate::client::{ClientError, ClientRuntime, Coordinator, KafkaCluster, OffsetSpec, TopicPartition, TopicSpec};
 use crate::config::internal_topics::{CONSUMER_OFFSETS, TRANSACTION_STATE};
 use crate::config::listener::Address;
-use crate::config::{NodeConfig, Problem, RawSetting};
+use crate::config::{NodeConfig, Problem, RawSetting, key, startup_topics};
 use crate::host;
 use crate::kafka_wire::Text;
 use crate::node::{RunningNode, with_loopback};
@@ -46,7 +47,9 @@ pub(super) struct NodePlan {
 
 /// Binds the ports of all nodes and builds their configurations. The result has at least one node.
 pub(super) async fn plan_nodes(arguments: &DevArguments, dirs: &DataDirs) -> Result<Vec<NodePlan>, CliError> {
-    let shared = settings::shared_settings(&arguments.set)?;
+    // The variable comes first, so that `--set` overrides it.
+    let mut shared = Vec::from_iter(settings::read_listed_topics(host::environment(), dirs.node_count));
+    shared.extend(settings::shared_settings(&arguments.set)?);
 
     // Each node gets its own threads and its own disk state, as if it were a process.
     let mut bound = Vec::new();
@@ -87,31 +90,66 @@ pub(super) async fn plan_nodes(arguments: &DevArguments, dirs: &DataDirs) -> Res
     Ok(plans)
 }
 
+/// What the flags ask to create in the cluster.
+pub(super) struct Contents<'a> {
+    pub(super) file: Option<&'a DevelopmentFile>,
+    /// The admin address through which the file is applied.
+    pub(super) admin: &'a str,
+    pub(super) topics: &'a [TopicArgument],
+}
+
 /// The running nodes.
 pub(super) struct DevCluster {
     nodes: Vec<RunningNode>,
 }
 
 impl DevCluster {
-    /// Starts the nodes and creates `topics`. Returns once a client's first requests no longer need to be retried.
-    pub(super) async fn start(world: &World, plans: &[NodePlan], topics: &[TopicArgument]) -> Result<Self, CliError> {
+    /// Starts the nodes and creates `contents`. Returns once a client's first requests no longer need to be retried,
+    /// with the warnings about the file.
+    pub(super) async fn start(
+        world: &World,
+        plans: &[NodePlan],
+        contents: &Contents<'_>,
+    ) -> Result<(Self, Vec<String>), CliError> {
         let started = timeout(STEP_TIMEOUT, Box::pin(Self::start_nodes(plans))).await.map_err(|_| {
             let error = CliError::failed(format!("the nodes were not ready after {} s", STEP_TIMEOUT.as_secs()));
             error.with_hint("pass --log-level info to see what they wait for")
         })?;
         let cluster = started.map_err(CliError::failed)?;
 
-        let client = create_client(world, plans);
-        let prepared = tokio::select! {
+        let filled = tokio::select! {
             biased;
             reason = cluster.failed() => return Err(CliError::failed(reason)),
-            prepared = Box::pin(cluster.prepare(&client, topics)) => prepared,
+            filled = Box::pin(cluster.fill(world, plans, contents)) => filled,
         };
-        if let Err(error) = prepared {
-            cluster.stop().await;
-            return Err(CliError::failed(HintedError::from(error).with_context("failed to prepare the topics")));
+        match filled {
+            Ok(warnings) => Ok((cluster, warnings)),
+            Err(error) => {
+                cluster.stop().await;
+                Err(error)
+            }
         }
-        Ok(cluster)
+    }
+
+    /// Applies the file, and prepares all topics. Returns the warnings about the file.
+    async fn fill(&self, world: &World, plans: &[NodePlan], contents: &Contents<'_>) -> Result<Vec<String>, CliError> {
+        // The nodes have created these topics themselves.
+        let listed = startup_topics::parse(plans[0].config.settings.text(key!("dohle.create.topics")));
+        let mut existing: Vec<String> = listed.into_iter().flatten().map(|topic| topic.name).collect();
+
+        // The file precedes `--topic`, because it may say more about the same topic.
+        let mut warnings = Vec::new();
+        if let Some(file) = contents.file {
+            self.synchronize_metadata().await;
+            warnings = Box::pin(file.apply(contents.admin, world)).await?;
+            existing.extend(file.topic_names());
+        }
+
+        let client = create_client(world, plans);
+        match Box::pin(self.prepare(&client, contents.topics, &existing)).await {
+            Ok(()) => Ok(warnings),
+            Err(error) => Err(CliError::failed(HintedError::from(error).with_context("failed to prepare the topics"))),
+        }
     }
 
     async fn start_nodes(plans: &[NodePlan]) -> Result<Self, HintedError> {
@@ -125,11 +163,16 @@ impl DevCluster {
         Ok(cluster)
     }
 
-    /// Creates the topics, and waits until they and the coordinators serve requests.
+    /// Creates `topics`, and waits until they, the `existing` ones and the coordinators serve requests.
     ///
     /// The coordinators' topics are otherwise created on first use, and a client then backs off for longer than that
     /// takes. The schema registry needs no such step, because its requests wait for its topic.
-    async fn prepare(&self, client: &KafkaCluster, topics: &[TopicArgument]) -> Result<(), ClientError> {
+    async fn prepare(
+        &self,
+        client: &KafkaCluster,
+        topics: &[TopicArgument],
+        existing: &[String],
+    ) -> Result<(), ClientError> {
         self.synchronize_metadata().await;
         let mut names: Vec<Text> = topics.iter().map(|topic| Text::from(topic.name.as_str())).collect();
         client.refresh(&names).await?;
@@ -147,6 +190,9 @@ impl DevCluster {
 
         // A leader reports an offset only after it has opened its log.
         names.extend([CONSUMER_OFFSETS.name, TRANSACTION_STATE.name].map(Text::from_static));
+        names.extend(existing.iter().map(|name| Text::from(name.as_str())));
+        names.sort();
+        names.dedup();
         client.refresh(&names).await?;
         let mut partitions = Vec::new();
         for name in &names {

@@ -16,7 +16,7 @@ pub(super) struct Endpoints {
     schema_registry_url: String,
     /// The address of the console, unless it is switched off.
     console_url: Option<String>,
-    admin: String,
+    pub(super) admin: String,
     data_dir: String,
 }
 

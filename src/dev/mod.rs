@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
+use crate::admin_cli::DevelopmentFile;
 use crate::base::World;
 use crate::cli_core::console::{Console, Output};
 use crate::cli_core::error::CliError;
@@ -26,7 +27,7 @@ use crate::config::listener::KAFKA_PORT;
 use crate::host::{self, Child, StopSignals};
 use crate::telemetry::{LogFormat, start_logging};
 pub(crate) use arguments::DevArguments;
-use cluster::{DevCluster, NodePlan, plan_nodes};
+use cluster::{Contents, DevCluster, NodePlan, plan_nodes};
 use directories::DataDirs;
 use endpoints::Endpoints;
 
@@ -78,14 +79,17 @@ async fn run_cluster(
     signals: &mut StopSignals,
     console: &mut Console,
 ) -> Result<u8, CliError> {
+    let file = arguments.apply.as_deref().map(|path| DevelopmentFile::load(path, dirs.node_count)).transpose()?;
     let plans = Box::pin(plan_nodes(arguments, dirs)).await?;
     print_warnings(arguments, &plans[0], console);
 
-    let mut starting = Box::pin(DevCluster::start(world, &plans, &arguments.topics));
-    let cluster = tokio::select! {
+    let endpoints = Endpoints::new(&plans, &dirs.root);
+    let contents = Contents { file: file.as_ref(), admin: &endpoints.admin, topics: &arguments.topics };
+    let mut starting = Box::pin(DevCluster::start(world, &plans, &contents));
+    let (cluster, warnings) = tokio::select! {
         biased;
         signal = signals.recv() => {
-            if let Ok(Ok(cluster)) = timeout(INTERRUPTED_START_TIMEOUT, &mut starting).await {
+            if let Ok(Ok((cluster, _))) = timeout(INTERRUPTED_START_TIMEOUT, &mut starting).await {
                 cluster.stop().await;
             }
             // A command that has not run must not appear to have succeeded.
@@ -93,8 +97,10 @@ async fn run_cluster(
         }
         started = &mut starting => started?,
     };
+    for warning in warnings {
+        console.eprintln(&format!("warning: {warning}"));
+    }
 
-    let endpoints = Endpoints::new(&plans, &dirs.root);
     let report = endpoints.render(arguments.output);
     let code = if arguments.command.is_empty() {
         console.print(&format!("{report}\n"));

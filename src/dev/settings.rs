@@ -2,9 +2,10 @@
 //!
 //! Environment variables are not read. A developer's shell or a CI job often has `KAFKA_` and `DOHLE_` variables that
 //! are meant for another cluster, and they could make the node join that cluster or use its directories.
+//! `KAFKA_CREATE_TOPICS` is the exception, because it can do neither.
 
 use crate::cli_core::error::CliError;
-use crate::config::{Level, NodeConfig, Origin, Problem, RawSetting, table};
+use crate::config::{Level, NodeConfig, Origin, Problem, RawSetting, startup_topics, table};
 use crate::host;
 
 /// The settings in which a development node differs from `dohle server`. `--set` overrides them.
@@ -59,6 +60,26 @@ pub(super) fn shared_settings(assignments: &[String]) -> Result<Vec<RawSetting>,
         }
     }
     Ok(settings)
+}
+
+/// Returns the setting for `KAFKA_CREATE_TOPICS`, with replicas lowered to `nodes` so that no topic waits for a broker.
+pub(super) fn read_listed_topics(
+    mut environment: impl Iterator<Item = (String, String)>,
+    nodes: usize,
+) -> Option<RawSetting> {
+    let (name, mut value) = environment.find(|(name, _)| name == "KAFKA_CREATE_TOPICS")?;
+
+    // A malformed list stays as it is, for `load` to report.
+    if let Some(topics) = startup_topics::parse(&value) {
+        let mut entries = Vec::new();
+        for topic in topics {
+            let replicas = usize::from(topic.replicas.unsigned_abs()).min(nodes);
+            let policy = topic.cleanup_policy.unwrap_or_default();
+            entries.push(format!("{}:{}:{replicas}:{policy}", topic.name, topic.partitions));
+        }
+        value = entries.join(",");
+    }
+    Some(RawSetting { key: "dohle.create.topics".to_owned(), value, origin: Origin::Variable(name) })
 }
 
 /// Validates the settings of one node. Also returns the warnings about `--set`. The user could not act on the others.

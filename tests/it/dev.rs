@@ -11,6 +11,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::apply::read_example;
 use crate::clients::tools::run;
 use crate::harness::{self, ProcessLog};
 use crate::process::{DOHLE, Log, http_text, poll_until, send_signal, with_timeout};
@@ -34,12 +35,16 @@ struct Dev {
 
 impl Dev {
     fn start(arguments: &[&str]) -> Self {
+        Self::start_with(arguments, &[])
+    }
+
+    fn start_with(arguments: &[&str], variables: &[(&str, &str)]) -> Self {
         harness::acquire_process_permit();
         let temp = TempDir::new().unwrap();
         // If the tests run under `nohup`, the process would otherwise ignore SIGHUP.
         let mut command = Command::new("env");
         command.args(["--default-signal=HUP", DOHLE, "dev"]).args(arguments);
-        command.envs(STRAY_VARIABLES).env("TMPDIR", temp.path()).env("dohle", DOHLE);
+        command.envs(STRAY_VARIABLES).env("TMPDIR", temp.path()).env("dohle", DOHLE).envs(variables.iter().copied());
         let mut process = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let stdout = Log::capture("the output of dohle dev", false, process.stdout.take().unwrap());
         let stderr = Log::capture("dohle dev", true, process.stderr.take().unwrap());
@@ -140,6 +145,26 @@ fn a_node_in_a_container_is_ready_with_its_topics_and_stops_on_sighup() {
 }
 
 #[test]
+fn a_file_and_the_listed_topics_exist_when_the_addresses_appear() {
+    let directory = TempDir::new().unwrap();
+    let file = directory.path().join("cluster.toml");
+    fs::write(&file, format!("{}[topics.payments]\nreplication_factor = 3\n", read_example())).unwrap();
+    let arguments = ["--port", "0", "-o", "json", "--topic", "orders:2", "--apply", file.to_str().unwrap()];
+    let variables = [("CHECKOUT_PASSWORD", "example"), ("KAFKA_CREATE_TOPICS", "listed:4:3:compact,delete,plain:2:1")];
+    let mut dev = Dev::start_with(&arguments, &variables);
+
+    let addresses = dev.wait_for_addresses();
+    let state: Value = serde_json::from_str(&run_admin(&addresses, "export -o json", "")).unwrap();
+    for (name, partitions) in [("orders", 6), ("payments", 1), ("listed", 4), ("plain", 2)] {
+        assert_eq!(state["topics"][name]["partitions"], partitions, "{state}");
+    }
+    assert_eq!(state["topics"]["listed"]["config"]["cleanup.policy"], "compact,delete");
+    assert_eq!(state["schemas"]["orders-value"]["compatibility"], "FULL");
+    send_signal(dev.process.id(), Signal::INT);
+    dev.expect_exit(0);
+}
+
+#[test]
 fn three_nodes_keep_their_data_directory_and_start_again_on_other_ports() {
     let data = TempDir::new().unwrap();
     let common = ["--port", "0", "-o", "json", "--data-dir", data.path().to_str().unwrap()];
@@ -178,6 +203,7 @@ fn an_error_is_explained_and_leaves_no_directory() {
         ("--port 0 --set dohle.seeds=kafka:9093".to_owned(), 2, "--set cannot change dohle.seeds"),
         ("--port 0 --topic a:1 --topic a:2".to_owned(), 2, "names a twice"),
         ("--port 0 --nodes 3 --advertise kafka:9092".to_owned(), 2, "cannot advertise the same port"),
+        ("--port 0 --apply /no/such/file".to_owned(), 2, "cannot read /no/such/file"),
         ("--port 0 --topic a/b".to_owned(), 1, "failed to prepare the topics: a/b"),
         ("--port 0 -- /no/such/program".to_owned(), 127, "failed to run /no/such/program"),
     ] {

@@ -99,6 +99,42 @@ pub(super) async fn run(args: &ApplyArgs, world: &World, console: &mut Console) 
     result
 }
 
+/// The file of `dohle dev --apply`.
+pub(crate) struct DevelopmentFile(Declaration);
+
+impl DevelopmentFile {
+    /// Reads a file for a cluster of `nodes`. Replication factors are lowered to fit, so that the file of a production
+    /// cluster also works on one node.
+    pub(crate) fn load(path: &Path, nodes: usize) -> Result<Self, CliError> {
+        let mut declaration = load(path)?;
+        let max_factor = i32::try_from(nodes).unwrap_or(i32::MAX);
+        for topic in declaration.topics.values_mut() {
+            topic.replication_factor = topic.replication_factor.map(|factor| factor.min(max_factor));
+        }
+        Ok(Self(declaration))
+    }
+
+    pub(crate) fn topic_names(&self) -> Vec<String> {
+        self.0.topics.keys().cloned().collect()
+    }
+
+    /// Applies the file through the admin port at `address`, without pruning or asking. Returns the plan's warnings.
+    pub(crate) async fn apply(&self, address: &str, world: &World) -> Result<Vec<String>, CliError> {
+        // `DOHLE_COMMAND_CONFIG` is meant for another cluster.
+        let admin = AdminClient::connect_with_credentials(address.to_owned(), None, world).await?;
+        let executor = Executor { declaration: &self.0, admin: &admin, world };
+        let mut plan = prepare_plan(&executor, false).await?;
+        check_plan(&plan, &executor).await?;
+        executor.execute(&mut plan.steps, &mut Progress::default()).await?;
+
+        let mut warnings = self.0.warnings.clone();
+        for step in &plan.steps {
+            warnings.extend(step.warnings.iter().map(|warning| format!("{}: {warning}", step.title())));
+        }
+        Ok(warnings)
+    }
+}
+
 /// Reads and validates a file, with the passwords and schemas that it refers to.
 fn load(path: &Path) -> Result<Declaration, CliError> {
     let name = path.display().to_string();
