@@ -33,13 +33,13 @@ pub(super) struct UsersService {
     guesses: GuessLimiter,
 }
 
-/// Slows down the wrong guesses of all callers together. It holds the time before which no guess is answered.
+/// Slows down the wrong guesses of all callers together. It holds the time before which no guess gets a response.
 #[derive(Default)]
 struct GuessLimiter(Mutex<Option<Instant>>);
 
 impl GuessLimiter {
-    /// Waits until a guess may be answered. A wrong guess delays the next answer instead of its own, because a caller
-    /// would take a late answer for a "no", and cancel the request.
+    /// Waits until a guess may get its response. A wrong guess delays the next response instead of its own, because
+    /// a caller would take a late response for a "no", and cancel the request.
     async fn wait_for_turn(&self, is_right: bool) {
         let mut paused_until = self.0.lock().await;
         if let Some(end) = *paused_until {

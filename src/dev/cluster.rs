@@ -90,7 +90,7 @@ pub(super) async fn plan_nodes(arguments: &DevArguments, dirs: &DataDirs) -> Res
     Ok(plans)
 }
 
-/// What the flags ask to create in the cluster.
+/// The resources that the flags add to the cluster.
 pub(super) struct Contents<'a> {
     pub(super) file: Option<&'a DevelopmentFile>,
     /// The admin address through which the file is applied.

@@ -1,4 +1,4 @@
-//! What a file for `dohle apply` declares, in a form that can be compared with the cluster's state.
+//! The contents of a file for `dohle apply`, in a form that can be compared with the cluster's state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

@@ -118,7 +118,7 @@ impl DevelopmentFile {
         self.0.topics.keys().cloned().collect()
     }
 
-    /// Applies the file through the admin port at `address`, without pruning or asking. Returns the plan's warnings.
+    /// Applies the file through the admin port at `address`, without pruning or a prompt. Returns the plan's warnings.
     pub(crate) async fn apply(&self, address: &str, world: &World) -> Result<Vec<String>, CliError> {
         // `DOHLE_COMMAND_CONFIG` is meant for another cluster.
         let admin = AdminClient::connect_with_credentials(address.to_owned(), None, world).await?;

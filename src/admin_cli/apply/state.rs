@@ -196,7 +196,7 @@ impl State {
     /// Finds the users who have their declared password, without sending it or receiving their keys.
     ///
     /// A first dry run returns the salts of the stored keys. A second one sends the keys that the password has with
-    /// those salts, and the node answers whether they are equal.
+    /// those salts, and the node reports whether they are equal.
     async fn compare_passwords(
         &mut self,
         declaration: &Declaration,
@@ -208,7 +208,7 @@ impl State {
             let Some(password) = password.as_deref().filter(|_| self.users.contains(name)) else { continue };
             let stored = admin.call(client.set_password(to_credentials(name, password, true, world))).await?;
 
-            // A node must not be able to ask for keys that are cheap to crack, or that take hours to derive.
+            // A node must not be able to request keys that are cheap to crack, or that take hours to derive.
             let is_usable = |salt: &ScramSalt| SCRAM_ITERATIONS_RANGE.contains(&salt.iterations);
             let salts = stored.sha256_salt.filter(is_usable).zip(stored.sha512_salt.filter(is_usable));
             let Some((sha256, sha512)) = salts else { continue };

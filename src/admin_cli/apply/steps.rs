@@ -13,7 +13,7 @@ pub(super) struct Plan {
     pub steps: Vec<Step>,
     /// The differences that cannot be applied. If there are any, no step is taken.
     pub conflicts: Vec<String>,
-    /// What `--prune` keeps, and other things that the user may not expect.
+    /// The resources that `--prune` keeps, and other things that the user may not expect.
     pub notes: Vec<String>,
 }
 
