@@ -12,13 +12,12 @@ patches:
   - target: {kind: StatefulSet, name: dohle}
     patch: |
       - op: add
-        path: /spec/template/spec/volumes
-        value:
-          # The file belongs to root and to the pod's fsGroup, so the node reads it through the group's permission.
-          - {name: secret, secret: {secretName: dohle, defaultMode: 0440}}
+        path: /spec/template/spec/volumes/0
+        # The file belongs to root and to the pod's fsGroup, so the node reads it through the group's permission.
+        value: {name: secret, secret: {secretName: dohle, defaultMode: 0440}}
       # The whole directory is mounted, because Kubernetes never updates a file that is mounted with subPath.
       - op: add
-        path: /spec/template/spec/containers/0/volumeMounts/-
+        path: /spec/template/spec/containers/0/volumeMounts/1
         value: {name: secret, mountPath: /run/dohle, readOnly: true}
       - op: add
         path: /spec/template/spec/containers/0/env/-

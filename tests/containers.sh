@@ -262,7 +262,8 @@ publish_secret() {
     ln -sf ..data/cluster.secret "$volume/cluster.secret"
 }
 
-# Starts a container with the pod's user, variables and mounts, and gives it the names of the pod's Services.
+# Starts a container with the pod's user, variables, data and secret, and gives it the names of the pod's Services. It
+# needs no configuration file, because a seed takes its node id from its position.
 start_pod() {
     local pod=$1 address
     pod_field '.containers[0].env[] | select(.value) | "\(.name)=\(.value)"' |

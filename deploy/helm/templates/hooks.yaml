@@ -1,0 +1,26 @@
+# The commands that run around an installation, an upgrade or a rollback, in this order. All are safe to repeat.
+{{- if not .Values.force }}
+{{- $replicas := int .Values.replicas }}
+---
+# Refuses to upgrade a degraded cluster. A rollback is usually a repair, so it is not checked.
+{{ include "dohle.hook" (dict "root" . "step" "check-health" "events" "pre-upgrade" "weight" 1 "retries" 0
+  "arguments" (list "cluster" "status" "--wait" "--timeout" (int .Values.rollout.healthTimeoutSeconds))) }}
+---
+# Drains the nodes whose pods Helm is about to remove.
+{{ include "dohle.hook" (dict "root" . "step" "resize" "events" "pre-upgrade,pre-rollback" "weight" 2 "retries" 1
+  "arguments" (list "cluster" "resize" "--to" $replicas "--yes")) }}
+---
+# Unregisters the removed nodes, which would otherwise count as down, and readmits those that have returned. This and
+# the later steps run during the rollout, so they are repeated in case their node has restarted.
+{{ include "dohle.hook" (dict "root" . "step" "finish-resize" "events" "post-upgrade,post-rollback" "weight" 3
+  "retries" 3 "arguments" (list "cluster" "resize" "--to" $replicas "--finish" "--yes")) }}
+---
+# Waits until all nodes have joined. Helm's own timeout is the limit that matters.
+{{ include "dohle.hook" (dict "root" . "step" "wait" "events" "post-install,post-upgrade" "weight" 4 "retries" 1
+  "arguments" (list "cluster" "status" "--wait" "--brokers" $replicas "--timeout" 3600)) }}
+{{- if .Values.apply.file }}
+---
+{{ include "dohle.hook" (dict "root" . "step" "apply" "events" "post-install,post-upgrade" "weight" 5 "retries" 3
+  "arguments" (list "apply" "/etc/dohle-apply/cluster.toml")) }}
+{{- end }}
+{{- end }}
