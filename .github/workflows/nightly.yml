@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, advisories]
+        job: [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, kubernetes, advisories]
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
@@ -27,6 +27,8 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       # Some tests mount small file systems in a user namespace, which Ubuntu forbids by default.
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+      - if: matrix.job == 'kubernetes'
+        uses: mamba-org/setup-micromamba@v2
       - run: .ci/nightly ${{ matrix.job }}
 
   package:
