@@ -82,6 +82,12 @@ fn check_refusals(cluster: &Cluster) {
     // The topic is compacted, and inherits the example's retention.
     let lowered = apply(cluster, "topics.listed.config.cleanup.policy = 'delete'", "--dry-run");
     assert!(lowered.out.contains("warning: records older than 14 days will be deleted"), "{lowered:?}");
+
+    // A script must confirm a loss of records. This number could be the rest of a file that was cut short.
+    let lowered = "topics.listed.config = { cleanup.policy = 'delete', retention.ms = 25 }";
+    apply(cluster, lowered, "").assert_fails(5, "--yes");
+    apply(cluster, lowered, "--dry-run").assert_fails(7, "by 1 change");
+    apply(cluster, lowered, "--yes").ok();
 }
 
 fn check_schemas(cluster: &Cluster) {
@@ -118,12 +124,15 @@ fn check_export_and_pruning(cluster: &Cluster) {
     assert_eq!(apply(cluster, &exported, "--prune --dry-run").ok(), "the cluster matches the file\n");
     assert_eq!(shell(cluster, 1, "dohle export -o json").json()["topics"]["listed"]["partitions"], 2);
 
-    apply(cluster, "", "--prune --yes").ok();
-    apply(cluster, read_example(), "--prune").assert_fails(5, "--yes");
+    let (cut_short, _) = exported.split_once("[topics.orders]").unwrap();
+    apply(cluster, cut_short, "--prune --yes").assert_fails(2, "# end of file");
+    apply(cluster, "# end of file", "--prune --yes").ok();
+    let example = format!("{}# end of file\n", read_example());
+    apply(cluster, &example, "--prune").assert_fails(5, "--yes");
     assert_eq!(shell(cluster, 1, "dohle export").ok(), exported);
 
-    apply(cluster, read_example(), "--prune --yes").ok();
+    apply(cluster, &example, "--prune --yes").ok();
     assert_eq!(list_topics(cluster), ["customers", "orders"]);
     assert_eq!(shell(cluster, 1, "dohle schema list -o json").json().as_array().unwrap().len(), 1);
-    apply(cluster, read_example(), "--prune --dry-run").ok();
+    apply(cluster, &example, "--prune --dry-run").ok();
 }

@@ -152,6 +152,7 @@ fn a_node_without_an_active_controller_is_not_ready_and_warns() {
     assert_eq!(status["quorum"]["voters"].as_array().unwrap().len(), 3);
     let (code, output) = dohle(&cluster, 1, "topic list");
     assert!(code == Some(0) && output.contains("may be stale"), "{output}");
+    crate::apply::apply(&cluster, "[topics.a]", "--dry-run").assert_fails(1, "may be out of date");
 }
 
 #[test]

@@ -223,6 +223,12 @@ fn a_plan_warns_about_lost_records_and_loses_none_between_its_steps() {
              records older than 7 days will be deleted | warning: the oldest records of each partition above 1 GiB \
              will be deleted",
         ),
+        (
+            "topics.a.config = { cleanup.policy = 'compact', min.compaction.lag.ms = '30d' }",
+            "topics.a.config = { cleanup.policy = 'compact', min.compaction.lag.ms = '1d' }",
+            "change topic a | min.compaction.lag.ms: 2592000000 (30 days) -> 86400000 (1 day) | warning: all but the \
+             last record of each key will be deleted after 1 day",
+        ),
         // The topic is protected before the cluster's retention falls.
         (
             "topics.a = {}\ntopics.b = {}",
@@ -325,4 +331,15 @@ fn an_export_declares_exactly_the_state_that_it_was_made_from() {
     assert_eq!(exported.settings, original.settings);
     assert_eq!(exported.topics["a.b"].settings, original.topics["a.b"].settings);
     assert_eq!(compute(&exported, &state, true).format(), "");
+}
+
+#[test]
+fn an_export_that_is_cut_short_grants_no_other_access() {
+    let acls = "acls = [{ user = 'a', operations = ['read'], topics = ['t'], prefix = true, host = '::1' }]";
+    let original = declare(acls);
+    let exported = format_state(&to_state(acls, &original), &[]);
+    for end in 0..exported.len() {
+        let text = &exported[..end];
+        assert!(try_parse(text).ok().is_none_or(|file| file.acls.is_subset(&original.acls)), "{text}");
+    }
 }

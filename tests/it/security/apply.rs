@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::audit::wait_for;
 use super::commands::{kcat, locked_node, run, shell};
 use crate::apply::apply;
 use crate::programs::is_missing;
@@ -20,6 +21,8 @@ topics = ["orders"]
 [[quotas]]
 user = "alice"
 producer_byte_rate = "1MiB/s"
+
+# end of file
 "#;
 
 #[test]
@@ -43,6 +46,12 @@ fn a_declared_user_logs_in_and_pruning_keeps_the_caller() {
     assert_eq!(sh("dohle quota list -o json").json()[0]["limits"], json!({ "producer_byte_rate": 1_048_576.0 }));
     assert_hides_password("--dry-run", 0);
 
+    // A comparison tests a password as a login does, so it must leave a trace too.
+    wait_for(
+        &cluster.data_directory(1).join("audit"),
+        "User:local-operator admin read Users/SetPassword USER:alice ok",
+    );
+
     // A dry run notices a new password, but leaves the old one valid.
     sh("echo second-secret > alice.txt").ok();
     assert_hides_password("--dry-run", 7);
@@ -63,6 +72,10 @@ fn a_declared_user_logs_in_and_pruning_keeps_the_caller() {
     let as_deployer =
         |file: &str, flags: &str| apply(&cluster, file, &format!("--command-config deployer.properties {flags}"));
     as_deployer(FILE, "--dry-run").assert_fails(1, "Alter");
+
+    // Such a user's export may lack topics, which `--prune` would delete.
+    let partial = sh("dohle export --command-config deployer.properties").ok();
+    apply(&cluster, &partial, "--prune --dry-run").assert_fails(2, "# end of file");
 
     sh("dohle acl grant deployer --operation alter --cluster").ok();
     let denial = "acls = [{ user = '*', effect = 'deny', operations = ['alter'], cluster = true }]";
