@@ -73,6 +73,7 @@ impl Users for UsersService {
         self.authorize_user_change(&request, &request.get_ref().name)?;
         find_user(&*self.node.image()?, &request.get_ref().name)?;
         let origin = origin(&request, "Users/SetPassword");
+        let caller = Caller::of(&request)?;
         let user = request.into_inner();
         let mut changed = self.store_credentials(user.clone(), &origin).await?;
         if user.validate_only {
@@ -80,6 +81,7 @@ impl Users for UsersService {
             changed.sha256_salt = find_salt(&image, &user.name, ScramMechanism::Sha256);
             changed.sha512_salt = find_salt(&image, &user.name, ScramMechanism::Sha512);
             if let Some(is_unchanged) = compare_with_stored(&image, &user) {
+                caller.results.set_compared_user(&user.name);
                 self.guesses.wait_for_turn(is_unchanged).await;
                 changed.is_unchanged = is_unchanged;
             }

@@ -307,7 +307,6 @@ fn xor(left: &[u8], right: &[u8]) -> Vec<u8> {
 }
 
 /// Returns whether two byte strings are equal, comparing them in constant time.
-/// Compares two keys in constant time.
 pub(crate) fn is_equal(left: &[u8], right: &[u8]) -> bool {
     verify_slices_are_equal(left, right).is_ok()
 }

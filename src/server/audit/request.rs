@@ -41,6 +41,11 @@ impl RequestEvents {
         Self { log: log.clone(), actor, category, action: action.to_owned(), open: Mutex::new(None) }
     }
 
+    /// Changes the category, for a request whose kind only its handler can tell.
+    pub fn set_category(&mut self, category: Category) {
+        self.category = category;
+    }
+
     pub fn add(&self, resource: &str, detail: &str, result: &PartResult) {
         let detail = sanitize(detail, MAX_TEXT_BYTES);
         let mut open = self.open.lock();

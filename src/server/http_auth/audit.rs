@@ -43,6 +43,7 @@ struct Reported {
     by_key: BTreeMap<String, Outcome>,
     is_in_doubt: bool,
     step: Option<String>,
+    compared_user: Option<String>,
 }
 
 impl ResourceResults {
@@ -69,6 +70,11 @@ impl ResourceResults {
     /// Reports the step that a request is about to take, if the request only names a goal.
     pub fn set_step(&self, step: String) {
         self.0.lock().step = Some(step);
+    }
+
+    /// Reports that a dry run compares a password with that of `user`. Unlike other dry runs, it is recorded.
+    pub fn set_compared_user(&self, user: &str) {
+        self.0.lock().compared_user = Some(user.to_owned());
     }
 
     fn set(&self, key: String, outcome: Outcome) {
@@ -135,6 +141,15 @@ struct Call {
 
 impl Drop for Call {
     fn drop(&mut self) {
+        // The event omits whether the password was right. Its caller may read the log, and could otherwise cancel
+        // each request and guess faster than the handler responds.
+        let compared_user = self.results.0.lock().compared_user.take();
+        if let Some(user) = compared_user {
+            self.events.set_category(Category::Read);
+            self.add(&resource_name("USER", &user), "a dry run compared a password with the stored one");
+            return;
+        }
+
         // No handler runs without a message. `Aborted` means that nothing has changed, and the port runs it again.
         let Some(message) = self.message.get().filter(|_| self.code != Some(Code::Aborted)) else { return };
         let is_rejected = matches!(self.outcome(), Outcome::Denied | Outcome::Failed);
