@@ -65,7 +65,7 @@ external:
 schemaRegistry:
   enabled: false
 
-# Runs `dohle apply` after each installation and upgrade. It deletes nothing.
+# Runs `dohle apply` after each installation and upgrade. By default, it deletes nothing.
 apply:
   # The contents of the file. Use --set-file apply.file=cluster.toml.
   file: ""
@@ -73,6 +73,8 @@ apply:
   extraFiles: {}
   # Secrets with passwords. The key KEY of the Secret NAME is the file /run/secrets/NAME/KEY.
   secrets: []
+  # Lets the file lower the retention of existing topics, which deletes records. Otherwise such a file fails.
+  allowLowerRetention: false
 
 # Creates a PodMonitor for the Prometheus operator.
 podMonitor:

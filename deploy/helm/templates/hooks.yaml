@@ -19,8 +19,12 @@
 {{ include "dohle.hook" (dict "root" . "step" "wait" "events" "post-install,post-upgrade" "weight" 4 "retries" 1
   "arguments" (list "cluster" "status" "--wait" "--brokers" $replicas "--timeout" 3600)) }}
 {{- if .Values.apply.file }}
+{{- $arguments := list "apply" "/etc/dohle-apply/cluster.toml" }}
+{{- if .Values.apply.allowLowerRetention }}
+{{- $arguments = append $arguments "--yes" }}
+{{- end }}
 ---
 {{ include "dohle.hook" (dict "root" . "step" "apply" "events" "post-install,post-upgrade" "weight" 5 "retries" 3
-  "arguments" (list "apply" "/etc/dohle-apply/cluster.toml")) }}
+  "arguments" $arguments) }}
 {{- end }}
 {{- end }}

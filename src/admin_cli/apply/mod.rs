@@ -46,7 +46,7 @@ use steps::Plan;
 #[derive(Args)]
 #[command(after_help = "\
 The command shows the difference, checks every change with a dry run, and only then applies it. A lower retention
-deletes records even without --prune, and the plan warns about that.
+deletes records even without --prune, so it needs a confirmation too, or --yes in a script.
 
 Examples:
   dohle apply cluster.toml
@@ -187,6 +187,8 @@ async fn carry_out(
     }
     if has_removals {
         console.confirm_always("the plan removes what the file does not list", args.yes)?;
+    } else if plan.steps.iter().any(|step| step.lowers_retention()) {
+        console.confirm_always("the plan makes topics keep fewer records", args.yes)?;
     } else if has_warnings {
         console.confirm(&format!("Apply {changes}?"), args.yes)?;
     }

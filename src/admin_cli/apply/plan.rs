@@ -8,14 +8,13 @@
 //! 4. Deletions follow, so that nothing is deleted unless its replacement exists. An ALLOW goes before a DENY.
 //! 5. The caller's own password is last, because the connection cannot be used afterwards.
 //!
-//! `--prune` applies only to the kinds of which the file has at least one entry. A file that is empty, or that has lost
-//! its later sections, therefore does not delete what those declared.
+//! `--prune` applies only to the kinds of which the file has at least one entry. The others may be managed elsewhere.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::declaration::{Declaration, DeclaredTopic, Limits, Rule, Settings, is_throttle};
-use super::retention::{Retention, format_in_unit};
+use super::retention::{RETENTION_KEYS, Retention, format_in_unit};
 use super::state::{State, Topic};
 use super::steps::{Change, Plan, Registration, Step};
 use crate::config::CLUSTER_SETTING_KEYS;
@@ -120,9 +119,14 @@ impl Planner<'_> {
             } else {
                 self.plan.conflicts.push(format!(
                     "topic {name} would lose records between the change of its retention and the change of the \
-                     cluster's; first give it its own cleanup.policy, retention.ms and retention.bytes"
+                     cluster's; first give it its own values for the settings that change"
                 ));
             }
+        }
+        let changes_retention =
+            RETENTION_KEYS.iter().any(|(_, key)| cluster.result.get(*key) != state.settings.get(*key));
+        if changes_retention && state.may_lack_topics {
+            cluster_warnings.push("topics that you may not describe could lose records".to_owned());
         }
         if let Some(mut step) = cluster.into_step(None) {
             step.warnings = cluster_warnings;

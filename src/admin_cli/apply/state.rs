@@ -41,6 +41,8 @@ pub(super) struct State {
     /// The retention that topics inherit from a broker's startup configuration, by topic key.
     pub startup: Settings,
     pub topics: BTreeMap<String, Topic>,
+    /// Whether ACLs may have hidden some topics from the caller.
+    pub may_lack_topics: bool,
     pub users: BTreeSet<String>,
     /// The users who have their declared password already.
     pub unchanged_passwords: BTreeSet<String>,
@@ -129,6 +131,9 @@ impl State {
         needs_settings: &dyn Fn(&str) -> bool,
         admin: &AdminClient,
     ) -> Result<(), CliError> {
+        let caller = admin.call(admin.cluster_client().describe_capabilities(DescribeCapabilitiesRequest {})).await?;
+        self.may_lack_topics = caller.is_locked && !caller.is_super_user;
+
         let mut client = topic_views::new_client(admin);
         let summaries = admin.call_stream(client.list(ListTopicsRequest { include_internal: true })).await?;
         for summary in summaries {

@@ -112,6 +112,11 @@ impl Step {
         }
     }
 
+    /// Returns whether the step makes topics keep fewer records. A change of settings has no other warnings.
+    pub(super) fn lowers_retention(&self) -> bool {
+        matches!(self.change, Change::AlterSettings { .. }) && !self.warnings.is_empty()
+    }
+
     /// Returns whether the step removes something, which only `--prune` does.
     pub(super) fn is_removal(&self) -> bool {
         match &self.change {

@@ -252,6 +252,14 @@ fn a_plan_warns_about_lost_records_and_loses_none_between_its_steps() {
     assert_eq!(compute(&file, &state, false).steps[0].warnings.len(), 0);
     state.startup = Settings::from([("retention.ms".to_owned(), "-1".to_owned())]);
     assert_eq!(compute(&file, &state, false).steps[0].warnings, ["records older than 30 days will be deleted"]);
+
+    // The cluster's retention also applies to the topics that the caller cannot see.
+    let file = declare("settings.log.retention.ms = '1d'");
+    let state = State { may_lack_topics: true, ..State::default() };
+    assert_eq!(
+        compute(&file, &state, false).steps[0].warnings,
+        ["topics that you may not describe could lose records"]
+    );
 }
 
 #[test]
