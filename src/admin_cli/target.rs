@@ -158,6 +158,15 @@ impl AdminClient {
         }
     }
 
+    /// Fails if the node has marked its last response as stale.
+    pub(super) fn reject_stale(&self) -> Result<(), CliError> {
+        if !self.is_stale.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let message = format!("{} cannot reach the quorum, so its data may be out of date", self.address);
+        Err(CliError::failed(message).with_hint("run `dohle cluster status`"))
+    }
+
     /// Awaits a streaming gRPC call and collects all of its messages.
     pub(super) async fn call_stream<T: Message + Default>(
         &self,

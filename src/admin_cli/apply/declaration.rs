@@ -17,6 +17,9 @@ pub(super) type Limits = BTreeMap<String, f64>;
 /// The version of a reference that names none. The registry takes it for the subject's latest version.
 pub(super) const LATEST: i32 = -1;
 
+/// The last line of a complete file. TOML has no end, so a file that was cut short is usually still valid.
+pub(super) const END_MARKER: &str = "# end of file";
+
 /// The keys of an `[[acls]]` table that list resources, each with the type of those resources.
 pub(super) const RESOURCE_KEYS: [(&str, &str); 5] = [
     ("topics", "topic"),
@@ -41,6 +44,8 @@ pub(super) struct Declaration {
     pub schemas: Vec<DeclaredSchema>,
     /// Values that are valid, but were probably not intended.
     pub warnings: Vec<String>,
+    /// Whether the file ends with [`END_MARKER`].
+    pub is_complete: bool,
 }
 
 /// A topic. What it leaves out gets the cluster's default at first, and is not compared later.

@@ -2,7 +2,7 @@
 
 use tonic::{Code, Response};
 
-use super::declaration::{RESOURCE_KEYS, Rule, Settings, is_throttle};
+use super::declaration::{END_MARKER, RESOURCE_KEYS, Rule, Settings, is_throttle};
 use super::state::{State, fetch_schema};
 use crate::admin_cli::target::AdminClient;
 use crate::cli_core::console::{Console, Output};
@@ -103,6 +103,10 @@ pub(super) fn format_state(state: &State, schemas: &[RegisteredSchema]) -> Strin
         tables.push(format!("[registry]\ncompatibility = {}\n", quote(&state.default_level)));
     }
     tables.extend(schemas.iter().map(|schema| format_schema(schema, state)));
+
+    let last_line =
+        if state.may_lack_topics { "# ACLs may have hidden some topics from this export." } else { END_MARKER };
+    tables.push(format!("{last_line}\n"));
     tables.join("\n")
 }
 
@@ -125,15 +129,17 @@ fn format_rules(rules: &[Rule]) -> String {
         text += "effect = \"deny\"\n";
     }
     text += &format!("operations = [{}]\n", operations.join(", "));
-    match RESOURCE_KEYS.iter().find(|(_, resource_type)| *resource_type == rule.resource_type) {
-        Some((key, _)) => text += &format!("{key} = [{}]\n", quote(&rule.name)),
-        None => text += "cluster = true\n",
-    }
     if rule.is_prefix {
         text += "prefix = true\n";
     }
     if rule.host != WILDCARD {
         text += &format!("host = {}\n", quote(&rule.host));
+    }
+
+    // The resource is last, so that a table which is cut short is invalid instead of granting other access.
+    match RESOURCE_KEYS.iter().find(|(_, resource_type)| *resource_type == rule.resource_type) {
+        Some((key, _)) => text += &format!("{key} = [{}]\n", quote(&rule.name)),
+        None => text += "cluster = true\n",
     }
     text
 }

@@ -37,7 +37,7 @@ use crate::base::World;
 use crate::cli_core::console::{Console, Exit, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::host;
-use declaration::Declaration;
+use declaration::{Declaration, END_MARKER};
 use execute::Executor;
 use parse::{MAX_FILE_BYTES, Sources};
 use state::State;
@@ -58,7 +58,8 @@ pub(crate) struct ApplyArgs {
     /// Show and check the changes without making them; exit with status 7 if there are any
     #[arg(long)]
     dry_run: bool,
-    /// Delete what the file does not list, for each kind of which it lists at least one
+    /// Delete what the file does not list, for each kind of which it lists at least one; its last line
+    /// must be "# end of file"
     #[arg(long)]
     prune: bool,
     /// Skip the confirmation prompt
@@ -78,10 +79,14 @@ pub(crate) struct ExportArgs {
 pub(super) async fn run(args: &ApplyArgs, world: &World, console: &mut Console) -> Result<(), CliError> {
     let output = args.target.output;
     let declaration = load(&args.file)?;
+    if args.prune && !declaration.is_complete {
+        let message = format!("--prune needs a file whose last line is `{END_MARKER}`, so nothing was changed");
+        return Err(CliError::usage(message).with_hint("check that the file is complete, and add that line"));
+    }
     let admin = AdminClient::connect(args.target.address(host::environment()), world).await?;
     let executor = Executor { declaration: &declaration, admin: &admin, world };
     let mut plan = prepare_plan(&executor, args.prune).await?;
-    admin.warn_if_stale(console);
+    admin.reject_stale()?; // an old state could match the file, or hide a loss of records
     if output == Output::Table {
         console.print(&plan.format());
     }

@@ -7,7 +7,7 @@ use std::path::Path;
 use toml::de::DeTable;
 
 use super::declaration::{
-    Declaration, DeclaredSchema, DeclaredTopic, LATEST, Limits, RESOURCE_KEYS, Rule, Settings, format_value,
+    Declaration, DeclaredSchema, DeclaredTopic, END_MARKER, LATEST, Limits, RESOURCE_KEYS, Rule, Settings, format_value,
 };
 use super::fields::{Field, Problem, Table, list_fields};
 use crate::admin_cli::acls::shortcut_operations;
@@ -67,7 +67,8 @@ pub(super) fn parse(name: &str, text: &str, sources: &Sources<'_>) -> Result<Dec
 
     let Parser { declaration, mut problems, .. } = parser;
     if problems.is_empty() {
-        return Ok(declaration);
+        let is_complete = text.trim_end().lines().next_back() == Some(END_MARKER);
+        return Ok(Declaration { is_complete, ..declaration });
     }
     problems.sort_by_key(|problem| problem.offset);
     let mut message = format!("{name} is invalid, so nothing was changed");
