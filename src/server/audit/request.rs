@@ -41,7 +41,7 @@ impl RequestEvents {
         Self { log: log.clone(), actor, category, action: action.to_owned(), open: Mutex::new(None) }
     }
 
-    /// Changes the category, for a request whose kind only its handler can tell.
+    /// Changes the category, for a request whose kind is known only after its handler has run.
     pub fn set_category(&mut self, category: Category) {
         self.category = category;
     }
