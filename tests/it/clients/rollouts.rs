@@ -97,4 +97,10 @@ fn a_cluster_shrinks_and_grows_again_with_its_old_disks() {
     wait_for_output(&cluster, 1, "cluster resize --to 5 --finish", 0, "");
     wait_until_five_nodes_are_used(&cluster);
     assert_eq!(payload_counts(&cluster.client(), "shared", "read_committed").len(), RECORDS);
+
+    // Without a controller, a node cannot know that there is nothing to do.
+    for node in 3..=5 {
+        cluster.kill(node);
+    }
+    wait_for_output(&cluster, 1, "cluster resize --to 5", 3, "its metadata may be stale");
 }
