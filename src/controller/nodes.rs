@@ -357,6 +357,8 @@ fn check_empty(image: &Image, node: NodeId) -> Result<(), Rejection> {
         "replicas"
     } else if image.restorable().count_sole_copies(image.nodes(), node) > 0 {
         "the only complete copy of a deleted topic's partition"
+    } else if image.count_unclaimed_strays(node) > 0 {
+        "stray replicas that have been neither adopted nor purged"
     } else {
         return Ok(());
     };

@@ -20,7 +20,7 @@ use imbl::OrdMap;
 
 use super::configs::{self, ConfigScope};
 use super::hash::{Digest, DigestKind, StateHash};
-use super::nodes::Nodes;
+use super::nodes::{BootKind, Nodes};
 use super::partitions::{Partition, ReplicaSet};
 use super::topics::{Topic, partition_digest};
 use crate::base::clock::WallMillis;
@@ -69,6 +69,17 @@ impl RestorableTopic {
         partition.members(self.complete_replicas(index, partition)).filter(move |node| nodes.get(*node).is_some())
     }
 
+    /// Returns whether a holder's copies allow another node to leave. They do not if the holder is leaving too, or if
+    /// it has started with a new or outdated disk since the deletion, because deleted topics are not rebuilt.
+    fn is_safe_on(&self, nodes: &Nodes, holder: NodeId) -> bool {
+        nodes.get(holder).is_some_and(|node| {
+            // Both numbers are indexes in the metadata log.
+            let has_restarted = node.epoch.0 > self.deletion.sequence as i64;
+            let has_lost_disk = has_restarted && node.registration.boot == BootKind::Outdated;
+            !node.awaits_readmission && !has_lost_disk
+        })
+    }
+
     /// Returns the partitions of which no complete copy is left, in order.
     pub fn lost_partitions(&self, nodes: &Nodes) -> Vec<PartitionIndex> {
         let lost = self.topic.partitions().filter(|(index, it)| self.holders(nodes, *index, it).next().is_none());
@@ -107,12 +118,14 @@ impl RestorableTopics {
         self.0.get(&id)
     }
 
-    /// Counts the partitions of which `node` is the only registered node with a complete copy.
+    /// Counts the partitions of which `node` has a complete copy, and no other node can be relied on to keep one.
     pub(crate) fn count_sole_copies(&self, nodes: &Nodes, node: NodeId) -> u64 {
         let mut count = 0;
         for deleted in self.iter() {
             for (index, partition) in deleted.topic.partitions() {
-                count += u64::from(deleted.holders(nodes, index, partition).eq([node]));
+                let holders = || deleted.holders(nodes, index, partition);
+                let is_kept_elsewhere = holders().any(|other| other != node && deleted.is_safe_on(nodes, other));
+                count += u64::from(!is_kept_elsewhere && holders().any(|holder| holder == node));
             }
         }
         count

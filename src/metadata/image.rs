@@ -81,6 +81,23 @@ impl Image {
         strays.find(|(id, stray)| stray.name == name && !self.topics().was_deleted(**id)).map(|(id, _)| *id)
     }
 
+    /// Counts the strays of `node` that may be the last copy of their records. That excludes those whose topic has been
+    /// deleted, and those whose partition has continued without them.
+    pub(crate) fn count_unclaimed_strays(&self, node: NodeId) -> u64 {
+        let Some(node) = self.nodes().get(node) else { return 0 };
+        let mut count = 0;
+        for (id, stray) in node.strays.iter() {
+            if self.topics().was_deleted(*id) || self.restorable().get(*id).is_some() {
+                continue;
+            }
+            for index in stray.partitions.keys() {
+                let partition = self.topics().get(*id).and_then(|topic| topic.partition(*index));
+                count += u64::from(partition.is_none_or(|it| it.state.awaits_recovery));
+            }
+        }
+        count
+    }
+
     /// Returns whether the built-in schema registry is enabled and stores its state in the topic.
     pub(crate) fn is_schema_registry_topic(&self, name: &str) -> bool {
         self.has_schema_registry() && name == SCHEMAS.name
