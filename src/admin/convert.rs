@@ -136,6 +136,8 @@ pub(super) fn node(image: &Image, node: &Node) -> proto::Node {
     }
     proto::Node {
         sole_deleted_replicas: image.restorable().count_sole_copies(image.nodes(), node.id),
+        unclaimed_strays: image.count_unclaimed_strays(node.id),
+        is_barred_from_quorum: is_barred_from_quorum(image, node.id),
         node_id: node.id.0,
         broker_epoch: node.epoch.0,
         state: node_state(node.state).into(),
@@ -188,6 +190,7 @@ pub(super) fn stop_impact(image: &Image, id: NodeId, quorum: &proto::QuorumStatu
     // A stable quorum of one or two voters needs all of them, however long the caller waits.
     let is_minimal_quorum = quorum.leader.is_some() && !quorum.is_reconfiguring && quorum.voters.len() < 3;
     let mut impact = proto::CanStopReply { node_id: id.0, keeps_quorum, failure_tolerance, ..Default::default() };
+    impact.has_controller = quorum.leader.is_some();
     impact.is_worth_waiting = !keeps_quorum && !is_minimal_quorum;
     for (topic, _, partition) in image.topics().hosted_by(id) {
         let state = &partition.state;
@@ -271,12 +274,16 @@ fn voter(image: &Image, state: &MemberState) -> proto::Voter {
 fn learner(image: &Image, state: &MemberState) -> proto::Voter {
     let mut learner = voter(image, state);
     let node = learner.node_id;
-    if image.configs().value(&ConfigScope::Node(NodeId(node)), QUORUM_MEMBER) == Some("never") {
+    if is_barred_from_quorum(image, NodeId(node)) {
         learner
             .problem
             .get_or_insert(format!("the node was removed as a voter; run `dohle quorum add {node}` to add it back"));
     }
     learner
+}
+
+fn is_barred_from_quorum(image: &Image, node: NodeId) -> bool {
+    image.configs().value(&ConfigScope::Node(node), QUORUM_MEMBER) == Some("never")
 }
 
 /// Returns why a voter is not participating in the quorum, based on its node's registration, or `None` if healthy.

@@ -219,7 +219,7 @@ pub(super) async fn run(
         }
         NodeCommand::Decommission { node: node_id, pace, dry_run, yes } => {
             ensure_other_node(admin, node_id).await?;
-            ensure_no_sole_deleted(&describe(admin, node_id).await?)?;
+            ensure_no_last_copy(&describe(admin, node_id).await?)?;
             if dry_run.is_set() {
                 return preview_decommission(admin, node_id, output).await;
             }
@@ -272,7 +272,7 @@ async fn remove(
             return Ok(render(&impact, output, |impact| format_removal("would remove", impact)));
         }
         ensure_no_replicas(&impact)?;
-        ensure_no_sole_deleted(&describe(admin, node_id).await?)?;
+        ensure_no_last_copy(&describe(admin, node_id).await?)?;
     }
     console.confirm(&format!("Remove node {node_id} from the cluster?"), yes)?;
     let removed = admin.call(client.remove(request)).await?;
@@ -336,7 +336,7 @@ pub(super) async fn evacuate(
     progress: &mut Progress<'_>,
 ) -> Result<(), CliError> {
     drain(admin, node_id, true, false).await?;
-    ensure_no_sole_deleted(&move_replicas(admin, node_id, limit, progress).await?)?;
+    ensure_no_last_copy(&move_replicas(admin, node_id, limit, progress).await?)?;
     remove_voter(admin, node_id, progress).await
 }
 
@@ -459,7 +459,7 @@ fn ensure_still_empty(node: &Node) -> Result<(), CliError> {
     let change = if node.replicas > 0 {
         format!("has {} replica(s) again", node.replicas)
     } else if node.draining {
-        return ensure_no_sole_deleted(node);
+        return ensure_no_last_copy(node);
     } else {
         "is no longer draining".to_owned()
     };
@@ -472,16 +472,23 @@ fn format_drained(node: &Node) -> String {
     format!("drained node {node_id}: it leads {leaders} partition(s) and holds {replicas} replica(s)\n")
 }
 
-/// Fails if a deleted topic could no longer be restored without the node. Replicas of deleted topics are not moved.
-pub(super) fn ensure_no_sole_deleted(
-    &Node { node_id, sole_deleted_replicas: count, .. }: &Node,
-) -> Result<(), CliError> {
-    if count == 0 {
-        return Ok(());
+/// Fails if the node has the last copy of data that a drain does not move, which is deleted topics and strays.
+pub(super) fn ensure_no_last_copy(node: &Node) -> Result<(), CliError> {
+    let Node { node_id, sole_deleted_replicas: deleted, unclaimed_strays: strays, .. } = *node;
+    if deleted > 0 {
+        let message = format!(
+            "node {node_id} has the only complete copy of {deleted} partition(s) of deleted topics, apart from any on \
+             other nodes that are leaving"
+        );
+        let hint = "restore or purge those topics, or wait until they expire; see `dohle topic list --deleted`";
+        return Err(CliError::refused(message).with_hint(hint));
     }
-    let message = format!("node {node_id} has the only complete copy of {count} partition(s) of deleted topics");
-    let hint = "restore or purge those topics, or wait until they expire; see `dohle topic list --deleted`";
-    Err(CliError::refused(message).with_hint(hint))
+    if strays > 0 {
+        let message =
+            format!("node {node_id} has {strays} stray replica(s), which may be the last copy of their records");
+        return Err(CliError::refused(message).with_hint("adopt or purge them; see `dohle stray list`"));
+    }
+    Ok(())
 }
 
 /// Fails if the node to be removed still has replicas assigned to it.

@@ -23,7 +23,7 @@ use crate::cli_core::console::{Console, Exit};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::quorum_client::QuorumClient;
-use crate::grpc::admin::{ChangeQuorumRequest, Condition, DrainNodeRequest, Node, QuorumStatusRequest};
+use crate::grpc::admin::{ChangeQuorumRequest, Condition, DrainNodeRequest, Node, NodeState, QuorumStatusRequest};
 use crate::host;
 
 /// The fewest nodes, and the fewest voters, that tolerate a failure.
@@ -63,6 +63,13 @@ struct Survey {
     widest: Option<(usize, String)>,
 }
 
+impl Survey {
+    /// Returns the number of voters below which a resize must not take the quorum.
+    fn required_voters(&self) -> usize {
+        self.voters.len().min(MIN_SIZE)
+    }
+}
+
 /// The changes that one step makes, which are also its output.
 #[derive(Default, PartialEq, Eq, Debug, Serialize)]
 struct Plan {
@@ -74,12 +81,17 @@ struct Plan {
 }
 
 /// A part of a plan that is safe to repeat.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Action<'a> {
     Readmit(i32),
     Retire(i32),
     Empty(&'a [i32]),
     RemoveVoter(i32),
+    /// Waits until the quorum has at least this many voters.
+    AwaitVoters(usize),
+    /// Checks that the nodes above the new size can stop. A restore, a readmission or a new disk can have put one of
+    /// them to use again since it was emptied.
+    Verify,
     Unregister(i32),
 }
 
@@ -98,7 +110,8 @@ pub(super) async fn run(
             console.confirm(&format!("Take the nodes above {} out of the cluster?", args.to), args.yes)?;
         }
         let mut progress = Progress::new(console, target.output);
-        let result = Box::pin(execute(&plan, args.pace, admin, &address, world, &mut progress)).await;
+        let actions = list_actions(&plan, survey.required_voters());
+        let result = Box::pin(execute(&actions, args, admin, &address, world, &mut progress)).await;
         result.map_err(|error| match survey.nodes.last().filter(|_| !plan.drained.is_empty()) {
             Some(Node { node_id, .. }) => {
                 error.with_hint(format!("run the command again to resume, or `dohle cluster resize --to {node_id}`"))
@@ -112,7 +125,12 @@ pub(super) async fn run(
 
 async fn fetch_survey(admin: &AdminClient, args: &ResizeArgs) -> Result<Survey, CliError> {
     // The previous step may have used another node. This check waits until the metadata is as new as the controller's.
-    can_stop::fetch_impact(admin, None).await?;
+    // A node that is cut off may not know that a node has replicas, and would report that there is nothing to do.
+    if !can_stop::fetch_impact(admin, None).await?.has_controller {
+        let error =
+            CliError::cannot_connect("the node cannot reach an active controller, so its metadata may be stale");
+        return Err(error.with_hint("run `dohle status`, or use --admin to connect to another node"));
+    }
 
     let mut survey = Survey { nodes: nodes::list(admin).await?, ..Survey::default() };
     let status = admin.call(QuorumClient::new(admin.channel()).status(QuorumStatusRequest {})).await?;
@@ -155,7 +173,7 @@ fn make_plan(survey: &Survey, size: i32, finish: bool) -> Result<Plan, CliError>
     let is_ready =
         |node: &Node| node.awaits_readmission && node.replicas == 0 && !survey.voters.contains(&node.node_id);
     let unready: Vec<i32> = leaving.iter().filter(|node| !is_ready(node)).map(|node| node.node_id).collect();
-    leaving.iter().copied().try_for_each(nodes::ensure_no_sole_deleted)?;
+    leaving.iter().copied().try_for_each(nodes::ensure_no_last_copy)?;
     if finish {
         if let Some(id) = unready.first() {
             let message = format!("node {id} is not ready to be removed: it has, or may get, a replica or a vote");
@@ -184,35 +202,52 @@ fn check_capacity(survey: &Survey, staying: &[&Node], size: i32) -> Result<(), C
     }
 
     let kept_voters = survey.voters.iter().filter(|id| **id <= size).count();
-    let standbys = staying.iter().filter(|node| node.is_controller && !survey.voters.contains(&node.node_id)).count();
+    let standbys =
+        staying.iter().filter(|node| can_become_voter(node) && !survey.voters.contains(&node.node_id)).count();
     let controllers = kept_voters + standbys;
-    if controllers < survey.voters.len().min(MIN_SIZE) {
-        let message = format!("only {controllers} node(s) with the controller role would remain for the quorum");
-        return Err(CliError::refused(message).with_hint("restart more of the nodes that stay with that role"));
+    if controllers < survey.required_voters() {
+        let message = format!("only {controllers} node(s) that can vote would remain for the quorum");
+        let hint = "start more of the nodes that stay with the controller role, or add them with `dohle quorum add`";
+        return Err(CliError::refused(message).with_hint(hint));
     }
     Ok(())
 }
 
+fn can_become_voter(node: &Node) -> bool {
+    // A readmission also lifts the bar.
+    let is_allowed = !node.is_barred_from_quorum || node.awaits_readmission;
+    node.is_controller && node.state() == NodeState::Active && is_allowed
+}
+
+fn list_actions(plan: &Plan, required_voters: usize) -> Vec<Action<'_>> {
+    // All nodes are retired before the first move, so that no replica moves to another node that is leaving.
+    let mut actions: Vec<Action<'_>> = plan.drained.iter().copied().map(Action::Retire).collect();
+    actions.extend(plan.removed.iter().copied().map(Action::Unregister));
+    actions.extend(plan.readmitted.iter().copied().map(Action::Readmit));
+    if plan.drained.is_empty() {
+        return actions;
+    }
+    actions.push(Action::Empty(&plan.drained));
+
+    // A voter leaves after a few seconds even if its replacement is late. The next one must not follow it.
+    for node_id in &plan.drained {
+        actions.extend([Action::RemoveVoter(*node_id), Action::AwaitVoters(required_voters)]);
+    }
+    actions.push(Action::Verify);
+    actions
+}
+
 async fn execute(
-    plan: &Plan,
-    pace: MoveLimit,
+    actions: &[Action<'_>],
+    args: &ResizeArgs,
     mut admin: AdminClient,
     address: &AdminAddress,
     world: &World,
     progress: &mut Progress<'_>,
 ) -> Result<(), CliError> {
-    // All nodes are retired before the first move, so that no replica moves to another node that is leaving.
-    let mut actions: Vec<Action<'_>> = plan.drained.iter().copied().map(Action::Retire).collect();
-    actions.extend(plan.removed.iter().copied().map(Action::Unregister));
-    actions.extend(plan.readmitted.iter().copied().map(Action::Readmit));
-    if !plan.drained.is_empty() {
-        actions.push(Action::Empty(&plan.drained));
-    }
-    actions.extend(plan.drained.iter().copied().map(Action::RemoveVoter));
-
     for action in actions {
         let mut reconnects = 0;
-        while let Err(error) = Box::pin(perform(action, pace, &admin, progress)).await {
+        while let Err(error) = Box::pin(perform(*action, args, &admin, progress)).await {
             if error.exit != Exit::CannotConnect || reconnects == MAX_RECONNECTS {
                 return Err(error);
             }
@@ -229,7 +264,7 @@ async fn execute(
 
 async fn perform(
     action: Action<'_>,
-    pace: MoveLimit,
+    args: &ResizeArgs,
     admin: &AdminClient,
     progress: &mut Progress<'_>,
 ) -> Result<(), CliError> {
@@ -245,8 +280,17 @@ async fn perform(
             let request = DrainNodeRequest { node_id, draining: true, retire: true, validate_only: false };
             admin.call(NodesClient::new(admin.channel()).drain(request)).await.map(drop)
         }
-        Action::Empty(node_ids) => Box::pin(empty(admin, node_ids, pace, progress)).await,
+        Action::Empty(node_ids) => Box::pin(empty(admin, node_ids, args.pace, progress)).await,
         Action::RemoveVoter(node_id) => nodes::remove_voter(admin, node_id, progress).await,
+        Action::AwaitVoters(count) => loop {
+            let status = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), progress).await?;
+            if status.voters.len() >= count && !status.is_reconfiguring {
+                return Ok(());
+            }
+            progress.report(&format!("waiting until the quorum has settled with at least {count} voters"));
+            sleep(POLL_INTERVAL).await;
+        },
+        Action::Verify => make_plan(&Box::pin(fetch_survey(admin, args)).await?, args.to, true).map(drop),
         Action::Unregister(node_id) => match Box::pin(unregister(admin, node_id, progress)).await {
             // An earlier attempt has succeeded, and its response was lost.
             Err(error) if error.exit == Exit::NotFound => Ok(()),
@@ -261,6 +305,10 @@ async fn empty(
     pace: MoveLimit,
     progress: &mut Progress<'_>,
 ) -> Result<(), CliError> {
+    // Copies that are spread over several of these nodes count as the last ones only now that all of them are retired.
+    for node_id in node_ids {
+        nodes::ensure_no_last_copy(&nodes::describe(admin, *node_id).await?)?;
+    }
     let moved = reassign(admin, node_ids, Vec::new(), pace, progress).await;
     for node_id in node_ids {
         let node = nodes::describe(admin, *node_id).await?;
@@ -268,7 +316,6 @@ async fn empty(
         if let Err(stuck) = nodes::ensure_emptied(&node) {
             return Err(moved.err().unwrap_or(stuck));
         }
-        nodes::ensure_no_sole_deleted(&node)?;
     }
     Ok(())
 }
@@ -319,7 +366,9 @@ mod tests {
 
     /// Returns a cluster of `size` nodes with replicas, of which the first three are voters.
     fn survey(size: i32) -> Survey {
-        let node = |node_id| Node { node_id, is_broker: true, is_controller: true, replicas: 4, ..Node::default() };
+        let state = i32::from(NodeState::Active);
+        let node =
+            |node_id| Node { node_id, state, is_broker: true, is_controller: true, replicas: 4, ..Node::default() };
         Survey {
             nodes: (1..=size).map(node).collect(),
             voters: (1..=size.min(3)).collect(),
@@ -364,9 +413,22 @@ mod tests {
         drained.nodes[1].draining = true;
         assert_refused(&drained, 3, false, "only 2 broker(s)");
 
-        let mut broker_only = Survey { voters: vec![1, 2, 5], ..survey(5) };
-        broker_only.nodes[2].is_controller = false;
-        assert_refused(&broker_only, 3, false, "controller role");
+        let with_standby = || Survey { voters: vec![1, 2, 5], ..survey(5) };
+        assert!(make_plan(&with_standby(), 3, false).is_ok());
+        let obstacles: [fn(&mut Node); 3] = [
+            |node| node.is_controller = false,
+            |node| node.is_barred_from_quorum = true,
+            |node| node.state = NodeState::Fenced.into(),
+        ];
+        for obstacle in obstacles {
+            let mut cluster = with_standby();
+            obstacle(&mut cluster.nodes[2]);
+            assert_refused(&cluster, 3, false, "only 2 node(s) that can vote");
+        }
+
+        let mut strays = survey(5);
+        strays.nodes[3].unclaimed_strays = 1;
+        assert_refused(&strays, 3, false, "stray replica");
 
         let mut sole_copy = survey(5);
         sole_copy.nodes[4].sole_deleted_replicas = 1;
@@ -385,6 +447,14 @@ mod tests {
             assert_refused(&changed, 3, true, "node 5 is not ready");
             assert_eq!(make_plan(&changed, 3, false), Ok(Plan { drained: vec![5], ..Plan::default() }));
         }
+    }
+
+    #[test]
+    fn each_voter_is_replaced_before_the_next_one_leaves_and_the_result_is_verified() {
+        let plan = Plan { drained: vec![4, 5], ..Plan::default() };
+        let wait = Action::AwaitVoters(3);
+        let ending = [Action::RemoveVoter(4), wait, Action::RemoveVoter(5), wait, Action::Verify];
+        assert!(list_actions(&plan, 3).ends_with(&ending));
     }
 
     #[test]
