@@ -197,10 +197,24 @@ fn three_nodes_keep_their_data_directory_and_start_again_on_other_ports() {
 fn an_error_is_explained_and_leaves_no_directory() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = listener.local_addr().unwrap().port();
+
+    // These are the directories of a real node, and those of a development cluster that has lost its first two nodes.
+    let directory = TempDir::new().unwrap();
+    for (name, file) in [("data", "node.toml"), ("log", "meta.properties"), ("gap/dev-node-3", "node.toml")] {
+        fs::create_dir_all(directory.path().join(name)).unwrap();
+        fs::write(directory.path().join(name).join(file), "").unwrap();
+    }
+    let root = directory.path().display();
+
     for (arguments, code, message) in [
         (format!("--port {taken}"), 1, "failed to listen on 127.0.0.1:"),
         ("--port 0 --set retention.msec=1".to_owned(), 2, "unknown key"),
         ("--port 0 --set dohle.seeds=kafka:9093".to_owned(), 2, "--set cannot change dohle.seeds"),
+        (format!("--port 0 --set dohle.audit.dir={root}/audit"), 2, "--set cannot change dohle.audit.dir"),
+        (format!("--port 0 --data-dir {root}/data"), 2, "is the data directory of a single node"),
+        (format!("--port 0 --data-dir {root}/log"), 2, "is the log directory of a broker"),
+        (format!("--port 0 --data-dir {root}/log/dev-1"), 2, "is the log directory of a broker"),
+        (format!("--port 0 --data-dir {root}/gap --nodes 1"), 2, "was created with --nodes 3"),
         ("--port 0 --topic a:1 --topic a:2".to_owned(), 2, "names a twice"),
         ("--port 0 --nodes 3 --advertise kafka:9092".to_owned(), 2, "cannot advertise the same port"),
         ("--port 0 --apply /no/such/file".to_owned(), 2, "cannot read /no/such/file"),
