@@ -12,6 +12,9 @@ use crate::cli_core::error::CliError;
 use crate::config::listener::Address;
 use crate::telemetry::LogLevel;
 
+/// The largest cluster. All of its nodes share the memory and the cores of one process.
+pub(super) const MAX_NODES: u16 = 9;
+
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
@@ -32,7 +35,7 @@ pub(crate) struct DevArguments {
     #[arg(long)]
     pub(super) port: Option<u16>,
     /// Number of nodes [default: 1, or as many as --data-dir has]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=9))]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(MAX_NODES)))]
     pub(super) nodes: Option<u16>,
     /// Keep the data in this directory [default: a temporary directory, which is removed at the end]
     #[arg(long, value_name = "DIR")]

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::arguments::MAX_NODES;
 use crate::base::World;
 use crate::cli_core::error::CliError;
 use crate::cli_core::temp_dir::TempDir;
@@ -34,8 +35,10 @@ impl DataDirs {
             return Ok(Self { root, node_count: requested.unwrap_or(1), _temporary: Some(temporary) });
         };
 
-        // With fewer nodes than before, the cluster would lack replicas or wait for its quorum forever.
         let root = host::absolute(named);
+        check_not_owned_by_node(world, &root)?;
+
+        // With fewer nodes than before, the cluster would lack replicas or wait for its quorum forever.
         let existing = count_nodes(world, &root)?;
         let node_count = requested.unwrap_or(existing.max(1));
         if existing > 0 && node_count != existing {
@@ -50,7 +53,26 @@ impl DataDirs {
     }
 }
 
-/// Returns how many nodes have a directory in `root`.
+/// Fails if `root` is a directory that a node of Dohle or Kafka uses.
+fn check_not_owned_by_node(world: &World, root: &Path) -> Result<(), CliError> {
+    let has_file = |dir: &Path, name: &str| matches!(world.disk.read(&dir.join(name)), Ok(Some(_)));
+    if has_file(root, "node.toml") {
+        let error = CliError::usage(format!("{} is the data directory of a single node", root.display()));
+        return Err(error.with_hint("pass it to `dohle server`, or pass another --data-dir"));
+    }
+
+    // A broker takes a name such as `dev-node-1` for a partition that it does not host, and deletes that directory.
+    if let Some(log_dir) = root.ancestors().find(|dir| has_file(dir, "meta.properties")) {
+        let error = CliError::usage(format!("{} is the log directory of a broker", log_dir.display()));
+        return Err(error.with_hint("pass a --data-dir that is outside it"));
+    }
+    Ok(())
+}
+
+/// Returns the size of the cluster in `root`, or 0 if there is none.
+///
+/// The size is the highest id that has a directory. A node that has lost its directory then rejoins the others, instead
+/// of starting a new cluster next to them.
 fn count_nodes(world: &World, root: &Path) -> Result<usize, CliError> {
     let entries = match world.disk.list(root) {
         Ok(entries) => entries,
@@ -58,13 +80,6 @@ fn count_nodes(world: &World, root: &Path) -> Result<usize, CliError> {
         Err(cause) => return Err(CliError::failed(format!("failed to read {}: {cause}", root.display()))),
     };
     let has_entry = |name: &str| entries.iter().any(|entry| entry.name == Path::new(name));
-    if has_entry("node.toml") {
-        let error = CliError::usage(format!("{} is the data directory of a single node", root.display()));
-        return Err(error.with_hint("pass it to `dohle server`, or pass another --data-dir"));
-    }
-    let mut count = 0;
-    while has_entry(&format!("{NODE_DIR_PREFIX}{}", count + 1)) {
-        count += 1;
-    }
-    Ok(count)
+    let highest = (1..=MAX_NODES).rfind(|id| has_entry(&format!("{NODE_DIR_PREFIX}{id}")));
+    Ok(highest.map_or(0, usize::from))
 }

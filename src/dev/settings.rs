@@ -21,12 +21,13 @@ const DEVELOPMENT_DEFAULTS: [(&str, &str); 5] = [
 
 /// The keys that `--set` rejects. They decide which cluster a node belongs to, where its data is, and how the printed
 /// addresses are reached.
-const MANAGED_KEYS: [&str; 18] = [
+const MANAGED_KEYS: [&str; 19] = [
     "advertised.listeners",
     "controller.listener.names",
     "controller.quorum.bootstrap.servers",
     "controller.quorum.voters",
     "dohle.admin.listen",
+    "dohle.audit.dir",
     "dohle.data.dir",
     "dohle.peer.advertised",
     "dohle.peer.listen",
