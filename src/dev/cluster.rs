@@ -1,6 +1,7 @@
 //! Runs the nodes of a development cluster in this process, and prepares them for their first clients.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -236,11 +237,21 @@ fn create_client(world: &World, plans: &[NodePlan]) -> KafkaCluster {
     let mut world = world.clone();
     let mut bootstrap = Vec::new();
     for plan in plans {
-        let address = plan.advertised.clone().unwrap_or_else(|| plan.addresses.kafka.to_string());
+        let hostname = plan.config.hostname.as_deref();
+        let address = plan.advertised.clone().unwrap_or_else(|| default_advertised(plan.addresses.kafka, hostname));
         world = with_loopback(&world, &address, plan.addresses.kafka);
         bootstrap.push(address);
     }
     KafkaCluster::new(ClientRuntime::from(&world), bootstrap, CLIENT_ID)
+}
+
+/// Returns the address that a node advertises without `--advertise`. If it listens on all interfaces, that is the name
+/// of the machine, which may resolve to another machine or not at all.
+fn default_advertised(bound: SocketAddr, hostname: Option<&str>) -> String {
+    match hostname {
+        Some(hostname) if bound.ip().is_unspecified() => format!("{hostname}:{}", bound.port()),
+        _ => bound.to_string(),
+    }
 }
 
 fn topic_spec(topic: &TopicArgument) -> TopicSpec {
@@ -249,5 +260,17 @@ fn topic_spec(topic: &TopicArgument) -> TopicSpec {
         partitions: topic.partitions.unwrap_or(i32::from(CLUSTER_DEFAULT)),
         replication_factor: CLUSTER_DEFAULT,
         configs: BTreeMap::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_that_listens_on_all_interfaces_advertises_the_hostname() {
+        for (bound, expected) in [("0.0.0.0:1", "laptop:1"), ("[::]:1", "laptop:1"), ("127.0.0.1:1", "127.0.0.1:1")] {
+            assert_eq!(default_advertised(bound.parse().unwrap(), Some("laptop")), expected);
+        }
     }
 }
