@@ -21,7 +21,7 @@ check_rendered() {
 }
 
 check_rendering() {
-    local balancers=secretName=dohle,external.type=LoadBalancer monitor=secretName=dohle,podMonitor.enabled=true
+    local balancers=secretName=dohle,external.type=LoadBalancer monitor=secretName=dohle,podMonitor.enabled=true key
     say "Checking the chart's output"
     helm lint --quiet --strict deploy/helm --kube-version 1.34.0 --values tests/kubernetes/values.yaml
     deploy/generate-manifest.sh --check
@@ -36,6 +36,15 @@ check_rendering() {
     check_rejected "set either external.domain" "$balancers"
     check_rejected "one entry for each replica" "$balancers,external.hosts={a,b}"
     check_rejected "set podMonitor.secretName" "$monitor"
+    check_rejected "only limits a LoadBalancer" \
+        "$balancers,external.type=NodePort,external.domain=test,external.loadBalancerSourceRanges={10.0.0.0/8}"
+    for key in ssl.key.password ssl.keystore.key delegation.token.secret.key listener.name.a.plain.sasl.jaas.config; do
+        check_rejected "move $key" "insecure=true,settings.${key//./\\.}=secret"
+    done
+
+    # A rollback runs the hooks of the revision to which it returns, even if that was a forced one.
+    check_rendered "helm.sh/hook: pre-rollback" insecure=true,force=true
+    check_rendered "helm.sh/hook: post-rollback" insecure=true,force=true
 
     # The test cluster has no load balancers and no Prometheus.
     check_rendered "EXTERNAL://c:9092" "$balancers,external.hosts={a,b,c}"

@@ -102,6 +102,7 @@ repair_pod() {
 # Starts to record every change of the nodes' pods.
 watch_pods() {
     local columns=':metadata.name,:metadata.deletionTimestamp,:status.conditions[?(@.type=="Ready")].status'
+    rm -f "$workdir/logs/pod-changes.log" # the wait below must not find the lines of an earlier scenario
     start pod-changes kubectl get pods --selector $nodes --watch --no-headers -o "custom-columns=$columns"
     watcher=$!
     wait_until "the pods are being watched" grep dohle-2 "$workdir/logs/pod-changes.log"
@@ -217,6 +218,7 @@ scenario_apply() {
 
     # Every later upgrade applies the file again, so that must succeed too.
     helm_upgrade
+    kubectl get job dohle-apply >/dev/null || fail "the Job was deleted, and with it the plan's warnings"
     helm_upgrade --set apply.file=
     expect "the pods" "$pods" "$(identify_pods --selector $nodes)"
 }
@@ -226,13 +228,17 @@ scenario_external() {
     expect "the exposed ports" 9095 "$(kubectl get services -o json | jq -r "$ports")"
 }
 
+# The command shows only the local configuration if the node takes more than two seconds to respond.
+has_setting() {
+    kubectl exec dohle-0 -- dohle config explain "$1" | grep "value  *$2"
+}
+
 scenario_upgrade() {
     watch_pods
     helm_upgrade --set 'settings.log\.segment\.bytes=268435456'
     wait_until_healthy 3
     check_one_at_a_time
-    kubectl exec dohle-0 -- dohle config explain log.segment.bytes | grep 'value  *268435456' >/dev/null ||
-        fail "the node does not use the new setting"
+    wait_until "the node uses the new setting" has_setting log.segment.bytes 268435456
 }
 
 scenario_refused() {
@@ -281,8 +287,7 @@ scenario_repair() {
     wait_until "the forced rollout has started" is_replaced dohle-2 "$pod"
     repair_pod dohle-0
     wait_until_healthy 3
-    expect_error "without force" helm_upgrade --set replicas=4
-    helm_upgrade --set force=false,replicas=3
+    helm_upgrade --set force=false
 }
 
 # Succeeds if exactly the given nodes have replicas of the load's topic.
@@ -319,6 +324,9 @@ scenario_scale() {
     grow_to_five
     expect_error "helm upgrade" kubectl scale statefulset/dohle --replicas 3
     expect_error "helm upgrade" kubectl patch statefulset/dohle --patch '{"spec": {"replicas": 3}}'
+    # The admission policy alone would refuse this too late, when the last pods have lost their configuration files.
+    expect_error "without force" helm_upgrade --set force=true,replicas=3
+    expect "the configuration files" 5 "$(kubectl get configmap dohle-nodes -o json | jq '.data | length')"
     # Scaling in must also take a vote away from a node.
     wait_until "node 5 is a voter" add_voter 5
     volume=$(print_data_dir dohle-4)
