@@ -18,7 +18,7 @@ clusterDomain: cluster.local
 
 # Configuration keys for every node, such as `log.retention.hours: 72`. Changing them restarts the nodes.
 settings: {}
-# More variables, volumes and mounts for the nodes, in Kubernetes' format. Use them for settings that are secret.
+# More variables, volumes and mounts for the nodes, in Kubernetes' format. Passwords and keys must be set here.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -59,13 +59,14 @@ external:
   firstNodePort: 30092
   # Annotations for each Service. $(POD) in a value is replaced with the name of its pod.
   annotations: {}
+  # The networks that each load balancer admits. This does not cover the node ports behind it.
   loadBalancerSourceRanges: []
 
 # Serves the schema registry on port 8081.
 schemaRegistry:
   enabled: false
 
-# Runs `dohle apply` after each installation and upgrade. By default, it deletes nothing.
+# Runs `dohle apply` after each installation and upgrade. By default, it prunes nothing, but a lower retention deletes records.
 apply:
   # The contents of the file. Use --set-file apply.file=cluster.toml.
   file: ""
@@ -103,5 +104,5 @@ rollout:
   stopTimeoutSeconds: 0
 
 # Upgrades a cluster that is not healthy. This skips all hooks, and lets the rollout continue while a pod is down. Use
-# it only for a repair, never together with a change of `replicas`, and switch it off afterwards.
+# it only for a repair, and switch it off afterwards. `replicas` cannot change while it is set.
 force: false

@@ -1,8 +1,8 @@
 {{/*
 The names, labels and checks that the templates share.
 
-The same values must always render the same objects, so no template may use `lookup` or anything random. Tools such as
-Argo CD render the chart without a cluster, and would otherwise replace such a value on every run.
+The same values must always render the same objects, so no object may depend on `lookup` or anything random. Tools such
+as Argo CD render the chart without a cluster, and would otherwise replace such a value on every run.
 */}}
 
 {{- define "dohle.labels" -}}
@@ -85,6 +85,17 @@ capabilities: {drop: [ALL]}
   {{- if and $external.hosts (lt (len $external.hosts) (int .Values.replicas)) }}
     {{- fail "external.hosts needs one entry for each replica" }}
   {{- end }}
+  {{- if and $external.loadBalancerSourceRanges (ne $external.type "LoadBalancer") }}
+    {{- fail "external.loadBalancerSourceRanges only limits a LoadBalancer; protect node ports with a firewall" }}
+  {{- end }}
+{{- end }}
+{{- if .Values.force }}
+  {{- /* The admission policy may be off, and it acts only after Helm has changed the other objects. */}}
+  {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
+    {{- if ne (int .spec.replicas) (int $.Values.replicas) }}
+      {{- fail (printf "set replicas=%d, because only an upgrade without force may scale" (int .spec.replicas)) }}
+    {{- end }}
+  {{- end }}
 {{- end }}
 {{- if and .Values.podMonitor.enabled .Values.secretName (not .Values.podMonitor.secretName) }}
   {{- fail "set podMonitor.secretName, because the metrics of a secure cluster need a login" }}
@@ -95,6 +106,11 @@ capabilities: {drop: [ALL]}
 {{- range $reserved }}
   {{- if hasKey $.Values.settings . }}
     {{- fail (printf "remove %s from settings, because the chart determines it" .) }}
+  {{- end }}
+{{- end }}
+{{- range keys .Values.settings }}
+  {{- if regexMatch "[.](password|passphrase|secret|secret.key|keystore.key|jaas.config)$" . }}
+    {{- fail (printf "move %s to a Secret and extraEnv, because anyone who can list pods can read settings" .) }}
   {{- end }}
 {{- end }}
 {{- end }}

@@ -20,11 +20,17 @@ metadata:
   annotations:
     helm.sh/hook: {{ .events }}
     helm.sh/hook-weight: {{ quote .weight }}
+    {{- if $isApply }}
+    # The log is the only place that shows the plan's warnings, such as that a lower retention deletes records.
+    helm.sh/hook-delete-policy: before-hook-creation
+    helm.sh/hook-output-log-policy: hook-failed,hook-succeeded
+    {{- else }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed
+    {{- end }}
 spec:
   backoffLimit: {{ .retries }}
-  # Helm keeps a failed Job for its log, and would not even remove it with the release.
+  # Helm would not remove a Job that it has kept for its log, not even with the release.
   ttlSecondsAfterFinished: 86400
   template:
     metadata:
@@ -33,6 +39,9 @@ spec:
         app.kubernetes.io/component: hook
     spec:
       restartPolicy: Never
+      # A Job outlives Helm's timeout until the next run replaces it. As its container's first process, the command
+      # ignores SIGTERM, so it would continue to drain nodes while a rollback readmits them.
+      terminationGracePeriodSeconds: 1
       enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext: {{- include "dohle.podSecurityContext" . | nindent 8 }}

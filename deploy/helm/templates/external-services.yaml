@@ -17,8 +17,8 @@ spec:
   # A node that is catching up or stopping can still lead partitions.
   publishNotReadyAddresses: true
   selector: {statefulset.kubernetes.io/pod-name: {{ $pod }}}
-  {{- if and (eq $external.type "LoadBalancer") $external.loadBalancerSourceRanges }}
-  loadBalancerSourceRanges: {{ toJson $external.loadBalancerSourceRanges }}
+  {{- with $external.loadBalancerSourceRanges }}
+  loadBalancerSourceRanges: {{ toJson . }}
   {{- end }}
   ports:
     - name: kafka
