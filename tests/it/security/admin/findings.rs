@@ -32,7 +32,7 @@ async fn a_user_sees_only_the_findings_whose_resources_it_may_describe() {
 
     // The command fails whenever the controller needs more than a second to respond.
     let status = || node.run(&[("DOHLE_DATA_DIR", "data")], "status");
-    poll_until("the operator sees everything", status, |result| result.as_ref().is_ok_and(has_all));
+    poll_until("the operator sees everything", status, |result| result.as_ref().is_ok_and(has_all)).unwrap();
 
     let assert_restricted = |command: &str, expected: usize| {
         // The findings about groups are missing while the node is too slow to finish its own report.
