@@ -486,7 +486,14 @@ pub(super) fn ensure_no_last_copy(node: &Node) -> Result<(), CliError> {
     if strays > 0 {
         let message =
             format!("node {node_id} has {strays} stray replica(s), which may be the last copy of their records");
-        return Err(CliError::refused(message).with_hint("adopt or purge them; see `dohle stray list`"));
+
+        // An adoption waits for every broker, and a purge would also delete the copies on the other nodes.
+        let hint = if node.state() == NodeState::Fenced {
+            format!("start the node, or if its disks are lost, run `dohle node remove {node_id} --yes`")
+        } else {
+            "adopt or purge them; see `dohle stray list`".to_owned()
+        };
+        return Err(CliError::refused(message).with_hint(hint));
     }
     Ok(())
 }

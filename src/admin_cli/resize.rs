@@ -429,6 +429,8 @@ mod tests {
         let mut strays = survey(5);
         strays.nodes[3].unclaimed_strays = 1;
         assert_refused(&strays, 3, false, "stray replica");
+        strays.nodes[3].state = NodeState::Fenced.into();
+        assert!(format!("{:?}", make_plan(&strays, 3, false)).contains("dohle node remove 4 --yes"));
 
         let mut sole_copy = survey(5);
         sole_copy.nodes[4].sole_deleted_replicas = 1;
