@@ -84,7 +84,8 @@ fn check_refusals(cluster: &Cluster) {
     assert!(lowered.out.contains("warning: records older than 14 days will be deleted"), "{lowered:?}");
 
     // A script must confirm a loss of records. This number could be the rest of a file that was cut short.
-    let lowered = "topics.listed.config = { cleanup.policy = 'delete', retention.ms = 25 }";
+    // It must not look like a mistaken unit, because applying the export would then print a note.
+    let lowered = "topics.listed.config = { cleanup.policy = 'delete', retention.ms = 60000 }";
     apply(cluster, lowered, "").assert_fails(5, "--yes");
     apply(cluster, lowered, "--dry-run").assert_fails(7, "by 1 change");
     apply(cluster, lowered, "--yes").ok();
