@@ -66,7 +66,7 @@ external:
 schemaRegistry:
   enabled: false
 
-# Runs `dohle apply` after each installation and upgrade. By default, it prunes nothing, but a lower retention deletes records.
+# Runs `dohle apply` after each installation and upgrade. It prunes nothing.
 apply:
   # The contents of the file. Use --set-file apply.file=cluster.toml.
   file: ""
