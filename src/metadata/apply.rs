@@ -10,7 +10,7 @@ use super::deleted::{Deletion, RestorableTopic};
 use super::features::Feature;
 use super::foreign_epochs::ForeignEpochs;
 use super::image::{ActiveController, Cluster};
-use super::nodes::{Node, NodeState, Registration, node_id_digest};
+use super::nodes::{BootKind, Node, NodeState, Registration, node_id_digest};
 use super::partitions::Partition;
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
 use super::record::{MetadataBatch, MetadataRecord, PartitionChange};
@@ -195,6 +195,8 @@ impl Image {
         require(before.is_none_or(Node::is_fenced), "the previous registration is not fenced")?;
         let draining = before.is_some_and(|it| it.draining);
         let disk_bytes = before.and_then(|it| it.disk_bytes);
+        let is_outdated = registration.boot == BootKind::Outdated;
+        let disk_lost_in = if is_outdated { Some(epoch) } else { before.and_then(|it| it.disk_lost_in) };
         let registration = registration.clone();
         let state = NodeState::Fenced;
         let strays = before.map(|it| Arc::clone(&it.strays)).unwrap_or_default();
@@ -210,6 +212,7 @@ impl Image {
             full_log_dirs: Vec::new(),
             failed_log_dirs: Vec::new(),
             disk_bytes,
+            disk_lost_in,
             is_cordoned: before.is_some_and(|it| it.is_cordoned),
             has_schema_registry: before.is_some_and(|it| it.has_schema_registry),
             strays,

@@ -20,7 +20,7 @@ use imbl::OrdMap;
 
 use super::configs::{self, ConfigScope};
 use super::hash::{Digest, DigestKind, StateHash};
-use super::nodes::{BootKind, Nodes};
+use super::nodes::Nodes;
 use super::partitions::{Partition, ReplicaSet};
 use super::topics::{Topic, partition_digest};
 use crate::base::clock::WallMillis;
@@ -74,8 +74,7 @@ impl RestorableTopic {
     fn is_safe_on(&self, nodes: &Nodes, holder: NodeId) -> bool {
         nodes.get(holder).is_some_and(|node| {
             // Both numbers are indexes in the metadata log.
-            let has_restarted = node.epoch.0 > self.deletion.sequence as i64;
-            let has_lost_disk = has_restarted && node.registration.boot == BootKind::Outdated;
+            let has_lost_disk = node.disk_lost_in.is_some_and(|epoch| epoch.0 > self.deletion.sequence as i64);
             !node.awaits_readmission && !has_lost_disk
         })
     }

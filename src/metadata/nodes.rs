@@ -50,6 +50,8 @@ pub struct Node {
     pub is_cordoned: bool,
     /// The total size of the node's log disks, if it has been reported. Survives re-registration.
     pub disk_bytes: Option<u64>,
+    /// The epoch of the node's last registration with a new or outdated disk. Survives removal and re-registration.
+    pub disk_lost_in: Option<BrokerEpoch>,
     /// Whether the broker has reported that it serves the schema registry. The flag survives re-registration, so that
     /// `_schemas` stays protected while the broker restarts.
     pub has_schema_registry: bool,
@@ -143,6 +145,7 @@ impl Node {
         let digest = self.full_log_dirs.iter().fold(digest, |digest, dir| digest.bytes(dir.as_bytes()));
         let digest = self.failed_log_dirs.iter().fold(digest, |it, dir| it.bytes(b"failed").bytes(dir.as_bytes()));
         let digest = self.disk_bytes.into_iter().fold(digest, Digest::word);
+        let digest = self.disk_lost_in.iter().fold(digest, |it, epoch| it.bytes(b"disk lost").word(epoch.0 as u64));
         let digest = if self.awaits_readmission { digest.bytes(b"awaits readmission") } else { digest };
         let digest = if self.is_cordoned { digest.bytes(b"cordoned") } else { digest };
         let digest = if self.has_schema_registry { digest.bytes(b"schema registry") } else { digest };

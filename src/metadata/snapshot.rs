@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::codec::MetadataError;
 use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::RestorableTopic;
-use super::nodes::{Node, NodeState};
+use super::nodes::{BootKind, Node, NodeState, Registration};
 use super::quotas::QuotaValue;
 use super::record::MetadataRecord;
 use super::security::SecurityStage;
@@ -74,6 +74,11 @@ fn cluster_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
 fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
     let node = it.id;
     let epoch = it.epoch;
+    // An earlier loss of the disk is replayed as a registration, of which the current one keeps only the epoch.
+    let disk_lost = it.disk_lost_in.filter(|lost_in| *lost_in < epoch).map(|epoch| {
+        let registration = Box::new(Registration { boot: BootKind::Outdated, ..it.registration.clone() });
+        MetadataRecord::NodeRegistered { node, epoch, at: it.registered_at, registration }
+    });
     let registration = Box::new(it.registration.clone());
     let registered = MetadataRecord::NodeRegistered { node, epoch, at: it.registered_at, registration };
     let unfenced = (!it.is_fenced()).then_some(MetadataRecord::NodeUnfenced { node, epoch });
@@ -92,6 +97,7 @@ fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {
     let log_reports = (!it.log_reports.is_empty())
         .then(|| MetadataRecord::NodeLogReports { node, log_reports: it.log_reports.clone() });
     [
+        disk_lost,
         Some(registered),
         unfenced,
         shutting_down,
