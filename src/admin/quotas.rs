@@ -69,18 +69,21 @@ fn parse_kind(key: &str) -> Result<QuotaKind, Status> {
     })
 }
 
-fn describe(image: &Image, entity: &QuotaEntity) -> Quota {
-    let name = |part: &Option<QuotaName>| part.as_ref().and_then(QuotaName::name).map(str::to_owned);
-    let limit = |kind: &QuotaKind| Some((kind.to_string(), image.quotas().get(entity, *kind)?));
-    Quota {
-        entity: Some(proto::QuotaEntity {
+impl From<&QuotaEntity> for proto::QuotaEntity {
+    fn from(entity: &QuotaEntity) -> Self {
+        let name = |part: &Option<QuotaName>| part.as_ref().and_then(QuotaName::name).map(str::to_owned);
+        Self {
             user: name(&entity.user),
             is_default_user: entity.user == Some(QuotaName::Default),
             client_id: name(&entity.client_id),
             is_default_client_id: entity.client_id == Some(QuotaName::Default),
             ip: name(&entity.ip),
             is_default_ip: entity.ip == Some(QuotaName::Default),
-        }),
-        limits: QuotaKind::VALUES.iter().filter_map(limit).collect(),
+        }
     }
+}
+
+fn describe(image: &Image, entity: &QuotaEntity) -> Quota {
+    let limit = |kind: &QuotaKind| Some((kind.to_string(), image.quotas().get(entity, *kind)?));
+    Quota { entity: Some(entity.into()), limits: QuotaKind::VALUES.iter().filter_map(limit).collect() }
 }

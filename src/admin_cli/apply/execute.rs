@@ -19,7 +19,6 @@ use crate::grpc::admin::{
     self as proto, AclList, AddPartitionsRequest, AlterCompatibilityRequest, AlterConfigRequest, AlterQuotaRequest,
     CreateTopicRequest, DeleteSchemaRequest, DeleteTopicRequest, DeleteUserRequest, NewSchema, UserCredentials,
 };
-use crate::metadata::quotas::{QuotaEntity, QuotaName};
 
 pub(super) struct Executor<'a> {
     /// The source of the passwords, which the steps do not contain.
@@ -98,7 +97,7 @@ impl Executor<'_> {
                 admin.call(topic_views::new_client(admin).add_partitions(request)).await.map(drop)
             }
             Change::AlterQuota { entity, set, unset } => {
-                let entity = Some(to_entity_message(entity));
+                let entity = Some(proto::QuotaEntity::from(entity));
                 let request = AlterQuotaRequest { entity, set: set.clone(), unset: unset.clone(), validate_only };
                 admin.call(QuotasClient::new(admin.channel()).alter(request)).await.map(drop)
             }
@@ -139,17 +138,5 @@ impl Executor<'_> {
         let password = self.declaration.users[name].as_deref();
         let password = password.expect("a plan should set only the passwords that the file declares");
         to_credentials(name, password, validate_only, self.world)
-    }
-}
-
-fn to_entity_message(entity: &QuotaEntity) -> proto::QuotaEntity {
-    let name = |part: &Option<QuotaName>| part.as_ref().and_then(QuotaName::name).map(str::to_owned);
-    proto::QuotaEntity {
-        user: name(&entity.user),
-        is_default_user: entity.user == Some(QuotaName::Default),
-        client_id: name(&entity.client_id),
-        is_default_client_id: entity.client_id == Some(QuotaName::Default),
-        ip: name(&entity.ip),
-        is_default_ip: entity.ip == Some(QuotaName::Default),
     }
 }
