@@ -21,10 +21,14 @@ use crate::base::World;
 use crate::base::error::format_hint;
 use crate::cli_core::console::{Console, Exit};
 use crate::cli_core::error::CliError;
+use crate::grpc::admin::configs_client::ConfigsClient;
 use crate::grpc::admin::nodes_client::NodesClient;
 use crate::grpc::admin::quorum_client::QuorumClient;
-use crate::grpc::admin::{ChangeQuorumRequest, Condition, DrainNodeRequest, Node, NodeState, QuorumStatusRequest};
+use crate::grpc::admin::{
+    ChangeQuorumRequest, Condition, DescribeConfigRequest, DrainNodeRequest, Node, NodeState, QuorumStatusRequest,
+};
 use crate::host;
+use crate::metadata::configs::QUORUM_VOTERS;
 
 /// The fewest nodes, and the fewest voters, that tolerate a failure.
 const MIN_SIZE: usize = 3;
@@ -57,6 +61,8 @@ pub(crate) struct ResizeArgs {
 struct Survey {
     nodes: Vec<Node>,
     voters: Vec<i32>,
+    /// The value of `dohle.quorum.voters`, or 0 if no node is to leave.
+    configured_voters: usize,
     /// The removed nodes up to the new size that had not registered again when `nodes` was read.
     absent: Vec<i32>,
     /// The highest replication factor, and a topic that has it. Only known if nodes are to be drained.
@@ -64,9 +70,14 @@ struct Survey {
 }
 
 impl Survey {
-    /// Returns the number of voters below which a resize must not take the quorum.
-    fn required_voters(&self) -> usize {
-        self.voters.len().min(MIN_SIZE)
+    /// Returns the number of voters below which a resize must not take the quorum. An interrupted resize may have
+    /// left it smaller than the configuration and the nodes that stay allow.
+    fn required_voters(&self, size: i32) -> usize {
+        let kept = self.voters.iter().filter(|id| **id <= size).count();
+        let others = self.nodes.iter().filter(|node| node.node_id <= size && !self.voters.contains(&node.node_id));
+        let possible = kept + others.filter(|node| may_vote(node)).count();
+        // The controller does not grow a quorum from one voter to two.
+        if self.configured_voters.min(possible) >= MIN_SIZE { MIN_SIZE } else { self.voters.len().min(MIN_SIZE) }
     }
 }
 
@@ -110,7 +121,7 @@ pub(super) async fn run(
             console.confirm(&format!("Take the nodes above {} out of the cluster?", args.to), args.yes)?;
         }
         let mut progress = Progress::new(console, target.output);
-        let actions = list_actions(&plan, survey.required_voters());
+        let actions = list_actions(&plan, survey.voters.len(), survey.required_voters(args.to));
         let result = Box::pin(execute(&actions, args, admin, &address, world, &mut progress)).await;
         result.map_err(|error| match survey.nodes.last().filter(|_| !plan.drained.is_empty()) {
             Some(Node { node_id, .. }) => {
@@ -147,7 +158,14 @@ async fn fetch_survey(admin: &AdminClient, args: &ResizeArgs) -> Result<Survey, 
             Err(error) => return Err(error),
         }
     }
-    if !args.finish && survey.nodes.iter().any(|node| node.node_id > args.to) {
+    if survey.nodes.iter().all(|node| node.node_id <= args.to) {
+        return Ok(survey);
+    }
+
+    let request = DescribeConfigRequest { keys: vec![QUORUM_VOTERS.to_owned()], ..DescribeConfigRequest::default() };
+    let entries = admin.call(ConfigsClient::new(admin.channel()).describe(request)).await?.entries;
+    survey.configured_voters = entries.into_iter().find_map(|it| it.value?.trim().parse().ok()).unwrap_or(MIN_SIZE);
+    if !args.finish {
         let partitions = list_partitions(admin, None, Condition::Any).await?;
         survey.widest = partitions.into_iter().map(|it| (it.replicas.len() - it.removing.len(), it.topic)).max();
     }
@@ -205,7 +223,7 @@ fn check_capacity(survey: &Survey, staying: &[&Node], size: i32) -> Result<(), C
     let standbys =
         staying.iter().filter(|node| can_become_voter(node) && !survey.voters.contains(&node.node_id)).count();
     let controllers = kept_voters + standbys;
-    if controllers < survey.required_voters() {
+    if controllers < survey.required_voters(size) {
         let message = format!("only {controllers} node(s) that can vote would remain for the quorum");
         let hint = "start more of the nodes that stay with the controller role, or add them with `dohle quorum add`";
         return Err(CliError::refused(message).with_hint(hint));
@@ -213,17 +231,23 @@ fn check_capacity(survey: &Survey, staying: &[&Node], size: i32) -> Result<(), C
     Ok(())
 }
 
-fn can_become_voter(node: &Node) -> bool {
+fn may_vote(node: &Node) -> bool {
     // A readmission also lifts the bar.
-    let is_allowed = !node.is_barred_from_quorum || node.awaits_readmission;
-    node.is_controller && node.state() == NodeState::Active && is_allowed
+    node.is_controller && (!node.is_barred_from_quorum || node.awaits_readmission)
 }
 
-fn list_actions(plan: &Plan, required_voters: usize) -> Vec<Action<'_>> {
+fn can_become_voter(node: &Node) -> bool {
+    may_vote(node) && node.state() == NodeState::Active
+}
+
+fn list_actions(plan: &Plan, voters: usize, required_voters: usize) -> Vec<Action<'_>> {
     // All nodes are retired before the first move, so that no replica moves to another node that is leaving.
     let mut actions: Vec<Action<'_>> = plan.drained.iter().copied().map(Action::Retire).collect();
     actions.extend(plan.removed.iter().copied().map(Action::Unregister));
     actions.extend(plan.readmitted.iter().copied().map(Action::Readmit));
+    if voters < required_voters {
+        actions.push(Action::AwaitVoters(required_voters));
+    }
     if plan.drained.is_empty() {
         return actions;
     }
@@ -372,6 +396,7 @@ mod tests {
         Survey {
             nodes: (1..=size).map(node).collect(),
             voters: (1..=size.min(3)).collect(),
+            configured_voters: 3,
             absent: Vec::new(),
             widest: Some((3, "orders".to_owned())),
         }
@@ -456,7 +481,19 @@ mod tests {
         let plan = Plan { drained: vec![4, 5], ..Plan::default() };
         let wait = Action::AwaitVoters(3);
         let ending = [Action::RemoveVoter(4), wait, Action::RemoveVoter(5), wait, Action::Verify];
-        assert!(list_actions(&plan, 3).ends_with(&ending));
+        assert!(list_actions(&plan, 3, 3).ends_with(&ending));
+    }
+
+    #[test]
+    fn a_rerun_waits_for_the_voter_that_an_interrupted_resize_left_missing() {
+        let mut interrupted = Survey { voters: vec![1, 2], ..prepared() };
+        interrupted.nodes[2].state = NodeState::Fenced.into();
+        assert_eq!(interrupted.required_voters(3), 3);
+        assert_eq!(list_actions(&Plan::default(), 2, 3), [Action::AwaitVoters(3)]);
+
+        interrupted.nodes[2].is_controller = false;
+        assert_eq!(interrupted.required_voters(3), 2);
+        assert_eq!(Survey { voters: vec![1], configured_voters: 1, ..survey(5) }.required_voters(3), 1);
     }
 
     #[test]
