@@ -61,7 +61,7 @@ fn check_not_owned_by_node(world: &World, root: &Path) -> Result<(), CliError> {
         return Err(error.with_hint("pass it to `dohle server`, or pass another --data-dir"));
     }
 
-    // A broker takes a name such as `dev-node-1` for a partition that it does not host, and deletes that directory.
+    // A name such as `dev-node-1` is also that of a partition, and the broker owns the space on that disk.
     if let Some(log_dir) = root.ancestors().find(|dir| has_file(dir, "meta.properties")) {
         let error = CliError::usage(format!("{} is the log directory of a broker", log_dir.display()));
         return Err(error.with_hint("pass a --data-dir that is outside it"));

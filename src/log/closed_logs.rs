@@ -12,6 +12,7 @@ use super::inspection::{EndEstimate, inspect, read_epochs};
 use super::log_dir::{DELETE_SUFFIX, LogDir, PartitionDirEntry};
 use super::manifest::{FoundManifest, MANIFEST_FILE, Manifest};
 use super::recovery::last_copy::InvalidTail;
+use super::segment::dir::is_log_file;
 use super::segment::scan::BatchScanner;
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
@@ -22,6 +23,17 @@ const COPY_BUFFER_BYTES: usize = 1 << 20;
 
 /// The directories that file systems create at the top of a volume.
 const FILE_SYSTEM_DIRS: [&str; 2] = ["lost+found", ".snapshot"];
+
+/// The contents of a directory with the name of a partition.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Occupant {
+    /// At most the remains of an interrupted creation. A log may take the directory's place.
+    None,
+    /// A manifest or records.
+    Log,
+    /// Files that no log has, as in an operator's `backup-1`. The broker never changes them.
+    OtherFiles,
+}
 
 impl LogDir {
     /// Returns the directory that holds the stray logs of a topic.
@@ -111,12 +123,16 @@ impl LogDir {
         self.disk.list(log).is_err_and(|error| error.kind() == ErrorKind::NotFound)
     }
 
-    /// Returns whether a directory holds neither a manifest nor records, so that a log may take its place.
-    pub fn is_vacant(&self, log: &Path) -> Result<bool, LogError> {
-        if self.is_absent(log) {
-            return Ok(true);
+    /// Returns what a directory with the name of a partition holds.
+    pub(crate) fn occupant(&self, log: &Path) -> Result<Occupant, LogError> {
+        let entries = match self.disk.list(log) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Occupant::None),
+            entries => entries.map_err(LogError::io(log))?,
+        };
+        if Manifest::read(&*self.disk, log)? != FoundManifest::Unreadable || self.size_of(log)? > 0 {
+            return Ok(Occupant::Log);
         }
-        Ok(Manifest::read(&*self.disk, log)? == FoundManifest::Unreadable && self.size_of(log)? == 0)
+        Ok(if entries.iter().all(is_log_file) { Occupant::None } else { Occupant::OtherFiles })
     }
 
     /// Deletes a directory and its contents, if it exists.

@@ -103,6 +103,7 @@ mod log_dir;
 pub(crate) use log_dir::LogDir;
 pub use log_dir::{DirMeta, PartitionDirEntry};
 mod closed_logs;
+pub(crate) use closed_logs::Occupant;
 
 mod inspection;
 pub(crate) use inspection::EndEstimate;

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::revocable_disk::RevocableDisk;
-use crate::base::disk::{Disk, File, OpenMode};
+use crate::base::disk::{DirEntry, Disk, File, OpenMode};
 use crate::base::ids::Offset;
 use crate::log::LogError;
 use crate::log::manifest::{MANIFEST_FILE, Manifest};
@@ -170,7 +170,7 @@ impl SegmentDir {
     /// Creates the directory of a new partition. Call `sync_creation` to make it durable.
     ///
     /// Existing files are deleted, so that stale data cannot reappear after new writes. The caller must have checked
-    /// that they are not a log (`LogDir::is_vacant`).
+    /// that they are not needed (`LogDir::occupant`).
     pub(crate) fn create(&self, manifest: &Manifest) -> Result<(), LogError> {
         let create = || {
             match self.disk.list(&self.path) {
@@ -194,6 +194,14 @@ impl SegmentDir {
         };
         sync().map_err(LogError::io(&self.path))
     }
+}
+
+/// Returns whether a log can have written `entry` to its directory, if only as a temporary file.
+pub(crate) fn is_log_file(entry: &DirEntry) -> bool {
+    let is_version_of =
+        |name: &str| entry.name == Path::new(name) || entry.name == Path::new(name).with_extension("tmp");
+    let is_segment_file = entry.name.to_str().and_then(parse_name).is_some();
+    !entry.is_dir && (is_segment_file || is_version_of(MANIFEST_FILE) || is_version_of(EPOCHS_FILE))
 }
 
 fn parse_name(name: &str) -> Option<(Offset, &str)> {

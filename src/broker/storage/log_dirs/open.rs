@@ -13,7 +13,7 @@ use super::catalog::{Catalog, CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogState, Offset, PartitionIndex};
 use crate::broker::storage::copies::{Access, Assignment, Disposition};
 use crate::log::{
-    Generation, InvalidTail, LastCopy, LastShutdown, Log, LogError, Manifest, RecoveredLog, RecoveryParams,
+    Generation, InvalidTail, LastCopy, LastShutdown, Log, LogError, Manifest, Occupant, RecoveredLog, RecoveryParams,
 };
 use crate::metadata::partitions::Partition as Assigned;
 use crate::metadata::topics::Topic;
@@ -343,8 +343,12 @@ impl LogDirs {
         })?;
 
         // `Log::create` deletes whatever is at this path, which may be the log of an earlier topic with the same name.
-        if !dir.files.is_vacant(&path).map_err(|error| self.describe(entry, request, &error))? {
-            return Err(OpenError::Delayed(format!("{} still holds another log", path.display())));
+        match dir.files.occupant(&path).map_err(|error| self.describe(entry, request, &error))? {
+            Occupant::None => {}
+            Occupant::Log => return Err(OpenError::Delayed(format!("{} still holds another log", path.display()))),
+            Occupant::OtherFiles => {
+                return Err(OpenError::Delayed(format!("{} holds other files; move them elsewhere", path.display())));
+            }
         }
 
         match Log::create(dir.disk(), &path, &entry.manifest, request.settings.log, self.world.clock.now()) {

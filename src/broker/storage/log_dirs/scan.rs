@@ -7,6 +7,7 @@
 //! - A directory without a line is new if the last run created it. Otherwise, nothing about it is trusted.
 //! - A directory without a readable manifest gets it back from the line with its name. If there is none, it gets a new
 //!   topic id, so that it is kept as a stray and can be adopted.
+//! - A directory with neither a manifest nor records is not a log. It is left alone, unless it has only a log's files.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ use super::dir::Dir;
 use crate::base::ids::{BootstrapId, DirectoryId, LogState, Offset, PartitionIndex, TopicId};
 use crate::base::world::World;
 use crate::log::{
-    DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, PartitionDirEntry, TxnIndexCount,
+    DirMeta, FoundManifest, Generation, LastShutdown, LogDir, LogError, Manifest, Occupant, PartitionDirEntry,
+    TxnIndexCount,
 };
 
 /// The contents of one disk.
@@ -192,8 +194,14 @@ impl Scan<'_> {
     fn add_unlisted(&mut self, found: &FoundLog, last_run: Option<&RunStamp>, meta: &DirMeta) -> Result<(), LogError> {
         let files = &self.dirs[found.disk].files;
         let path = &found.log.path;
-        if files.is_vacant(path)? {
-            return files.remove_all(path); // a crash interrupted its creation
+        match files.occupant(path)? {
+            Occupant::None => return files.remove_all(path), // a crash interrupted its creation
+            Occupant::OtherFiles => {
+                let path = path.display();
+                warn!(event = "log_dir.unknown_directory", %path, "ignored a directory that is not a log");
+                return Ok(());
+            }
+            Occupant::Log => {}
         }
 
         // Records whose topic is unknown get an id that no topic has. They are then kept as a stray, and never taken

@@ -14,7 +14,7 @@ use super::LogDirs;
 use super::catalog::{CopyId, DiskIndex, Entry, Place, User};
 use crate::base::ids::{LogEnd, TopicId};
 use crate::broker::storage::copies::{Access, Assignment, Disposition, PartitionKey};
-use crate::log::{LastShutdown, LogDir, LogError, PartitionDirEntry};
+use crate::log::{LastShutdown, LogDir, LogError, Occupant, PartitionDirEntry};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
 
@@ -235,8 +235,8 @@ impl LogDirs {
             Step::Install(name) => {
                 let path = files.partition_path(name, index);
                 if path != log.path {
-                    // Only a directory without a manifest and without records may be removed to make room.
-                    if !files.is_absent(&path) && files.is_vacant(&path)? {
+                    // Only the remains of an interrupted creation may be removed to make room.
+                    if !files.is_absent(&path) && files.occupant(&path)? == Occupant::None {
                         files.remove_all(&path)?;
                     }
                     files.move_log(&log.path, &path)?;
