@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use super::LogError;
 use super::copy::FUTURE_DIR;
 use super::inspection::{EndEstimate, inspect, read_epochs};
-use super::log_dir::{DELETE_SUFFIX, LogDir, PartitionDirEntry};
+use super::log_dir::{LogDir, PartitionDirEntry, is_discarded};
 use super::manifest::{FoundManifest, MANIFEST_FILE, Manifest};
 use super::recovery::last_copy::InvalidTail;
 use super::segment::dir::is_log_file;
@@ -62,7 +62,7 @@ impl LogDir {
         let mut occupied = Vec::new();
         for path in self.list_subdirs(self.path())? {
             let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-            let is_unneeded = name == FUTURE_DIR || name.ends_with(DELETE_SUFFIX) || FILE_SYSTEM_DIRS.contains(&name);
+            let is_unneeded = name == FUTURE_DIR || is_discarded(name) || FILE_SYSTEM_DIRS.contains(&name);
             if name == STRAY_DIR {
                 for topic_dir in self.list_subdirs(&path)? {
                     occupied.extend(self.list_subdirs(&topic_dir)?);

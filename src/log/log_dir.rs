@@ -12,7 +12,7 @@ const META_FILE: &str = "meta.properties";
 /// The data format that is reported for a valid `meta.properties` that names none.
 const UNMARKED_FORMAT: u32 = 1;
 /// The name suffix of a partition directory that is waiting to be deleted.
-pub(super) const DELETE_SUFFIX: &str = "-delete";
+const DELETE_SUFFIX: &str = "-delete";
 /// The maximum length of a file name on most file systems.
 const MAX_NAME_BYTES: usize = 255;
 const CHECKPOINT_FILE: &str = "checkpoint";
@@ -97,7 +97,7 @@ impl LogDir {
     pub fn list_discarded(&self) -> Result<Vec<PathBuf>, LogError> {
         let entries = self.disk.list(&self.path).map_err(LogError::io(&self.path))?;
         let names = entries.iter().filter(|entry| entry.is_dir).map(|entry| &entry.name);
-        let names = names.filter(|name| name.to_str().is_some_and(|name| name.ends_with(DELETE_SUFFIX)));
+        let names = names.filter(|name| name.to_str().is_some_and(is_discarded));
         Ok(names.map(|name| self.path.join(name)).collect())
     }
 
@@ -209,6 +209,12 @@ impl LogDir {
         let path = self.path.join(name);
         self.disk.replace(&path, text.as_bytes()).map_err(LogError::io(path))
     }
+}
+
+/// Returns whether [`LogDir::discard`] can have given a directory its name. An operator's may end in the same way.
+pub(super) fn is_discarded(name: &str) -> bool {
+    let Some((_, tag)) = name.strip_suffix(DELETE_SUFFIX).and_then(|rest| rest.rsplit_once('.')) else { return false };
+    tag.len() == 32 && tag.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
 #[cfg(test)]

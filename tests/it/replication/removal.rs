@@ -178,9 +178,9 @@ fn a_follower_does_not_create_an_empty_log_next_to_its_stray() {
 }
 
 #[test]
-fn other_files_in_a_directory_that_is_named_like_a_partition_are_left_alone() {
+fn directories_that_are_only_named_like_logs_are_left_alone() {
     let (machine, _) = start_empty();
-    let paths = ["/log/backup-1/orders-0/data", "/log/orders-0/topics.tar"].map(Path::new);
+    let paths = ["/log/backup-1/orders-0/data", "/log/orders-0/topics.tar", "/log/do-not-delete/data"].map(Path::new);
     let disk = machine.boot_process().disk;
     for path in paths {
         disk.create_dir(path.parent().unwrap()).unwrap();
@@ -190,6 +190,7 @@ fn other_files_in_a_directory_that_is_named_like_a_partition_are_left_alone() {
     let mut node = start(&machine, &Image::default());
     node.apply(&topic_records(OLD, NAME, vec![led_by_first(&[ME], 0)]));
     assert!(node.partitions.get(OLD, PARTITION).is_none(), "the new log must not take the directory");
+    node.remove_discarded();
     let files = files(&machine);
     assert!(paths.iter().all(|path| files.contains_key(*path)), "{:?}", files.keys());
     assert!(copies(&machine).is_empty(), "the directories are not logs");
