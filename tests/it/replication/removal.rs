@@ -177,14 +177,27 @@ fn a_follower_does_not_create_an_empty_log_next_to_its_stray() {
     assert_eq!(copies(&machine), [stray_path(OLD)]);
 }
 
+/// Writes a file as an operator would, while the broker is stopped.
+fn write_other_file(machine: &Machine, path: &Path) {
+    let disk = machine.boot_process().disk;
+    disk.create_dir(path.parent().unwrap()).unwrap();
+    disk.replace(path, b"an operator's file").unwrap();
+}
+
 #[test]
 fn directories_that_are_only_named_like_logs_are_left_alone() {
     let (machine, _) = start_empty();
-    let paths = ["/log/backup-1/orders-0/data", "/log/orders-0/topics.tar", "/log/do-not-delete/data"].map(Path::new);
-    let disk = machine.boot_process().disk;
+    let paths = [
+        "/log/backup-1/orders-0/data",
+        "/log/backup-2/00000000000000000000.log.gz",
+        "/log/do-not-delete/data",
+        "/log/future/plan-2027/notes",
+        "/log/orders-0/topics.tar",
+        "/log/server-1/20270101.log",
+    ]
+    .map(Path::new);
     for path in paths {
-        disk.create_dir(path.parent().unwrap()).unwrap();
-        disk.replace(path, b"an operator's file").unwrap();
+        write_other_file(&machine, path);
     }
 
     let mut node = start(&machine, &Image::default());
@@ -193,7 +206,34 @@ fn directories_that_are_only_named_like_logs_are_left_alone() {
     node.remove_discarded();
     let files = files(&machine);
     assert!(paths.iter().all(|path| files.contains_key(*path)), "{:?}", files.keys());
-    assert!(copies(&machine).is_empty(), "the directories are not logs");
+    assert!(!files.keys().any(|path| path.ends_with("partition.metadata")), "the directories are not logs");
+}
+
+#[test]
+fn other_files_in_the_place_of_a_lost_log_are_not_deleted_with_its_topic() {
+    let (machine, mut node) = start_empty();
+    create(&mut node, OLD, NAME);
+    machine.boot_process().disk.remove_dir(Path::new("/log/orders-0")).unwrap();
+    let path = Path::new("/log/orders-0/topics.tar");
+    write_other_file(&machine, path);
+
+    let mut node = start(&machine, &node.image);
+    delete(&mut node, OLD);
+    node.remove_discarded();
+    assert!(files(&machine).contains_key(path));
+}
+
+#[test]
+fn a_stray_does_not_return_into_a_directory_with_other_files() {
+    let (machine, mut node) = start_empty();
+    create(&mut node, OLD, NAME);
+    start_in(9, &machine, &Image::default());
+    let path = Path::new("/log/orders-0/topics.tar");
+    write_other_file(&machine, path);
+
+    start(&machine, &node.image);
+    assert!(files(&machine).contains_key(path));
+    assert_eq!(copies(&machine), [stray_path(OLD)]);
 }
 
 #[test]
