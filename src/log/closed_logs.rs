@@ -12,7 +12,7 @@ use super::inspection::{EndEstimate, inspect, read_epochs};
 use super::log_dir::{LogDir, PartitionDirEntry, is_discarded};
 use super::manifest::{FoundManifest, MANIFEST_FILE, Manifest};
 use super::recovery::last_copy::InvalidTail;
-use super::segment::dir::is_log_file;
+use super::segment::dir::{is_log_file, parse_name};
 use super::segment::scan::BatchScanner;
 use crate::base::disk::{Disk, File, OpenMode};
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId, Uuid};
@@ -256,7 +256,10 @@ fn copy_rest(disk: &dyn Disk, source: &dyn File, start: u64, target: &Path, base
 
 /// Lists the segment files of a log in the order of their base offsets.
 pub(super) fn list_segments(disk: &dyn Disk, log: &Path) -> io::Result<Vec<(Offset, PathBuf)>> {
-    let segment = |name: &Path| Some((Offset(name.to_str()?.strip_suffix(".log")?.parse().ok()?), log.join(name)));
+    let segment = |name: &Path| {
+        let (base, suffix) = parse_name(name.to_str()?)?;
+        (suffix == "log").then(|| (base, log.join(name)))
+    };
     Ok(disk.list(log)?.iter().filter_map(|entry| segment(&entry.name)).collect())
 }
 

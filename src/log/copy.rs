@@ -1,6 +1,6 @@
 //! Copies a log to another log directory while the log is in use, and then switches the log over to the copy.
 //!
-//! 1. The copy grows step by step in `<target>/future/`. Everything there is deleted at the next start.
+//! 1. The copy grows step by step in `<target>/future/`. An unfinished one is deleted at the next start.
 //! 2. Once it has nearly caught up, it is published: it gets the log's manifest, and the log's name on the target.
 //! 3. Under the partition lock, the rest is copied and the log switches over. Nothing is synced in this step.
 //! 4. The log is flushed, and only then is the source deleted.
@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use super::log_dir::{LogDir, PartitionDirEntry};
 use super::manifest::Manifest;
-use super::segment::dir::{FileKind, SegmentDir};
+use super::segment::dir::{FileKind, SegmentDir, is_log_file};
 use super::{EpochStart, Log, LogError, checkpoint};
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{Offset, PartitionIndex, Uuid};
@@ -284,8 +284,15 @@ impl LogDir {
         if self.is_absent(future.path()) {
             return Ok(Vec::new());
         }
-        let copies = future.partitions()?;
-        copies.iter().try_for_each(|copy| self.remove_all(&copy.path))?;
+        let mut copies = Vec::new();
+        for copy in future.partitions()? {
+            // An operator's directory can have the name of a partition too.
+            let entries = self.disk.list(&copy.path).map_err(LogError::io(&copy.path))?;
+            if entries.iter().all(is_log_file) {
+                self.remove_all(&copy.path)?;
+                copies.push(copy);
+            }
+        }
         Ok(copies)
     }
 }

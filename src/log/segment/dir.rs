@@ -200,11 +200,18 @@ impl SegmentDir {
 pub(crate) fn is_log_file(entry: &DirEntry) -> bool {
     let is_version_of =
         |name: &str| entry.name == Path::new(name) || entry.name == Path::new(name).with_extension("tmp");
-    let is_segment_file = entry.name.to_str().and_then(parse_name).is_some();
+    // An operator's compressed or renamed segment has another extension, such as `.log.gz`.
+    let is_known = |extension: &str| {
+        let is_temporary = matches!(extension, "cleaned" | "swap" | "deleted" | "tmp");
+        is_temporary || FileKind::ALL.into_iter().any(|kind| kind.suffix() == extension)
+    };
+    let parsed = entry.name.to_str().and_then(parse_name);
+    let is_segment_file = parsed.is_some_and(|(_, suffix)| suffix.split('.').all(is_known));
     !entry.is_dir && (is_segment_file || is_version_of(MANIFEST_FILE) || is_version_of(EPOCHS_FILE))
 }
 
-fn parse_name(name: &str) -> Option<(Offset, &str)> {
+/// Splits the name of a segment file into its base offset and everything after the first dot.
+pub(crate) fn parse_name(name: &str) -> Option<(Offset, &str)> {
     let (digits, suffix) = name.split_once('.')?;
     if digits.len() != 20 || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;

@@ -105,7 +105,11 @@ pub(super) fn build_catalog(world: &World, dirs: &[Dir], disks: &mut [DiskConten
     // Certain matches come first, so that a less certain one cannot take another directory's line.
     unmatched.retain(|found| !scan.claim(found, |entry| entry.disk == found.disk && found.has_identity_of(entry)));
     unmatched.retain(|found| !scan.claim_renamed(found));
-    unmatched.retain(|found| !scan.claim(found, |entry| entry.disk == found.disk && found.may_be(entry)));
+    unmatched.retain(|found| {
+        // An operator's files in the place of a lost log must not become that log, or they would be deleted with it.
+        let has_other_files = || matches!(dirs[found.disk].files.occupant(&found.log.path), Ok(Occupant::OtherFiles));
+        !scan.claim(found, |entry| entry.disk == found.disk && found.may_be(entry) && !has_other_files())
+    });
     for found in unmatched {
         let last_run = disks[found.disk].run.as_ref();
         if let Err(error) = scan.add_unlisted(&found, last_run, meta) {

@@ -4,6 +4,7 @@
 //! repeated, because the next start finds each copy wherever a crash has left it, and classifies it again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, MutexGuard};
 
@@ -236,8 +237,16 @@ impl LogDirs {
                 let path = files.partition_path(name, index);
                 if path != log.path {
                     // Only the remains of an interrupted creation may be removed to make room.
-                    if !files.is_absent(&path) && files.occupant(&path)? == Occupant::None {
-                        files.remove_all(&path)?;
+                    if !files.is_absent(&path) {
+                        match files.occupant(&path)? {
+                            Occupant::None => files.remove_all(&path)?,
+                            // On an overlay file system, this may be the first part of an interrupted move.
+                            Occupant::Log => {}
+                            Occupant::OtherFiles => {
+                                let source = io::Error::other("the directory holds other files; move them elsewhere");
+                                return Err(LogError::Io { path, source });
+                            }
+                        }
                     }
                     files.move_log(&log.path, &path)?;
                     info!(event = "partition.adopted", topic = &**name, partition = %index, "moved a replica back");
