@@ -209,6 +209,16 @@ fn sequence_numbers_continue_after_a_torn_line_and_a_full_disk() {
 }
 
 #[test]
+fn a_file_that_is_only_named_like_a_segment_does_not_stop_the_log() {
+    let disk = MemoryDisk::default();
+    disk.create_dir(Path::new(DIR)).unwrap();
+    disk.open(&Path::new(DIR).join("2027-01.jsonl"), OpenMode::Create).unwrap();
+
+    open(&disk, 1 << 30).append_all(&[change("ada", "a")], 0).unwrap();
+    assert_eq!(sequences(&read_all(&disk, 0, 0)), [1]);
+}
+
+#[test]
 fn a_reader_starts_at_any_sequence_number_or_time_and_old_segments_expire() {
     let disk = MemoryDisk::default();
     let mut files = open(&disk, 1 << 30);
