@@ -54,7 +54,9 @@ impl SegmentName {
 
     fn parse(name: &Path) -> Option<Self> {
         let (sequence, time) = name.to_str()?.strip_suffix(EXTENSION)?.split_once('-')?;
-        Some(Self { first_sequence: sequence.parse().ok()?, created_ms: time.parse().ok()? })
+        let parsed = Self { first_sequence: sequence.parse().ok()?, created_ms: time.parse().ok()? };
+        // An operator's `2027-01.jsonl` also gets this far, but the log could never open it by the parsed name.
+        (parsed.path(Path::new("")) == name).then_some(parsed)
     }
 
     /// Lists the segments in `dir` in order. A directory that does not exist has none.
