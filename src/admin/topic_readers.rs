@@ -39,7 +39,7 @@ pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId) -> Result<(), S
     let image = node.image()?;
     let deleted = || refuse_restore("the topic to replace was deleted during the check for its readers".to_owned());
     let topic = image.topics().get(id).ok_or_else(deleted)?;
-    query_replicas(state, &image, topic, false).await.map_err(refuse_restore)?;
+    query_replicas(state, &image, topic, false).await?;
 
     // A broker may have restarted just before it replied. Only metadata that is newer than the replies rules that out.
     if !node.broker()?.sync_metadata().await {
@@ -58,7 +58,7 @@ pub(super) async fn ensure_stayed_unread(node: NodeHandle, id: TopicId) -> Resul
     let Some(replaced) = image.restorable().get(id) else {
         return Err(Status::unknown("this node does not list the replaced topic as deleted"));
     };
-    query_replicas(node.state()?, &image, &replaced.topic, true).await.map_err(Status::unknown)
+    query_replicas(node.state()?, &image, &replaced.topic, true).await
 }
 
 /// Returns the error for a restore that has taken effect, but has not passed [`ensure_stayed_unread`].
@@ -70,10 +70,12 @@ pub(super) fn report_late_reader(name: &str, cause: &Status) -> Status {
     Status::unknown(join_hints(message, [advise_late_consumers(name)]))
 }
 
-/// Queries all replicas of a topic. The error is a sentence that names one that was read, or a reason for doubt.
-async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, is_replaced: bool) -> Result<(), String> {
+/// Queries all replicas of a topic. The error names one that was read, or a reason for doubt.
+async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, is_replaced: bool) -> Result<(), Status> {
+    // Once the topic is replaced, it is too late to refuse the restore.
+    let fail = |message: String| if is_replaced { Status::unknown(message) } else { refuse_restore(message) };
     let name = &topic.name;
-    let undecided = |reason: String| format!("cannot check whether topic {name} was read: {reason}");
+    let undecided = |reason: String| fail(format!("cannot check whether topic {name} was read: {reason}"));
 
     // Followers serve consumers too, so every replica is queried.
     let mut held: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
@@ -98,10 +100,10 @@ async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, is_rep
     for (broker, reply) in held.keys().zip(replies) {
         let reply = reply.ok_or_else(|| undecided(format!("node {broker} did not respond")))?;
         if let Some(index) = reply.read_partition {
-            return Err(format!(
+            return Err(fail(format!(
                 "a client has read partition {index} of topic {name} or looked up an offset in it, and may still have \
                  a position there"
-            ));
+            )));
         }
         if let Some(index) = reply.closed_partition {
             return Err(undecided(format!("the replica of partition {index} on node {broker} is not open")));
