@@ -13,6 +13,7 @@ use super::listing::print_stream;
 use super::target::AdminClient;
 use super::users::parse_user_name;
 use super::{join_ids, render};
+use crate::base::quote::excerpt;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::acls_client::AclsClient;
@@ -22,6 +23,7 @@ use crate::grpc::admin::{
 };
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::acls::{CLUSTER_NAME, WILDCARD, WILDCARD_PRINCIPAL};
+use crate::metadata::topics::check_name;
 use crate::security::Principal;
 use crate::security::authorizer::Decision;
 
@@ -150,7 +152,27 @@ pub(super) fn shortcut_operations(resource_type: &str) -> (&'static [&'static st
     }
 }
 
+/// Explains why an ACL can never match a topic, if that is so. `prefix_syntax` is how the user declares a prefix.
+pub(super) fn explain_impossible_topic(name: &str, is_prefix: bool, prefix_syntax: &str) -> Option<String> {
+    // A topic cannot be named `.` or `..`, but its name can start that way. A prefix is never a wildcard.
+    let is_special = if is_prefix { matches!(name, "." | "..") } else { name == WILDCARD };
+    if is_special || check_name(name).is_ok() {
+        return None;
+    }
+    let verb = if is_prefix { "start with" } else { "be" };
+    Some(format!(
+        "no topic's name can {verb} `{}`; to match the start of a name, use {prefix_syntax} and no `*`",
+        excerpt(name)
+    ))
+}
+
 impl RuleArgs {
+    /// Lists the probable mistakes. An impossible topic is not an error, because `dohle acl missing` prints commands
+    /// for whatever names clients have used.
+    fn list_warnings(&self) -> Vec<String> {
+        self.resources.topic.iter().filter_map(|name| explain_impossible_topic(name, self.prefix, "--prefix")).collect()
+    }
+
     fn operations_on(&self, resource_type: &str) -> BTreeSet<&str> {
         let (producer, consumer) = shortcut_operations(resource_type);
         let shortcuts = producer.iter().filter(|_| self.producer).chain(consumer.iter().filter(|_| self.consumer));
@@ -233,6 +255,9 @@ pub(super) async fn run(
             return Ok(render(&missing, output, |_| commands));
         }
     };
+    for warning in rules.list_warnings() {
+        console.eprintln(&format!("warning: {}", printable(&warning)));
+    }
     let acls = create(rules.to_request(effect)?, admin, console).await?;
     let heading = if rules.dry_run.is_set() { "would create these ACLs:\n" } else { "" };
     Ok(render(&acls, output, |acls| format!("{heading}{}", format_acls(acls))))
@@ -243,7 +268,7 @@ async fn create(acls: AclList, admin: &AdminClient, console: &mut Console) -> Re
     let mut client = AclsClient::new(admin.channel());
     let acls = admin.call(client.create(acls)).await?.acls;
     let Some(Acl { principal, operation, resource_type, name, .. }) = acls.first().cloned() else { return Ok(acls) };
-    if acls.iter().any(|acl| acl.name != WILDCARD && acl.name.contains(WILDCARD)) {
+    if acls.iter().any(|acl| acl.resource_type != "topic" && acl.name != WILDCARD && acl.name.contains(WILDCARD)) {
         console.eprintln("note: a `*` inside a name is not a wildcard; use --prefix to match the start of a name");
     }
     // The ACLs exist, so the command succeeds even if the queries for the other notes fail.
@@ -382,6 +407,22 @@ mod tests {
     fn access(user: &str, operation: &str, group: &str) -> Access {
         let (operation, name) = (operation.to_owned(), group.to_owned());
         Access { principal: format!("User:{user}"), host: "::1".into(), operation, resource_type: "group".into(), name }
+    }
+
+    #[test]
+    fn an_impossible_topic_gets_a_warning() {
+        let warn = |flags: &str| {
+            let command = RuleArgs::augment_args(clap::Command::new("grant"));
+            let matches = command.try_get_matches_from(format!("grant a {flags}").split(' ')).unwrap();
+            let rules = <RuleArgs as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
+            rules.list_warnings().join("; ")
+        };
+        for topic in ["orders*", "orders* --prefix", "* --prefix", "a/b", "."] {
+            assert!(warn(&format!("--producer --topic {topic}")).contains("use --prefix"), "{topic}");
+        }
+        for topic in ["orders", "*", "orders- --prefix", ". --prefix"] {
+            assert_eq!(warn(&format!("--consumer --group g --topic {topic}")), "", "{topic}");
+        }
     }
 
     #[test]

@@ -10,7 +10,7 @@ use super::declaration::{
     Declaration, DeclaredSchema, DeclaredTopic, END_MARKER, LATEST, Limits, RESOURCE_KEYS, Rule, Settings, format_value,
 };
 use super::fields::{Field, Problem, Table, list_fields};
-use crate::admin_cli::acls::shortcut_operations;
+use crate::admin_cli::acls::{explain_impossible_topic, shortcut_operations};
 use crate::admin_cli::quotas::parse_limit;
 use crate::admin_cli::schemas::COMPATIBILITY_LEVELS;
 use crate::admin_cli::users::parse_user_name;
@@ -94,6 +94,9 @@ impl Parser<'_> {
             "settings" => self.declaration.settings = self.read_settings(section, find_cluster_key)?,
             "topics" => self.add_each(section.entries()?, Self::add_topic),
             "users" => self.add_each(section.entries()?, Self::add_user),
+            name @ ("acls" | "quotas") if section.is_table() => {
+                return Err(section.problem(format!("{name} must be a list; start each entry with [[{name}]]")));
+            }
             "acls" => self.add_each(section.items()?, Self::add_acls),
             "quotas" => self.add_each(section.items()?, Self::add_quota),
             "registry" => {
@@ -147,6 +150,7 @@ impl Parser<'_> {
         if !self.colliding_names.insert(name.replace('.', "_")) {
             return Err(entry.problem(format!("{name} differs from another topic only in dots and underscores")));
         }
+        reject_misplaced_setting(entry)?;
         let fields = entry.table(&["partitions", "replication_factor", "config"])?;
         let partitions = fields.count("partitions")?;
         let replication_factor = fields.count("replication_factor")?;
@@ -209,7 +213,17 @@ impl Parser<'_> {
             return Err(entry.problem("an ACL needs topics, groups, transactional_ids or cluster = true"));
         }
 
+        if fields.flag("consumer")? && !is_deny && fields.items("groups")?.is_empty() {
+            let consumer = excerpt(&principal);
+            let warning = format!("the consumer {consumer} gets no group, so it can join one only with another ACL");
+            self.declaration.warnings.push(warning);
+        }
+
         for (resource_type, name) in resources {
+            // A Kafka client can create an ACL with any name, and an export that contains one must remain valid.
+            if resource_type == "topic" {
+                self.declaration.warnings.extend(explain_impossible_topic(name, is_prefix, "prefix = true"));
+            }
             let operations = read_operations(&fields, resource_type)?;
             if operations.is_empty() {
                 return Err(entry.problem(format!("no operation applies to the {resource_type}; add operations")));
@@ -322,6 +336,18 @@ fn flatten<'a>(prefix: &str, settings: Field<'a>, leaves: &mut Vec<(String, Fiel
             flatten(&format!("{name}."), field, leaves)?;
         } else {
             leaves.push((name, field));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a topic has a setting outside its `config` table.
+fn reject_misplaced_setting(topic: Field<'_>) -> Result<(), Problem> {
+    let mut leaves = Vec::new();
+    flatten("", topic, &mut leaves)?;
+    for (name, field) in leaves {
+        if table::topic_key(&name).is_some() {
+            return Err(field.problem(format!("{name} belongs in the config table; write config.{name}")));
         }
     }
     Ok(())

@@ -110,7 +110,10 @@ fn an_invalid_file_is_reported_with_the_line_of_each_problem() {
         ("[[acls]]\nuser = 'a'\ntopics = ['t']\noperations = ['raed']", "f:4: operations must be one of all, read"),
         ("[[acls]]\nuser = 'a'\nproducer = true\ngroups = ['g']", "no operation applies to the group"),
         ("[[acls]]\nuser = 'a'\nproducer = true", "an ACL needs topics"),
-        ("[acls]\nuser = 'a'", "f:1: acls must be a list"),
+        ("[acls]\nuser = 'a'", "f:1: acls must be a list; start each entry with [[acls]]"),
+        ("[quotas]\nuser = 'a'", "f:1: quotas must be a list; start each entry with [[quotas]]"),
+        ("[topics.a]\nretention.ms = '1d'", "f:2: retention.ms belongs in the config table; write config.retention.ms"),
+        ("[topics.a]\n'retention.ms' = '1d'", "f:2: retention.ms belongs in the config table"),
         ("[[quotas]]\nuser = 'a'", "at least one limit"),
         ("quotas = [{ip = '::1', request_percentage = 1}, {ip = '::1', request_percentage = 2}]", "declared twice"),
         ("[schemas.a]\nfile = 'missing.avsc'", "f:2: cannot read missing.avsc"),
@@ -120,6 +123,21 @@ fn an_invalid_file_is_reported_with_the_line_of_each_problem() {
         let message = try_parse(text).err().unwrap_or_else(|| panic!("{text:?} should be invalid")).message;
         assert!(message.contains(expected) && !message.contains("hunter2"), "{text:?}: {message}");
     }
+}
+
+#[test]
+fn an_acl_that_is_probably_a_mistake_gets_a_warning_and_survives_an_export() {
+    let text = "acls = [{ user = 'a', consumer = true, topics = ['orders*', '*'] }]";
+    let file = declare(text);
+    let expected = [
+        "the consumer User:a gets no group, so it can join one only with another ACL",
+        "no topic's name can be `orders*`; to match the start of a name, use prefix = true and no `*`",
+    ];
+    assert_eq!(file.warnings, expected);
+    assert!(declare(&format_state(&to_state(text, &file), &[])).acls == file.acls, "the ACLs differ");
+
+    let intended = declare("acls = [{ user = 'a', consumer = true, topics = ['t'], groups = ['g h'] }]");
+    assert_eq!(intended.warnings.len(), 0);
 }
 
 #[test]
