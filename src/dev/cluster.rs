@@ -106,7 +106,7 @@ pub(super) struct DevCluster {
 
 impl DevCluster {
     /// Starts the nodes and creates `contents`. Returns once a client's first requests no longer need to be retried,
-    /// with the warnings about the file.
+    /// with the warnings about the file and `--topic`.
     pub(super) async fn start(
         world: &World,
         plans: &[NodePlan],
@@ -132,7 +132,7 @@ impl DevCluster {
         }
     }
 
-    /// Applies the file, and prepares all topics. Returns the warnings about the file.
+    /// Applies the file, and prepares all topics. Returns the warnings about the file and `--topic`.
     async fn fill(&self, world: &World, plans: &[NodePlan], contents: &Contents<'_>) -> Result<Vec<String>, CliError> {
         // The nodes have created these topics themselves.
         let listed = startup_topics::parse(plans[0].config.settings.text(key!("dohle.create.topics")));
@@ -147,10 +147,14 @@ impl DevCluster {
         }
 
         let client = create_client(world, plans);
-        match Box::pin(self.prepare(&client, contents.topics, &existing)).await {
-            Ok(()) => Ok(warnings),
-            Err(error) => Err(CliError::failed(HintedError::from(error).with_context("failed to prepare the topics"))),
+        if let Err(error) = Box::pin(self.prepare(&client, contents.topics, &existing)).await {
+            return Err(CliError::failed(HintedError::from(error).with_context("failed to prepare the topics")));
         }
+        for topic in contents.topics {
+            let actual = client.topic(&topic.name).map(|view| view.partitions.len());
+            warnings.extend(actual.and_then(|count| explain_ignored_partitions(topic, count)));
+        }
+        Ok(warnings)
     }
 
     async fn start_nodes(plans: &[NodePlan]) -> Result<Self, HintedError> {
@@ -254,6 +258,13 @@ fn default_advertised(bound: SocketAddr, hostname: Option<&str>) -> String {
     }
 }
 
+/// Returns a warning if `--topic` names another number of partitions than the topic has.
+fn explain_ignored_partitions(topic: &TopicArgument, actual: usize) -> Option<String> {
+    let name = &topic.name;
+    let wanted = topic.partitions.filter(|wanted| usize::try_from(*wanted) != Ok(actual))?;
+    Some(format!("--topic {name}:{wanted} has no effect, because {name} already exists with {actual} partition(s)"))
+}
+
 fn topic_spec(topic: &TopicArgument) -> TopicSpec {
     TopicSpec {
         name: Text::from(topic.name.as_str()),
@@ -266,6 +277,15 @@ fn topic_spec(topic: &TopicArgument) -> TopicSpec {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_number_of_partitions_that_the_topic_does_not_have_gets_a_warning() {
+        let explain = |partitions| explain_ignored_partitions(&TopicArgument { name: "a".to_owned(), partitions }, 6);
+        let expected = "--topic a:12 has no effect, because a already exists with 6 partition(s)";
+        assert_eq!(explain(Some(12)).as_deref(), Some(expected));
+        assert_eq!(explain(Some(6)), None);
+        assert_eq!(explain(None), None);
+    }
 
     #[test]
     fn only_a_node_that_listens_on_all_interfaces_advertises_the_hostname() {
