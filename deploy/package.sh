@@ -1,17 +1,21 @@
 #!/usr/bin/env bash
-# Builds the files of a release: a tarball, a Debian package and their checksums.
+# Builds the files of a release for one architecture: a tarball, a Debian package, the licences and their checksums.
 #
-#   deploy/package.sh [--binary FILE] [--output DIR]
+#   deploy/package.sh [--architecture NAME] [--binary FILE] [--output DIR]
 #
-#   --binary FILE   Package this binary instead of building one. It must have been built from this checkout, because
-#                   the third-party licences are collected from the dependencies in Cargo.lock.
-#   --output DIR    Write the files to this directory. The default is `artifacts` in Cargo's target directory.
+#   --architecture NAME   x86_64 or aarch64. The default is this machine's, and the other one is cross-compiled.
+#   --binary FILE         Package this binary instead of building one. It must have been built from this checkout,
+#                         because the third-party licences are collected from the dependencies in Cargo.lock.
+#   --output DIR          Write the files here. The default is artifacts/NAME in Cargo's target directory.
 #
-# The binary needs a C library at least as new as the one it was built with, so build on the oldest supported system.
+# The binary may need a C library as new as the one it was built with, so build on the oldest supported system.
+#
+# For a quick trial, set CARGO_PROFILE_DIST_OPT_LEVEL=0, CARGO_PROFILE_DIST_LTO=off and
+# CARGO_PROFILE_DIST_CODEGEN_UNITS=16. The files then have `+unoptimised` in their version, and cannot be published.
 set -euo pipefail
 
 usage() {
-    echo "usage: deploy/package.sh [--binary FILE] [--output DIR]" >&2
+    echo "usage: deploy/package.sh [--architecture x86_64|aarch64] [--binary FILE] [--output DIR]" >&2
     exit 2
 }
 
@@ -30,6 +34,25 @@ write_tarball() {
     tar -C "$staging" --sort=name --owner=0 --group=0 --numeric-owner -czf "$staging/$tarball" "$name"
 }
 
+run_dohle() {
+    "${emulator[@]}" "$staging/dohle" "$@"
+}
+
+# Prints the Debian packages that provide the binary's shared libraries. dpkg-shlibdeps cannot be used, because it
+# names the cross compiler's packages, which do not exist on the other architecture.
+print_dependencies() {
+    local headers glibc library
+    headers=$("$tools-objdump" --private-headers "$staging/dohle")
+    while read -r _ library; do
+        case $library in
+            ld-linux-* | libc.so.6 | libm.so.6 | libgcc_s.so.1 | libstdc++.so.6) ;;
+            *) echo "error: the binary needs $library, which the package does not provide" >&2 && exit 1 ;;
+        esac
+    done < <(grep -w NEEDED <<<"$headers")
+    glibc=$(grep -oP ' GLIBC_\K[0-9.]+' <<<"$headers" | sort --version-sort | tail -n 1)
+    echo "libc6 (>= $glibc), libgcc-s1, libstdc++6 (>= $("$tools-g++" -dumpversion))"
+}
+
 write_deb() {
     local root=$staging/debian/dohle depends
     install -D -t "$root/usr/bin" "$staging/dohle"
@@ -42,24 +65,22 @@ write_deb() {
     install -D -m 644 -t "$root/etc/dohle" deploy/package/server.properties
     install -D -m 644 deploy/package/needrestart.conf "$root/etc/needrestart/conf.d/dohle.conf"
 
-    "$staging/dohle" man "$root/usr/share/man/man1" >/dev/null
+    run_dohle man "$root/usr/share/man/man1" >/dev/null
     gzip -9n "$root"/usr/share/man/man1/*.1
     mkdir -p "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
-    "$staging/dohle" completions bash >"$root/usr/share/bash-completion/completions/dohle"
-    "$staging/dohle" completions zsh >"$root/usr/share/zsh/vendor-completions/_dohle"
-    "$staging/dohle" completions fish >"$root/usr/share/fish/vendor_completions.d/dohle.fish"
+    run_dohle completions bash >"$root/usr/share/bash-completion/completions/dohle"
+    run_dohle completions zsh >"$root/usr/share/zsh/vendor-completions/_dohle"
+    run_dohle completions fish >"$root/usr/share/fish/vendor_completions.d/dohle.fish"
 
     install -D -t "$root/DEBIAN" deploy/package/{postinst,prerm,postrm}
     find "$root/etc" -type f -printf '/etc/%P\n' | sort >"$root/DEBIAN/conffiles"
     (cd "$root" && find usr -type f -exec md5sum {} +) >"$root/DEBIAN/md5sums"
-    # dpkg-shlibdeps finds the packages that provide the shared libraries. It expects to run in a source package.
-    touch "$staging/debian/control"
-    depends=$(cd "$staging" && dpkg-shlibdeps -O "$root/usr/bin/dohle" | sed -n 's/^shlibs:Depends=//p')
+    depends=$(print_dependencies)
     # In a Debian version, a tilde makes a pre-release sort before the release.
     cat >"$root/DEBIAN/control" <<CONTROL
 Package: dohle
 Version: ${version/-/\~}
-Architecture: $(dpkg --print-architecture)
+Architecture: $deb_architecture
 Maintainer: The Dohle maintainers
 Installed-Size: $(du -sk "$root" | cut -f1)
 Depends: $depends
@@ -72,10 +93,11 @@ CONTROL
     dpkg-deb --root-owner-group -Zxz --build "$root" "$staging/$deb" >/dev/null
 }
 
-binary='' output=''
+architecture=$(uname -m) binary='' output=''
 while [ $# -gt 0 ]; do
     [ $# -ge 2 ] || usage
     case $1 in
+        --architecture) architecture=$2 ;;
         --binary) binary=$(realpath -m "$2") ;;
         --output) output=$(realpath -m "$2") ;;
         *) usage ;;
@@ -85,39 +107,52 @@ done
 
 cd "$(dirname "$0")/.."
 source deploy/packages.sh
-install_packages binutils dpkg-dev jq
-output=${output:-${CARGO_TARGET_DIR:-target}/artifacts}
+source deploy/architectures.sh
+deb_architecture=$(debian_architecture "$architecture")
+tools=$architecture-linux-gnu
+cross_architecture=''
+[ "$architecture" = "$(uname -m)" ] || cross_architecture=$architecture
+install_packages binutils g++ jq
+find_emulator "$architecture"
+output=${output:-${CARGO_TARGET_DIR:-target}/artifacts/$architecture}
 if [ -z "$binary" ]; then
     cargo_profile=dist
     source deploy/setup.sh
     build --bins
-    binary=${CARGO_TARGET_DIR:-target}/dist/dohle
+    binary=${CARGO_TARGET_DIR:-target}/${cargo_target:+$cargo_target/}dist/dohle
 fi
 
 version=$(cargo metadata --format-version 1 --no-deps | jq -r '.packages[0].version')
 [ -x "$binary" ] || { echo "error: $binary is not an executable file" >&2 && exit 1; }
-read -r _ binary_version < <("$binary" --version)
-if [ "$binary_version" != "$version" ]; then
+read -r _ binary_version < <("${emulator[@]}" "$binary" --version) ||
+    { echo "error: $binary does not run on $architecture" >&2 && exit 1; }
+if [[ $binary_version = "$version (unoptimised)" && ${CARGO_PROFILE_DIST_OPT_LEVEL:-} = 0 ]]; then
+    version+=+unoptimised
+elif [ "$binary_version" != "$version" ]; then
     echo "error: $binary has version $binary_version, but this checkout needs version $version" >&2
     echo "hint: run deploy/package.sh without --binary to build an optimised binary from this checkout" >&2
     exit 1
 fi
-tarball=dohle-$version-$(uname -m)-linux.tar.gz
-deb=dohle_${version}_$(dpkg --print-architecture).deb
+tarball=dohle-$version-$architecture-linux.tar.gz
+deb=dohle_${version}_$deb_architecture.deb
 
 umask 022
 staging=$(mktemp -d)
 trap 'rm -rf "$staging"' EXIT
-strip -o "$staging/dohle" "$binary"
+"$tools-strip" -o "$staging/dohle" "$binary"
 licenses=$staging/THIRD-PARTY-LICENSES.txt
-std_licenses=$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html
+std_licenses=$staging/COPYRIGHT-library.html
 echo "Collecting licences"
+cp "$(rustc --print sysroot)/share/doc/rust/COPYRIGHT-library.html" "$std_licenses"
 deploy/package/licenses.sh >"$licenses"
 
 echo "Writing $tarball"
 write_tarball
 echo "Writing $deb"
 write_deb
-(cd "$staging" && sha256sum "$tarball" "$deb" >SHA256SUMS)
-install -D -m 644 -t "$output" "$staging"/{"$tarball","$deb",SHA256SUMS}
-printf '%s\n' "$output"/{"$tarball","$deb",SHA256SUMS}
+files=("$tarball" "$deb" "${licenses##*/}" "${std_licenses##*/}")
+(cd "$staging" && sha256sum "${files[@]}" >SHA256SUMS)
+for file in "${files[@]}" SHA256SUMS; do
+    install -D -m 644 -t "$output" "$staging/$file"
+    echo "$output/$file"
+done

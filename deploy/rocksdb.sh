@@ -8,6 +8,9 @@
 #
 # There are two variants, in subdirectories of `ROCKSDB_LIB_DIR`: `debug` compiles quickly, and `release` is optimised.
 # build.rs selects the variant, and never links the debug variant into a release build.
+#
+# A library for another architecture, or for a `dist` build whose optimisation is switched off, has a directory of its
+# own. Only the `build` function of the script that needed it uses it, so no later build can link it by accident.
 set -euo pipefail
 
 # Peak memory use plus a margin: for compiling RocksDB as one unit, for compiling a quarter of it, and for Cargo.
@@ -25,10 +28,10 @@ source_dir() {
         sed 's/^"manifest_path":"//; s/\/Cargo.toml"$//; 1q'
 }
 
-# Prints the flags that the crate itself would use on this machine, except for the optimisation level.
+# Prints the flags that the crate itself would use for the architecture, except for the optimisation level.
 rocksdb_flags() {
     local machine
-    case "$(uname -m)" in
+    case "${cross_architecture:-$(uname -m)}" in
         x86_64) machine=-march=x86-64-v2 ;; # matches .cargo/config.toml
         aarch64) machine=-march=armv8-a+crc+crypto ;;
         *) return 1 ;;
@@ -85,37 +88,45 @@ rocksdb_plan() {
 }
 
 compile_rocksdb() {
-    local crate=$1 lz4=$2 directory=$3 flags=$4 parts=$5 jobs=$6 niceness=$7
+    local crate=$1 lz4=$2 directory=$3 flags=$4 parts=$5 jobs=$6 niceness=$7 compiler=${CXX:-g++} archiver=ar
+    if [ -n "${cross_architecture:-}" ]; then
+        compiler=$cross_architecture-linux-gnu-g++ archiver=$cross_architecture-linux-gnu-ar
+    fi
     rm -f "$directory"/*.{cc,o,part} # left by an interrupted build
     write_rocksdb_parts "$crate" "$directory" "$parts"
-    echo "Compiling RocksDB (${directory##*/} variant; parts: $parts, jobs: $jobs). This takes minutes, but only once."
+    echo "Compiling RocksDB with ${flags##* } (parts: $parts, jobs: $jobs). This takes minutes, but only once."
     flags+=" -I$crate/rocksdb -I$crate/rocksdb/include -I$crate -I$lz4/liblz4/lib"
     flags+=" -pipe --param ggc-min-heapsize=1200000" # in KiB; gcc skips garbage collection below this heap size
     # shellcheck disable=SC2016 # the inner shell expands them
     (cd "$directory" && printf '%s\n' *.cc |
-        flags=$flags with_progress "Compiling RocksDB" nice -n "$niceness" xargs -P "$jobs" -I{} \
-            sh -c '"${CXX:-g++}" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
+        CXX=$compiler flags=$flags with_progress "Compiling RocksDB" nice -n "$niceness" xargs -P "$jobs" -I{} \
+            sh -c '"$CXX" $flags -c {} -o {}.o && echo "RocksDB: {} is done"') ||
         return 1
-    (cd "$directory" && ar crs librocksdb.part ./*.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
+    (cd "$directory" && "$archiver" crs librocksdb.part ./*.o && rm ./*.o ./*.cc && mv librocksdb.part librocksdb.a)
 }
 
 # Prints the Cargo settings that locate the library and skip the build of LZ4.
 cargo_settings() {
-    printf '[env]\nROCKSDB_LIB_DIR = "%s"\n\n[target.%s.lz4]\n' "$1" "$(rustc --print host-tuple)"
+    printf '[env]\nROCKSDB_LIB_DIR = "%s"\n\n[target.%s.lz4]\n' "$1" "${cargo_target:-$(rustc --print host-tuple)}"
 }
 
 build_rocksdb() {
     [ "$(uname -s)" = Linux ] && [ -z "${ROCKSDB_LIB_DIR:-}" ] || return 0
     local cargo_packages crate lz4 flags target root variant niceness parts jobs run_cargo_concurrently
+    local for_checkout=true
     flags=$(rocksdb_flags) || return 0
     cargo_packages=$(cargo metadata --format-version 1 --locked)
     crate=$(source_dir librocksdb-sys) lz4=$(source_dir lz4-sys)
     target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
     root=$target/rocksdb/$(basename "$crate")-$(echo "$flags $rocksdb_unused" | cksum | cut -d' ' -f1)
+    [ -z "${cross_architecture:-}" ] || for_checkout=false
     # Cargo compiles the dependencies on all processors, and then Dohle mostly on one. A lower priority moves RocksDB's
     # work into that second phase. The optimised variant takes too long to fit into it, so it must get further before.
     if [ "${cargo_profile:-dev}" = dev ] && [ ! -e "$root/release/librocksdb.a" ]; then
         variant=$root/debug flags+=" -Og" niceness=4
+    elif [ "${cargo_profile:-dev}" = dist ] && [ "${CARGO_PROFILE_DIST_OPT_LEVEL:-}" = 0 ]; then
+        root=$target/rocksdb-unoptimised/${root##*/}
+        variant=$root flags+=" -Og" niceness=1 for_checkout=false
     else
         variant=$root/release flags+=" -O2" niceness=1
         local whole_mib=6000 quarter_mib=3400 # the optimiser needs more memory
@@ -127,14 +138,18 @@ build_rocksdb() {
     mkdir -p "$variant"
     cargo_settings "$root" >"$root/cargo.toml"
     if [ ! -e "$variant/librocksdb.a" ]; then
-        rm -f target/native/cargo.toml
+        if $for_checkout; then rm -f target/native/cargo.toml; fi
         read -r parts jobs run_cargo_concurrently <<<"$(rocksdb_plan "$(memory_mib)" "$(nproc)")"
         # Only the linker needs the library, so Cargo can compile the Rust code at the same time.
         if $run_cargo_concurrently; then build --lib --config "$root/cargo.toml" & fi
         compile_rocksdb "$crate" "$lz4" "$variant" "$flags" "$parts" "$jobs" "$niceness" || rm -rf "$variant"
         wait
     fi
-    if [ -e "$variant/librocksdb.a" ]; then
+    if ! $for_checkout; then
+        # Cargo would otherwise fall back on the library that target/native/cargo.toml names.
+        [ -e "$variant/librocksdb.a" ] || { echo "error: failed to compile RocksDB" >&2 && exit 1; }
+        cargo_options+=(--config "$root/cargo.toml")
+    elif [ -e "$variant/librocksdb.a" ]; then
         cp "$root/cargo.toml" target/native/
     else
         echo "warning: failed to compile RocksDB; Cargo will build it instead, which takes much longer" >&2

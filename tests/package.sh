@@ -2,10 +2,13 @@
 # Tests the output of package.sh on a clean Debian system: installation, start, upgrade, removal, purge, and a
 # secure node.
 #
-#   tests/package.sh [DIR]    Run as root. DIR defaults to the output directory of package.sh.
+#   tests/package.sh [DIR]    Run as root. DIR defaults to the default output directory of package.sh.
 #
 # The system has the same release as this machine and is created by debootstrap in a temporary directory. It runs
 # systemd in its own namespaces and cgroup, without a network. All of this is removed when the script exits.
+#
+# Packages for another architecture get a shorter test instead, which needs no root: their binary runs under qemu-user,
+# and serves a producer and a consumer.
 set -euo pipefail
 
 fail() {
@@ -74,6 +77,7 @@ clean_up() {
     fi
     # When process 1 of a namespace dies, the kernel kills the other processes in it.
     [ -z "$unshare_pid" ] || { kill -KILL "${systemd_pid:-$unshare_pid}" && wait "$unshare_pid"; } 2>/dev/null
+    [ -z "$emulated_pid" ] || { kill -KILL "$emulated_pid" && wait "$emulated_pid"; } 2>/dev/null
     [ -z "$cgroup" ] || find "$cgroup" -depth -type d -delete
     rm -rf --one-file-system "$work"
 }
@@ -155,26 +159,101 @@ test_secure() {
     guest dohle topic describe orders
 }
 
+# Checks that the tarball and the package hold the same stripped binary, and unpacks it as $work/dohle.
+test_binary() {
+    tar -C "$work" --strip-components 1 -xf "$artifacts/$tarball" "${tarball%.tar.gz}/dohle"
+    dpkg-deb --extract "$artifacts/$deb" "$work/deb"
+    cmp "$work/dohle" "$work/deb/usr/bin/dohle" || fail "the tarball and the package have different binaries"
+    [[ $(readelf --sections --wide "$work/dohle") != *.symtab* ]] || fail "the binary is not stripped"
+    [ "$(dpkg-deb --field "$artifacts/$deb" Architecture)" = "$(debian_architecture "$architecture")" ] ||
+        fail "the package is not marked as one for $architecture"
+    [ -s "$work/deb/usr/share/man/man1/dohle.1.gz" ] || fail "the package has no man page"
+}
+
+# ARM kernels use pages of up to 64 KiB. A program that was linked, or whose jemalloc was built, for smaller pages does
+# not start on them.
+test_page_size() {
+    echo "Testing the page size"
+    local alignment statistics
+    for alignment in $(readelf --segments --wide "$work/dohle" | awk '$1 == "LOAD" { print $NF }'); do
+        ((alignment >= 65536)) || fail "a segment of the binary is aligned to only $alignment bytes"
+    done
+    statistics=$(_RJEM_MALLOC_CONF=stats_print:true "${emulator[@]}" "$work/dohle" --version 2>&1)
+    [[ $statistics = *"Page size: 65536"* ]] || fail "jemalloc was not built for pages of 64 KiB"
+}
+
+# Starts a node on free ports, and sets `bootstrap`.
+start_emulated_node() {
+    local ready
+    exec {node_output}< <(exec "${emulator[@]}" "$work/dohle" dev --port 0 --data-dir "$work/data" --topic orders:3 \
+        --log-level info -o json 2>>"$work/log")
+    emulated_pid=$!
+    read -r -t 300 -u "$node_output" ready || fail "the node did not start"
+    bootstrap=$(jq -er .bootstrap_servers <<<"$ready")
+}
+
+stop_emulated_node() {
+    kill "$emulated_pid"
+    wait "$emulated_pid" || fail "the node did not stop cleanly"
+    emulated_pid=''
+    exec {node_output}<&-
+}
+
+# Checksums and compression have code of their own for each architecture. The restart makes RocksDB read what it wrote.
+test_emulated_node() {
+    local codec bootstrap node_output last=0 found
+    echo "Producing under ${emulator[0]}"
+    start_emulated_node
+    for codec in none gzip snappy lz4 zstd; do
+        seq $((last + 1)) $((last + 1000)) | timeout 300 kcat -b "$bootstrap" -P -t orders -X acks=all \
+            -X enable.idempotence=true -X compression.codec=$codec || fail "failed to produce with the codec $codec"
+        last=$((last + 1000))
+    done
+    stop_emulated_node
+
+    echo "Consuming in a group after a restart"
+    start_emulated_node
+    found=$(timeout 300 kcat -b "$bootstrap" -G readers -X auto.offset.reset=earliest -X check.crcs=true -e -q orders |
+        sort -n) || fail "failed to consume"
+    [ "$found" = "$(seq $last)" ] || fail "some of the $last records are missing or duplicated"
+    stop_emulated_node
+}
+
 artifacts=${1:+$(realpath -m "$1")}
 cd "$(dirname "$0")/.."
-artifacts=${artifacts:-${CARGO_TARGET_DIR:-target}/artifacts}
-[ "$(id -u)" -eq 0 ] || fail "this test must run as root"
+artifacts=${artifacts:-${CARGO_TARGET_DIR:-target}/artifacts/$(uname -m)}
 [ -e "$artifacts/SHA256SUMS" ] || fail "found no release in $artifacts; run deploy/package.sh first"
 (cd "$artifacts" && sha256sum --check SHA256SUMS)
 tarball=$(grep -o '[^ ]*\.tar\.gz$' "$artifacts/SHA256SUMS")
 deb=$(grep -o '[^ ]*\.deb$' "$artifacts/SHA256SUMS")
+architecture=${tarball%-linux.tar.gz}
+architecture=${architecture##*-}
 source deploy/packages.sh
-install_packages debootstrap procps
+source deploy/architectures.sh
+find_emulator "$architecture"
+if [ ${#emulator[@]} -gt 0 ]; then
+    install_packages binutils jq kcat
+else
+    [ "$(id -u)" -eq 0 ] || fail "this test must run as root"
+    install_packages binutils debootstrap procps
+fi
 
 # Not in /tmp, which often forbids device files.
 work=$(mktemp -d /var/tmp/dohle-package.XXXXXX)
-root=$work/root cgroup='' unshare_pid='' systemd_pid=''
+root=$work/root cgroup='' unshare_pid='' systemd_pid='' emulated_pid=''
+touch "$work/log"
 trap clean_up EXIT
-create_root
-boot
-test_tarball
-test_install
-test_upgrade
-test_purge
-test_secure
+test_binary
+[ "$architecture" != aarch64 ] || test_page_size
+if [ ${#emulator[@]} -gt 0 ]; then
+    test_emulated_node
+else
+    create_root
+    boot
+    test_tarball
+    test_install
+    test_upgrade
+    test_purge
+    test_secure
+fi
 echo "All package tests passed."

@@ -51,8 +51,9 @@ print_crate() {
 }
 
 # `cargo tree` knows which crates are linked, and `cargo metadata` knows where they are. Crates without a source are
-# part of this repository.
-linked=$(cargo tree --locked --edges normal,no-proc-macro --prefix none | cut -d' ' -f1,2)
+# part of this repository. A release has one list, which covers both architectures.
+targets=(--target x86_64-unknown-linux-gnu --target aarch64-unknown-linux-gnu)
+linked=$(cargo tree --locked "${targets[@]}" --edges normal,no-proc-macro --prefix none | cut -d' ' -f1,2)
 crates=$(cargo metadata --locked --format-version 1 | jq -r --arg linked "$linked" '
     .packages[]
     | select(.source and ("\(.name) v\(.version)" | IN($linked | split("\n")[])))
