@@ -1,15 +1,20 @@
-# Builds a Dohle image. Any base image with the C and C++ runtime libraries works.
+# Builds Dohle's image, for Compose, Kubernetes and Testcontainers. The targets differ in where the binary comes from.
 #
 #   docker build -f deploy/Dockerfile -t dohle .                        builds an optimised binary from source
 #   docker build -f deploy/Dockerfile -t dohle --target finished .      uses the prebuilt target/release/dohle
-#   docker build -f deploy/Dockerfile -t dohle:kafka --build-arg BASE=debian:12-slim .
 #
-# The last image has a shell, so it can replace a Kafka image in tools that run Kafka's start scripts, such as
-# Testcontainers. A prebuilt binary needs a base image whose libc is at least as new as the one it was built with.
-ARG BASE=gcr.io/distroless/cc-debian12
+# The base image needs the C and C++ runtime libraries, and bash for Testcontainers. A prebuilt binary needs a base
+# image whose libc is at least as new as the one it was built with.
+#
+# Only the stage that compiles runs a command, so one machine can build a release for every architecture.
+ARG BASE=debian:12-slim
+ARG CERTIFICATES=buildpack-deps:bookworm-curl
 ARG RUST=rust:1-bookworm
 
-# A base image without a shell cannot run mkdir or chown, so the data directory is copied from this stage.
+# The base image trusts no certificate authority, but a node must verify object stores and identity providers.
+FROM ${CERTIFICATES} AS certificates
+
+# The data directory is copied from this stage, which sets its owner without running mkdir or chown.
 FROM scratch AS directories
 WORKDIR /var/lib/dohle
 
@@ -18,6 +23,7 @@ LABEL org.opencontainers.image.title="Dohle" \
     org.opencontainers.image.description="A Kafka-compatible broker cluster in one binary" \
     org.opencontainers.image.licenses="Apache-2.0"
 COPY --from=directories --chown=65532:65532 /var/lib/ /var/lib/
+COPY --from=certificates /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 COPY deploy/kafka/run /etc/kafka/docker/run
 COPY deploy/kafka/run /etc/confluent/docker/run
 ENV PATH=/opt/dohle:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
@@ -30,10 +36,15 @@ EXPOSE 9092 9093 9094
 HEALTHCHECK --interval=5s --timeout=10s CMD ["dohle", "health"]
 CMD ["dohle", "server"]
 
-# Docker's legacy builder always runs this stage. The wildcard lets it succeed when there is no prebuilt binary.
+# Docker's legacy builder always runs the next two stages. The wildcards let them succeed when there is no binary.
 FROM runtime AS finished
 ARG BINARY=target/release/dohle
 COPY LICENSE ${BINARY}* /opt/dohle/
+
+# .ci/publish unpacks the binary and the licences of each architecture into a directory such as release-arm64.
+FROM runtime AS published
+ARG TARGETARCH
+COPY LICENSE release-${TARGETARCH}* /opt/dohle/
 
 FROM ${RUST} AS build
 WORKDIR /dohle

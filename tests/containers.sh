@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Tests the container images: a single node, a three-node cluster in which one node is killed and one is disconnected
+# Tests the container image: a single node, a three-node cluster in which one node is killed and one is disconnected
 # from the network, the secure variants of the Compose cluster and the Kubernetes manifest, and containers that
 # Testcontainers starts in place of Kafka.
 #
 #   tests/containers.sh [BINARY]    Run as root.
 #
-# No image is pulled: the base images are built from this machine's libraries and shell. The test runs a private Docker
+# No image is pulled: the base image is built from this machine's libraries and shell. The test runs a private Docker
 # daemon in new namespaces. When their first process exits, the kernel kills the others and removes their networks and
 # mounts. All files are in a temporary directory, which is removed too.
 set -euo pipefail
@@ -75,26 +75,29 @@ fail() {
     exit 1
 }
 
-# Builds a base image from programs on this machine and their shared libraries.
-base_image() {
-    local name=$1 program
-    shift
+# Builds a base image from this machine's shell and shared libraries, and a stand-in for the trusted certificates.
+build_base_images() {
+    local program programs=(/bin/sh /bin/bash /bin/sleep)
     {
-        printf '%s\n' tmp "${@:2}"
-        for program in "$@"; do ldd "$program" | grep -o '/[^ ]*'; done
+        printf '%s\n' tmp "${programs[@]}"
+        for program in "$workdir/dohle" "${programs[@]}"; do ldd "$program" | grep -o '/[^ ]*'; done
     } | sort -u | tar -C / -ch --no-recursion --absolute-names --transform 's,^/,,' -T - |
-        docker import - "$name" >/dev/null
+        docker import - base >/dev/null
+    tar -c --transform 's,.*,etc/ssl/certs/ca-certificates.crt,' LICENSE | docker import - certificates >/dev/null
 }
 
-build_images() {
-    local tag
-    base_image base:latest "$workdir/dohle"
-    base_image base:kafka "$workdir/dohle" /bin/sh /bin/bash /bin/sleep
-    for tag in latest kafka; do
-        tar -c LICENSE deploy/Dockerfile deploy/kafka -C "$workdir" dohle |
-            docker build -q -f deploy/Dockerfile --target finished -t "dohle:$tag" \
-                --build-arg BASE="base:$tag" --build-arg BINARY=dohle - >>"$workdir/log" 2>&1 ||
-            fail "failed to build the image dohle:$tag"
+# Builds the image from a prebuilt binary in both ways. The tests use the second, with which a release is built.
+build_image() {
+    local target
+    build_base_images
+    install -D -t "$workdir/release-test" "$workdir/dohle"
+    for target in finished published; do
+        tar -c LICENSE deploy/Dockerfile deploy/kafka -C "$workdir" release-test |
+            docker build -q -f deploy/Dockerfile --target $target -t dohle --build-arg BASE=base \
+                --build-arg CERTIFICATES=certificates --build-arg BINARY=release-test/dohle \
+                --build-arg TARGETARCH=test - >>"$workdir/log" 2>&1 || fail "failed to build the target $target"
+        docker run --rm dohle sh -c 'dohle --version && test -s /etc/ssl/certs/ca-certificates.crt' >/dev/null ||
+            fail "the target $target lacks the binary or the trusted certificates"
     done
 }
 
@@ -307,7 +310,7 @@ secure_pods() {
 testcontainers() {
     echo "Starting the image with the Kafka modules of Testcontainers"
     export KAFKA_TOOLS_LOG=error TESTCONTAINERS_RYUK_DISABLED=true TESTCONTAINERS_HOST_OVERRIDE=localhost
-    tests/clients/kafka-tools.sh tests/clients/java/Containers.java dohle:kafka
+    tests/clients/kafka-tools.sh tests/clients/java/Containers.java dohle
 
     echo "Starting \`dohle dev\` with the example in docs/dev.md"
     local example=$workdir/DohleContainer.java output
@@ -322,12 +325,12 @@ if [ "${1:-}" != within ]; then
 fi
 workdir=$2
 # tests/runner.sh repeats this script once if it fails before the first node is started.
-trap 'echo "setup failed: start Docker and build the images" >&2' EXIT
+trap 'echo "setup failed: start Docker and build the image" >&2' EXIT
 ip link set lo up
 export no_proxy='*'
 isolate_mounts
 start_docker
-build_images
+build_image
 trap - EXIT
 one_node
 three_nodes
