@@ -9,8 +9,16 @@ permissions:
 
 jobs:
   package:
+    name: ${{ matrix.architecture }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
+    strategy:
+      fail-fast: false
+      matrix:
+        # aarch64 is cross-compiled, and tested under qemu-user.
+        architecture: [x86_64, aarch64]
+    env:
+      ARCHITECTURE: ${{ matrix.architecture }}
     container:
       # Debian 12 is the oldest system that the binary must run on.
       image: rust:1.95-bookworm
@@ -20,11 +28,12 @@ jobs:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
-      - run: deploy/package.sh
-      - run: tests/package.sh
+      - run: rustup target add "$ARCHITECTURE-unknown-linux-gnu"
+      - run: deploy/package.sh --architecture "$ARCHITECTURE"
+      - run: tests/package.sh "target/artifacts/$ARCHITECTURE"
       - uses: actions/upload-artifact@v4
         with:
-          name: release
-          path: target/artifacts
+          name: ${{ matrix.architecture }}
+          path: target/artifacts/${{ matrix.architecture }}
           if-no-files-found: error
           retention-days: 7

@@ -25,6 +25,7 @@ check_rendering() {
     say "Checking the chart's output"
     helm lint --quiet --strict deploy/helm --kube-version 1.34.0 --values tests/kubernetes/values.yaml
     deploy/generate-manifest.sh --check
+    tests/publish.sh
 
     check_rejected "set image" image=,insecure=true
     check_rejected "set either secretName" replicas=3
