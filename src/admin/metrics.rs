@@ -233,9 +233,6 @@ fn write_share_groups(broker: &Broker, out: &mut Exposition) {
     }
 }
 
-/// The size of the pages in which `/proc` reports memory. This is the usual size on Linux.
-const PAGE_BYTES: u64 = 4096;
-
 /// The rate of the kernel clock ticks in which `/proc` reports CPU time.
 const TICKS_PER_SECOND: f64 = 100.0;
 
@@ -246,8 +243,8 @@ pub(crate) fn write_process(disk: &dyn Disk, out: &mut Exposition) {
     if let Ok(descriptors) = disk.list(Path::new("/proc/self/fd")) {
         out.gauge("process_open_fds", "Open file descriptors.").value(descriptors.len());
     }
-    if let Some(pages) = read_numbers(disk, "/proc/self/statm").and_then(|pages| pages.get(1).copied()) {
-        out.gauge("process_resident_memory_bytes", "Resident memory in bytes.").value(pages * PAGE_BYTES);
+    if let Some(bytes) = read_resident_bytes(disk) {
+        out.gauge("process_resident_memory_bytes", "Resident memory in bytes.").value(bytes);
     }
     // User and system CPU time are fields 14 and 15. `read_numbers` starts at field 4, so they are at 10 and 11.
     if let Some([user, system]) = read_numbers(disk, "/proc/self/stat").as_ref().and_then(|all| all.get(10..12)) {
@@ -261,11 +258,24 @@ pub(crate) fn write_process(disk: &dyn Disk, out: &mut Exposition) {
     }
 }
 
-/// Parses the numbers in a short `/proc` file. Uses a fixed-size buffer, because `/proc` does not report file sizes.
-fn read_numbers(disk: &dyn Disk, path: &str) -> Option<Vec<u64>> {
-    let mut text = [0; 1024];
+/// Reads a short `/proc` file. Uses a fixed-size buffer, because `/proc` does not report file sizes.
+fn read_text(disk: &dyn Disk, path: &str) -> Option<String> {
+    let mut text = [0; 4096];
     let read = disk.open(Path::new(path), OpenMode::Read).ok()?.read_at(&mut text, 0).ok()?;
-    let text = std::str::from_utf8(&text[..read]).ok()?;
+    String::from_utf8(text[..read].to_vec()).ok()
+}
+
+/// Returns the resident memory. The other files in `/proc` count it in pages, whose size differs between ARM kernels.
+fn read_resident_bytes(disk: &dyn Disk) -> Option<u64> {
+    let status = read_text(disk, "/proc/self/status")?;
+    let value = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
+    let kibibytes: u64 = value.trim().strip_suffix(" kB")?.parse().ok()?;
+    Some(kibibytes * 1024)
+}
+
+/// Parses the numbers in a short `/proc` file.
+fn read_numbers(disk: &dyn Disk, path: &str) -> Option<Vec<u64>> {
+    let text = read_text(disk, path)?;
     let after_name = text.rsplit(')').next()?;
     Some(after_name.split_whitespace().filter_map(|word| word.parse::<i64>().ok()).map(|it| it as u64).collect())
 }
