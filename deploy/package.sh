@@ -150,6 +150,8 @@ echo "Writing $tarball"
 write_tarball
 echo "Writing $deb"
 write_deb
+# A wildcard in an installation command must not also match the package of a quick trial.
+rm -f "$output/dohle_${version}+unoptimised_$deb_architecture.deb"
 files=("$tarball" "$deb" "${licenses##*/}" "${std_licenses##*/}")
 (cd "$staging" && sha256sum "${files[@]}" >SHA256SUMS)
 for file in "${files[@]}" SHA256SUMS; do

@@ -21,7 +21,13 @@ command="${0##*/} $1"
 case $command in
     "helm push") ;;
     helm*) exec "$real_helm" "$@" ;;
-    "gh release") [ "$2" != view ] || { [ -e "$record_dir/release" ]; exit; } ;;
+    "gh release")
+        if [ "$2" = view ]; then
+            [ "${FAILING:-}" != "gh release" ] || { echo "HTTP 502" >&2 && exit 1; }
+            [ -e "$record_dir/release" ] || { echo "release not found" >&2 && exit 1; }
+            exit 0
+        fi
+        ;;
 esac
 [ "$command" != "${FAILING:-}" ] || exit 1
 echo "${0##*/} $*" >>"$record_dir/calls"
@@ -113,6 +119,7 @@ test_pre_release() {
 
 test_errors() {
     start_case 7.8.9
+    FAILING="gh release" check_refused "failed to check whether" v7.8.9
     check_refused "tag v7.8.0 needs" v7.8.0
     check_refused "does not have the form" v7.8.9 /owner
     echo more >>"$work/artifacts/aarch64/dohle_7.8.9_arm64.deb"
