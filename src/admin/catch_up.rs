@@ -64,15 +64,20 @@ pub(super) async fn find_own_backlog(node: &NodeHandle) -> Option<Backlog> {
     let Ok(joined) = node.state() else { return Some(Backlog::Registration) };
     let id = joined.services.node;
     let controller = joined.services.controller.get().ok();
-    let mut voters = controller.map(|controller| controller.voters()).unwrap_or_default();
-    let Some(broker) = &joined.services.broker else {
-        // A node without a broker has neither a registration nor replicas.
-        let own = controller.map(|controller| controller.id());
-        return voters.iter().any(|voter| voter.node == id && Some(voter.raft_id()) != own).then_some(Backlog::Vote);
-    };
+
+    // While the voters change, the quorum needs a majority of the old set too, in which a lost disk cannot vote.
+    if let Some(controller) = controller {
+        let sets = controller.voter_sets().map(|voters| voters.sets).unwrap_or_default();
+        if sets.iter().flatten().any(|voter| voter.node() == id && *voter != controller.id()) {
+            return Some(Backlog::Vote);
+        }
+    }
+    // A node without a broker has neither a registration nor replicas.
+    let broker = joined.services.broker.as_ref()?;
 
     // Neither list is enough. A controller that is copying the log knows only old voters, and the others can report a
     // change of voters before this node has the entry that lets it win an election.
+    let mut voters = controller.map(|controller| controller.voters()).unwrap_or_default();
     voters.extend(broker.controllers().iter().filter_map(Member::from_message));
     let incarnation = broker.incarnation();
     let image = broker.image();
