@@ -89,6 +89,11 @@ fn wait_for_leader(cluster: &Cluster, name: &str) -> usize {
 
 /// Moves leadership back to node 1, which must be the first replica. This succeeds only once it is in the ISR.
 fn elect_node_1(cluster: &Cluster) {
+    elect_first_replica(cluster, 1);
+}
+
+/// Moves leadership back to `node`, which must be the first replica.
+fn elect_first_replica(cluster: &Cluster, node: i32) {
     let mut wire = WireClient::connect(cluster.kafka(1));
     let preferred =
         ElectLeadersRequest { election_type: 0, topic_partitions: None, timeout_ms: 30_000, ..Default::default() };
@@ -96,7 +101,7 @@ fn elect_node_1(cluster: &Cluster) {
         wire.call_latest(&preferred);
         wire.partition(TOPIC).leader_id
     };
-    poll_until("node 1 leads", elect, |leader| *leader == 1);
+    poll_until(&format!("node {node} leads"), elect, |leader| *leader == node);
 }
 
 fn append(cluster: &Cluster, name: &str, numbers: Range<usize>) {

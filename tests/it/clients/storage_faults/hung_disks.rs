@@ -4,12 +4,13 @@ use std::fs::{self, File};
 use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use super::{
-    MIN_ISR_OF_TWO, NO_REBALANCE, TOPIC, TWO_DISKS, append, assert_records, create_on, describe, elect_node_1,
-    has_logged, place, segments, start, start_nodes, start_with_one_controller, wait_for_isr,
+    MIN_ISR_OF_TWO, NO_REBALANCE, TOPIC, TWO_DISKS, append, assert_records, create_on, describe, elect_first_replica,
+    elect_node_1, has_logged, place, segments, start, start_nodes, start_with_one_controller, wait_for_isr,
 };
 use crate::clients::findings::{arguments, run, wait_for_finding, wait_for_result, wait_until_gone};
 use crate::cluster::Cluster;
@@ -182,16 +183,36 @@ impl Drop for Lease {
     }
 }
 
+/// Creates [`TOPIC`] so that node 1 succeeds node 2 as its leader, and then blocks in a call that the lease holds up.
+/// Returns the path of the leased file too.
+fn prepare_hung_successor(cluster: &Cluster) -> (Lease, PathBuf) {
+    create_on(cluster, TOPIC, &[2, 1, 3]);
+    append(cluster, TOPIC, 0..10);
+
+    // A draining node leads only if no other can. The order in which the nodes registered would otherwise decide.
+    run(cluster, 1, "node drain 3 --leaders-only");
+
+    // A log that was moved writes its leader epochs when it becomes the leader, on the thread that applies metadata.
+    // The move is repeated if a slow node was fenced in the meantime.
+    let move_follower = || {
+        wait_for_isr(cluster, TOPIC, &[1, 2, 3]);
+        elect_first_replica(cluster, 2);
+        place(cluster, 1, TOPIC, "first");
+        let disk = place(cluster, 1, TOPIC, "second");
+        (disk, describe(cluster, 1, TOPIC))
+    };
+    let (disk, _) = poll_until("node 1 has moved its log as an in-sync follower", move_follower, |(_, partition)| {
+        partition["leader"] == 2 && partition["isr"].as_array().is_some_and(|isr| isr.len() == 3)
+    });
+    let epochs = disk.join("orders-0/leader-epoch-checkpoint.tmp");
+    fs::write(&epochs, "").unwrap();
+    (Lease::take(&epochs), epochs)
+}
+
 #[test]
 fn broker_that_a_hung_call_keeps_from_applying_metadata_is_fenced_and_returns() {
     let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO, "dohle.log.dir.stall.timeout.ms=1000"]);
-    create_on(&cluster, TOPIC, &[2, 1, 3]);
-    append(&cluster, TOPIC, 0..10);
-    // A log that was moved writes its leader epochs when it becomes the leader, on the thread that applies metadata.
-    place(&cluster, 1, TOPIC, "first");
-    let epochs = place(&cluster, 1, TOPIC, "second").join("orders-0/leader-epoch-checkpoint.tmp");
-    fs::write(&epochs, "").unwrap();
-    let lease = Lease::take(&epochs);
+    let (lease, epochs) = prepare_hung_successor(&cluster);
     cluster.stop(2);
     cluster.restart(2);
 
@@ -211,23 +232,31 @@ fn broker_that_a_hung_call_keeps_from_applying_metadata_is_fenced_and_returns() 
 #[test]
 fn broker_that_has_stopped_applying_metadata_is_a_finding() {
     let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO, "dohle.log.dir.stall.timeout.ms=600000"]);
-    create_on(&cluster, TOPIC, &[2, 1, 3]);
-    append(&cluster, TOPIC, 0..10);
-    place(&cluster, 1, TOPIC, "first");
-    let epochs = place(&cluster, 1, TOPIC, "second").join("orders-0/leader-epoch-checkpoint.tmp");
-    fs::write(&epochs, "").unwrap();
-
-    // Node 1 can succeed node 2 only if it is in the ISR.
-    wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
-    let lease = Lease::take(&epochs);
+    let (lease, _) = prepare_hung_successor(&cluster);
+    let killed_at = Instant::now();
     cluster.kill(2);
 
-    let behind = wait_for_finding(&cluster, 3, "metadata_behind", "Node 1");
+    // The warning turns critical after ten seconds, so a slow machine can miss it.
+    let is_about_metadata = |finding: &&Value| {
+        let has_id = finding["id"] == "metadata_behind" || finding["id"] == "metadata_stalled";
+        has_id && finding["subject"] == "node 1"
+    };
+    let find = || {
+        let status = json_at(cluster.admin(3), "status");
+        status["findings"].as_array()?.iter().find(is_about_metadata).cloned()
+    };
+    let first = poll_until("node 1 is found to lack metadata", find, Option::is_some).unwrap();
+    if first["id"] == "metadata_behind" {
+        assert_eq!(arguments(&first), "status --wait");
+    } else {
+        assert!(killed_at.elapsed() >= Duration::from_secs(10), "a warning should come first: {first}");
+    }
+
     let stalled = wait_for_finding(&cluster, 3, "metadata_stalled", "Node 1");
     let (code, text) = wait_for_result(&cluster, 3, arguments(&stalled));
     assert_eq!(code, Some(5), "the quorum needs node 1 while node 2 is down: {text}");
     drop(lease);
     wait_until_gone(&cluster, 3, "metadata_stalled");
     cluster.restart(2);
-    run(&cluster, 3, arguments(&behind));
+    run(&cluster, 3, "status --wait");
 }
