@@ -110,10 +110,19 @@ fn append(cluster: &Cluster, name: &str, numbers: Range<usize>) {
 
 /// Appends one record for each number with `acks=all`. A retry can repeat a record, so readers count distinct values.
 fn append_padded(cluster: &Cluster, name: &str, numbers: Range<usize>, padding: usize) {
-    let mut wire = WireClient::connect(cluster.kafka(wait_for_leader(cluster, name)));
+    let connect = || WireClient::connect(cluster.kafka(wait_for_leader(cluster, name)));
+    let mut wire = connect();
     for number in numbers {
         let value = format!("{number}{}", " ".repeat(padding));
-        let send = || wire.try_produce(name, batch(value.as_bytes()));
+        let send = || {
+            let code = wire.try_produce(name, batch(value.as_bytes()));
+
+            // A slow leader is fenced, and nothing gives it the leadership back.
+            if code == ErrorCode::NotLeaderOrFollower {
+                wire = connect();
+            }
+            code
+        };
         poll_until("the record is acknowledged", send, |code| *code == ErrorCode::None);
     }
 }
@@ -208,6 +217,7 @@ fn records_that_an_unclean_election_gives_up_are_saved_before_they_are_truncated
     let mut cluster = start_with_one_controller(3, &[]);
     create_on(&cluster, TOPIC, &[2, 3]);
     append(&cluster, TOPIC, 0..5);
+    wait_for_isr(&cluster, TOPIC, &[2, 3]);
     cluster.stop(3);
     wait_for_isr(&cluster, TOPIC, &[2]);
     let read_log = |dir: &Path| fs::read(&segments(dir)[0]).unwrap();
@@ -255,6 +265,7 @@ fn rebuilt_replica_takes_part_in_an_election_while_its_old_disk_is_broken() {
     cluster.wait_for_event(4, "partition.rebuilding");
     wait_for_isr(&cluster, TOPIC, &[2, 3, 4]);
     append(&cluster, TOPIC, 10..20);
+    wait_for_isr(&cluster, TOPIC, &[2, 3, 4]);
 
     // Node 4 stops last and returns first, so the election depends on its report.
     (2..=4).for_each(|id| cluster.stop(id));
@@ -505,11 +516,13 @@ fn aborted_records_stay_hidden_if_the_index_of_the_active_segment_is_lost_after_
     let mut cluster = start(1, &[]);
     create_on(&cluster, TOPIC, &[1]);
     produce_and_abort(&cluster.client(), TOPIC, 0..5);
+    let index = segments(&cluster.partition_dir(1, "orders-0"))[0].with_extension("txnindex");
+    poll_until("the marker is written", || index.exists(), |exists| *exists);
     append(&cluster, TOPIC, 10..20);
     cluster.stop(1);
     cluster.restart(1);
     cluster.kill(1);
-    fs::remove_file(segments(&cluster.partition_dir(1, "orders-0"))[0].with_extension("txnindex")).unwrap();
+    fs::remove_file(index).unwrap();
 
     cluster.restart(1);
     assert_records(&cluster, 15);
@@ -572,6 +585,7 @@ fn replica_with_a_damaged_offset_or_epoch_does_not_win_an_election() {
         let mut cluster = start(3, &[]);
         create_on(&cluster, TOPIC, &[1, 2, 3]);
         append(&cluster, TOPIC, 0..10);
+        wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
         cluster.kill_all();
         damage_header(&segments(&cluster.partition_dir(1, "orders-0"))[0], offset, position, 1);
 
@@ -579,8 +593,9 @@ fn replica_with_a_damaged_offset_or_epoch_does_not_win_an_election() {
         wait_for_isr(&cluster, TOPIC, &[1, 2, 3]);
         elect_node_1(&cluster);
         assert_records(&cluster, 10);
-        let end = describe(&cluster, 1, TOPIC)["end_offset"].take();
-        assert!(end.as_i64().is_some_and(|end| end < 256), "the log ends at {end}");
+        let read_end = || describe(&cluster, 1, TOPIC)["end_offset"].as_i64();
+        let end = poll_until("the leader reports its end offset", read_end, Option::is_some).unwrap();
+        assert!(end < 256, "the log ends at {end}");
     }
 }
 
