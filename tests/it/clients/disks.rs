@@ -4,7 +4,6 @@
 //! with a full disk hands off leadership until it has free space again.
 
 use std::path::Path;
-use std::process::Command;
 use std::time::Instant;
 
 use dohle::kafka_wire::messages::delete_records::{DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsTopic};
@@ -12,14 +11,15 @@ use rdkafka::consumer::BaseConsumer;
 use serde_json::Value;
 
 use super::failover::{NODES, PARTITIONS, Reader, TOPIC, leader_count, verify_load, wait_for_full_isr};
+use super::findings::wait_for_result;
 use super::load::Load;
 use super::tools::run_tool;
 use super::{consumer, create_topic, observer};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json};
+use crate::health::{json, json_at, wait_for_output};
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::mounts;
-use crate::process::{DOHLE, poll_until};
+use crate::process::poll_until;
 use crate::programs::is_missing;
 
 /// The size of the file system that the tests fill up. The node's metadata uses part of it.
@@ -39,7 +39,24 @@ fn start_load(cluster: &Cluster) -> (BaseConsumer, Load, Reader) {
     let load = Load::librdkafka(&client);
     let reader = Reader::start(consumer(&client, TOPIC));
     load.acks.wait_for(500);
+
+    // A new partition's ISR lists replicas that may not exist yet.
+    load.acks.wait_for_every_partition_past(0);
     (observer, load, reader)
+}
+
+/// Makes sure that both disks of node 1 hold replicas. New logs all avoid a disk while it is slow.
+fn use_both_disks(cluster: &Cluster) {
+    let disks = ["first", "second"].map(|name| cluster.data_directory(1).join(name));
+    let wait_for_one_copy_each = || {
+        let count = || disks.iter().map(|disk| partitions_in(disk).len()).sum::<usize>();
+        poll_until("node 1 has one log for each partition", count, |count| *count == PARTITIONS as usize);
+    };
+    wait_for_one_copy_each();
+    if let Some(empty) = disks.iter().find(|disk| partitions_in(disk).is_empty()) {
+        wait_for_output(cluster, 1, &format!("node move-replica 1 {TOPIC} 0 --to {}", empty.display()), 0, "");
+        wait_for_one_copy_each();
+    }
 }
 
 #[test]
@@ -47,6 +64,7 @@ fn failed_disk_takes_only_its_own_replicas_offline() {
     let mut cluster =
         Cluster::start(NODES, &["min.insync.replicas=2", TWO_DISKS, "dohle.log.dir.rebuild.enable=false"]);
     let (observer, load, reader) = start_load(&cluster);
+    use_both_disks(&cluster);
 
     let (disk, moved) = (cluster.data_directory(1).join("second"), cluster.data_directory(1).join("away"));
     std::fs::rename(&disk, &moved).unwrap();
@@ -79,6 +97,7 @@ fn failed_disk_takes_only_its_own_replicas_offline() {
 fn replicas_of_a_failed_disk_are_rebuilt_without_a_restart() {
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2", TWO_DISKS]);
     let (observer, load, reader) = start_load(&cluster);
+    use_both_disks(&cluster);
     let [healthy, disk, moved] = ["first", "second", "away"].map(|name| cluster.data_directory(1).join(name));
     std::fs::rename(&disk, &moved).unwrap();
     let lost = partitions_in(&moved);
@@ -109,9 +128,11 @@ fn replicas_of_a_failed_disk_are_rebuilt_without_a_restart() {
 fn replicas_move_between_disks_under_load() {
     let mut cluster = Cluster::start(NODES, &["min.insync.replicas=2", TWO_DISKS]);
     let (observer, load, reader) = start_load(&cluster);
+    use_both_disks(&cluster);
     let [first, second] = ["first", "second"].map(|name| cluster.data_directory(1).join(name));
     let move_to = |cluster: &Cluster, partition: i32, dir: &Path, flags: &str| {
-        dohle(cluster, 2, format!("node move-replica 1 {TOPIC} {partition} --to {} {flags}", dir.display()).trim())
+        let command = format!("node move-replica 1 {TOPIC} {partition} --to {} {flags}", dir.display());
+        wait_for_result(cluster, 2, command.trim())
     };
     let (code, output) = move_to(&cluster, 0, Path::new("/nowhere"), "");
     assert!(code != Some(0) && output.contains("no usable log directory /nowhere"), "{output}");
@@ -121,7 +142,10 @@ fn replicas_move_between_disks_under_load() {
         let (code, output) = move_to(&cluster, partition, &second, "");
         assert!(code == Some(0) && output.contains("moved"), "{output}");
     }
-    assert_eq!((partitions_in(&first).len(), partitions_in(&second).len()), (0, PARTITIONS as usize));
+
+    // The command ends at the switch, and the broker removes the old copy afterwards.
+    let count = || (partitions_in(&first).len(), partitions_in(&second).len());
+    poll_until("only the second disk has replicas", count, |counts| *counts == (0, PARTITIONS as usize));
     load.acks.wait_for_every_partition_past(load.sent());
 
     // A throttled move does not finish. It is cancelled once by a request, and once by killing the node.
@@ -130,7 +154,7 @@ fn replicas_move_between_disks_under_load() {
     for is_killed in [false, true] {
         assert_eq!(move_to(&cluster, 0, &first, "--no-wait").0, Some(0));
         cluster.wait_until("the copy is created", || copy.exists());
-        assert!(dohle(&cluster, 2, "node disks 1 --replicas").1.contains("incoming"));
+        wait_for_output(&cluster, 2, "node disks 1 --replicas", 0, "incoming");
         if is_killed {
             cluster.kill(1);
             cluster.restart(1);
@@ -157,7 +181,7 @@ fn node_with_a_full_disk_hands_off_leadership_until_space_is_freed() {
         }
     });
     let (observer, load, reader) = start_load(&cluster);
-    assert!(leader_count(&observer, 1) > 0, "node 1 should lead at least one partition");
+    cluster.wait_until("node 1 leads at least one partition", || leader_count(&observer, 1) > 0);
 
     let ballast = cluster.data_directory(1).join("ballast");
     mounts::fill(&ballast);
@@ -253,9 +277,7 @@ fn last_copy_on_a_full_disk_is_truncated_only_after_its_tail_is_saved() {
 
 /// Returns the path of node 1's log directory that is out of space, as reported by node 2.
 fn full_disk(cluster: &Cluster) -> String {
-    let output =
-        Command::new(DOHLE).args(["node", "list", "-o", "json", "--admin", cluster.admin(2)]).output().unwrap();
-    let nodes: Value = serde_json::from_slice(&output.stdout).unwrap();
+    let nodes = json_at(cluster.admin(2), "node list");
     nodes[0]["full_log_dirs"][0].as_str().unwrap_or_default().to_owned()
 }
 
@@ -279,10 +301,8 @@ fn wait_for_offline(cluster: &mut Cluster, offline: &[i32]) {
         has_node_1("offline") == is_offline && has_node_1("isr") != is_offline && !partition["leader"].is_null()
     };
     cluster.wait_until("the cluster reports the offline replicas", || {
-        let describe = ["topic", "describe", TOPIC, "-o", "json", "--admin", &admin];
-        let output = Command::new(DOHLE).args(describe).output().unwrap();
-        let topic: Value = serde_json::from_slice(&output.stdout).unwrap();
-        topic["partitions"].as_array().unwrap().iter().all(is_expected)
+        let topic = json_at(&admin, &format!("topic describe {TOPIC}"));
+        topic["partitions"].as_array().is_some_and(|partitions| partitions.iter().all(is_expected))
     });
 }
 
@@ -296,7 +316,12 @@ mod java {
         }
         let mut cluster = Cluster::start(1, &[TWO_DISKS]);
         create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
-        let [target, plan] = ["second", "plan.json"].map(|name| cluster.data_directory(1).join(name));
+        let [first, second, plan] = ["first", "second", "plan.json"].map(|name| cluster.data_directory(1).join(name));
+
+        // A new log avoids the first disk while that is slow.
+        let has_log = |dir: &Path| partitions_in(dir) == [0];
+        cluster.wait_until("the log is created", || has_log(&first) || has_log(&second));
+        let target = if has_log(&first) { second } else { first };
         let partition = serde_json::json!({ "topic": TOPIC, "partition": 0, "replicas": [1], "log_dirs": [target] });
         std::fs::write(&plan, serde_json::json!({ "version": 1, "partitions": [partition] }).to_string()).unwrap();
         let bootstrap = cluster.bootstrap();
