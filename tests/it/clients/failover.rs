@@ -92,6 +92,9 @@ fn run_failover(shut_down: fn(&mut Cluster, usize), producer: impl FnOnce(&Clust
     }
     println!("{controllers} shutdowns hit the active controller; longest gap per shutdown: {}", summarize(longest));
     verify_load(load, reader, &client);
+
+    // A follower that was fenced because it was slow may still lack the last records.
+    wait_for_full_isr(&observer);
     (1..=NODES).for_each(|id| cluster.kill(id));
     assert_replicas_match(&cluster);
     cluster

@@ -40,7 +40,7 @@ fn removed_node_is_idle_until_it_is_readmitted_or_emptied() {
     create(&mut WireClient::connect(cluster.kafka(1)), vec![topic_on("alone", &[3])], false);
     produce_numbers(&cluster.client(), "alone", 0..RECORDS);
     remove_third_node(&mut cluster);
-    let (code, text) = dohle(&cluster, 1, "node readmit 3");
+    let (code, text) = wait_for_result(&cluster, 1, "node readmit 3");
     assert!(code == Some(5) && text.contains("has not started since it was removed"), "{text}");
 
     // The node explains why it is idle, also after a second restart.

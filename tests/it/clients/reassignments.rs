@@ -15,7 +15,7 @@ use dohle::kafka_wire::messages::list_partition_reassignments::ListPartitionReas
 use serde_json::{Value, json};
 
 use super::failover::{PARTITIONS, Reader, TOPIC, java_load, leader_count, verify_load};
-use super::findings::wait_for_finding;
+use super::findings::{run, wait_for_finding, wait_for_result};
 use super::load::Load;
 use super::tools::run_tool;
 use super::transactions::{payload_counts, produce_numbers};
@@ -76,10 +76,13 @@ fn replace_all_nodes(producer: fn(&Cluster) -> Load) {
         load.acks.wait_for(load.acks.count() + ACKS_PER_MOVE);
         let started = Instant::now();
         let new = cluster.join();
-        for arguments in [format!("node drain {old}"), format!("quorum replace {old} {new}")] {
-            let (code, output) = dohle(&cluster, new, &arguments);
-            assert_eq!(code, Some(0), "{arguments}: {output}");
-        }
+        run(&cluster, new, &format!("node drain {old}"));
+
+        // The change is refused while the controller has no contact with a remaining voter, as just after an election.
+        let replace = || wait_for_result(&cluster, new, &format!("quorum replace {old} {new}"));
+        let (code, text) =
+            poll_until("the change is possible", replace, |(_, text)| !text.contains("lose its majority"));
+        assert_eq!(code, Some(0), "{text}");
         cluster.stop(old);
         let admin = cluster.admin(new).to_owned();
         cluster.wait_until("the old node is removed", || {
@@ -224,17 +227,22 @@ fn dead_node_is_decommissioned_using_the_remaining_replicas() {
     let mut wire = WireClient::connect(cluster.kafka(1));
     create(&mut wire, vec![topic_on("shared", &[4, 1])], false);
     produce_numbers(&cluster.client(), "shared", 0..1_000);
+    cluster.wait_until("both replicas are in sync", || wire.partition("shared").isr_nodes.len() == 2);
 
     // A frozen node stays in the ISR for a moment, but must not count as a successor.
     cluster.freeze(4);
-    assert_eq!(dohle(&cluster, 1, "node can-stop 1").0, Some(5), "node 1 has the last replica that responds");
+    assert_eq!(wait_for_result(&cluster, 1, "node can-stop 1").0, Some(5), "node 1 has the last replica that responds");
     cluster.kill(4);
     let address = cluster.admin(1).to_owned();
     cluster.wait_until("node 4 is fenced", || {
         http_text(&address, "/metrics")
             .is_ok_and(|(_, text)| text.contains("kafka_controller_kafkacontroller_fencedbrokercount 1"))
     });
-    assert_eq!(dohle(&cluster, 1, "node can-stop 1").0, Some(5), "node 1 has the last replica of a partition");
+    assert_eq!(
+        wait_for_result(&cluster, 1, "node can-stop 1").0,
+        Some(5),
+        "node 1 has the last replica of a partition"
+    );
     json(&cluster, 1, "node decommission 4");
     assert_eq!(json(&cluster, 1, "node list").as_array().unwrap().len(), 3);
     json(&cluster, 1, "node drain 1 --leaders-only");

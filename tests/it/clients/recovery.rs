@@ -69,6 +69,9 @@ fn cluster_recovers_through_seeds_after_all_peer_addresses_change() {
 fn producer(cluster: &Cluster) -> BaseProducer {
     let mut config: ClientConfig = cluster.client();
     config.set("acks", "all").set("batch.size", "16384").set("linger.ms", "5").set("log_level", "0");
+
+    // The tests count records, so a retry after a change of the leader must not repeat one.
+    config.set("enable.idempotence", "true");
     config.set("reconnect.backoff.ms", "10").set("reconnect.backoff.max.ms", "20");
     config.create().unwrap()
 }

@@ -3,9 +3,10 @@
 use serde_json::{Value, json};
 
 use super::create_topic;
+use super::findings::wait_for_result;
 use super::transactions::{payload_counts, produce_numbers};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json_at, quorum, wait_for_output};
+use crate::health::{json_at, quorum, wait_for_output};
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::{http_get, poll_until};
 
@@ -37,7 +38,7 @@ fn a_rollout_waits_for_a_wiped_node_but_not_for_a_single_replica() {
     wait_for_output(&cluster, 1, "node can-stop --self --wait", 0, "node 1 can be stopped safely");
 
     create(&mut WireClient::connect(cluster.kafka(1)), vec![topic_on("alone", &[1])], false);
-    let (code, text) = dohle(&cluster, 1, "node can-stop --self --wait");
+    let (code, text) = wait_for_result(&cluster, 1, "node can-stop --self --wait");
     assert!(code == Some(5) && text.contains("waiting would not help"), "{text}");
 }
 
@@ -89,7 +90,8 @@ fn a_cluster_shrinks_and_grows_again_with_its_old_disks() {
 
     // One node returns before the first step, and the other after it.
     cluster.restart(4);
-    poll_until("node 4 is listed", || list_field(&cluster, "node_id"), |ids| ids.len() == 4);
+    let is_back = |states: &Vec<Value>| states.len() == 4 && states[3] == "active";
+    poll_until("node 4 is active", || list_field(&cluster, "state"), is_back);
     let text = wait_for_output(&cluster, 1, "cluster resize --to 5 -o json", 0, "");
     let report: Value = serde_json::from_str(&text).unwrap();
     assert_eq!([&report["readmitted"], &report["not_started"]], [&json!([4]), &json!([5])]);

@@ -15,6 +15,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use super::failover::{PARTITIONS, Reader, TOPIC, verify_load, wait_for_full_isr};
+use super::findings::wait_for_result;
 use super::load::Load;
 use super::tools::run_tool;
 use super::{consumer, create_topic, observer};
@@ -48,7 +49,7 @@ fn assert_finalization_waits_for(cluster: &Cluster, outdated: usize) {
     let reason = format!("node {outdated} is not known");
     let dry_run = || dohle(cluster, 1, "cluster upgrade finalize --dry-run").1;
     poll_until(&reason, dry_run, |output| output.contains(&reason));
-    let (code, output) = dohle(cluster, 1, "cluster upgrade finalize");
+    let (code, output) = wait_for_result(cluster, 1, "cluster upgrade finalize");
     assert_eq!(code, Some(5), "{output}");
 }
 
