@@ -1,4 +1,4 @@
-//! A minimal blocking Kafka client that sends requests exactly as given, without validation or retries.
+//! A minimal blocking Kafka client that sends requests exactly as given, without validation. Only `produce` retries.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, TcpStream};
@@ -16,7 +16,7 @@ use dohle::kafka_wire::messages::update_features::{FeatureUpdateKey, UpdateFeatu
 use dohle::kafka_wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Writer};
 use dohle::record::BatchBuilder;
 
-use crate::process::TIMEOUT;
+use crate::process::{TIMEOUT, poll_until};
 
 pub struct WireClient {
     stream: TcpStream,
@@ -149,9 +149,14 @@ impl WireClient {
         self.call_latest(&request).responses[0].partition_responses[0].error_code
     }
 
-    /// Appends a record to a partition.
+    /// Appends a record to a partition. Waits until this broker leads it, because the creation of a topic waits only
+    /// briefly for its logs to open.
     pub fn produce(&mut self, topic_id: Uuid, index: i32, value: &[u8]) {
-        let response = self.call_latest(&produce_request(topic_id, index, batch(value)));
+        let request = produce_request(topic_id, index, batch(value));
+        let send = || self.call_latest(&request);
+        let response = poll_until("the broker leads the partition", send, |response| {
+            response.responses[0].partition_responses[0].error_code != ErrorCode::NotLeaderOrFollower
+        });
         assert_eq!(response.responses[0].partition_responses[0].error_code, ErrorCode::None, "{response:?}");
     }
 
