@@ -60,7 +60,10 @@ fn every_codec_passes_through_and_records_stay_in_order() {
     for (codec, number) in CODECS {
         let topic = format!("story-{codec}");
         create_topic(&client, &topic, (1, 1), &[]);
-        produce(&producer(&client, &[("compression.type", codec)]), &topic);
+        // librdkafka does not compress a batch that would grow, such as one of a single record. It must therefore wait
+        // for full batches, even if this thread is paused after its first record.
+        let settings = [("compression.type", codec), ("batch.num.messages", "1000"), ("linger.ms", "10000")];
+        produce(&producer(&client, &settings), &topic);
         assert_consumed(&consumer(&client, &topic), &topic);
         assert_eq!(
             codec_on_disk(&cluster, &topic),
