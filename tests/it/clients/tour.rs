@@ -14,10 +14,14 @@ use crate::programs::is_missing;
 
 /// Shell code that runs before the commands of a documentation page. It makes the script stop at the first failure. On
 /// exit, it kills the remaining nodes and copies their logs to stderr.
+///
+/// The pages sleep only after they have killed a node. If that was the active controller, a busy machine can need
+/// longer to fence it, so the sleep also waits for that.
 const PRELUDE: &str = r#"set -eo pipefail
 trap 'status=$?; set +e; trap - ERR; kill -9 $(jobs -p) 2>/dev/null; wait; cat *.log >&2 2>/dev/null; exit $status' EXIT
 trap 'echo "failed command: $BASH_COMMAND" >&2' ERR
 rm() { cat */*.log >&2; command rm "$@"; } # keep the logs when a page deletes its directory
+function sleep { command sleep "$@"; until dohle events 2>&1 | grep fenced >/dev/null; do command sleep 0.1; done; }
 "#;
 
 #[test]
