@@ -26,7 +26,7 @@ use super::tools::{client_path, install_client};
 use super::{consumer, count_records, create_topic, observer, partitions, to_record};
 use crate::cluster::Cluster;
 use crate::kafka_api::coordinators::group_coordinator;
-use crate::process::{TIMEOUT, eventually, wait_for_count};
+use crate::process::{TIMEOUT, eventually, poll_until, wait_for_count};
 use crate::programs::is_missing;
 
 const MEMBERS: usize = 3;
@@ -96,8 +96,12 @@ fn consume_through_failover(
         let (id, found) = (group.id, group.found());
         let missing: Vec<_> = acked.iter().filter(|it| !found.contains(&(it.partition, it.number))).collect();
         assert!(missing.is_empty(), "acked, but not processed by {id}: {missing:?}");
+
+        // A member does not repeat its last commit if the coordinator is moving, so all commits must precede that one.
+        let end = i64::try_from(all).unwrap();
+        poll_until("every record is committed", || committed_total(&client, id), |total| *total == end);
         let errors = group.leave();
-        assert_eq!(committed_total(&client, id), i64::try_from(all).unwrap(), "{id}");
+        assert_eq!(committed_total(&client, id), end, "{id}");
         errors
     };
     groups.into_iter().flat_map(finish).collect()
