@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 
 use super::create_topic;
 use crate::cluster::Cluster;
-use crate::health::{dohle, json};
-use crate::process::{TIMEOUT, poll_until};
+use crate::health::{dohle, json, json_at};
+use crate::process::{TIMEOUT, eventually, poll_until};
 
 const TOPIC: &str = "orders";
 
@@ -36,7 +36,11 @@ fn check_group_commands(protocol: &str) {
     let listed = json!([{
         "group": "billing", "type": protocol, "state": "Stable", "members": 1, "lag": 5, "topic_lags": {TOPIC: 5},
     }]);
-    (1..=3).for_each(|node| assert_eq!(json(&cluster, node, "group list"), listed, "as reported by node {node}"));
+    // A list lacks the groups of a broker that a pause has fenced, and the lags of its partitions.
+    for node in 1..=3 {
+        let list = || json_at(cluster.admin(node), "group list");
+        poll_until(&format!("node {node} lists {listed}"), list, |groups| *groups == listed);
+    }
 
     // A lag is unknown if a leader responds late.
     let has_lags = |group: &Value| (0..3_usize).all(|index| group["partitions"][index]["lag_seconds"].is_i64());
@@ -57,7 +61,12 @@ fn check_group_commands(protocol: &str) {
         assert!(output.starts_with("error: group billing has active members: till on 127."), "{output}");
     }
     drop(member);
-    let lag = |cluster: &Cluster| json(cluster, 1, "group list")[0]["lag"].clone();
+    let lag = |cluster: &Cluster| {
+        let summary = || json_at(cluster.admin(1), "group list")[0].clone();
+        let is_settled = |group: &Value| group["members"] == 0 && group["lag"].is_i64();
+        poll_until("the group is empty and its lag is known", summary, is_settled)["lag"].clone()
+    };
+    assert_eq!(lag(&cluster), 5);
     assert_eq!(json(&cluster, 3, reset)["executed"], false);
     assert_eq!(lag(&cluster), 5);
     let done = json(&cluster, 3, &format!("{reset} --execute"));
@@ -95,6 +104,6 @@ fn consume(cluster: &mut Cluster, protocol: &str, count: usize) -> BaseConsumer 
         read += usize::from(consumer.poll(Duration::from_millis(100)).is_some_and(|record| record.is_ok()));
         read == count
     });
-    consumer.commit_consumer_state(CommitMode::Sync).unwrap();
+    eventually("the coordinator accepts the commit", || consumer.commit_consumer_state(CommitMode::Sync));
     consumer
 }
