@@ -15,7 +15,7 @@ use rdkafka::error::{KafkaError, KafkaResult, RDKafkaErrorCode};
 use rdkafka::message::{BorrowedMessage, Message};
 use rdkafka::producer::{BaseRecord, DefaultProducerContext, Producer, ThreadedProducer};
 use rdkafka::{ClientConfig, Offset, TopicPartitionList};
-use serde_json::json;
+use serde_json::{Value, json};
 use tonic::Code;
 use tonic::transport::Endpoint;
 
@@ -24,7 +24,7 @@ use super::load::StopFlag;
 use super::tools::run_tool;
 use super::{create_topic, flush, partitions};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json};
+use crate::health::{dohle, json, json_at};
 use crate::kafka_api::coordinators::{TRANSACTION, find_coordinator, group_coordinator};
 use crate::process::{TIMEOUT, eventually, http_text, poll_until, wait_for_count};
 use crate::programs::is_missing;
@@ -183,13 +183,17 @@ fn transaction_is_listed_described_and_aborted() {
     send(&producer, OUTPUT, "an order").unwrap();
     producer.flush(TIMEOUT).unwrap();
 
+    // A list lacks the transactions of a coordinator that is moving, and a paused leader reports no start offset.
+    let wait_until_listed = |node: usize| {
+        let is_ongoing = |listed: &Value| listed[0]["transactional_id"] == "till" && listed[0]["state"] == "Ongoing";
+        poll_until("the transaction is listed", || json_at(cluster.admin(node), "transaction list"), is_ongoing)
+    };
     for node in 1..=3 {
-        let listed = json(&cluster, node, "transaction list");
-        assert_eq!((&listed[0]["transactional_id"], &listed[0]["state"]), (&json!("till"), &json!("Ongoing")));
+        wait_until_listed(node);
     }
-    let described = json(&cluster, 2, "transaction describe till");
     let open = json!([{"topic": OUTPUT, "partition": 0, "start_offset": 0, "problem": null}]);
-    assert_eq!(described["topic_partitions"], open, "{described}");
+    let describe = || json_at(cluster.admin(2), "transaction describe till");
+    poll_until("the open partition is described", describe, |described| described["topic_partitions"] == open);
     let (code, output) = dohle(&cluster, 1, "transaction describe tilt");
     assert_eq!(
         (code, output.as_str()),
@@ -197,7 +201,7 @@ fn transaction_is_listed_described_and_aborted() {
     );
 
     // A request for a transaction that has since been committed leaves the next one alone.
-    let start_time = || json(&cluster, 1, "transaction list")[0]["start_time_ms"].as_i64().unwrap();
+    let start_time = || wait_until_listed(1)[0]["start_time_ms"].as_i64().unwrap();
     let shown = start_time();
     producer.commit_transaction(TIMEOUT).unwrap();
     producer.begin_transaction().unwrap();
@@ -219,7 +223,7 @@ fn transaction_is_listed_described_and_aborted() {
     assert_eq!(code, Some(0), "{output}");
 
     // An abort that takes seconds returns once its decision is committed, and may then not reach `Empty`.
-    let state = || json(&cluster, 1, "transaction list")[0]["state"].take();
+    let state = || json_at(cluster.admin(1), "transaction list")[0]["state"].clone();
     poll_until("the abort is complete", state, |state| *state == "Empty" || *state == "CompleteAbort");
     assert!(producer.commit_transaction(TIMEOUT).is_err());
 }
