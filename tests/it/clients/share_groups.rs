@@ -9,10 +9,11 @@ use super::load::{ClientProgram, Load};
 use super::tools::{client_path, install_client, run, run_tool};
 use super::{create_topic, observer};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json};
-use crate::kafka_api::{WireClient, start_offset_and_lag};
+use crate::health::{dohle, json, json_at};
+use crate::kafka_api::start_offset_and_lag;
 use crate::process::{poll_until, wait_for_count, with_timeout};
 use crate::programs::is_missing;
+use crate::security::commands::shell;
 
 /// Runs three members of a share group under load. A record that is delivered again after its acceptance was confirmed
 /// would be confirmed twice.
@@ -20,8 +21,9 @@ fn kill_each_broker(script: &str, program: &str) {
     let mut command = Command::new(install_client(script));
     let settings = ["share.coordinator.state.topic.num.partitions=3", "offsets.topic.num.partitions=3"];
     let mut cluster = Cluster::start(NODES, &[&settings[..], &["auto.leader.rebalance.enable=false"]].concat());
-    create_topic(&cluster.client(), TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
+    // In this order, a broker that knows the topic has also applied the setting.
     json(&cluster, 1, "config set --group workers share.auto.offset.reset=earliest");
+    create_topic(&cluster.client(), TOPIC, (PARTITIONS, 3), &[("min.insync.replicas", "2")]);
     let (observer, load) = (observer(&cluster.client()), Load::librdkafka(&cluster.client()));
     // For each received record, the number of times that its acceptance was confirmed.
     let records = Arc::<Mutex<BTreeMap<(i64, i64), u32>>>::default();
@@ -57,15 +59,14 @@ fn dohle_commands_consume_explain_and_reset_a_share_group() {
         assert_eq!(code, Some(0), "`{arguments}`: {output}");
         output
     };
-    run("topic create jobs --partitions 1");
     run("config set --group workers share.auto.offset.reset=earliest");
-    let mut wire = WireClient::connect(cluster.kafka(1));
-    let (id, mut leader) =
-        (wire.topic_id("jobs"), WireClient::connect(cluster.kafka(wire.partition("jobs").leader_id as usize)));
-    ["a", "b", "c"].iter().for_each(|value| leader.produce(id, 0, value.as_bytes()));
+    run("topic create jobs --partitions 1");
+    // The command retries until the leader knows the topic, and thus the setting. Each record gets its own batch.
+    shell(&cluster, 1, "for job in a b c; do echo $job | dohle topic produce jobs; done").ok();
 
     assert_eq!(run("topic consume jobs --share-group workers --limit 2"), "a\nb\n");
-    assert_eq!(json(&cluster, 2, "group describe workers")["lag"], 1);
+    let lag = || json_at(cluster.admin(2), "group describe workers")["lag"].clone();
+    assert_eq!(poll_until("node 2 knows the lag", lag, |lag| lag.is_i64()), 1);
     assert_eq!(run("topic consume jobs --share-group workers"), "c\n");
     for group in ["workers", "latecomers"] {
         assert!(run(&format!("topic consume jobs --share-group {group}")).starts_with("note: no records"));
