@@ -24,10 +24,22 @@ fn wait_for_records(cluster: &Cluster, expected: usize) {
     poll_until(&format!("{expected} records are readable"), || count(cluster), |count| *count == expected);
 }
 
+/// Waits until all three replicas have the records. One that a pause has kept out of the ISR may not even exist yet.
+fn wait_for_replicas(cluster: &Cluster) {
+    let segment = |node: usize| cluster.partition_dir(node, "orders-0").join("00000000000000000000.log");
+    let sizes = || [1, 2, 3].map(|node| std::fs::metadata(segment(node)).map_or(0, |file| file.len()));
+    poll_until("the replicas are equal", sizes, |sizes| sizes[0] > 0 && *sizes == [sizes[0]; 3]);
+}
+
 /// Deletes the topic with a Kafka client. Returns the directories in which the first `nodes` nodes keep its replicas.
 fn delete(cluster: &mut Cluster, nodes: usize) -> Vec<PathBuf> {
-    let id = json(cluster, 1, "topic describe orders")["summary"]["topic_id"].as_str().unwrap().to_owned();
+    // Kafka clients use any broker, so node 1 may learn of the creation and of the deletion later.
+    let find_id =
+        || json_at(cluster.admin(1), "topic describe orders")["summary"]["topic_id"].as_str().map(String::from);
+    let id = poll_until("node 1 knows the topic", find_id, Option::is_some).unwrap();
     delete_topic(&cluster.client(), "orders").unwrap();
+    poll_until("node 1 knows the deletion", find_id, Option::is_none);
+
     let kept: Vec<_> = (1..=nodes).map(|node| cluster.partition_dir(node, &format!("stray/{id}"))).collect();
     cluster.wait_until("the replicas are set aside", || kept.iter().all(|dir| dir.join("orders-0").exists()));
     kept
@@ -102,9 +114,9 @@ fn records_survive_a_crash_of_all_nodes_and_the_loss_of_two_replicas() {
     kept[..2].iter().for_each(|dir| std::fs::remove_dir_all(dir).unwrap());
     (1..=3).for_each(|id| cluster.launch(id));
     (1..=3).for_each(|id| cluster.wait_ready(id));
-    json(&cluster, 1, "topic restore orders");
+    run(&cluster, 1, "topic restore orders");
     produce_numbers(&cluster.client(), "orders", 100..150);
-    assert_eq!(count(&cluster), 150);
+    wait_for_records(&cluster, 150);
 }
 
 #[test]
@@ -137,6 +149,7 @@ fn trimmed_records_stay_deleted_and_a_stopped_node_keeps_its_replica_when_the_na
     let mut cluster = Cluster::start(3, &[]);
     create_topic(&cluster.client(), "orders", (1, 3), &[]);
     produce_numbers(&cluster.client(), "orders", 0..100);
+    wait_for_replicas(&cluster);
     json(&cluster, 1, "topic trim orders --before-offset 40 --yes");
     let id = json(&cluster, 1, "topic describe orders")["summary"]["topic_id"].as_str().unwrap().to_owned();
     cluster.stop(3);
@@ -282,6 +295,7 @@ fn a_full_disk_drops_only_its_own_copy() {
     let mut cluster = Cluster::start_with(3, &[], |_, dir| mounts::mount(dir, 200));
     create_topic(&cluster.client(), "orders", (1, 3), &[]);
     produce_numbers(&cluster.client(), "orders", 0..100);
+    wait_for_replicas(&cluster);
     let kept = delete(&mut cluster, 3);
     let ballast = cluster.data_directory(3).join("ballast");
     mounts::fill(&ballast);
