@@ -113,10 +113,14 @@ run_dohle() {
 
 # Prints the name of the active controller's node, as reported by the given node.
 active_controller() {
-    local id
-    id=$(run_dohle "$1" cluster status -o json | grep -A3 '"controller"' | grep -o '"node_id": [0-9]*' |
-        grep -o '[0-9]*')
-    echo "node-$id"
+    wait_until "$1 reports an active controller" save_controller_id "$1"
+    echo "node-$(cat "$workdir/controller")"
+}
+
+# Fails during an election, which any pause of the active controller can cause.
+save_controller_id() {
+    run_dohle "$1" cluster status -o json | jq .controller.node_id >"$workdir/controller"
+    grep -qx '[0-9]\+' "$workdir/controller"
 }
 
 other_node() {
@@ -128,13 +132,17 @@ produce() {
         2>>"$workdir/log" || fail "failed to produce all records"
 }
 
-# Checks that the topic contains each record from 1 to the given number exactly once.
+# Checks that the topic contains each record from 1 to the given number exactly once. A read can end early, because a
+# new leader's high watermark lags until its followers have responded.
 check_records() {
-    local found
-    found=$(timeout 300 kcat -b "$bootstrap" "${login[@]}" -C -t orders -e -q 2>>"$workdir/log" | sort -n | cksum) ||
-        fail "failed to read the records"
-    [ "$found" = "$(seq 1 "$1" | cksum)" ] || fail "some of the $1 records are missing or duplicated"
+    wait_until "each of the $1 records is read exactly once" has_records "$1"
     echo "  Read back all $1 acknowledged records"
+}
+
+has_records() {
+    local found
+    found=$(timeout 300 kcat -b "$bootstrap" "${login[@]}" -C -t orders -e -q 2>>"$workdir/log" | sort -n | cksum) &&
+        [ "$found" = "$(seq 1 "$1" | cksum)" ]
 }
 
 # Docker restarts a node that has crashed, which would otherwise go unnoticed.
@@ -167,7 +175,8 @@ three_nodes() {
     run_dohle node-1 topic create orders --partitions 6 >/dev/null
     produce 1 1000
 
-    killed=$(active_controller node-1) other=$(other_node "$killed")
+    killed=$(active_controller node-1)
+    other=$(other_node "$killed")
     echo "Killing the active controller, $killed"
     docker kill "$(container "$killed")" >/dev/null
     produce 1001 2000
@@ -175,7 +184,8 @@ three_nodes() {
     docker start "$(container "$killed")" >/dev/null
     wait_until "$killed has caught up" is_cluster_healthy "$other"
 
-    isolated=$(active_controller node-1) other=$(other_node "$isolated")
+    isolated=$(active_controller node-1)
+    other=$(other_node "$isolated")
     echo "Disconnecting the active controller, $isolated, from the network"
     docker network disconnect deploy_default "$(container "$isolated")"
     produce 2001 3000
