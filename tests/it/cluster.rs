@@ -13,6 +13,7 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
+use dohle::kafka_wire::messages::metadata::MetadataRequest;
 use rdkafka::ClientConfig;
 use rdkafka::consumer::{BaseConsumer, Consumer};
 use rustix::process::Signal;
@@ -21,6 +22,7 @@ use tempfile::TempDir;
 
 use crate::harness;
 use crate::health::json_at;
+use crate::kafka_api::WireClient;
 use crate::process::{DOHLE, Server, freeze, http_get, poll_until, send_signal};
 
 /// The setting that keeps a slow node from being fenced, while one that stops or dies still is at once. It is enough
@@ -54,8 +56,8 @@ impl Node {
 }
 
 impl Cluster {
-    /// Starts a cluster of `size` nodes, and waits until all of them serve clients. `{data}` in a setting is replaced
-    /// by the node's data directory.
+    /// Starts a cluster of `size` nodes, and waits until all of them serve clients and list each other. `{data}` in a
+    /// setting is replaced by the node's data directory.
     pub fn start(size: usize, settings: &[&str]) -> Self {
         harness::setup("start a cluster", || Self::start_with(size, settings, |_, _| {}))
     }
@@ -63,7 +65,7 @@ impl Cluster {
     /// Starts a cluster like [`Self::start`], after calling `prepare` with each node's id and data directory.
     pub fn start_with(size: usize, settings: &[&str], prepare: impl Fn(usize, &Path)) -> Self {
         let mut cluster = Self::spawn_with(size, settings, prepare);
-        (1..=size).for_each(|id| cluster.wait_ready(id));
+        cluster.wait_all_ready();
         cluster
     }
 
@@ -299,6 +301,19 @@ impl Cluster {
         server.wait_until(&format!("node {id} serves clients"), is_ready);
     }
 
+    /// Waits until every node serves clients and lists all nodes as brokers.
+    pub fn wait_all_ready(&mut self) {
+        let size = self.nodes.len();
+        (1..=size).for_each(|id| self.wait_ready(id));
+
+        // A node that was ready early may not have applied the unfencing of a later one yet.
+        if size > 1 {
+            for node in &self.nodes {
+                poll_until("the node lists all brokers", || count_brokers(&node.kafka), |count| *count == Some(size));
+            }
+        }
+    }
+
     fn node(&mut self, id: usize) -> &mut Node {
         &mut self.nodes[id - 1]
     }
@@ -306,6 +321,13 @@ impl Cluster {
     pub fn data_directory(&self, id: usize) -> PathBuf {
         self.dir.path().join(id.to_string())
     }
+}
+
+/// Returns the number of brokers that the node at `address` lists, or `None` if it does not respond.
+fn count_brokers(address: &str) -> Option<usize> {
+    let request = MetadataRequest { topics: Some(Vec::new()), ..Default::default() };
+    let mut wire = WireClient::try_connect(address).ok()?;
+    Some(wire.try_call(12, &request)?.brokers.len())
 }
 
 /// Returns the program that `DOHLE_TEST_SERVER` selects instead of `dohle`, if any.

@@ -32,7 +32,7 @@ fn start(size: usize, settings: &[&str]) -> (Cluster, Vec<String>) {
         cluster.configure(id, &[&listen_setting(port)]);
         cluster.launch(id);
     }
-    (1..=size).for_each(|id| cluster.wait_ready(id));
+    cluster.wait_all_ready();
     (cluster, ports)
 }
 

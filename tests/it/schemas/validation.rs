@@ -71,7 +71,7 @@ fn start(size: usize, settings: &[&str]) -> (Cluster, String) {
     let (mut cluster, registry) = (Cluster::new(size, settings), free_address());
     cluster.configure(1, &[&format!("dohle.schema.registry.listen={registry}")]);
     (1..=size).for_each(|id| cluster.launch(id));
-    (1..=size).for_each(|id| cluster.wait_ready(id));
+    cluster.wait_all_ready();
     (cluster, registry)
 }
 
