@@ -10,7 +10,9 @@ use dohle::kafka_wire::messages::remove_raft_voter::RemoveRaftVoterRequest;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::health::{commit_topic, dohle, json, json_at, quorum, wait_for_unavailable};
+use crate::health::{
+    commit_topic, dohle, json, json_at, quorum, wait_for_failure_tolerance, wait_for_output, wait_for_unavailable,
+};
 use crate::kafka_api::WireClient;
 use crate::process::{DOHLE, poll_until};
 
@@ -35,7 +37,7 @@ fn one_node_grows_to_three_and_survives_the_loss_of_the_first() {
     let mut cluster = Cluster::start(1, &[]);
     commit_topic(&cluster, 1, "of-one");
     assert_eq!(cluster.join(), 2);
-    assert_eq!(voters(&quorum(cluster.admin(2))), [1], "a second voter would only reduce availability");
+    assert_eq!(current_voters(&cluster, 2), [1], "a second voter would only reduce availability");
     assert_eq!(cluster.join(), 3);
     wait_for_voters(&mut cluster, 3, &[1, 2, 3]);
     cluster.kill(1);
@@ -87,6 +89,7 @@ fn the_only_voter_is_replaced() {
 fn a_removed_node_does_not_become_a_voter_again() {
     let mut cluster = Cluster::start(3, &[]);
     let admin = cluster.admin(1).to_owned();
+    wait_for_failure_tolerance(&cluster, 1);
     json(&cluster, 1, "quorum remove 3");
     cluster.kill(3);
     cluster.wait_until("node 3 is removed", || !json_at(&admin, "node remove 3").is_null());
@@ -114,16 +117,18 @@ fn quorum_commands_change_the_voters_and_reject_unsafe_changes() {
     cluster.stop(1);
     commit_topic(&cluster, 4, "without-the-first");
     cluster.restart(1); // node 1 still has its metadata, and must discover that it is no longer a voter
-    let quorum = poll_until("node 1 finds the leader", || quorum(cluster.admin(1)), |quorum| quorum["leader"].is_u64());
+
+    // If the restart was slow, the leader has removed the silent learner, and must add it again.
+    let has_learner = |quorum: &Value| quorum["learners"][0].is_object();
+    let quorum = poll_until("node 1 finds a leader that has a learner", || quorum(cluster.admin(1)), has_learner);
     assert_eq!((voters(&quorum), &quorum["learners"][0]["node_id"]), (vec![2, 3, 4], &Value::from(1)));
     cluster.kill(2);
     wait_for_unavailable(&cluster, 1, 2);
-    let rejected = dohle(&cluster, 1, "quorum remove 3");
-    assert_eq!(rejected.0, Some(5), "{rejected:?}");
-    assert!(rejected.1.contains("would lose its majority"), "{rejected:?}");
+    // With two voters left, a pause of either one leaves the quorum without a leader for a moment.
+    wait_for_output(&cluster, 1, "quorum remove 3", 5, "would lose its majority");
     cluster.restart(2);
     let unknown = "error: node 9 is not registered\nhint: run `dohle node list`\n";
-    assert_eq!(dohle(&cluster, 1, "quorum add 9"), (Some(4), unknown.to_owned()));
+    assert_eq!(wait_for_output(&cluster, 1, "quorum add 9", 4, unknown), unknown);
 }
 
 #[test]

@@ -46,6 +46,12 @@ pub fn quorum(admin: &str) -> Value {
     json_at(admin, "quorum status")
 }
 
+/// Waits until `node` reports that the quorum tolerates one failure. A voter that pauses lowers that for a moment.
+pub fn wait_for_failure_tolerance(cluster: &Cluster, node: usize) {
+    let is_tolerant = |quorum: &Value| quorum["failure_tolerance"] == 1;
+    poll_until("the quorum tolerates a failure", || quorum(cluster.admin(node)), is_tolerant);
+}
+
 /// Waits until `node` reports a quorum that has a leader and in which only `voter_id` is unavailable.
 pub fn wait_for_unavailable(cluster: &Cluster, node: usize, voter_id: usize) {
     let is_unavailable = |quorum: &Value| {
@@ -75,7 +81,7 @@ fn a_controller_with_a_replaced_disk_serves_clients_and_becomes_a_voter_again() 
     let mut wire = WireClient::connect(cluster.bootstrap().split(',').next().unwrap());
     create(&mut wire, vec![topic("alone", 3, 1)], false);
     assert_eq!(dohle(&cluster, 1, "cluster status --wait").0, Some(0));
-    assert_eq!(quorum(cluster.admin(2))["failure_tolerance"], 1);
+    wait_for_failure_tolerance(&cluster, 2);
     cluster.kill(3);
     std::fs::remove_dir_all(cluster.data_directory(3)).unwrap();
     cluster.restart(3);
@@ -136,6 +142,8 @@ fn controllers_that_have_all_moved_find_each_other_through_one_seed() {
 #[test]
 fn a_node_without_an_active_controller_is_not_ready_and_warns() {
     let mut cluster = Cluster::start(3, &[]);
+    // After a slow start, the log already has a warning from before the first election.
+    cluster.wait_for_event(1, "node.ready");
     (2..=3).for_each(|id| cluster.kill(id));
     let unreachable = cluster.wait_for_event(1, "quorum.unavailable")["unreachable"].clone();
     assert!(unreachable.as_str().unwrap().starts_with("node 2 at 127."), "{unreachable}");
@@ -165,7 +173,7 @@ fn a_controller_rejoins_from_a_new_address() {
     let other = moved % 3 + 1;
     let (code, text) = dohle(&cluster, other, "cluster status --wait");
     assert_eq!(code, Some(0), "{text}");
-    assert_eq!(quorum(cluster.admin(other))["failure_tolerance"], 1);
+    wait_for_failure_tolerance(&cluster, other);
 }
 
 #[test]
