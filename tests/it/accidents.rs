@@ -30,11 +30,21 @@ fn create_and_fill(cluster: &Cluster, topic: &str) {
     append(cluster, topic, RECORDS);
 }
 
+/// Waits until the leader of a topic's first partition knows its role and has opened its log, and returns that leader.
+fn wait_for_leader(cluster: &Cluster, topic: &str) -> usize {
+    let describe =
+        |node: usize| json_at(cluster.admin(node), &format!("topic describe {topic}"))["partitions"][0].clone();
+    eventually("the leader serves the partition", || {
+        let listed = describe(1);
+        let Some(leader) = listed["leader"].as_u64() else { return Err(listed) };
+        let own_view = describe(leader as usize);
+        let is_serving = own_view["leader"] == leader && own_view["end_offset"].is_u64();
+        if is_serving { Ok(leader as usize) } else { Err(own_view) }
+    })
+}
+
 fn append(cluster: &Cluster, topic: &str, count: i64) {
-    let leader = json(cluster, 1, &format!("topic describe {topic}"))["partitions"][0]["leader"].as_u64().unwrap();
-    let address = cluster.admin(leader as usize);
-    poll_until("the leader knows the topic", || json_at(address, &format!("topic describe {topic}")), Value::is_object);
-    let mut wire = WireClient::connect(cluster.kafka(leader as usize));
+    let mut wire = WireClient::connect(cluster.kafka(wait_for_leader(cluster, topic)));
     let id = wire.topic_id(topic);
     (0..count).for_each(|_| wire.produce(id, 0, b"record"));
 }
@@ -198,7 +208,7 @@ fn a_torn_log_is_repaired_although_the_session_file_is_stale() {
     let clean_session = fs::read(&session_file).unwrap();
     cluster.restart(1);
     // Write enough to create index entries, because recovery after a clean stop starts at the last index entry.
-    let mut wire = WireClient::connect(cluster.kafka(1));
+    let mut wire = WireClient::connect(cluster.kafka(wait_for_leader(&cluster, "orders")));
     let topic = wire.topic_id("orders");
     (0..RECORDS).for_each(|_| wire.produce(topic, 0, &[1; 100_000]));
     cluster.kill(1);
@@ -308,11 +318,11 @@ fn a_backup_restores_topics_with_their_settings_and_later_records() {
     // Node 2 also loses its identity files, so it must recover its id from its log directory.
     ["node.toml", "hard_state"].iter().for_each(|it| fs::remove_file(cluster.data_directory(2).join(it)).unwrap());
     (1..=2).for_each(|id| cluster.restart(id));
-    let status = json(&cluster, 1, "cluster status");
-    assert!(
-        status["partitions_awaiting_recovery"] == 1 && status["awaited_brokers"] == serde_json::json!([3]),
-        "{status}"
-    );
+    let awaits_node_3 = |status: &Value| {
+        let has_stray = status["strays"][0].is_object();
+        has_stray && status["partitions_awaiting_recovery"] == 1 && status["awaited_brokers"] == serde_json::json!([3])
+    };
+    let status = poll_until("only node 3 is awaited", || json_at(cluster.admin(1), "cluster status"), awaits_node_3);
 
     cluster.restart(3);
     assert_healthy(&cluster);
