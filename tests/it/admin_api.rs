@@ -15,7 +15,7 @@ use tonic::Code;
 use tonic::transport::{Channel, Endpoint};
 
 use crate::cluster::{Cluster, LONG_SESSION};
-use crate::health::{dohle, json};
+use crate::health::{dohle, json, quorum, wait_for_failure_tolerance};
 use crate::process::poll_until;
 
 async fn connect(cluster: &Cluster, node: usize) -> Channel {
@@ -124,11 +124,11 @@ async fn traffic_is_collected_from_the_brokers_that_respond() {
     assert_eq!((traffic.brokers.len(), traffic.missing_brokers), (1, vec![frozen as i32]));
 }
 
-/// Reads entries up to the one that fences `node`.
-async fn read_failover(replies: &mut Streaming<MetadataLogReply>, node: usize) -> Vec<MetadataLogEntry> {
+/// Reads the entries after index `after`, up to the one that fences `node`.
+async fn read_failover(replies: &mut Streaming<MetadataLogReply>, node: usize, after: u64) -> Vec<MetadataLogEntry> {
     let mut entries = Vec::<MetadataLogEntry>::new();
     while !entries.last().is_some_and(|entry| entry.summary.contains(&format!("node {node} was fenced"))) {
-        entries.extend(replies.message().await.unwrap().unwrap().entry);
+        entries.extend(replies.message().await.unwrap().unwrap().entry.filter(|entry| entry.index > after));
     }
     entries
 }
@@ -138,21 +138,22 @@ async fn the_history_records_the_times_of_a_failover() {
     for kills_controller in [false, true] {
         let mut cluster = Cluster::start(3, &[]);
         json(&cluster, 1, "topic create orders --partitions 3 --replication-factor 3");
-        let active = cluster.active_controller();
-        cluster.wait_until("all three nodes are voters", {
-            let admin = cluster.admin(active).to_owned();
-            move || crate::health::quorum(&admin)["failure_tolerance"] == 1
-        });
+        wait_for_failure_tolerance(&cluster, 1);
+
+        // A node that was slow during the start may have caused a fencing or an election, which has times too.
+        let status = poll_until("a controller is active", || quorum(cluster.admin(1)), |it| it["leader"].is_u64());
+        let active = status["leader"].as_u64().unwrap() as usize;
+        let before = status["applied_index"].as_u64().unwrap();
         let victim = if kills_controller { active } else { active % 3 + 1 };
         let survivor = victim % 3 + 1;
         let request = MetadataLogRequest { follow: true, only_new: true, ..Default::default() };
         let mut client = MetadataClient::new(connect(&cluster, survivor).await);
         let mut replies = client.log(request).await.unwrap().into_inner();
         cluster.kill(victim);
-        read_failover(&mut replies, victim).await;
+        read_failover(&mut replies, victim, before).await;
 
         let mut replies = client.log(MetadataLogRequest::default()).await.unwrap().into_inner();
-        let entries = read_failover(&mut replies, victim).await;
+        let entries = read_failover(&mut replies, victim, before).await;
         let origins = entries.iter().filter_map(|entry| entry.origin.as_ref());
         let times = origins.map(|it| (it.api.as_str(), it.detection_ms.is_some(), it.election_ms.is_some()));
         let timed: Vec<_> = times.filter(|(_, detection, election)| *detection || *election).collect();
