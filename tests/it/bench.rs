@@ -5,7 +5,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use crate::cluster::Cluster;
-use crate::process::DOHLE;
+use crate::process::{DOHLE, poll_until};
 
 /// Runs a short benchmark, and returns its JSON report.
 fn bench(cluster: &Cluster, arguments: &[&str]) -> Value {
@@ -28,10 +28,13 @@ fn produced_records_are_acknowledged_in_order_and_consumed() {
         &["--idempotent", "--connections", "1", "--in-flight", "1", "--partitions", "1", "--spin"],
         &["--idempotent", "--connections", "3", "--in-flight", "20", "--partitions", "3"], // grouped appends
     ] {
-        let report = bench(&cluster, arguments);
-        let (produced, consumed) = (&report["produce"], &report["consume"]);
-        assert!(produced["requests"].as_u64() > Some(0), "{report:#}");
-        assert!(consumed["records_per_second"].as_f64() > Some(0.0), "{report:#}");
+        // A phase counts only the responses that arrive within its second, and a pause can take all of it.
+        let has_measured = |report: &Value| {
+            let has_produced = report["produce"]["requests"].as_u64() > Some(0);
+            has_produced && report["consume"]["records_per_second"].as_f64() > Some(0.0)
+        };
+        let report = poll_until("both phases count responses", || bench(&cluster, arguments), has_measured);
+        let produced = &report["produce"];
         assert!(produced["p99_us"].as_f64() >= produced["p50_us"].as_f64(), "{report:#}");
         assert_eq!(produced["server_cpu_us_per_request"].is_f64(), arguments.contains(&"--pid"), "{report:#}");
     }
