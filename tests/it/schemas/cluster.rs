@@ -416,6 +416,13 @@ mod utilities {
         shell(&cluster, 1, &format!("{grants}; echo secret | dohle user create alice --password-stdin")).ok();
         let (alice, carol) = (["-u", "alice:secret"], ["--cert", &carol]);
         let body = |name| json!({ "schema": schema(name) }).to_string();
+
+        // The leader checks the ACLs of the other node's requests, so both must know the user, who follows the ACLs.
+        let log_in = ["--cacert", ca_file.as_str(), "-u", "alice:secret", "https://localhost/config"];
+        for port in &ports {
+            poll_until("the node knows the user", || curl(port, &log_in), |(status, _)| *status == 200);
+        }
+
         // One of the nodes is the leader, and the other forwards.
         for port in &ports {
             let send = |login: &[&str], method: &str, path: &str, body: &str| {
@@ -424,7 +431,6 @@ mod utilities {
                     [&["--cacert", &ca_file, "-X", method, "-H", media_type, "-d", body, &url], login].concat();
                 poll_until("the registry responds", || curl(port, &arguments), |(status, _)| *status < 500)
             };
-            poll_until("the node knows the user", || send(&alice, "GET", "/config", ""), |(status, _)| *status == 200);
             for login in [&[][..], &["-u", "alice:wrong"], &["--oauth2-bearer", "wrong"]] {
                 let (status, text) = send(login, "GET", "/subjects", "");
                 assert!(status == 401 && text.contains("40101") && text.contains("www-authenticate: Basic"), "{text}");
