@@ -45,6 +45,7 @@ use dohle::metadata::acls::{CLUSTER_NAME, Effect};
 use dohle::record::BatchBuilder;
 
 use super::commands::run;
+use super::sasl::wait_until_open;
 use crate::cluster::Cluster;
 use crate::kafka_api::wire::{batch, now, produce_request};
 use crate::kafka_api::{WireClient, topic};
@@ -102,18 +103,22 @@ impl TestCluster {
         self.add_acl(Effect::Allow, user, operation, resource);
     }
 
+    /// Creates a topic in a cluster of one node, and waits until the node serves it.
     fn create_topic(&mut self, name: &str) -> Uuid {
         let created = create_topic(&mut self.root, name);
         assert_eq!(created.error_code, OK, "{created:?}");
+        wait_until_open(&mut self.root, created.topic_id);
         created.topic_id
     }
 
-    /// Creates the internal topics of the group and transaction coordinators.
+    /// Creates the internal topics of the group and transaction coordinators, and waits for that of the group `g`.
     fn start_coordinators(&mut self) {
         for key_type in [0, 1] {
             let request = FindCoordinatorRequest { key: "any".into(), key_type, ..Default::default() };
             poll_until("a coordinator exists", || self.root.call(3, &request).error_code, |code| *code == OK);
         }
+        let request = OffsetFetchRequest { group_id: "g".into(), topics: None, ..Default::default() };
+        poll_until("the coordinator has loaded", || self.root.call(7, &request).error_code, |code| *code == OK);
     }
 }
 
@@ -222,7 +227,7 @@ fn denials_are_enforced_logged_and_counted() {
 #[test]
 fn revocation_reaches_open_connections_on_every_broker() {
     let mut test = TestCluster::start(3);
-    test.create_topic("orders");
+    assert_eq!(create_topic(&mut test.root, "orders").error_code, OK);
     let mut connections = [1, 2, 3].map(|id| login(test.cluster.kafka(id), "alice"));
     for (effect, expected) in [(Effect::Allow, OK), (Effect::Deny, TopicAuthorizationFailed)] {
         test.add_acl(effect, "alice", Describe, (Topic, "orders"));

@@ -17,6 +17,7 @@ use rdkafka::consumer::{BaseConsumer, Consumer};
 use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use rdkafka::{Offset, TopicPartitionList};
 
+use super::sasl::wait_until_open;
 use crate::cluster::Cluster;
 use crate::kafka_api::wire::{batch, produce_request};
 use crate::kafka_api::{WireClient, create, topic};
@@ -31,6 +32,7 @@ fn start(settings: &[&str]) -> (Cluster, Uuid) {
     let mut wire = connect(&cluster);
     assert_eq!(create(&mut wire, vec![topic("t", 1, 1)], false)[0].1, ErrorCode::None);
     let id = wire.topic_id("t");
+    wait_until_open(&mut wire, id);
     (cluster, id)
 }
 
@@ -96,6 +98,11 @@ fn consume_all(cluster: &Cluster, client_id: &str, topic: &str) {
 fn librdkafka_is_held_to_its_byte_rates() {
     let (mut cluster, _) = start(&[]);
     create(&mut connect(&cluster), vec![topic("acked", 1, 1), topic("unacked", 1, 1)], false);
+
+    // A producer with acks=0 would lose the records that arrive too early.
+    let unacked = connect(&cluster).topic_id("unacked");
+    wait_until_open(&mut connect(&cluster), unacked);
+
     produce_all(&cluster, "unlimited", "t", "all");
     set_quota(&cluster, "acked", "producer_byte_rate", Some(RATE as f64));
     set_quota(&cluster, "unacked", "producer_byte_rate", Some(RATE as f64));

@@ -102,7 +102,10 @@ impl Node {
     pub fn create_topic(&self) -> Uuid {
         let topic = CreatableTopic { name: "t".into(), num_partitions: 1, replication_factor: 1, ..Default::default() };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 30_000, ..Default::default() };
-        WireClient::connect(&self.open).call_latest(&request).topics[0].topic_id
+        let mut wire = WireClient::connect(&self.open);
+        let topic_id = wire.call_latest(&request).topics[0].topic_id;
+        wait_until_open(&mut wire, topic_id);
+        topic_id
     }
 
     /// Returns a metric of the SASL listener.
@@ -168,6 +171,13 @@ pub(super) fn fetch(topic_id: Uuid, max_wait: Duration) -> FetchRequest {
     let partitions = vec![FetchPartition { partition_max_bytes: 1024, ..Default::default() }];
     let topics = vec![FetchTopic { topic_id, partitions, ..Default::default() }];
     FetchRequest { max_wait_ms: max_wait.as_millis() as i32, min_bytes: 1, topics, ..Default::default() }
+}
+
+/// Waits until the node serves the first partition of a new topic. A slow node opens it only after the response.
+pub(super) fn wait_until_open(wire: &mut WireClient, topic_id: Uuid) {
+    let request = fetch(topic_id, Duration::ZERO);
+    let attempt = || wire.call(17, &request).responses[0].partitions[0].error_code;
+    poll_until("the partition is open", attempt, |code| !code.is_error());
 }
 
 #[test]
