@@ -42,6 +42,19 @@ fn wait_for_commit(wire: &mut WireClient, request: &OffsetCommitRequest) {
     poll_until("the commit succeeds", attempt, |code| !code.is_error());
 }
 
+/// Waits until the first partition of a topic has its preferred leader and a full ISR. A node that was paused for a
+/// moment has lost both roles.
+pub(super) fn wait_until_settled(wire: &mut WireClient, topic: &str) {
+    poll_until(
+        "the partition has settled",
+        || wire.partition(topic),
+        |partition| {
+            partition.leader_id == partition.replica_nodes[0]
+                && partition.isr_nodes.len() == partition.replica_nodes.len()
+        },
+    );
+}
+
 #[test]
 fn one_user_cannot_use_up_the_uncommitted_records_of_a_coordinator() {
     let mut cluster = Cluster::spawn(3, &SETTINGS);
@@ -52,8 +65,8 @@ fn one_user_cannot_use_up_the_uncommitted_records_of_a_coordinator() {
     let mut wire = log_in(cluster.kafka(1), "bob");
     create(&mut wire, vec![topic("t", 1, 3)], false);
     let find = FindCoordinatorRequest { key: "billing".into(), ..Default::default() };
-    let found = poll_until("the coordinator is found", || wire.call(3, &find), |found| !found.error_code.is_error());
-    let coordinator = usize::try_from(found.node_id).unwrap();
+    poll_until("the coordinator is found", || wire.call(3, &find), |found| !found.error_code.is_error());
+    let coordinator = usize::try_from(wire.partition("__consumer_offsets").replica_nodes[0]).unwrap();
     let mut bob = log_in(cluster.kafka(coordinator), "bob");
     wait_for_commit(&mut bob, &commit("billing", 1, 1));
 
@@ -62,6 +75,8 @@ fn one_user_cannot_use_up_the_uncommitted_records_of_a_coordinator() {
     for connection in &mut alice {
         wait_for_commit(connection, &commit("flood", 1, 1));
     }
+
+    wait_until_settled(&mut bob, "__consumer_offsets");
 
     // Without a quorum, the frozen followers stay in the ISR, so nothing is committed.
     let followers: Vec<usize> = (1..=3).filter(|id| *id != coordinator).collect();

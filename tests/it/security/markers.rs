@@ -9,7 +9,7 @@ use dohle::kafka_wire::messages::end_txn::EndTxnRequest;
 use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 
-use super::backlog::{SETTINGS, log_in};
+use super::backlog::{SETTINGS, log_in, wait_until_settled};
 use crate::cluster::Cluster;
 use crate::kafka_api::{WireClient, create, topic};
 use crate::process::{http_get, poll_until};
@@ -97,8 +97,11 @@ fn assert_overtakes(transactions: usize, partitions: i32) {
         (0..transactions).map(|number| begin(&mut alice, &format!("flood-{number}"), "stalled", partitions)).collect();
     let small = begin(&mut bob, "billing", "healthy", 1);
 
-    // Without a quorum, the frozen follower stays in the ISR, so nothing is committed in Alice's topic.
-    for other in &others {
+    wait_until_settled(&mut alice, "stalled");
+
+    // Without a quorum, the frozen follower stays in the ISR, so nothing is committed in Alice's topic. It is frozen
+    // last, because it could be fenced while the third node runs.
+    for other in others.iter().rev() {
         cluster.freeze(*other);
     }
 

@@ -382,6 +382,8 @@ fn failed_attempts_to_write_dead_letters_use_no_quota() {
     let mut worker = Worker::join(&cluster, source, "worker");
     assert_eq!(worker.fetch(2).len(), 2);
     cluster.stop(follower);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    poll_until("the follower has left the ISR", || wire.partition("dlq.jobs").isr_nodes, |isr| *isr == [1]);
     assert_eq!(worker.acknowledge(0, &[REJECT, REJECT]), ErrorCode::None);
     let events = cluster.events_until(source, "share.dead_letters_delayed");
     // One batch would exceed the quota, which the broker would log before the failure.
