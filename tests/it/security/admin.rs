@@ -35,7 +35,7 @@ use tonic_health::pb::health_client::HealthClient;
 use super::certificates::TestCa;
 use crate::cluster::free_address;
 use crate::harness;
-use crate::process::{DOHLE, Server, TIMEOUT, eventually, http_text, with_timeout};
+use crate::process::{DOHLE, Server, TIMEOUT, eventually, http_text, poll_until, with_timeout};
 
 const SECURE: &str = "dohle.secure=true";
 
@@ -303,7 +303,7 @@ fn a_user_sees_and_changes_only_what_the_acls_allow() {
     }
     assert_fails(alice("acl grant alice --operation all --cluster"), "lacks the Alter permission on the cluster");
     node.as_operator("acl grant alice --operation all --cluster");
-    alice("cluster status").unwrap();
+    eventually("alice gets the status", || alice("cluster status"));
     assert_fails(alice("metadata backup alice.backup"), "User:alice is not a super user");
     node.run(&[("DOHLE_COMMAND_CONFIG", "data/client.properties")], "metadata backup admin.backup").unwrap();
 }
@@ -349,8 +349,8 @@ fn settings_sizes_and_topic_changes_need_permissions() {
     let topics = top["topics"].as_array().unwrap();
     assert!(topics.len() == 1 && topics[0]["topic"] == "orders", "{top}");
     assert_fails(alice("top --once --topic payroll"), "lacks the Describe permission on topic payroll");
-    let explained = alice("config explain num.partitions").unwrap();
-    assert!(explained.contains("the local configuration only: User:alice lacks"), "{explained}");
+    let explain = || alice("config explain num.partitions").unwrap();
+    poll_until("the denial is shown", explain, |text| text.contains("the local configuration only: User:alice lacks"));
     for (command, permission, grant) in [
         ("config get --topic orders", "DescribeConfigs", "describe-configs --topic orders"),
         ("topic alter orders --config retention.ms=1000", "AlterConfigs", "alter-configs --topic orders"),
@@ -391,15 +391,23 @@ async fn revoking_access_ends_open_requests() {
     node.as_operator("acl grant * --operation describe --cluster");
     node.as_operator("acl grant * --operation describe --topic *");
     node.as_operator("acl grant bob --operation delete --topic *");
-    let (first, second) = (node.watch(&alice).await, node.watch(&bob).await);
+    let (mut first, mut second) = (node.watch(&alice).await, node.watch(&bob).await);
     let deletion = node.start_deletion("earlier", &bob).await;
     node.as_operator("topic create earlier");
+    for events in [&mut first, &mut second] {
+        loop {
+            let event = tokio::time::timeout(TIMEOUT, events.message()).await.expect("the event should arrive");
+            if format!("{:?}", event.unwrap().expect("the stream should stay open")).contains("earlier") {
+                break;
+            }
+        }
+    }
     node.as_operator("acl deny alice --operation describe --cluster");
     node.as_operator("user delete bob");
     node.as_operator("topic create later");
     for (events, code) in [(first, Code::PermissionDenied), (second, Code::Unauthenticated)] {
         let (status, text) = read_until_error(events).await;
-        assert!(status.code() == code && text.contains("earlier") && !text.contains("later"), "{status}: {text}");
+        assert!(status.code() == code && !text.contains("later"), "{status}: {text}");
     }
     assert_eq!(deletion.await, Code::Unauthenticated);
     assert!(node.as_operator("topic list").contains("earlier"));
@@ -559,7 +567,7 @@ fn a_client_certificate_identifies_the_caller() {
     }
     assert_fails(node.as_user("carol", "cluster status"), "User:carol lacks the Describe permission");
     node.as_operator("acl grant carol --operation describe --cluster");
-    node.as_user("carol", "cluster status").unwrap();
+    eventually("carol gets the status", || node.as_user("carol", "cluster status"));
     assert_fails(node.as_user("none", "cluster status"), "requires credentials");
     assert_fails(node.as_user("strict", "cluster status"), "certificate not valid for name");
     node.as_user("forged", "cluster status").unwrap_err();
@@ -607,6 +615,8 @@ fn commands_reveal_no_credentials_to_another_server() {
     let recorder = std::thread::spawn(move || {
         let record = |stream: std::io::Result<TcpStream>| {
             let (mut stream, mut received) = (stream.unwrap(), Vec::new());
+            stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+            drop(stream.peek(&mut [0])); // a slow command may take a while to send its first byte
             stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
             drop(stream.read_to_end(&mut received));
             received.first().copied()
@@ -629,7 +639,7 @@ fn silent_connections_are_bounded_and_keep_nobody_out() {
         stream
     };
     let mut streams: Vec<TcpStream> = (0..300).map(open).collect();
-    node.as_user("data/client", "cluster status").unwrap();
+    node.as_user("data/client", "user list").unwrap();
     assert_eq!(http_text(&node.admin, "/readyz").unwrap().0, 200);
     let wait_until_closed = |stream: &mut TcpStream| {
         let result = stream.read_to_end(&mut Vec::new()).map_err(|error| error.kind());

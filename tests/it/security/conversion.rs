@@ -98,8 +98,9 @@ fn step_and_kill(cluster: &mut Cluster, stage: &str, flags: &str) {
     let refused = shell(cluster, other, "dohle cluster secure --enforce-acls --force --timeout 0");
     refused.assert_fails(1, &format!("timed out at stage {stage}"));
     refused.assert_fails(1, &format!("waiting for node {victim}"));
-    let summary = shell(cluster, other, "dohle cluster status").out;
-    assert!(summary.contains("unconfirmed by nodes") && !summary.contains("locked"), "{summary}");
+    let summarize = || shell(cluster, other, "dohle cluster status").out;
+    let summary = poll_until("the status names the node", summarize, |text| text.contains("unconfirmed by nodes"));
+    assert!(!summary.contains("locked"), "{summary}");
     // `restart` would wait for a plaintext connection, which the later stages reject.
     cluster.launch(victim);
     assert_first_requests_are_rejected(cluster, victim, stage);
@@ -266,7 +267,7 @@ fn locking_a_cluster_under_load_survives_a_kill_at_each_step() {
     shell(&cluster, 1, "dohle cluster secure --enforce-acls").assert_fails(5, "dohle acl missing");
     shell(&cluster, 1, &commands).ok();
     step_and_kill(&mut cluster, "locked", "--enforce-acls");
-    assert_eq!(status(&cluster, 1)["is_locked"], true);
+    poll_until("node 1 reports the lock", || status(&cluster, 1), |status| status["is_locked"] == true);
     assert_closed(&cluster);
     sent.extend(secured.finish());
 

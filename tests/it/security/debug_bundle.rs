@@ -276,7 +276,7 @@ fn a_bundle_has_every_reachable_node_and_no_secret_with_or_without_a_quorum() {
     let arguments = ("broken.tar.gz", "--command-config 1/client.properties");
     let has_own_files = |bundle: &Bundle| {
         let shared = ["status.json", "dynamic-settings.jsonl", "history.jsonl"];
-        let own = ["nodes/1/log.jsonl", "nodes/1/startup-settings.jsonl", "nodes/1/metrics.txt"];
+        let own = ["nodes/1/health.json", "nodes/1/log.jsonl", "nodes/1/startup-settings.jsonl", "nodes/1/metrics.txt"];
         shared.into_iter().chain(own).all(|path| bundle.has(path))
     };
     let (outcome, bundle) = take_bundle(&cluster, 1, arguments, &secrets, has_own_files);
@@ -289,7 +289,9 @@ fn a_bundle_has_every_reachable_node_and_no_secret_with_or_without_a_quorum() {
     assert!(bundle.problem_of(3).contains("still starting"), "{outcome:?}");
 
     // On its own machine, the starting node returns the log that shows what it is waiting for.
-    let has_log = |bundle: &Bundle| bundle.has("nodes/contacted/log.jsonl");
+    let has_log = |bundle: &Bundle| {
+        bundle.has("nodes/contacted/log.jsonl") && bundle.has("nodes/contacted/startup-settings.jsonl")
+    };
     let (outcome, bundle) = take_bundle(&cluster, 3, ("starting.tar.gz", ""), &secrets, has_log);
     outcome.assert_fails(6, "status.json: ");
     bundle.expect_line("nodes/contacted/log.jsonl", "event", "node.vote_lost");

@@ -602,6 +602,6 @@ fn a_client_that_expects_another_cluster_or_node_must_rebootstrap() {
         assert_eq!(call("MkU3OEVBNTcwNTJENDM2Qk", 1), (ErrorCode::RebootstrapRequired, 0));
     }
     let sample = r#"kafka_network_requestmetrics_errors_total{request="ApiVersions",error="REBOOTSTRAP_REQUIRED"} 4"#;
-    let (_, metrics) = http_text(&node.admin, "/metrics").unwrap();
-    assert!(metrics.lines().any(|line| line == sample), "{metrics}");
+    let metrics = || http_text(&node.admin, "/metrics").unwrap().1;
+    poll_until("the errors are counted", metrics, |text| text.lines().any(|line| line == sample));
 }

@@ -7,6 +7,7 @@ use dohle::grpc::admin::{DescribeCapabilitiesRequest, DescribeTrafficRequest, Me
 use tonic::Code;
 
 use super::{SECURE, TestNode, assert_fails, request};
+use crate::process::poll_until;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_restricted_user_gets_only_the_new_changes_and_the_partitions_of_its_topics() {
@@ -50,9 +51,10 @@ fn the_history_of_a_group_does_not_name_the_writer_of_its_dead_letters() {
     }
     node.as_user("the-writer", "config set --group workers errors.deadletterqueue.topic.name=dlq.jobs").unwrap();
     let command = "metadata log --all --expand -o json";
+    let read = || node.as_operator(command);
+    poll_until("the history has the writer", read, |text| text.contains("dohle.dead.letter.writer"));
     let history = node.as_user("alice", command).unwrap();
     assert!(history.contains("dlq.jobs") && !history.contains("the-writer"), "{history}");
-    assert!(node.as_operator(command).contains("dohle.dead.letter.writer"));
 }
 
 #[test]
@@ -100,5 +102,5 @@ fn the_audit_log_needs_alter_on_the_cluster() {
     assert_fails(node.as_user("alice", "audit"), "lacks the Alter permission");
     node.as_operator("acl grant alice --operation alter --cluster");
     let read = || node.as_user("alice", "audit --principal alice --result denied").unwrap();
-    crate::process::poll_until("the denial is listed", read, |text| text.contains("User:alice"));
+    poll_until("the denial is listed", read, |text| text.contains("User:alice"));
 }
