@@ -28,6 +28,7 @@ use dohle::kafka_wire::{ErrorCode, Text};
 use super::coordinators::group_coordinator;
 use super::wire::{WireClient, batch, produce_request};
 use crate::cluster::Cluster;
+use crate::process::{eventually, poll_until};
 
 pub const TOPIC: i8 = 2;
 pub const BROKER: i8 = 4;
@@ -50,6 +51,33 @@ pub fn create(wire: &mut WireClient, topics: Vec<CreatableTopic>, validate_only:
     let has_message = |name: &Option<Text>| name.as_ref().is_some_and(|name| !name.is_empty());
     assert!(created.iter().all(|it| it.error_code.is_error() == has_message(&it.error_message)), "{created:?}");
     created.iter().map(|it| (it.name.to_string(), it.error_code)).collect()
+}
+
+/// Waits until all nodes know the same topics, and each partition has a full ISR and its preferred leader. All nodes
+/// must be running. Creating partitions can make a node so slow that it is fenced, which moves its leaders.
+pub fn wait_until_settled(cluster: &Cluster) {
+    let addresses = cluster.bootstrap();
+    let all_topics = MetadataRequest { topics: None, ..Default::default() };
+    let elect = ElectLeadersRequest { topic_partitions: None, timeout_ms: 30_000, ..Default::default() };
+    eventually("the cluster has settled", || {
+        let mut topic_counts = Vec::new();
+        for address in addresses.split(',') {
+            let mut wire = WireClient::connect(address);
+            let topics = wire.call_latest(&all_topics).topics;
+            for partition in topics.iter().flat_map(|topic| &topic.partitions) {
+                if partition.isr_nodes.len() < partition.replica_nodes.len() {
+                    return Err(format!("{address} lists a replica outside the ISR: {partition:?}"));
+                }
+                if partition.leader_id != partition.replica_nodes[0] {
+                    wire.call_latest(&elect);
+                    return Err(format!("{address} does not list the preferred leader: {partition:?}"));
+                }
+            }
+            topic_counts.push(topics.len());
+        }
+        topic_counts.dedup();
+        if topic_counts.len() == 1 { Ok(()) } else { Err(format!("the nodes know {topic_counts:?} topics")) }
+    });
 }
 
 #[test]
@@ -417,7 +445,9 @@ fn metadata_auto_creates_a_topic_only_if_allowed() {
         assert_eq!(lookup("wanted", false), unknown);
         assert_eq!(lookup("wanted", false), unknown, "the request did not allow auto-creation");
         assert_eq!(lookup("wanted", true), unknown);
-        assert_eq!(lookup("wanted", true), if is_created { (ErrorCode::None, 3) } else { unknown }, "{setting}");
+        // A request waits only briefly for the topic that it creates.
+        let expected = if is_created { (ErrorCode::None, 3) } else { unknown };
+        poll_until(&format!("the lookup follows {setting}"), || lookup("wanted", true), |found| *found == expected);
         assert_eq!(lookup("not/a/name", true), (ErrorCode::InvalidTopicException, 0));
     }
 }

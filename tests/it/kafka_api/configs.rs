@@ -15,6 +15,7 @@ use super::admin::{
 use super::coordinators::group_coordinator;
 use super::wire::{WireClient, batch};
 use crate::cluster::Cluster;
+use crate::process::poll_until;
 
 const CLIENT_METRICS: i8 = 16;
 const GROUP: i8 = 32;
@@ -148,7 +149,8 @@ fn min_isr_defaults_to_two_for_topics_with_three_replicas() {
     }
 
     cluster.stop(3);
-    assert_eq!(wire.try_produce("triple", batch(b"two copies")), ErrorCode::None);
+    let send = || wire.try_produce("triple", batch(b"two copies"));
+    poll_until("two replicas are in sync and accept a record", send, |code| *code == ErrorCode::None);
     cluster.stop(2);
     cluster.wait_until("only node 1 is in sync", || wire.partition("triple").isr_nodes == [1]);
     assert_eq!(wire.try_produce("triple", batch(b"one copy")), ErrorCode::NotEnoughReplicas);

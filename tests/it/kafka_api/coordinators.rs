@@ -25,7 +25,7 @@ use dohle::kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchR
 use dohle::kafka_wire::{ErrorCode, Text};
 use dohle::record::BatchBuilder;
 
-use super::admin::{create, topic};
+use super::admin::{create, topic, wait_until_settled};
 use super::wire::{WireClient, batch, framed, now};
 use crate::cluster::Cluster;
 use crate::process::{TIMEOUT, poll_until};
@@ -63,7 +63,7 @@ fn stopping_coordinator_keeps_acknowledged_commits_and_returns_only_retriable_er
 fn former_coordinator_returns_not_coordinator() {
     let mut cluster = Cluster::start(3, &["auto.leader.rebalance.enable=false"]);
     create(&mut WireClient::connect(cluster.kafka(1)), vec![topic(TOPIC, 1, 3)], false);
-    let first = group_coordinator(cluster.kafka(1), GROUP);
+    let [first, _] = find_settled_coordinators(&cluster, [0, TRANSACTION]);
     let txn_id = (0..).map(|number| format!("till {number}"));
     let txn_id =
         txn_id.into_iter().find(|txn_id| find_coordinator(cluster.kafka(1), TRANSACTION, txn_id) == first).unwrap();
@@ -112,7 +112,7 @@ fn former_coordinator_returns_not_coordinator() {
 fn commits_fail_below_min_isr_while_heartbeats_succeed() {
     let mut cluster = Cluster::start(3, &["min.insync.replicas=3"]);
     create(&mut WireClient::connect(cluster.kafka(1)), vec![topic(TOPIC, 1, 3)], false);
-    let coordinator = group_coordinator(cluster.kafka(1), GROUP);
+    let [coordinator] = find_settled_coordinators(&cluster, [0]);
     let mut wire = WireClient::connect(cluster.kafka(coordinator));
     let mut heartbeat = ConsumerGroupHeartbeatRequest {
         group_id: GROUP.into(),
@@ -137,7 +137,7 @@ fn commits_fail_below_min_isr_while_heartbeats_succeed() {
 fn a_new_transactional_producer_waits_longer_for_its_record_than_an_offset_commit() {
     let mut cluster = Cluster::start(3, &["min.insync.replicas=3", "transaction.state.log.min.isr=3"]);
     create(&mut WireClient::connect(cluster.kafka(1)), vec![topic(TOPIC, 1, 3)], false);
-    let coordinators = [0, TRANSACTION].map(|key_type| find_coordinator(cluster.kafka(1), key_type, GROUP));
+    let coordinators = find_settled_coordinators(&cluster, [0, TRANSACTION]);
     let [mut consumer, mut producer] = coordinators.map(|id| WireClient::connect(cluster.kafka(id)));
     let transactional_id = Some(GROUP.into());
     let init = InitProducerIdRequest { transactional_id, transaction_timeout_ms: 60_000, ..Default::default() };
@@ -256,6 +256,15 @@ fn clients_cannot_bypass_coordinators() {
     let forged = BatchBuilder::transactional(ProducerId(1), ProducerEpoch(0), 0).record(now(), None, None, &[]);
     let forged = forged.build().parts().map(|part| &part[..]).concat().into();
     assert_eq!(wire.try_produce(TOPIC, forged), ErrorCode::TransactionalIdAuthorizationFailed);
+}
+
+/// Creates the internal topic of each key type, and returns the coordinators of `GROUP` once they are the preferred
+/// leaders of their partitions.
+fn find_settled_coordinators<const N: usize>(cluster: &Cluster, key_types: [i8; N]) -> [usize; N] {
+    let find_all = || key_types.map(|key_type| find_coordinator(cluster.kafka(1), key_type, GROUP));
+    find_all();
+    wait_until_settled(cluster);
+    find_all()
 }
 
 /// Returns the node id of a group's coordinator, as reported by the broker at `address`.

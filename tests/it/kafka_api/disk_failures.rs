@@ -13,7 +13,7 @@ use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopi
 use dohle::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
 use dohle::kafka_wire::messages::produce::PartitionProduceResponse;
 
-use super::admin::{self, topic_on};
+use super::admin::{self, topic_on, wait_until_settled};
 use super::wire::{WireClient, batch, produce_request};
 use crate::clients::findings::follow;
 use crate::cluster::Cluster;
@@ -192,8 +192,7 @@ fn corrupt_replica_with_an_unknown_end_is_left_untouched_and_reported_offline() 
     let topics = vec![DeleteTopicState { topic_id: id, ..Default::default() }];
     wire.call_latest(&DeleteTopicsRequest { topics, timeout_ms: 30_000, ..Default::default() });
     cluster.wait_until("the replica is deleted with its topic", || !dir.exists());
-    let status = cluster_status(&cluster);
-    assert!(!status.contains("spoilt"), "{status}");
+    poll_until("the status omits the topic", || cluster_status(&cluster), |status| !status.contains("spoilt"));
 }
 
 #[test]
@@ -201,9 +200,14 @@ fn wiped_last_leader_is_not_reelected_and_does_not_truncate_followers() {
     let mut cluster = Cluster::start(3, &[]);
     let mut wire = WireClient::connect(cluster.kafka(1));
     admin::create(&mut wire, vec![topic_on(TOPIC, &[1, 2])], false);
-    let id = wire.topic_id(TOPIC);
-    wire.produce(id, 0, b"durable");
+    wait_until_settled(&cluster);
+    let send = || wire.try_produce(TOPIC, batch(b"durable"));
+    poll_until("node 1 accepts the record", send, |code| *code == ErrorCode::None);
+    wait_until_settled(&cluster);
     cluster.stop(2);
+
+    // Without node 1 there is no quorum, so the ISR could no longer shrink.
+    cluster.wait_until("only node 1 is in sync", || wire.partition(TOPIC).isr_nodes == [1]);
     cluster.stop(1);
     std::fs::remove_dir_all(cluster.partition_dir(1, "spoilt-0")).unwrap();
     cluster.restart(2);

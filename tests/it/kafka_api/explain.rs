@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::coordinators::group_coordinator;
 use super::wire::WireClient;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, LONG_SESSION};
 use crate::process::{DOHLE, http_text, poll_until, with_timeout};
 
 const GROUP: &str = "billing";
@@ -37,7 +37,7 @@ fn prepare_join(wire: &mut WireClient, reason: &str) -> JoinGroupRequest {
 
 #[test]
 fn every_node_names_the_member_that_a_stuck_group_is_waiting_for() {
-    let mut cluster = Cluster::start(2, &["offsets.topic.num.partitions=1"]);
+    let mut cluster = Cluster::start(2, &["offsets.topic.num.partitions=1", LONG_SESSION]);
     let coordinator = group_coordinator(cluster.kafka(1), GROUP);
     let [mut first, mut second] = [(); 2].map(|()| WireClient::connect(cluster.kafka(coordinator)));
     let join = prepare_join(&mut first, "");

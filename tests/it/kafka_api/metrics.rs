@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 
-use super::admin::{create, topic};
+use super::admin::{create, topic, wait_until_settled};
 use super::wire::{WireClient, batch, produce_request};
 use crate::cluster::Cluster;
 use crate::health::{dohle, json_at};
@@ -61,7 +61,8 @@ fn metrics_report_client_traffic_and_latency() {
         ("kafka_server_raftmetrics_current_state{current_state=\"leader\"}", 1.0),
         ("kafka_server_socket_server_metrics_connection_count{listener=\"PLAINTEXT\"}", 1.0),
     ] {
-        assert_eq!(value(metric), Some(expected), "{metric}");
+        // A request is counted after its response, and the node may not have closed the startup check's connection.
+        poll_until(&format!("{metric} is {expected}"), || value(metric), |found| *found == Some(expected));
     }
     let longest = value("kafka_network_requestmetrics_totaltimems{request=\"Produce\",quantile=\"0.999\"}").unwrap();
     assert!(longest > 0.0 && longest < 60_000.0, "{longest} ms");
@@ -162,20 +163,26 @@ fn surviving_nodes_report_a_killed_node_in_metrics() {
     let sum = |name: &str| -> f64 {
         survivors.iter().map(|admin| sample(admin, name).expect("a broker should export its partition metrics")).sum()
     };
+    wait_until_settled(&cluster);
+    let earlier_shrinks = sum("kafka_server_replicamanager_isrshrinks_total");
     cluster.kill(3);
     cluster.wait_until("six partitions have a leader and are under-replicated", || {
         sum("kafka_server_replicamanager_leadercount") == 6.0
             && sum("kafka_server_replicamanager_underreplicatedpartitions") == 6.0
     });
-    cluster.wait_until("the ISR shrinks are counted", || sum("kafka_server_replicamanager_isrshrinks_total") == 6.0);
+    cluster.wait_until("the ISR shrinks are counted", || {
+        sum("kafka_server_replicamanager_isrshrinks_total") == earlier_shrinks + 6.0
+    });
     cluster.wait_until("one controller is active", || {
         sum("kafka_controller_kafkacontroller_activecontrollercount") == 1.0
     });
     for counter in ["request", "response", "outgoing_byte", "incoming_byte"] {
         assert!(sum(&format!("kafka_server_raftchannelmetrics_{counter}_total")) > 0.0, "{counter} was not counted");
     }
+    // If the controller is slow to probe the port, the broken connections fence the node first.
     let failover_sum = |name: &str| -> f64 {
-        survivors.iter().filter_map(|admin| sample(admin, &format!("{name}{{reason=\"connection_refused\"}}"))).sum()
+        let series = ["connection_refused", "disconnected"].map(|reason| format!("{name}{{reason=\"{reason}\"}}"));
+        survivors.iter().flat_map(|admin| series.iter().filter_map(move |name| sample(admin, name))).sum()
     };
     cluster.wait_until("the failover is counted", || failover_sum("dohle_failovers_total") == 1.0);
     let seconds = failover_sum("dohle_failover_seconds_total");

@@ -8,7 +8,6 @@ use std::process::Command;
 
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
-use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::kafka_wire::messages::join_group::{JoinGroupRequest, JoinGroupRequestProtocol};
 use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
@@ -17,7 +16,8 @@ use regex::Regex;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::admin::{create, topic};
+use super::admin::{create, topic, wait_until_settled};
+use super::coordinators::group_coordinator;
 use super::wire::{WireClient, batch, produce_request};
 use crate::clients::findings::IGNORE_FREE_SPACE;
 use crate::cluster::{Cluster, free_address};
@@ -49,20 +49,20 @@ fn start_cluster_with_lag() -> (Cluster, usize) {
             poll_until("the leader accepts a record", produce, |code| *code == ErrorCode::None);
         }
     }
-    let find = FindCoordinatorRequest { key: "billing".into(), ..Default::default() };
-    let found = poll_until("the group has a coordinator", || wire.call(3, &find), |it| !it.error_code.is_error());
+    let find_coordinator = || group_coordinator(cluster.kafka(1), "billing");
     let offset =
         |partition_index| OffsetCommitRequestPartition { partition_index, committed_offset: 1, ..Default::default() };
     let partitions = (0..3).map(offset).collect();
     let topics = vec![OffsetCommitRequestTopic { name: "orders".into(), partitions, ..Default::default() }];
     let commit = OffsetCommitRequest { group_id: "billing".into(), topics, ..Default::default() };
-    let mut coordinator = WireClient::connect(cluster.kafka(found.node_id as usize));
     poll_until(
         "the offsets are committed",
-        || coordinator.call(8, &commit),
+        || WireClient::connect(cluster.kafka(find_coordinator())).call(8, &commit),
         |response| response.topics[0].partitions.iter().all(|it| !it.error_code.is_error()),
     );
-    (cluster, found.node_id as usize)
+    wait_until_settled(&cluster);
+    let coordinator = find_coordinator();
+    (cluster, coordinator)
 }
 
 fn scrape(cluster: &Cluster, node: usize) -> String {
@@ -110,7 +110,7 @@ fn partition_samples(node: usize, is_up: bool) -> Vec<String> {
 #[test]
 fn each_exporter_series_exists_once_and_unknown_lag_is_omitted() {
     const EXPORTER: &str = r#"kafka_broker|kafka_consumergroup_|kafka_topic_[a-z_]+\{topic="orders""#;
-    let (mut cluster, coordinator) = start_cluster_with_lag();
+    let (mut cluster, _) = start_cluster_with_lag();
     let expected = |cluster: &Cluster, up: &[usize], members: usize| {
         let mut samples: Vec<_> = (1..=3).flat_map(|node| partition_samples(node, up.contains(&node))).collect();
         let info = |node: &usize| format!(r#"kafka_broker_info{{id="{node}",address="{}"}} 1"#, cluster.kafka(*node));
@@ -136,6 +136,7 @@ fn each_exporter_series_exists_once_and_unknown_lag_is_omitted() {
         protocols: vec![JoinGroupRequestProtocol { name: "test".into(), ..Default::default() }],
         ..Default::default()
     };
+    let coordinator = group_coordinator(cluster.kafka(1), "billing");
     assert_eq!(WireClient::connect(cluster.kafka(coordinator)).call(3, &join).error_code, ErrorCode::None);
     // A frozen broker keeps its connections open, and does not respond.
     let frozen = coordinator % 3 + 1;

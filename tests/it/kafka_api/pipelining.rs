@@ -11,10 +11,12 @@ use dohle::kafka_wire::{ErrorCode, Request};
 use dohle::record::compression::Compression;
 use dohle::record::{BatchBuilder, Codec};
 
+use super::admin::wait_until_settled;
 use super::disk_failures::create;
 use super::wire::{WireClient, batch, framed, now, produce_request};
 use crate::cluster::Cluster;
 use crate::health::json_at;
+use crate::process::poll_until;
 
 const TOPIC: &str = "bursts";
 
@@ -182,13 +184,14 @@ fn sequence_older_than_the_last_five_batches_is_out_of_order() {
 fn batch_after_a_rejected_one_gets_a_retriable_error() {
     let mut cluster = Cluster::start(3, &["min.insync.replicas=3"]);
     super::create(&mut WireClient::connect(cluster.kafka(1)), vec![super::topic(TOPIC, 1, 3)], false);
+    wait_until_settled(&cluster);
     let partition = |admin: &str| json_at(admin, "topic describe bursts")["partitions"][0].take();
     let leader = partition(cluster.admin(1))["leader"].as_u64().unwrap() as usize;
     let (admin, follower) = (cluster.admin(leader).to_owned(), leader % 3 + 1);
     let in_sync = || partition(&admin)["isr"].as_array().map(Vec::len);
     cluster.wait_until("the leader knows the topic", || in_sync() == Some(3));
     let mut wire = WireClient::connect(cluster.kafka(leader));
-    assert_eq!(send(&mut wire, 0), ErrorCode::None);
+    poll_until("the leader has opened its log", || send(&mut wire, 0), |code| *code == ErrorCode::None);
     cluster.kill(follower);
     cluster.wait_until("the follower leaves the ISR", || in_sync() == Some(2));
     assert_eq!(send(&mut wire, 1), ErrorCode::NotEnoughReplicas);

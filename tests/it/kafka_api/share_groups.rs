@@ -28,7 +28,7 @@ use dohle::kafka_wire::messages::share_fetch::{FetchPartition, FetchTopic, Share
 use dohle::kafka_wire::messages::share_group_heartbeat::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use dohle::record::BatchBuilder;
 
-use super::admin::{SET, alter, change, create, topic, topic_on};
+use super::admin::{SET, alter, change, create, topic, topic_on, wait_until_settled};
 use super::coordinators::group_coordinator;
 use super::wire::WireClient;
 use crate::cluster::Cluster;
@@ -167,6 +167,11 @@ pub fn start_offset_and_lag(address: &str, group: &str, topic: &str) -> (i64, i6
     (group.topics[0].partitions[0].start_offset, group.topics[0].partitions[0].lag)
 }
 
+/// Returns the group's start offset and lag. A response has no lag if the leader is down or slow.
+fn wait_for_known_lag(address: &str) -> (i64, i64) {
+    poll_until("the lag is known", || start_offset_and_lag(address, GROUP, TOPIC), |(_, lag)| *lag >= 0)
+}
+
 /// Starts a cluster with ten records in batches of their own. The group starts at the first one.
 pub fn start(size: usize, settings: &[&str]) -> Cluster {
     let cluster = Cluster::start(size, &[settings, &["share.coordinator.state.topic.num.partitions=3"]].concat());
@@ -174,6 +179,7 @@ pub fn start(size: usize, settings: &[&str]) -> Cluster {
     let earliest = change(GROUP_RESOURCE, GROUP, &[("share.auto.offset.reset", SET, Some("earliest"))]);
     assert_eq!(alter(&mut wire, vec![earliest]), [ErrorCode::None]);
     create(&mut wire, vec![topic(TOPIC, 1, size as i16)], false);
+    wait_until_settled(&cluster);
     let (topic_id, mut wire) = (wire.topic_id(TOPIC), WireClient::connect(cluster.kafka(leader(&cluster, 1))));
     let first = || wire.try_produce(TOPIC, super::wire::batch(b"job"));
     poll_until("the leader accepts records", first, |code| !code.is_error());
@@ -190,13 +196,13 @@ fn members_share_a_partition_and_acknowledge_only_their_own_records() {
     assert_eq!(second.acknowledge(2, &[ACCEPT, ACCEPT]), ErrorCode::InvalidRecordState);
     assert_eq!(second.acknowledge(3, &[ACCEPT, ACCEPT]), ErrorCode::None);
     assert_eq!(first.acknowledge(0, &[ACCEPT, RELEASE, REJECT]), ErrorCode::None);
-    assert_eq!(start_offset_and_lag(cluster.kafka(1), GROUP, TOPIC), (1, 6));
+    assert_eq!(wait_for_known_lag(cluster.kafka(1)), (1, 6));
     let described = json(&cluster, 1, "group describe workers");
     assert!(described["type"] == "share" && described["partitions"][0]["committed"] == 1, "{described}");
 
     assert_eq!(second.fetch(1), [(1, 2)]);
     assert_eq!(second.acknowledge(1, &[RELEASE]), ErrorCode::None);
-    assert_eq!(start_offset_and_lag(cluster.kafka(1), GROUP, TOPIC), (5, 5), "the delivery limit was reached");
+    assert_eq!(wait_for_known_lag(cluster.kafka(1)), (5, 5), "the delivery limit was reached");
     let (_, metrics) = http_text(cluster.admin(1), "/metrics").unwrap();
     for sample in ["sessions 2", "records_total{event=\"accepted\"} 3", "records_total{event=\"exhausted\"} 1"] {
         assert!(metrics.contains(&format!("dohle_share_{sample}\n")), "{sample} is missing from {metrics}");
@@ -239,8 +245,7 @@ fn acknowledgements_survive_killing_each_node_in_turn() {
     for node in 1..=3 {
         cluster.kill(node);
         cluster.restart(node);
-        let describe = || start_offset_and_lag(cluster.kafka(node), GROUP, TOPIC);
-        assert_eq!(poll_until("the lag is known", describe, |(_, lag)| *lag >= 0), (2, 5));
+        assert_eq!(wait_for_known_lag(cluster.kafka(node)), (2, 5));
     }
 }
 
@@ -460,6 +465,10 @@ fn dead_letters_are_written_after_their_members_and_their_leader_are_gone() {
     let mut worker = Worker::join(&cluster, source, "worker");
     assert_eq!(worker.fetch(2).len(), 2);
     cluster.stop(destination);
+
+    // The stopped node may have stored the group's state. The change that fences it also moves that state.
+    let mut wire = WireClient::connect(cluster.kafka(source));
+    cluster.wait_until("the stopped node is fenced", || wire.partition("dlq.jobs").leader_id == -1);
     assert_eq!(worker.acknowledge(0, &[REJECT, REJECT]), ErrorCode::None);
     let leave = || heartbeat(&cluster, source, "worker", -1).error_code;
     poll_until("the member leaves", leave, |code| !code.is_retriable());

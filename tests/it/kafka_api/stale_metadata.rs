@@ -10,7 +10,7 @@ use dohle::kafka_wire::messages::offset_for_leader_epoch::{
     OffsetForLeaderEpochRequest, OffsetForLeaderPartition, OffsetForLeaderTopic,
 };
 
-use super::admin::{create, topic};
+use super::admin::{create, topic, wait_until_settled};
 use super::wire::{WireClient, batch};
 use crate::cluster::Cluster;
 use crate::process::poll_until;
@@ -67,6 +67,7 @@ fn replaced_leader_returns_retriable_errors_when_it_resumes_from_a_freeze() {
     let cluster = Cluster::start(3, &[]);
     let mut wire = WireClient::connect(cluster.kafka(1));
     create(&mut wire, vec![topic(TOPIC, 1, 3)], false);
+    wait_until_settled(&cluster);
     let old = usize::try_from(wire.partition(TOPIC).leader_id).unwrap();
     let [mut fetcher, mut validator] = [(); 2].map(|()| WireClient::connect(cluster.kafka(old)));
     for wire in [&mut fetcher, &mut validator] {
