@@ -82,8 +82,12 @@ fn per_ip_limits_can_be_changed_at_runtime() {
     let replace = |configs: &[(&str, &str)]| {
         let resource = AlterConfig::new(ResourceSpecifier::Broker(1));
         let resource = configs.iter().fold(resource, |resource, (key, value)| resource.set(key, value));
-        let altered = runtime.block_on(admin.alter_configs([&resource], &AdminOptions::new())).unwrap();
-        assert!(altered.iter().all(Result::is_ok), "{altered:?}");
+        // A task on the controller's thread applies the limits, possibly after the response. A second request needs
+        // that thread too, so it ends after the task has run.
+        for _ in 0..2 {
+            let altered = runtime.block_on(admin.alter_configs([&resource], &AdminOptions::new())).unwrap();
+            assert!(altered.iter().all(Result::is_ok), "{altered:?}");
+        }
     };
     replace(&[("max.connections.per.ip", "20")]);
     let mut wires: Vec<WireClient> = std::iter::from_fn(|| try_connect(&cluster)).take(25).collect();
@@ -114,7 +118,8 @@ fn connections_are_accepted_no_faster_than_the_broker_and_the_listener_allow() {
     };
     let unlimited = time_connects(2 * PER_SECOND);
     for key in [RATE.to_owned(), format!("listener.name.plaintext.{RATE}")] {
-        set(&mut admin, &key, Some(&PER_SECOND.to_string()));
+        // The second request ends after the limit is in force, as in the test above.
+        (0..2).for_each(|_| set(&mut admin, &key, Some(&PER_SECOND.to_string())));
         // One second's quota of connections may be accepted at once, unless earlier connections have used it up.
         let limited = time_connects(2 * PER_SECOND);
         println!("{} connections take {unlimited:?}, and with {key}={PER_SECOND} {limited:?}", 2 * PER_SECOND);

@@ -11,6 +11,7 @@ use dohle::kafka_wire::messages::incremental_alter_configs::{
 
 use super::wire::WireClient;
 use crate::cluster::Cluster;
+use crate::process::poll_until;
 use crate::wire_frames::{format_response, recorded_frame};
 
 /// The names of the files that hold requests and responses recorded against Apache Kafka, in replay order. Each group
@@ -48,6 +49,9 @@ const DOHLE_CONFIGS: [&str; 5] = [
 const INCOMPARABLE: &[&str] =
     &["host", "port", "cluster_id", "topic_id", "producer_id", "member_id", "session_id", "finalized_features_epoch"];
 
+/// The errors of a request that a slow coordinator has not run, because it took too long to start or to load.
+const LOADING_ERRORS: [&str; 3] = ["CoordinatorNotAvailable", "CoordinatorLoadInProgress", "NotCoordinator"];
+
 #[test]
 fn responses_match_those_recorded_from_kafka() {
     // Use Kafka's default heartbeat interval, because ours is shorter.
@@ -63,9 +67,14 @@ fn responses_match_those_recorded_from_kafka() {
         }
         let [request, theirs] = ["request", "response"].map(|direction| recorded_frame(name, direction));
         let (header, _) = RequestHeader::decode(request.clone()).unwrap();
-        wire.send_frame(&request).unwrap();
-        let ours = wire.receive().unwrap_or_else(|| panic!("{name}: the connection was closed"));
-        let [ours, theirs] = [ours, theirs].map(|frame| normalize(&format_response(&header, frame)));
+        let theirs = normalize(&format_response(&header, theirs));
+        let call = || {
+            wire.send_frame(&request).unwrap();
+            let ours = wire.receive().unwrap_or_else(|| panic!("{name}: the connection was closed"));
+            normalize(&format_response(&header, ours))
+        };
+        let has_loaded = |ours: &String| LOADING_ERRORS.iter().all(|it| theirs.contains(it) || !ours.contains(it));
+        let ours = poll_until(&format!("the coordinator of {name} has loaded"), call, has_loaded);
         if ours != theirs {
             differences.push(format!("{label}: {name} ({}): {}", header.api, difference(&ours, &theirs)));
         }

@@ -18,7 +18,7 @@ use flate2::write::GzEncoder;
 use super::admin::{SET, TOPIC, alter, change};
 use super::wire::{WireClient, batch, now, produce_request};
 use crate::cluster::Cluster;
-use crate::process::poll_until;
+use crate::process::{eventually, poll_until};
 use crate::wire_frames::{mutate, recorded_requests};
 
 const MIB: usize = 1024 * 1024;
@@ -130,8 +130,13 @@ fn oversized_frame_closes_the_connection_immediately() {
 #[test]
 fn idle_connection_is_closed() {
     let cluster = Cluster::start(1, &["connections.max.idle.ms=1000"]);
-    let mut idle = WireClient::connect(&cluster.bootstrap());
-    ping(&mut idle);
+
+    // If the test is slow, the server closes a connection before its first request.
+    let mut idle = eventually("a request is served", || {
+        let mut wire = WireClient::connect(&cluster.bootstrap());
+        let response = wire.try_call(0, &ApiVersionsRequest::default());
+        response.map(|_| wire).ok_or("the connection was closed")
+    });
     assert_eq!(idle.receive(), None, "the server should close an idle connection");
     let mut unused = WireClient::connect(&cluster.bootstrap());
     assert_eq!(unused.receive(), None);

@@ -1,19 +1,20 @@
 //! Tests of brokers with several listeners. A client must receive the addresses for the listener that it uses.
 
-use std::net::TcpListener;
+use std::net::{SocketAddr, TcpListener};
 use std::process::Command;
 
 use dohle::kafka_wire::messages::metadata::MetadataRequest;
 use tempfile::TempDir;
 
 use super::wire::WireClient;
+use crate::cluster::free_address;
 use crate::process::{DOHLE, Server, http_get};
 
 #[test]
 fn metadata_advertises_the_listener_that_the_client_used() {
     let data = TempDir::new().unwrap();
-    let free = |host: &str| TcpListener::bind((host, 0)).unwrap().local_addr().unwrap();
-    let (inside, outside) = (free("127.0.0.1"), free("::1"));
+    let inside: SocketAddr = free_address().parse().unwrap();
+    let outside = TcpListener::bind("[::1]:0").unwrap().local_addr().unwrap();
     let mut command = Command::new(DOHLE);
     command.args(["server", "--log", "json", "--peer-listen", "127.0.0.1:0", "--admin-listen", "127.0.0.1:0"]);
     command.args(["--listen", &format!("INSIDE://{inside},OUTSIDE://{outside}")]);
