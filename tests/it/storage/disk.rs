@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use dohle::base::disk::{DirEntry, FileRange, OpenMode};
 
 use super::on_each_disk;
+use crate::process::eventually;
 
 #[test]
 fn a_vectored_write_is_read_back_contiguously() {
@@ -132,5 +133,7 @@ fn a_lock_is_exclusive_and_released_on_drop() {
     let held = disk.lock(&path).unwrap();
     assert_eq!(disk.lock(&path).err().unwrap().kind(), ErrorKind::WouldBlock);
     drop(held);
-    disk.lock(&path).unwrap();
+
+    // A child that another test is starting shares the lock until it executes its program.
+    eventually("the lock is released", || disk.lock(&path).map(drop));
 }
