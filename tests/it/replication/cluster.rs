@@ -367,7 +367,8 @@ pub fn outcome(mut parked: ParkedAppend) -> Result<Offset, PartitionError> {
 
 impl Drop for Broker {
     fn drop(&mut self) {
-        self.runtime.take().unwrap().shutdown_background();
+        // Until the runtime's tasks are gone, they keep the reactor alive, and the broker continues to replicate.
+        self.runtime.take().unwrap().shutdown_timeout(TIMEOUT);
     }
 }
 

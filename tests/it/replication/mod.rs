@@ -173,6 +173,18 @@ fn replicas_converge_while_leadership_rotates() {
     }
 }
 
+/// Kills broker 1, and waits until broker 2 has detected that.
+fn kill_leader_and_wait_for_detection(cluster: &mut Cluster) {
+    let context = Arc::clone(&cluster.broker(2).parts().context);
+    let killed_at = context.now();
+    cluster.kill(NodeId(1));
+
+    // A suspicion lasts only a second, but a lookup with an earlier time still finds it after that.
+    wait_until("broker 2 detects the leader's failure", || context.suspects.contains(NodeId(1), killed_at));
+    let awaits_leader = cluster.broker(2).partition(0).awaits_leader();
+    assert!(awaits_leader || !context.suspects.contains(NodeId(1), context.now()), "the leader is suspected");
+}
+
 #[test]
 fn parked_batches_are_appended_in_order_after_the_election() {
     let mut cluster = Cluster::new(3);
@@ -181,8 +193,7 @@ fn parked_batches_are_appended_in_order_after_the_election() {
     cluster.broker(1).produce_committed(0, 1, 100);
     cluster.converge(0, 1);
     assert!(!cluster.broker(2).partition(0).awaits_leader(), "the leader is still alive");
-    cluster.kill(NodeId(1));
-    wait_until("broker 2 detects the leader's failure", || cluster.broker(2).partition(0).awaits_leader());
+    kill_leader_and_wait_for_detection(&mut cluster);
 
     let [first, abandoned, last] = [0; 3].map(|_| cluster.broker(2).park(0, 100).unwrap());
     drop(abandoned); // as if the client had stopped waiting for this batch
@@ -199,8 +210,7 @@ fn a_fetch_without_a_leader_is_notified_of_the_election() {
     cluster.create(0);
     cluster.elect(0, 1, 0);
     cluster.broker(1).produce_committed(0, 1, 100);
-    cluster.kill(NodeId(1));
-    wait_until("broker 2 detects the leader's failure", || cluster.broker(2).partition(0).awaits_leader());
+    kill_leader_and_wait_for_detection(&mut cluster);
     let updates = Arc::new(WatchQueue::default());
     let from = FetchSpec {
         offset: Offset(1),
