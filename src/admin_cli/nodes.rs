@@ -190,6 +190,9 @@ pub(crate) struct DrainArgs {
 /// The interval between checks of whether a node has stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
+/// The interval between attempts to remove a node that is fenced but alive. Each attempt is in the audit log.
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(2);
+
 /// The hint for replicas that no other broker can take.
 const STUCK_REPLICAS_HINT: &str = "add a broker, or run `dohle topic set-replication-factor TOPIC N` for those topics";
 
@@ -346,7 +349,30 @@ pub(super) async fn unregister(
     node_id: i32,
     progress: &mut Progress<'_>,
 ) -> Result<RemovedNode, CliError> {
-    wait_until_stopped(admin, node_id, progress).await?;
+    // A fenced node may only be frozen, or be starting again. Only the controller knows whether it has been silent for
+    // a whole session, and it shows that by accepting the removal.
+    loop {
+        match unregister_once_fenced(admin, node_id, progress).await {
+            Err(error) if is_still_running(&error, node_id) => {}
+            result => return result,
+        }
+        progress.report(&format!("node {node_id} does not serve clients, but may still be running; stop it now"));
+        sleep(REMOVAL_INTERVAL).await;
+    }
+}
+
+/// Returns whether a removal was refused because the node is alive. Other errors have the same exit codes.
+fn is_still_running(error: &CliError, node_id: i32) -> bool {
+    error.message.contains(&format!("node {node_id} is still running"))
+}
+
+/// Waits until a drained node is fenced, and then makes one attempt to unregister it.
+async fn unregister_once_fenced(
+    admin: &AdminClient,
+    node_id: i32,
+    progress: &mut Progress<'_>,
+) -> Result<RemovedNode, CliError> {
+    wait_until_fenced(admin, node_id, progress).await?;
     let request = RemoveNodeRequest { node_id, validate_only: false, must_be_empty: true };
     admin.call(NodesClient::new(admin.channel()).remove(request)).await
 }
@@ -436,7 +462,7 @@ pub(super) async fn remove_voter(
     Ok(())
 }
 
-pub(super) async fn wait_until_stopped(
+pub(super) async fn wait_until_fenced(
     admin: &AdminClient,
     node_id: i32,
     progress: &mut Progress<'_>,
@@ -574,4 +600,16 @@ fn roles(node: &Node) -> String {
     let roles = [("controller", node.is_controller), ("broker", node.is_broker)];
     let roles: Vec<&str> = roles.into_iter().filter(|(_, has_role)| *has_role).map(|(role, _)| role).collect();
     roles.join(",")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_removal_is_repeated_only_while_the_node_is_alive() {
+        assert!(is_still_running(&CliError::usage("node 4 is still running; stop it first"), 4));
+        assert!(is_still_running(&CliError::refused("node 4 is still running"), 4));
+        assert!(!is_still_running(&CliError::usage("node 4 has replicas; keep its disks"), 4));
+    }
 }

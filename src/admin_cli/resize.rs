@@ -345,7 +345,7 @@ async fn empty(
 }
 
 async fn unregister(admin: &AdminClient, node_id: i32, progress: &mut Progress<'_>) -> Result<(), CliError> {
-    nodes::wait_until_stopped(admin, node_id, progress).await?;
+    nodes::wait_until_fenced(admin, node_id, progress).await?;
 
     // The controller checks the node's replicas itself, but not its vote. The plan may be days old by now.
     let status = quorum::wait_for_change(admin, &ChangeQuorumRequest::default(), progress).await?;

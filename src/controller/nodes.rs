@@ -338,6 +338,7 @@ pub(super) fn report_cordoned(
 
 pub(super) fn remove(draft: &mut Draft<'_>, node: NodeId, must_be_empty: bool) -> Result<(), Rejection> {
     if is_alive(draft, draft.registered(node)?) {
+        // The commands that wait for a node to stop recognize this message, and try again.
         return Err(RejectionCode::InvalidRequest.because(format!("node {node} is still running; stop it first")));
     }
     if must_be_empty {
