@@ -168,6 +168,7 @@ impl Parser<'_> {
             (None, None) => None,
             (Some(file), None) => {
                 let text = (self.sources.read)(file.text()?, MAX_PASSWORD_FILE_BYTES);
+                // The message omits the path, because a user may have put the password itself there.
                 let text = text.map_err(|error| file.problem(format!("cannot read the password_file: {error}")))?;
                 Some(text.lines().next().unwrap_or_default().to_owned())
             }
