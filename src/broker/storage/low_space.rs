@@ -13,7 +13,7 @@ use tracing::{info, warn};
 
 use super::log_dirs::{DiskIndex, KeptSizes};
 use crate::base::disk::DiskSpace;
-use crate::base::ids::{PartitionIndex, TopicId};
+use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::limits::purge_margin;
 use crate::broker::Broker;
@@ -21,6 +21,7 @@ use crate::broker::controller_client::link::broker_origin;
 use crate::broker::limits::COMMAND_TIMEOUT;
 use crate::controller::Command;
 use crate::metadata::Image;
+use crate::metadata::deleted::RestorableTopic;
 use crate::metadata::limits::PURGE_CHECK_INTERVAL;
 use crate::metadata::record::RecordOrigin;
 
@@ -32,8 +33,10 @@ const PURGE_LEAD_CHECKS: u64 = 10;
 pub(crate) async fn purge_when_low(broker: Broker, disk: DiskIndex) {
     let dir = Arc::clone(&broker.storage().log_dirs.dirs()[disk].path);
     let mut previous = None;
+    let mut requested = RequestedDrops::default();
     loop {
         sleep(PURGE_CHECK_INTERVAL).await;
+        log_drops(&broker, &mut requested);
         if !broker.storage().log_dirs.kept_sizes().keys().any(|(path, _)| **path == *dir) {
             previous = None;
             continue;
@@ -58,7 +61,9 @@ pub(crate) async fn purge_when_low(broker: Broker, disk: DiskIndex) {
         let topics = select(&image, &sizes, &dir, needed, |topic| remaining(topic).is_empty());
         let copies: Vec<_> = topics.into_iter().map(|topic| (topic, remaining(topic))).collect();
         if !copies.is_empty() {
+            requested.0.extend(copies.iter().cloned());
             drop_copies(&broker, copies).await;
+            log_drops(&broker, &mut requested);
         }
     }
 }
@@ -127,18 +132,42 @@ fn select(
 async fn drop_copies(broker: &Broker, topics: Vec<(TopicId, Vec<PartitionIndex>)>) {
     let reason = format!("node {} is low on disk space", broker.node());
     let origin = RecordOrigin { reason, ..broker_origin("DropDeletedCopies") };
-    let command = Command::DropDeletedCopies { node: broker.node(), topics: topics.clone() };
+    let command = Command::DropDeletedCopies { node: broker.node(), topics };
     if let Err(error) = broker.submit(&command, &origin, COMMAND_TIMEOUT).await {
         info!(event = "topic.drop_delayed", %error, "failed to drop copies of deleted topics, retrying");
-        return;
     }
-    let after = broker.image();
-    for deleted in topics.iter().filter_map(|(topic, _)| after.restorable().get(*topic)) {
+}
+
+/// The drops that this broker has requested, and that its metadata does not show yet. The response to a request is not
+/// enough, because one that has timed out can still be committed.
+#[derive(Default)]
+struct RequestedDrops(BTreeMap<TopicId, Vec<PartitionIndex>>);
+
+impl RequestedDrops {
+    /// Removes and returns the topics whose copies on `node` have been dropped. Forgets those that are not restorable.
+    fn take_committed<'a>(&mut self, image: &'a Image, node: NodeId) -> Vec<&'a RestorableTopic> {
+        let mut committed = Vec::new();
+        self.0.retain(|topic, partitions| {
+            let Some(deleted) = image.restorable().get(*topic) else { return false };
+            let is_committed = partitions.iter().all(|index| deleted.is_dropped(node, *index));
+            if is_committed {
+                committed.push(deleted);
+            }
+            !is_committed
+        });
+        committed
+    }
+}
+
+/// Logs each requested drop that has been committed since the last call.
+fn log_drops(broker: &Broker, requested: &mut RequestedDrops) {
+    let image = broker.image();
+    for deleted in requested.take_committed(&image, broker.node()) {
         warn!(
             event = "topic.copies_dropped",
             topic = %deleted.topic.name,
             topic_id = %deleted.topic.id,
-            lost_partitions = deleted.lost_partitions(after.nodes()).len(),
+            lost_partitions = deleted.lost_partitions(image.nodes()).len(),
             "dropped copies of a deleted topic because disk space is low"
         );
     }
@@ -161,6 +190,30 @@ mod tests {
         assert_eq!(shortfall(&disk(3_000), Some(&disk(3_100))), 0);
         assert_eq!(shortfall(&disk(3_000), Some(&disk(3_400))), 1_000);
         assert_eq!(shortfall(&DiskSpace { free: PURGE_FREE_BYTES, total: u64::MAX }, None), 0);
+    }
+
+    #[test]
+    fn a_drop_is_reported_once_when_the_metadata_shows_it() {
+        let (mut image, at) = (Image::default(), MetadataIndex(1));
+        let topic = TopicId(Uuid([9; 16]));
+        let deletion = Deletion {
+            sequence: 0,
+            deleted_at: WallMillis(0),
+            expires_at: WallMillis(1),
+            deleter: Owner::CLUSTER,
+            predates_restore: false,
+        };
+        image.apply(at, &MetadataRecord::TopicCreated { topic, name: "orders".into() });
+        image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
+        let partitions = vec![PartitionIndex(0)];
+        let dropped_on = |node| MetadataRecord::DeletedCopiesDropped { topic, node, partitions: partitions.clone() };
+        let mut requested = RequestedDrops(BTreeMap::from([(topic, partitions.clone())]));
+
+        image.apply(at, &dropped_on(NodeId(2)));
+        assert_eq!(requested.take_committed(&image, NodeId(1)).len(), 0, "only another node has dropped its copy");
+        image.apply(at, &dropped_on(NodeId(1)));
+        assert_eq!(requested.take_committed(&image, NodeId(1)).len(), 1);
+        assert_eq!(requested.take_committed(&image, NodeId(1)).len(), 0);
     }
 
     #[test]
