@@ -12,13 +12,13 @@ use tokio::time::{Instant, sleep};
 
 use super::health::{Readiness, format_not_ready, get_readiness};
 use super::rebalance::Progress;
-use super::render;
 use super::target::{AdminAddress, AdminClient, Target};
+use super::{nodes, render};
 use crate::base::World;
 use crate::cli_core::console::{Console, Exit};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::nodes_client::NodesClient;
-use crate::grpc::admin::{CanStopReply, CanStopRequest, DescribeCapabilitiesRequest, ListNodesRequest};
+use crate::grpc::admin::{CanStopReply, CanStopRequest, DescribeCapabilitiesRequest};
 use crate::host;
 use crate::telemetry::Condition;
 
@@ -157,7 +157,7 @@ async fn check(
 }
 
 async fn assess(admin: &AdminClient, node: Option<i32>) -> Result<(Situation, Outcome), CliError> {
-    let nodes = admin.call(NodesClient::new(admin.channel()).list(ListNodesRequest {})).await?.nodes;
+    let nodes = nodes::list(admin).await?;
     let impact = fetch_impact(admin, node).await?;
     let rank = nodes.iter().filter(|other| other.node_id < impact.node_id).count() as u32;
     let situation = if impact.is_worth_waiting { Situation::Blocked } else { Situation::Settled { rank } };
