@@ -49,6 +49,7 @@ use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::executor::{Executor, Worker};
 use crate::base::ledger::Usage;
+use crate::base::proc_status::parse_resident_bytes;
 use crate::broker::{Broker, HostedCoordinator, VersionCounts};
 use crate::coordinator::group::GroupCoordinatorShard;
 use crate::coordinator::steps::Page;
@@ -243,7 +244,7 @@ pub(crate) fn write_process(disk: &dyn Disk, out: &mut Exposition) {
     if let Ok(descriptors) = disk.list(Path::new("/proc/self/fd")) {
         out.gauge("process_open_fds", "Open file descriptors.").value(descriptors.len());
     }
-    if let Some(bytes) = read_resident_bytes(disk) {
+    if let Some(bytes) = read_text(disk, "/proc/self/status").as_deref().and_then(parse_resident_bytes) {
         out.gauge("process_resident_memory_bytes", "Resident memory in bytes.").value(bytes);
     }
     // User and system CPU time are fields 14 and 15. `read_numbers` starts at field 4, so they are at 10 and 11.
@@ -263,14 +264,6 @@ fn read_text(disk: &dyn Disk, path: &str) -> Option<String> {
     let mut text = [0; 4096];
     let read = disk.open(Path::new(path), OpenMode::Read).ok()?.read_at(&mut text, 0).ok()?;
     String::from_utf8(text[..read].to_vec()).ok()
-}
-
-/// Returns the resident memory. The other files in `/proc` count it in pages, whose size differs between ARM kernels.
-fn read_resident_bytes(disk: &dyn Disk) -> Option<u64> {
-    let status = read_text(disk, "/proc/self/status")?;
-    let value = status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?;
-    let kibibytes: u64 = value.trim().strip_suffix(" kB")?.parse().ok()?;
-    Some(kibibytes * 1024)
 }
 
 /// Parses the numbers in a short `/proc` file.

@@ -13,6 +13,7 @@ pub mod error;
 pub mod ids;
 pub mod ledger;
 pub mod limits;
+pub(crate) mod proc_status;
 pub mod quote;
 pub mod rng;
 pub mod spelling;

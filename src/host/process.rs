@@ -13,6 +13,8 @@ use std::time::Duration;
 use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, setrlimit, test_kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::base::proc_status::parse_resident_bytes;
+
 /// Returns the command-line arguments, starting with the program name.
 pub(crate) fn arguments() -> impl Iterator<Item = String> {
     std::env::args_os().map(|argument| argument.to_string_lossy().into_owned())
@@ -126,10 +128,7 @@ impl<'a> ProcStat<'a> {
 /// Returns the resident memory of a local process, in bytes.
 pub(crate) fn resident_bytes(pid: u32) -> io::Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kibibytes = line.and_then(|line| line.trim().strip_suffix(" kB")?.parse::<u64>().ok());
-    let kibibytes = kibibytes.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "VmRSS is missing"))?;
-    Ok(kibibytes * 1024)
+    parse_resident_bytes(&status).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "VmRSS is missing"))
 }
 
 /// Returns the system's directory for temporary files.
