@@ -152,25 +152,35 @@ pub(super) fn shortcut_operations(resource_type: &str) -> (&'static [&'static st
     }
 }
 
-/// Explains why an ACL can never match a topic, if that is so. `prefix_syntax` is how the user declares a prefix.
-pub(super) fn explain_impossible_topic(name: &str, is_prefix: bool, prefix_syntax: &str) -> Option<String> {
+/// Explains why an ACL's name is probably a mistake, if it is. `prefix_syntax` is how the user declares a prefix.
+pub(super) fn explain_suspect_name(
+    resource_type: &str,
+    name: &str,
+    is_prefix: bool,
+    prefix_syntax: &str,
+) -> Option<String> {
     // A topic cannot be named `.` or `..`, but its name can start that way. A prefix is never a wildcard.
     let is_special = if is_prefix { matches!(name, "." | "..") } else { name == WILDCARD };
-    if is_special || check_name(name).is_ok() {
+    if is_special {
         return None;
     }
-    let verb = if is_prefix { "start with" } else { "be" };
-    Some(format!(
-        "no topic's name can {verb} `{}`; to match the start of a name, use {prefix_syntax} and no `*`",
-        excerpt(name)
-    ))
+    let problem = if resource_type == "topic" && check_name(name).is_err() {
+        let verb = if is_prefix { "start with" } else { "be" };
+        format!("no topic's name can {verb} `{}`", excerpt(name))
+    } else if name.contains(WILDCARD) {
+        format!("the `*` in the {resource_type} `{}` is not a wildcard", excerpt(name))
+    } else {
+        return None;
+    };
+    Some(format!("{problem}; to match the start of a name, use {prefix_syntax} and no `*`"))
 }
 
 impl RuleArgs {
     /// Lists the probable mistakes. An impossible topic is not an error, because `dohle acl missing` prints commands
     /// for whatever names clients have used.
     fn list_warnings(&self) -> Vec<String> {
-        self.resources.topic.iter().filter_map(|name| explain_impossible_topic(name, self.prefix, "--prefix")).collect()
+        let resources = self.resources.list().into_iter();
+        resources.filter_map(|(kind, name)| explain_suspect_name(kind, name, self.prefix, "--prefix")).collect()
     }
 
     fn operations_on(&self, resource_type: &str) -> BTreeSet<&str> {
@@ -268,9 +278,6 @@ async fn create(acls: AclList, admin: &AdminClient, console: &mut Console) -> Re
     let mut client = AclsClient::new(admin.channel());
     let acls = admin.call(client.create(acls)).await?.acls;
     let Some(Acl { principal, operation, resource_type, name, .. }) = acls.first().cloned() else { return Ok(acls) };
-    if acls.iter().any(|acl| acl.resource_type != "topic" && acl.name != WILDCARD && acl.name.contains(WILDCARD)) {
-        console.eprintln("note: a `*` inside a name is not a wildcard; use --prefix to match the start of a name");
-    }
     // The ACLs exist, so the command succeeds even if the queries for the other notes fail.
     if let Ok(users) = admin.call_stream(UsersClient::new(admin.channel()).list(ListUsersRequest {})).await
         && principal != WILDCARD_PRINCIPAL
@@ -410,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn an_impossible_topic_gets_a_warning() {
+    fn an_impossible_topic_or_a_false_wildcard_gets_a_warning() {
         let warn = |flags: &str| {
             let command = RuleArgs::augment_args(clap::Command::new("grant"));
             let matches = command.try_get_matches_from(format!("grant a {flags}").split(' ')).unwrap();
@@ -422,6 +429,12 @@ mod tests {
         }
         for topic in ["orders", "*", "orders- --prefix", ". --prefix"] {
             assert_eq!(warn(&format!("--consumer --group g --topic {topic}")), "", "{topic}");
+        }
+        for resource in ["--group g*", "--group * --prefix", "--transactional-id t*"] {
+            assert!(warn(&format!("--operation read {resource}")).contains("is not a wildcard"), "{resource}");
+        }
+        for resource in ["--group *", "--group a/b", "--cluster"] {
+            assert_eq!(warn(&format!("--operation read {resource}")), "", "{resource}");
         }
     }
 

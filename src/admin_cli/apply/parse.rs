@@ -10,7 +10,7 @@ use super::declaration::{
     Declaration, DeclaredSchema, DeclaredTopic, END_MARKER, LATEST, Limits, RESOURCE_KEYS, Rule, Settings, format_value,
 };
 use super::fields::{Field, Problem, Table, list_fields};
-use crate::admin_cli::acls::{explain_impossible_topic, shortcut_operations};
+use crate::admin_cli::acls::{explain_suspect_name, shortcut_operations};
 use crate::admin_cli::quotas::parse_limit;
 use crate::admin_cli::schemas::COMPATIBILITY_LEVELS;
 use crate::admin_cli::users::parse_user_name;
@@ -222,9 +222,7 @@ impl Parser<'_> {
 
         for (resource_type, name) in resources {
             // A Kafka client can create an ACL with any name, and an export that contains one must remain valid.
-            if resource_type == "topic" {
-                self.declaration.warnings.extend(explain_impossible_topic(name, is_prefix, "prefix = true"));
-            }
+            self.declaration.warnings.extend(explain_suspect_name(resource_type, name, is_prefix, "prefix = true"));
             let operations = read_operations(&fields, resource_type)?;
             if operations.is_empty() {
                 return Err(entry.problem(format!("no operation applies to the {resource_type}; add operations")));
