@@ -3,7 +3,7 @@
 use tonic::{Code, Response};
 
 use super::declaration::{END_MARKER, RESOURCE_KEYS, Rule, Settings, is_throttle};
-use super::state::{State, fetch_schema};
+use super::state::{State, fetch_caller, fetch_schema};
 use crate::admin_cli::target::AdminClient;
 use crate::cli_core::console::{Console, Output};
 use crate::cli_core::error::CliError;
@@ -19,7 +19,8 @@ pub(in crate::admin_cli) async fn export(
 ) -> Result<(), CliError> {
     let mut state = State::default();
     state.read_settings(admin).await?;
-    state.read_topics(&|_| true, admin).await?;
+    let caller = fetch_caller(admin).await?;
+    state.read_topics(&|_| true, &caller, admin).await?;
     state.read_users(admin).await?;
     state.read_acls(admin).await?;
     state.read_quotas(admin).await?;

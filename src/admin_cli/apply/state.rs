@@ -19,9 +19,10 @@ use crate::grpc::admin::quotas_client::QuotasClient;
 use crate::grpc::admin::schemas_client::SchemasClient;
 use crate::grpc::admin::users_client::UsersClient;
 use crate::grpc::admin::{
-    Access, ConfigEntry, ConfigValue, DescribeCapabilitiesRequest, DescribeCompatibilityRequest, DescribeConfigRequest,
-    DescribeSchemaRequest, ListAclsRequest, ListQuotasRequest, ListSubjectsRequest, ListTopicsRequest,
-    ListUsersRequest, ListVersionsRequest, NewSchema, RegisteredSchema, SchemaVersion, ScramSalt, UserCredentials,
+    Access, Capabilities, ConfigEntry, ConfigValue, DescribeCapabilitiesRequest, DescribeCompatibilityRequest,
+    DescribeConfigRequest, DescribeSchemaRequest, ListAclsRequest, ListQuotasRequest, ListSubjectsRequest,
+    ListTopicsRequest, ListUsersRequest, ListVersionsRequest, NewSchema, RegisteredSchema, SchemaVersion, ScramSalt,
+    UserCredentials,
 };
 use crate::metadata::acls::CLUSTER_NAME;
 use crate::metadata::limits::SCRAM_ITERATIONS_RANGE;
@@ -83,6 +84,7 @@ impl State {
         world: &World,
     ) -> Result<Self, CliError> {
         let mut state = Self::default();
+        let caller = fetch_caller(admin).await?;
         let mut may_change_retention = false;
         if !declaration.settings.is_empty() {
             state.read_settings(admin).await?;
@@ -93,10 +95,10 @@ impl State {
         }
         if may_change_retention || !declaration.topics.is_empty() {
             let needs_settings = |name: &str| may_change_retention || declaration.topics.contains_key(name);
-            state.read_topics(&needs_settings, admin).await?;
+            state.read_topics(&needs_settings, &caller, admin).await?;
         }
         if !declaration.users.is_empty() || !declaration.acls.is_empty() {
-            state.read_caller(admin).await?;
+            state.read_caller(caller, admin).await?;
         }
         if !declaration.users.is_empty() {
             state.read_users(admin).await?;
@@ -129,9 +131,9 @@ impl State {
     pub(super) async fn read_topics(
         &mut self,
         needs_settings: &dyn Fn(&str) -> bool,
+        caller: &Capabilities,
         admin: &AdminClient,
     ) -> Result<(), CliError> {
-        let caller = admin.call(admin.cluster_client().describe_capabilities(DescribeCapabilitiesRequest {})).await?;
         self.may_lack_topics = caller.is_locked && !caller.is_super_user;
 
         let mut client = topic_views::new_client(admin);
@@ -175,8 +177,7 @@ impl State {
         }
     }
 
-    async fn read_caller(&mut self, admin: &AdminClient) -> Result<(), CliError> {
-        let caller = admin.call(admin.cluster_client().describe_capabilities(DescribeCapabilitiesRequest {})).await?;
+    async fn read_caller(&mut self, caller: Capabilities, admin: &AdminClient) -> Result<(), CliError> {
         if caller.is_locked && !caller.is_super_user {
             let access = Access {
                 principal: caller.principal.clone(),
@@ -323,6 +324,11 @@ impl State {
 pub(super) fn to_credentials(name: &str, password: &str, validate_only: bool, world: &World) -> UserCredentials {
     let [sha256, sha512] = [Sha256, Sha512].map(|mechanism| Some(derive(mechanism, password, world)));
     UserCredentials { name: name.to_owned(), sha256, sha512, validate_only }
+}
+
+/// Returns who runs the command, and whether the admin port is locked.
+pub(super) async fn fetch_caller(admin: &AdminClient) -> Result<Capabilities, CliError> {
+    admin.call(admin.cluster_client().describe_capabilities(DescribeCapabilitiesRequest {})).await
 }
 
 async fn fetch_settings(topic: Option<String>, admin: &AdminClient) -> Result<Vec<ConfigEntry>, CliError> {
