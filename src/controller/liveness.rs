@@ -77,6 +77,18 @@ impl Default for FailureDetectorConfig {
     }
 }
 
+impl FailureDetectorConfig {
+    /// Returns the timeouts for a value of `broker.session.timeout.ms`.
+    ///
+    /// An operator raises that setting so that a paused node stays in the cluster. A paused node also fails the probes
+    /// of its peers, so the time after which their reports suffice must grow with it.
+    pub fn for_session_timeout(session_timeout: Duration) -> Self {
+        let defaults = Self::default();
+        let corroborated_silence = defaults.corroborated_silence.max(session_timeout / 5);
+        Self { session_timeout, corroborated_silence, ..defaults }
+    }
+}
+
 /// A decision to fence a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FenceVerdict {
@@ -326,5 +338,20 @@ impl NodeSession {
 
     fn count_reports(&self, now: Millis, ttl: Duration) -> usize {
         self.reports.values().filter(|at| now.since(**at) <= ttl).count()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_longer_session_timeout_tolerates_longer_pauses() {
+        let config = |session_ms| FailureDetectorConfig::for_session_timeout(Duration::from_millis(session_ms));
+        assert_eq!(config(3_000), FailureDetectorConfig::default());
+        assert_eq!(config(15_000).corroborated_silence, Duration::from_secs(3));
+
+        // The peers need this long to probe a silent node, however short the session is.
+        assert_eq!(config(1_000).corroborated_silence, Duration::from_millis(600));
     }
 }

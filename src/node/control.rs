@@ -407,7 +407,7 @@ impl Startup<'_> {
         let session_ms = self.config.settings.number(key!("broker.session.timeout.ms"));
         let session_ms =
             u64::try_from(session_ms).expect("broker.session.timeout.ms should have been validated to be at least 1");
-        FailureDetectorConfig { session_timeout: Duration::from_millis(session_ms), ..FailureDetectorConfig::default() }
+        FailureDetectorConfig::for_session_timeout(Duration::from_millis(session_ms))
     }
 }
 

@@ -25,9 +25,17 @@ use crate::health::json_at;
 use crate::kafka_api::WireClient;
 use crate::process::{DOHLE, Server, freeze, http_get, poll_until, send_signal};
 
-/// The setting that keeps a slow node from being fenced, while one that stops or dies still is at once. It is enough
-/// only with one or two nodes, because a third can confirm that a node is silent.
+/// The setting that keeps a frozen node from being fenced for a minute, or for 12 s if two other nodes confirm its
+/// silence. A node that stops or dies is still fenced at once.
 pub const LONG_SESSION: &str = "broker.session.timeout.ms=60000";
+
+/// The settings of every node whose test does not choose another value.
+const TEST_DEFAULTS: [(&str, &str); 2] = [
+    // With Dohle's default, every test of a classic group would wait three seconds for its first rebalance.
+    ("group.initial.rebalance.delay.ms", "200"),
+    // With Dohle's default, a node is fenced if the other tests keep it off the CPU for 600 ms. This allows it 3 s.
+    ("broker.session.timeout.ms", "15000"),
+];
 
 pub struct Cluster {
     /// The server program to run, if it is not the `dohle` binary under test.
@@ -230,7 +238,7 @@ impl Cluster {
         self.nodes[id - 1].server.as_ref().expect("the node is not running").log()
     }
 
-    /// Returns whether a running node has logged that it fences a node. A pause of a second can cause that.
+    /// Returns whether a running node has logged that it fences a node. A pause of a few seconds can cause that.
     pub fn has_fenced_node(&self) -> bool {
         let servers = self.nodes.iter().filter_map(|node| node.server.as_ref());
         servers.flat_map(Server::log).any(|line| line.contains(r#""node.fencing""#))
@@ -268,9 +276,11 @@ impl Cluster {
         if self.nodes.len() > 1 || self.only_seed.is_some() {
             command.args(["--seeds", &seeds.join(",")]);
         }
-        // With the default, every test of a classic group would wait three seconds for its first rebalance.
-        if !self.settings.iter().chain(&node.settings).any(|it| it.starts_with("group.initial.rebalance.delay.ms=")) {
-            command.args(["--set", "group.initial.rebalance.delay.ms=200"]);
+        for (key, value) in TEST_DEFAULTS {
+            let prefix = format!("{key}=");
+            if !self.settings.iter().chain(&node.settings).any(|setting| setting.starts_with(&prefix)) {
+                command.args(["--set", &format!("{prefix}{value}")]);
+            }
         }
         for setting in self.settings.iter().chain(&node.settings) {
             command.args(["--set", &setting.replace("{data}", directory.to_str().unwrap())]);
