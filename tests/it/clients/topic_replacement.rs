@@ -4,6 +4,7 @@ use dohle::base::ids::{ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
+use dohle::kafka_wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 use dohle::kafka_wire::messages::offset_commit::{
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
 };
@@ -224,13 +225,53 @@ fn a_replacement_needs_force_once_a_consumer_may_have_a_position() {
     wait_for_end(2);
     wait_for_output(&cluster, 1, &replace, 5, "a client has read partition 0 of topic events");
 
-    // An unread topic also passes the second check, after its replica has closed. A slow broker can miss the deadline.
-    wait_for_output(&cluster, 1, &create_twice("tasks"), 0, "would restore");
-    let (code, text) = dohle(&cluster, 1, "topic restore tasks --replace --yes");
-    assert!(code == Some(0) || text.contains("did not respond"), "{text}");
-
     // The broker forgets its readers when it restarts.
     cluster.kill(1);
     cluster.restart(1);
     wait_for_output(&cluster, 1, &replace, 5, "partition 0 has had a change of its leader or replicas");
+}
+
+#[test]
+fn an_abandoned_restore_keeps_its_reservation_until_a_consumer_cancels_it() {
+    let cluster = Cluster::start(1, &NEVER_FENCED);
+    let names = ["jobs", "events", "tasks"];
+    let replace = |name: &str| format!("topic restore {name} --replace --yes");
+    for name in names {
+        create_topic(&cluster.client(), name, (1, 1), &[]);
+        json(&cluster, 1, &format!("topic delete {name}"));
+        create_topic(&cluster.client(), name, (1, 1), &[]);
+        produce_numbers(&cluster.client(), name, 0..2);
+    }
+
+    // Without a grace period, a restore fails only after its check. That leaves the same state as a dead admin node.
+    json(&cluster, 1, "config set dohle.topic.delete.grace.ms=0");
+    for name in names {
+        wait_for_output(&cluster, 1, &replace(name), 5, "would be erased");
+    }
+    json(&cluster, 1, "config set dohle.topic.delete.grace.ms=3600000");
+
+    // A consumer retries without reporting an error. Only a refused one causes this reason.
+    let cancelled = "a consumer has cancelled an earlier restore";
+    next_value(&assign(&cluster, "earliest")).unwrap();
+    let text = wait_for_output(&cluster, 1, &replace("jobs"), 5, cancelled);
+    assert!(text.contains("--force"), "{text}");
+    json(&cluster, 1, &format!("{} --force", replace("jobs")));
+
+    // The end offset is withheld until the restore can no longer commit.
+    let partitions = vec![ListOffsetsPartition { timestamp: -1, current_leader_epoch: -1, ..Default::default() }];
+    let topics = vec![ListOffsetsTopic { name: "events".into(), partitions, ..Default::default() }];
+    let request = ListOffsetsRequest { topics, ..Default::default() };
+    let find_end = || {
+        let response = WireClient::connect(cluster.kafka(1)).call(7, &request);
+        let end = &response.topics[0].partitions[0];
+        (end.error_code, end.offset)
+    };
+    assert_eq!(find_end(), (ErrorCode::NotLeaderOrFollower, -1));
+    poll_until("the reservation ends", find_end, |end| *end == (ErrorCode::None, 2));
+    wait_for_output(&cluster, 1, &replace("events"), 5, cancelled);
+
+    // A producer and an operator neither notice a reservation nor end it, so the restore can be repeated.
+    produce_numbers(&cluster.client(), "tasks", 2..4);
+    wait_for_output(&cluster, 1, "topic consume tasks", 0, "3");
+    wait_for_output(&cluster, 1, &replace("tasks"), 0, "restored topic tasks");
 }
