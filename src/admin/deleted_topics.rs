@@ -11,11 +11,12 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::election_wait::{self, ElectionWait, Located, reported_state};
-use super::groups::{refuse_restore, search_groups};
+use super::groups::search_groups;
 use super::handle::NodeHandle;
+use super::rejections::refuse_restore;
 use super::relay::Relay;
 use super::restore_access::check_access;
-use super::topic_readers::{ensure_stayed_unread, ensure_unread, report_late_reader};
+use super::topic_readers::ensure_unread;
 use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
@@ -23,7 +24,7 @@ use crate::config::key;
 use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
-use crate::grpc::sentences::{advise_late_consumers, name_partitions};
+use crate::grpc::sentences::name_partitions;
 use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
@@ -90,21 +91,25 @@ impl DeletedTopics for DeletedTopicsService {
             check_replaces_newer(deleted, new_name)?;
         }
 
-        if !request.force {
+        let unread_partitions = if request.force {
+            None
+        } else {
             let search = Request::from_parts(metadata, extensions, name.to_owned());
-            Box::pin(self.check_no_positions(&image, &caller, &request, &deleted.topic, search)).await?;
-        }
+            Box::pin(self.check_no_positions(&image, &caller, &request, &deleted.topic, search)).await?
+        };
 
-        let to_check_again = replaced.filter(|_| !request.force && !request.validate_only);
-        let command = Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced, accepted_losses };
+        let command = Command::RestoreTopic {
+            topic,
+            name: new_name.map(str::to_owned),
+            replaced,
+            accepted_losses,
+            unread_partitions,
+        };
         if let Err(status) = self.node.submit_or_validate(command, &origin, request.validate_only).await {
             // The controller's message would name a colliding topic, which the caller may not be allowed to see.
             return Err(match status.code() {
                 tonic::Code::AlreadyExists => name_in_use(deleted, name, true),
                 tonic::Code::InvalidArgument => name_in_use(deleted, name, false),
-                tonic::Code::Unknown if to_check_again.is_some() => {
-                    Status::unknown(join_hints(status.message(), [advise_late_consumers(name)]))
-                }
                 _ => status,
             });
         }
@@ -114,11 +119,6 @@ impl DeletedTopics for DeletedTopicsService {
         } else {
             let principal = &origin.principal;
             info!(event = "admin.topic_restored", topic = %name, topic_id = %topic, %principal, "restored a topic");
-            if let Some(replaced) = to_check_again {
-                let node = self.node.clone();
-                let check = self.relay.run_relayed(&caller.principal, move || ensure_stayed_unread(node, replaced));
-                Box::pin(check).await.map_err(|cause| report_late_reader(name, &cause))?;
-            }
             self.wait_for_leaders(deleted).await?
         };
         let dropped: BTreeSet<i32> = deleted.dropped.iter().map(|(node, _)| node.0).collect();
@@ -186,6 +186,9 @@ impl DeletedTopicsService {
 
     /// Fails if a consumer may have a position in another topic, and would take it into the `deleted` one. These are
     /// all the checks that `--force` skips. `search` has the name to restore under, and the caller's credentials.
+    ///
+    /// Returns the number of partitions of the topic to replace, if there is one. Unless this is a dry run, they are
+    /// then reserved.
     async fn check_no_positions(
         &self,
         image: &Image,
@@ -193,7 +196,7 @@ impl DeletedTopicsService {
         request: &proto::RestoreTopicRequest,
         deleted: &Topic,
         search: Request<String>,
-    ) -> Result<(), Status> {
+    ) -> Result<Option<u32>, Status> {
         let name = search.get_ref().clone();
         let holder = image.topics().named(&name).map(|holder| holder.id);
 
@@ -201,7 +204,7 @@ impl DeletedTopicsService {
         let follows_another = image.past_names().may_follow_another(deleted.id, &name);
         let takes_over = if holder.is_some() { request.replace } else { follows_another };
         if !takes_over {
-            return Ok(());
+            return Ok(None);
         }
 
         check_epochs_differ(image, deleted, &name)?;
@@ -212,9 +215,10 @@ impl DeletedTopicsService {
         if let Some(problem) = groups {
             return Err(refuse_restore(problem));
         }
-        let Some(replaced) = holder else { return Ok(()) };
+        let Some(replaced) = holder else { return Ok(None) };
         let node = self.node.clone();
-        self.relay.run_relayed(&caller.principal, move || ensure_unread(node, replaced)).await
+        let reserve = !request.validate_only;
+        self.relay.run_relayed(&caller.principal, move || ensure_unread(node, replaced, reserve)).await.map(Some)
     }
 
     /// Waits briefly until all partitions of a restored topic have leaders. Returns those that still have none.

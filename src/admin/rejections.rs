@@ -23,6 +23,7 @@ pub(super) fn to_status(rejection: &Rejection) -> Status {
             Status::failed_precondition(join_hints(message, [hint]))
         }
         RejectionCode::ThrottlingQuotaExceeded => Status::resource_exhausted(join_hints(message, ["try again"])),
+        RejectionCode::ReplacedTopicChanged => refuse_restore(rejection.message.clone()),
         RejectionCode::TopicAlreadyExists => Status::already_exists(message),
         RejectionCode::InvalidTopic
         | RejectionCode::InvalidPartitions
@@ -32,4 +33,15 @@ pub(super) fn to_status(rejection: &Rejection) -> Status {
         | RejectionCode::InvalidRequest => Status::invalid_argument(message),
         _ => Status::failed_precondition(message),
     }
+}
+
+/// Returns the error for a restore whose topic may have consumers.
+pub(super) fn refuse_restore(message: String) -> Status {
+    let hints = [
+        "stop every consumer of the topic, including those that are paused or assign their own partitions",
+        "then add --force; a consumer that still runs keeps its position, and can skip or repeat records of the \
+         restored topic without an error",
+        "or restore under an unused name with --as",
+    ];
+    Status::failed_precondition(join_hints(message, hints))
 }

@@ -8,9 +8,22 @@
 //! broker without a new partition epoch, and no other replica serves consumers. The replicas of a partition that is
 //! still in its first partition epoch therefore know its whole history. Any other partition may have been read.
 //!
-//! A consumer can still start between the check and the moment at which a broker applies the restore. The brokers are
-//! therefore queried again afterwards, and the command fails if one of them has been read or does not know. Refusing
-//! clients in between would need a time limit, which neither a frozen admin node nor a slow commit would keep.
+//! A consumer could still start between the check and the restore. Three rules prevent that without a clock:
+//!
+//! 1. The check reserves each unread replica (`partition/readers.rs`), which then gives consumers no records and no
+//!    offset above 0. Repeated and concurrent restores share a reservation.
+//! 2. The controller commits the restore only if the topic has gained no partition, and all are still in their first
+//!    partition epoch. This also covers a replica that has forgotten its readers or its reservation by a restart.
+//! 3. A broker that refuses a consumer has the controller raise the epoch of the topic's first partition. The
+//!    reservations end once it sees that epoch (`broker/controller_client/reservations.rs`).
+//!
+//! So either the restore commits first, and no consumer has seen the replaced topic, or the restore fails. If the admin
+//! node dies or the restore fails for another reason, the first consumer ends the reservations.
+//!
+//! No other request gives a consumer a position from the replaced topic. OffsetForLeaderEpoch can only lower one. An
+//! offset that a group commits during the command cannot come from a reserved replica, so its sender has chosen it,
+//! and could as well have committed it just after the restore. The exception is an operator's reset of a group, whose
+//! lookups go through the admin port. The documentation warns of that.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,13 +31,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tonic::Status;
 
-use super::groups::refuse_restore;
 use super::handle::{JoinedNode, NodeHandle};
+use super::rejections::refuse_restore;
 use crate::base::ids::{NodeId, PartitionEpoch, TopicId};
 use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
 use crate::grpc::controller::{FindReaderRequest, FoundReader};
-use crate::grpc::sentences::advise_late_consumers;
-use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
 use crate::metadata::partitions::PartitionState;
 use crate::metadata::topics::Topic;
@@ -33,55 +44,31 @@ use crate::peer_transport::{Lane, Peer};
 /// How long a broker may take to respond. The restore must still have time to finish within the caller's deadline.
 const FIND_READER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Fails if a client has read a topic, or if that is in doubt.
-pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId) -> Result<(), Status> {
+/// Fails if a client has read a topic, or if that is in doubt. If `reserve` is set, none can read it afterwards.
+///
+/// Returns the number of partitions. The result holds only if the controller accepts it as `unread_partitions`.
+pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId, reserve: bool) -> Result<u32, Status> {
     let state = node.state()?;
     let image = node.image()?;
     let deleted = || refuse_restore("the topic to replace was deleted during the check for its readers".to_owned());
     let topic = image.topics().get(id).ok_or_else(deleted)?;
-    query_replicas(state, &image, topic, false).await?;
-
-    // A broker may have restarted just before it replied. Only metadata that is newer than the replies rules that out.
-    if !node.broker()?.sync_metadata().await {
-        return Err(node_unavailable("this node cannot reach the active controller"));
-    }
-    if node.image()?.topics().get(id) != Some(topic) {
-        let name = &topic.name;
-        return Err(refuse_restore(format!("topic {name} changed during the check for its readers")));
-    }
-    Ok(())
-}
-
-/// Fails if a client has read a topic between [`ensure_unread`] and its replacement, or if that is in doubt.
-pub(super) async fn ensure_stayed_unread(node: NodeHandle, id: TopicId) -> Result<(), Status> {
-    let image = node.image()?;
-    let Some(replaced) = image.restorable().get(id) else {
-        return Err(Status::unknown("this node does not list the replaced topic as deleted"));
-    };
-    query_replicas(node.state()?, &image, &replaced.topic, true).await
-}
-
-/// Returns the error for a restore that has taken effect, but has not passed [`ensure_stayed_unread`].
-pub(super) fn report_late_reader(name: &str, cause: &Status) -> Status {
-    let message = format!(
-        "topic {name} was restored, but a consumer may have just started in the replaced topic: {}",
-        cause.message()
-    );
-    Status::unknown(join_hints(message, [advise_late_consumers(name)]))
+    query_replicas(state, &image, topic, reserve).await?;
+    Ok(topic.partition_count() as u32)
 }
 
 /// Queries all replicas of a topic. The error names one that was read, or a reason for doubt.
-async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, is_replaced: bool) -> Result<(), Status> {
-    // Once the topic is replaced, it is too late to refuse the restore.
-    let fail = |message: String| if is_replaced { Status::unknown(message) } else { refuse_restore(message) };
+async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, reserve: bool) -> Result<(), Status> {
     let name = &topic.name;
-    let undecided = |reason: String| fail(format!("cannot check whether topic {name} was read: {reason}"));
+    let undecided = |reason: String| refuse_restore(format!("cannot check whether topic {name} was read: {reason}"));
 
     // Followers serve consumers too, so every replica is queried.
     let mut held: BTreeMap<NodeId, Vec<i32>> = BTreeMap::new();
     for (index, partition) in topic.partitions() {
         if !is_as_created(&partition.state) {
-            return Err(undecided(format!("partition {index} has had a change of its leader or replicas")));
+            return Err(undecided(format!(
+                "partition {index} has had a change of its leader or replicas, or a consumer has cancelled an earlier \
+                 restore"
+            )));
         }
         for broker in partition.replicas.iter() {
             held.entry(*broker).or_default().push(index.0);
@@ -92,7 +79,7 @@ async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, is_rep
         cluster_id: state.services.cluster.encode(),
         topic_id: topic.id.to_string(),
         partitions: partitions.to_vec(),
-        is_replaced,
+        reserve,
     };
     let questions =
         held.iter().map(|(broker, partitions)| ask_broker(state, image, *broker, to_request(partitions.as_slice())));
@@ -100,7 +87,7 @@ async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, is_rep
     for (broker, reply) in held.keys().zip(replies) {
         let reply = reply.ok_or_else(|| undecided(format!("node {broker} did not respond")))?;
         if let Some(index) = reply.read_partition {
-            return Err(fail(format!(
+            return Err(refuse_restore(format!(
                 "a client has read partition {index} of topic {name} or looked up an offset in it, and may still have \
                  a position there"
             )));

@@ -13,7 +13,7 @@ use crate::grpc::admin::deleted_topics_client::DeletedTopicsClient;
 use crate::grpc::admin::{
     DeletedTopic, ListDeletedTopicsRequest, RestorableTopic, RestoreTopicRequest, RestoredTopic, SelectDeletedTopics,
 };
-use crate::grpc::sentences::{advise_late_consumers, list_partitions, name_partitions};
+use crate::grpc::sentences::{list_partitions, name_partitions};
 
 #[derive(Args)]
 pub(crate) struct DeletedTopicArgs {
@@ -90,12 +90,7 @@ pub(super) async fn restore(
         request.replace = preview.replaced_topic_id.is_some();
     }
 
-    // A node that stops responding may have replaced the topic, and not have checked for its readers again.
-    let needs_check = request.replace && !force && !validate_only;
-    let advice = advise_late_consumers(&printable(request.new_name.as_ref().unwrap_or(&request.name)));
-    let restored = admin.call(client.restore(request)).await.map_err(|error| {
-        if needs_check && error.exit == Exit::CannotConnect { error.or_outage_hint().with_hint(advice) } else { error }
-    })?;
+    let restored = admin.call(client.restore(request)).await?;
     Ok(render(&restored, output, |restored| format_restored(restored, validate_only)))
 }
 

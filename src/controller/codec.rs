@@ -75,13 +75,17 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::DeleteTopics(it) => {
             Request::DeleteTopics(proto::DeleteTopics { topics: it.topics.iter().map(encode_topic_ref).collect() })
         }
-        Command::RestoreTopic { topic, name, replaced, accepted_losses } => {
+        Command::RestoreTopic { topic, name, replaced, accepted_losses, unread_partitions } => {
             Request::RestoreTopic(proto::RestoreTopic {
                 topic_id: id(topic.0),
                 name: name.clone(),
                 replaced_topic_id: replaced.map(|replaced| id(replaced.0)),
                 accepted_losses: accepted_losses.iter().map(|index| index.0).collect(),
+                unread_partitions: *unread_partitions,
             })
+        }
+        Command::CancelReplacement { topic } => {
+            Request::CancelReplacement(proto::CancelReplacement { topic_id: id(topic.0) })
         }
         Command::DropDeletedCopies { node, topics } => encode_dropped_copies(*node, topics),
         Command::PurgeTopics { topics } => {
@@ -155,8 +159,11 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::RestoreTopic(it) => {
             let replaced = it.replaced_topic_id.as_ref().map(topic).transpose()?;
             let accepted_losses = it.accepted_losses.into_iter().map(PartitionIndex).collect();
-            Command::RestoreTopic { topic: topic(&it.topic_id)?, name: it.name, replaced, accepted_losses }
+            let topic = topic(&it.topic_id)?;
+            let unread_partitions = it.unread_partitions;
+            Command::RestoreTopic { topic, name: it.name, replaced, accepted_losses, unread_partitions }
         }
+        Request::CancelReplacement(it) => Command::CancelReplacement { topic: topic(&it.topic_id)? },
         Request::DropDeletedCopies(it) => decode_dropped_copies(&it)?,
         Request::PurgeTopics(it) => {
             Command::PurgeTopics { topics: it.topic_ids.iter().map(topic).collect::<Result<_, _>>()? }

@@ -146,6 +146,7 @@ impl CommandSize {
             | Command::Retire { .. }
             | Command::Readmit { .. }
             | Command::PurgeStrays { .. }
+            | Command::CancelReplacement { .. }
             | Command::DropDeletedCopies { .. }
             | Command::PurgeExpiredTopics
             | Command::SetSecurityStage(_)

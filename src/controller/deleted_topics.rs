@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, topics};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId};
 use crate::base::ledger::{Ledger, Usage};
 use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
 use crate::metadata::deleted::{Deletion, RestorableTopic};
@@ -140,6 +140,7 @@ pub(super) fn restore(
     new_name: Option<&str>,
     replaced: Option<TopicId>,
     accepted_losses: &[PartitionIndex],
+    unread_partitions: Option<u32>,
 ) -> Result<(), Rejection> {
     // A repeated request succeeds, because the response to the first one may have been lost.
     if let Some(existing) = draft.image().topics().get(topic) {
@@ -171,6 +172,9 @@ pub(super) fn restore(
 
     // If the name has passed to another topic since the request was made, that one stays, and the restore fails.
     let replaced: Option<Topic> = draft.image().topics().named(name).filter(|it| Some(it.id) == replaced).cloned();
+    if let Some(count) = unread_partitions {
+        check_still_unread(name, replaced.as_ref(), count)?;
+    }
     if let Some(replaced) = &replaced {
         delete_restorably(draft, replaced)?;
     }
@@ -205,6 +209,29 @@ pub(super) fn restore(
     }
     super::schema_registry::configure_topic(draft);
     Ok(())
+}
+
+/// Fails unless the topic to replace is as it was when its `count` partitions were found unread. One that has lost the
+/// name in the meantime may have been read before that.
+fn check_still_unread(name: &str, replaced: Option<&Topic>, count: u32) -> Result<(), Rejection> {
+    let is_unchanged = |topic: &Topic| {
+        let has_first_epochs = topic.partitions().all(|(_, it)| it.state.partition_epoch == PartitionEpoch(0));
+        has_first_epochs && topic.partition_count() == count as usize
+    };
+    if replaced.is_some_and(is_unchanged) {
+        return Ok(());
+    }
+    Err(RejectionCode::ReplacedTopicChanged.because(format!("topic {name} has changed or been read since the check")))
+}
+
+/// Raises the partition epoch of a topic's first partition, after which [`check_still_unread`] always fails. Does
+/// nothing if that epoch has already risen, or if the topic is gone.
+pub(super) fn cancel_replacement(draft: &mut Draft<'_>, topic: TopicId) {
+    let Some(old) = draft.image().topics().get(topic).filter(|it| it.may_be_replaced_unread()) else { return };
+    let partition = PartitionIndex(0);
+    let Some(first) = old.partition(partition) else { return };
+    let state = PartitionState { partition_epoch: first.state.partition_epoch.next(), ..first.state };
+    draft.record(MetadataRecord::PartitionsChanged { topic, changes: vec![PartitionChange { partition, state }] });
 }
 
 /// Returns the foreign epochs that a deleted topic has once it is restored as `name`.

@@ -117,6 +117,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::SetSecurityStage(_)
         | Command::DeleteAcls(_)
         | Command::DeleteTopics(_)
+        | Command::CancelReplacement { .. }
         | Command::DropDeletedCopies { .. }
         | Command::PurgeTopics { .. }
         | Command::PurgeExpiredTopics

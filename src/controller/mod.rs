@@ -189,6 +189,13 @@ pub enum Command {
         replaced: Option<TopicId>,
         /// The partitions that may be restored although they have lost their last complete copy.
         accepted_losses: Vec<PartitionIndex>,
+        /// The number of partitions in which `replaced` was found unread. If it is set, that topic must still have
+        /// exactly those partitions, all in their first partition epoch (`admin/topic_readers.rs`).
+        unread_partitions: Option<u32>,
+    },
+    /// Makes every restore fail that would replace the topic on the condition that it is unread.
+    CancelReplacement {
+        topic: TopicId,
     },
     /// Lets a broker whose disk is low on space delete its own copies of some partitions of deleted topics.
     DropDeletedCopies {
@@ -329,8 +336,13 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
-        Command::RestoreTopic { topic, name, replaced, accepted_losses } => {
-            deleted_topics::restore(draft, *topic, name.as_deref(), *replaced, accepted_losses).map(|()| Reply::Done)
+        Command::RestoreTopic { topic, name, replaced, accepted_losses, unread_partitions } => {
+            deleted_topics::restore(draft, *topic, name.as_deref(), *replaced, accepted_losses, *unread_partitions)?;
+            Ok(Reply::Done)
+        }
+        Command::CancelReplacement { topic } => {
+            deleted_topics::cancel_replacement(draft, *topic);
+            Ok(Reply::Done)
         }
         Command::DropDeletedCopies { node, topics } => {
             deleted_topics::drop_copies(draft, *node, topics).map(|()| Reply::Done)

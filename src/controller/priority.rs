@@ -46,6 +46,7 @@ impl Command {
             | Self::CreateTopics(_)
             | Self::DeleteTopics(_)
             | Self::RestoreTopic { .. }
+            | Self::CancelReplacement { .. }
             | Self::DropDeletedCopies { .. }
             | Self::PurgeTopics { .. }
             | Self::CreatePartitions(_)

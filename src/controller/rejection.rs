@@ -78,6 +78,8 @@ rejection_codes! {
     UnknownTopicId = 100 "UNKNOWN_TOPIC_ID",
     DuplicateBrokerRegistration = 101 "DUPLICATE_BROKER_REGISTRATION",
     BrokerIdNotRegistered = 102 "BROKER_ID_NOT_REGISTERED",
+    // Kafka has no such error. Only a restore fails with it, and the admin API leaves out the name.
+    ReplacedTopicChanged = 103 "INCONSISTENT_TOPIC_ID",
     InconsistentClusterId = 104 "INCONSISTENT_CLUSTER_ID",
     IneligibleReplica = 107 "INELIGIBLE_REPLICA",
     NewLeaderElected = 108 "NEW_LEADER_ELECTED",

@@ -36,14 +36,6 @@ pub(crate) fn describe(kind: &Kind) -> String {
     }
 }
 
-/// Returns the hint for a topic that may have replaced another one without a final check for that one's readers.
-pub(crate) fn advise_late_consumers(topic: &str) -> String {
-    format!(
-        "if the restore has taken effect, a consumer of {topic} that started during this command may skip records; \
-         stop it, and run `dohle group reset GROUP --topic {topic} --to-earliest --execute`"
-    )
-}
-
 /// Names nodes, as in "nodes 1, 2 and 3".
 pub(crate) fn name_nodes(nodes: &[i32]) -> String {
     match nodes {

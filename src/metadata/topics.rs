@@ -74,6 +74,12 @@ impl Topic {
         all.enumerate().map(|(position, partition)| (PartitionIndex(position as i32), partition))
     }
 
+    /// Returns false once no restore can replace this topic on the condition that it is unread. That condition covers
+    /// all partitions, but one that fails it is enough, so the first stands for the topic (`admin/topic_readers.rs`).
+    pub(crate) fn may_be_replaced_unread(&self) -> bool {
+        self.partition(PartitionIndex(0)).is_some_and(|first| first.state.partition_epoch.0 == 0)
+    }
+
     /// Returns the leader epochs that any of the partitions may have used.
     pub fn own_epochs(&self) -> OwnEpochs {
         let highest = self.partitions().map(|(_, partition)| partition.state.leader_epoch).max();

@@ -80,8 +80,8 @@ pub enum PartitionError {
 /// may carry that code too. The `partition.request_rejected` event logs the reason at `--log-level debug`; see
 /// `server/kafka/configs/loggers.rs` for how to change the level at run time.
 ///
-/// A Fetch can only get `Follower` or `NoLeader` (from `Role::as_leader`), `NoReplica` (from `Broker::partition`) or
-/// `Unconfirmed`.
+/// A Fetch can only get `Follower` or `NoLeader` (from `Role::as_leader`), `NoReplica` (from `Broker::partition`),
+/// `Unconfirmed` or `Reserved`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum NotLeaderReason {
     #[error("another replica leads the partition")]
@@ -96,6 +96,8 @@ pub enum NotLeaderReason {
     Isolated,
     #[error("no controller has confirmed that this broker still leads the partition")]
     Unconfirmed,
+    #[error("a restore has reserved the topic to replace it, and the controller has not cancelled that yet")]
+    Reserved,
     #[error("this replica lost leadership before the in-sync replicas acknowledged the request")]
     Resigned,
     #[error("the records were truncated because the new leader does not have them")]

@@ -16,6 +16,7 @@ mod full_log_dirs;
 pub(crate) mod limits;
 mod maintenance;
 mod read;
+mod readers;
 mod relocation;
 mod roles;
 mod settings;

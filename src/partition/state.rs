@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 use super::context::BrokerContext;
 use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
+use super::readers::Readers;
 use super::roles::send_queue::StreamQueues;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
@@ -37,7 +38,8 @@ pub struct Partition {
     pub(super) owner: OnceLock<Owner>,
     /// The log directory that holds the log. It has its own lock, so that reading it never waits for a disk.
     pub(super) log_dir: Mutex<Arc<Path>>,
-    pub traffic: Arc<Traffic>,
+    pub traffic: Traffic,
+    pub(crate) readers: Readers,
     pub(super) context: Arc<BrokerContext>,
     pub(super) state: std::sync::Mutex<PartitionInner>,
     /// Set while this replica is damaged. It has its own lock, so that reading it never waits for a disk.
@@ -251,7 +253,7 @@ impl Partition {
             truncation: None,
             leader_hint: None,
         };
-        let traffic = Arc::default();
+        let traffic = Traffic::default();
         let state = std::sync::Mutex::new(state);
         Arc::new_cyclic(|this| Self {
             topic,
@@ -260,6 +262,7 @@ impl Partition {
             owner: OnceLock::new(),
             log_dir,
             traffic,
+            readers: Readers::default(),
             context,
             state,
             damage: Mutex::default(),

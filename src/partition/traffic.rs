@@ -4,7 +4,7 @@
 //! One reactor at a time works on a partition, so updates are nearly free, whereas per-topic counters would bounce
 //! between CPU caches. There are no per-group counters, because a Fetch request does not name a consumer group.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::record::Batch;
 
@@ -39,8 +39,6 @@ impl TrafficKind {
 #[derive(Default)]
 pub struct Traffic {
     counters: [AtomicU64; TrafficKind::ALL.len()],
-    /// Whether a Kafka client may have a position in the partition (`admin/topic_readers.rs`). It is never cleared.
-    has_reader: AtomicBool,
 }
 
 /// A snapshot of the traffic counters of one partition, or their sum over several partitions.
@@ -50,14 +48,6 @@ pub(crate) struct TrafficCounts([u64; TrafficKind::ALL.len()]);
 impl Traffic {
     pub(crate) fn add(&self, kind: TrafficKind, count: u64) {
         self.counters[kind as usize].fetch_add(count, Ordering::Relaxed);
-    }
-
-    pub(crate) fn note_reader(&self) {
-        self.has_reader.store(true, Ordering::Relaxed);
-    }
-
-    pub(crate) fn has_reader(&self) -> bool {
-        self.has_reader.load(Ordering::Relaxed)
     }
 
     pub(super) fn on_append(&self, batches: &[Batch]) {

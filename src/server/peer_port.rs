@@ -18,7 +18,6 @@ use tracing::{debug, warn};
 use super::kafka::PeerRequestHandler;
 use super::lazy_reactor::LazyReactor;
 use super::peer_services;
-use super::peer_services::checked_topics::CheckedTopics;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::limits::ACCEPT_RETRY;
@@ -65,8 +64,6 @@ struct LaneRouter {
     catch_up: Option<Arc<dyn Reactor>>,
     /// The handshakes of the Kafka connections that admin ports relay.
     relays: Handshakes<io::Result<()>>,
-    /// Shared by the services of all connections, because a restore checks a topic over two of them.
-    checked: CheckedTopics,
 }
 
 impl PeerPort {
@@ -76,8 +73,7 @@ impl PeerPort {
         let catch_up = reactors.first().map(|_| world.executor.reactor("catch-up-out"));
         let capacity = world.handshake_capacity(MAX_PEER_HANDSHAKES);
         let relays = Handshakes::new(capacity);
-        let checked = CheckedTopics::default();
-        let lanes = LaneRouter { control, leader, broker, reactors, next_reactor: 0, catch_up, relays, checked };
+        let lanes = LaneRouter { control, leader, broker, reactors, next_reactor: 0, catch_up, relays };
         let tls_thread = Arc::new(LazyReactor::new(world, "peer-tls"));
         let acceptor = accept(listener, lanes, tls, tls_thread, capacity);
         Self {
@@ -120,8 +116,7 @@ impl LaneRouter {
                 let services = services.add_service(peer_services::forwarding::kafka_service(self.broker.clone()));
                 let services = services.add_service(peer_services::forwarding::registry_service(self.broker.clone()));
                 let services = services.add_service(peer_services::log_stats::service(self.broker.clone()));
-                let traffic = peer_services::client_traffic::service(self.broker.clone(), self.checked.clone());
-                let services = services.add_service(traffic);
+                let services = services.add_service(peer_services::client_traffic::service(self.broker.clone()));
                 reactor.run(Box::new(move || Box::pin(serve_replication(services, connection)))).await;
             }
             Err(error) => debug!(event = "peer.connection_lost", %error, "failed to hand off a peer connection"),

@@ -16,7 +16,6 @@ use crate::admin::session::RelaySession;
 use crate::base::quote::excerpt;
 use crate::broker::CONSUMER_OFFSETS;
 use crate::client::{ClientError, Coordinator, GroupView};
-use crate::grpc::join_hints;
 use crate::kafka_wire::Text;
 use crate::metadata::acls::{Operation, ResourceType};
 
@@ -104,17 +103,6 @@ fn may_consume(group: &GroupView, name: &str, is_deleted: bool) -> bool {
     let shows_assignments = group.group_type == "consumer" || matches!(group.state.as_str(), "Stable" | "Empty");
     let mut assigned = group.members.iter().flat_map(|member| &member.assigned);
     !shows_assignments || assigned.any(|partition| partition.topic.as_str() == name)
-}
-
-/// Returns the error for a restore whose topic may have consumers.
-pub(in crate::admin) fn refuse_restore(message: String) -> Status {
-    let hints = [
-        "stop every consumer of the topic, including those that are paused or assign their own partitions",
-        "then add --force; a consumer that still runs keeps its position, and can skip or repeat records of the \
-         restored topic without an error",
-        "or restore under an unused name with --as",
-    ];
-    Status::failed_precondition(join_hints(message, hints))
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ use crate::server::audit::Outcome;
 use crate::server::http_auth::Caller;
 use lookup::{change_inactive, ensure_inactive, require_group};
 
-pub(super) use consumers::{refuse_restore, search_groups};
+pub(super) use consumers::search_groups;
 
 pub(super) struct GroupsService {
     pub relay: Arc<Relay>,

@@ -547,6 +547,7 @@ pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
         "ControlledShutdown" => "controlled shutdown",
         "CreateTopics" => "a client needed the internal topic",
         "CreateDeadLetterTopic" => "a share group needed its dead-letter topic",
+        "CancelReplacement" => "a consumer needed a topic that a restore had reserved",
         "ReportOnline" => "the node can use the replicas again",
         "ReportImpaired" => "a disk of the node does not respond, or a log is damaged",
         "AlterConfigs" => "the node's configuration sets a value that the cluster lacked",

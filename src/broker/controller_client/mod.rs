@@ -5,8 +5,10 @@ pub(crate) mod isr_proposals;
 pub(crate) mod link;
 pub(crate) mod metadata_feed;
 pub(crate) mod producer_ids;
+mod reservations;
 pub(crate) mod session;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
@@ -16,8 +18,10 @@ use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use crate::base::cooldown::Cooldown;
-use crate::base::ids::{BrokerEpoch, IncarnationId, NodeId, ProducerId};
+use crate::base::executor::Task;
+use crate::base::ids::{BrokerEpoch, IncarnationId, NodeId, ProducerId, TopicId};
 use crate::base::shared_work::SharedWork;
+use crate::base::sync::Mutex;
 use crate::controller::{Command, ProducerIdBlock, Reply};
 use crate::metadata::nodes::{Node, Registration};
 use in_flight::InFlightCommands;
@@ -44,6 +48,8 @@ pub(crate) struct ControllerAccess {
     metadata_refreshed_at: AtomicU64,
     /// The command that concurrent callers of `Broker::sync_metadata_together` share.
     shared_sync: SharedWork<bool>,
+    /// The latest request to cancel each topic's replacement (`reservations.rs`). Some may have finished.
+    cancellations: Mutex<BTreeMap<TopicId, Task>>,
 }
 
 impl ControllerAccess {
@@ -63,6 +69,7 @@ impl ControllerAccess {
             producer_ids,
             metadata_refreshed_at: AtomicU64::default(),
             shared_sync: SharedWork::default(),
+            cancellations: Mutex::default(),
         }
     }
 

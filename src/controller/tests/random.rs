@@ -129,6 +129,7 @@ fn command(rng: &mut Rng, world: &World, restarts: &mut usize) -> Command {
         88..89 => Command::PurgeTopics { topics: (0..=rng.below(2)).map(|_| deleted_topic(rng, world)).collect() },
         89..90 => Command::PurgeExpiredTopics,
         90..92 => delete(rng),
+        92..93 => Command::CancelReplacement { topic: deleted_topic(rng, world) },
         _ => alter(rng, world),
     }
 }
@@ -146,7 +147,8 @@ fn deleted_topic(rng: &mut Rng, world: &World) -> TopicId {
 fn restore(rng: &mut Rng, world: &World) -> Command {
     let topic = deleted_topic(rng, world);
     let lost = world.image.restorable().get(topic).map(|it| it.lost_partitions(world.image.nodes()));
-    Command::RestoreTopic { topic, name: None, replaced: None, accepted_losses: lost.unwrap_or_default() }
+    let accepted_losses = lost.unwrap_or_default();
+    Command::RestoreTopic { topic, name: None, replaced: None, accepted_losses, unread_partitions: None }
 }
 
 /// Lets some of the nodes report whose reports an election is waiting for. The others stay silent a little longer, so

@@ -197,7 +197,8 @@ impl ScriptRunner {
         let replaced = args.has("replace").then(|| self.topic(name.unwrap_or(args.plain[0])));
         let topic = self.deleted_topic(args.plain[0]);
         let accepted_losses = if args.has("accept-loss") { vec![PartitionIndex(0)] } else { Vec::new() };
-        Command::RestoreTopic { topic, name: name.map(str::to_owned), replaced, accepted_losses }
+        let unread_partitions = args.number("unread");
+        Command::RestoreTopic { topic, name: name.map(str::to_owned), replaced, accepted_losses, unread_partitions }
             .dry_run_if(args.has("validate-only"))
     }
 
@@ -291,6 +292,7 @@ impl ScriptRunner {
                 Command::DeleteTopics(DeleteTopics { topics: self.names(args) }).dry_run_if(args.has("validate-only"))
             }
             "restore" => self.restore(args),
+            "cancel-replacement" => Command::CancelReplacement { topic: self.topic(args.plain[0]) },
             "drop" => {
                 let topics = vec![(self.deleted_topic(args.plain[1]), vec![PartitionIndex(0)])];
                 Command::DropDeletedCopies { node: args.node(), topics }

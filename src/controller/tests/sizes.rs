@@ -160,7 +160,13 @@ fn full_metadata_refuses_growth_but_not_failovers_revocations_or_deletions() {
     world.join(registration(3), None);
     world.fence(1);
     let topic = delete_orders(&mut world);
-    world.run_ok(Command::RestoreTopic { topic, name: None, replaced: None, accepted_losses: Vec::new() });
+    world.run_ok(Command::RestoreTopic {
+        topic,
+        name: None,
+        replaced: None,
+        accepted_losses: Vec::new(),
+        unread_partitions: None,
+    });
 }
 
 #[test]

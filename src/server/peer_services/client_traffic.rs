@@ -1,14 +1,11 @@
 //! The peer service through which a broker reports its busiest clients and the largest uses of its shared totals
 //! (`admin/clients.rs`), and its traffic counters (`admin/cluster.rs`), to an admin port. It also reports whether
-//! a topic has been read (`admin/topic_readers.rs`).
+//! a topic has been read, and reserves it for a restore (`admin/topic_readers.rs`).
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::timeout;
 use tonic::{Request, Response, Status};
 
-use super::checked_topics::{CheckedTopics, ReplicaTraffic};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::Usage;
 use crate::broker::Broker;
@@ -22,20 +19,13 @@ use crate::partition::TrafficKind;
 use crate::quorum::SetOnce;
 use crate::server::kafka::{PeerRequestHandler, sum_traffic};
 
-/// How long the second check for readers waits for this broker to apply the deletion of the topic.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(5);
-
 struct ClientTrafficService {
     handler: SetOnce<PeerRequestHandler>,
-    checked: CheckedTopics,
 }
 
 /// Creates the service for the peer port.
-pub(crate) fn service(
-    handler: SetOnce<PeerRequestHandler>,
-    checked: CheckedTopics,
-) -> ClientTrafficServer<impl ClientTraffic> {
-    ClientTrafficServer::new(ClientTrafficService { handler, checked })
+pub(crate) fn service(handler: SetOnce<PeerRequestHandler>) -> ClientTrafficServer<impl ClientTraffic> {
+    ClientTrafficServer::new(ClientTrafficService { handler })
 }
 
 #[tonic::async_trait]
@@ -83,24 +73,18 @@ impl ClientTraffic for ClientTrafficService {
         handler.broker().cluster_identity().check_peer(&request.cluster_id)?;
         let topic: TopicId = request.topic_id.parse().map_err(|_| Status::invalid_argument("invalid topic id"))?;
 
-        if request.is_replaced {
-            // The replicas serve clients until this broker has applied the deletion, so only then is the reply final.
-            let mut images = handler.broker().images();
-            let deletion = images.wait_for(|image| image.topics().get(topic).is_none());
-            let is_deleted = matches!(timeout(DELETION_TIMEOUT, deletion).await, Ok(Ok(_)));
-            if !is_deleted {
-                return Err(Status::unavailable("this broker has not applied the deletion of the topic"));
-            }
-            return Ok(Response::new(self.checked.check_again(topic, &request.partitions)));
-        }
-
-        let mut open = ReplicaTraffic::new();
-        for index in &request.partitions {
-            if let Ok(replica) = handler.broker().partition(topic, PartitionIndex(*index)) {
-                open.insert(*index, Arc::clone(&replica.traffic));
+        let mut found = FoundReader::default();
+        for index in request.partitions {
+            let Ok(replica) = handler.broker().partition(topic, PartitionIndex(index)) else {
+                found.closed_partition = Some(index);
+                continue;
+            };
+            let is_unread = if request.reserve { replica.readers.try_reserve() } else { !replica.readers.is_read() };
+            if !is_unread {
+                found.read_partition = Some(index);
             }
         }
-        Ok(Response::new(self.checked.check(topic, &request.partitions, open)))
+        Ok(Response::new(found))
     }
 }
 

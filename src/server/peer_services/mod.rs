@@ -5,7 +5,6 @@ use tonic::transport::server::Router;
 use crate::peer_transport::Lane;
 use crate::quorum::{Bootstrap, Controller, Quorum, SetOnce};
 
-pub(crate) mod checked_topics;
 pub(crate) mod client_traffic;
 pub mod controller;
 pub(crate) mod forwarding;

@@ -252,7 +252,14 @@ impl TestTopic<'_> {
         drop(self.submit(Command::CreateTopics(CreateTopics { topics: vec![other] })).await);
         let replaced = self.newest_image().topics().named(ALIAS).map(|topic| topic.id);
         let name = Some(ALIAS.to_owned());
-        drop(self.submit(Command::RestoreTopic { topic: self.id, name, replaced, accepted_losses: Vec::new() }).await);
+        let restore = Command::RestoreTopic {
+            topic: self.id,
+            name,
+            replaced,
+            accepted_losses: Vec::new(),
+            unread_partitions: None,
+        };
+        drop(self.submit(restore).await);
         sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300]))).await;
         self.delete(self.id).await
     }
@@ -289,7 +296,13 @@ impl TestTopic<'_> {
             let image = self.newest_image();
             image.restorable().get(topic).is_some_and(|it| !it.lost_partitions(image.nodes()).is_empty())
         };
-        let restore = |accepted_losses| Command::RestoreTopic { topic, name: None, replaced: None, accepted_losses };
+        let restore = |accepted_losses| Command::RestoreTopic {
+            topic,
+            name: None,
+            replaced: None,
+            accepted_losses,
+            unread_partitions: None,
+        };
         let is_restored = self.submit(restore(Vec::new())).await.is_ok();
         if is_lost && is_restored && self.cluster.replaced_metadata().is_none() && self.cluster.phase() != Phase::Done {
             self.cluster.report_violation(format!("topic {ALIAS} was restored although its loss was not accepted"));
@@ -376,7 +389,13 @@ impl TestTopic<'_> {
     async fn restore(&self) -> Result<(), Rejection> {
         loop {
             let name = Some(NAME.to_owned());
-            let restore = Command::RestoreTopic { topic: self.id, name, replaced: None, accepted_losses: Vec::new() };
+            let restore = Command::RestoreTopic {
+                topic: self.id,
+                name,
+                replaced: None,
+                accepted_losses: Vec::new(),
+                unread_partitions: None,
+            };
             let restored = self.submit(restore).await;
 
             // Full disks have dropped the last complete copy, so the client gives the topic up.

@@ -12,6 +12,7 @@
 //! Errors:
 //! - UNSUPPORTED_VERSION for a special position that the request version does not support.
 //! - OFFSET_NOT_AVAILABLE if the leader does not know the end offset yet (KIP-207).
+//! - NOT_LEADER_OR_FOLLOWER instead of an offset above 0, while a restore has reserved the replica.
 //! - FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
 //! - INVALID_REQUEST if a partition is listed twice, as in Kafka.
 
@@ -96,7 +97,7 @@ async fn list_partition(
 
             // The offset may become a consumer's position. From offset 0, it would skip nothing in any topic.
             if matches!(&found, Ok(Some(position)) if position.offset.0 > 0) {
-                partitions::note_late_reader(context, &partition).and(found)
+                partitions::admit_reader(context, &partition).and(found)
             } else {
                 found
             }

@@ -148,7 +148,7 @@ fn read(
     watch: Option<&Arc<Watch>>,
     replicas: &ReplicaChoice,
 ) -> Result<FetchResult, PartitionError> {
-    partitions::note_reader(context, partition);
+    partitions::admit_reader(context, partition)?;
     let mut fetched = partition.fetch_from_replica(spec, watch, *replicas == ReplicaChoice::Local)?;
     if let ReplicaChoice::Remote(rack) = replicas
         && fetched.diverging.is_none()

@@ -24,24 +24,13 @@ pub fn partition(context: &RequestContext, topic: &Topic, index: i32) -> Result<
     context.listener_context().raw_broker().partition(topic.id, index)
 }
 
-/// Records that the client may now have a position in the partition, which makes it unsafe to replace the topic.
+/// Records that the client may now get a position in the partition, which makes it unsafe to replace the topic. Fails
+/// if a restore has reserved the replica. The response must then have no records or offsets of it.
 ///
 /// The admin port's readers do not count, because they stop when the name passes to another topic (`client/reader.rs`).
-pub(crate) fn note_reader(context: &RequestContext, partition: &Partition) {
-    if !context.listener_context().is_relayed {
-        partition.traffic.note_reader();
-    }
-}
-
-/// Like [`note_reader`], for a lookup that has already read the partition. Fails if the topic has been deleted since,
-/// because a restore may then have finished its last check for readers.
-pub(crate) fn note_late_reader(context: &RequestContext, partition: &Partition) -> Result<(), PartitionError> {
-    note_reader(context, partition);
-    let image = context.listener_context().raw_broker().image();
-    if image.topics().get(partition.topic).is_none() {
-        return Err(PartitionError::UnknownTopicOrPartition);
-    }
-    Ok(())
+pub(crate) fn admit_reader(context: &RequestContext, partition: &Partition) -> Result<(), PartitionError> {
+    let listener = context.listener_context();
+    if listener.is_relayed { Ok(()) } else { listener.raw_broker().admit_consumer(partition) }
 }
 
 /// Looks up a topic and its partition in one step, for handlers that access each partition once.
@@ -109,6 +98,8 @@ impl<'a> LeaderHints<'a> {
             PartitionError::NotLeader { reason: NotLeaderReason::Isolated | NotLeaderReason::Unconfirmed, .. } => {
                 return None;
             }
+            // The client has come to the right broker.
+            PartitionError::NotLeader { reason: NotLeaderReason::Reserved, .. } => return None,
             PartitionError::NotLeader { leader, .. } => *leader,
             PartitionError::FencedLeaderEpoch { .. } => None,
             _ => return None,
