@@ -1,7 +1,8 @@
 //! Tests of the clients that keep running while `dohle topic restore` replaces or renames their topic.
 
-use dohle::base::ids::{ProducerEpoch, ProducerId};
+use dohle::base::ids::{ProducerEpoch, ProducerId, Uuid};
 use dohle::kafka_wire::ErrorCode;
+use dohle::kafka_wire::messages::create_topics::{CreatableReplicaAssignment, CreatableTopic};
 use dohle::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchTopic};
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 use dohle::kafka_wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
@@ -234,7 +235,7 @@ fn a_replacement_needs_force_once_a_consumer_may_have_a_position() {
 #[test]
 fn an_abandoned_restore_keeps_its_reservation_until_a_consumer_cancels_it() {
     let cluster = Cluster::start(1, &NEVER_FENCED);
-    let names = ["jobs", "events", "tasks"];
+    let names = ["jobs", "events", "bills", "traces", "tasks"];
     let replace = |name: &str| format!("topic restore {name} --replace --yes");
     for name in names {
         create_topic(&cluster.client(), name, (1, 1), &[]);
@@ -270,8 +271,81 @@ fn an_abandoned_restore_keeps_its_reservation_until_a_consumer_cancels_it() {
     poll_until("the reservation ends", find_end, |end| *end == (ErrorCode::None, 2));
     wait_for_output(&cluster, 1, &replace("events"), 5, cancelled);
 
-    // A producer and an operator neither notice a reservation nor end it, so the restore can be repeated.
+    // These commands look up offsets, and then use them under the topic's name. The console commits the offsets of a
+    // dry run once the operator has confirmed them.
+    wait_for_output(&cluster, 1, "group reset audit --topic bills --to-latest", 0, "dry run");
+    wait_for_output(&cluster, 1, &replace("bills"), 5, cancelled);
+    wait_for_output(&cluster, 1, "topic trim traces --all --yes", 0, "traces");
+    wait_for_output(&cluster, 1, &replace("traces"), 5, cancelled);
+
+    // A producer and `topic consume` neither notice a reservation nor end it, so the restore can be repeated.
     produce_numbers(&cluster.client(), "tasks", 2..4);
     wait_for_output(&cluster, 1, "topic consume tasks", 0, "3");
     wait_for_output(&cluster, 1, &replace("tasks"), 0, "restored topic tasks");
+}
+
+/// Creates a topic with one partition on each of `nodes`, and returns its id.
+fn create_on(wire: &mut WireClient, name: &str, nodes: &[usize]) -> Uuid {
+    let mut assignments = Vec::new();
+    for (partition_index, node) in (0..).zip(nodes) {
+        let broker_ids = vec![*node as i32];
+        assignments.push(CreatableReplicaAssignment { partition_index, broker_ids, ..Default::default() });
+    }
+    let new_topic = CreatableTopic { assignments, ..topic(name, -1, -1) };
+    assert_eq!(create(wire, vec![new_topic], false)[0].1, ErrorCode::None);
+    wire.topic_id(name)
+}
+
+#[test]
+fn a_broker_that_is_frozen_across_a_replacement_keeps_its_reservations() {
+    /// The last version of Fetch that identifies topics by name.
+    const VERSION: i16 = 12;
+    let fetch_request = |name: &str, partition: i32| {
+        let partitions = vec![FetchPartition { partition, partition_max_bytes: 1 << 20, ..Default::default() }];
+        let topics = vec![FetchTopic { topic: name.into(), partitions, ..Default::default() }];
+        FetchRequest { topics, ..Default::default() }
+    };
+    let replace = |name: &str| format!("topic restore {name} --replace --yes");
+
+    let cluster = Cluster::start(3, &NEVER_FENCED);
+    let live = cluster.active_controller();
+    let frozen = live % 3 + 1;
+    let mut wire = WireClient::connect(cluster.kafka(live));
+    let original = create_on(&mut wire, "jobs", &[live]);
+    create_on(&mut wire, "events", &[live]);
+    json(&cluster, live, "topic delete jobs");
+    json(&cluster, live, "topic delete events");
+    create_on(&mut wire, "jobs", &[frozen]);
+    create_on(&mut wire, "events", &[live, frozen]);
+
+    // No test can freeze a broker between the check and the commit of one command. The two steps are therefore taken
+    // by two commands. Without a grace period, the first one fails after its check has reserved the replicas.
+    json(&cluster, live, "config set dohle.topic.delete.grace.ms=0");
+    for name in ["jobs", "events"] {
+        wait_for_output(&cluster, live, &replace(name), 5, "would be erased");
+    }
+    json(&cluster, live, "config set dohle.topic.delete.grace.ms=3600000");
+
+    // An earlier reservation does not stand in for the response of a broker, so only a forced restore can commit.
+    let mut consumer = WireClient::connect(cluster.kafka(frozen));
+    consumer.call(VERSION, &FetchRequest::default());
+    cluster.freeze(frozen);
+    consumer.send(VERSION, &fetch_request("jobs", 0));
+    wait_for_output(&cluster, live, &replace("jobs"), 5, "cannot check whether topic jobs was read");
+    let force = || {
+        dohle(&cluster, live, &format!("{} --force", replace("jobs")));
+        wire.topic_id("jobs")
+    };
+    poll_until("the original topic has its name again", force, |id| *id == original);
+
+    // The fetch races with the new metadata. The broker has either a reserved replica or none, so it refuses both ways.
+    cluster.resume(frozen);
+    let response = consumer.read_response::<FetchRequest>(VERSION);
+    assert!(response.responses[0].partitions[0].error_code.is_error(), "{response:?}");
+
+    // The other reservation ends by a change of partition 0, although this broker has no replica of that partition.
+    let request = fetch_request("events", 1);
+    let fetch = || consumer.call(VERSION, &request).responses[0].partitions[0].error_code;
+    poll_until("the reservation ends", fetch, |code| *code == ErrorCode::None);
+    wait_for_output(&cluster, live, &replace("events"), 5, "partition 0 has had a change");
 }
