@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::handle::{JoinedNode, NodeHandle};
-use super::relay::Relay;
+use super::relay::{Relay, TakesPositions};
 use super::session::{RelaySession, list_changes};
 use super::topics::{find_topic, visible_topics};
 use crate::base::clock::WallMillis;
@@ -94,12 +94,13 @@ impl Logs for LogsService {
         Ok(Response::new(topics.boxed()))
     }
 
-    async fn trim(&self, request: Request<TrimTopicRequest>) -> Result<Response<TrimmedTopic>, Status> {
+    async fn trim(&self, mut request: Request<TrimTopicRequest>) -> Result<Response<TrimmedTopic>, Status> {
         let caller = Caller::of(&request)?;
         let image = self.node.image()?;
         let trim = request.get_ref();
         caller.require(&image, Operation::Delete, ResourceType::Topic, &trim.name)?;
         check_trim(&image, trim, find_topic(&image, &caller, &trim.name)?)?;
+        request.extensions_mut().insert(TakesPositions);
         self.relay.run_session(request, run_trim).await.map(Response::new)
     }
 }

@@ -32,6 +32,13 @@ const RELAYED_OPERATION_TIMEOUT: Duration = Duration::from_secs(14);
 /// How often a waiting request checks for room. In a common queue, it would wait behind another user's backlog.
 const RELAYED_OPERATION_RETRY: Duration = Duration::from_millis(10);
 
+/// Marks a request that looks up offsets, and then sends them to the brokers with only the topic's name. The brokers
+/// count it as a consumer, so that a restore cannot give the name to another topic in between (`topic_readers.rs`).
+///
+/// A dry run has the mark too, because a later request may send the offsets that it has shown.
+#[derive(Clone)]
+pub(super) struct TakesPositions;
+
 /// Runs the requests that the services relay to the brokers. All services share its thread and its limits.
 pub(super) struct Relay {
     pub node: NodeHandle,
@@ -58,7 +65,8 @@ impl Relay {
         let caller = Caller::of(request)?;
         let state = self.node.state()?;
         let image = self.node.image()?;
-        let header = caller.relay_header(state.services.cluster);
+        let mut header = caller.relay_header(state.services.cluster);
+        header.takes_positions = request.extensions().get::<TakesPositions>().is_some();
         let network = Arc::new(RelayNetwork { inner: Arc::clone(&state.world.network), header });
         let mut brokers: Vec<_> = image.nodes().iter().filter(|node| node.is_broker()).collect();
         // The client tries the brokers in this order.

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use tracing::info;
 
 use super::held_lists::HeldLists;
-use super::relay::Relay;
+use super::relay::{Relay, TakesPositions};
 use super::session::{RelaySession, check_name_count, list_changes};
 use crate::client::{Coordinator, GroupView};
 use crate::grpc::ResponseStream;
@@ -52,8 +52,9 @@ impl Groups for GroupsService {
         self.relay.run_session(request, lag::describe).await.map(Response::new)
     }
 
-    async fn reset(&self, request: Request<ResetGroupRequest>) -> Result<Response<GroupReset>, Status> {
+    async fn reset(&self, mut request: Request<ResetGroupRequest>) -> Result<Response<GroupReset>, Status> {
         check_name_count(request.get_ref().topics.len(), "topics")?;
+        request.extensions_mut().insert(TakesPositions);
         self.relay.run_session(request, reset::run).await.map(Response::new)
     }
 

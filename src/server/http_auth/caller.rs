@@ -66,6 +66,7 @@ impl Caller {
             address: self.address.to_string(),
             access: self.relay_access().into(),
             is_built_in_admin: self.authorizer.as_ref().is_some_and(|it| it.is_built_in_admin(&self.principal)),
+            takes_positions: false,
         }
     }
 

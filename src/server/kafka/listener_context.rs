@@ -55,6 +55,9 @@ pub struct ListenerContext {
     pub is_address_guessed: bool,
     /// Whether admin ports relay the connections. These get the brokers' peer addresses, and never auto-create topics.
     pub is_relayed: bool,
+    /// Whether a client may keep an offset that it gets, and use it in a later topic with the same name. This is false
+    /// only for a relayed connection whose header does not set the flag.
+    pub takes_positions: bool,
     /// The worker for requests about whole log directories. Reads of a log use `Partition::reader` instead.
     pub cold_reads: Arc<dyn Worker>,
     pub decompression: Arc<DecompressionPool>,
@@ -96,6 +99,7 @@ impl ListenerContext {
             listener: String::new(),
             is_address_guessed: false,
             is_relayed: false,
+            takes_positions: true,
             cold_reads: executor.worker("cold-read"),
             decompression: Arc::new(DecompressionPool::new(&broker, metrics.batch_growth.clone())),
             regex_worker: Arc::new(FairWorkers::new(vec![executor.worker("regex")])),

@@ -70,6 +70,7 @@ struct RelayedCaller {
     is_built_in_admin: bool,
     address: SocketAddr,
     access: RelayAccess,
+    takes_positions: bool,
     slot: ConnectionSlot,
 }
 
@@ -90,9 +91,10 @@ impl RelayAcceptor {
     /// Runs the handshake of a relayed connection, and starts serving it on a reactor.
     pub async fn accept(&self, mut connection: Connection) -> io::Result<()> {
         let handshake = relay::accept(&mut connection, |header| self.admit(header));
-        let RelayedCaller { principal, is_built_in_admin, address, access, slot } =
+        let RelayedCaller { principal, is_built_in_admin, address, access, takes_positions, slot } =
             timeout(LANE_HANDSHAKE_TIMEOUT, handshake).await??;
         let mut context = self.context.clone();
+        context.takes_positions = takes_positions;
         let authorizer = context.security.authorizer.for_client(&principal, is_built_in_admin);
         context.security.authorizer = authorizer.with_enforcement(to_enforcement(access)).on_port(Port::Admin);
         let mut lock = context.security.watch_admin_lock();
@@ -131,7 +133,8 @@ impl RelayAcceptor {
         let slot =
             slot.and_then(|slot| slot.inspect_err(|rejection| self.quota.report_rejection(address, rejection)).ok());
         let slot = slot.ok_or("the broker has too many connections for admin requests")?;
-        Ok(RelayedCaller { principal, is_built_in_admin: header.is_built_in_admin, address, access, slot })
+        let RelayHeader { is_built_in_admin, takes_positions, .. } = header;
+        Ok(RelayedCaller { principal, is_built_in_admin, address, access, takes_positions, slot })
     }
 }
 
