@@ -95,7 +95,7 @@ impl DeletedTopics for DeletedTopicsService {
             None
         } else {
             let search = Request::from_parts(metadata, extensions, name.to_owned());
-            Box::pin(self.check_no_positions(&image, &caller, &request, &deleted.topic, search)).await?
+            Some(Box::pin(self.check_no_positions(&image, &caller, &request, &deleted.topic, search)).await?)
         };
 
         let command = Command::RestoreTopic {
@@ -187,8 +187,8 @@ impl DeletedTopicsService {
     /// Fails if a consumer may have a position in another topic, and would take it into the `deleted` one. These are
     /// all the checks that `--force` skips. `search` has the name to restore under, and the caller's credentials.
     ///
-    /// Returns the number of partitions of the topic to replace, if there is one. Unless this is a dry run, they are
-    /// then reserved.
+    /// Returns the number of partitions of the topic to replace, or 0 if there is none. Unless this is a dry run, they
+    /// are then reserved.
     async fn check_no_positions(
         &self,
         image: &Image,
@@ -196,7 +196,7 @@ impl DeletedTopicsService {
         request: &proto::RestoreTopicRequest,
         deleted: &Topic,
         search: Request<String>,
-    ) -> Result<Option<u32>, Status> {
+    ) -> Result<u32, Status> {
         let name = search.get_ref().clone();
         let holder = image.topics().named(&name).map(|holder| holder.id);
 
@@ -204,7 +204,7 @@ impl DeletedTopicsService {
         let follows_another = image.past_names().may_follow_another(deleted.id, &name);
         let takes_over = if holder.is_some() { request.replace } else { follows_another };
         if !takes_over {
-            return Ok(None);
+            return Ok(0);
         }
 
         check_epochs_differ(image, deleted, &name)?;
@@ -215,10 +215,10 @@ impl DeletedTopicsService {
         if let Some(problem) = groups {
             return Err(refuse_restore(problem));
         }
-        let Some(replaced) = holder else { return Ok(None) };
+        let Some(replaced) = holder else { return Ok(0) };
         let node = self.node.clone();
         let reserve = !request.validate_only;
-        self.relay.run_relayed(&caller.principal, move || ensure_unread(node, replaced, reserve)).await.map(Some)
+        self.relay.run_relayed(&caller.principal, move || ensure_unread(node, replaced, reserve)).await
     }
 
     /// Waits briefly until all partitions of a restored topic have leaders. Returns those that still have none.

@@ -172,8 +172,10 @@ pub(super) fn restore(
 
     // If the name has passed to another topic since the request was made, that one stays, and the restore fails.
     let replaced: Option<Topic> = draft.image().topics().named(name).filter(|it| Some(it.id) == replaced).cloned();
-    if let Some(count) = unread_partitions {
-        check_still_unread(name, replaced.as_ref(), count)?;
+    match unread_partitions {
+        Some(0) => check_no_other_holder(draft.image(), topic, name)?,
+        Some(count) => check_still_unread(name, replaced.as_ref(), count)?,
+        None => {}
     }
     if let Some(replaced) = &replaced {
         delete_restorably(draft, replaced)?;
@@ -208,6 +210,16 @@ pub(super) fn restore(
         enforce_limits(draft);
     }
     super::schema_registry::configure_topic(draft);
+    Ok(())
+}
+
+/// Fails if the name is free, but was last held by a topic other than `topic`. The admin port has checked that too, but
+/// such a topic can have been deleted since. A name that is in use is left to the check for new names.
+fn check_no_other_holder(image: &Image, topic: TopicId, name: &str) -> Result<(), Rejection> {
+    if image.topics().named(name).is_none() && image.past_names().may_follow_another(topic, name) {
+        let reason = format!("another topic may have had the name {name} since the check for consumers");
+        return Err(RejectionCode::ReplacedTopicChanged.because(reason));
+    }
     Ok(())
 }
 

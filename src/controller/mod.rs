@@ -190,7 +190,8 @@ pub enum Command {
         /// The partitions that may be restored although they have lost their last complete copy.
         accepted_losses: Vec<PartitionIndex>,
         /// The number of partitions in which `replaced` was found unread. If it is set, that topic must still have
-        /// exactly those partitions, all in their first partition epoch (`admin/topic_readers.rs`).
+        /// exactly those partitions, all in their first partition epoch (`admin/topic_readers.rs`). It is 0 if
+        /// there was nothing to replace. No other topic may then have had the name last.
         unread_partitions: Option<u32>,
     },
     /// Makes every restore fail that would replace the topic on the condition that it is unread.
