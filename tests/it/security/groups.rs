@@ -22,6 +22,7 @@ use dohle::kafka_wire::messages::share_group_heartbeat::ShareGroupHeartbeatReque
 use dohle::kafka_wire::messages::sync_group::SyncGroupRequest;
 
 use super::markers::begin;
+use super::quotas::wait_for_first_quota;
 use super::sasl::Node;
 use crate::kafka_api::WireClient;
 use crate::kafka_api::coordinators::group_coordinator;
@@ -161,6 +162,7 @@ fn limit_all_users(node: &Node) {
     let entries = vec![EntryData { entity, ops, ..Default::default() }];
     let request = AlterClientQuotasRequest { entries, ..Default::default() };
     assert_eq!(WireClient::connect(&node.open).call_latest(&request).entries[0].error_code, ErrorCode::None);
+    wait_for_first_quota(&node.admin);
 }
 
 #[test]

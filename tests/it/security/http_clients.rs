@@ -192,7 +192,10 @@ fn a_tenant_gets_settings_for_kcat_and_sees_its_own_throttling() {
     lists_topics("eve.conf");
 
     sh("echo secret | dohle user create bob --password-stdin --client-properties bob.properties").ok();
-    sh("dohle acl grant bob --producer --topic orders; dohle quota set --user bob producer_byte_rate=1000").ok();
+
+    // A quota can take effect after its response, but before the broker has completed another change.
+    sh("dohle quota set --user bob producer_byte_rate=1000").ok();
+    sh("dohle acl grant bob --producer --topic orders").ok();
 
     // The first record exceeds the quota for a minute, and kcat then waits to send the second.
     fs::write(cluster.data_directory(1).with_file_name("record"), "x".repeat(60_000)).unwrap();

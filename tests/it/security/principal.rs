@@ -20,6 +20,7 @@ use super::admin::{TestNode, get};
 use super::certificates::TestCa;
 use super::commands::{run, shell};
 use super::peers::refusal;
+use super::quotas::wait_for_first_quota;
 use super::sasl::{ALL_PASSWORD_MECHANISMS, Node, assert_closed, bearer, fetch, is_served, key_set, token_for};
 use super::tls::{TlsClient, trusting};
 use crate::cluster::{Cluster, free_address};
@@ -248,6 +249,7 @@ fn dead_letters_wait_for_the_produce_quota_of_the_user_who_chose_their_topic() {
     let mut cluster = start_queue(&[]);
     shell(&cluster, 1, "dohle topic create dlq.jobs -c errors.deadletterqueue.group.enable=true").ok();
     shell(&cluster, 1, "dohle quota set --user ANONYMOUS producer_byte_rate=1").ok();
+    wait_for_first_quota(cluster.admin(1));
     assert_eq!(set_as_anonymous(&cluster, DEAD_LETTER_TOPIC, "dlq.jobs"), ErrorCode::None);
     let mut worker = Worker::join(&cluster, 1, "worker");
     assert_eq!(worker.fetch(4).len(), 4);
@@ -379,6 +381,7 @@ fn failed_attempts_to_write_dead_letters_use_no_quota() {
     .ok();
     assert_eq!(set_as_anonymous(&cluster, DEAD_LETTER_TOPIC, "dlq.jobs"), ErrorCode::None);
     shell(&cluster, source, "dohle quota set --user ANONYMOUS producer_byte_rate=1").ok();
+    wait_for_first_quota(cluster.admin(source));
     let mut worker = Worker::join(&cluster, source, "worker");
     assert_eq!(worker.fetch(2).len(), 2);
     cluster.stop(follower);

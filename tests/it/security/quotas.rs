@@ -53,6 +53,12 @@ fn set_quota(cluster: &Cluster, client_id: &str, key: &str, value: Option<f64>) 
     poll_until("the quota applies", || metric(cluster, "dohle_quotas"), |count| *count != before);
 }
 
+/// Waits until the broker whose admin port is at `admin` enforces its first quota. That can be after the response.
+pub(super) fn wait_for_first_quota(admin: &str) {
+    let metrics = || http_text(admin, "/metrics").unwrap().1;
+    poll_until("the quota applies", metrics, |text| text.contains("\ndohle_quotas 1\n"));
+}
+
 fn metric(cluster: &Cluster, sample: &str) -> f64 {
     let (_, text) = http_text(cluster.admin(1), "/metrics").unwrap();
     text.lines().find_map(|line| line.strip_prefix(sample)?.strip_prefix(' ')).expect(sample).parse().unwrap()

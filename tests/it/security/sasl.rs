@@ -30,6 +30,7 @@ use tempfile::TempDir;
 use super::admin::basic;
 use super::certificates::TestCa;
 use super::peers::Secret;
+use super::quotas::wait_for_first_quota;
 use crate::cluster::free_address;
 use crate::kafka_api::wire::{WireClient, batch, framed, now, produce_request};
 use crate::process::{DOHLE, Server, TIMEOUT, eventually, http_get, http_text, poll_until};
@@ -569,8 +570,7 @@ fn a_quota_of_a_user_throttles_only_that_user() {
     let set_quota = "quota set --user alice producer_byte_rate=1 --admin".split(' ');
     let output = Command::new(DOHLE).args(set_quota).arg(&node.admin).output().unwrap();
     assert!(output.status.success(), "{output:?}");
-    let metrics = || http_text(&node.admin, "/metrics").unwrap().1;
-    poll_until("the quota applies", metrics, |text| text.contains("\ndohle_quotas 1\n"));
+    wait_for_first_quota(&node.admin);
     WireClient::connect(&node.open).produce(topic_id, 0, b"sent without a login");
 
     // All connections have the same client id and address, so only the login distinguishes them.
