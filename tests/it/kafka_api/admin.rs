@@ -56,13 +56,18 @@ pub fn create(wire: &mut WireClient, topics: Vec<CreatableTopic>, validate_only:
 /// Waits until all nodes know the same topics, and each partition has a full ISR and its preferred leader. All nodes
 /// must be running. Creating partitions can make a node so slow that it is fenced, which moves its leaders.
 pub fn wait_until_settled(cluster: &Cluster) {
+    wait_until_settled_with(cluster, WireClient::connect);
+}
+
+/// Like [`wait_until_settled`], for listeners that need a login. `connect` receives the address of a node.
+pub fn wait_until_settled_with(cluster: &Cluster, connect: impl Fn(&str) -> WireClient) {
     let addresses = cluster.bootstrap();
     let all_topics = MetadataRequest { topics: None, ..Default::default() };
     let elect = ElectLeadersRequest { topic_partitions: None, timeout_ms: 30_000, ..Default::default() };
     eventually("the cluster has settled", || {
         let mut topic_counts = Vec::new();
         for address in addresses.split(',') {
-            let mut wire = WireClient::connect(address);
+            let mut wire = connect(address);
             let topics = wire.call_latest(&all_topics).topics;
             for partition in topics.iter().flat_map(|topic| &topic.partitions) {
                 if partition.isr_nodes.len() < partition.replica_nodes.len() {

@@ -9,6 +9,7 @@ use dohle::kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchR
 
 use super::sasl::{authenticate, handshake, plain};
 use crate::cluster::Cluster;
+use crate::kafka_api::admin::wait_until_settled_with;
 use crate::kafka_api::{WireClient, create, topic};
 use crate::process::{http_get, poll_until};
 
@@ -42,19 +43,6 @@ fn wait_for_commit(wire: &mut WireClient, request: &OffsetCommitRequest) {
     poll_until("the commit succeeds", attempt, |code| !code.is_error());
 }
 
-/// Waits until the first partition of a topic has its preferred leader and a full ISR. A node that was paused for a
-/// moment has lost both roles.
-pub(super) fn wait_until_settled(wire: &mut WireClient, topic: &str) {
-    poll_until(
-        "the partition has settled",
-        || wire.partition(topic),
-        |partition| {
-            partition.leader_id == partition.replica_nodes[0]
-                && partition.isr_nodes.len() == partition.replica_nodes.len()
-        },
-    );
-}
-
 #[test]
 fn one_user_cannot_use_up_the_uncommitted_records_of_a_coordinator() {
     let mut cluster = Cluster::spawn(3, &SETTINGS);
@@ -76,7 +64,7 @@ fn one_user_cannot_use_up_the_uncommitted_records_of_a_coordinator() {
         wait_for_commit(connection, &commit("flood", 1, 1));
     }
 
-    wait_until_settled(&mut bob, "__consumer_offsets");
+    wait_until_settled_with(&cluster, |address| log_in(address, "bob"));
 
     // Without a quorum, the frozen followers stay in the ISR, so nothing is committed.
     let followers: Vec<usize> = (1..=3).filter(|id| *id != coordinator).collect();

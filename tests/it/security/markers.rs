@@ -9,8 +9,9 @@ use dohle::kafka_wire::messages::end_txn::EndTxnRequest;
 use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
 
-use super::backlog::{SETTINGS, log_in, wait_until_settled};
+use super::backlog::{SETTINGS, log_in};
 use crate::cluster::Cluster;
+use crate::kafka_api::admin::wait_until_settled_with;
 use crate::kafka_api::{WireClient, create, topic};
 use crate::process::{http_get, poll_until};
 
@@ -86,8 +87,8 @@ fn assert_overtakes(transactions: usize, partitions: i32) {
 
     let mut wire = log_in(cluster.kafka(1), "bob");
     let find = FindCoordinatorRequest { key: "billing".into(), key_type: 1, ..Default::default() };
-    let found = poll_until("the coordinator is found", || wire.call(3, &find), |found| !found.error_code.is_error());
-    let coordinator = usize::try_from(found.node_id).unwrap();
+    poll_until("the coordinator is found", || wire.call(3, &find), |found| !found.error_code.is_error());
+    let coordinator = usize::try_from(wire.partition("__transaction_state").replica_nodes[0]).unwrap();
     let others: Vec<usize> = (1..=3).filter(|id| *id != coordinator).collect();
 
     let [mut alice, mut bob] = ["alice", "bob"].map(|user| log_in(cluster.kafka(coordinator), user));
@@ -97,7 +98,7 @@ fn assert_overtakes(transactions: usize, partitions: i32) {
         (0..transactions).map(|number| begin(&mut alice, &format!("flood-{number}"), "stalled", partitions)).collect();
     let small = begin(&mut bob, "billing", "healthy", 1);
 
-    wait_until_settled(&mut alice, "stalled");
+    wait_until_settled_with(&cluster, |address| log_in(address, "alice"));
 
     // Without a quorum, the frozen follower stays in the ISR, so nothing is committed in Alice's topic. It is frozen
     // last, because it could be fenced while the third node runs.
