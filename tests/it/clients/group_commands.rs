@@ -8,8 +8,9 @@ use rdkafka::producer::{BaseProducer, BaseRecord, Producer};
 use serde_json::{Value, json};
 
 use super::create_topic;
-use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at};
+use crate::cluster::{Cluster, LONG_SESSION};
+use crate::health::{dohle, json, json_at, wait_for_output};
+use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::{TIMEOUT, eventually, poll_until};
 
 const TOPIC: &str = "orders";
@@ -22,6 +23,28 @@ fn classic_group_is_listed_described_reset_and_deleted() {
 #[test]
 fn consumer_group_is_listed_described_reset_and_deleted() {
     check_group_commands("consumer");
+}
+
+#[test]
+fn a_list_is_incomplete_while_a_coordinator_is_missing() {
+    // The controller would otherwise add a second replica to the internal topics.
+    let settings = [LONG_SESSION, "offsets.topic.replication.factor=1", "transaction.state.log.replication.factor=1"];
+    let mut cluster = Cluster::start(1, &settings);
+    cluster.launch_another(&["process.roles=broker"]);
+    cluster.wait_ready(2);
+    let topics = vec![topic_on("__consumer_offsets", &[2]), topic_on("__transaction_state", &[2])];
+    let created = create(&mut WireClient::connect(cluster.kafka(1)), topics, false);
+    assert!(created.iter().all(|(_, code)| !code.is_error()), "{created:?}");
+    let commands = ["group list -o json", "transaction list -o json"];
+    for command in commands {
+        wait_for_output(&cluster, 1, command, 0, "[]");
+    }
+
+    cluster.kill(2);
+    for command in commands {
+        let text = wait_for_output(&cluster, 1, command, 6, "the list may be incomplete");
+        assert!(text.starts_with("[]\n"), "the known part should be printed: {text}");
+    }
 }
 
 fn check_group_commands(protocol: &str) {
