@@ -64,6 +64,7 @@ mod users;
 // The parts that several services share.
 mod changes;
 mod convert;
+mod coordinator_lists;
 mod election_wait;
 mod elections;
 mod findings;

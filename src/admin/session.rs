@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use tonic::{Request, Status};
 
+use super::handle::NodeHandle;
 use super::relay::Relay;
 use crate::base::clock::{WallClock, WallMillis};
 use crate::base::quote::excerpt;
@@ -32,6 +33,7 @@ pub(super) struct RelaySession {
     pub cluster: KafkaCluster,
     pub caller: Caller,
     pub image: Arc<Image>,
+    node: NodeHandle,
     clock: Arc<dyn WallClock>,
     /// A description of the changes that the request may have made so far. Any error includes it, even a timeout.
     change: watch::Sender<Option<String>>,
@@ -54,7 +56,7 @@ impl Relay {
         let (change, last_change) = watch::channel(None);
         let image = self.node.image()?;
         let clock = Arc::clone(&self.node.state()?.world.clock);
-        let session = RelaySession { cluster, caller, image, clock, change };
+        let session = RelaySession { cluster, caller, image, node: self.node.clone(), clock, change };
         let message = request.into_inner();
         let result = self.run_relayed(&principal, move || operation(session, message)).await;
         result.map_err(|status| match &*last_change.borrow() {
@@ -83,6 +85,11 @@ impl RelaySession {
     /// Records that the result of the change is known.
     pub fn end_change(&self) {
         self.change.send_replace(None);
+    }
+
+    /// Returns this node's current metadata. `image` stays as it was when the request began.
+    pub fn latest_image(&self) -> Arc<Image> {
+        self.node.image().unwrap_or_else(|_| Arc::clone(&self.image))
     }
 
     pub fn now(&self) -> WallMillis {

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+use super::coordinator_lists::{self, CoordinatorList};
 use super::held_lists::HeldLists;
 use super::limits::RELAY_RETRY_TIMEOUT;
 use super::relay::Relay;
@@ -48,7 +49,8 @@ impl Transactions for TransactionsService {
     ) -> Result<Response<ResponseStream<TransactionSummary>>, Status> {
         let principal = Caller::of(&request)?.principal;
         let transactions = self.relay.run_session(request, list).await?;
-        self.lists.stream(&principal, transactions).map(Response::new)
+        let stream = self.lists.stream(&principal, transactions.items)?;
+        Ok(coordinator_lists::respond(stream, transactions.is_complete))
     }
 
     async fn describe(
@@ -63,11 +65,15 @@ impl Transactions for TransactionsService {
     }
 }
 
-async fn list(session: RelaySession, _: ListTransactionsRequest) -> Result<Vec<TransactionSummary>, Status> {
-    let mut all = session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, Coordinator::transactions).await?;
-    all.sort_by(|a, b| a.id.cmp(&b.id));
+async fn list(
+    session: RelaySession,
+    _: ListTransactionsRequest,
+) -> Result<CoordinatorList<TransactionSummary>, Status> {
+    let mut all = coordinator_lists::collect(&session, TRANSACTION_STATE.name, Coordinator::transactions).await?;
+    all.items.sort_by(|a, b| a.id.cmp(&b.id));
     let now = session.now();
-    Ok(all.iter().map(|transaction| to_summary(transaction, now)).collect())
+    let items = all.items.iter().map(|transaction| to_summary(transaction, now)).collect();
+    Ok(CoordinatorList { items, is_complete: all.is_complete })
 }
 
 async fn describe(session: RelaySession, request: DescribeTransactionRequest) -> Result<TransactionDetails, Status> {

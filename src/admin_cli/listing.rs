@@ -31,7 +31,7 @@ pub(super) async fn print_stream<T: Message + Default + Serialize>(
         listing.push(message);
     }
     listing.finish();
-    Ok(())
+    admin.check_complete()
 }
 
 /// A table or JSON array that is being printed.

@@ -23,7 +23,7 @@ use crate::config::NodeConfig;
 use crate::config::listener::Address;
 use crate::grpc::admin::cluster_client::ClusterClient;
 use crate::grpc::limits::ADMIN_REQUEST_TIMEOUT;
-use crate::grpc::{STALE_HEADER, Streaming, is_node_unavailable, split_hints};
+use crate::grpc::{INCOMPLETE_HEADER, STALE_HEADER, Streaming, is_node_unavailable, split_hints};
 
 const ADMIN_ENV_VAR: &str = "DOHLE_ADMIN";
 const DEFAULT_ADDRESS: &str = "localhost:9094";
@@ -88,6 +88,8 @@ pub(super) struct AdminClient {
     login: Login,
     /// Whether the node marked its last response as possibly stale, which happens when the quorum is unreachable.
     is_stale: AtomicBool,
+    /// Whether the node marked its last response as an incomplete list.
+    is_incomplete: AtomicBool,
 }
 
 impl AdminClient {
@@ -109,7 +111,7 @@ impl AdminClient {
         let result = timeout(ADMIN_CONNECT_TIMEOUT, Box::pin(log_in(world, &address, explicit))).await;
         let result = result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
         let login = result.map_err(|error| connect_error(&address, &error))?;
-        let admin = Self { address, login, is_stale: AtomicBool::new(false) };
+        let admin = Self { address, login, is_stale: AtomicBool::new(false), is_incomplete: AtomicBool::new(false) };
         if requires_tls {
             admin.reject_downgrade()?;
         }
@@ -135,7 +137,7 @@ impl AdminClient {
         ClusterClient::new(self.channel()).max_decoding_message_size(MAX_CLIENT_RESPONSE_BYTES)
     }
 
-    /// Awaits a gRPC call with a timeout, and records whether the response was marked as stale.
+    /// Awaits a gRPC call with a timeout, and records whether the response was marked as stale or incomplete.
     pub(super) async fn call<T>(
         &self,
         request: impl Future<Output = Result<Response<T>, Status>>,
@@ -143,6 +145,7 @@ impl AdminClient {
         match timeout(ADMIN_REQUEST_TIMEOUT, request).await {
             Ok(Ok(response)) => {
                 self.is_stale.store(response.metadata().contains_key(STALE_HEADER), Ordering::Relaxed);
+                self.is_incomplete.store(response.metadata().contains_key(INCOMPLETE_HEADER), Ordering::Relaxed);
                 Ok(response.into_inner())
             }
             Ok(Err(status)) => Err(self.status_error(&status)),
@@ -165,6 +168,15 @@ impl AdminClient {
         }
         let message = format!("{} cannot reach the quorum, so its data may be out of date", self.address);
         Err(CliError::failed(message).with_hint("run `dohle cluster status`"))
+    }
+
+    /// Fails if the node has marked its last response as incomplete. Call this after printing the response.
+    pub(super) fn check_complete(&self) -> Result<(), CliError> {
+        if !self.is_incomplete.load(Ordering::Relaxed) {
+            return Ok(());
+        }
+        let message = "the list may be incomplete, because a coordinator is offline or moving".to_owned();
+        Err(CliError::new(Exit::Inconclusive, message).with_hint("run `dohle status`"))
     }
 
     /// Awaits a streaming gRPC call and collects all of its messages.

@@ -1,7 +1,7 @@
 //! The `dohle` command line: parses the arguments, runs the command and returns its exit code.
 //!
 //! Exit codes: 0 success, 1 failure, 2 invalid usage, 3 cannot connect, 4 not found, 5 rejected as unsafe, 6
-//! inconclusive lab run, or an incomplete audit listing, search or debug bundle, 7 drift found by a dry run.
+//! inconclusive lab run, or an incomplete listing, search or debug bundle, 7 drift found by a dry run.
 //! `dohle dev -- COMMAND` returns the exit code of that command.
 //!
 //! Results go to stdout, as text or as JSON with `-o json`. Errors and logs go to stderr. With `-o json`, an error is

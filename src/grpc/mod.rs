@@ -76,6 +76,9 @@ pub const ADMIN_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/a
 /// The header that marks an admin response whose data may be out of date.
 pub const STALE_HEADER: &str = "dohle-stale";
 
+/// The header that marks a list of groups or transactions that lacks those of some coordinators.
+pub const INCOMPLETE_HEADER: &str = "dohle-incomplete";
+
 impl From<ClusterMismatch> for tonic::Status {
     fn from(mismatch: ClusterMismatch) -> Self {
         Self::failed_precondition(mismatch.to_string())

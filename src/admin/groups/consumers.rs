@@ -11,7 +11,7 @@ use std::slice;
 
 use tonic::Status;
 
-use crate::admin::limits::RELAY_RETRY_TIMEOUT;
+use crate::admin::coordinator_lists::{self, CoordinatorList};
 use crate::admin::session::RelaySession;
 use crate::base::quote::excerpt;
 use crate::broker::CONSUMER_OFFSETS;
@@ -42,8 +42,9 @@ pub(in crate::admin) async fn search_groups(session: RelaySession, name: String)
     };
     let is_deleted = session.image.topics().named(&name).is_none();
     let search = async |coordinator: &Coordinator| find_consumers(coordinator, &name, is_deleted, &may_describe).await;
-    let found = match session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, search).await {
-        Ok(found) => found,
+    let searched = coordinator_lists::collect(&session, CONSUMER_OFFSETS.name, search).await;
+    let CoordinatorList { items: found, is_complete } = match searched {
+        Ok(list) => list,
         Err(error) => return Ok(Some(undecided(&error.to_string()))),
     };
 
@@ -51,6 +52,9 @@ pub(in crate::admin) async fn search_groups(session: RelaySession, name: String)
         let listed = found[..found.len().min(MAX_LISTED_GROUPS)].join(", ");
         let rest = if found.len() > MAX_LISTED_GROUPS { " and others" } else { "" };
         return Ok(Some(format!("topic {name} may be consumed by the groups {listed}{rest}")));
+    }
+    if !is_complete {
+        return Ok(Some(undecided("some groups have no coordinator")));
     }
     Ok(has_hidden.get().then(|| undecided("you may not describe all groups")))
 }

@@ -8,9 +8,10 @@ use futures_util::future::join;
 use tonic::Status;
 
 use super::lookup::{host, require_group};
-use crate::admin::limits::RELAY_RETRY_TIMEOUT;
+use crate::admin::coordinator_lists::{self, CoordinatorList};
 use crate::admin::session::RelaySession;
 use crate::base::ids::Offset;
+use crate::broker::CONSUMER_OFFSETS;
 use crate::client::{ClientError, Coordinator, GroupView, KafkaCluster, MemberView, OffsetSpec, TopicPartition};
 use crate::grpc::admin::{
     DescribeGroupRequest, GroupDetails, GroupSummary, ListGroupsRequest, MemberSummary, PartitionLag,
@@ -49,15 +50,16 @@ impl LogRanges {
 /// The lag in seconds of the partitions for which it is known.
 pub(super) type LagSeconds = BTreeMap<TopicPartition, i64>;
 
-pub(super) async fn list(session: RelaySession, _: ListGroupsRequest) -> Result<Vec<GroupSummary>, Status> {
+pub(super) async fn list(session: RelaySession, _: ListGroupsRequest) -> Result<CoordinatorList<GroupSummary>, Status> {
     // `Describe` on the cluster lets a caller list groups that it may not describe.
     let may_describe = |id: &Text| session.caller.may(&session.image, Operation::Describe, ResourceType::Group, id);
     let describe = async |coordinator: &Coordinator| coordinator.groups_where(&may_describe).await;
-    let groups = session.cluster.with_all_coordinators(RELAY_RETRY_TIMEOUT, describe).await?;
+    let CoordinatorList { items: groups, is_complete } =
+        coordinator_lists::collect(&session, CONSUMER_OFFSETS.name, describe).await?;
     let logs = fetch_ranges(&session.cluster, &groups).await?;
     let mut summaries: Vec<GroupSummary> = groups.iter().map(|group| to_summary(group, &logs)).collect();
     summaries.sort_by(|a, b| a.group.cmp(&b.group));
-    Ok(summaries)
+    Ok(CoordinatorList { items: summaries, is_complete })
 }
 
 pub(super) async fn describe(session: RelaySession, request: DescribeGroupRequest) -> Result<GroupDetails, Status> {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use tonic::{Request, Response, Status};
 use tracing::info;
 
+use super::coordinator_lists;
 use super::held_lists::HeldLists;
 use super::relay::{Relay, TakesPositions};
 use super::session::{RelaySession, check_name_count, list_changes};
@@ -45,7 +46,8 @@ impl Groups for GroupsService {
     ) -> Result<Response<ResponseStream<GroupSummary>>, Status> {
         let principal = Caller::of(&request)?.principal;
         let groups = self.relay.run_session(request, lag::list).await?;
-        self.lists.stream(&principal, groups).map(Response::new)
+        let stream = self.lists.stream(&principal, groups.items)?;
+        Ok(coordinator_lists::respond(stream, groups.is_complete))
     }
 
     async fn describe(&self, request: Request<DescribeGroupRequest>) -> Result<Response<GroupDetails>, Status> {

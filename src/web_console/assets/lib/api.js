@@ -108,11 +108,15 @@ async function* readReplies(response, type) {
   if (!hasStatus) throw new ApiError(Code.unavailable, 'the response ended early');
 }
 
-/** Returns all replies of a call that ends by itself. */
+/** Returns all replies of a call that ends by itself. The array has `isIncomplete` if the node marked it so. */
 export async function list(name, request, { signal, timeoutMs = CALL_TIMEOUT_MS, ...options } = {}) {
   const signals = [AbortSignal.timeout(timeoutMs), signal].filter(Boolean);
   const replies = [];
-  for await (const reply of await open(name, request, { ...options, signal: AbortSignal.any(signals) })) {
+  const onHeaders = (headers) => {
+    if (headers.has('dohle-incomplete')) replies.isIncomplete = true;
+    options.onHeaders?.(headers);
+  };
+  for await (const reply of await open(name, request, { ...options, onHeaders, signal: AbortSignal.any(signals) })) {
     replies.push(reply);
   }
   return replies;

@@ -123,6 +123,8 @@ export function ErrorNotice({ error, note }) {
   return html`<${Notice} tone="bad" title=${withCode(capitalize(message))}>${details && withCode(details)}<//>`;
 }
 
+const INCOMPLETE_LIST = { message: 'this list may be incomplete, because a coordinator is offline or moving' };
+
 /** Renders the result of `useQuery` with the function in `children`, or its loading or error state. */
 export function Result({ query: { data, error }, children }) {
   if (error?.code === Code.permissionDenied) {
@@ -130,6 +132,7 @@ export function Result({ query: { data, error }, children }) {
   }
   return html`
     <${ErrorNotice} error=${error} note=${data && 'The data below may be out of date.'} />
+    <${ErrorNotice} error=${data?.isIncomplete && INCOMPLETE_LIST} />
     ${data ? children(data) : !error && html`<${Loading} />`}`;
 }
 
