@@ -29,6 +29,9 @@ use crate::process::{DOHLE, Server, freeze, http_get, poll_until, send_signal};
 /// silence. A node that stops or dies is still fenced at once.
 pub const LONG_SESSION: &str = "broker.session.timeout.ms=60000";
 
+/// Dohle's default session timeout, for a test that has to wait until a session expires.
+pub const SHORT_SESSION: &str = "broker.session.timeout.ms=3000";
+
 /// The settings of every node whose test does not choose another value.
 const TEST_DEFAULTS: [(&str, &str); 2] = [
     // With Dohle's default, every test of a classic group would wait three seconds for its first rebalance.

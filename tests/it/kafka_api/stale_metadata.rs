@@ -12,7 +12,7 @@ use dohle::kafka_wire::messages::offset_for_leader_epoch::{
 
 use super::admin::{create, topic, wait_until_settled};
 use super::wire::{WireClient, batch};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, SHORT_SESSION};
 use crate::process::poll_until;
 
 const TOPIC: &str = "orders";
@@ -37,7 +37,8 @@ fn broker_without_metadata_closes_connections() {
 
 #[test]
 fn leader_without_a_controller_does_not_deny_offsets_or_epochs() {
-    let mut cluster = Cluster::new(2, &[]);
+    // Until its lease expires with the session, the leader waits for the controller before each denial.
+    let mut cluster = Cluster::new(2, &[SHORT_SESSION]);
     cluster.set_only_seed(1);
     cluster.configure(1, &["process.roles=controller"]);
     cluster.configure(2, &["process.roles=broker"]);

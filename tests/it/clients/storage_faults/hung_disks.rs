@@ -13,7 +13,7 @@ use super::{
     elect_node_1, has_logged, place, segments, start, start_nodes, start_with_one_controller, wait_for_isr,
 };
 use crate::clients::findings::{arguments, run, wait_for_finding, wait_for_result, wait_until_gone};
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, SHORT_SESSION};
 use crate::health::{dohle, json, json_at};
 use crate::kafka_api::{WireClient, create, topic_on};
 use crate::process::poll_until;
@@ -211,7 +211,8 @@ fn prepare_hung_successor(cluster: &Cluster) -> (Lease, PathBuf) {
 
 #[test]
 fn broker_that_a_hung_call_keeps_from_applying_metadata_is_fenced_and_returns() {
-    let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO, "dohle.log.dir.stall.timeout.ms=1000"]);
+    // The broker still responds to probes, so only the end of its session fences it.
+    let mut cluster = start(3, &[TWO_DISKS, MIN_ISR_OF_TWO, SHORT_SESSION, "dohle.log.dir.stall.timeout.ms=1000"]);
     let (lease, epochs) = prepare_hung_successor(&cluster);
     cluster.stop(2);
     cluster.restart(2);
