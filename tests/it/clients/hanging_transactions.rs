@@ -40,15 +40,20 @@ fn wait_for_state(cluster: &Cluster, id: &str, state: &str) {
     poll_until(state, describe, |transaction| transaction["state"] == state);
 }
 
-/// Aborts a transaction. Returns its producer, and a function that kills the node and then removes the marker and all
-/// later batches from the log, as a power loss could.
-fn abort_transaction(cluster: &Cluster) -> (TxnProducer, impl FnOnce(&mut Cluster) + use<>) {
+/// Commits or aborts a transaction. Returns its producer, and a function that kills the node and then removes the
+/// marker and all later batches from the log, as a power loss could.
+fn end_transaction(cluster: &Cluster, is_commit: bool) -> (TxnProducer, impl FnOnce(&mut Cluster) + use<>) {
     create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
-    let producer = begin_with(&cluster.client(), "billing", TOPIC, "aborted");
+    let producer = begin_with(&cluster.client(), "billing", TOPIC, if is_commit { "committed" } else { "aborted" });
     let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
     let without_marker = fs::read(&segment).unwrap();
-    producer.abort_transaction(TIMEOUT).unwrap();
-    wait_for_state(cluster, "billing", "CompleteAbort");
+    if is_commit {
+        producer.commit_transaction(TIMEOUT).unwrap();
+        wait_for_state(cluster, "billing", "CompleteCommit");
+    } else {
+        producer.abort_transaction(TIMEOUT).unwrap();
+        wait_for_state(cluster, "billing", "CompleteAbort");
+    }
 
     let lose_power = move |cluster: &mut Cluster| {
         cluster.kill(1);
@@ -59,7 +64,7 @@ fn abort_transaction(cluster: &Cluster) -> (TxnProducer, impl FnOnce(&mut Cluste
 
 /// Leaves the node stopped, with an aborted transaction that has no marker. Returns the producer id.
 fn lose_marker(cluster: &mut Cluster) -> i64 {
-    let (_producer, lose_power) = abort_transaction(cluster);
+    let (_producer, lose_power) = end_transaction(cluster, false);
     let producer_id = json(cluster, 1, "transaction describe billing")["producer_id"].as_i64().unwrap();
     lose_power(cluster);
     producer_id
@@ -70,9 +75,31 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one() {
     let mut cluster = Cluster::start(1, &[]);
     let producer_id = lose_marker(&mut cluster);
     cluster.restart(1);
+
+    // An operator cannot contradict the known outcome. On a slow machine, the leader may have applied it already.
+    let commit = format!("transaction commit --producer-id {producer_id} --topic {TOPIC} --yes");
+    let is_decided = |output: &str| output.contains("rules out a commit") || output.contains("has no open transaction");
+    let try_commit = || dohle(&cluster, 1, &commit);
+    let (code, output) =
+        poll_until("the leader has decided", try_commit, |(code, output)| *code == Some(0) || is_decided(output));
+    assert_ne!(code, Some(0), "{output}");
+
     begin_with(&cluster.client(), "billing", TOPIC, "committed").commit_transaction(TIMEOUT).unwrap();
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
-    assert_eq!(cluster.wait_for_event(1, "transaction.presumed_aborted")["producer_id"], producer_id);
+    assert_eq!(cluster.wait_for_event(1, "transaction.hanging_ended")["producer_id"], producer_id);
+}
+
+#[test]
+fn a_transaction_whose_commit_marker_was_lost_is_committed_before_the_next_one() {
+    let mut cluster = Cluster::start(1, &[]);
+    let (producer, lose_power) = end_transaction(&cluster, true);
+    lose_power(&mut cluster);
+    cluster.restart(1);
+    producer.begin_transaction().unwrap();
+    send(&producer, TOPIC, "next").unwrap();
+    producer.commit_transaction(TIMEOUT).unwrap();
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "next"), ["committed", "next"]);
+    assert_eq!(cluster.wait_for_event(1, "transaction.hanging_ended")["outcome"], "commit");
 }
 
 /// librdkafka keeps its epoch from one transaction to the next.
@@ -81,7 +108,7 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_in_the_same_
     // The partition either gets the next transaction's first batch, or has lost that too and gets only its marker.
     for loses_next_batch in [false, true] {
         let mut cluster = Cluster::start(1, &[]);
-        let (producer, lose_power) = abort_transaction(&cluster);
+        let (producer, lose_power) = end_transaction(&cluster, false);
 
         producer.begin_transaction().unwrap();
         if loses_next_batch {
@@ -98,7 +125,7 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_in_the_same_
         produce_numbers(&cluster.client(), TOPIC, 0..1);
         let expected = if loses_next_batch { vec!["0"] } else { vec!["0", "committed"] };
         assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), expected);
-        cluster.wait_for_event(1, "transaction.presumed_aborted");
+        assert_eq!(cluster.wait_for_event(1, "transaction.hanging_ended")["outcome"], "abort");
     }
 }
 
@@ -136,7 +163,7 @@ fn an_operator_cannot_abort_a_transaction_while_the_log_of_its_coordinator_is_a_
 #[test]
 fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one_after_a_new_bootstrap() {
     let mut cluster = Cluster::start(1, &[CLUSTER_ID, "auto.create.topics.enable=false"]);
-    let (producer, lose_power) = abort_transaction(&cluster);
+    let (producer, lose_power) = end_transaction(&cluster, false);
     lose_power(&mut cluster);
     bootstrap_again(&mut cluster);
     adopt(&cluster, "__transaction_state");
@@ -252,7 +279,7 @@ fn a_commit_that_the_coordinator_repeats_after_a_loss_does_not_end_a_later_trans
 }
 
 #[test]
-fn an_abort_after_a_loss_leaves_an_earlier_transaction_to_the_operator() {
+fn an_abort_after_a_loss_does_not_hide_an_earlier_commit() {
     let mut cluster = start_for_adoption();
     let first = begin_with(&cluster.client(), "billing", TOPIC, "committed");
     let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
@@ -264,7 +291,7 @@ fn an_abort_after_a_loss_leaves_an_earlier_transaction_to_the_operator() {
     fs::write(segment, without_marker).unwrap();
     adopt_all(&mut cluster);
 
-    end_when_reported(&mut cluster, "commit");
+    assert_eq!(cluster.wait_for_event(1, "transaction.hanging_ended")["outcome"], "commit");
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "committed"), ["committed"]);
 }
 
@@ -463,12 +490,19 @@ fn after_an_unclean_election_batches_are_verified_even_without_verification() {
 
 /// Sends a transactional batch without adding its partition to a transaction.
 fn send_late_batch(wire: &mut WireClient, producer_id: i64, sequence: i32) -> ErrorCode {
+    send_batch(wire, producer_id, sequence).0
+}
+
+/// Sends a transactional batch with the payload `late`. Returns the error code and message of the response.
+fn send_batch(wire: &mut WireClient, producer_id: i64, sequence: i32) -> (ErrorCode, String) {
     let builder = BatchBuilder::transactional(ProducerId(producer_id), ProducerEpoch(0), sequence);
     let batch = builder.record(now(), None, Some(b"late"), &[]).build();
     let bytes = batch.parts().map(|part| &part[..]).concat().into();
     let mut produce = produce_request(wire.topic_id(TOPIC), 0, bytes);
     (produce.transactional_id, produce.topic_data[0].name) = (Some("billing".into()), TOPIC.into());
-    wire.call(11, &produce).responses[0].partition_responses[0].error_code
+    let response = wire.call(11, &produce);
+    let result = &response.responses[0].partition_responses[0];
+    (result.error_code, result.error_message.as_deref().unwrap_or_default().to_owned())
 }
 
 /// Writes a transactional record and a transactional offset, without adding their partitions to a transaction.
@@ -488,23 +522,44 @@ fn write_outside_transaction(cluster: &Cluster, producer_id: i64) {
 }
 
 #[test]
-fn only_an_operator_ends_a_transaction_whose_outcome_is_unknown() {
+fn a_transaction_whose_outcome_is_unknown_blocks_its_producer_until_an_operator_ends_it() {
+    // The abort makes the coordinator forget the commit before it, and the partition loses both markers.
     let mut cluster = Cluster::start(1, &[]);
-    let producer_id = lose_marker(&mut cluster);
+    let (producer, lose_power) = end_transaction(&cluster, true);
+    producer.begin_transaction().unwrap();
+    send(&producer, TOPIC, "aborted").unwrap();
+    producer.flush(TIMEOUT).unwrap();
+    producer.abort_transaction(TIMEOUT).unwrap();
+    wait_for_state(&cluster, "billing", "CompleteAbort");
+    let producer_id = json(&cluster, 1, "transaction describe billing")["producer_id"].as_i64().unwrap();
+    lose_power(&mut cluster);
     cluster.restart(1);
-    produce_numbers(&cluster.client(), TOPIC, 0..1);
-    assert_eq!(cluster.wait_for_event(1, "transaction.outcome_unknown")["producer_id"], producer_id);
 
-    let (code, output) =
-        dohle(&cluster, 1, &format!("transaction commit --producer-id {producer_id} --topic {TOPIC} -y"));
-    assert!(code == Some(5) && output.contains("rules out a commit"), "{output}");
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    add_partition(&mut wire, producer_id);
+    let option = format!("--producer-id {producer_id}");
+    let is_final = |(code, message): &(ErrorCode, String)| !code.is_retriable() || message.contains(&option);
+    let (code, _) = poll_until("the leader has decided", || send_batch(&mut wire, producer_id, 1), is_final);
+    assert_eq!(code, ErrorCode::NotEnoughReplicas);
 
-    let abort = format!("transaction abort --producer-id {producer_id} --topic {TOPIC}");
-    json(&cluster, 1, &format!("{abort} --dry-run"));
-    assert_eq!(json(&cluster, 1, &format!("{abort} --yes"))["partitions"], 1);
-    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
-    let (code, output) = dohle(&cluster, 1, &format!("{abort} --yes"));
+    // The marker of a later transaction is left out, so that the transactional id keeps working.
+    let commit_at_coordinator = |cluster: &Cluster, wire: &mut WireClient| {
+        assert_eq!(end_txn(wire, producer_id, true), ErrorCode::None);
+        wait_for_state(cluster, "billing", "CompleteCommit");
+    };
+    commit_at_coordinator(&cluster, &mut wire);
+    add_partition(&mut wire, producer_id);
+
+    let abort = format!("transaction abort {option} --topic {TOPIC} --dry-run");
+    poll_until("an abort is possible too", || dohle(&cluster, 1, &abort), |(code, _)| *code == Some(0));
+    end_when_reported(&mut cluster, "commit");
+    let (code, output) = dohle(&cluster, 1, &abort);
     assert!(code == Some(4) && output.contains("has no open transaction"), "{output}");
+
+    let send_next = || send_late_batch(&mut wire, producer_id, 1);
+    assert_eq!(poll_until("the leader has decided", send_next, |code| !code.is_retriable()), ErrorCode::None);
+    commit_at_coordinator(&cluster, &mut wire);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "late"), ["committed", "late"]);
 }
 
 #[test]
