@@ -18,7 +18,7 @@ use super::session::{RelaySession, log_outcome, not_found};
 use crate::base::clock::WallMillis;
 use crate::base::ids::ProducerId;
 use crate::broker::TRANSACTION_STATE;
-use crate::client::{ClientError, Coordinator, TopicPartition, TransactionView, TxnStartOffsets};
+use crate::client::{ClientError, Coordinator, HangingCheck, TopicPartition, TransactionView, TxnStartOffsets};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::transactions_server::Transactions;
 use crate::grpc::admin::{
@@ -188,21 +188,27 @@ async fn end_unknown(
         return Err(Status::not_found(format!("producer {producer} has no open transaction in topic {topic}")));
     }
 
-    // A commit of only some partitions would expose a part of the transaction, and report that as a success.
-    let open_count = open.len();
-    let hanging = end_each(session, open, commit, true).await?;
-    if commit && hanging.len() < open_count {
+    // A commit of only some partitions would expose a part of the transaction, and report that as a success. An ongoing
+    // transaction is no such part, but the producer's next one.
+    let (hanging, refused_count) = end_each(session, open, commit, true).await?;
+    if commit && refused_count > 0 {
         let message =
             format!("the transaction of producer {producer} does not hang, or its coordinator rules out a commit");
         return Err(Status::failed_precondition(message));
     }
     if hanging.is_empty() {
+        if refused_count > 0 {
+            let message =
+                format!("the transaction of producer {producer} does not hang, or its coordinator rules out an abort");
+            return Err(Status::failed_precondition(message));
+        }
         let message =
             format!("the transaction of producer {producer} does not hang, so its coordinator decides the outcome");
         let hint = "find its transactional id with `dohle transaction list`, and abort that";
         return Err(Status::failed_precondition(join_hints(message, [hint])));
     }
-    let mut partitions = hanging.len();
+    let hanging_count = hanging.len();
+    let mut partitions = hanging_count;
     if !validate_only {
         session.begin_change("the transaction may have been ended in some partitions".to_owned());
         let log = move |outcome| {
@@ -230,10 +236,10 @@ async fn end_unknown(
                 );
             }
         };
-        partitions = log_outcome(end_each(session, hanging, commit, false), log).await?.len();
-        if commit && partitions < open_count {
-            let skipped = open_count - partitions;
-            let message = format!("the transaction no longer hangs in {skipped} of its {open_count} partitions");
+        partitions = log_outcome(end_each(session, hanging, commit, false), log).await?.0.len();
+        if commit && partitions < hanging_count {
+            let skipped = hanging_count - partitions;
+            let message = format!("the transaction no longer hangs in {skipped} of its {hanging_count} partitions");
             return Err(Status::failed_precondition(message));
         }
     }
@@ -242,21 +248,27 @@ async fn end_unknown(
     Ok(TransactionSummary { state, producer_id: producer.0, producer_epoch: -1, partitions, ..Default::default() })
 }
 
-/// Ends those of the open transactions that hang, and returns them. Each leader makes that check itself, because only
-/// it can do so atomically with the marker.
+/// The partitions in which a producer has a transaction open, each with the producer's state there.
+type OpenTransactions = Vec<(TopicPartition, ProducerState)>;
+
+/// Ends those of the open transactions that hang, and returns them with the number of refusals. Each leader makes that
+/// check itself, because only it can do so atomically with the marker.
 async fn end_each(
     session: &RelaySession,
-    open: Vec<(TopicPartition, ProducerState)>,
+    open: OpenTransactions,
     is_commit: bool,
     validate_only: bool,
-) -> Result<Vec<(TopicPartition, ProducerState)>, ClientError> {
+) -> Result<(OpenTransactions, usize), ClientError> {
     let mut hanging = Vec::new();
+    let mut refused_count = 0;
     for (partition, state) in open {
-        if session.cluster.end_if_hanging(&partition, &state, is_commit, validate_only).await? {
-            hanging.push((partition, state));
+        match session.cluster.end_if_hanging(&partition, &state, is_commit, validate_only).await? {
+            HangingCheck::Passed => hanging.push((partition, state)),
+            HangingCheck::Ongoing => {}
+            HangingCheck::Refused => refused_count += 1,
         }
     }
-    Ok(hanging)
+    Ok((hanging, refused_count))
 }
 
 /// Describes a transactional id on which the caller may perform `operation`.

@@ -88,7 +88,7 @@ pub use groups::{GroupView, MemberView};
 
 mod transactions;
 pub use transactions::TransactionView;
-pub(crate) use transactions::TxnStartOffsets;
+pub(crate) use transactions::{HangingCheck, TxnStartOffsets};
 
 #[cfg(test)]
 mod tests;

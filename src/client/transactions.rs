@@ -19,6 +19,17 @@ use crate::kafka_wire::messages::write_txn_markers::{
 };
 use crate::kafka_wire::{ErrorCode, Text};
 
+/// A leader's response to an operator who wants to end an open transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum HangingCheck {
+    /// The transaction hangs, and may be ended in the requested way.
+    Passed,
+    /// The producer can still end the transaction itself.
+    Ongoing,
+    /// The transaction has ended, its coordinator is ending it, or it is known to have the other outcome.
+    Refused,
+}
+
 /// The timeout of a coordinator request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -146,14 +157,13 @@ impl KafkaCluster {
     }
 
     /// Ends the transaction that [`Self::open_transaction`] has returned, if its leader confirms that it hangs.
-    /// Returns whether it does.
     pub(crate) async fn end_if_hanging(
         &self,
         partition: &TopicPartition,
         open: &ProducerState,
         is_commit: bool,
         validate_only: bool,
-    ) -> Result<bool, ClientError> {
+    ) -> Result<HangingCheck, ClientError> {
         let partition_indexes = vec![partition.index.0];
         let topic = WritableTxnMarkerTopic { name: partition.topic.clone(), partition_indexes, ..Default::default() };
         // With these epochs the marker fences no producer, and is rejected if a newer epoch has written in the
@@ -172,8 +182,9 @@ impl KafkaCluster {
         let markers = self.dial_leader(partition).await?.call(&request, REQUEST_TIMEOUT).await?.markers;
         let mut results = markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
         match results.next().ok_or(ClientError::NoResponse)?.error_code {
-            ErrorCode::ConcurrentTransactions | ErrorCode::InvalidTxnState => Ok(false),
-            code => check_code(partition, code).map(|()| true),
+            ErrorCode::ConcurrentTransactions => Ok(HangingCheck::Ongoing),
+            ErrorCode::InvalidTxnState => Ok(HangingCheck::Refused),
+            code => check_code(partition, code).map(|()| HangingCheck::Passed),
         }
     }
 

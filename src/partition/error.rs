@@ -3,7 +3,7 @@
 use tracing::debug;
 
 use super::limits::{MAX_LOGGED_NAME_CHARS, MAX_PRODUCERS_PER_PARTITION};
-use crate::base::ids::{LeaderEpoch, NodeId};
+use crate::base::ids::{LeaderEpoch, NodeId, ProducerId};
 use crate::kafka_wire::{ApiKey, ErrorCode};
 use crate::log::LogError;
 use crate::record::{RecordError, RecordErrorKind};
@@ -46,6 +46,11 @@ pub enum PartitionError {
     UnknownTransaction,
     #[error("the producer sent a non-transactional batch while it has an open transaction in this partition")]
     OutsideTransaction,
+    #[error(
+        "an earlier transaction of this producer hangs in this partition, and its outcome is unknown; an operator must \
+         run `dohle transaction commit` or `dohle transaction abort` with `--topic` and `--producer-id {producer}`"
+    )]
+    UnknownOutcome { producer: ProducerId },
     #[error("the transaction coordinator was fenced by the newer coordinator epoch {current}")]
     CoordinatorFenced { current: i32 },
     #[error(
@@ -176,9 +181,10 @@ impl PartitionError {
             Self::CoordinatorFenced { .. } => ErrorCode::TransactionCoordinatorFenced,
             // The condition is temporary, but librdkafka treats THROTTLING_QUOTA_EXCEEDED as fatal when producing.
             // Every client retries NOT_ENOUGH_REPLICAS and knows that nothing was written.
-            Self::TooManyProducers | Self::ProducerMemoryFull | Self::SchemaRegistryUnavailable => {
-                ErrorCode::NotEnoughReplicas
-            }
+            Self::TooManyProducers
+            | Self::ProducerMemoryFull
+            | Self::SchemaRegistryUnavailable
+            | Self::UnknownOutcome { .. } => ErrorCode::NotEnoughReplicas,
             Self::Record(error) => record_code(error),
             Self::Coordinator { code } => *code,
             Self::NoSpace | Self::OutOfResources | Self::Storage(_) => ErrorCode::KafkaStorageError,

@@ -12,15 +12,22 @@
 //! If the first batch is rejected because the coordinator is unreachable, later batches may already be in flight. They
 //! must not be appended before the retried first batch, so the lowest sequence is recorded.
 //!
+//! A producer whose earlier transaction hangs with an unknown outcome cannot be verified. The leader remembers such
+//! transactions, so that it need not query every coordinator for each retry.
+//!
 //! The list of verifications is bounded. An evicted transaction is verified again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use super::producers::Sequence;
+use super::producers::{Sequence, UnendedTransaction};
 use crate::base::ids::{ProducerEpoch, ProducerId};
+use crate::base::time::Millis;
 
 /// The most transactions that a partition tracks as being verified, or as verified but not yet written to it.
 const MAX_VERIFICATIONS: usize = 1_000;
+
+/// How long a producer is refused without a new query, after its earlier transaction's outcome was found to be unknown.
+const REFUSAL_MS: u64 = 5_000;
 
 /// A token that identifies one verification request to a transaction coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -36,6 +43,15 @@ pub struct VerificationGuard {
 pub(crate) struct Verifications {
     entries: VecDeque<Verification>,
     count: u64,
+    /// The open transactions whose outcomes were unknown at their last check.
+    unknown: BTreeMap<ProducerId, UnknownOutcome>,
+}
+
+#[derive(Debug)]
+struct UnknownOutcome {
+    open: UnendedTransaction,
+    /// When a later transaction of the producer last caused a check.
+    refused_at: Option<Millis>,
 }
 
 #[derive(Debug)]
@@ -85,6 +101,7 @@ impl Verifications {
 
     /// Withdraws all confirmations, including those that have been requested and have yet to arrive.
     pub fn invalidate_all(&mut self) {
+        self.unknown.clear();
         for entry in &mut self.entries {
             self.count += 1;
             entry.guard.number = self.count;
@@ -104,6 +121,34 @@ impl Verifications {
     /// Removes the producer's verifications after one of its transactions started or ended in this partition.
     pub fn remove(&mut self, producer: ProducerId) {
         self.entries.retain(|entry| entry.guard.producer != producer);
+        self.unknown.remove(&producer);
+    }
+
+    /// Records whether the last check has found the outcome of `open` to be unknown.
+    pub fn set_unknown(&mut self, open: UnendedTransaction, is_unknown: bool) {
+        if !is_unknown {
+            self.unknown.remove(&open.producer);
+        } else if !self.is_unknown(open) {
+            self.unknown.insert(open.producer, UnknownOutcome { open, refused_at: None });
+        }
+    }
+
+    pub fn is_unknown(&self, open: UnendedTransaction) -> bool {
+        self.unknown.get(&open.producer).is_some_and(|entry| entry.open == open)
+    }
+
+    /// Refuses the producer of `open` for a while. Returns false if it is already being refused.
+    pub fn begin_refusal(&mut self, open: UnendedTransaction, now: Millis) -> bool {
+        let is_new = !self.is_refusing(open, now);
+        if is_new {
+            self.unknown.insert(open.producer, UnknownOutcome { open, refused_at: Some(now) });
+        }
+        is_new
+    }
+
+    pub fn is_refusing(&self, open: UnendedTransaction, now: Millis) -> bool {
+        let entry = self.unknown.get(&open.producer).filter(|entry| entry.open == open);
+        entry.and_then(|entry| entry.refused_at).is_some_and(|at| now.ms_since(at) < REFUSAL_MS)
     }
 
     fn find(&self, producer: ProducerId, epoch: ProducerEpoch) -> Option<&Verification> {

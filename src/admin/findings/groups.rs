@@ -47,6 +47,8 @@ fn check_reports(reports: &[&GroupsReport]) -> Vec<Finding> {
             continue;
         }
         findings.extend(match problem.kind() {
+            // The transaction that a coordinator reports is then a later one, whose abort would release nothing.
+            ProblemKind::Blocked if problem.has_unknown_outcome => Some(blocked_by_unknown(problem)),
             ProblemKind::Blocked => match transactions.get(&problem.producer_id) {
                 Some(transaction) => Some(blocked(problem, transaction, stall_ms)),
                 None => (problem.duration_ms >= stall_ms).then(|| blocked_by_unknown(problem)),
@@ -118,7 +120,7 @@ fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64)
 fn blocked_by_unknown(problem: &GroupProblem) -> Finding {
     let producer = problem.producer_id;
     let predicate = format!(
-        "cannot read {} in {}, because producer {producer} has left a transaction open that no coordinator reports",
+        "cannot read {} in {}, because producer {producer} has left a transaction open whose outcome is unknown",
         count(problem.records, "record"),
         name_partitions(problem)
     );
@@ -274,6 +276,17 @@ mod tests {
             assert!(evidence.contains(&("no write for", "4 minutes in ledger-0".to_owned())), "{evidence:?}");
             assert!(evidence.contains(&("times out", time_left.to_owned())), "{evidence:?}");
         }
+    }
+
+    #[test]
+    fn an_unknown_outcome_is_not_taken_for_the_next_transaction_of_its_producer() {
+        let kind = ProblemKind::Blocked as i32;
+        let topic = "ledger".to_owned();
+        let problem = GroupProblem { kind, topic, producer_id: 7, has_unknown_outcome: true, ..Default::default() };
+        let next = LongTransaction { transactional_id: "w".into(), producer_id: 7, ..Default::default() };
+        let report = GroupsReport { problems: vec![problem], transactions: vec![next], stall_ms: 300_000 };
+        let hint = check_reports(&[&report]).remove(0).hint.unwrap();
+        assert!(hint.contains("--producer-id 7 --topic=ledger"), "{hint}");
     }
 
     #[test]

@@ -90,6 +90,7 @@ fn check_subscription(measurement: &Measurement, subscription: &Subscription, li
         let same = merged.iter().position(|it| it.kind == problem.kind && it.producer_id == problem.producer_id);
         if let Some(at) = same {
             merged[at].partition_count += 1;
+            merged[at].has_unknown_outcome |= problem.has_unknown_outcome;
             merged[at].records = merged[at].records.saturating_add(problem.records);
         } else if merged.iter().filter(|it| it.kind == problem.kind).count() < MAX_BLOCKERS {
             merged.push(problem);
@@ -154,7 +155,12 @@ fn check_retention(
 fn blocked(backlog: &Backlog) -> Option<GroupProblem> {
     let blocker = backlog.blocker.as_ref()?;
     let problem = new_problem(ProblemKind::Blocked, backlog, backlog.last_stable_offset, backlog.end_offset);
-    Some(GroupProblem { producer_id: blocker.producer_id, duration_ms: blocker.idle_ms, ..problem })
+    Some(GroupProblem {
+        producer_id: blocker.producer_id,
+        duration_ms: blocker.idle_ms,
+        has_unknown_outcome: blocker.has_unknown_outcome,
+        ..problem
+    })
 }
 
 /// Describes a problem that concerns the offsets `from..until` of one partition.

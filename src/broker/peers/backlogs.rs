@@ -116,7 +116,11 @@ fn to_backlog(query: BacklogQuery, bounds: &LogBounds, searches: Vec<RecordSearc
         start_offset: bounds.start.0,
         end_offset: bounds.high_watermark.0,
         last_stable_offset: bounds.last_stable.0,
-        blocker: bounds.blocker.map(|(producer, idle_ms)| Blocker { producer_id: producer.0, idle_ms }),
+        blocker: bounds.blocker.map(|(producer, idle_ms)| Blocker {
+            producer_id: producer.0,
+            idle_ms,
+            has_unknown_outcome: bounds.has_unknown_outcome,
+        }),
         retention_ms: bounds.retention.ms.unwrap_or(-1),
         retention_bytes: bounds.retention.bytes.and_then(|bytes| i64::try_from(bytes).ok()).unwrap_or(-1),
         expiring_by_time: bounds.expiring_by_time.0,

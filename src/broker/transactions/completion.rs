@@ -29,7 +29,7 @@ use crate::base::ids::{LeaderEpoch, LogEnd, NodeId};
 use crate::base::mutants::Mutant;
 use crate::base::turns::run_for;
 use crate::broker::{Broker, Shard};
-use crate::coordinator::transaction::{MarkerRequest, PartitionId, TxnCoordinatorShard};
+use crate::coordinator::transaction::{MarkerPosition, MarkerRequest, PartitionId, TxnCoordinatorShard};
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::write_txn_markers::{
     WritableTxnMarkerPartitionResult, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
@@ -47,8 +47,8 @@ const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
 #[derive(Default)]
 struct Attempt {
     written: Vec<PartitionId>,
-    /// Where the marker ends in those partitions that have stored it.
-    ends: Vec<(PartitionId, LogEnd)>,
+    /// What became of the marker in those partitions.
+    positions: Vec<(PartitionId, MarkerPosition)>,
     /// The partitions that are not in this broker's metadata.
     absent: Vec<PartitionId>,
     remaining: Vec<PartitionId>,
@@ -117,7 +117,7 @@ async fn complete(broker: &Broker, queues: &MarkerQueues, completion: TxnComplet
         let attempt = sender.send(remaining).await;
         if !attempt.written.is_empty() || !attempt.absent.is_empty() {
             shard.run_if_active(epoch, |transactions, env| {
-                transactions.on_markers_stored(transactional_id, marker, &attempt.ends);
+                transactions.on_markers_stored(transactional_id, marker, &attempt.positions);
                 transactions.on_markers_sent(env, transactional_id, marker, &attempt.written, &attempt.absent);
             });
         }
@@ -163,13 +163,17 @@ impl MarkerSender<'_> {
                 let result = results.next();
                 let code = result.map(|result| result.error_code);
                 let end = result.and_then(|result| LogEnd::from_fields(result.marker_epoch, result.marker_end));
-                let position = end.map(|end| (*partition, end));
                 if code.is_some_and(|code| is_completed(code, self.request.follows_loss)) {
                     attempt.written.push(*partition);
-                    attempt.ends.extend(position);
+                    let position = match end {
+                        Some(end) if result.is_some_and(|result| result.is_left_out) => MarkerPosition::LeftOut(end),
+                        Some(end) => MarkerPosition::Stored(end),
+                        None => MarkerPosition::Unknown,
+                    };
+                    attempt.positions.push((*partition, position));
                 } else {
                     attempt.remaining.push(*partition);
-                    attempt.unconfirmed.extend(position);
+                    attempt.unconfirmed.extend(end.map(|end| (*partition, end)));
                 }
             }
         }

@@ -7,8 +7,8 @@
 //! The response describes some moment after the request. The leader therefore appends the marker only if the producer
 //! has appended nothing in the meantime, which could belong to its next transaction.
 //!
-//! A coordinator responds with an abort if it knows of no commit. That is certain for a transaction that began in the
-//! current leader epoch, because a log cannot lose a marker without an election. An older one may have committed.
+//! A coordinator responds only with an outcome that it can prove. Any other transaction stays open until an operator
+//! ends it, and the partition refuses the next batches of its producer, whose marker would end both transactions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 use futures_util::future::join_all;
 use tokio::task::yield_now;
 use tonic::Status;
-use tracing::{error, warn};
+use tracing::warn;
 
 use super::Transactions;
 use crate::base::ids::{LogEnd, NodeId, PartitionIndex, ProducerEpoch, ProducerId};
@@ -28,6 +28,7 @@ use crate::base::steps::{ENTRIES_PER_STEP, run_each};
 use crate::base::turns::run_for;
 use crate::broker::TRANSACTION_STATE;
 use crate::broker::peers::connections::parse_topic_id;
+use crate::config::key;
 use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict};
 use crate::grpc::peer::{
     self as proto, CheckTransactionsReply, CheckTransactionsRequest, KnownTransaction, TransactionOutcome,
@@ -41,35 +42,11 @@ use crate::replication_rules::producers::UnendedTransaction;
 /// The most transactions in one request. A coordinator handles a request in one step, during which its clients wait.
 const MAX_TRANSACTIONS_PER_REQUEST: usize = 1_000;
 
-/// The most transactions with an unknown outcome that one request logs. The others are logged once these have ended.
+/// The most transactions with an unknown outcome that one check logs. The others are logged once these have ended.
 const MAX_LOGGED_UNKNOWN: usize = 10;
 
 /// An open transaction, with the partition that it is open in.
 pub(in crate::broker) type LocalTransaction = (Arc<Partition>, UnendedTransaction);
-
-/// The treatment of a transaction that has ended, but may have been committed.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum IfUncertain {
-    /// Log it, and leave the decision to the operator.
-    LeaveOpen,
-    /// Abort it, because its producer has begun a new transaction in the partition. The marker of that transaction
-    /// would end this one too, and could expose records that were aborted. This is only for a producer that can go on
-    /// writing, which one from before a loss in its coordinator's log cannot.
-    Abort,
-}
-
-/// Whether the outcome that a leader applies is known to be the one that the producer chose.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Certainty {
-    Known,
-    Presumed,
-}
-
-impl Certainty {
-    fn of((partition, open): &LocalTransaction, outcome: TransactionOutcome) -> Self {
-        if outcome.is_commit || partition.is_in_own_epoch(open.first_offset) { Self::Known } else { Self::Presumed }
-    }
-}
 
 impl Transactions<'_> {
     /// Checks the old transactions that log maintenance has found, and ends those that hang.
@@ -84,7 +61,10 @@ impl Transactions<'_> {
         let mut checks = Vec::new();
         for (owner, transactions) in by_owner {
             checks.push(async move {
-                let check = pin!(self.end_hanging(transactions, IfUncertain::LeaveOpen));
+                let check = pin!(async {
+                    let unknown = self.end_hanging(transactions).await;
+                    unknown.iter().take(MAX_LOGGED_UNKNOWN).for_each(|it| self.report_unknown(it));
+                });
                 run_for(&owner, check).await;
             });
         }
@@ -95,69 +75,78 @@ impl Transactions<'_> {
         self.broker.image().owners().of(&ConfigScope::Topic(partition.topic))
     }
 
-    /// Queries the coordinators about these transactions, and ends those that hang. After any failure, a transaction
-    /// stays open, and the next maintenance run of its partition tries again.
-    pub(super) async fn end_hanging(self, transactions: Vec<LocalTransaction>, if_uncertain: IfUncertain) {
+    /// Queries the coordinators about these transactions, and ends those that hang. Returns those whose outcomes are
+    /// unknown. After any failure, a transaction stays open, and the next maintenance run of its partition tries again.
+    pub(super) async fn end_hanging(self, transactions: Vec<LocalTransaction>) -> Vec<LocalTransaction> {
+        let mut unknown = Vec::new();
         for part in transactions.chunks(MAX_TRANSACTIONS_PER_REQUEST) {
             let (known, have_all_responded) = self.query_coordinators(part, false).await;
             let mut ended = Vec::new();
-            let mut unknown = Vec::new();
-            for (position, transaction) in (0..).zip(part) {
+            for (position, (partition, open)) in (0..).zip(part) {
                 match known.get(&position) {
-                    Some(Some(outcome)) => match Certainty::of(transaction, *outcome) {
-                        Certainty::Presumed if if_uncertain == IfUncertain::LeaveOpen => unknown.push(transaction),
-                        certainty => ended.push((position, *outcome, certainty)),
-                    },
-                    None if have_all_responded => unknown.push(transaction),
-                    Some(None) | None => {}
+                    Some(transaction) => {
+                        partition.set_outcome_unknown(*open, false);
+                        ended.extend(transaction.outcome.map(|outcome| (position, outcome)));
+                    }
+                    None if have_all_responded => {
+                        partition.set_outcome_unknown(*open, true);
+                        unknown.push((Arc::clone(partition), *open));
+                    }
+                    None => {}
                 }
             }
-            unknown.into_iter().take(MAX_LOGGED_UNKNOWN).for_each(|it| self.report_unknown(it));
 
-            let apply = move |(position, outcome, certainty): (u32, TransactionOutcome, Certainty)| {
-                self.apply_outcome(&part[position as usize], outcome, certainty)
+            let apply = move |(position, outcome): (u32, TransactionOutcome)| {
+                self.apply_outcome(&part[position as usize], outcome)
             };
             run_each(ended.into_iter(), MAX_TRANSACTIONS_PER_REQUEST, apply, drop).await;
         }
+        unknown
+    }
+
+    /// Records that these transactions, whose outcomes are unknown, hold up later ones of their producers. A producer
+    /// chooses how often it retries, so a transaction is reported again only after a pause.
+    pub(super) fn refuse_producers(self, mut unknown: Vec<LocalTransaction>) {
+        // A follower verifies batches too, but may just not have received the marker yet.
+        unknown.retain(|(partition, open)| partition.require_leader().is_ok() && partition.begin_refusal(*open));
+        unknown.iter().take(MAX_LOGGED_UNKNOWN).for_each(|it| self.report_unknown(it));
     }
 
     /// Ends `open`, an earlier transaction than that of `marker`, whose outcome it would otherwise share. Returns false
-    /// if it was left open because of `if_uncertain`.
+    /// if it was left open because its outcome is unknown.
     pub(super) async fn end_earlier(
         self,
         partition: &Arc<Partition>,
         open: UnendedTransaction,
         marker: &TransactionMarker,
-        if_uncertain: IfUncertain,
     ) -> Result<bool, PartitionError> {
-        // A coordinator may know that the transaction has committed, so wait for its response. If that has no outcome,
-        // decide without one, or `marker` would have to wait for ever.
         let transaction = (Arc::clone(partition), open);
         let (known, have_all_responded) = self.query_coordinators(slice::from_ref(&transaction), false).await;
-        let abort = TransactionOutcome {
-            is_commit: false,
-            producer_epoch: open.epoch.0.into(),
-            coordinator_epoch: marker.coordinator_epoch,
-            transaction_version: 0,
+        let not_ended = PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions };
+        let outcome = match known.get(&0).map(|transaction| transaction.outcome) {
+            Some(Some(outcome)) => outcome,
+            Some(None) => return Err(not_ended),
+            None if !have_all_responded => {
+                return Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable });
+            }
+            // A log cannot lose a marker without an election, and a commit would have sent one before `marker`.
+            None if partition.is_in_own_epoch(open.first_offset) => TransactionOutcome {
+                is_commit: false,
+                producer_epoch: open.epoch.0.into(),
+                coordinator_epoch: marker.coordinator_epoch,
+                transaction_version: 0,
+            },
+            None => return Ok(false),
         };
-        let outcome = match known.get(&0) {
-            Some(outcome) => outcome.unwrap_or(abort),
-            None if have_all_responded => abort,
-            None => return Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable }),
-        };
-        let certainty = Certainty::of(&transaction, outcome);
-        if certainty == Certainty::Presumed && if_uncertain == IfUncertain::LeaveOpen {
-            return Ok(false);
-        }
 
-        self.apply_outcome(&transaction, outcome, certainty).await;
+        self.apply_outcome(&transaction, outcome).await;
         if partition.open_transaction(open.producer).is_some_and(|now| now.first_offset == open.first_offset) {
-            return Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions });
+            return Err(not_ended);
         }
         Ok(true)
     }
 
-    /// Appends an operator's marker, unless a coordinator is going to end the transaction or may know its outcome.
+    /// Appends an operator's marker, unless a coordinator is going to end the transaction or may know another outcome.
     pub(super) async fn end_if_hanging(
         self,
         partition: &Arc<Partition>,
@@ -167,12 +156,15 @@ impl Transactions<'_> {
         partition.require_leader()?;
         let open = partition.open_transaction(marker.producer).ok_or(PartitionError::UnknownTransaction)?;
         let (known, have_all_responded) = self.query_coordinators(&[(Arc::clone(partition), open)], true).await;
-        match known.get(&0) {
-            // A coordinator's abort may be the producer's choice, so it rules out a commit.
-            Some(Some(outcome)) if !outcome.is_commit && !marker.is_commit => {}
-            None if have_all_responded => {}
-            Some(_) => return Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions }),
-            None => return Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable }),
+        let refusal = match known.get(&0) {
+            Some(known) if known.outcome.is_some_and(|outcome| outcome.is_commit == marker.is_commit) => None,
+            Some(known) if known.is_ongoing => Some(ErrorCode::ConcurrentTransactions),
+            Some(_) => Some(ErrorCode::InvalidTxnState),
+            None if have_all_responded => None,
+            None => Some(ErrorCode::CoordinatorNotAvailable),
+        };
+        if let Some(code) = refusal {
+            return Err(PartitionError::Coordinator { code });
         }
         if validate_only {
             Ok(())
@@ -181,15 +173,16 @@ impl Transactions<'_> {
         }
     }
 
-    /// Returns the outcomes of the transactions that some coordinator knows, by their positions. Also returns whether
+    /// Returns the transactions on which some coordinator has a verdict, by their positions. Also returns whether
     /// every coordinator has responded. Set `confirm_leadership` before acting on a transaction that none knows.
     async fn query_coordinators(
         self,
         open: &[LocalTransaction],
         confirm_leadership: bool,
-    ) -> (BTreeMap<u32, Option<TransactionOutcome>>, bool) {
+    ) -> (BTreeMap<u32, KnownTransaction>, bool) {
         let (leaders, coordinator_count) = self.find_txn_coordinators();
-        let transactions = open.iter().map(to_proto).collect();
+        let may_be_unverified = !self.broker.settings().boolean(key!("transaction.partition.verification.enable"));
+        let transactions = open.iter().map(|transaction| to_proto(transaction, may_be_unverified)).collect();
         let owner = open.first().map(|(partition, _)| self.topic_owner(partition)).unwrap_or_default();
         let request = CheckTransactionsRequest {
             cluster_id: self.broker.peers().cluster_id_bytes(),
@@ -203,7 +196,7 @@ impl Transactions<'_> {
         let mut known = BTreeMap::new();
         for reply in replies.into_iter().flatten() {
             coordinators.extend(reply.coordinators);
-            known.extend(reply.known.into_iter().map(|transaction| (transaction.position, transaction.outcome)));
+            known.extend(reply.known.into_iter().map(|transaction| (transaction.position, transaction)));
         }
         (known, coordinators.len() == coordinator_count)
     }
@@ -228,7 +221,7 @@ impl Transactions<'_> {
         self.broker.peers().call(node, |mut client| async move { client.check_transactions(request).await }).await
     }
 
-    async fn apply_outcome(self, transaction: &LocalTransaction, outcome: TransactionOutcome, certainty: Certainty) {
+    async fn apply_outcome(self, transaction: &LocalTransaction, outcome: TransactionOutcome) {
         let (partition, open) = transaction;
         let Ok(epoch) = i16::try_from(outcome.producer_epoch) else { return };
         let marker = TransactionMarker {
@@ -241,27 +234,15 @@ impl Transactions<'_> {
         if self.append_marker_if_unchanged(partition, Some(*open), marker).await.is_err() {
             return;
         }
-        if certainty == Certainty::Presumed {
-            self.count_unknown_outcome();
-            error!(
-                event = "transaction.presumed_aborted",
-                topic = %partition.name,
-                partition = %partition.index,
-                producer_id = open.producer.0,
-                first_offset = %open.first_offset,
-                "aborted a hanging transaction that may have been committed, because its producer began a new one"
-            );
-        } else {
-            warn!(
-                event = "transaction.hanging_ended",
-                topic = %partition.name,
-                partition = %partition.index,
-                producer_id = open.producer.0,
-                first_offset = %open.first_offset,
-                outcome = if marker.is_commit { "commit" } else { "abort" },
-                "wrote the marker of a transaction that had ended but was still open in this partition"
-            );
-        }
+        warn!(
+            event = "transaction.hanging_ended",
+            topic = %partition.name,
+            partition = %partition.index,
+            producer_id = open.producer.0,
+            first_offset = %open.first_offset,
+            outcome = if marker.is_commit { "commit" } else { "abort" },
+            "wrote the marker of a transaction that had ended but was still open in this partition"
+        );
     }
 
     /// Handles the request of a partition's leader, with all transaction coordinators of this broker.
@@ -335,8 +316,8 @@ impl Transactions<'_> {
     }
 }
 
-fn to_proto((partition, open): &LocalTransaction) -> proto::OpenTransaction {
-    let (last_epoch, end) = LogEnd::to_fields(partition.end_if_in_doubt(open));
+fn to_proto((partition, open): &LocalTransaction, may_be_unverified: bool) -> proto::OpenTransaction {
+    let (last_epoch, end) = LogEnd::to_fields(partition.end_of(open));
     proto::OpenTransaction {
         topic_id: partition.topic.0.0.to_vec().into(),
         partition: partition.index.0,
@@ -344,6 +325,8 @@ fn to_proto((partition, open): &LocalTransaction) -> proto::OpenTransaction {
         producer_epoch: open.epoch.0.into(),
         last_epoch,
         end,
+        is_in_doubt: partition.may_precede_unclean_election(open),
+        may_be_unverified,
     }
 }
 
@@ -354,13 +337,15 @@ fn from_proto(open: &proto::OpenTransaction) -> Result<OpenTransaction, Status> 
         partition: (parse_topic_id(&open.topic_id)?, PartitionIndex(open.partition)),
         producer: ProducerIdAndEpoch { id: ProducerId(open.producer_id), epoch: ProducerEpoch(epoch) },
         end: LogEnd::from_fields(open.last_epoch, open.end),
+        is_in_doubt: open.is_in_doubt,
+        may_be_unverified: open.may_be_unverified,
     })
 }
 
 fn to_known(position: u32, verdict: Verdict) -> Option<KnownTransaction> {
     let outcome = match verdict {
         Verdict::Unknown => return None,
-        Verdict::Pending => None,
+        Verdict::Ongoing | Verdict::Pending => None,
         Verdict::Ended(marker) => Some(TransactionOutcome {
             is_commit: marker.is_commit,
             producer_epoch: marker.epoch.0.into(),
@@ -368,5 +353,5 @@ fn to_known(position: u32, verdict: Verdict) -> Option<KnownTransaction> {
             transaction_version: marker.version.into(),
         }),
     };
-    Some(KnownTransaction { position, outcome })
+    Some(KnownTransaction { position, outcome, is_ongoing: verdict == Verdict::Ongoing })
 }

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::Transactions;
-use super::hanging::IfUncertain;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
@@ -59,6 +58,8 @@ struct MarkerTarget {
 enum MarkerOutcome {
     /// The marker is committed, and ends at this position.
     Written(LogEnd),
+    /// The marker was due at this position, but would have ended an earlier transaction whose outcome is unknown.
+    LeftOut(LogEnd),
     /// There is no marker to record, and none should be sent again.
     Settled,
     /// The coordinator must first confirm that the marker belongs to the open transaction that ends at this position.
@@ -227,13 +228,14 @@ impl Transactions<'_> {
             Err(error) => Err(error),
         };
 
+        let is_left_out = matches!(outcome, Ok(MarkerOutcome::LeftOut(_)));
         let (error_code, end) = match outcome {
-            Ok(MarkerOutcome::Written(end)) => (ErrorCode::None, Some(end)),
+            Ok(MarkerOutcome::Written(end) | MarkerOutcome::LeftOut(end)) => (ErrorCode::None, Some(end)),
             Ok(MarkerOutcome::Settled) => (ErrorCode::None, None),
             Ok(MarkerOutcome::Unconfirmed(end)) => (ErrorCode::ConcurrentTransactions, Some(end)),
             Err(error) => (error.logged_code(API, client, &topic.name, target.index.0), None),
         };
-        to_result(target.index, error_code, end)
+        WritableTxnMarkerPartitionResult { is_left_out, ..to_result(target.index, error_code, end) }
     }
 
     /// Returns the ends of the open transactions that a marker without an epoch bump would end, if the controller then
@@ -295,10 +297,8 @@ impl Transactions<'_> {
         if let Some(open) = partition.open_transaction(marker.producer)
             && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, evidence.previous))
         {
-            // The marker's own transaction has no batch here. After a loss, its producer id never writes again either,
-            // so the marker can be left out, and nothing forces a decision on the earlier transaction.
-            let if_uncertain = if evidence.follows_loss { IfUncertain::LeaveOpen } else { IfUncertain::Abort };
-            let has_ended = Box::pin(self.end_earlier(partition, open, &marker, if_uncertain)).await?;
+            // The marker's own transaction has no batch here, so the marker can be left out if need be.
+            let has_ended = Box::pin(self.end_earlier(partition, open, &marker)).await?;
 
             // A replaced leader must not leave the marker out, because its successor may have batches that need it.
             if !has_ended && !Box::pin(self.broker.sync_metadata()).await {
@@ -310,8 +310,15 @@ impl Transactions<'_> {
                 return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Resigned });
             }
             if !has_ended {
-                self.report_unknown(&(Arc::clone(partition), open));
-                return Ok(MarkerOutcome::Settled);
+                self.refuse_producers(vec![(Arc::clone(partition), open)]);
+                if coordinator.0 < 0 {
+                    return Err(PartitionError::UnknownTransaction); // an administrator must not see a success
+                }
+
+                // Another unclean election may bring back a log with batches of the marker's transaction. They end in
+                // an earlier leader epoch, so this position keeps the producer's next transaction from joining them.
+                let offset = partition.end_with_epoch().offset;
+                return Ok(MarkerOutcome::LeftOut(LogEnd { epoch: leader_epoch, offset }));
             }
         }
 

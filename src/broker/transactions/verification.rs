@@ -6,6 +6,7 @@
 //! A coordinator accepts a new transaction only after it has written all markers of the previous one. If the partition
 //! then still has an open transaction of an older producer epoch, or from before the producer's last marker, that
 //! transaction hangs. It is ended first (`hanging.rs`), because it would otherwise share the outcome of the new one.
+//! If its outcome is unknown, the batch is refused with a retriable error until an operator has ended it.
 
 use std::collections::BTreeMap;
 use std::future::Future;
@@ -13,7 +14,6 @@ use std::slice;
 use std::sync::Arc;
 
 use super::Transactions;
-use super::hanging::IfUncertain;
 use crate::base::ids::{LeaderEpoch, LogEnd, ProducerEpoch, ProducerId, TopicId};
 use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
@@ -73,6 +73,11 @@ impl Transactions<'_> {
             claim.add_partitions || self.broker.settings().boolean(key!("transaction.partition.verification.enable"));
         let must_verify = must_verify && (claim.add_partitions || !Mutant::LateBatchTaken.is_enabled());
         for attempt in 0..=MAX_ATTEMPTS {
+            for (partition, code) in partitions.iter().zip(&mut codes) {
+                if !code.is_error() && partition.is_refusing(claim.producer) {
+                    *code = ErrorCode::NotEnoughReplicas;
+                }
+            }
             let unverified = partitions.iter().zip(&mut codes).filter(|(_, code)| !code.is_error());
             let unverified = unverified.filter_map(|(partition, code)| {
                 Some((partition, partition.begin_verification(claim.producer, claim.epoch, None)?, code))
@@ -115,7 +120,8 @@ impl Transactions<'_> {
                 hanging.extend(ended.map(|open| (Arc::clone(partition), open)));
             }
             if !hanging.is_empty() {
-                Box::pin(self.end_hanging(hanging, IfUncertain::Abort)).await;
+                let unknown = Box::pin(self.end_hanging(hanging)).await;
+                self.refuse_producers(unknown);
             }
         }
 

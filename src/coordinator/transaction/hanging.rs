@@ -4,13 +4,14 @@
 //! it open, there are two explanations. The records are from a late batch that was accepted without verification, and
 //! belong to no transaction. Or the partition has lost committed records, among them the marker.
 //!
-//! The verdict is a commit only if the coordinator has proof of it, and otherwise an abort. The leader knows whether
-//! its log can have lost a marker, and so whether that abort is certain (`broker/transactions/hanging.rs`).
+//! An open transaction has the outcome of the first marker that was stored after its last batch (`last_markers.rs`).
+//! A verdict is never a guess. If neither a commit nor an abort can be proven, an operator must decide.
 
 use super::env::Env;
-use super::metadata::{Decision, PartitionId, ProducerIdAndEpoch, TxnMetadata};
-use super::shard::{TxnCoordinatorShard, TxnEntry};
-use crate::base::ids::LogEnd;
+use super::last_markers::{MarkerKey, MarkerPosition, OutcomeHistory, Span};
+use super::metadata::{Decision, PartitionId, ProducerIdAndEpoch, TXN_VERSION_2, TxnMetadata, TxnState};
+use super::shard::TxnCoordinatorShard;
+use crate::base::ids::{LogEnd, Offset};
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::Text;
 use crate::record::TransactionMarker;
@@ -20,23 +21,33 @@ use crate::record::TransactionMarker;
 pub struct OpenTransaction {
     pub partition: PartitionId,
     pub producer: ProducerIdAndEpoch,
-    /// The end of the transaction's last batch, if an unclean election followed it. Only then can its marker be lost.
+    /// The end of the transaction's last batch, unless that batch has been deleted.
     pub end: Option<LogEnd>,
+    /// Whether an unclean election may have followed that batch. Only then can the transaction's marker be lost.
+    pub is_in_doubt: bool,
+    /// Whether the leader is configured to accept batches without verification.
+    pub may_be_unverified: bool,
 }
 
 impl OpenTransaction {
-    /// Returns whether the transaction had ended by the time that its producer's marker was stored at `marker`.
-    fn precedes(&self, marker: Option<LogEnd>) -> bool {
-        self.end.zip(marker).is_some_and(|(end, marker)| end < marker)
+    fn key(&self) -> MarkerKey {
+        MarkerKey { producer: self.producer.id, partition: self.partition }
+    }
+
+    /// Returns a decision whose marker leaves the epoch unchanged, so that it does not fence the producer.
+    fn end_with(&self, is_commit: bool) -> Decision {
+        Decision { producer: self.producer, is_commit, version: 0 }
     }
 }
 
 /// A coordinator's knowledge of an [`OpenTransaction`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Verdict {
-    /// This coordinator has no record of the producer, or its record may be older than the transaction.
+    /// This coordinator has no record of the producer, or cannot prove either outcome.
     Unknown,
-    /// The transaction is ongoing, or the coordinator has yet to write its marker.
+    /// The transaction is ongoing, and its producer can still end it.
+    Ongoing,
+    /// The coordinator has yet to write the transaction's marker.
     Pending,
     /// The transaction has ended. The leader may append this marker, unless the producer has written to the partition
     /// since the leader sent its request.
@@ -52,29 +63,20 @@ impl TxnCoordinatorShard {
     ) -> Reply<Result<Vec<Verdict>, AppendError>> {
         let mut verdicts = Vec::with_capacity(open.len());
         let mut ended = None;
+        let mut histories = Vec::new();
         for txn in open {
-            let owner = self.by_producer.get(&txn.producer.id).and_then(|id| self.by_id.get_key_value(id));
-            // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
-            let is_behind = |known: ProducerIdAndEpoch| known.id == txn.producer.id && known.epoch < txn.producer.epoch;
-            let owner = owner.filter(|(_, entry)| !is_behind(entry.transaction.producer));
-            let has_lost_marker = txn.precedes(self.last_markers.get(txn.producer.id, txn.partition));
-            verdicts.push(match owner {
-                None => Verdict::Unknown,
-                Some((_, entry)) if !has_lost_marker && expects_marker(env, &entry.transaction, txn) => {
-                    Verdict::Pending
-                }
-                Some((id, entry)) => {
-                    // If our own log may have lost the commit, the lack of one proves nothing.
-                    let decision = decide(entry, txn);
-                    let follows_loss = entry.transaction.may_lack_records_of(txn.producer.id, self.unclean_epoch);
-                    if follows_loss && !decision.is_commit {
-                        Verdict::Unknown
-                    } else {
-                        ended = Some((id, &entry.transaction));
-                        Verdict::Ended(decision.marker(env.coordinator_epoch))
-                    }
-                }
-            });
+            let Some((id, current)) = self.find_owner(txn.producer) else {
+                verdicts.push(Verdict::Unknown);
+                continue;
+            };
+            let history = self.last_markers.history(txn.key());
+            let follows_loss = current.may_lack_records_of(txn.producer.id, self.unclean_epoch);
+            let verdict = judge(env, current, &history, txn, follows_loss);
+            if let Verdict::Ended(marker) = verdict {
+                ended = Some((id, current));
+                histories.extend(record_late_batch(history, txn, &marker).map(|updated| (txn.key(), updated)));
+            }
+            verdicts.push(verdict);
         }
 
         // A coordinator that has been replaced would take a newer transaction for one that has ended. It cannot commit
@@ -82,41 +84,129 @@ impl TxnCoordinatorShard {
         let Some((id, unchanged)) = ended.map(|(id, txn)| (id.clone(), txn.clone())) else {
             return Reply::now(Ok(verdicts));
         };
-        match self.rewrite(env, &id, unchanged) {
+        match self.confirm_verdicts(env, &id, &unchanged, &histories) {
             Ok(offset) => Reply { response: Ok(verdicts), after: Some(offset) },
             Err(error) => Reply::now(Err(error)),
         }
     }
+
+    /// Returns the transactional ID of a producer that a partition has seen, with its state.
+    fn find_owner(&self, producer: ProducerIdAndEpoch) -> Option<(&Text, &TxnMetadata)> {
+        let (id, entry) = self.by_id.get_key_value(self.by_producer.get(&producer.id)?)?;
+
+        // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
+        let known = entry.transaction.producer;
+        let is_behind = known.id == producer.id && known.epoch < producer.epoch;
+        (!is_behind).then_some((id, &entry.transaction))
+    }
+
+    /// Writes a transactional ID's unchanged record with the histories that the verdicts have changed.
+    fn confirm_verdicts(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        unchanged: &TxnMetadata,
+        histories: &[(MarkerKey, OutcomeHistory)],
+    ) -> Result<Offset, AppendError> {
+        let offset = self.append_with_histories(env, id, unchanged, histories)?;
+        for (key, _) in histories {
+            if let Some(owner) = self.by_producer.get(&key.producer).cloned() {
+                self.update_charges(env, &owner);
+            }
+        }
+        Ok(offset)
+    }
 }
 
-/// Returns whether an open transaction may still get its marker from the coordinator.
+/// Returns the verdict on `open`, whose producer has the state `current`.
+fn judge(
+    env: &Env<'_>,
+    current: &TxnMetadata,
+    history: &OutcomeHistory,
+    open: &OpenTransaction,
+    follows_loss: bool,
+) -> Verdict {
+    let has_lost_marker = open.is_in_doubt && open.end.is_some_and(|end| end < history.last);
+    let is_expected = expects_marker(env, current, open);
+    if is_expected && !has_lost_marker {
+        let is_ongoing = current.state == TxnState::Ongoing && !current.has_deferred_marker(open.partition);
+        return if is_ongoing && !follows_loss { Verdict::Ongoing } else { Verdict::Pending };
+    }
+
+    let next_decision = current.deferred_marker(open.partition).or(current.decision());
+    let next_may_abort = is_expected && next_decision.is_none_or(|decision| !decision.is_commit);
+    let decision = find_bumped_commit(history, open).or_else(|| {
+        let is_commit = find_outcome(history, open, follows_loss, next_may_abort)?;
+        Some(open.end_with(is_commit))
+    });
+    decision.map_or(Verdict::Unknown, |decision| Verdict::Ended(decision.marker(env.coordinator_epoch)))
+}
+
+/// Returns whether the batches of an open transaction may belong to one whose marker the coordinator has yet to write.
 fn expects_marker(env: &Env<'_>, txn: &TxnMetadata, open: &OpenTransaction) -> bool {
     let (topic, index) = open.partition;
     let Some(topic) = env.image.topics().get(topic) else {
         return true; // our metadata differs from the leader's, so it must try again later
     };
+    let may_cover = |decision: Decision| decision.marker(env.coordinator_epoch).may_cover(open.producer.epoch);
+
     // A name can pass to a new topic, and a topic can be adopted under a new name, so either may match.
     let is_included = txn.includes(&Text::from(&*topic.name), index)
         || txn.partitions.iter().any(|partition| partition.id() == open.partition);
-    let is_same_transaction = match txn.decision() {
-        Some(decision) => decision.marker(env.coordinator_epoch).may_cover(open.producer.epoch),
-        None => txn.producer == open.producer,
-    };
-    (is_included && is_same_transaction) || txn.has_deferred_marker(open.partition)
+    let is_same_transaction = txn.decision().map_or(txn.producer == open.producer, may_cover);
+    (is_included && is_same_transaction) || txn.deferred_marker(open.partition).is_some_and(may_cover)
 }
 
-/// Returns the commit of a transaction that has ended, or an abort if no commit is known.
-fn decide(entry: &TxnEntry, open: &OpenTransaction) -> Decision {
-    // The last commit applies only if it ended this very epoch and included this partition. Otherwise its marker could
-    // expose records that were never part of a committed transaction. A client that has switched protocols can have
-    // earlier transactions in the same epoch, which precede its previous marker.
-    if let Some((commit, partitions)) = &entry.last_commit
-        && commit.producer == open.producer.bump()
-        && partitions.get(&open.partition).is_some_and(|previous| !open.precedes(*previous))
-    {
-        return *commit;
-    }
+/// Returns the commit that ended the transaction's producer epoch in its partition, if the history still has it.
+///
+/// The epoch identifies the transaction, whatever happened to any log. Only a client that has switched protocols can
+/// have earlier transactions in the same epoch, and those precede the marker before the commit.
+fn find_bumped_commit(history: &OutcomeHistory, open: &OpenTransaction) -> Option<Decision> {
+    let (epoch, previous) = history.bumped_commit?;
+    let producer = open.producer.bump();
+    let is_same_transaction = producer.epoch == epoch && open.end.is_none_or(|end| end >= previous);
+    is_same_transaction.then_some(Decision { producer, is_commit: true, version: TXN_VERSION_2 })
+}
 
-    // The abort leaves the epoch unchanged, so that it does not fence the producer.
-    Decision { producer: open.producer, is_commit: false, version: 0 }
+/// Returns whether a transaction that has ended was committed, if its position proves either outcome.
+/// `next_may_abort` is whether the producer has a later transaction, with the same epoch, that is not known to commit.
+fn find_outcome(
+    history: &OutcomeHistory,
+    open: &OpenTransaction,
+    follows_loss: bool,
+    next_may_abort: bool,
+) -> Option<bool> {
+    // If our own log may have lost a commit, the lack of one proves nothing.
+    let abort = (!follows_loss).then_some(false);
+    let Some(end) = open.end else { return abort.filter(|_| !open.is_in_doubt) };
+
+    match history.span_of(end) {
+        Span::Forgotten => None,
+        Span::Aborts => abort,
+        // One leader has stored both the batch and a later marker, so a commit marker did cover the transaction.
+        Span::Commits if end.epoch == history.last.epoch => Some(true),
+        // The batch may be in the tail of a replaced leader that never saw the marker. That leader may have added
+        // batches of any later transaction or, without verification, a late batch of an earlier one.
+        Span::Commits => {
+            let may_have_other_batches = follows_loss || history.has_gap || next_may_abort || open.may_be_unverified;
+            (!may_have_other_batches).then_some(true)
+        }
+        Span::AfterLastMarker if history.has_gap && open.is_in_doubt => None,
+        // No marker has followed and none is due, so the batches belong to no transaction.
+        Span::AfterLastMarker => abort,
+    }
+}
+
+/// Returns the history with the abort of batches that belong to no transaction, if `marker` is such an abort.
+///
+/// The leader appends that marker itself, and could lose it. The producer's next commit would then be the first known
+/// marker after those batches. The marker cannot end earlier than one offset after them.
+fn record_late_batch(
+    history: OutcomeHistory,
+    open: &OpenTransaction,
+    marker: &TransactionMarker,
+) -> Option<OutcomeHistory> {
+    let end = open.end.filter(|end| !marker.is_commit && history.span_of(*end) == Span::AfterLastMarker)?;
+    let position = MarkerPosition::Stored(LogEnd { offset: end.offset.plus(1), ..end });
+    Some(history.with_marker(Decision::of_marker(marker), position))
 }

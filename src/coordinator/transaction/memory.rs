@@ -19,6 +19,9 @@ const ID_OVERHEAD_BYTES: usize = 1_024;
 /// The estimated memory cost of one partition of a transaction.
 const PARTITION_BYTES: usize = 128;
 
+/// The memory cost of the history of a producer's markers in one partition, in partitions of a transaction.
+const HISTORY_COST_IN_PARTITIONS: usize = 2;
+
 /// The size of a topic's id and lengths in a transaction's record.
 const LOGGED_TOPIC_BYTES: usize = 24;
 
@@ -70,10 +73,9 @@ impl TxnCoordinatorShard {
     }
 }
 
-/// Counts the partitions of earlier transactions that the coordinator still remembers for a transactional ID.
+/// Returns the cost, in partitions, of what the coordinator remembers of a transactional ID's earlier transactions.
 fn count_remembered(entry: &TxnEntry, last_markers: &LastMarkers) -> usize {
-    let committed = entry.last_commit.as_ref().map_or(0, |(_, partitions)| partitions.len());
-    committed + last_markers.count(entry.transaction.producer.id)
+    HISTORY_COST_IN_PARTITIONS * last_markers.count(entry.transaction.producer.id)
 }
 
 /// Estimates the memory or the record of a transactional ID with the state `transaction`, whichever is larger.

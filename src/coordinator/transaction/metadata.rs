@@ -152,9 +152,15 @@ impl TxnMetadata {
 
     /// Returns whether a partition has yet to receive the marker of an earlier transaction.
     pub fn has_deferred_marker(&self, partition: PartitionId) -> bool {
+        self.deferred_marker(partition).is_some()
+    }
+
+    /// Returns the outcome of that transaction. There is at most one, because the partition can join no other.
+    pub fn deferred_marker(&self, partition: PartitionId) -> Option<Decision> {
         let producer = ProducerIdAndEpoch { id: ProducerId(i64::MIN), epoch: ProducerEpoch(i16::MIN) };
         let first = (partition, Decision { producer, is_commit: false, version: i16::MIN });
-        self.deferred.range(first..).next().is_some_and(|(found, _)| *found == partition)
+        let (found, decision) = self.deferred.range(first..).next()?;
+        (*found == partition).then_some(*decision)
     }
 
     /// Fails with CONCURRENT_TRANSACTIONS while the transaction is being committed or aborted.

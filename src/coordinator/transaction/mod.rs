@@ -44,6 +44,7 @@ mod tests;
 pub(crate) use dispatch::build_result;
 pub use env::{DelayedTxnReply, Env, MarkerRequest, TransactionSettings, TxnEvent, TxnResponse};
 pub use hanging::{OpenTransaction, Verdict};
+pub use last_markers::MarkerPosition;
 pub(crate) use listing::LongTransaction;
 pub use listing::TransactionFilter;
 pub(crate) use metadata::TXN_VERSION_2;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use super::last_markers::MarkerKey;
+use super::last_markers::{MarkerKey, OutcomeHistory};
 use super::metadata::{Decision, DeferredMarkers, ProducerIdAndEpoch, TxnMetadata, TxnPartition, TxnState};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
 use crate::base::ledger::Owner;
 use crate::kafka_wire::Text;
 use crate::kafka_wire::internal_topics::transaction_state::last_marker::{LastMarkerKey, LastMarkerValue};
@@ -23,23 +23,51 @@ pub(crate) fn to_record(id: &Text, transaction: Option<&TxnMetadata>) -> Transac
     TransactionRecord::TransactionLog(TransactionLogKey { transactional_id: id.clone() }, transaction.map(to_value))
 }
 
-/// Builds the record for the position of a producer's last marker in a partition, or a tombstone if none is given.
-pub(super) fn to_last_marker_record(key: MarkerKey, position: Option<LogEnd>) -> TransactionRecord {
+/// Builds the record for the history of a producer's markers in a partition, or a tombstone if none is given.
+pub(super) fn to_last_marker_record(key: MarkerKey, history: Option<OutcomeHistory>) -> TransactionRecord {
     let MarkerKey { producer, partition: (topic, index) } = key;
     let key = LastMarkerKey { producer_id: producer.0, topic_id: topic.0, partition: index.0 };
-    let value = position.map(|end| LastMarkerValue {
-        leader_epoch: end.epoch.0,
-        end_offset: end.offset.0,
+    TransactionRecord::LastMarker(key, history.map(to_history_value))
+}
+
+fn to_history_value(history: OutcomeHistory) -> LastMarkerValue {
+    let no_commit = (ProducerEpoch(NONE.into()), LogEnd::EMPTY);
+    let (bumped_epoch, bumped_after) = history.bumped_commit.unwrap_or(no_commit);
+    LastMarkerValue {
+        last_epoch: history.last.epoch.0,
+        last_offset: history.last.offset.0,
+        commits_after_epoch: history.commits_after.epoch.0,
+        commits_after_offset: history.commits_after.offset.0,
+        aborts_after_epoch: history.aborts_after.epoch.0,
+        aborts_after_offset: history.aborts_after.offset.0,
+        has_gap: history.has_gap,
+        bumped_producer_epoch: bumped_epoch.0,
+        bumped_after_epoch: bumped_after.epoch.0,
+        bumped_after_offset: bumped_after.offset.0,
         ..Default::default()
-    });
-    TransactionRecord::LastMarker(key, value)
+    }
 }
 
 /// The inverse of [`to_last_marker_record`].
-pub(super) fn from_last_marker(key: &LastMarkerKey, value: Option<LastMarkerValue>) -> (MarkerKey, Option<LogEnd>) {
+pub(super) fn from_last_marker(
+    key: &LastMarkerKey,
+    value: Option<LastMarkerValue>,
+) -> (MarkerKey, Option<OutcomeHistory>) {
     let partition = (TopicId(key.topic_id), PartitionIndex(key.partition));
-    let position = value.and_then(|value| LogEnd::from_fields(value.leader_epoch, value.end_offset));
-    (MarkerKey { producer: ProducerId(key.producer_id), partition }, position)
+    (MarkerKey { producer: ProducerId(key.producer_id), partition }, value.as_ref().map(from_history_value))
+}
+
+fn from_history_value(value: &LastMarkerValue) -> OutcomeHistory {
+    let at = |epoch: i32, offset: i64| LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) };
+    let bumped_epoch = ProducerEpoch(value.bumped_producer_epoch);
+    let bumped_after = at(value.bumped_after_epoch, value.bumped_after_offset);
+    OutcomeHistory {
+        last: at(value.last_epoch, value.last_offset),
+        commits_after: at(value.commits_after_epoch, value.commits_after_offset),
+        aborts_after: at(value.aborts_after_epoch, value.aborts_after_offset),
+        has_gap: value.has_gap,
+        bumped_commit: (bumped_epoch.0 >= 0).then_some((bumped_epoch, bumped_after)),
+    }
 }
 
 fn to_value(txn: &TxnMetadata) -> TransactionLogValue {

@@ -7,12 +7,12 @@ use bytes::Bytes;
 use super::deferred::{DeferredProgress, is_present};
 use super::dispatch::PendingRequest;
 use super::env::{Env, MarkerRequest};
-use super::last_markers::{LastMarkers, MarkerKey};
+use super::last_markers::{LastMarkers, MarkerKey, MarkerPosition, OutcomeHistory, UnsavedMarker};
 use super::marked_partitions::MarkedPartitions;
-use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata, TxnPartition, TxnState};
+use super::metadata::{Decision, PartitionId, TxnMetadata, TxnState};
 use super::records::{self, TransactionRecord};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, LogEnd, Offset, ProducerId};
+use crate::base::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::base::ledger::Owner;
 use crate::base::time::Millis;
 use crate::coordinator::log::{collect_batch, write_in_chunks};
@@ -82,11 +82,7 @@ pub(super) struct TxnEntry {
     absent: Vec<PartitionId>,
     pub progress: DeferredProgress,
     /// The positions of the markers that were written, until the log has them too.
-    unsaved_markers: LastMarkers,
-    /// The last committed transaction and its partitions, unless compaction has removed its records. It is kept only
-    /// with transaction version 2, whose commit is the last of its producer epoch. Each partition has the position of
-    /// the producer's marker before that commit, if one is known.
-    pub last_commit: Option<(Decision, BTreeMap<PartitionId, Option<LogEnd>>)>,
+    unsaved_markers: BTreeMap<MarkerKey, UnsavedMarker>,
     /// The requests waiting for the transaction to complete, or for a deferred marker to be written.
     pub waiting: Vec<PendingRequest>,
     /// When the transaction times out or, if aborting or completing it failed, when to try again.
@@ -119,7 +115,7 @@ impl TxnCoordinatorShard {
             }
             Some(TransactionRecord::LastMarker(key, value)) => {
                 match records::from_last_marker(&key, value) {
-                    (key, Some(position)) => self.last_markers.0.insert(key, position),
+                    (key, Some(history)) => self.last_markers.0.insert(key, history),
                     (key, None) => self.last_markers.0.remove(&key),
                 };
             }
@@ -294,19 +290,35 @@ impl TxnCoordinatorShard {
 
     /// Appends a transactional ID's record whatever its size, in one batch with the positions of its settled markers.
     fn append_unlimited(&mut self, env: &mut Env<'_>, id: &Text, txn: &TxnMetadata) -> Result<Offset, AppendError> {
-        let settled = self.by_id.get(id).map(|entry| entry.unsaved_markers.find_settled(txn)).unwrap_or_default();
-        let positions = settled.iter().map(|(key, position)| records::to_last_marker_record(*key, Some(*position)));
-        let batch = positions.chain([records::to_record(id, Some(txn))]);
-        let mut writer = Writer::for_values(2 * (settled.len() + 1));
-        let encoded = batch.map(|record| LogRecord::from_encoded(record.encode(&mut writer)));
-        let offset = env.log.append_unlimited(&env.owner, encoded.collect::<Result<_, _>>()?)?;
+        let unsaved = self.by_id.get(id).into_iter().flat_map(|entry| &entry.unsaved_markers);
+        let settled: Vec<(MarkerKey, OutcomeHistory)> = unsaved
+            .filter(|(key, marker)| marker.is_settled_by(txn, key.partition))
+            .map(|(key, marker)| (*key, self.last_markers.history(*key).with_marker(marker.decision, marker.position)))
+            .collect();
+        let offset = self.append_with_histories(env, id, txn, &settled)?;
 
         if let Some(entry) = self.by_id.get_mut(id) {
-            for (key, position) in settled {
-                entry.unsaved_markers.0.remove(&key);
-                self.last_markers.0.insert(key, position);
+            for (key, _) in &settled {
+                entry.unsaved_markers.remove(key);
             }
         }
+        Ok(offset)
+    }
+
+    /// Appends a transactional ID's record whatever its size, in one batch with `histories`, and applies those.
+    pub(super) fn append_with_histories(
+        &mut self,
+        env: &mut Env<'_>,
+        id: &Text,
+        txn: &TxnMetadata,
+        histories: &[(MarkerKey, OutcomeHistory)],
+    ) -> Result<Offset, AppendError> {
+        let updates = histories.iter().map(|(key, history)| records::to_last_marker_record(*key, Some(*history)));
+        let batch = updates.chain([records::to_record(id, Some(txn))]);
+        let mut writer = Writer::for_values(2 * (histories.len() + 1));
+        let encoded = batch.map(|record| LogRecord::from_encoded(record.encode(&mut writer)));
+        let offset = env.log.append_unlimited(&env.owner, encoded.collect::<Result<_, _>>()?)?;
+        self.last_markers.0.extend(histories.iter().copied());
         Ok(offset)
     }
 
@@ -316,15 +328,6 @@ impl TxnCoordinatorShard {
             let previous = std::mem::replace(&mut entry.transaction, transaction);
             entry.written_at = offset;
             entry.marked.record(&entry.transaction);
-
-            // The Complete record lists no partitions, so take them from the Prepare record. They are the proof that
-            // `hanging.rs` needs to commit a transaction in a partition that has lost its marker.
-            let completed = previous.decision().filter(|decision| entry.transaction.decision() != Some(*decision));
-            if let Some(decision) = completed.filter(|it| it.is_commit && it.version >= TXN_VERSION_2) {
-                let partitions = previous.partitions.iter().map(TxnPartition::id);
-                let positions = partitions.map(|it| (it, self.last_markers.get(decision.producer.id, it)));
-                entry.last_commit = Some((decision, positions.collect()));
-            }
 
             // A replaced producer ID stays known while it has deferred markers, because their leaders may query it.
             if previous.producer.id != producer || previous.deferred != entry.transaction.deferred {
@@ -348,8 +351,7 @@ impl TxnCoordinatorShard {
             pending_markers: BTreeSet::new(),
             absent: Vec::new(),
             progress: DeferredProgress::default(),
-            unsaved_markers: LastMarkers::default(),
-            last_commit: None,
+            unsaved_markers: BTreeMap::new(),
             waiting: Vec::new(),
             due: None,
             scheduled_at: None,
@@ -420,14 +422,24 @@ impl TxnCoordinatorShard {
     }
 
     /// Records where partitions have committed a marker. Call this before [`Self::on_markers_sent`].
-    pub fn on_markers_stored(&mut self, id: &Text, marker: &TransactionMarker, ends: &[(PartitionId, LogEnd)]) {
-        // An abort is recorded even if it has bumped the epoch, because the coordinator also aborts for older clients.
-        // Their next commit leaves that epoch unchanged, and so looks like the end of the aborted transaction.
-        let needs_position = !marker.is_commit || marker.version < TXN_VERSION_2;
-        let Some(entry) = self.by_id.get_mut(id).filter(|_| needs_position) else { return };
-        for (partition, end) in ends {
+    pub fn on_markers_stored(
+        &mut self,
+        id: &Text,
+        marker: &TransactionMarker,
+        positions: &[(PartitionId, MarkerPosition)],
+    ) {
+        let Some(entry) = self.by_id.get_mut(id) else { return };
+        let decision = Decision::of_marker(marker);
+        let follows_loss = entry.transaction.may_lack_records_of(marker.producer, self.unclean_epoch);
+        for (partition, position) in positions {
+            // Forgotten markers may precede this one, and its leader epoch may be in use for the second time.
+            let position = match *position {
+                MarkerPosition::Stored(end) if follows_loss => MarkerPosition::LeftOut(end),
+                other => other,
+            };
+            let is_deferred = entry.transaction.has_deferred_marker(*partition);
             let key = MarkerKey { producer: marker.producer, partition: *partition };
-            entry.unsaved_markers.0.insert(key, *end);
+            entry.unsaved_markers.insert(key, UnsavedMarker { decision, position, is_deferred });
         }
     }
 

@@ -26,6 +26,8 @@ pub(crate) struct LogBounds {
     pub last_stable: Offset,
     /// The producer whose open transaction holds back `last_stable`, and the milliseconds since it last appended.
     pub blocker: Option<(ProducerId, u64)>,
+    /// Whether that transaction hangs with an unknown outcome.
+    pub has_unknown_outcome: bool,
     pub retention: Retention,
     /// The records before these offsets have used up most of `retention.ms` and of `retention.bytes`, respectively.
     pub expiring_by_time: Offset,
@@ -49,6 +51,8 @@ impl Partition {
         let state = self.lock();
         let last_stable = state.last_stable_offset().min(high_watermark);
         let blocker = if last_stable < high_watermark { state.producers.blocker(moment.now) } else { None };
+        let blocking = blocker.and_then(|(producer, _)| state.producers.open_transaction(producer));
+        let has_unknown_outcome = blocking.is_some_and(|open| state.verifications.is_unknown(open));
 
         let retention = state.settings.cleanup.delete.unwrap_or_default();
         let by_time = Retention { ms: retention.ms.map(|ms| ms / 100 * i64::from(EXPIRING_PERCENT)), bytes: None };
@@ -59,6 +63,7 @@ impl Partition {
             high_watermark,
             last_stable,
             blocker,
+            has_unknown_outcome,
             retention,
             expiring_by_time: state.log.retention_start(&by_time, high_watermark, moment.wall)?,
             expiring_by_size: state.log.retention_start(&by_size, high_watermark, moment.wall)?,

@@ -119,13 +119,42 @@ impl Partition {
         self.lock().producers.open_transaction(producer)
     }
 
+    /// Records whether the outcome of `open` is unknown, unless that transaction has grown or ended.
+    pub(crate) fn set_outcome_unknown(&self, open: UnendedTransaction, is_unknown: bool) {
+        let mut state = self.lock();
+        if state.producers.open_transaction(open.producer) == Some(open) {
+            state.verifications.set_unknown(open, is_unknown);
+        }
+    }
+
+    /// Records that `open` has an unknown outcome and holds up a later transaction of its producer. Returns false if
+    /// that was recorded a moment ago, or if the transaction has grown or ended.
+    pub(crate) fn begin_refusal(&self, open: UnendedTransaction) -> bool {
+        let now = self.context.now();
+        let mut state = self.lock();
+        state.producers.open_transaction(open.producer) == Some(open) && state.verifications.begin_refusal(open, now)
+    }
+
+    /// Returns whether `begin_refusal` was called a moment ago for a transaction of this producer that is still open.
+    pub(crate) fn is_refusing(&self, producer: ProducerId) -> bool {
+        let now = self.context.now();
+        let state = self.lock();
+        state.producers.open_transaction(producer).is_some_and(|open| state.verifications.is_refusing(open, now))
+    }
+
     /// Returns whether this replica is the leader, and appended the batch at `offset` in its current leader epoch.
     pub(crate) fn is_in_own_epoch(&self, offset: Offset) -> bool {
         self.lock().is_in_own_epoch(offset)
     }
 
+    /// Returns the end of a transaction's last batch, unless that batch has been deleted.
+    pub(crate) fn end_of(&self, open: &UnendedTransaction) -> Option<LogEnd> {
+        let epoch = self.epoch_at(open.last_offset)?;
+        Some(LogEnd { epoch, offset: open.last_offset.plus(1) })
+    }
+
     /// Returns the end of a transaction's last batch, if this replica leads and may have lost what followed that batch.
-    pub(crate) fn end_if_in_doubt(&self, open: &UnendedTransaction) -> Option<LogEnd> {
+    fn end_if_in_doubt(&self, open: &UnendedTransaction) -> Option<LogEnd> {
         let state = self.lock();
         let leader = state.role.as_leader(None).ok()?;
         let epoch = state.log.epoch_at(open.last_offset).filter(|epoch| leader.unclean_epoch() > Some(*epoch))?;

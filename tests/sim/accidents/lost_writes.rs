@@ -56,7 +56,6 @@ pub fn power_fails_after_an_abort(cluster: &mut TestCluster<'_>) -> Outcome {
 
     cluster.size = 1;
     cluster.seeds = "n1:9093";
-    cluster.expected_error = Some("transaction.presumed_aborted");
     cluster.start(0);
     cluster.wait_until_healthy()?;
     cluster.create_topic(TOPIC, PARTITIONS, 1)?;

@@ -79,9 +79,7 @@ pub fn run(seed: u64, trace: Trace) -> Report {
     let (name, scenario) = SCENARIOS[((seed - 1) % COUNT) as usize];
     let outcome = scenario(&mut cluster).and_then(|()| cluster.verify());
     let mut violations = Vec::from_iter(outcome.err().map(|reason| format!("{name}: {reason}")));
-    let mut errors = errors.take();
-    errors.retain(|(_, message)| cluster.expected_error.is_none_or(|event| !message.contains(event)));
-    violations.extend(errors.into_iter().map(|(source, message)| format!("{source} logged: {message}")));
+    violations.extend(errors.take().into_iter().map(|(source, message)| format!("{source} logged: {message}")));
     Report { stats: [("acknowledged".to_owned(), cluster.written)].into(), violations }
 }
 

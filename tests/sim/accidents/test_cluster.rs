@@ -57,8 +57,6 @@ pub struct TestCluster<'a> {
     /// The ids of the voters that the `quorum recover` command waits for, besides the node on which it runs.
     pub wait_for: Vec<NodeId>,
     pub snapshot_entries: u64,
-    /// The id of an event that the scenario provokes. Any other error in a node's log fails the run.
-    pub expected_error: Option<&'static str>,
     trace: Trace,
 }
 
@@ -78,7 +76,6 @@ impl TestCluster<'_> {
             written: 0,
             wait_for: Vec::new(),
             snapshot_entries,
-            expected_error: None,
             trace,
         }
     }

@@ -3,7 +3,7 @@
 use super::harness::*;
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex};
 use crate::coordinator::Reply;
-use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, Verdict};
+use crate::coordinator::transaction::{MarkerPosition, OpenTransaction, ProducerIdAndEpoch, Verdict};
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::add_partitions_to_txn::UncleanElection;
 use crate::metadata::MetadataRecord;
@@ -11,7 +11,14 @@ use crate::metadata::partitions::ReplicaSet;
 
 /// Checks a transaction in a partition of `orders`, and describes the verdict.
 pub(super) fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index: i32) -> String {
-    check(shard, OpenTransaction { partition: (ORDERS, PartitionIndex(index)), producer, end: None })
+    let partition = (ORDERS, PartitionIndex(index));
+    check(shard, OpenTransaction { partition, end: None, is_in_doubt: false, ..in_doubt(producer, at(0, 0)) })
+}
+
+/// Describes a transaction in the first partition of `orders`, whose last batch an unclean election has followed.
+fn in_doubt(producer: ProducerIdAndEpoch, end: LogEnd) -> OpenTransaction {
+    let partition = (ORDERS, PartitionIndex(0));
+    OpenTransaction { partition, producer, end: Some(end), is_in_doubt: true, may_be_unverified: false }
 }
 
 fn check(shard: &mut TestShard, open: OpenTransaction) -> String {
@@ -19,7 +26,7 @@ fn check(shard: &mut TestShard, open: OpenTransaction) -> String {
     let Reply { response, after } = shard.with(|transactions, env| transactions.check_open(env, &[open]));
     match response.unwrap()[0] {
         Verdict::Ended(marker) => {
-            assert_eq!(after, Some(end), "only a new commit proves that the coordinator has not been replaced");
+            assert!(after >= Some(end), "only a new commit proves that the coordinator has not been replaced");
             format!("{} in epoch {}", if marker.is_commit { "commit" } else { "abort" }, marker.epoch)
         }
         other => format!("{other:?}"),
@@ -28,9 +35,21 @@ fn check(shard: &mut TestShard, open: OpenTransaction) -> String {
 
 /// Reports where the first partition of `orders` has stored the marker that the coordinator has requested.
 fn store_marker(shard: &mut TestShard, end: LogEnd) {
+    report_marker(shard, MarkerPosition::Stored(end));
+}
+
+fn report_marker(shard: &mut TestShard, position: MarkerPosition) {
     let request = shard.markers[0].clone();
-    let ends = [((ORDERS, PartitionIndex(0)), end)];
-    shard.transactions.on_markers_stored(&request.transactional_id, &request.marker, &ends);
+    let positions = [((ORDERS, PartitionIndex(0)), position)];
+    shard.transactions.on_markers_stored(&request.transactional_id, &request.marker, &positions);
+}
+
+/// Runs a transaction without an epoch bump in the first partition of `orders`.
+fn run_as_older_client(shard: &mut TestShard, producer: ProducerIdAndEpoch, is_commit: bool, position: MarkerPosition) {
+    shard.send_add(3, ID, producer, &[0], false);
+    shard.send_end(3, ID, producer, is_commit);
+    report_marker(shard, position);
+    shard.write_markers();
 }
 
 fn at(epoch: i32, offset: i64) -> LogEnd {
@@ -40,10 +59,7 @@ fn at(epoch: i32, offset: i64) -> LogEnd {
 /// Aborts a transaction in the first partition of `orders` without an epoch bump. Its marker ends at `end`.
 fn abort_as_older_client(shard: &mut TestShard, end: LogEnd) -> ProducerIdAndEpoch {
     let producer = shard.new_producer();
-    shard.send_add(3, ID, producer, &[0], false);
-    shard.send_end(3, ID, producer, false);
-    store_marker(shard, end);
-    shard.write_markers();
+    run_as_older_client(shard, producer, false, MarkerPosition::Stored(end));
     producer
 }
 
@@ -67,7 +83,7 @@ fn a_transaction_is_left_alone_until_its_markers_are_written() {
     let mut shard = TestShard::new();
     let current = shard.new_producer();
     shard.add(current, &[0]).unwrap();
-    assert_eq!(verdict(&mut shard, current, 0), "Pending");
+    assert_eq!(verdict(&mut shard, current, 0), "Ongoing");
     shard.end(current, true).unwrap();
     assert_eq!(verdict(&mut shard, current, 0), "Pending");
 
@@ -83,9 +99,10 @@ fn a_commit_is_reported_only_for_the_epoch_and_the_partitions_that_it_covered() 
     let mut shard = TestShard::new();
     let first = shard.new_producer();
     let (second, third) = (first.bump(), first.bump().bump());
-    for (producer, is_commit) in [(first, false), (second, true)] {
+    for (producer, is_commit, end) in [(first, false, at(1, 10)), (second, true, at(1, 20))] {
         shard.add(producer, &[0]).unwrap();
         shard.end(producer, is_commit).unwrap();
+        store_marker(&mut shard, end);
         shard.write_markers();
     }
     shard.add(third, &[0]).unwrap();
@@ -94,17 +111,98 @@ fn a_commit_is_reported_only_for_the_epoch_and_the_partitions_that_it_covered() 
     assert_eq!(verdict(&mut shard, second, 1), "abort in epoch 1");
     assert_eq!(verdict(&mut shard, first, 0), "abort in epoch 0");
     assert_eq!(verdict(&mut shard, third, 1), "abort in epoch 2");
-    assert_eq!((verdict(&mut shard, third, 0).as_str(), shard.state().as_str()), ("Pending", "Ongoing"));
+    assert_eq!((verdict(&mut shard, third, 0).as_str(), shard.state().as_str()), ("Ongoing", "Ongoing"));
+
+    // The epoch proves the commit even in a replaced leader's log, and after a loss in the coordinator's.
+    shard.lose_records_after(usize::MAX);
+    assert_eq!(check(&mut shard, in_doubt(second, at(1, 15))), "commit in epoch 2");
 }
 
 #[test]
-fn a_commit_without_an_epoch_bump_proves_nothing_about_an_open_transaction() {
+fn a_transaction_has_the_outcome_of_the_first_marker_after_its_last_batch() {
+    const COMMIT: &str = "commit in epoch 0";
+    const ABORT: &str = "abort in epoch 0";
+    const UNKNOWN: &str = "Unknown";
+
+    // The markers end at offsets 10, 20 and 30. They are commits, aborts, left out (l), or without a position (?).
+    // The verdicts are those on batches that end at offsets 5, 15, 25 and 35.
+    for (markers, expected) in [
+        ("", [ABORT, ABORT, ABORT, ABORT]),
+        ("ccc", [COMMIT, COMMIT, COMMIT, ABORT]),
+        ("aac", [ABORT, ABORT, COMMIT, ABORT]),
+        ("acc", [ABORT, COMMIT, COMMIT, ABORT]),
+        ("cac", [UNKNOWN, ABORT, COMMIT, ABORT]),
+        ("caa", [UNKNOWN, ABORT, ABORT, ABORT]),
+        ("aca", [UNKNOWN, UNKNOWN, ABORT, ABORT]),
+        ("clc", [UNKNOWN, UNKNOWN, COMMIT, ABORT]),
+        ("cla", [UNKNOWN, UNKNOWN, ABORT, ABORT]),
+        ("c?c", [UNKNOWN, UNKNOWN, UNKNOWN, ABORT]),
+        ("cc?", [COMMIT, COMMIT, UNKNOWN, UNKNOWN]),
+    ] {
+        let mut shard = TestShard::new();
+        let producer = shard.new_producer();
+        for (kind, offset) in markers.chars().zip([10, 20, 30]) {
+            let position = match kind {
+                'l' => MarkerPosition::LeftOut(at(1, offset)),
+                '?' => MarkerPosition::Unknown,
+                _ => MarkerPosition::Stored(at(1, offset)),
+            };
+            run_as_older_client(&mut shard, producer, kind != 'a', position);
+        }
+        shard.fail_over();
+        let verdicts = [5, 15, 25, 35].map(|offset| check(&mut shard, in_doubt(producer, at(1, offset))));
+        assert_eq!(verdicts, expected, "after the markers {markers:?}");
+    }
+}
+
+#[test]
+fn a_commit_in_a_later_leader_epoch_is_no_proof_if_the_batches_may_belong_to_another_transaction() {
     let mut shard = TestShard::new();
-    let current = shard.new_producer();
-    shard.send_add(3, ID, current, &[0], false);
-    shard.send_end(3, ID, current, true);
+    let producer = shard.new_producer();
+    run_as_older_client(&mut shard, producer, true, MarkerPosition::Stored(at(2, 10)));
+    let covered = in_doubt(producer, at(2, 9));
+    let diverged = in_doubt(producer, at(1, 50));
+    assert_eq!(check(&mut shard, diverged), "commit in epoch 0");
+    assert_eq!(check(&mut shard, OpenTransaction { may_be_unverified: true, ..diverged }), "Unknown");
+
+    let kept = shard.log.records.len();
+    shard.send_add(3, ID, producer, &[0], false);
+    assert_eq!([covered, diverged].map(|open| check(&mut shard, open)), ["commit in epoch 0", "Unknown"]);
+    shard.send_end(3, ID, producer, false);
+    assert_eq!([covered, diverged].map(|open| check(&mut shard, open)), ["commit in epoch 0", "Unknown"]);
+    shard.lose_records_after(kept);
+    assert_eq!([covered, diverged].map(|open| check(&mut shard, open)), ["commit in epoch 0", "Unknown"]);
+}
+
+#[test]
+fn a_late_batch_stays_aborted_after_the_next_commit() {
+    let mut shard = TestShard::new();
+    let producer = abort_as_older_client(&mut shard, at(1, 10));
+    let late = in_doubt(producer, at(1, 11));
+    assert_eq!(check(&mut shard, late), "abort in epoch 0");
+    run_as_older_client(&mut shard, producer, true, MarkerPosition::Stored(at(1, 20)));
+    shard.fail_over();
+    assert_eq!(check(&mut shard, late), "abort in epoch 0");
+}
+
+#[test]
+fn the_position_of_a_deferred_marker_is_saved_while_the_next_transaction_is_ending() {
+    let mut shard = TestShard::new();
+    let producer = shard.new_producer();
+    shard.send_add(3, ID, producer, &[0], false);
+    shard.delete(ORDERS);
+    shard.send_end(3, ID, producer, true);
     shard.write_markers();
-    assert_eq!(verdict(&mut shard, current, 0), "abort in epoch 0");
+    shard.restore(ORDERS);
+    store_marker(&mut shard, at(1, 10));
+
+    // The next transaction is in another partition, and its marker is never written.
+    shard.send_add(3, ID, producer, &[1], false);
+    shard.send_end(3, ID, producer, false);
+    shard.markers.truncate(1);
+    shard.write_markers();
+    shard.fail_over();
+    assert_eq!(check(&mut shard, in_doubt(producer, at(1, 9))), "commit in epoch 0");
 }
 
 #[test]
@@ -114,6 +212,7 @@ fn a_marker_that_is_being_written_is_not_that_of_an_earlier_epoch() {
     let second = first.bump();
     shard.add(first, &[0]).unwrap();
     shard.end(first, true).unwrap();
+    store_marker(&mut shard, at(1, 10));
     shard.write_markers();
     shard.add(second, &[0]).unwrap();
     shard.end(second, true).unwrap();
@@ -133,10 +232,10 @@ fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions(
     shard.send_add(3, ID, producer, &[0], false);
     shard.fail_over();
 
-    let open = |end| OpenTransaction { partition, producer, end: Some(end) };
+    let open = |end| in_doubt(producer, end);
     assert_eq!(check(&mut shard, open(at(1, 9))), "abort in epoch 0");
-    assert_eq!(check(&mut shard, open(at(1, 11))), "Pending");
-    assert_eq!(check(&mut shard, open(at(2, 3))), "Pending", "a shorter log has been elected since");
+    assert_eq!(check(&mut shard, open(at(1, 11))), "Ongoing");
+    assert_eq!(check(&mut shard, open(at(2, 3))), "Ongoing", "a shorter log has been elected since");
 
     // A marker that the next coordinator repeats must not be compared with its own position.
     shard.send_end(3, ID, producer, true);
@@ -180,10 +279,7 @@ fn an_abort_that_bumps_the_epoch_is_told_apart_from_the_commit_of_an_older_clien
     shard.send_add(3, ID, first.bump(), &[0], false);
     shard.send_end(3, ID, first.bump(), true);
     assert_eq!(shard.markers[0].previous, [(partition, at(1, 10))].into());
-    assert_eq!(
-        check(&mut shard, OpenTransaction { partition, producer: first, end: Some(at(1, 9)) }),
-        "abort in epoch 0"
-    );
+    assert_eq!(check(&mut shard, in_doubt(first, at(1, 9))), "abort in epoch 0");
 }
 
 #[test]
@@ -192,6 +288,7 @@ fn a_commit_is_not_reported_for_an_older_protocols_transaction_in_the_same_epoch
     let producer = abort_as_older_client(&mut shard, at(1, 10));
     shard.add(producer, &[0]).unwrap();
     shard.end(producer, true).unwrap();
+    store_marker(&mut shard, at(1, 15));
     shard.write_markers();
 
     // The position of a later marker must not hide which transaction was committed.
@@ -200,9 +297,9 @@ fn a_commit_is_not_reported_for_an_older_protocols_transaction_in_the_same_epoch
     store_marker(&mut shard, at(1, 20));
     shard.write_markers();
 
-    let open = |end| OpenTransaction { partition: (ORDERS, PartitionIndex(0)), producer, end: Some(end) };
+    let open = |end| in_doubt(producer, end);
     for _ in 0..2 {
-        assert_eq!(check(&mut shard, open(at(1, 9))), "abort in epoch 0");
+        assert_eq!(check(&mut shard, open(at(1, 9))), "Unknown");
         assert_eq!(check(&mut shard, open(at(1, 11))), "commit in epoch 1");
         shard.fail_over();
     }

@@ -72,7 +72,10 @@ struct Append {
 impl Append {
     /// Returns whether `Appends::reject` was called for this append.
     fn is_rejected(&self) -> bool {
-        matches!(self.batch, Err(ProduceError::Code(_)))
+        matches!(
+            self.batch,
+            Err(ProduceError::Code(_) | ProduceError::Partition(PartitionError::UnknownOutcome { .. }))
+        )
     }
 }
 
@@ -214,7 +217,17 @@ impl Appends {
 
     /// Fails the append at this index with `code`.
     pub fn reject(&mut self, index: usize, code: ErrorCode) {
-        self.append_mut(index).batch = Err(ProduceError::Code(code));
+        let append = self.append_mut(index);
+        let producer = append.header.producer_id;
+
+        // No retry can succeed before an operator has acted, so the producer gets a message that says what to do.
+        let needs_operator = code == ErrorCode::NotEnoughReplicas && append.partition.is_refusing(producer);
+        let error = if needs_operator {
+            ProduceError::Partition(PartitionError::UnknownOutcome { producer })
+        } else {
+            ProduceError::Code(code)
+        };
+        append.batch = Err(error);
     }
 
     /// Appends the batches before the first one that still needs `decompress`, and releases all reserved memory.
