@@ -251,8 +251,8 @@ async fn end_unknown(
 /// The partitions in which a producer has a transaction open, each with the producer's state there.
 type OpenTransactions = Vec<(TopicPartition, ProducerState)>;
 
-/// Ends those of the open transactions that hang, and returns them with the number of refusals. Each leader makes that
-/// check itself, because only it can do so atomically with the marker.
+/// Ends those of the open transactions that hang, and returns them with the number of rejections. Each leader makes
+/// that check itself, because only it can do so atomically with the marker.
 async fn end_each(
     session: &RelaySession,
     open: OpenTransactions,

@@ -27,7 +27,7 @@ use crate::base::time::Millis;
 const MAX_VERIFICATIONS: usize = 1_000;
 
 /// How long a producer is refused without a new query, after its earlier transaction's outcome was found to be unknown.
-const REFUSAL_MS: u64 = 5_000;
+const REJECTION_MS: u64 = 5_000;
 
 /// A token that identifies one verification request to a transaction coordinator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,17 +138,17 @@ impl Verifications {
     }
 
     /// Refuses the producer of `open` for a while. Returns false if it is already being refused.
-    pub fn begin_refusal(&mut self, open: UnendedTransaction, now: Millis) -> bool {
-        let is_new = !self.is_refusing(open, now);
+    pub fn begin_rejecting(&mut self, open: UnendedTransaction, now: Millis) -> bool {
+        let is_new = !self.is_rejecting(open, now);
         if is_new {
             self.unknown.insert(open.producer, UnknownOutcome { open, refused_at: Some(now) });
         }
         is_new
     }
 
-    pub fn is_refusing(&self, open: UnendedTransaction, now: Millis) -> bool {
+    pub fn is_rejecting(&self, open: UnendedTransaction, now: Millis) -> bool {
         let entry = self.unknown.get(&open.producer).filter(|entry| entry.open == open);
-        entry.and_then(|entry| entry.refused_at).is_some_and(|at| now.ms_since(at) < REFUSAL_MS)
+        entry.and_then(|entry| entry.refused_at).is_some_and(|at| now.ms_since(at) < REJECTION_MS)
     }
 
     fn find(&self, producer: ProducerId, epoch: ProducerEpoch) -> Option<&Verification> {

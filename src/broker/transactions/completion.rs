@@ -47,7 +47,7 @@ const MAX_MARKER_BACKOFF: Duration = Duration::from_millis(500);
 #[derive(Default)]
 struct Attempt {
     written: Vec<PartitionId>,
-    /// What became of the marker in those partitions.
+    /// The position of the marker in each of those partitions.
     positions: Vec<(PartitionId, MarkerPosition)>,
     /// The partitions that are not in this broker's metadata.
     absent: Vec<PartitionId>,

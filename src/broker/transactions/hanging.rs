@@ -108,7 +108,7 @@ impl Transactions<'_> {
     /// chooses how often it retries, so a transaction is reported again only after a pause.
     pub(super) fn refuse_producers(self, mut unknown: Vec<LocalTransaction>) {
         // A follower verifies batches too, but may just not have received the marker yet.
-        unknown.retain(|(partition, open)| partition.require_leader().is_ok() && partition.begin_refusal(*open));
+        unknown.retain(|(partition, open)| partition.require_leader().is_ok() && partition.begin_rejecting(*open));
         unknown.iter().take(MAX_LOGGED_UNKNOWN).for_each(|it| self.report_unknown(it));
     }
 
@@ -156,14 +156,14 @@ impl Transactions<'_> {
         partition.require_leader()?;
         let open = partition.open_transaction(marker.producer).ok_or(PartitionError::UnknownTransaction)?;
         let (known, have_all_responded) = self.query_coordinators(&[(Arc::clone(partition), open)], true).await;
-        let refusal = match known.get(&0) {
+        let error = match known.get(&0) {
             Some(known) if known.outcome.is_some_and(|outcome| outcome.is_commit == marker.is_commit) => None,
             Some(known) if known.is_ongoing => Some(ErrorCode::ConcurrentTransactions),
             Some(_) => Some(ErrorCode::InvalidTxnState),
             None if have_all_responded => None,
             None => Some(ErrorCode::CoordinatorNotAvailable),
         };
-        if let Some(code) = refusal {
+        if let Some(code) = error {
             return Err(PartitionError::Coordinator { code });
         }
         if validate_only {

@@ -74,7 +74,7 @@ impl Transactions<'_> {
         let must_verify = must_verify && (claim.add_partitions || !Mutant::LateBatchTaken.is_enabled());
         for attempt in 0..=MAX_ATTEMPTS {
             for (partition, code) in partitions.iter().zip(&mut codes) {
-                if !code.is_error() && partition.is_refusing(claim.producer) {
+                if !code.is_error() && partition.is_rejecting(claim.producer) {
                     *code = ErrorCode::NotEnoughReplicas;
                 }
             }

@@ -71,7 +71,7 @@ impl TxnCoordinatorShard {
             };
             let history = self.last_markers.history(txn.key());
             let follows_loss = current.may_lack_records_of(txn.producer.id, self.unclean_epoch);
-            let verdict = judge(env, current, &history, txn, follows_loss);
+            let verdict = find_verdict(env, current, &history, txn, follows_loss);
             if let Verdict::Ended(marker) = verdict {
                 ended = Some((id, current));
                 histories.extend(record_late_batch(history, txn, &marker).map(|updated| (txn.key(), updated)));
@@ -119,7 +119,7 @@ impl TxnCoordinatorShard {
 }
 
 /// Returns the verdict on `open`, whose producer has the state `current`.
-fn judge(
+fn find_verdict(
     env: &Env<'_>,
     current: &TxnMetadata,
     history: &OutcomeHistory,

@@ -32,12 +32,12 @@ pub(super) struct MarkerKey {
     pub partition: PartitionId,
 }
 
-/// What became of a marker in a partition that needs it no longer.
+/// The position of a marker in a partition that needs it no longer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MarkerPosition {
     /// The marker ends at this position, and has ended whatever its producer had open.
     Stored(LogEnd),
-    /// The marker was due at this position, but says nothing about the batches before it.
+    /// The marker was due at this position, but proves nothing about the batches before it.
     LeftOut(LogEnd),
     /// The partition has refused the marker, and has named no position.
     Unknown,

@@ -129,17 +129,17 @@ impl Partition {
 
     /// Records that `open` has an unknown outcome and holds up a later transaction of its producer. Returns false if
     /// that was recorded a moment ago, or if the transaction has grown or ended.
-    pub(crate) fn begin_refusal(&self, open: UnendedTransaction) -> bool {
+    pub(crate) fn begin_rejecting(&self, open: UnendedTransaction) -> bool {
         let now = self.context.now();
         let mut state = self.lock();
-        state.producers.open_transaction(open.producer) == Some(open) && state.verifications.begin_refusal(open, now)
+        state.producers.open_transaction(open.producer) == Some(open) && state.verifications.begin_rejecting(open, now)
     }
 
-    /// Returns whether `begin_refusal` was called a moment ago for a transaction of this producer that is still open.
-    pub(crate) fn is_refusing(&self, producer: ProducerId) -> bool {
+    /// Returns whether `begin_rejecting` was called a moment ago for a transaction of this producer that is still open.
+    pub(crate) fn is_rejecting(&self, producer: ProducerId) -> bool {
         let now = self.context.now();
         let state = self.lock();
-        state.producers.open_transaction(producer).is_some_and(|open| state.verifications.is_refusing(open, now))
+        state.producers.open_transaction(producer).is_some_and(|open| state.verifications.is_rejecting(open, now))
     }
 
     /// Returns whether this replica is the leader, and appended the batch at `offset` in its current leader epoch.

@@ -220,8 +220,8 @@ impl Appends {
         let append = self.append_mut(index);
         let producer = append.header.producer_id;
 
-        // No retry can succeed before an operator has acted, so the producer gets a message that says what to do.
-        let needs_operator = code == ErrorCode::NotEnoughReplicas && append.partition.is_refusing(producer);
+        // No retry can succeed before an operator has acted, so the producer gets a message that names the command.
+        let needs_operator = code == ErrorCode::NotEnoughReplicas && append.partition.is_rejecting(producer);
         let error = if needs_operator {
             ProduceError::Partition(PartitionError::UnknownOutcome { producer })
         } else {
