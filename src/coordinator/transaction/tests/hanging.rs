@@ -9,6 +9,10 @@ use crate::kafka_wire::messages::add_partitions_to_txn::UncleanElection;
 use crate::metadata::MetadataRecord;
 use crate::metadata::partitions::ReplicaSet;
 
+const COMMIT: &str = "commit in epoch 0";
+const ABORT: &str = "abort in epoch 0";
+const UNKNOWN: &str = "Unknown";
+
 /// Checks a transaction in a partition of `orders`, and describes the verdict.
 pub(super) fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index: i32) -> String {
     let partition = (ORDERS, PartitionIndex(index));
@@ -120,10 +124,6 @@ fn a_commit_is_reported_only_for_the_epoch_and_the_partitions_that_it_covered() 
 
 #[test]
 fn a_transaction_has_the_outcome_of_the_first_marker_after_its_last_batch() {
-    const COMMIT: &str = "commit in epoch 0";
-    const ABORT: &str = "abort in epoch 0";
-    const UNKNOWN: &str = "Unknown";
-
     // The markers end at offsets 10, 20 and 30. They are commits, aborts, left out (l), or without a position (?).
     // The verdicts are those on batches that end at offsets 5, 15, 25 and 35.
     for (markers, expected) in [
@@ -156,22 +156,58 @@ fn a_transaction_has_the_outcome_of_the_first_marker_after_its_last_batch() {
 }
 
 #[test]
-fn a_commit_in_a_later_leader_epoch_is_no_proof_if_the_batches_may_belong_to_another_transaction() {
+fn a_marker_is_no_proof_if_the_batches_may_belong_to_another_transaction() {
+    // The markers end at offsets 10 and 20 in leader epoch 2. Those in capitals bump the producer epoch. The verdicts
+    // are those on a batch of the same leader, and on the tail of its predecessor, first with verification and then
+    // without. Without it, an operator may also have aborted the batch before a commit, with a marker that is lost.
+    for (markers, expected) in [
+        // The tail may have a batch of the committed transaction.
+        ("ac", [ABORT, UNKNOWN, ABORT, UNKNOWN]),
+        ("aC", [ABORT, UNKNOWN, ABORT, UNKNOWN]),
+        // The tail may have a batch of a transaction that has yet to end, or that has never added the partition.
+        ("a", [ABORT, UNKNOWN, ABORT, UNKNOWN]),
+        ("c", [COMMIT, UNKNOWN, UNKNOWN, UNKNOWN]),
+        ("cc", [COMMIT, UNKNOWN, UNKNOWN, UNKNOWN]),
+        ("cC", [COMMIT, UNKNOWN, UNKNOWN, UNKNOWN]),
+        // A later transaction has another producer epoch, so its first batch needs a verification.
+        ("AC", [ABORT, ABORT, ABORT, UNKNOWN]),
+        ("CC", [COMMIT, COMMIT, UNKNOWN, UNKNOWN]),
+    ] {
+        let mut shard = TestShard::new();
+        let first = shard.new_producer();
+        let mut producer = first;
+        for (kind, offset) in markers.chars().zip([10, 20]) {
+            let is_commit = matches!(kind, 'c' | 'C');
+            if kind.is_ascii_lowercase() {
+                run_as_older_client(&mut shard, producer, is_commit, MarkerPosition::Stored(at(2, offset)));
+                continue;
+            }
+            shard.add(producer, &[0]).unwrap();
+            shard.end(producer, is_commit).unwrap();
+            store_marker(&mut shard, at(2, offset));
+            shard.write_markers();
+            producer = producer.bump();
+        }
+        shard.fail_over();
+
+        let cases = [(at(2, 9), false), (at(1, 50), false), (at(2, 9), true), (at(1, 50), true)];
+        let open = cases.map(|(end, may_be_unverified)| OpenTransaction { may_be_unverified, ..in_doubt(first, end) });
+        assert_eq!(open.map(|open| check(&mut shard, open)), expected, "after the markers {markers:?}");
+    }
+}
+
+#[test]
+fn after_a_loss_only_a_commit_of_the_same_leader_is_proof() {
     let mut shard = TestShard::new();
     let producer = shard.new_producer();
-    run_as_older_client(&mut shard, producer, true, MarkerPosition::Stored(at(2, 10)));
-    let covered = in_doubt(producer, at(2, 9));
-    let diverged = in_doubt(producer, at(1, 50));
-    assert_eq!(check(&mut shard, diverged), "commit in epoch 0");
-    assert_eq!(check(&mut shard, OpenTransaction { may_be_unverified: true, ..diverged }), "Unknown");
-
-    let kept = shard.log.records.len();
-    shard.send_add(3, ID, producer, &[0], false);
-    assert_eq!([covered, diverged].map(|open| check(&mut shard, open)), ["commit in epoch 0", "Unknown"]);
-    shard.send_end(3, ID, producer, false);
-    assert_eq!([covered, diverged].map(|open| check(&mut shard, open)), ["commit in epoch 0", "Unknown"]);
-    shard.lose_records_after(kept);
-    assert_eq!([covered, diverged].map(|open| check(&mut shard, open)), ["commit in epoch 0", "Unknown"]);
+    for (current, offset) in [(producer, 10), (producer.bump(), 20)] {
+        shard.add(current, &[0]).unwrap();
+        shard.end(current, true).unwrap();
+        store_marker(&mut shard, at(2, offset));
+        shard.write_markers();
+    }
+    shard.lose_records_after(usize::MAX);
+    assert_eq!([at(2, 9), at(1, 50)].map(|end| check(&mut shard, in_doubt(producer, end))), [COMMIT, UNKNOWN]);
 }
 
 #[test]
