@@ -127,16 +127,13 @@ fn find_verdict(
     follows_loss: bool,
 ) -> Verdict {
     let has_lost_marker = open.is_in_doubt && open.end.is_some_and(|end| end < history.last);
-    let is_expected = expects_marker(env, current, open);
-    if is_expected && !has_lost_marker {
+    if !has_lost_marker && expects_marker(env, current, open) {
         let is_ongoing = current.state == TxnState::Ongoing && !current.has_deferred_marker(open.partition);
         return if is_ongoing && !follows_loss { Verdict::Ongoing } else { Verdict::Pending };
     }
 
-    let next_decision = current.deferred_marker(open.partition).or(current.decision());
-    let next_may_abort = is_expected && next_decision.is_none_or(|decision| !decision.is_commit);
     let decision = find_bumped_commit(history, open).or_else(|| {
-        let is_commit = find_outcome(history, open, follows_loss, next_may_abort)?;
+        let is_commit = find_outcome(history, open, follows_loss)?;
         Some(open.end_with(is_commit))
     });
     decision.map_or(Verdict::Unknown, |decision| Verdict::Ended(decision.marker(env.coordinator_epoch)))
@@ -169,28 +166,22 @@ fn find_bumped_commit(history: &OutcomeHistory, open: &OpenTransaction) -> Optio
 }
 
 /// Returns whether a transaction that has ended was committed, if its position proves either outcome.
-/// `next_may_abort` is whether the producer has a later transaction, with the same epoch, that is not known to commit.
-fn find_outcome(
-    history: &OutcomeHistory,
-    open: &OpenTransaction,
-    follows_loss: bool,
-    next_may_abort: bool,
-) -> Option<bool> {
+fn find_outcome(history: &OutcomeHistory, open: &OpenTransaction, follows_loss: bool) -> Option<bool> {
     // If our own log may have lost a commit, the lack of one proves nothing.
     let abort = (!follows_loss).then_some(false);
     let Some(end) = open.end else { return abort.filter(|_| !open.is_in_doubt) };
 
+    // A marker has covered the batch if one leader has stored both. Otherwise the batch may be in the tail of a
+    // replaced leader that never saw the marker, and that has accepted later transactions as parts of the open one.
+    // Only a new producer epoch prevents that, because it makes the leader verify the batch.
+    let is_isolated = end >= history.bumps_after && !open.may_be_unverified && !follows_loss;
+    let is_covered_by = |marker: LogEnd| end.epoch == marker.epoch || is_isolated;
+
     match history.span_of(end) {
         Span::Forgotten => None,
-        Span::Aborts => abort,
-        // One leader has stored both the batch and a later marker, so a commit marker did cover the transaction.
-        Span::Commits if end.epoch == history.last.epoch => Some(true),
-        // The batch may be in the tail of a replaced leader that never saw the marker. That leader may have added
-        // batches of any later transaction or, without verification, a late batch of an earlier one.
-        Span::Commits => {
-            let may_have_other_batches = follows_loss || history.has_gap || next_may_abort || open.may_be_unverified;
-            (!may_have_other_batches).then_some(true)
-        }
+        Span::Aborts => abort.filter(|_| is_covered_by(history.commits_after)),
+        // An unverified batch may belong to no transaction, and an operator may have aborted it without our knowledge.
+        Span::Commits => (is_covered_by(history.last) && !open.may_be_unverified).then_some(true),
         Span::AfterLastMarker if history.has_gap && open.is_in_doubt => None,
         // No marker has followed and none is due, so the batches belong to no transaction.
         Span::AfterLastMarker => abort,

@@ -52,6 +52,8 @@ pub(super) struct OutcomeHistory {
     pub commits_after: LogEnd,
     /// All markers after this position, up to `commits_after`, are aborts.
     pub aborts_after: LogEnd,
+    /// All markers after this position have bumped the producer epoch.
+    pub bumps_after: LogEnd,
     /// Whether a transaction has ended since `last` without a position.
     pub has_gap: bool,
     /// The producer epoch of the last commit marker that bumped the epoch, and the end of the marker before it.
@@ -72,6 +74,7 @@ impl OutcomeHistory {
         last: LogEnd::EMPTY,
         commits_after: LogEnd::EMPTY,
         aborts_after: LogEnd::EMPTY,
+        bumps_after: LogEnd::EMPTY,
         has_gap: false,
         bumped_commit: None,
     };
@@ -99,6 +102,9 @@ impl OutcomeHistory {
             MarkerPosition::LeftOut(end) => (end, false),
             MarkerPosition::Unknown => return Self { has_gap: true, ..self },
         };
+        if decision.version < TXN_VERSION_2 {
+            self.bumps_after = end;
+        }
         if !follows_last {
             self.aborts_after = end;
             self.commits_after = end;

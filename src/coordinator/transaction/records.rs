@@ -40,6 +40,8 @@ fn to_history_value(history: OutcomeHistory) -> LastMarkerValue {
         commits_after_offset: history.commits_after.offset.0,
         aborts_after_epoch: history.aborts_after.epoch.0,
         aborts_after_offset: history.aborts_after.offset.0,
+        bumps_after_epoch: history.bumps_after.epoch.0,
+        bumps_after_offset: history.bumps_after.offset.0,
         has_gap: history.has_gap,
         bumped_producer_epoch: bumped_epoch.0,
         bumped_after_epoch: bumped_after.epoch.0,
@@ -65,6 +67,7 @@ fn from_history_value(value: &LastMarkerValue) -> OutcomeHistory {
         last: at(value.last_epoch, value.last_offset),
         commits_after: at(value.commits_after_epoch, value.commits_after_offset),
         aborts_after: at(value.aborts_after_epoch, value.aborts_after_offset),
+        bumps_after: at(value.bumps_after_epoch, value.bumps_after_offset),
         has_gap: value.has_gap,
         bumped_commit: (bumped_epoch.0 >= 0).then_some((bumped_epoch, bumped_after)),
     }
