@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io::Read;
+use std::ops::Range;
 use std::path::PathBuf;
 
 use dohle::base::ids::{ProducerEpoch, ProducerId};
@@ -62,6 +63,28 @@ fn end_transaction(cluster: &Cluster, is_commit: bool) -> (TxnProducer, impl FnO
     (producer, lose_power)
 }
 
+/// Starts a node and commits a transaction as [`end_transaction`] does, with its batch and marker in one leader epoch.
+///
+/// Otherwise the marker's position might not prove the commit. A slow machine can fence the node between the two, and
+/// the function then starts over.
+fn commit_in_one_epoch(settings: &[&str]) -> (Cluster, TxnProducer, impl FnOnce(&mut Cluster) + use<>) {
+    /// The position of the leader epoch in a batch.
+    const EPOCH: Range<usize> = 12..16;
+    const MAX_ATTEMPTS: usize = 5;
+
+    for _ in 0..MAX_ATTEMPTS {
+        let cluster = Cluster::start(1, settings);
+        let (producer, lose_power) = end_transaction(&cluster, true);
+        let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
+        let batches = fs::read(segment).unwrap();
+        let marker = &batches[find_last_batch(&batches)..];
+        if batches[EPOCH] == marker[EPOCH] {
+            return (cluster, producer, lose_power);
+        }
+    }
+    panic!("the leader epoch changed during each of {MAX_ATTEMPTS} transactions");
+}
+
 /// Leaves the node stopped, with an aborted transaction that has no marker. Returns the producer id.
 fn lose_marker(cluster: &mut Cluster) -> i64 {
     let (_producer, lose_power) = end_transaction(cluster, false);
@@ -91,8 +114,7 @@ fn a_hanging_transaction_does_not_share_the_outcome_of_the_next_one() {
 
 #[test]
 fn a_transaction_whose_commit_marker_was_lost_is_committed_before_the_next_one() {
-    let mut cluster = Cluster::start(1, &[]);
-    let (producer, lose_power) = end_transaction(&cluster, true);
+    let (mut cluster, producer, lose_power) = commit_in_one_epoch(&[]);
     lose_power(&mut cluster);
     cluster.restart(1);
     producer.begin_transaction().unwrap();
@@ -198,21 +220,26 @@ fn end_when_reported(cluster: &mut Cluster, verb: &str) {
 
 /// Returns a function that resets a topic's only written segment to what it held before its current last batch.
 fn before_last_batch(cluster: &Cluster, topic: &str) -> impl FnOnce() + use<> {
-    /// The size of a batch's base offset and length.
-    const PREFIX_BYTES: usize = 12;
-
     let segment_of = |index| cluster.partition_dir(1, &format!("{topic}-{index}")).join("00000000000000000000.log");
     let is_written = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() > 0);
     let segment = (0..50).map(segment_of).find(is_written).unwrap();
     let mut bytes = fs::read(&segment).unwrap();
+    bytes.truncate(find_last_batch(&bytes));
+    move || fs::write(segment, bytes).unwrap()
+}
+
+/// Returns the position at which the last batch of a segment begins.
+fn find_last_batch(bytes: &[u8]) -> usize {
+    /// The size of a batch's base offset and length.
+    const PREFIX_BYTES: usize = 12;
+
     let mut last = 0;
     let mut next = 0;
     while let Some(length) = bytes.get(next + 8..next + PREFIX_BYTES) {
         last = next;
         next += PREFIX_BYTES + u32::from_be_bytes(length.try_into().unwrap()) as usize;
     }
-    bytes.truncate(last);
-    move || fs::write(segment, bytes).unwrap()
+    last
 }
 
 fn start_for_adoption() -> Cluster {
@@ -280,15 +307,9 @@ fn a_commit_that_the_coordinator_repeats_after_a_loss_does_not_end_a_later_trans
 
 #[test]
 fn an_abort_after_a_loss_does_not_hide_an_earlier_commit() {
-    let mut cluster = start_for_adoption();
-    let first = begin_with(&cluster.client(), "billing", TOPIC, "committed");
-    let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
-    let without_marker = fs::read(&segment).unwrap();
-    first.commit_transaction(TIMEOUT).unwrap();
-    wait_for_state(&cluster, "billing", "CompleteCommit");
+    let (mut cluster, _first, lose_power) = commit_in_one_epoch(&[CLUSTER_ID, "auto.create.topics.enable=false"]);
     let _second = begin_with(&cluster.client(), "billing", TOPIC, "open");
-    cluster.kill(1);
-    fs::write(segment, without_marker).unwrap();
+    lose_power(&mut cluster);
     adopt_all(&mut cluster);
 
     assert_eq!(cluster.wait_for_event(1, "transaction.hanging_ended")["outcome"], "commit");
