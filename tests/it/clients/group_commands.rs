@@ -51,7 +51,7 @@ fn check_group_commands(protocol: &str) {
     let mut cluster = Cluster::start(3, &[]);
     let client = cluster.client();
     create_topic(&client, TOPIC, (3, 1), &[]);
-    assert_eq!(json(&cluster, 1, "group list"), json!([]));
+    wait_for_output(&cluster, 1, "group list -o json", 0, "[]");
     produce(&client, &[(0, 10), (1, 10)]);
     let member = consume(&mut cluster, protocol, 20);
     produce(&client, &[(0, 5)]);
@@ -99,7 +99,7 @@ fn check_group_commands(protocol: &str) {
 
     let deleted = json(&cluster, 2, "group delete billing");
     assert_eq!(deleted[0]["offsets"][0], json!({"topic": "orders", "partition": 0, "offset": 8}));
-    assert_eq!(json(&cluster, 1, "group list"), json!([]));
+    wait_for_output(&cluster, 1, "group list -o json", 0, "[]");
 }
 
 /// Produces the given number of records to each partition.
