@@ -1,8 +1,10 @@
 //! Tests of the total of memory for transactional IDs.
 
 use super::harness::*;
+use crate::base::ids::{LeaderEpoch, LogEnd, Offset, TopicId, Uuid};
 use crate::base::ledger::Owner;
 use crate::coordinator::totals::Totals;
+use crate::coordinator::transaction::MarkerPosition;
 use crate::kafka_wire::ErrorCode;
 
 #[test]
@@ -73,4 +75,38 @@ fn an_open_transaction_shares_the_only_charged_copy_of_its_id() {
     let (stored, _) = transactions.by_id.first_key_value().unwrap();
     let (_, in_timer) = transactions.timers.first().unwrap();
     assert_eq!(in_timer.as_bytes().as_ptr(), stored.as_bytes().as_ptr());
+}
+
+/// Reports a position for each partition of the requested marker, and completes its transaction.
+fn store_markers(shard: &mut TestShard) {
+    let request = shard.markers[0].clone();
+    let position = MarkerPosition::Stored(LogEnd { epoch: LeaderEpoch(0), offset: Offset(10) });
+    let positions: Vec<_> = request.partitions.iter().map(|partition| (*partition, position)).collect();
+    shard.transactions.on_markers_stored(&request.transactional_id, &request.marker, &positions);
+    shard.write_markers();
+}
+
+#[test]
+fn small_transactions_cannot_collect_more_marker_positions_than_the_total_allows() {
+    let mut shard = TestShard::new();
+    // A tenant's IDs may grow to 5,400 bytes, which is enough for about 20 positions.
+    shard.totals.transactions = Totals::new(0, 0, 3_000).transactions;
+    shard.owner = Owner::new("User:mallory");
+    create_topic(&mut shard.image, TopicId(Uuid([3; 16])), "wide", 100);
+    let add = |shard: &mut TestShard, producer, index: i32| {
+        let mut request = build_add_request(ID, producer, &[index], false);
+        request.topics[0].name = "wide".into();
+        let sent = shard.send(|transactions, env, id| transactions.add_partitions(env, 5, &request, id));
+        shard.result_now(sent).map(drop)
+    };
+
+    let mut producer = shard.new_producer();
+    let mut index = 0;
+    while add(&mut shard, producer, index).is_ok() {
+        producer = shard.end(producer, true).unwrap().unwrap();
+        store_markers(&mut shard);
+        index += 1;
+    }
+    assert_eq!(add(&mut shard, producer, index), Err(ErrorCode::PolicyViolation));
+    assert_eq!(add(&mut shard, producer, 0), Ok(()), "this partition has a position already");
 }
