@@ -7,8 +7,8 @@
 
 use super::env::Env;
 use super::last_markers::LastMarkers;
-use super::metadata::TxnMetadata;
-use super::shard::{TxnCoordinatorShard, TxnEntry};
+use super::metadata::{TxnMetadata, TxnPartition};
+use super::shard::TxnCoordinatorShard;
 use crate::base::clock::WallMillis;
 use crate::coordinator::totals::{Charges, RECORD_OVERHEAD_BYTES};
 use crate::kafka_wire::{ErrorCode, Text};
@@ -44,9 +44,8 @@ impl TxnCoordinatorShard {
     /// Checks that the owner of a transactional ID may replace its state with `updated`, which has more partitions.
     pub(super) fn admit_partitions(&self, env: &Env<'_>, id: &Text, updated: &TxnMetadata) -> Result<(), ErrorCode> {
         let Some(entry) = self.by_id.get(id) else { return Ok(()) };
-        let remembered = count_remembered(entry, &self.last_markers);
-        let growth =
-            estimate_bytes(id, remembered, updated).saturating_sub(estimate_bytes(id, remembered, &entry.transaction));
+        let current_bytes = estimate_bytes(id, &self.last_markers, &entry.transaction);
+        let growth = estimate_bytes(id, &self.last_markers, updated).saturating_sub(current_bytes);
         env.totals.transactions.admit_growth(&updated.owner, growth).map_err(|_| ErrorCode::PolicyViolation)?;
 
         let marked = entry.marked.count_new(updated) * MARKED_PARTITION_BYTES;
@@ -55,7 +54,7 @@ impl TxnCoordinatorShard {
 
     pub(super) fn update_charges(&mut self, env: &Env<'_>, id: &Text) {
         let Some(entry) = self.by_id.get_mut(id) else { return };
-        let bytes = estimate_bytes(id, count_remembered(entry, &self.last_markers), &entry.transaction);
+        let bytes = estimate_bytes(id, &self.last_markers, &entry.transaction);
         entry.charges.update_single(&env.totals.transactions, &entry.transaction.owner, bytes);
 
         match entry.marked.count() * MARKED_PARTITION_BYTES {
@@ -73,13 +72,19 @@ impl TxnCoordinatorShard {
     }
 }
 
-/// Returns the cost, in partitions, of what the coordinator remembers of a transactional ID's earlier transactions.
-fn count_remembered(entry: &TxnEntry, last_markers: &LastMarkers) -> usize {
-    HISTORY_COST_IN_PARTITIONS * last_markers.count(entry.transaction.producer.id)
+/// Returns the number of histories that the producer has once all markers of `transaction` are written. A marker cannot
+/// be rejected, so its history must be admitted with its partition.
+fn count_histories(last_markers: &LastMarkers, transaction: &TxnMetadata) -> usize {
+    let producer = transaction.producer.id;
+    let deferred = transaction.deferred.iter().map(|(partition, _)| *partition);
+    let unmarked = transaction.partitions.iter().map(TxnPartition::id).chain(deferred);
+    let new_count = unmarked.filter(|partition| last_markers.get(producer, *partition).is_none()).count();
+    last_markers.count(producer) + new_count
 }
 
 /// Estimates the memory or the record of a transactional ID with the state `transaction`, whichever is larger.
-fn estimate_bytes(id: &Text, remembered: usize, transaction: &TxnMetadata) -> usize {
+fn estimate_bytes(id: &Text, last_markers: &LastMarkers, transaction: &TxnMetadata) -> usize {
+    let remembered = HISTORY_COST_IN_PARTITIONS * count_histories(last_markers, transaction);
     let blocks = (transaction.partitions.len() + remembered) / PARTITIONS_PER_BLOCK;
     let memory = ID_OVERHEAD_BYTES + blocks * PARTITIONS_PER_BLOCK * PARTITION_BYTES;
     id.as_bytes().len() + memory.max(estimate_record_bytes(transaction))
