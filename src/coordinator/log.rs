@@ -47,6 +47,9 @@ pub trait CoordinatorLog {
     /// another such append. Otherwise a client could write without limit.
     fn exempt_next_append(&mut self) {}
 
+    /// Counts bytes that were appended in the cluster's name towards the write rate of the owner that caused them.
+    fn count_towards_rate(&mut self, _owner: &Owner, _bytes: usize) {}
+
     /// Returns the last leader epoch at whose start this log may have lost committed records.
     fn unclean_epoch(&self) -> Option<LeaderEpoch> {
         None

@@ -589,6 +589,10 @@ impl CoordinatorLog for PartitionLog<'_> {
         self.is_next_exempt = true;
     }
 
+    fn count_towards_rate(&mut self, owner: &Owner, bytes: usize) {
+        self.write_rates.charge(self.quotas, owner, bytes, self.now);
+    }
+
     fn append(&mut self, owner: &Owner, records: Vec<LogRecord>) -> Result<Offset, AppendError> {
         self.write(owner, BatchBuilder::new(), &records)
     }

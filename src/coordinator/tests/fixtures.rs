@@ -20,6 +20,8 @@ pub struct TestLog {
     pub attempts: usize,
     pub max_batch_bytes: usize,
     pub unclean_epoch: Option<LeaderEpoch>,
+    /// The arguments of the calls of `count_towards_rate`.
+    pub counted: Vec<(Owner, usize)>,
 }
 
 impl Default for TestLog {
@@ -32,6 +34,7 @@ impl Default for TestLog {
             attempts: 0,
             max_batch_bytes: 1_048_588,
             unclean_epoch: None,
+            counted: Vec::new(),
         }
     }
 }
@@ -78,6 +81,10 @@ impl TestLog {
 impl CoordinatorLog for TestLog {
     fn unclean_epoch(&self) -> Option<LeaderEpoch> {
         self.unclean_epoch
+    }
+
+    fn count_towards_rate(&mut self, owner: &Owner, bytes: usize) {
+        self.counted.push((owner.clone(), bytes));
     }
 
     fn max_batch_bytes(&self) -> usize {

@@ -36,6 +36,9 @@ const TRANSACTION_COST_IN_PARTITIONS: u64 = 16;
 /// The time between two portions of one owner's postponed transactions.
 const POSTPONED_INTERVAL_MS: u64 = 5;
 
+/// The approximate size of the record with a producer's marker positions in one partition.
+const HISTORY_RECORD_BYTES: usize = 100;
+
 /// The transactional IDs of one `__transaction_state` partition, with their producers and transactions.
 ///
 /// Responses are delivered through `Env::replies`. When the broker loses leadership of the partition, the caller fails
@@ -297,6 +300,11 @@ impl TxnCoordinatorShard {
             .collect();
         let offset = self.append_with_histories(env, id, txn, &settled)?;
 
+        // No request is running when the last marker arrives. The positions are far larger than the transaction's other
+        // records, so a principal could exceed its rate many times over if they did not count.
+        if !settled.is_empty() {
+            env.log.count_towards_rate(&txn.owner, settled.len() * HISTORY_RECORD_BYTES);
+        }
         if let Some(entry) = self.by_id.get_mut(id) {
             for (key, _) in &settled {
                 entry.unsaved_markers.remove(key);

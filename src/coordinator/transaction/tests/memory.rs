@@ -110,3 +110,16 @@ fn small_transactions_cannot_collect_more_marker_positions_than_the_total_allows
     assert_eq!(add(&mut shard, producer, index), Err(ErrorCode::PolicyViolation));
     assert_eq!(add(&mut shard, producer, 0), Ok(()), "this partition has a position already");
 }
+
+#[test]
+fn marker_positions_count_towards_the_write_rate_of_their_owner() {
+    let mut shard = TestShard::new();
+    let mallory = Owner::new("User:mallory");
+    shard.owner = mallory.clone();
+    let producer = shard.new_producer();
+    shard.add(producer, &[0, 1, 2]).unwrap();
+    shard.end(producer, true).unwrap();
+    shard.owner = Owner::CLUSTER;
+    store_markers(&mut shard);
+    assert_eq!(shard.log.counted, [(mallory, 300)]);
+}
