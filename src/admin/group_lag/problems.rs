@@ -85,18 +85,27 @@ fn check_subscription(measurement: &Measurement, subscription: &Subscription, li
         found.extend(backlogs.filter_map(blocked));
     }
 
+    let merged = merge(found);
+    find_idle(subscription, &merged, limits).map_or(merged, |idle| vec![idle])
+}
+
+/// Merges the problems of single partitions that have the same kind and producer.
+fn merge(mut found: Vec<GroupProblem>) -> Vec<GroupProblem> {
+    // A producer's next transaction may block other partitions. An operator who was shown its records would decide the
+    // unknown outcome by the wrong ones.
+    found.sort_by_key(|problem| !problem.has_unknown_outcome);
+
     let mut merged: Vec<GroupProblem> = Vec::new();
     for problem in found {
         let same = merged.iter().position(|it| it.kind == problem.kind && it.producer_id == problem.producer_id);
         if let Some(at) = same {
             merged[at].partition_count += 1;
-            merged[at].has_unknown_outcome |= problem.has_unknown_outcome;
             merged[at].records = merged[at].records.saturating_add(problem.records);
         } else if merged.iter().filter(|it| it.kind == problem.kind).count() < MAX_BLOCKERS {
             merged.push(problem);
         }
     }
-    find_idle(subscription, &merged, limits).map_or(merged, |idle| vec![idle])
+    merged
 }
 
 /// Returns the problem that replaces all others if the group is idle and has already lost records.
@@ -172,5 +181,18 @@ fn new_problem(kind: ProblemKind, backlog: &Backlog, from: i64, until: i64) -> G
         partition_count: 1,
         records: until.saturating_sub(from).max(0) as u64,
         ..Default::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_outcome_is_described_by_a_partition_in_which_it_hangs() {
+        let ongoing = GroupProblem { kind: ProblemKind::Blocked as i32, producer_id: 7, ..Default::default() };
+        let hanging = GroupProblem { partition: 1, has_unknown_outcome: true, ..ongoing.clone() };
+        let merged = merge(vec![ongoing, hanging]);
+        assert_eq!((merged.len(), merged[0].partition, merged[0].has_unknown_outcome), (1, 1, true));
     }
 }
