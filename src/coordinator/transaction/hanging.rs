@@ -65,7 +65,7 @@ impl TxnCoordinatorShard {
         let mut ended = None;
         let mut histories = Vec::new();
         for txn in open {
-            let Some((id, current)) = self.find_owner(txn.producer) else {
+            let Some((id, current)) = self.find_transaction(txn.producer) else {
                 verdicts.push(Verdict::Unknown);
                 continue;
             };
@@ -91,7 +91,7 @@ impl TxnCoordinatorShard {
     }
 
     /// Returns the transactional ID of a producer that a partition has seen, with its state.
-    fn find_owner(&self, producer: ProducerIdAndEpoch) -> Option<(&Text, &TxnMetadata)> {
+    fn find_transaction(&self, producer: ProducerIdAndEpoch) -> Option<(&Text, &TxnMetadata)> {
         let (id, entry) = self.by_id.get_key_value(self.by_producer.get(&producer.id)?)?;
 
         // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
