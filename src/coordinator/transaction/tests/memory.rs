@@ -4,8 +4,11 @@ use super::harness::*;
 use crate::base::ids::{LeaderEpoch, LogEnd, Offset, TopicId, Uuid};
 use crate::base::ledger::Owner;
 use crate::coordinator::totals::Totals;
-use crate::coordinator::transaction::MarkerPosition;
+use crate::coordinator::transaction::{MarkerPosition, ProducerIdAndEpoch};
 use crate::kafka_wire::ErrorCode;
+
+const WIDE: TopicId = TopicId(Uuid([3; 16]));
+const STORED: MarkerPosition = MarkerPosition::Stored(LogEnd { epoch: LeaderEpoch(0), offset: Offset(10) });
 
 #[test]
 fn a_full_total_rejects_only_the_new_ids_of_its_user() {
@@ -77,10 +80,17 @@ fn an_open_transaction_shares_the_only_charged_copy_of_its_id() {
     assert_eq!(in_timer.as_bytes().as_ptr(), stored.as_bytes().as_ptr());
 }
 
-/// Reports a position for each partition of the requested marker, and completes its transaction.
-fn store_markers(shard: &mut TestShard) {
+/// Adds partitions of the topic `wide` to the producer's transaction.
+fn add_wide(shard: &mut TestShard, producer: ProducerIdAndEpoch, indexes: &[i32]) -> Result<(), ErrorCode> {
+    let mut request = build_add_request(ID, producer, indexes, false);
+    request.topics[0].name = "wide".into();
+    let sent = shard.send(|transactions, env, id| transactions.add_partitions(env, 5, &request, id));
+    shard.result_now(sent).map(drop)
+}
+
+/// Reports this position for each partition of the requested marker, and completes its transaction.
+fn report_markers(shard: &mut TestShard, position: MarkerPosition) {
     let request = shard.markers[0].clone();
-    let position = MarkerPosition::Stored(LogEnd { epoch: LeaderEpoch(0), offset: Offset(10) });
     let positions: Vec<_> = request.partitions.iter().map(|partition| (*partition, position)).collect();
     shard.transactions.on_markers_stored(&request.transactional_id, &request.marker, &positions);
     shard.write_markers();
@@ -92,23 +102,33 @@ fn small_transactions_cannot_collect_more_marker_positions_than_the_total_allows
     // A tenant's IDs may grow to 5,400 bytes, which is enough for about 20 positions.
     shard.totals.transactions = Totals::new(0, 0, 3_000).transactions;
     shard.owner = Owner::new("User:mallory");
-    create_topic(&mut shard.image, TopicId(Uuid([3; 16])), "wide", 100);
-    let add = |shard: &mut TestShard, producer, index: i32| {
-        let mut request = build_add_request(ID, producer, &[index], false);
-        request.topics[0].name = "wide".into();
-        let sent = shard.send(|transactions, env, id| transactions.add_partitions(env, 5, &request, id));
-        shard.result_now(sent).map(drop)
-    };
+    create_topic(&mut shard.image, WIDE, "wide", 100);
 
     let mut producer = shard.new_producer();
     let mut index = 0;
-    while add(&mut shard, producer, index).is_ok() {
+    while add_wide(&mut shard, producer, &[index]).is_ok() {
         producer = shard.end(producer, true).unwrap().unwrap();
-        store_markers(&mut shard);
+        report_markers(&mut shard, STORED);
         index += 1;
     }
-    assert_eq!(add(&mut shard, producer, index), Err(ErrorCode::PolicyViolation));
-    assert_eq!(add(&mut shard, producer, 0), Ok(()), "this partition has a position already");
+    assert_eq!(add_wide(&mut shard, producer, &[index]), Err(ErrorCode::PolicyViolation));
+    assert_eq!(add_wide(&mut shard, producer, &[0]), Ok(()), "this partition has a position already");
+}
+
+#[test]
+fn a_history_without_a_position_is_charged_only_once() {
+    let mut shard = TestShard::new();
+    shard.owner = Owner::new("User:billing");
+    create_topic(&mut shard.image, WIDE, "wide", 8);
+    let indexes: Vec<i32> = (0..8).collect();
+    let first = shard.new_producer();
+    add_wide(&mut shard, first, &indexes).unwrap();
+    let admitted = shard.totals.transactions.used();
+
+    let second = shard.end(first, true).unwrap().unwrap();
+    report_markers(&mut shard, MarkerPosition::Unknown);
+    add_wide(&mut shard, second, &indexes).unwrap();
+    assert_eq!(shard.totals.transactions.used(), admitted);
 }
 
 #[test]
@@ -120,6 +140,6 @@ fn marker_positions_count_towards_the_write_rate_of_their_owner() {
     shard.add(producer, &[0, 1, 2]).unwrap();
     shard.end(producer, true).unwrap();
     shard.owner = Owner::CLUSTER;
-    store_markers(&mut shard);
+    report_markers(&mut shard, STORED);
     assert_eq!(shard.log.counted, [(mallory, 300)]);
 }
