@@ -6,7 +6,7 @@
 //! reject it. A tenant's ID is therefore charged for that state from when it adds the partition until it expires.
 
 use super::env::Env;
-use super::last_markers::LastMarkers;
+use super::last_markers::{LastMarkers, MarkerKey};
 use super::metadata::{TxnMetadata, TxnPartition};
 use super::shard::TxnCoordinatorShard;
 use crate::base::clock::WallMillis;
@@ -78,8 +78,8 @@ fn count_histories(last_markers: &LastMarkers, transaction: &TxnMetadata) -> usi
     let producer = transaction.producer.id;
     let deferred = transaction.deferred.iter().map(|(partition, _)| *partition);
     let unmarked = transaction.partitions.iter().map(TxnPartition::id).chain(deferred);
-    let new_count = unmarked.filter(|partition| last_markers.get(producer, *partition).is_none()).count();
-    last_markers.count(producer) + new_count
+    let keys = unmarked.map(|partition| MarkerKey { producer, partition });
+    last_markers.count(producer) + keys.filter(|key| !last_markers.0.contains_key(key)).count()
 }
 
 /// Estimates the memory or the record of a transactional ID with the state `transaction`, whichever is larger.
