@@ -209,13 +209,12 @@ impl DeletedTopicsService {
 
         check_epochs_differ(image, deleted, &name)?;
         let groups = self.relay.run_session(search, search_groups).await?;
-        if follows_another {
+        let Some(replaced) = holder.filter(|_| !follows_another) else {
             return Err(unknown_readers(request, deleted.id, &name, groups));
-        }
+        };
         if let Some(problem) = groups {
             return Err(refuse_restore(problem));
         }
-        let Some(replaced) = holder else { return Ok(0) };
         let node = self.node.clone();
         let reserve = !request.validate_only;
         self.relay.run_relayed(&caller.principal, move || ensure_unread(node, replaced, reserve)).await

@@ -38,7 +38,6 @@ use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
 use crate::grpc::controller::{FindReaderRequest, FoundReader};
 use crate::metadata::Image;
 use crate::metadata::partitions::PartitionState;
-use crate::metadata::topics::Topic;
 use crate::peer_transport::{Lane, Peer};
 
 /// How long a broker may take to respond. The restore must still have time to finish within the caller's deadline.
@@ -52,12 +51,6 @@ pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId, reserve: bool) 
     let image = node.image()?;
     let deleted = || refuse_restore("the topic to replace was deleted during the check for its readers".to_owned());
     let topic = image.topics().get(id).ok_or_else(deleted)?;
-    query_replicas(state, &image, topic, reserve).await?;
-    Ok(topic.partition_count() as u32)
-}
-
-/// Queries all replicas of a topic. The error names one that was read, or a reason for doubt.
-async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, reserve: bool) -> Result<(), Status> {
     let name = &topic.name;
     let undecided = |reason: String| refuse_restore(format!("cannot check whether topic {name} was read: {reason}"));
 
@@ -82,7 +75,7 @@ async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, reserv
         reserve,
     };
     let questions =
-        held.iter().map(|(broker, partitions)| ask_broker(state, image, *broker, to_request(partitions.as_slice())));
+        held.iter().map(|(broker, partitions)| ask_broker(state, &image, *broker, to_request(partitions.as_slice())));
     let replies = join_all(questions).await;
     for (broker, reply) in held.keys().zip(replies) {
         let reply = reply.ok_or_else(|| undecided(format!("node {broker} did not respond")))?;
@@ -96,7 +89,7 @@ async fn query_replicas(state: &JoinedNode, image: &Image, topic: &Topic, reserv
             return Err(undecided(format!("the replica of partition {index} on node {broker} is not open")));
         }
     }
-    Ok(())
+    Ok(topic.partition_count() as u32)
 }
 
 /// Returns whether a partition still has the leader and the replicas with which it began. One that was adopted from
