@@ -235,7 +235,7 @@ fn a_replacement_needs_force_once_a_consumer_may_have_a_position() {
 #[test]
 fn an_abandoned_restore_keeps_its_reservation_until_a_consumer_cancels_it() {
     let cluster = Cluster::start(1, &NEVER_FENCED);
-    let names = ["jobs", "events", "bills", "traces", "tasks"];
+    let names = ["jobs", "events", "bills", "traces", "mails", "tasks"];
     let replace = |name: &str| format!("topic restore {name} --replace --yes");
     for name in names {
         create_topic(&cluster.client(), name, (1, 1), &[]);
@@ -278,7 +278,15 @@ fn an_abandoned_restore_keeps_its_reservation_until_a_consumer_cancels_it() {
     wait_for_output(&cluster, 1, "topic trim traces --all --yes", 0, "traces");
     wait_for_output(&cluster, 1, &replace("traces"), 5, cancelled);
 
-    // A producer and `topic consume` neither notice a reservation nor end it, so the restore can be repeated.
+    // This reader commits under the name too. Its group is deleted, because the check would find that first.
+    wait_for_output(&cluster, 1, "topic consume mails --group readers", 0, "");
+    let replace_without_group = || {
+        dohle(&cluster, 1, "group delete readers --yes");
+        dohle(&cluster, 1, &replace("mails")).1
+    };
+    poll_until("the restore is refused", replace_without_group, |text| text.contains(cancelled));
+
+    // A producer and a reader without a group neither notice a reservation nor end it, so the restore can be repeated.
     produce_numbers(&cluster.client(), "tasks", 2..4);
     wait_for_output(&cluster, 1, "topic consume tasks", 0, "3");
     wait_for_output(&cluster, 1, &replace("tasks"), 0, "restored topic tasks");
