@@ -27,7 +27,7 @@ use super::handle::NodeHandle;
 use super::record_encoder::{EncodingReport, encode_records};
 use super::record_stream::{CommitCall, PendingCommits, ReaderTask};
 use super::registry_client::RegistryClientFactory;
-use super::relay::Relay;
+use super::relay::{Relay, TakesPositions};
 use super::search::Search;
 use super::topics::find_topic;
 use crate::base::World;
@@ -162,9 +162,12 @@ impl Records for RecordsService {
 
     async fn consume(
         &self,
-        request: Request<ConsumeRecordsRequest>,
+        mut request: Request<ConsumeRecordsRequest>,
     ) -> Result<Response<ResponseStream<ConsumedRecords>>, Status> {
         let caller = Caller::of(&request)?;
+        if !request.get_ref().group.is_empty() && !request.get_ref().is_share_group {
+            request.extensions_mut().insert(TakesPositions);
+        }
         let message = request.get_ref();
         self.check_record_access(&caller, Operation::Read, &message.topic, message.partitions.iter().copied())?;
         if !message.group.is_empty() {

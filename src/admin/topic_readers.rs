@@ -22,8 +22,8 @@
 //!
 //! No other request gives a consumer a position from the replaced topic. OffsetForLeaderEpoch can only lower one. An
 //! offset that a group commits during the command cannot come from a reserved replica, so its sender has chosen it,
-//! and could as well have committed it just after the restore. An operator's reset of a group, or trim of the
-//! topic, takes its offsets from the replicas, and therefore counts as a consumer (`TakesPositions` in `relay.rs`).
+//! and could as well have committed it just after the restore. The admin port's group resets, trims and readers
+//! with a group take their offsets from the replicas, so they count as consumers (`TakesPositions` in `relay.rs`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;

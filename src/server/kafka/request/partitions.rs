@@ -27,8 +27,8 @@ pub fn partition(context: &RequestContext, topic: &Topic, index: i32) -> Result<
 /// Records that the client may now get a position in the partition, which makes it unsafe to replace the topic. Fails
 /// if a restore has reserved the replica. The response must then have no records or offsets of it.
 ///
-/// Most requests of the admin port do not count. They only show offsets, or stop reading when the name passes to
-/// another topic (`client/reader.rs`).
+/// Most requests of the admin port do not count. They only show offsets, or commit nothing and stop reading when the
+/// name passes to another topic (`client/reader.rs`).
 pub(crate) fn admit_reader(context: &RequestContext, partition: &Partition) -> Result<(), PartitionError> {
     let listener = context.listener_context();
     if listener.takes_positions { listener.raw_broker().admit_consumer(partition) } else { Ok(()) }
