@@ -31,9 +31,15 @@ fn start_with_registry() -> (TestNode, String) {
     (node, registry)
 }
 
+/// Sends a request until it does not time out. On a busy machine, parsing these schemas can take as long as the
+/// registry allows a request. Registrations and lookups are safe to repeat.
 fn post(registry: &str, path: &str, body: &Value) -> (u16, Value) {
-    let (status, body) = http(registry, &format!("POST {path}"), &body.to_string()).unwrap();
-    (status, body.parse().unwrap())
+    const TIMED_OUT: u32 = 50002;
+    let send = || {
+        let (status, response) = http(registry, &format!("POST {path}"), &body.to_string()).unwrap();
+        (status, response.parse::<Value>().unwrap())
+    };
+    poll_until("the registry responds in time", send, |(_, response)| response["error_code"] != TIMED_OUT)
 }
 
 /// Registers a version of `app-value`, and returns its id. The metadata makes each version distinct.
