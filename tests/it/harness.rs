@@ -23,6 +23,10 @@ static PROCESS_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(2 * 
 /// Limits how many JVM tests run at the same time. A starting JVM keeps a core busy.
 static JVM_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(*CORES));
 
+/// Limits how many labs run at the same time. A lab's nodes and clients keep two cores busy, so several labs would make
+/// the commands of other tests time out.
+static LAB_TESTS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(CORES.div_ceil(2)));
+
 thread_local! {
     static TEST: RefCell<TestState> = RefCell::default();
 }
@@ -32,7 +36,8 @@ struct TestState {
     /// The logs of the test's processes, by process name. A restarted process has one log per start.
     logs: BTreeMap<String, Vec<Arc<dyn ProcessLog>>>,
     process_permit: Option<Permit>,
-    jvm_permit: Option<Permit>,
+    /// The permit for a JVM or a lab.
+    heavy_permit: Option<Permit>,
     /// Whether the test has killed or stopped a process. The runner reruns a test that fails while starting a node or
     /// client (see [`setup`]), but only if this is false.
     has_injected_fault: bool,
@@ -128,11 +133,20 @@ fn raise_open_files_limit() {
 
 /// Waits for a permit to run a JVM and for a permit to run several processes.
 pub fn acquire_jvm_permit() {
+    acquire_heavy_permit(&JVM_TESTS);
+}
+
+/// Waits for a permit to run a lab and for a permit to run several processes.
+pub fn acquire_lab_permit() {
+    acquire_heavy_permit(&LAB_TESTS);
+}
+
+fn acquire_heavy_permit(semaphore: &'static Semaphore) {
     TEST.with_borrow_mut(|test| {
-        if test.jvm_permit.is_none() {
-            // The JVM permit is always acquired first. Otherwise two tests could wait for each other.
+        if test.heavy_permit.is_none() {
+            // This permit is always acquired first. Otherwise two tests could wait for each other.
             test.process_permit = None;
-            test.jvm_permit = Some(JVM_TESTS.acquire());
+            test.heavy_permit = Some(semaphore.acquire());
         }
     });
     acquire_process_permit();

@@ -19,7 +19,7 @@ use crate::process::{DOHLE, TIMEOUT, poll_until, send_signal, with_timeout};
 
 /// Runs a scenario to its end, and returns its report and exit code.
 fn lab(arguments: &[&str]) -> (Value, Option<i32>) {
-    harness::acquire_process_permit();
+    harness::acquire_lab_permit();
     let temporary = TempDir::new().unwrap();
     let mut command = with_timeout(DOHLE);
     command.args(["lab", "-o", "json", "--headless"]).args(arguments).env("TMPDIR", temporary.path());
@@ -176,7 +176,7 @@ struct InteractiveLab {
 
 impl InteractiveLab {
     fn start() -> Self {
-        harness::acquire_process_permit();
+        harness::acquire_lab_permit();
         let directory = TempDir::new().unwrap();
         let line = format!("stty cols 80 rows 24; exec '{DOHLE}' lab --free-ports --rate 200");
         let mut command = Command::new("script");
