@@ -22,10 +22,7 @@ use crate::kafka_api::wire::{batch, produce_request};
 use crate::process::{eventually, poll_until};
 
 const NODES: usize = 3;
-/// The last node is only a controller. A third broker could confirm that a slow one is silent, and the clients would
-/// then see it being fenced.
-const BROKERS: usize = 2;
-/// Node 1 has this key store. Node 2 uses its generated certificate.
+/// Nodes 1 and 2 have this key store. Node 3 uses its generated certificate.
 const KEY_STORE: &str = "listener.name.plaintext.ssl.keystore.location={data}/broker.pem";
 const OLD_LOGIN: Login = ("app-1", "old-password");
 const NEW_LOGIN: Login = ("app-2", "new-password");
@@ -167,20 +164,20 @@ fn wait_for_clients(
 
 /// Starts a locked cluster that has the topic `orders` and the old user.
 fn start_cluster(secret: &Secret, ca: &TestCa) -> Cluster {
-    let settings = [SECRET_FILE, LONG_SESSION, "min.insync.replicas=2", "connections.max.reauth.ms=600000"];
+    // The clients never retry, so they would notice if a slow node were fenced.
+    let settings = [SECRET_FILE, LONG_SESSION, "min.insync.replicas=3", "connections.max.reauth.ms=600000"];
     let mut cluster = Cluster::new(NODES, &settings);
-    cluster.configure(NODES, &["process.roles=controller"]);
     for node in 1..=NODES {
         secret.copy_to(&cluster.data_directory(node), "shared.secret");
-        if node == 1 {
+        if node < NODES {
             write_key_store(ca, &cluster.data_directory(node));
             cluster.configure(node, &[KEY_STORE]);
         }
         cluster.launch(node);
     }
     (1..=NODES).for_each(|node| drop(cluster.wait_for_event(node, "node.ready")));
-    shell(&cluster, 1, "dohle cluster status --wait --brokers 2").ok();
-    shell(&cluster, 1, "dohle topic create orders --partitions 2 --replication-factor 2").ok();
+    shell(&cluster, 1, "dohle cluster status --wait --brokers 3").ok();
+    shell(&cluster, 1, "dohle topic create orders --partitions 3 --replication-factor 3").ok();
     create_user(&cluster, OLD_LOGIN);
     cluster
 }
@@ -196,22 +193,22 @@ fn no_client_sees_an_error_while_certificates_a_password_and_the_secret_rotate()
     let old_cluster_ca = secret.output("ca");
     secret.run("rotate --new-ca");
     let config = trusting(&[ca.pem(), old_cluster_ca, secret.output("ca")].concat());
-    let workloads: Vec<_> = (1..=BROKERS).map(|node| Workload::new(&cluster, node, &config)).collect();
+    let workloads: Vec<_> = (1..=NODES).map(|node| Workload::new(&cluster, node, &config)).collect();
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let _stop = StopOnDrop(&is_done);
         let running: Vec<_> = workloads.iter().map(|it| (it, scope.spawn(|| it.run(&is_done)))).collect();
         wait_for_clients("the clients have started", &running, |_, now| now.records > 0);
         let old_certificates: Vec<_> = workloads.iter().map(|it| it.progress().certificate).collect();
-        // The node notices this file within about ten seconds, during the other rotations.
-        write_key_store(&ca, &cluster.data_directory(1));
+        // The nodes notice these files within about ten seconds, during the other rotations.
+        (1..NODES).for_each(|node| write_key_store(&ca, &cluster.data_directory(node)));
 
         (1..=NODES).for_each(|node| secret.deliver(&mut cluster, node, "shared.secret"));
         secret.run("retire");
         (1..=NODES).for_each(|node| secret.deliver(&mut cluster, node, "shared.secret"));
 
         create_user(&cluster, NEW_LOGIN);
-        (1..=BROKERS).for_each(|node| drop(wait_for_login(&cluster, node, &config, NEW_LOGIN)));
+        (1..=NODES).for_each(|node| drop(wait_for_login(&cluster, node, &config, NEW_LOGIN)));
         workloads.iter().for_each(|it| *it.login.lock().unwrap() = NEW_LOGIN);
         wait_for_clients("the clients use the new password", &running, |_, now| now.user == NEW_LOGIN.0);
         shell(&cluster, 1, &format!("dohle user delete {}", OLD_LOGIN.0)).ok();
