@@ -482,6 +482,39 @@ fn a_late_batch_is_aborted_without_an_operator_and_a_slow_transaction_is_not() {
 }
 
 #[test]
+fn a_batch_that_an_administrator_has_aborted_stays_aborted_if_the_next_commit_is_lost_too() {
+    let mut cluster = Cluster::new(1, &[]);
+    cluster.configure(1, &["transaction.partition.verification.enable=false"]);
+    cluster.restart(1);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let producer_id = init_billing(&cluster);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let send = || send_late_batch(&mut wire, producer_id, 0);
+    assert_eq!(poll_until("the leader has decided", send, |code| !code.is_retriable()), ErrorCode::None);
+    let segment = cluster.partition_dir(1, &format!("{TOPIC}-0")).join("00000000000000000000.log");
+    let without_markers = fs::read(&segment).unwrap();
+
+    // Kafka's tool sends this request. On a slow machine, the leader may have aborted the batch already.
+    let topic = WritableTxnMarkerTopic { name: TOPIC.into(), partition_indexes: vec![0], ..Default::default() };
+    let marker = WritableTxnMarker { producer_id, topics: vec![topic], ..Default::default() };
+    let request = WriteTxnMarkersRequest { markers: vec![marker], ..Default::default() };
+    let abort = || wire.call_latest(&request).markers[0].topics[0].partitions[0].error_code;
+    let is_aborted = |code: &ErrorCode| matches!(code, ErrorCode::None | ErrorCode::TransactionCoordinatorFenced);
+    poll_until("the batch is aborted", abort, is_aborted);
+
+    add_partition(&mut wire, producer_id);
+    assert_eq!(end_txn(&mut wire, producer_id, true), ErrorCode::None);
+    wait_for_state(&cluster, "billing", "CompleteCommit");
+    cluster.kill(1);
+    fs::write(segment, without_markers).unwrap();
+    cluster.configure(1, &["transaction.partition.verification.enable=true"]);
+    cluster.restart(1);
+
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
+}
+
+#[test]
 fn a_batch_does_not_join_an_ended_transaction_even_without_verification() {
     let mut cluster = Cluster::start(1, &["transaction.partition.verification.enable=false"]);
     let producer_id = lose_marker(&mut cluster);
