@@ -9,6 +9,8 @@
 //!
 //! A coordinator responds only with an outcome that it can prove. Any other transaction stays open until an operator
 //! ends it, and the partition refuses the next batches of its producer, whose marker would end both transactions.
+//!
+//! An operator's marker is appended only after the producer's coordinator has recorded it, if there is one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -22,14 +24,15 @@ use tonic::Status;
 use tracing::warn;
 
 use super::Transactions;
-use crate::base::ids::{LogEnd, NodeId, PartitionIndex, ProducerEpoch, ProducerId};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use crate::base::ledger::Owner;
 use crate::base::steps::{ENTRIES_PER_STEP, run_each};
 use crate::base::turns::run_for;
 use crate::broker::TRANSACTION_STATE;
 use crate::broker::peers::connections::parse_topic_id;
-use crate::config::key;
-use crate::coordinator::transaction::{OpenTransaction, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict};
+use crate::coordinator::transaction::{
+    OpenTransaction, OperatorMarker, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict,
+};
 use crate::grpc::peer::{
     self as proto, CheckTransactionsReply, CheckTransactionsRequest, KnownTransaction, TransactionOutcome,
 };
@@ -166,11 +169,36 @@ impl Transactions<'_> {
         if let Some(code) = error {
             return Err(PartitionError::Coordinator { code });
         }
-        if validate_only {
-            Ok(())
-        } else {
-            self.append_marker_if_unchanged(partition, Some(open), marker).await.map(drop)
+        if validate_only { Ok(()) } else { self.append_operator_marker(partition, Some(open), marker).await.map(drop) }
+    }
+
+    /// Appends an operator's marker if `open` still describes its producer's transaction, and returns its end once it
+    /// is committed. Fails with a retriable error if a coordinator that may know the producer has not recorded it.
+    pub(super) async fn append_operator_marker(
+        self,
+        partition: &Arc<Partition>,
+        open: Option<UnendedTransaction>,
+        marker: TransactionMarker,
+    ) -> Result<LogEnd, PartitionError> {
+        if let Some(open) = open {
+            // The marker takes one offset after the transaction's last batch.
+            let leader_epoch = partition.require_leader()?;
+            let end = open.last_offset.plus(2);
+            let announced =
+                proto::OperatorMarker { is_commit: marker.is_commit, leader_epoch: leader_epoch.0, end: end.0 };
+            let transaction = to_proto(&(Arc::clone(partition), open));
+            let transactions = vec![proto::OpenTransaction { operator_marker: Some(announced), ..transaction }];
+            let (known, have_all_responded) = self.send_checks(&self.topic_owner(partition), transactions, true).await;
+            if known.is_empty() && !have_all_responded {
+                return Err(PartitionError::Coordinator { code: ErrorCode::CoordinatorNotAvailable });
+            }
+
+            // The record covers only the batches that this log had when the request was sent.
+            if partition.require_leader()? != leader_epoch || partition.open_transaction(open.producer) != Some(open) {
+                return Err(PartitionError::Coordinator { code: ErrorCode::ConcurrentTransactions });
+            }
         }
+        self.append_marker_if_unchanged(partition, open, marker).await
     }
 
     /// Returns the transactions on which some coordinator has a verdict, by their positions. Also returns whether
@@ -180,10 +208,19 @@ impl Transactions<'_> {
         open: &[LocalTransaction],
         confirm_leadership: bool,
     ) -> (BTreeMap<u32, KnownTransaction>, bool) {
-        let (leaders, coordinator_count) = self.find_txn_coordinators();
-        let may_be_unverified = !self.broker.settings().boolean(key!("transaction.partition.verification.enable"));
-        let transactions = open.iter().map(|transaction| to_proto(transaction, may_be_unverified)).collect();
+        let transactions = open.iter().map(to_proto).collect();
         let owner = open.first().map(|(partition, _)| self.topic_owner(partition)).unwrap_or_default();
+        self.send_checks(&owner, transactions, confirm_leadership).await
+    }
+
+    /// Sends the transactions to all coordinators, and returns the same as [`Self::query_coordinators`].
+    async fn send_checks(
+        self,
+        owner: &Owner,
+        transactions: Vec<proto::OpenTransaction>,
+        confirm_leadership: bool,
+    ) -> (BTreeMap<u32, KnownTransaction>, bool) {
+        let (leaders, coordinator_count) = self.find_txn_coordinators();
         let request = CheckTransactionsRequest {
             cluster_id: self.broker.peers().cluster_id_bytes(),
             transactions,
@@ -316,7 +353,7 @@ impl Transactions<'_> {
     }
 }
 
-fn to_proto((partition, open): &LocalTransaction, may_be_unverified: bool) -> proto::OpenTransaction {
+fn to_proto((partition, open): &LocalTransaction) -> proto::OpenTransaction {
     let (last_epoch, end) = LogEnd::to_fields(partition.end_of(open));
     proto::OpenTransaction {
         topic_id: partition.topic.0.0.to_vec().into(),
@@ -326,19 +363,23 @@ fn to_proto((partition, open): &LocalTransaction, may_be_unverified: bool) -> pr
         last_epoch,
         end,
         is_in_doubt: partition.may_precede_unclean_election(open),
-        may_be_unverified,
+        operator_marker: None,
     }
 }
 
 fn from_proto(open: &proto::OpenTransaction) -> Result<OpenTransaction, Status> {
     let epoch = i16::try_from(open.producer_epoch);
     let epoch = epoch.map_err(|_| Status::invalid_argument("a producer epoch is out of range"))?;
+    let operator_marker = open.operator_marker.as_ref().map(|marker| OperatorMarker {
+        is_commit: marker.is_commit,
+        end: LogEnd { epoch: LeaderEpoch(marker.leader_epoch), offset: Offset(marker.end) },
+    });
     Ok(OpenTransaction {
         partition: (parse_topic_id(&open.topic_id)?, PartitionIndex(open.partition)),
         producer: ProducerIdAndEpoch { id: ProducerId(open.producer_id), epoch: ProducerEpoch(epoch) },
         end: LogEnd::from_fields(open.last_epoch, open.end),
         is_in_doubt: open.is_in_doubt,
-        may_be_unverified: open.may_be_unverified,
+        operator_marker,
     })
 }
 

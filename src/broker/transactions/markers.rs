@@ -322,10 +322,13 @@ impl Transactions<'_> {
             }
         }
 
-        // With an epoch bump, the epoch identifies the transaction. An administrator's marker has no evidence.
         let open = partition.open_transaction(marker.producer);
-        let needs_evidence = marker.version < TXN_VERSION_2 && coordinator.0 >= 0;
-        if !needs_evidence {
+        if coordinator.0 < 0 {
+            return Box::pin(self.append_operator_marker(partition, open, marker)).await.map(MarkerOutcome::Written);
+        }
+
+        // With an epoch bump, the epoch identifies the transaction, so the marker needs no evidence.
+        if marker.version >= TXN_VERSION_2 {
             let end = self.append_in_epoch(partition, leader_epoch, marker).await?;
             if let Some(open) = open.filter(|_| evidence.follows_loss && !marker.is_commit) {
                 self.report_abort_after_loss(partition, &open);

@@ -6,12 +6,15 @@
 //!
 //! An open transaction has the outcome of the first marker that was stored after its last batch (`last_markers.rs`).
 //! A verdict is never a guess. If neither a commit nor an abort can be proven, an operator must decide.
+//!
+//! A leader reports an operator's marker before it appends it. That marker could be lost too, and the next marker that
+//! the coordinator knows would then pass for the first one after the batch.
 
 use super::env::Env;
 use super::last_markers::{MarkerKey, MarkerPosition, OutcomeHistory, Span};
 use super::metadata::{Decision, PartitionId, ProducerIdAndEpoch, TXN_VERSION_2, TxnMetadata, TxnState};
 use super::shard::TxnCoordinatorShard;
-use crate::base::ids::{LogEnd, Offset};
+use crate::base::ids::{LogEnd, Offset, ProducerId};
 use crate::coordinator::{AppendError, Reply};
 use crate::kafka_wire::Text;
 use crate::record::TransactionMarker;
@@ -25,8 +28,16 @@ pub struct OpenTransaction {
     pub end: Option<LogEnd>,
     /// Whether an unclean election may have followed that batch. Only then can the transaction's marker be lost.
     pub is_in_doubt: bool,
-    /// Whether the leader is configured to accept batches without verification.
-    pub may_be_unverified: bool,
+    /// The marker that the leader appends for an operator once it has the verdict, whatever that is.
+    pub operator_marker: Option<OperatorMarker>,
+}
+
+/// A marker that an operator has requested, and that no coordinator has sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct OperatorMarker {
+    pub is_commit: bool,
+    /// The earliest position at which the marker can end.
+    pub end: LogEnd,
 }
 
 impl OpenTransaction {
@@ -55,33 +66,37 @@ pub enum Verdict {
 }
 
 impl TxnCoordinatorShard {
-    /// Returns the verdict on each transaction, in order.
+    /// Returns the verdict on each transaction, in order, and records the markers that their leaders will append.
     pub fn check_open(
         &mut self,
         env: &mut Env<'_>,
         open: &[OpenTransaction],
     ) -> Reply<Result<Vec<Verdict>, AppendError>> {
         let mut verdicts = Vec::with_capacity(open.len());
-        let mut ended = None;
+        let mut to_rewrite = None;
         let mut histories = Vec::new();
         for txn in open {
-            let Some((id, current)) = self.find_transaction(txn.producer) else {
+            let Some((id, current)) = self.find_transaction(txn.producer.id) else {
                 verdicts.push(Verdict::Unknown);
                 continue;
             };
             let history = self.last_markers.history(txn.key());
             let follows_loss = current.may_lack_records_of(txn.producer.id, self.unclean_epoch);
             let verdict = find_verdict(env, current, &history, txn, follows_loss);
-            if let Verdict::Ended(marker) = verdict {
-                ended = Some((id, current));
-                histories.extend(record_late_batch(history, txn, &marker).map(|updated| (txn.key(), updated)));
+            if matches!(verdict, Verdict::Ended(_)) || txn.operator_marker.is_some() {
+                to_rewrite = Some((id, current));
+                let updated = record_late_batch(history, txn, verdict);
+                let updated = record_operator_marker(updated, txn, verdict);
+                if updated != history {
+                    histories.push((txn.key(), updated));
+                }
             }
             verdicts.push(verdict);
         }
 
         // A coordinator that has been replaced would take a newer transaction for one that has ended. It cannot commit
         // a record, so write one and let the response wait for it.
-        let Some((id, unchanged)) = ended.map(|(id, txn)| (id.clone(), txn.clone())) else {
+        let Some((id, unchanged)) = to_rewrite.map(|(id, txn)| (id.clone(), txn.clone())) else {
             return Reply::now(Ok(verdicts));
         };
         match self.confirm_verdicts(env, &id, &unchanged, &histories) {
@@ -91,13 +106,9 @@ impl TxnCoordinatorShard {
     }
 
     /// Returns the transactional ID of a producer that a partition has seen, with its state.
-    fn find_transaction(&self, producer: ProducerIdAndEpoch) -> Option<(&Text, &TxnMetadata)> {
-        let (id, entry) = self.by_id.get_key_value(self.by_producer.get(&producer.id)?)?;
-
-        // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
-        let known = entry.transaction.producer;
-        let is_behind = known.id == producer.id && known.epoch < producer.epoch;
-        (!is_behind).then_some((id, &entry.transaction))
+    fn find_transaction(&self, producer: ProducerId) -> Option<(&Text, &TxnMetadata)> {
+        let (id, entry) = self.by_id.get_key_value(self.by_producer.get(&producer)?)?;
+        Some((id, &entry.transaction))
     }
 
     /// Writes a transactional ID's unchanged record with the histories that the verdicts have changed.
@@ -126,10 +137,20 @@ fn find_verdict(
     open: &OpenTransaction,
     follows_loss: bool,
 ) -> Verdict {
+    // If the partition has seen a newer epoch, our log has lost records, or we are no longer the coordinator.
+    if current.producer.id == open.producer.id && current.producer.epoch < open.producer.epoch {
+        return Verdict::Unknown;
+    }
+
     let has_lost_marker = open.is_in_doubt && open.end.is_some_and(|end| end < history.last);
     if !has_lost_marker && expects_marker(env, current, open) {
         let is_ongoing = current.state == TxnState::Ongoing && !current.has_deferred_marker(open.partition);
         return if is_ongoing && !follows_loss { Verdict::Ongoing } else { Verdict::Pending };
+    }
+
+    // The partition may have lost an operator's marker, which preceded any of ours.
+    if open.is_in_doubt && open.end.unwrap_or(LogEnd::EMPTY) < history.operator_end {
+        return Verdict::Unknown;
     }
 
     let decision = find_bumped_commit(history, open).or_else(|| {
@@ -173,31 +194,44 @@ fn find_outcome(history: &OutcomeHistory, open: &OpenTransaction, follows_loss: 
 
     // A marker has covered the batch if one leader has stored both. Otherwise the batch may be in the tail of a
     // replaced leader that never saw the marker, and that has accepted later transactions as parts of the open one.
-    // Only a new producer epoch prevents that, because it makes the leader verify the batch.
-    let is_isolated = end >= history.bumps_after && !open.may_be_unverified && !follows_loss;
+    // Only a new producer epoch prevents that, because it makes the leader verify the batch. That leader may have
+    // opened the transaction without verification, so the batch's own epoch must be among those that have ended.
+    let bumped = open.producer.bump().epoch;
+    let is_among_bumps = history.bump_epochs.is_some_and(|(first, last)| (first..=last).contains(&bumped));
+    let is_isolated = end >= history.bumps_after && is_among_bumps && !follows_loss;
     let is_covered_by = |marker: LogEnd| end.epoch == marker.epoch || is_isolated;
 
     match history.span_of(end) {
         Span::Forgotten => None,
         Span::Aborts => abort.filter(|_| is_covered_by(history.commits_after)),
-        // An unverified batch may belong to no transaction, and an operator may have aborted it without our knowledge.
-        Span::Commits => (is_covered_by(history.last) && !open.may_be_unverified).then_some(true),
+        Span::Commits => is_covered_by(history.last).then_some(true),
         Span::AfterLastMarker if history.has_gap && open.is_in_doubt => None,
         // No marker has followed and none is due, so the batches belong to no transaction.
         Span::AfterLastMarker => abort,
     }
 }
 
-/// Returns the history with the abort of batches that belong to no transaction, if `marker` is such an abort.
+/// Returns the history with the abort of batches that belong to no transaction, if `verdict` is such an abort.
 ///
 /// The leader appends that marker itself, and could lose it. The producer's next commit would then be the first known
 /// marker after those batches. The marker cannot end earlier than one offset after them.
-fn record_late_batch(
-    history: OutcomeHistory,
-    open: &OpenTransaction,
-    marker: &TransactionMarker,
-) -> Option<OutcomeHistory> {
-    let end = open.end.filter(|end| !marker.is_commit && history.span_of(*end) == Span::AfterLastMarker)?;
+fn record_late_batch(history: OutcomeHistory, open: &OpenTransaction, verdict: Verdict) -> OutcomeHistory {
+    let (Verdict::Ended(marker), Some(end)) = (verdict, open.end) else { return history };
+    if marker.is_commit || history.span_of(end) != Span::AfterLastMarker {
+        return history;
+    }
     let position = MarkerPosition::Stored(LogEnd { offset: end.offset.plus(1), ..end });
-    Some(history.with_marker(Decision::of_marker(marker), position))
+    history.with_marker(Decision::of_marker(&marker), position)
+}
+
+/// Returns the history with the operator's marker for `open`, unless the history already proves that marker's outcome.
+fn record_operator_marker(history: OutcomeHistory, open: &OpenTransaction, verdict: Verdict) -> OutcomeHistory {
+    let Some(requested) = open.operator_marker else { return history };
+    let agrees = matches!(verdict, Verdict::Ended(marker) if marker.is_commit == requested.is_commit);
+
+    // The abort of a deleted batch is not recorded, but another replica may still have that batch.
+    if agrees && open.end.is_some() {
+        return history;
+    }
+    OutcomeHistory { operator_end: history.operator_end.max(requested.end), ..history }
 }

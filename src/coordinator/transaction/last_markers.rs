@@ -54,6 +54,11 @@ pub(super) struct OutcomeHistory {
     pub aborts_after: LogEnd,
     /// All markers after this position have bumped the producer epoch.
     pub bumps_after: LogEnd,
+    /// The producer epochs of the first and the last of those markers.
+    pub bump_epochs: Option<(ProducerEpoch, ProducerEpoch)>,
+    /// An operator's marker may have ended the batches before this position, with either outcome. It is recorded before
+    /// it is appended, so it may not exist. That is why it has no part in the other positions.
+    pub operator_end: LogEnd,
     /// Whether a transaction has ended since `last` without a position.
     pub has_gap: bool,
     /// The producer epoch of the last commit marker that bumped the epoch, and the end of the marker before it.
@@ -75,6 +80,8 @@ impl OutcomeHistory {
         commits_after: LogEnd::EMPTY,
         aborts_after: LogEnd::EMPTY,
         bumps_after: LogEnd::EMPTY,
+        bump_epochs: None,
+        operator_end: LogEnd::EMPTY,
         has_gap: false,
         bumped_commit: None,
     };
@@ -104,6 +111,11 @@ impl OutcomeHistory {
         };
         if decision.version < TXN_VERSION_2 {
             self.bumps_after = end;
+            self.bump_epochs = None;
+        } else {
+            let epoch = decision.producer.epoch;
+            let (first, last) = self.bump_epochs.unwrap_or((epoch, epoch));
+            self.bump_epochs = Some((first.min(epoch), last.max(epoch)));
         }
         if !follows_last {
             self.aborts_after = end;

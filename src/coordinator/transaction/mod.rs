@@ -43,7 +43,7 @@ mod tests;
 
 pub(crate) use dispatch::build_result;
 pub use env::{DelayedTxnReply, Env, MarkerRequest, TransactionSettings, TxnEvent, TxnResponse};
-pub use hanging::{OpenTransaction, Verdict};
+pub use hanging::{OpenTransaction, OperatorMarker, Verdict};
 pub use last_markers::MarkerPosition;
 pub(crate) use listing::LongTransaction;
 pub use listing::TransactionFilter;

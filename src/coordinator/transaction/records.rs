@@ -33,6 +33,8 @@ pub(super) fn to_last_marker_record(key: MarkerKey, history: Option<OutcomeHisto
 fn to_history_value(history: OutcomeHistory) -> LastMarkerValue {
     let no_commit = (ProducerEpoch(NONE.into()), LogEnd::EMPTY);
     let (bumped_epoch, bumped_after) = history.bumped_commit.unwrap_or(no_commit);
+    let no_bumps = (ProducerEpoch(NONE.into()), ProducerEpoch(NONE.into()));
+    let (first_bump, last_bump) = history.bump_epochs.unwrap_or(no_bumps);
     LastMarkerValue {
         last_epoch: history.last.epoch.0,
         last_offset: history.last.offset.0,
@@ -42,7 +44,11 @@ fn to_history_value(history: OutcomeHistory) -> LastMarkerValue {
         aborts_after_offset: history.aborts_after.offset.0,
         bumps_after_epoch: history.bumps_after.epoch.0,
         bumps_after_offset: history.bumps_after.offset.0,
+        operator_end_epoch: history.operator_end.epoch.0,
+        operator_end_offset: history.operator_end.offset.0,
         has_gap: history.has_gap,
+        first_bump_epoch: first_bump.0,
+        last_bump_epoch: last_bump.0,
         bumped_producer_epoch: bumped_epoch.0,
         bumped_after_epoch: bumped_after.epoch.0,
         bumped_after_offset: bumped_after.offset.0,
@@ -63,11 +69,14 @@ fn from_history_value(value: &LastMarkerValue) -> OutcomeHistory {
     let at = |epoch: i32, offset: i64| LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) };
     let bumped_epoch = ProducerEpoch(value.bumped_producer_epoch);
     let bumped_after = at(value.bumped_after_epoch, value.bumped_after_offset);
+    let bump_epochs = (ProducerEpoch(value.first_bump_epoch), ProducerEpoch(value.last_bump_epoch));
     OutcomeHistory {
         last: at(value.last_epoch, value.last_offset),
         commits_after: at(value.commits_after_epoch, value.commits_after_offset),
         aborts_after: at(value.aborts_after_epoch, value.aborts_after_offset),
         bumps_after: at(value.bumps_after_epoch, value.bumps_after_offset),
+        bump_epochs: (value.first_bump_epoch >= 0).then_some(bump_epochs),
+        operator_end: at(value.operator_end_epoch, value.operator_end_offset),
         has_gap: value.has_gap,
         bumped_commit: (bumped_epoch.0 >= 0).then_some((bumped_epoch, bumped_after)),
     }

@@ -3,7 +3,7 @@
 use super::harness::*;
 use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex};
 use crate::coordinator::Reply;
-use crate::coordinator::transaction::{MarkerPosition, OpenTransaction, ProducerIdAndEpoch, Verdict};
+use crate::coordinator::transaction::{MarkerPosition, OpenTransaction, OperatorMarker, ProducerIdAndEpoch, Verdict};
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::add_partitions_to_txn::UncleanElection;
 use crate::metadata::MetadataRecord;
@@ -22,7 +22,7 @@ pub(super) fn verdict(shard: &mut TestShard, producer: ProducerIdAndEpoch, index
 /// Describes a transaction in the first partition of `orders`, whose last batch an unclean election has followed.
 fn in_doubt(producer: ProducerIdAndEpoch, end: LogEnd) -> OpenTransaction {
     let partition = (ORDERS, PartitionIndex(0));
-    OpenTransaction { partition, producer, end: Some(end), is_in_doubt: true, may_be_unverified: false }
+    OpenTransaction { partition, producer, end: Some(end), is_in_doubt: true, operator_marker: None }
 }
 
 fn check(shard: &mut TestShard, open: OpenTransaction) -> String {
@@ -158,20 +158,19 @@ fn a_transaction_has_the_outcome_of_the_first_marker_after_its_last_batch() {
 #[test]
 fn a_marker_is_no_proof_if_the_batches_may_belong_to_another_transaction() {
     // The markers end at offsets 10 and 20 in leader epoch 2. Those in capitals bump the producer epoch. The verdicts
-    // are those on a batch of the same leader, and on the tail of its predecessor, first with verification and then
-    // without. Without it, an operator may also have aborted the batch before a commit, with a marker that is lost.
+    // are those on a batch of the same leader, and on the tail of its predecessor.
     for (markers, expected) in [
         // The tail may have a batch of the committed transaction.
-        ("ac", [ABORT, UNKNOWN, ABORT, UNKNOWN]),
-        ("aC", [ABORT, UNKNOWN, ABORT, UNKNOWN]),
+        ("ac", [ABORT, UNKNOWN]),
+        ("aC", [ABORT, UNKNOWN]),
         // The tail may have a batch of a transaction that has yet to end, or that has never added the partition.
-        ("a", [ABORT, UNKNOWN, ABORT, UNKNOWN]),
-        ("c", [COMMIT, UNKNOWN, UNKNOWN, UNKNOWN]),
-        ("cc", [COMMIT, UNKNOWN, UNKNOWN, UNKNOWN]),
-        ("cC", [COMMIT, UNKNOWN, UNKNOWN, UNKNOWN]),
+        ("a", [ABORT, UNKNOWN]),
+        ("c", [COMMIT, UNKNOWN]),
+        ("cc", [COMMIT, UNKNOWN]),
+        ("cC", [COMMIT, UNKNOWN]),
         // A later transaction has another producer epoch, so its first batch needs a verification.
-        ("AC", [ABORT, ABORT, ABORT, UNKNOWN]),
-        ("CC", [COMMIT, COMMIT, UNKNOWN, UNKNOWN]),
+        ("AC", [ABORT, ABORT]),
+        ("CC", [COMMIT, COMMIT]),
     ] {
         let mut shard = TestShard::new();
         let first = shard.new_producer();
@@ -190,8 +189,7 @@ fn a_marker_is_no_proof_if_the_batches_may_belong_to_another_transaction() {
         }
         shard.fail_over();
 
-        let cases = [(at(2, 9), false), (at(1, 50), false), (at(2, 9), true), (at(1, 50), true)];
-        let open = cases.map(|(end, may_be_unverified)| OpenTransaction { may_be_unverified, ..in_doubt(first, end) });
+        let open = [at(2, 9), at(1, 50)].map(|end| in_doubt(first, end));
         assert_eq!(open.map(|open| check(&mut shard, open)), expected, "after the markers {markers:?}");
     }
 }
@@ -219,6 +217,60 @@ fn a_late_batch_stays_aborted_after_the_next_commit() {
     run_as_older_client(&mut shard, producer, true, MarkerPosition::Stored(at(1, 20)));
     shard.fail_over();
     assert_eq!(check(&mut shard, late), "abort in epoch 0");
+}
+
+/// Reports that the leader is about to append an operator's marker after `open`, and checks that this is durable first.
+fn announce_marker(shard: &mut TestShard, open: OpenTransaction, is_commit: bool) {
+    let batch_end = open.end.unwrap();
+    let end = LogEnd { offset: batch_end.offset.plus(1), ..batch_end };
+    let open = OpenTransaction { operator_marker: Some(OperatorMarker { is_commit, end }), ..open };
+    let log_end = shard.log.end();
+    let Reply { response, after } = shard.with(|transactions, env| transactions.check_open(env, &[open]));
+    response.unwrap();
+    assert!(after >= Some(log_end), "the response should wait for the record");
+}
+
+#[test]
+fn the_next_commit_does_not_replace_the_marker_of_an_operator() {
+    // The operator agrees with the abort of a late batch, contradicts it, or aborts a part of an ongoing transaction.
+    for (is_ongoing, is_commit, expected) in [(false, false, ABORT), (false, true, UNKNOWN), (true, false, UNKNOWN)] {
+        for (version, commit) in [(3, COMMIT), (5, "commit in epoch 1")] {
+            let mut shard = TestShard::new();
+            let producer = shard.new_producer();
+            if is_ongoing {
+                shard.send_add(3, ID, producer, &[0], false);
+            }
+            let open = in_doubt(producer, at(1, 11));
+            announce_marker(&mut shard, OpenTransaction { is_in_doubt: false, ..open }, is_commit);
+
+            shard.send_add(3, ID, producer, &[0], false);
+            shard.send_end(version, ID, producer, true);
+            store_marker(&mut shard, at(1, 20));
+            shard.write_markers();
+            shard.fail_over();
+            let verdicts = [open, in_doubt(producer, at(1, 13))].map(|open| check(&mut shard, open));
+            assert_eq!(verdicts, [expected, commit], "ongoing: {is_ongoing}, commit: {is_commit}, version: {version}");
+        }
+    }
+}
+
+#[test]
+fn a_bump_is_no_proof_for_a_replaced_leaders_batch_of_another_epoch() {
+    // The first epoch and the last one have no marker, so only a leader that does not verify can have their batches.
+    let mut shard = TestShard::new();
+    let first = shard.new_producer();
+    shard.add(first, &[1]).unwrap();
+    shard.end(first, false).unwrap();
+    shard.write_markers();
+    let second = first.bump();
+    shard.add(second, &[0]).unwrap();
+    shard.end(second, true).unwrap();
+    store_marker(&mut shard, at(2, 10));
+    shard.write_markers();
+    shard.fail_over();
+
+    let verdicts = [first, second, second.bump()].map(|producer| check(&mut shard, in_doubt(producer, at(1, 50))));
+    assert_eq!(verdicts, [UNKNOWN, "commit in epoch 2", UNKNOWN]);
 }
 
 #[test]

@@ -4,9 +4,11 @@
 //!
 //! Errors (per partition): UNKNOWN_TOPIC_OR_PARTITION, NOT_LEADER_OR_FOLLOWER, INVALID_PRODUCER_EPOCH,
 //! TRANSACTION_COORDINATOR_FENCED, REQUEST_TIMED_OUT; CLUSTER_AUTHORIZATION_FAILED unless the client has ALTER or
-//! CLUSTER_ACTION on the cluster. With the tag that `dohle transaction abort` sends, also CONCURRENT_TRANSACTIONS if
-//! the transaction is ongoing, INVALID_TXN_STATE if it does not hang or has another outcome, COORDINATOR_NOT_AVAILABLE,
-//! and INVALID_REQUEST for more than one partition. A dry run without that tag also gets INVALID_REQUEST.
+//! CLUSTER_ACTION on the cluster; COORDINATOR_NOT_AVAILABLE if the producer's coordinator cannot record the marker;
+//! CONCURRENT_TRANSACTIONS or INVALID_TXN_STATE if the transaction changes in the meantime. With the tag that
+//! `dohle transaction abort` sends, also CONCURRENT_TRANSACTIONS if the transaction is ongoing, INVALID_TXN_STATE if it
+//! does not hang or has another outcome, and INVALID_REQUEST for more than one partition. A dry run without that tag
+//! also gets INVALID_REQUEST.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
