@@ -29,7 +29,7 @@ use super::transactions::{
 };
 use crate::accidents::{CLUSTER_ID, delete_metadata};
 use crate::cluster::Cluster;
-use crate::health::{dohle, json, json_at};
+use crate::health::{dohle, json, json_at, wait_for_output};
 use crate::kafka_api::wire::{WireClient, now, produce_request};
 use crate::process::{TIMEOUT, http_text, poll_until};
 
@@ -596,6 +596,12 @@ fn a_transaction_whose_outcome_is_unknown_blocks_its_producer_until_an_operator_
     let (code, _) = poll_until("the leader has decided", || send_batch(&mut wire, producer_id, 1), is_final);
     assert_eq!(code, ErrorCode::NotEnoughReplicas);
 
+    // No group reads the topic, so only the partition itself can report the transaction.
+    for command in ["status".to_owned(), format!("explain topic {TOPIC}"), format!("explain partition {TOPIC}-0")] {
+        let output = wait_for_output(&cluster, 1, &command, 0, "[transaction_hanging]");
+        assert!(output.contains(&format!("`dohle transaction abort` with `{option} ")), "{output}");
+    }
+
     // The marker of a later transaction is left out, so that the transactional id keeps working.
     let commit_at_coordinator = |cluster: &Cluster, wire: &mut WireClient| {
         assert_eq!(end_txn(wire, producer_id, true), ErrorCode::None);
@@ -606,6 +612,8 @@ fn a_transaction_whose_outcome_is_unknown_blocks_its_producer_until_an_operator_
 
     let abort = format!("transaction abort {option} --topic {TOPIC} --dry-run");
     poll_until("an abort is possible too", || dohle(&cluster, 1, &abort), |(code, _)| *code == Some(0));
+    let (code, output) = dohle(&cluster, 1, &format!("transaction commit {option} --topic {TOPIC}"));
+    assert!(code == Some(5) && output.contains("add --yes"), "{output}");
     end_when_reported(&mut cluster, "commit");
     let (code, output) = dohle(&cluster, 1, &abort);
     assert!(code == Some(4) && output.contains("has no open transaction"), "{output}");
@@ -614,6 +622,9 @@ fn a_transaction_whose_outcome_is_unknown_blocks_its_producer_until_an_operator_
     assert_eq!(poll_until("the leader has decided", send_next, |code| !code.is_retriable()), ErrorCode::None);
     commit_at_coordinator(&cluster, &mut wire);
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "late"), ["committed", "late"]);
+    let has_ended =
+        |(code, output): &(Option<i32>, String)| *code == Some(0) && !output.contains("transaction_hanging");
+    poll_until("the finding has ended", || dohle(&cluster, 1, "status"), has_ended);
 }
 
 #[test]
