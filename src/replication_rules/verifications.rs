@@ -137,6 +137,11 @@ impl Verifications {
         self.unknown.get(&open.producer).is_some_and(|entry| entry.open == open)
     }
 
+    /// Lists the transactions whose outcomes were unknown at their last check. They may have grown or ended since.
+    pub fn list_unknown(&self) -> impl Iterator<Item = UnendedTransaction> {
+        self.unknown.values().map(|entry| entry.open)
+    }
+
     /// Refuses the producer of `open` for a while. Returns false if it is already being refused.
     pub fn begin_rejecting(&mut self, open: UnendedTransaction, now: Millis) -> bool {
         let is_new = !self.is_rejecting(open, now);

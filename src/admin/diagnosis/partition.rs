@@ -3,7 +3,7 @@
 use super::inputs::{CRITICAL, INFO, Inputs, WARNING, verb_before};
 use super::timeline::{Cause, Watch};
 use crate::admin::election_wait::{self, Located, reported_state, suggest_inspection};
-use crate::admin::findings::{IMPAIRMENT, count, is_under_min_isr, list_nodes};
+use crate::admin::findings::{IMPAIRMENT, Id, count, is_under_min_isr, list_nodes, to_messages};
 use crate::base::ids::NodeId;
 use crate::controller::WaitReason;
 use crate::grpc::admin::Finding;
@@ -58,6 +58,10 @@ pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
         let hint = inputs.sees_cluster.then(|| suggest_inspection(&inputs.image, located, id));
         findings.push(Finding { hint, ..finding });
     }
+    let evidence = ("partition", name);
+    let hanging =
+        inputs.findings.iter().filter(|it| it.id == Id::TransactionHanging && it.evidence.contains(&evidence));
+    findings.extend(to_messages(&hanging.cloned().collect::<Vec<_>>()));
     if partition.is_reassigning() {
         let target: Vec<NodeId> = partition.members(partition.all().without(state.removing)).collect();
         let sentence = format!("The partition is being reassigned to {}.", list_nodes(&target));

@@ -10,8 +10,9 @@ use super::finding::{Finding, Resource};
 use super::ids::Id;
 use super::phrases::{count, format_period};
 use super::state::ClusterState;
+use super::transactions::advise_ending;
 use crate::base::quote::{excerpt, format_command};
-use crate::grpc::controller::{GroupProblem, GroupsReport, LongTransaction, ProblemKind};
+use crate::grpc::controller::{GroupProblem, GroupsReport, HangingTransaction, LongTransaction, ProblemKind};
 use crate::metadata::acls::ResourceType;
 
 pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
@@ -116,7 +117,6 @@ fn blocked(problem: &GroupProblem, transaction: &LongTransaction, stall_ms: u64)
     finding.with_named_command(&["transaction", "describe"], &[name]).with_hint(hint)
 }
 
-/// The producer may have committed such a transaction, so the command shows its records instead of aborting it.
 fn blocked_by_unknown(problem: &GroupProblem) -> Finding {
     let producer = problem.producer_id;
     let predicate = format!(
@@ -124,18 +124,13 @@ fn blocked_by_unknown(problem: &GroupProblem) -> Finding {
         count(problem.records, "record"),
         name_partitions(problem)
     );
-    let hint = format!(
-        "check whether the application has committed these records. Then run `dohle transaction commit` or \
-         `dohle transaction abort` with `--producer-id {producer} --topic={}`. See docs/troubleshoot.md",
-        problem.topic
-    );
-    let partition = problem.partition.to_string();
-    let offset = problem.offset.to_string();
-    let consume = ["topic", "consume", "--partition", partition.as_str(), "--offset", offset.as_str(), "--limit", "10"];
-    new_finding(Id::GroupBlocked, problem, &predicate)
-        .with_evidence("producer_id", producer)
-        .with_named_command(&consume, &[&problem.topic])
-        .with_hint(hint)
+    let transaction = HangingTransaction {
+        topic: problem.topic.clone(),
+        partition: problem.partition,
+        producer_id: producer,
+        first_offset: problem.offset,
+    };
+    advise_ending(new_finding(Id::GroupBlocked, problem, &predicate), &transaction)
 }
 
 fn stalled(problem: &GroupProblem) -> Finding {

@@ -103,6 +103,7 @@ findings! {
     ReplicaImpaired "replica_impaired" Critical,
     ReplicaOffline "replica_offline" Warning,
     UnderReplicated "under_replicated" Warning,
+    TransactionHanging "transaction_hanging" Warning,
     MoveStuck "move_stuck" Warning,
     MoveRunning "move_running" Advice,
     OneReplica "one_replica" Advice,

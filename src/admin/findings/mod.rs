@@ -28,6 +28,7 @@ mod quorum;
 mod report;
 mod state;
 mod survey;
+mod transactions;
 
 #[cfg(test)]
 mod tests;
@@ -58,6 +59,7 @@ pub(super) fn diagnose(state: &ClusterState) -> Vec<Finding> {
     disks::check(state, &mut findings);
     partitions::check(state, &mut findings);
     nodes::check(state, &mut findings);
+    transactions::check(state, &mut findings);
     groups::check(state, &mut findings);
     causes::link(state, &mut findings);
 

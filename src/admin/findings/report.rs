@@ -25,6 +25,7 @@ pub(super) async fn describe(node: &JoinedNode) -> NodeReport {
     {
         report.groups = Some(lag.report.clone());
         report.stuck_move_targets = lag.moves.stuck_nodes().map(|target| target.0).collect();
+        report.hanging_transactions = lag.hanging.list().cloned().collect();
         for disk in &mut report.disks {
             disk.replica_bytes = lag.disk_use.replica_bytes(Path::new(&disk.path));
         }

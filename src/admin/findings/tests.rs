@@ -12,7 +12,7 @@ use crate::base::ids::{
 };
 use crate::controller;
 use crate::grpc::admin::{OfflineReplica, QuorumStatus, Voter};
-use crate::grpc::controller::{CertificateReport, DiskReport, NodeReport, UncleanElection};
+use crate::grpc::controller::{CertificateReport, DiskReport, HangingTransaction, NodeReport, UncleanElection};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{LogReport, LogReports, Registration, StrayTopic, Strays};
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
@@ -275,6 +275,15 @@ const CASES: &[(Fault, &[Id], &str)] = &[
         },
         &[Id::UncleanElection],
         "explain partition orders-1",
+    ),
+    (
+        // Only the report of node 2 counts, because that node leads the partition.
+        |it| {
+            let hanging = HangingTransaction { topic: "orders".into(), partition: 1, producer_id: 7, first_offset: 40 };
+            (1..=3).for_each(|id| report(it, id).hanging_transactions.push(hanging.clone()));
+        },
+        &[Id::TransactionHanging],
+        "topic consume --partition 1 --offset 40 --limit 10 orders",
     ),
     (start_move, &[Id::MoveRunning], "explain partition sick-0"),
     (

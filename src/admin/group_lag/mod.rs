@@ -9,10 +9,12 @@
 //! committed offsets.
 //!
 //! The same task measures how far behind the new replicas of moves are (`moves.rs`), because that also needs a worker
-//! and the last measurement. For the same reason, it adds up the replicas on a nearly full disk (`disk_use.rs`).
+//! and the last measurement. For the same reason, it adds up the replicas on a nearly full disk (`disk_use.rs`),
+//! and lists the transactions that hang (`hanging.rs`).
 
 mod disk_use;
 mod fair_shares;
+mod hanging;
 mod measurement;
 mod moves;
 mod problems;
@@ -46,6 +48,7 @@ use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use disk_use::DiskUse;
 use fair_shares::truncate_fairly;
+use hanging::HangingTransactions;
 use measurement::{CoordinatorState, ShareState};
 use moves::MoveProgress;
 use problems::Thresholds;
@@ -66,6 +69,7 @@ pub(super) struct GroupLag {
     pub report: GroupsReport,
     pub moves: MoveProgress,
     pub disk_use: DiskUse,
+    pub hanging: HangingTransactions,
     finished_at: Instant,
 }
 
@@ -135,7 +139,9 @@ async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sende
         let report = problems::report(&measurement, transactions, thresholds);
         let moves = MoveProgress::measure(&broker, previous.as_ref().map(|it| &it.moves), thresholds.move_ms);
         let disk_use = DiskUse::measure(&broker, min_free_percent, previous.as_ref().map(|it| &it.disk_use));
-        let latest = Some(Arc::new(GroupLag { measurement, report, moves, disk_use, finished_at: Instant::now() }));
+        let hanging = HangingTransactions::find(&broker, previous.as_ref().map(|it| &it.hanging));
+        let finished_at = Instant::now();
+        let latest = Some(Arc::new(GroupLag { measurement, report, moves, disk_use, hanging, finished_at }));
         progress.send_replace(Progress { latest, is_running: false });
     };
     worker.call(finish).await;

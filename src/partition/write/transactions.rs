@@ -127,6 +127,17 @@ impl Partition {
         }
     }
 
+    /// Lists the open transactions whose outcomes are unknown, if this replica leads. Returns `None` while the
+    /// partition is locked, as by a hung write.
+    pub(crate) fn try_list_unknown_outcomes(&self) -> Option<Vec<UnendedTransaction>> {
+        let state = self.state.try_lock().ok()?;
+        if state.role.as_leader(None).is_err() {
+            return Some(Vec::new());
+        }
+        let is_open = |open: &UnendedTransaction| state.producers.open_transaction(open.producer) == Some(*open);
+        Some(state.verifications.list_unknown().filter(is_open).collect())
+    }
+
     /// Records that `open` has an unknown outcome and holds up a later transaction of its producer. Returns false if
     /// that was recorded a moment ago, or if the transaction has grown or ended.
     pub(crate) fn begin_rejecting(&self, open: UnendedTransaction) -> bool {
