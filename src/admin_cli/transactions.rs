@@ -74,7 +74,8 @@ Examples:
     /// Commit a hanging transaction whose outcome is unknown
     #[command(after_help = "\
 Take the producer id and the topic from the event transaction.outcome_unknown. Commit only if the producer committed
-all of the transaction's records, because consumers with isolation.level=read_committed then receive them.
+all of the transaction's records, because consumers with isolation.level=read_committed then receive them. A script
+must pass --yes.
 
 Examples:
   dohle transaction commit --producer-id 4503599627370496 --topic orders")]
@@ -122,7 +123,8 @@ pub(super) async fn run(
         }
         TransactionCommand::Commit { producer_id, topic, dry_run, yes } => {
             let transaction = format!("the transaction of producer {producer_id} in topic {}", printable(&topic));
-            console.confirm(&format!("Commit {transaction}? It may have been aborted elsewhere."), yes || dry_run)?;
+            let warning = format!("a commit lets consumers read {transaction}, which may have been aborted elsewhere");
+            console.confirm_always(&warning, yes || dry_run)?;
             let unknown = Some(UnknownTransaction { producer_id, topic, commit: true });
             let request = AbortTransactionRequest { unknown, validate_only: dry_run, ..Default::default() };
             let before = admin.call(client.abort(request)).await?;
