@@ -25,7 +25,8 @@ pub(super) const STATIC: &[Key] = &scoped(
         // Broker liveness and leadership.
         int("broker.session.timeout.ms", 3 * SECOND).at_least(1).kafka_default("9000").doc(
             "Time without contact after which a broker is fenced and its partitions get new leaders. Kafka's default \
-             is 9000. A crashed or unreachable broker is detected much sooner.",
+             is 9000. A crashed or unreachable broker is detected much sooner. If you raise the value, a paused \
+             broker has at least a fifth of it to respond.",
         ),
         boolean("controlled.shutdown.enable", true).doc("Whether a broker transfers leadership before it stops."),
         boolean("auto.leader.rebalance.enable", true)

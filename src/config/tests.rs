@@ -622,7 +622,8 @@ fn explain_shows_description_value_and_origin() {
     assert_eq!(
         describe("broker.session.timeout.ms"),
         "broker.session.timeout.ms\n  Time without contact after which a broker is fenced and its partitions get new \
-         leaders. Kafka's\n  default is 9000. A crashed or unreachable broker is detected much sooner.\n\n  value      \
+         leaders. Kafka's\n  default is 9000. A crashed or unreachable broker is detected much sooner. \
+         If you raise the\n  value, a paused broker has at least a fifth of it to respond.\n\n  value      \
          6000 (6 s), set by KAFKA_BROKER_SESSION_TIMEOUT_MS\n  overrides  9000 (9 s), set by server.properties:1\n  \
          default    3000 (3 s)\n  in Kafka   9000 (9 s)\n  expected   a whole number, at least 1 (int)\n  units      \
          as in 30s, 15m, 12h or 7d\n  scope      \
