@@ -473,7 +473,7 @@ pub(super) async fn wait_until_fenced(
         if node.state() == NodeState::Fenced {
             return Ok(());
         }
-        progress.report(&format!("node {node_id} is empty; stop it now to finish decommissioning"));
+        progress.report(&format!("waiting for node {node_id} to stop; it is empty, so stop it now"));
         sleep(POLL_INTERVAL).await;
     }
 }
