@@ -21,7 +21,7 @@ use super::topics::origin;
 use crate::base::ids::{LogState, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
 use crate::config::key;
-use crate::controller::{Command, Verdict, WaitReason, evaluate_leaderless, restored};
+use crate::controller::{Command, RestoreCondition, Verdict, WaitReason, evaluate_leaderless, restored};
 use crate::grpc::admin as proto;
 use crate::grpc::admin::deleted_topics_server::DeletedTopics;
 use crate::grpc::sentences::name_partitions;
@@ -91,20 +91,15 @@ impl DeletedTopics for DeletedTopicsService {
             check_replaces_newer(deleted, new_name)?;
         }
 
-        let unread_partitions = if request.force {
+        let condition = if request.force {
             None
         } else {
             let search = Request::from_parts(metadata, extensions, name.to_owned());
             Some(Box::pin(self.check_no_positions(&image, &caller, &request, &deleted.topic, search)).await?)
         };
 
-        let command = Command::RestoreTopic {
-            topic,
-            name: new_name.map(str::to_owned),
-            replaced,
-            accepted_losses,
-            unread_partitions,
-        };
+        let command =
+            Command::RestoreTopic { topic, name: new_name.map(str::to_owned), replaced, accepted_losses, condition };
         if let Err(status) = self.node.submit_or_validate(command, &origin, request.validate_only).await {
             // The controller's message would name a colliding topic, which the caller may not be allowed to see.
             return Err(match status.code() {
@@ -187,8 +182,8 @@ impl DeletedTopicsService {
     /// Fails if a consumer may have a position in another topic, and would take it into the `deleted` one. These are
     /// all the checks that `--force` skips. `search` has the name to restore under, and the caller's credentials.
     ///
-    /// Returns the number of partitions of the topic to replace, or 0 if there is none. Unless this is a dry run, they
-    /// are then reserved.
+    /// Returns the condition that the controller must confirm. Unless this is a dry run, the partitions of the topic to
+    /// replace are then reserved.
     async fn check_no_positions(
         &self,
         image: &Image,
@@ -196,7 +191,7 @@ impl DeletedTopicsService {
         request: &proto::RestoreTopicRequest,
         deleted: &Topic,
         search: Request<String>,
-    ) -> Result<u32, Status> {
+    ) -> Result<RestoreCondition, Status> {
         let name = search.get_ref().clone();
         let holder = image.topics().named(&name).map(|holder| holder.id);
 
@@ -204,7 +199,7 @@ impl DeletedTopicsService {
         let follows_another = image.past_names().may_follow_another(deleted.id, &name);
         let takes_over = if holder.is_some() { request.replace } else { follows_another };
         if !takes_over {
-            return Ok(0);
+            return Ok(RestoreCondition::NoOtherHolder);
         }
 
         check_epochs_differ(image, deleted, &name)?;

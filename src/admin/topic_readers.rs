@@ -34,6 +34,7 @@ use tonic::Status;
 use super::handle::{JoinedNode, NodeHandle};
 use super::rejections::refuse_restore;
 use crate::base::ids::{NodeId, PartitionEpoch, TopicId};
+use crate::controller::RestoreCondition;
 use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
 use crate::grpc::controller::{FindReaderRequest, FoundReader};
 use crate::metadata::Image;
@@ -45,8 +46,8 @@ const FIND_READER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Fails if a client has read a topic, or if that is in doubt. If `reserve` is set, none can read it afterwards.
 ///
-/// Returns the number of partitions. The result holds only if the controller accepts it as `unread_partitions`.
-pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId, reserve: bool) -> Result<u32, Status> {
+/// The result holds only if the controller confirms the returned condition when it commits the restore.
+pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId, reserve: bool) -> Result<RestoreCondition, Status> {
     let state = node.state()?;
     let image = node.image()?;
     let deleted = || refuse_restore("the topic to replace was deleted during the check for its readers".to_owned());
@@ -89,7 +90,7 @@ pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId, reserve: bool) 
             return Err(undecided(format!("the replica of partition {index} on node {broker} is not open")));
         }
     }
-    Ok(topic.partition_count() as u32)
+    Ok(RestoreCondition::StillUnread { partitions: topic.partition_count() as u32 })
 }
 
 /// Returns whether a partition still has the leader and the replicas with which it began. One that was adopted from

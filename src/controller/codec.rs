@@ -10,7 +10,7 @@ use super::{
     Command, ConfigAlteration, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, CreatedTopic,
     DeleteTopics, DeletedTopic, ElectLeaders, ElectionKind, ExpandedTopic, FeatureUpdate, IsrMember, NewPartitions,
     NewTopic, PartitionOutcome, ProducerIdBlock, Reassignment, Register, Rejection, RejectionCode, ReplicaHealth,
-    Reply, ReportHealth, ReportLogDirs, TopicNameOrId, TopicSummary, Unfence, UpdateFeatures,
+    Reply, ReportHealth, ReportLogDirs, RestoreCondition, TopicNameOrId, TopicSummary, Unfence, UpdateFeatures,
 };
 use crate::base::ids::{
     BrokerEpoch, ClusterId, DirectoryId, LeaderEpoch, MetadataIndex, NodeId, PartitionEpoch, PartitionIndex,
@@ -24,6 +24,7 @@ use crate::metadata::codec::{
 };
 use crate::metadata::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use bytes::Bytes;
+use proto::restore_topic::Condition;
 use proto::submit_reply::Result as Kind;
 use proto::submit_request::Command as Request;
 use std::num::NonZeroU64;
@@ -75,13 +76,13 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::DeleteTopics(it) => {
             Request::DeleteTopics(proto::DeleteTopics { topics: it.topics.iter().map(encode_topic_ref).collect() })
         }
-        Command::RestoreTopic { topic, name, replaced, accepted_losses, unread_partitions } => {
+        Command::RestoreTopic { topic, name, replaced, accepted_losses, condition } => {
             Request::RestoreTopic(proto::RestoreTopic {
                 topic_id: id(topic.0),
                 name: name.clone(),
                 replaced_topic_id: replaced.map(|replaced| id(replaced.0)),
                 accepted_losses: accepted_losses.iter().map(|index| index.0).collect(),
-                unread_partitions: *unread_partitions,
+                condition: condition.map(encode_restore_condition),
             })
         }
         Command::CancelReplacement { topic } => {
@@ -160,8 +161,8 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
             let replaced = it.replaced_topic_id.as_ref().map(topic).transpose()?;
             let accepted_losses = it.accepted_losses.into_iter().map(PartitionIndex).collect();
             let topic = topic(&it.topic_id)?;
-            let unread_partitions = it.unread_partitions;
-            Command::RestoreTopic { topic, name: it.name, replaced, accepted_losses, unread_partitions }
+            let condition = it.condition.map(decode_restore_condition);
+            Command::RestoreTopic { topic, name: it.name, replaced, accepted_losses, condition }
         }
         Request::CancelReplacement(it) => Command::CancelReplacement { topic: topic(&it.topic_id)? },
         Request::DropDeletedCopies(it) => decode_dropped_copies(&it)?,
@@ -464,6 +465,20 @@ fn encode_deleted_topic(it: &DeletedTopic) -> proto::DeletedTopic {
 fn decode_deleted_topic(it: proto::DeletedTopic) -> Result<DeletedTopic, MalformedRecord> {
     let id = it.topic_id.map(|bytes| topic(&bytes)).transpose()?;
     Ok(DeletedTopic { name: it.name, id, outcome: decode_outcome(it.rejection)? })
+}
+
+fn encode_restore_condition(it: RestoreCondition) -> Condition {
+    match it {
+        RestoreCondition::NoOtherHolder => Condition::NoOtherHolder(Empty {}),
+        RestoreCondition::StillUnread { partitions } => Condition::UnreadPartitions(partitions),
+    }
+}
+
+fn decode_restore_condition(it: Condition) -> RestoreCondition {
+    match it {
+        Condition::NoOtherHolder(_) => RestoreCondition::NoOtherHolder,
+        Condition::UnreadPartitions(partitions) => RestoreCondition::StillUnread { partitions },
+    }
 }
 
 fn encode_new_partitions(it: &NewPartitions) -> proto::NewPartitions {

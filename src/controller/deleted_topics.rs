@@ -131,6 +131,16 @@ pub(super) fn drop_copies(
     Ok(())
 }
 
+/// An assumption of the check for consumers, which must still hold when the restore is committed.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum RestoreCondition {
+    /// There was nothing to replace. No other topic may have had the name last.
+    NoOtherHolder,
+    /// The topic to replace was found unread. It must still have this many partitions, all in their first partition
+    /// epoch (`admin/topic_readers.rs`).
+    StillUnread { partitions: u32 },
+}
+
 /// Restores a topic, under `new_name` if that is given. The topic `replaced`, which has the name, is deleted in the
 /// same batch of records, so no client can create another topic in between. `accepted_losses` must list each lost
 /// partition, so that a consent does not cover one that was lost after it was given.
@@ -140,7 +150,7 @@ pub(super) fn restore(
     new_name: Option<&str>,
     replaced: Option<TopicId>,
     accepted_losses: &[PartitionIndex],
-    unread_partitions: Option<u32>,
+    condition: Option<RestoreCondition>,
 ) -> Result<(), Rejection> {
     // A repeated request succeeds, because the response to the first one may have been lost.
     if let Some(existing) = draft.image().topics().get(topic) {
@@ -172,9 +182,9 @@ pub(super) fn restore(
 
     // If the name has passed to another topic since the request was made, that one stays, and the restore fails.
     let replaced: Option<Topic> = draft.image().topics().named(name).filter(|it| Some(it.id) == replaced).cloned();
-    match unread_partitions {
-        Some(0) => check_no_other_holder(draft.image(), topic, name)?,
-        Some(count) => check_still_unread(name, replaced.as_ref(), count)?,
+    match condition {
+        Some(RestoreCondition::NoOtherHolder) => check_no_other_holder(draft.image(), topic, name)?,
+        Some(RestoreCondition::StillUnread { partitions }) => check_still_unread(name, replaced.as_ref(), partitions)?,
         None => {}
     }
     if let Some(replaced) = &replaced {

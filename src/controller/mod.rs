@@ -64,6 +64,7 @@ mod tests;
 pub use acls::{CreateAcls, DeleteAcls};
 pub use bootstrap::CreateCluster;
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
+pub use deleted_topics::RestoreCondition;
 pub(crate) use deleted_topics::{grace_period_end, restored};
 pub use draft::{ConfigValues, ControllerLevel, Defaults, Env};
 pub use election_rule::{Basis, Verdict, WaitReason};
@@ -189,10 +190,8 @@ pub enum Command {
         replaced: Option<TopicId>,
         /// The partitions that may be restored although they have lost their last complete copy.
         accepted_losses: Vec<PartitionIndex>,
-        /// The number of partitions in which `replaced` was found unread. If it is set, that topic must still have
-        /// exactly those partitions, all in their first partition epoch (`admin/topic_readers.rs`). It is 0 if
-        /// there was nothing to replace. No other topic may then have had the name last.
-        unread_partitions: Option<u32>,
+        /// The assumption of the check for consumers, or `None` if that check was skipped.
+        condition: Option<RestoreCondition>,
     },
     /// Makes every restore fail that would replace the topic on the condition that it is unread.
     CancelReplacement {
@@ -337,8 +336,8 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::PurgeStrays { topic } => strays::purge(draft, *topic).map(|()| Reply::Done),
         Command::CreateTopics(request) => topics::create(draft, request).map(Reply::CreatedTopics),
         Command::DeleteTopics(request) => Ok(Reply::DeletedTopics(topics::delete(draft, request))),
-        Command::RestoreTopic { topic, name, replaced, accepted_losses, unread_partitions } => {
-            deleted_topics::restore(draft, *topic, name.as_deref(), *replaced, accepted_losses, *unread_partitions)?;
+        Command::RestoreTopic { topic, name, replaced, accepted_losses, condition } => {
+            deleted_topics::restore(draft, *topic, name.as_deref(), *replaced, accepted_losses, *condition)?;
             Ok(Reply::Done)
         }
         Command::CancelReplacement { topic } => {

@@ -86,7 +86,7 @@ fn commands() -> Vec<Command> {
             name: Some("orders".to_owned()),
             replaced: Some(TopicId(Uuid([2; 16]))),
             accepted_losses: vec![PartitionIndex(3)],
-            unread_partitions: Some(4),
+            condition: Some(RestoreCondition::StillUnread { partitions: 4 }),
         },
         Command::CancelReplacement { topic: TopicId(Uuid([2; 16])) },
         Command::DropDeletedCopies { node, topics: vec![(TopicId(Uuid([1; 16])), vec![PartitionIndex(3)])] },
@@ -259,4 +259,10 @@ fn decoding_errors_name_the_invalid_field() {
     assert_eq!(decode_command(Some(Request::AllocateNodeId(short))), Err(MalformedRecord::InvalidId("directory_id")));
     let unknown = proto::Rejection { code: 30_000, message: String::new() };
     assert_eq!(decode_reply(Some(Kind::Rejection(unknown))), Err(MalformedRecord::UnknownValue("refused.code")));
+}
+
+#[test]
+fn a_restore_that_replaces_nothing_keeps_its_condition() {
+    let condition = RestoreCondition::NoOtherHolder;
+    assert_eq!(decode_restore_condition(encode_restore_condition(condition)), condition);
 }

@@ -197,8 +197,12 @@ impl ScriptRunner {
         let replaced = args.has("replace").then(|| self.topic(name.unwrap_or(args.plain[0])));
         let topic = self.deleted_topic(args.plain[0]);
         let accepted_losses = if args.has("accept-loss") { vec![PartitionIndex(0)] } else { Vec::new() };
-        let unread_partitions = args.number("unread");
-        Command::RestoreTopic { topic, name: name.map(str::to_owned), replaced, accepted_losses, unread_partitions }
+        let condition = if args.has("no-other-holder") {
+            Some(RestoreCondition::NoOtherHolder)
+        } else {
+            args.number("unread").map(|partitions| RestoreCondition::StillUnread { partitions })
+        };
+        Command::RestoreTopic { topic, name: name.map(str::to_owned), replaced, accepted_losses, condition }
             .dry_run_if(args.has("validate-only"))
     }
 

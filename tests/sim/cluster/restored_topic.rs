@@ -252,13 +252,8 @@ impl TestTopic<'_> {
         drop(self.submit(Command::CreateTopics(CreateTopics { topics: vec![other] })).await);
         let replaced = self.newest_image().topics().named(ALIAS).map(|topic| topic.id);
         let name = Some(ALIAS.to_owned());
-        let restore = Command::RestoreTopic {
-            topic: self.id,
-            name,
-            replaced,
-            accepted_losses: Vec::new(),
-            unread_partitions: None,
-        };
+        let restore =
+            Command::RestoreTopic { topic: self.id, name, replaced, accepted_losses: Vec::new(), condition: None };
         drop(self.submit(restore).await);
         sleep(Duration::from_millis(*self.rng.pick(&[0, 20, 300]))).await;
         self.delete(self.id).await
@@ -301,7 +296,7 @@ impl TestTopic<'_> {
             name: None,
             replaced: None,
             accepted_losses,
-            unread_partitions: None,
+            condition: None,
         };
         let is_restored = self.submit(restore(Vec::new())).await.is_ok();
         if is_lost && is_restored && self.cluster.replaced_metadata().is_none() && self.cluster.phase() != Phase::Done {
@@ -394,7 +389,7 @@ impl TestTopic<'_> {
                 name,
                 replaced: None,
                 accepted_losses: Vec::new(),
-                unread_partitions: None,
+                condition: None,
             };
             let restored = self.submit(restore).await;
 
