@@ -33,7 +33,7 @@ use tonic::Status;
 
 use super::handle::{JoinedNode, NodeHandle};
 use super::rejections::refuse_restore;
-use crate::base::ids::{NodeId, PartitionEpoch, TopicId};
+use crate::base::ids::{NodeId, TopicId};
 use crate::controller::RestoreCondition;
 use crate::grpc::controller::client_traffic_client::ClientTrafficClient;
 use crate::grpc::controller::{FindReaderRequest, FoundReader};
@@ -96,7 +96,7 @@ pub(super) async fn ensure_unread(node: NodeHandle, id: TopicId, reserve: bool) 
 /// Returns whether a partition still has the leader and the replicas with which it began. One that was adopted from
 /// stray replicas has an earlier history, and starts with an unclean epoch.
 fn is_as_created(state: &PartitionState) -> bool {
-    state.partition_epoch == PartitionEpoch(0) && state.unclean_epoch.is_none()
+    state.is_in_first_partition_epoch() && state.unclean_epoch.is_none()
 }
 
 /// Returns a broker's reply, or `None` if it is removed, dead or slow.

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, topics};
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, NodeId, PartitionEpoch, PartitionIndex, TopicId};
+use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::{Ledger, Usage};
 use crate::metadata::configs::{ConfigScope, TOPIC_DELETE_GRACE};
 use crate::metadata::deleted::{Deletion, RestorableTopic};
@@ -237,7 +237,7 @@ fn check_no_other_holder(image: &Image, topic: TopicId, name: &str) -> Result<()
 /// name in the meantime may have been read before that.
 fn check_still_unread(name: &str, replaced: Option<&Topic>, count: u32) -> Result<(), Rejection> {
     let is_unchanged = |topic: &Topic| {
-        let has_first_epochs = topic.partitions().all(|(_, it)| it.state.partition_epoch == PartitionEpoch(0));
+        let has_first_epochs = topic.partitions().all(|(_, it)| it.state.is_in_first_partition_epoch());
         has_first_epochs && topic.partition_count() == count as usize
     };
     if replaced.is_some_and(is_unchanged) {

@@ -68,6 +68,13 @@ pub struct PartitionState {
     pub throttle: Option<NonZeroU64>,
 }
 
+impl PartitionState {
+    /// Returns whether nothing in this state has changed since the partition was created or adopted.
+    pub(crate) fn is_in_first_partition_epoch(&self) -> bool {
+        self.partition_epoch == PartitionEpoch(0)
+    }
+}
+
 /// The leader recovery state, which shows whether the leader may lack committed records.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum LeaderRecovery {

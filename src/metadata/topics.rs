@@ -77,7 +77,7 @@ impl Topic {
     /// Returns false once no restore can replace this topic on the condition that it is unread. That condition covers
     /// all partitions, but one that fails it is enough, so the first stands for the topic (`admin/topic_readers.rs`).
     pub(crate) fn may_be_replaced_unread(&self) -> bool {
-        self.partition(PartitionIndex(0)).is_some_and(|first| first.state.partition_epoch.0 == 0)
+        self.partition(PartitionIndex(0)).is_some_and(|first| first.state.is_in_first_partition_epoch())
     }
 
     /// Returns the leader epochs that any of the partitions may have used.
