@@ -25,13 +25,10 @@ const MAX_LISTED_GROUPS: usize = 5;
 /// Returns `None` if it is certain that no group has a position in the topic `name`. Otherwise returns a sentence
 /// that names the groups, or explains why they are unknown.
 pub(in crate::admin) async fn search_groups(session: RelaySession, name: String) -> Result<Option<String>, Status> {
-    let Some(offsets) = session.image.topics().named(CONSUMER_OFFSETS.name) else { return Ok(None) };
-    let undecided = |reason: &str| format!("cannot check whether topic {name} has consumers: {reason}");
-
-    // No broker lists the groups of such a partition, but their members keep running.
-    if offsets.partitions().any(|(_, partition)| partition.state.leader.is_none()) {
-        return Ok(Some(undecided("some groups have no coordinator")));
+    if session.image.topics().named(CONSUMER_OFFSETS.name).is_none() {
+        return Ok(None);
     }
+    let undecided = |reason: &str| format!("cannot check whether topic {name} has consumers: {reason}");
 
     // Without `Describe` on the cluster, the brokers leave out the groups that the caller may not describe.
     let has_hidden = Cell::new(!session.caller.may_on_cluster(&session.image, Operation::Describe));
@@ -53,6 +50,8 @@ pub(in crate::admin) async fn search_groups(session: RelaySession, name: String)
         let rest = if found.len() > MAX_LISTED_GROUPS { " and others" } else { "" };
         return Ok(Some(format!("topic {name} may be consumed by the groups {listed}{rest}")));
     }
+
+    // No broker lists the groups of a partition without a leader, but their members keep running.
     if !is_complete {
         return Ok(Some(undecided("some groups have no coordinator")));
     }
