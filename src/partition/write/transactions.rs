@@ -166,10 +166,10 @@ impl Partition {
 
     /// Returns the end of a transaction's last batch, if this replica leads and may have lost what followed that batch.
     fn end_if_in_doubt(&self, open: &UnendedTransaction) -> Option<LogEnd> {
+        let end = self.end_of(open)?;
         let state = self.lock();
         let leader = state.role.as_leader(None).ok()?;
-        let epoch = state.log.epoch_at(open.last_offset).filter(|epoch| leader.unclean_epoch() > Some(*epoch))?;
-        Some(LogEnd { epoch, offset: open.last_offset.plus(1) })
+        (leader.unclean_epoch() > Some(end.epoch)).then_some(end)
     }
 
     /// Returns whether an unclean election may have followed the last batch of `open`. An adoption counts as one, and
