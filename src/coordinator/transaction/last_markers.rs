@@ -23,7 +23,7 @@
 use std::collections::BTreeMap;
 
 use super::metadata::{Decision, PartitionId, TXN_VERSION_2, TxnMetadata};
-use crate::base::ids::{LogEnd, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LogEnd, ProducerEpoch, ProducerId};
 
 /// A producer, and a partition that it has written to.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -133,11 +133,35 @@ impl OutcomeHistory {
 
 /// The histories that the coordinator's log holds.
 #[derive(Default)]
-pub(super) struct LastMarkers(pub BTreeMap<MarkerKey, OutcomeHistory>);
+pub(super) struct LastMarkers {
+    histories: BTreeMap<MarkerKey, OutcomeHistory>,
+    /// The number of histories of each producer that has any. Every update of a transaction needs it for its charges.
+    counts: BTreeMap<ProducerId, usize>,
+}
 
 impl LastMarkers {
+    pub fn histories(&self) -> &BTreeMap<MarkerKey, OutcomeHistory> {
+        &self.histories
+    }
+
+    pub fn insert(&mut self, key: MarkerKey, history: OutcomeHistory) {
+        if self.histories.insert(key, history).is_none() {
+            *self.counts.entry(key.producer).or_default() += 1;
+        }
+    }
+
+    pub fn remove(&mut self, key: MarkerKey) {
+        if self.histories.remove(&key).is_none() {
+            return;
+        }
+        match self.count(key.producer) - 1 {
+            0 => self.counts.remove(&key.producer),
+            remaining => self.counts.insert(key.producer, remaining),
+        };
+    }
+
     pub fn history(&self, key: MarkerKey) -> OutcomeHistory {
-        self.0.get(&key).copied().unwrap_or(OutcomeHistory::EMPTY)
+        self.histories.get(&key).copied().unwrap_or(OutcomeHistory::EMPTY)
     }
 
     /// Returns the end of a partition's log just after a producer's last marker.
@@ -148,8 +172,7 @@ impl LastMarkers {
 
     /// Returns the number of partitions in which a producer has a history.
     pub fn count(&self, producer: ProducerId) -> usize {
-        let first = MarkerKey { producer, partition: (TopicId::default(), PartitionIndex(0)) };
-        self.0.range(first..).take_while(|(key, _)| key.producer == producer).count()
+        self.counts.get(&producer).copied().unwrap_or(0)
     }
 
     /// Returns the known positions of a producer's last markers in these partitions.

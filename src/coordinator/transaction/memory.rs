@@ -79,7 +79,7 @@ fn count_histories(last_markers: &LastMarkers, transaction: &TxnMetadata) -> usi
     let deferred = transaction.deferred.iter().map(|(partition, _)| *partition);
     let unmarked = transaction.partitions.iter().map(TxnPartition::id).chain(deferred);
     let keys = unmarked.map(|partition| MarkerKey { producer, partition });
-    last_markers.count(producer) + keys.filter(|key| !last_markers.0.contains_key(key)).count()
+    last_markers.count(producer) + keys.filter(|key| !last_markers.histories().contains_key(key)).count()
 }
 
 /// Estimates the memory or the record of a transactional ID with the state `transaction`, whichever is larger.
@@ -100,4 +100,30 @@ fn estimate_record_bytes(transaction: &TxnMetadata) -> usize {
         }
     }
     bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::{PartitionIndex, ProducerId, TopicId};
+    use crate::coordinator::transaction::last_markers::OutcomeHistory;
+
+    #[test]
+    fn each_history_counts_once_for_its_own_producer() {
+        let key = |producer, index| MarkerKey {
+            producer: ProducerId(producer),
+            partition: (TopicId::default(), PartitionIndex(index)),
+        };
+        let mut markers = LastMarkers::default();
+        for inserted in [key(1, 0), key(1, 1), key(1, 1), key(2, 0)] {
+            markers.insert(inserted, OutcomeHistory::EMPTY);
+        }
+        assert_eq!(markers.count(ProducerId(1)), 2);
+
+        for removed in [key(1, 1), key(1, 1), key(2, 0)] {
+            markers.remove(removed);
+        }
+        assert_eq!(markers.count(ProducerId(1)), 1);
+        assert_eq!(markers.count(ProducerId(2)), 0);
+    }
 }

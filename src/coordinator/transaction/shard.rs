@@ -116,12 +116,10 @@ impl TxnCoordinatorShard {
                     self.apply(offset, &key.transactional_id, transaction);
                 }
             }
-            Some(TransactionRecord::LastMarker(key, value)) => {
-                match records::from_last_marker(&key, value) {
-                    (key, Some(history)) => self.last_markers.0.insert(key, history),
-                    (key, None) => self.last_markers.0.remove(&key),
-                };
-            }
+            Some(TransactionRecord::LastMarker(key, value)) => match records::from_last_marker(&key, value) {
+                (key, Some(history)) => self.last_markers.insert(key, history),
+                (key, None) => self.last_markers.remove(key),
+            },
             None => {}
         }
         Ok(())
@@ -326,7 +324,9 @@ impl TxnCoordinatorShard {
         let mut writer = Writer::for_values(2 * (histories.len() + 1));
         let encoded = batch.map(|record| LogRecord::from_encoded(record.encode(&mut writer)));
         let offset = env.log.append_unlimited(&env.owner, encoded.collect::<Result<_, _>>()?)?;
-        self.last_markers.0.extend(histories.iter().copied());
+        for (key, history) in histories {
+            self.last_markers.insert(*key, *history);
+        }
         Ok(offset)
     }
 
@@ -544,7 +544,7 @@ impl TxnCoordinatorShard {
     fn expire_last_markers(&mut self, env: &mut Env<'_>) {
         let mut budget = Budget::for_step();
         let mut obsolete: Vec<MarkerKey> = Vec::new();
-        while let Some((key, _)) = self.marker_cleanup.next_entry(&self.last_markers.0, env.now, &budget) {
+        while let Some((key, _)) = self.marker_cleanup.next_entry(self.last_markers.histories(), env.now, &budget) {
             budget.spend(1, 0);
             let (topic, _) = key.partition;
             if !self.by_producer.contains_key(&key.producer) || env.image.topics().was_deleted(topic) {
@@ -556,7 +556,7 @@ impl TxnCoordinatorShard {
             let tombstones: Vec<_> = chunk.iter().map(|key| records::to_last_marker_record(*key, None)).collect();
             append(env, &tombstones)?;
             for key in chunk {
-                self.last_markers.0.remove(key);
+                self.last_markers.remove(*key);
             }
             Ok(())
         };

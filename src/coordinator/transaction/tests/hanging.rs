@@ -335,7 +335,7 @@ fn without_an_epoch_bump_the_position_of_the_last_marker_separates_transactions(
     shard.write_markers();
     shard.advance(8 * DAY);
     shard.fail_over();
-    assert!(shard.transactions.last_markers.0.is_empty(), "the positions should expire with their producer");
+    assert!(shard.transactions.last_markers.histories().is_empty(), "the positions should expire with their producer");
 }
 
 #[test]
