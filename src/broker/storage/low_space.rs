@@ -182,6 +182,18 @@ mod tests {
     use crate::metadata::MetadataRecord;
     use crate::metadata::deleted::Deletion;
 
+    fn add_deleted_topic(image: &mut Image, topic: TopicId, sequence: u64, deleter: Owner) {
+        let deletion = Deletion {
+            sequence,
+            deleted_at: WallMillis(0),
+            expires_at: WallMillis(1),
+            deleter,
+            predates_restore: false,
+        };
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: "orders".into() });
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicSoftDeleted { topic, deletion });
+    }
+
     #[test]
     fn disk_is_low_below_its_margin_or_if_it_fills_quickly() {
         let disk = |free| DiskSpace { free, total: 10_000 };
@@ -196,15 +208,7 @@ mod tests {
     fn a_drop_is_reported_once_when_the_metadata_shows_it() {
         let (mut image, at) = (Image::default(), MetadataIndex(1));
         let topic = TopicId(Uuid([9; 16]));
-        let deletion = Deletion {
-            sequence: 0,
-            deleted_at: WallMillis(0),
-            expires_at: WallMillis(1),
-            deleter: Owner::CLUSTER,
-            predates_restore: false,
-        };
-        image.apply(at, &MetadataRecord::TopicCreated { topic, name: "orders".into() });
-        image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
+        add_deleted_topic(&mut image, topic, 0, Owner::CLUSTER);
         let partitions = vec![PartitionIndex(0)];
         let dropped_on = |node| MetadataRecord::DeletedCopiesDropped { topic, node, partitions: partitions.clone() };
         let mut requested = RequestedDrops(BTreeMap::from([(topic, partitions.clone())]));
@@ -221,15 +225,7 @@ mod tests {
         let (mut image, at, dir) = (Image::default(), MetadataIndex(1), Path::new("/a"));
         let topics = [9, 8, 7, 6].map(|byte| TopicId(Uuid([byte; 16])));
         for (sequence, topic) in (0..).zip(topics) {
-            let deletion = Deletion {
-                sequence,
-                deleted_at: WallMillis(0),
-                expires_at: WallMillis(1),
-                deleter: Owner::CLUSTER,
-                predates_restore: false,
-            };
-            image.apply(at, &MetadataRecord::TopicCreated { topic, name: "orders".into() });
-            image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
+            add_deleted_topic(&mut image, topic, sequence, Owner::CLUSTER);
         }
         let dirs = ["/a", "/b", "/a", "/a"].map(PathBuf::from);
         let sizes: KeptSizes = dirs.into_iter().zip(topics).map(|key| (key, 100)).collect();
@@ -246,19 +242,11 @@ mod tests {
 
     #[test]
     fn the_principal_that_keeps_the_most_loses_its_topics_first() {
-        let (mut image, at, dir) = (Image::default(), MetadataIndex(1), Path::new("/a"));
+        let (mut image, dir) = (Image::default(), Path::new("/a"));
         let topics = [9, 8, 7].map(|byte| TopicId(Uuid([byte; 16])));
         let deleters = ["User:ada", "User:bob", "User:bob"].map(Owner::new);
         for ((sequence, topic), deleter) in (0..).zip(topics).zip(deleters) {
-            let deletion = Deletion {
-                sequence,
-                deleted_at: WallMillis(0),
-                expires_at: WallMillis(1),
-                deleter,
-                predates_restore: false,
-            };
-            image.apply(at, &MetadataRecord::TopicCreated { topic, name: "orders".into() });
-            image.apply(at, &MetadataRecord::TopicSoftDeleted { topic, deletion });
+            add_deleted_topic(&mut image, topic, sequence, deleter);
         }
         let sizes: KeptSizes = topics.map(|topic| (dir.to_owned(), topic)).into_iter().zip([10, 100, 100]).collect();
         assert_eq!(select(&image, &sizes, dir, 150, |_| false), [topics[1], topics[2]]);
