@@ -3,7 +3,7 @@
 use std::fs;
 use std::io::Read;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use dohle::base::ids::{ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
@@ -511,6 +511,63 @@ fn a_batch_that_an_administrator_has_aborted_stays_aborted_if_the_next_commit_is
     cluster.restart(1);
 
     produce_numbers(&cluster.client(), TOPIC, 0..1);
+    assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
+}
+
+/// Sets the topic's log start, recovery point and high watermark to zero in a disk's checkpoint.
+fn reset_saved_offsets(checkpoint: &Path) {
+    const OFFSET_FIELDS: Range<usize> = 6..9;
+
+    let mut text = String::new();
+    for line in fs::read_to_string(checkpoint).unwrap().lines().filter(|line| !line.starts_with("crc ")) {
+        let mut fields: Vec<&str> = line.split(' ').collect();
+        if fields[0].starts_with(TOPIC) {
+            fields[OFFSET_FIELDS].fill("0");
+        }
+        text.push_str(&fields.join(" "));
+        text.push('\n');
+    }
+    let crc = crc32c::crc32c(text.as_bytes());
+    fs::write(checkpoint, format!("{text}crc {crc:08x}\n")).unwrap();
+}
+
+#[test]
+fn a_late_batch_that_was_deleted_before_its_abort_is_not_committed_when_it_comes_back() {
+    let mut cluster = Cluster::start(1, &["transaction.partition.verification.enable=false"]);
+    create_topic(&cluster.client(), TOPIC, (1, 1), &[]);
+    let producer_id = init_billing(&cluster);
+    let mut wire = WireClient::connect(cluster.kafka(1));
+    let send = || send_late_batch(&mut wire, producer_id, 0);
+    assert_eq!(poll_until("the leader has decided", send, |code| !code.is_retriable()), ErrorCode::None);
+
+    // These files stand for a replica that has fallen behind, and that an unclean election makes the leader later.
+    let dir = cluster.partition_dir(1, &format!("{TOPIC}-0"));
+    let list_files = || fs::read_dir(&dir).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_file());
+    let stale: Vec<_> = list_files().filter_map(|path| Some((fs::read(&path).ok()?, path))).collect();
+
+    let partitions = vec![DeleteRecordsPartition { offset: 1, ..Default::default() }];
+    let topics = vec![DeleteRecordsTopic { name: TOPIC.into(), partitions, ..Default::default() }];
+    let request = DeleteRecordsRequest { topics, timeout_ms: 60_000, ..Default::default() };
+    let delete = || wire.call_latest(&request).topics[0].partitions[0].error_code;
+    poll_until("the batch is deleted", delete, |code| *code == ErrorCode::None);
+    assert_eq!(cluster.wait_for_event(1, "transaction.hanging_ended")["outcome"], "abort");
+    add_partition(&mut wire, producer_id);
+    assert_eq!(end_txn(&mut wire, producer_id, true), ErrorCode::None);
+    wait_for_state(&cluster, "billing", "CompleteCommit");
+
+    cluster.kill(1);
+    for path in list_files() {
+        fs::remove_file(path).unwrap();
+    }
+    for (bytes, path) in stale {
+        fs::write(path, bytes).unwrap();
+    }
+    reset_saved_offsets(&dir.with_file_name("checkpoint"));
+    cluster.restart(1);
+    produce_numbers(&cluster.client(), TOPIC, 0..1);
+    let abort = format!("transaction abort --producer-id {producer_id} --topic {TOPIC} --yes");
+    let has_ended = |(code, output): &(Option<i32>, String)| *code == Some(0) || output.contains("no open transaction");
+    poll_until("the transaction has ended", || dohle(&cluster, 1, &abort), has_ended);
     assert_eq!(read_committed_through(&cluster.client(), TOPIC, "0"), ["0"]);
 }
 

@@ -250,6 +250,9 @@ fn the_next_commit_does_not_replace_the_marker_of_an_operator() {
             shard.fail_over();
             let verdicts = [open, in_doubt(producer, at(1, 13))].map(|open| check(&mut shard, open));
             assert_eq!(verdicts, [expected, commit], "ongoing: {is_ongoing}, commit: {is_commit}, version: {version}");
+
+            // A replaced leader knows of no election, but may be elected again with the marker that it appends now.
+            assert_eq!(check(&mut shard, OpenTransaction { is_in_doubt: false, ..open }), expected);
         }
     }
 }
