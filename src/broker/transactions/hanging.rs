@@ -10,7 +10,8 @@
 //! A coordinator responds only with an outcome that it can prove. Any other transaction stays open until an operator
 //! ends it, and the partition refuses the next batches of its producer, whose marker would end both transactions.
 //!
-//! An operator's marker is appended only after the producer's coordinator has recorded it, if there is one.
+//! An operator's marker is appended only after the producer's coordinator has recorded it, if there is one. So is any
+//! other abort that the coordinator's history does not show.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -100,7 +101,7 @@ impl Transactions<'_> {
             }
 
             let apply = move |(position, outcome): (u32, TransactionOutcome)| {
-                self.apply_outcome(&part[position as usize], outcome)
+                self.apply_outcome(&part[position as usize], outcome, true)
             };
             run_each(ended.into_iter(), MAX_TRANSACTIONS_PER_REQUEST, apply, drop).await;
         }
@@ -142,7 +143,7 @@ impl Transactions<'_> {
             None => return Ok(false),
         };
 
-        self.apply_outcome(&transaction, outcome).await;
+        self.apply_outcome(&transaction, outcome, !known.is_empty()).await;
         if partition.open_transaction(open.producer).is_some_and(|now| now.first_offset == open.first_offset) {
             return Err(not_ended);
         }
@@ -181,6 +182,11 @@ impl Transactions<'_> {
         marker: TransactionMarker,
     ) -> Result<LogEnd, PartitionError> {
         if let Some(open) = open {
+            // The record costs the coordinator its proof for earlier batches, so avoid one that no marker can follow.
+            if partition.open_transaction(open.producer) != Some(open) {
+                return Err(PartitionError::UnknownTransaction);
+            }
+
             // The marker takes one offset after the transaction's last batch.
             let leader_epoch = partition.require_leader()?;
             let end = open.last_offset.plus(2);
@@ -258,7 +264,8 @@ impl Transactions<'_> {
         self.broker.peers().call(node, |mut client| async move { client.check_transactions(request).await }).await
     }
 
-    async fn apply_outcome(self, transaction: &LocalTransaction, outcome: TransactionOutcome) {
+    /// Appends the marker of a hanging transaction. Set `is_verdict` if a coordinator has named the outcome.
+    async fn apply_outcome(self, transaction: &LocalTransaction, outcome: TransactionOutcome, is_verdict: bool) {
         let (partition, open) = transaction;
         let Ok(epoch) = i16::try_from(outcome.producer_epoch) else { return };
         let marker = TransactionMarker {
@@ -268,7 +275,16 @@ impl Transactions<'_> {
             is_commit: outcome.is_commit,
             version: i16::try_from(outcome.transaction_version).unwrap_or(i16::MAX),
         };
-        if self.append_marker_if_unchanged(partition, Some(*open), marker).await.is_err() {
+
+        // The coordinator has no position for the abort of a deleted batch, which another replica may still have. If a
+        // marker that it does not know were lost, the producer's next commit would pass for the transaction's own.
+        let is_in_history = is_verdict && (marker.is_commit || partition.end_of(open).is_some());
+        let appended = if is_in_history {
+            self.append_marker_if_unchanged(partition, Some(*open), marker).await
+        } else {
+            Box::pin(self.append_operator_marker(partition, Some(*open), marker)).await
+        };
+        if appended.is_err() {
             return;
         }
         warn!(

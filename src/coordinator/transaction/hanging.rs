@@ -148,8 +148,10 @@ fn find_verdict(
         return if is_ongoing && !follows_loss { Verdict::Ongoing } else { Verdict::Pending };
     }
 
-    // The partition may have lost an operator's marker, which preceded any of ours.
-    if open.is_in_doubt && open.end.unwrap_or(LogEnd::EMPTY) < history.operator_end {
+    // This log may lack an operator's marker, which preceded any of ours. A replaced leader knows of no election, but
+    // its log evidently lacks markers if one of ours has followed the batch.
+    let may_lack_markers = open.is_in_doubt || open.end.is_some_and(|end| end < history.last);
+    if may_lack_markers && open.end.unwrap_or(LogEnd::EMPTY) < history.operator_end {
         return Verdict::Unknown;
     }
 
