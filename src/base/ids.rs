@@ -211,6 +211,10 @@ uuid! {
     TopicId
 }
 uuid! {
+    /// The id of a mirror. Unlike its name, it is never reused.
+    MirrorId
+}
+uuid! {
     /// The id of a data directory. A wiped disk gets a new id.
     DirectoryId
 }

@@ -54,6 +54,9 @@ mod reassignments;
 mod strays;
 mod topics;
 
+mod mirror_sync;
+mod mirrors;
+
 pub mod liveness;
 
 pub mod codec;
@@ -75,6 +78,8 @@ pub use features::{FeatureUpdate, UpdateFeatures};
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, ReplicaHealth, ReportHealth};
 pub use metadata_size::metadata_usage;
 pub(crate) use metadata_size::{max_metadata_bytes, partition_usage};
+pub use mirror_sync::SourceTopic;
+pub use mirrors::ProgressReport;
 pub(crate) use nodes::describe_duplicate_id;
 pub use nodes::{Fence, ProducerIdBlock, Register, ReportLogDirs, Unfence};
 pub use partitions::{CreatePartitions, ExpandedTopic, NewPartitions};
@@ -90,8 +95,9 @@ pub use users::{AlterUsers, SetSecurityStage, UserAlteration};
 
 use std::sync::Arc;
 
-use crate::base::ids::{BrokerEpoch, DirectoryId, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, DirectoryId, MirrorId, NodeId, PartitionIndex, TopicId};
 use crate::metadata::acls::Acl;
+use crate::metadata::mirrors::MirrorSpec;
 use crate::metadata::nodes::{LogReports, Strays};
 use crate::metadata::{Image, MetadataRecord};
 use draft::Draft;
@@ -225,6 +231,56 @@ pub enum Command {
     AlterUsers(AlterUsers),
     AlterQuotas(AlterQuotas),
     SetSecurityStage(SetSecurityStage),
+
+    CreateMirror {
+        name: String,
+        source_cluster: String,
+        spec: MirrorSpec,
+        is_paused: bool,
+    },
+    AlterMirror {
+        mirror: MirrorId,
+        spec: MirrorSpec,
+    },
+    PauseMirror {
+        mirror: MirrorId,
+    },
+    /// Also clears the stops of the mirror's partitions. Their leaders find those again that still hold.
+    ResumeMirror {
+        mirror: MirrorId,
+    },
+    DeleteMirror {
+        mirror: MirrorId,
+        /// Whether to delete the unpromoted topics too. Otherwise there must be none.
+        delete_topics: bool,
+    },
+    PromoteMirror {
+        mirror: MirrorId,
+        topics: Vec<TopicId>,
+        /// Whether the mirror ends. `topics` must then list all of its topics that are still being copied.
+        is_whole: bool,
+    },
+    /// Makes local topics read-only, so that they can become copies. Each is paired with its id at the source.
+    DemoteTopics {
+        mirror: MirrorId,
+        topics: Vec<(TopicId, TopicId)>,
+    },
+    /// Starts to copy into demoted topics, once all of their partitions have reported their final ends.
+    FollowSource {
+        mirror: MirrorId,
+        topics: Vec<TopicId>,
+    },
+    /// Creates or updates the copies of some of the source's topics.
+    SyncMirror {
+        mirror: MirrorId,
+        topics: Vec<SourceTopic>,
+        /// All ACLs of the source, or `None` to leave the ACLs as they are.
+        acls: Option<Vec<Acl>>,
+    },
+    ReportMirrorProgress {
+        node: NodeId,
+        partitions: Vec<ProgressReport>,
+    },
 }
 
 impl Command {
@@ -262,6 +318,8 @@ pub enum Reply {
     Outcomes(Vec<Result<(), Rejection>>),
     /// The ACLs that each filter deleted, in request order.
     DeletedAcls(Vec<Result<Vec<Acl>, Rejection>>),
+    /// The source's topics and ACLs that `SyncMirror` could not copy in full, by name or description.
+    MirrorSynced(Vec<(String, Rejection)>),
 }
 
 /// The result of a command: the records to write, and the reply to send once they are committed.
@@ -366,5 +424,26 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
         Command::AlterUsers(request) => users::alter(draft, request).map(Reply::Outcomes),
         Command::AlterQuotas(request) => quotas::alter(draft, request).map(Reply::Outcomes),
         Command::SetSecurityStage(request) => users::set_stage(draft, request).map(|()| Reply::Done),
+        Command::CreateMirror { name, source_cluster, spec, is_paused } => {
+            mirrors::create(draft, name, source_cluster, spec, *is_paused).map(|()| Reply::Done)
+        }
+        Command::AlterMirror { mirror, spec } => mirrors::alter(draft, *mirror, spec).map(|()| Reply::Done),
+        Command::PauseMirror { mirror } => mirrors::pause(draft, *mirror).map(|()| Reply::Done),
+        Command::ResumeMirror { mirror } => mirrors::resume(draft, *mirror).map(|()| Reply::Done),
+        Command::DeleteMirror { mirror, delete_topics } => {
+            mirrors::delete(draft, *mirror, *delete_topics).map(|()| Reply::Done)
+        }
+        Command::PromoteMirror { mirror, topics, is_whole } => {
+            mirrors::promote(draft, *mirror, topics, *is_whole).map(|()| Reply::Done)
+        }
+        Command::DemoteTopics { mirror, topics } => mirrors::demote(draft, *mirror, topics).map(|()| Reply::Done),
+        Command::FollowSource { mirror, topics } => mirrors::follow(draft, *mirror, topics).map(|()| Reply::Done),
+        Command::SyncMirror { mirror, topics, acls } => {
+            mirror_sync::sync(draft, *mirror, topics, acls.as_deref()).map(Reply::MirrorSynced)
+        }
+        Command::ReportMirrorProgress { node, partitions } => {
+            mirrors::report_progress(draft, *node, partitions);
+            Ok(Reply::Done)
+        }
     }
 }

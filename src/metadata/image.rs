@@ -9,6 +9,7 @@ use super::configs::{ConfigScope, Configs};
 use super::deleted::RestorableTopics;
 use super::features::{Feature, Features, SHARE_VERSION};
 use super::hash::{Digest, DigestKind};
+use super::mirrors::Mirrors;
 use super::nodes::Nodes;
 use super::owners::Owners;
 use super::past_names::PastNames;
@@ -35,6 +36,7 @@ pub struct Image {
     pub(super) acls: Arc<Acls>,
     pub(super) users: Arc<Users>,
     pub(super) quotas: Arc<Quotas>,
+    pub(super) mirrors: Mirrors,
     pub(super) hash: StateHash,
     pub(super) owners: Owners,
 }
@@ -128,6 +130,10 @@ impl Image {
 
     pub fn quotas(&self) -> &Arc<Quotas> {
         &self.quotas
+    }
+
+    pub fn mirrors(&self) -> &Mirrors {
+        &self.mirrors
     }
 
     pub fn security_stage(&self) -> SecurityStage {

@@ -28,6 +28,7 @@ pub mod deleted;
 pub mod features;
 pub mod foreign_epochs;
 pub mod image;
+pub mod mirrors;
 pub mod nodes;
 pub mod owners;
 pub mod partitions;

@@ -9,6 +9,7 @@ use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::Deletion;
 use super::features::TEST_FEATURE;
 use super::foreign_epochs::ForeignEpochs;
+use super::mirrors::MirrorRecord;
 use super::nodes::{LogReports, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
 use super::past_names::PastName;
@@ -74,6 +75,8 @@ pub enum MetadataRecord {
     CredentialChanged { user: String, mechanism: ScramMechanism, credential: Option<ScramCredential> },
     QuotaChanged { entity: QuotaEntity, kind: QuotaKind, value: Option<QuotaValue> },
     SecurityStageSet { stage: SecurityStage },
+
+    Mirror(MirrorRecord),
 }
 
 impl MetadataRecord {
@@ -130,7 +133,8 @@ impl MetadataRecord {
             | Self::AclDeleted { .. }
             | Self::CredentialChanged { .. }
             | Self::QuotaChanged { .. }
-            | Self::SecurityStageSet { .. } => None,
+            | Self::SecurityStageSet { .. }
+            | Self::Mirror(_) => None,
         }
     }
 }

@@ -1,0 +1,415 @@
+//! Mirrors, and the links from local topics to their sources. `server/mirror/mod.rs` has the rules M1 to M9.
+//!
+//! ```text
+//!   a local topic ─► Demoting ─► Copying ─► Promoting ─► Promoted
+//!                                   ▲
+//!                     a topic that the mirror creates
+//! ```
+//!
+//! A link lasts until its topic is purged, so a restored topic has the writer that it had. A link can outlive its
+//! mirror. It is then `Promoting` or `Promoted`. `controller/mirrors.rs` makes the decisions.
+//!
+//! The client properties hold the credentials for the source. Neither the state hash nor the size depends on them, so
+//! they can be removed from any copy of the metadata that leaves the metadata log.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::num::NonZeroU64;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+
+use super::acls::Acl;
+use crate::base::clock::WallMillis;
+pub use crate::base::ids::MirrorId;
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+
+/// The topic settings that follow the source. They describe the records and how long they are kept. The others, such
+/// as those for replication, durability and throttles, depend on the cluster that holds the topic.
+const COPIED_SETTINGS: [&str; 19] = [
+    "cleanup.policy",
+    "compression.gzip.level",
+    "compression.lz4.level",
+    "compression.type",
+    "compression.zstd.level",
+    "delete.retention.ms",
+    "errors.deadletterqueue.group.enable",
+    "max.compaction.lag.ms",
+    "max.message.bytes",
+    "message.timestamp.after.max.ms",
+    "message.timestamp.before.max.ms",
+    "message.timestamp.type",
+    "min.cleanable.dirty.ratio",
+    "min.compaction.lag.ms",
+    "retention.bytes",
+    "retention.ms",
+    "segment.bytes",
+    "segment.jitter.ms",
+    "segment.ms",
+];
+
+/// Returns whether a mirror keeps a topic setting equal to the source's.
+pub fn is_copied_setting(key: &str) -> bool {
+    COPIED_SETTINGS.contains(&key)
+}
+
+/// An order to copy topics from another cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Mirror {
+    pub id: MirrorId,
+    pub name: Arc<str>,
+    /// The id of the source cluster.
+    pub source_cluster: String,
+    pub spec: MirrorSpec,
+    pub is_paused: bool,
+    /// Whether the whole mirror has been promoted, so that nothing new is copied.
+    pub is_promoted: bool,
+}
+
+/// The part of a mirror that an operator can change.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct MirrorSpec {
+    pub bootstrap: Vec<String>,
+    pub client: ClientProperties,
+    pub topics: NameFilter,
+    pub groups: NameFilter,
+    pub copies_acls: bool,
+    pub max_bytes_per_second: Option<NonZeroU64>,
+}
+
+/// Selects names by regular expressions, each of which must match a whole name.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct NameFilter {
+    pub include: Vec<String>,
+    pub exclude: Vec<String>,
+}
+
+/// The settings of the client that connects to the source, or `None` if they have been removed.
+#[derive(Clone, PartialEq, Eq)]
+pub struct ClientProperties(pub Option<BTreeMap<String, String>>);
+
+/// The default suits a source that needs no login.
+impl Default for ClientProperties {
+    fn default() -> Self {
+        Self(Some(BTreeMap::new()))
+    }
+}
+
+impl fmt::Debug for ClientProperties {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClientProperties(..)")
+    }
+}
+
+/// The link from a local topic to the topic that it copies.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct MirroredTopic {
+    pub mirror: MirrorId,
+    pub source_name: Arc<str>,
+    pub source_id: TopicId,
+    pub phase: MirrorPhase,
+    /// A partition with the default progress has no entry.
+    pub(super) partitions: OrdMap<PartitionIndex, MirrorProgress>,
+}
+
+impl MirroredTopic {
+    /// Returns a partition's progress, which is the default until its leader has reported any.
+    pub fn progress(&self, index: PartitionIndex) -> MirrorProgress {
+        self.partitions.get(&index).copied().unwrap_or_default()
+    }
+
+    /// Returns the partitions whose progress is not the default, in index order.
+    pub fn reported(&self) -> impl Iterator<Item = (PartitionIndex, MirrorProgress)> {
+        self.partitions.iter().map(|(index, progress)| (*index, *progress))
+    }
+
+    pub fn writer(&self, index: PartitionIndex) -> PartitionWriter {
+        match self.phase {
+            MirrorPhase::Demoting => PartitionWriter::Demotion,
+            MirrorPhase::Copying => PartitionWriter::Mirror,
+            MirrorPhase::Promoting if !self.progress(index).is_promoted => PartitionWriter::Promotion,
+            MirrorPhase::Promoting | MirrorPhase::Promoted => PartitionWriter::Clients,
+        }
+    }
+}
+
+/// The stage of a mirrored topic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum MirrorPhase {
+    /// A local topic takes no new records, and waits for its transactions to end, so that it can become a copy.
+    Demoting,
+    Copying,
+    Promoting,
+    /// All partitions have been promoted.
+    Promoted,
+}
+
+impl MirrorPhase {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Demoting => "demoting",
+            Self::Copying => "copying",
+            Self::Promoting => "promoting",
+            Self::Promoted => "promoted",
+        }
+    }
+}
+
+/// The state of a partition's copy that its log does not show, and that the next leader needs.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct MirrorProgress {
+    /// The source's highest leader epoch that the log may contain (M3).
+    pub source_epoch: Option<LeaderEpoch>,
+    /// The end of the last range that the source deleted before it was copied (M4).
+    pub skipped_to: Offset,
+    /// A time at which the source had nothing that is not now committed here (M5).
+    pub complete_at: Option<WallMillis>,
+    pub stop: Option<MirrorStop>,
+    /// The committed end of the log when its previous writer had finished, in a promotion or a demotion (M7).
+    pub final_end: Option<Offset>,
+    pub is_promoted: bool,
+}
+
+/// The reason why a partition is no longer copied, and the offset at which that was found.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MirrorStop {
+    pub reason: StopReason,
+    pub offset: Offset,
+}
+
+impl MirrorStop {
+    /// Returns what the operator can do about the stop.
+    pub fn hint(self) -> &'static str {
+        match self.reason {
+            StopReason::Diverged
+            | StopReason::TopicRecreated
+            | StopReason::MissedDeletions
+            | StopReason::TransactionsInGap => {
+                "delete the topic here to copy it anew, or keep this copy with `dohle mirror promote --force`"
+            }
+            StopReason::CorruptBatch | StopReason::OversizedBatch | StopReason::OldFormat => {
+                "repair the source, or delete its records up to the end of that batch, and run `dohle mirror resume`"
+            }
+            StopReason::ProducerIdCollision => {
+                "mirror into another cluster, or delete that producer's records at the source and run `dohle mirror \
+                 resume`"
+            }
+        }
+    }
+}
+
+impl fmt::Display for MirrorStop {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let offset = self.offset;
+        match self.reason {
+            StopReason::Diverged => {
+                write!(f, "the source has lost or replaced records that were already copied, near offset {offset}")
+            }
+            StopReason::TopicRecreated => f.write_str("the topic was deleted and created again at the source"),
+            StopReason::CorruptBatch => write!(f, "the source sent a corrupt batch at offset {offset}"),
+            StopReason::OversizedBatch => write!(f, "the source's batch at offset {offset} is too large to be stored"),
+            StopReason::OldFormat => {
+                write!(f, "the source's batch at offset {offset} has a message format from before Kafka 0.11")
+            }
+            StopReason::ProducerIdCollision => {
+                write!(f, "the batch at offset {offset} has a producer id that this cluster may still allocate")
+            }
+            StopReason::MissedDeletions => write!(
+                f,
+                "the source's compaction may have removed tombstones or transaction markers from offset {offset} on \
+                 before they were copied"
+            ),
+            StopReason::TransactionsInGap => write!(
+                f,
+                "the source deleted records from offset {offset} on before they were copied, and the transactions \
+                 that are open here cannot be aborted in that gap"
+            ),
+        }
+    }
+}
+
+/// The kinds of [`MirrorStop`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum StopReason {
+    Diverged,
+    TopicRecreated,
+    CorruptBatch,
+    OversizedBatch,
+    OldFormat,
+    ProducerIdCollision,
+    MissedDeletions,
+    TransactionsInGap,
+}
+
+impl StopReason {
+    /// All reasons. Their order is part of the metadata log format.
+    pub const ALL: [Self; 8] = [
+        Self::Diverged,
+        Self::TopicRecreated,
+        Self::CorruptBatch,
+        Self::OversizedBatch,
+        Self::OldFormat,
+        Self::ProducerIdCollision,
+        Self::MissedDeletions,
+        Self::TransactionsInGap,
+    ];
+
+    /// Returns the name that is used in the output of commands.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Diverged => "diverged",
+            Self::TopicRecreated => "topic_recreated",
+            Self::CorruptBatch => "corrupt_batch",
+            Self::OversizedBatch => "oversized_batch",
+            Self::OldFormat => "old_format",
+            Self::ProducerIdCollision => "producer_id_collision",
+            Self::MissedDeletions => "missed_deletions",
+            Self::TransactionsInGap => "transactions_in_gap",
+        }
+    }
+}
+
+/// The only source of the batches that a partition's leader may append (M2).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub enum PartitionWriter {
+    #[default]
+    Clients,
+    Mirror,
+    /// Only the markers that abort the transactions which the source has left open.
+    Promotion,
+    /// Only the markers of this cluster's transaction coordinators.
+    Demotion,
+}
+
+/// A change to the mirrors.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum MirrorRecord {
+    /// Creates or changes a mirror.
+    Set(Arc<Mirror>),
+    /// Removes a mirror with everything that it remembers, and with the links of its promoted topics.
+    Deleted {
+        mirror: MirrorId,
+    },
+    /// Creates or replaces a topic's link. The new link has no progress.
+    TopicLinked {
+        topic: TopicId,
+        mirror: MirrorId,
+        source_name: Arc<str>,
+        source_id: TopicId,
+        phase: MirrorPhase,
+    },
+    /// Moves topics one step on, to `Promoting` or to `Promoted`.
+    PhaseChanged {
+        topics: Vec<TopicId>,
+        phase: MirrorPhase,
+    },
+    ProgressChanged {
+        topic: TopicId,
+        partitions: Vec<(PartitionIndex, MirrorProgress)>,
+    },
+    /// Makes a mirror ignore the source's topic with this name from now on.
+    NamePromoted {
+        mirror: MirrorId,
+        source_name: Arc<str>,
+    },
+    /// Notes that the source has an ACL, or no longer has it.
+    AclSeen {
+        mirror: MirrorId,
+        acl: Acl,
+        is_present: bool,
+    },
+}
+
+impl MirrorRecord {
+    /// Removes the credentials for the source, if the record has any. The state hash stays valid.
+    pub(crate) fn remove_credentials(&mut self) {
+        if let Self::Set(mirror) = self {
+            Arc::make_mut(mirror).spec.client = ClientProperties(None);
+        }
+    }
+}
+
+/// All mirrors and mirrored topics. A clone copies one pointer.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Mirrors(pub(super) Arc<MirrorTable>);
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct MirrorTable {
+    pub(super) mirrors: OrdMap<MirrorId, MirrorEntry>,
+    pub(super) topics: OrdMap<TopicId, MirroredTopic>,
+    /// The number of `topics` that are not in the phase `Promoted`.
+    pub(super) unpromoted_count: usize,
+}
+
+/// A mirror with what it remembers about the source.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct MirrorEntry {
+    pub(super) mirror: Arc<Mirror>,
+    pub(super) promoted_names: OrdSet<Arc<str>>,
+    pub(super) acls: OrdSet<Acl>,
+}
+
+impl Mirrors {
+    /// Returns whether there is no mirror and no unpromoted topic.
+    pub fn is_empty(&self) -> bool {
+        self.0.mirrors.is_empty() && self.0.unpromoted_count == 0
+    }
+
+    /// Returns true only if nothing differs. It compares pointers, so it is false after a snapshot has been loaded.
+    pub fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    pub fn get(&self, id: MirrorId) -> Option<&Mirror> {
+        self.0.mirrors.get(&id).map(|entry| entry.mirror.as_ref())
+    }
+
+    pub fn named(&self, name: &str) -> Option<&Mirror> {
+        self.iter().find(|mirror| &*mirror.name == name)
+    }
+
+    /// Returns all mirrors, ordered by id.
+    pub fn iter(&self) -> impl Iterator<Item = &Mirror> {
+        self.0.mirrors.values().map(|entry| entry.mirror.as_ref())
+    }
+
+    pub fn topic(&self, topic: TopicId) -> Option<&MirroredTopic> {
+        self.0.topics.get(&topic)
+    }
+
+    /// Returns the link of a topic that is not yet an ordinary one.
+    pub fn unpromoted(&self, topic: TopicId) -> Option<&MirroredTopic> {
+        self.topic(topic).filter(|link| link.phase != MirrorPhase::Promoted)
+    }
+
+    /// Returns all links, including those of deleted topics that can be restored.
+    pub fn topics(&self) -> impl Iterator<Item = (TopicId, &MirroredTopic)> {
+        self.0.topics.iter().map(|(topic, link)| (*topic, link))
+    }
+
+    /// Returns the links of one mirror, including those of deleted topics that can be restored.
+    pub fn topics_of(&self, id: MirrorId) -> impl Iterator<Item = (TopicId, &MirroredTopic)> {
+        self.topics().filter(move |(_, link)| link.mirror == id)
+    }
+
+    /// Returns whether a promotion of that topic or of the whole mirror has ended the copying of `source_name`. The
+    /// answer does not change when the topic is deleted here.
+    pub fn was_promoted(&self, id: MirrorId, source_name: &str) -> bool {
+        let entry = self.0.mirrors.get(&id);
+        entry.is_some_and(|entry| entry.mirror.is_promoted || entry.promoted_names.contains(source_name))
+    }
+
+    /// Returns the source's ACLs that a mirror has copied, in ascending order.
+    pub fn acls_of(&self, id: MirrorId) -> impl Iterator<Item = &Acl> {
+        self.0.mirrors.get(&id).into_iter().flat_map(|entry| entry.acls.iter())
+    }
+
+    /// Returns whether `acl` is among [`Self::acls_of`] the mirror.
+    pub fn has_seen(&self, id: MirrorId, acl: &Acl) -> bool {
+        self.0.mirrors.get(&id).is_some_and(|entry| entry.acls.contains(acl))
+    }
+
+    pub fn writer(&self, topic: TopicId, index: PartitionIndex) -> PartitionWriter {
+        self.topic(topic).map_or(PartitionWriter::Clients, |link| link.writer(index))
+    }
+}
