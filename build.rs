@@ -72,7 +72,8 @@ fn compile_protobuf() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(&files, ["proto"])?;
     write_admin_descriptors(&descriptors)?;
     let mut config = Config::new();
-    config.bytes(["."]).btree_map(["."]).skip_debug([".dohle.metadata.v1.ScramCredential"]);
+    let secrets = [".dohle.metadata.v1.ScramCredential", ".dohle.metadata.v1.ClientProperties"];
+    config.bytes(["."]).btree_map(["."]).skip_debug(secrets);
     add_admin_json(&mut config);
     config.service_generator(Box::new(services::Generator)).compile_fds(descriptors)?;
     Ok(())

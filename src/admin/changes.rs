@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::convert::{self, node_state};
+use super::mirror_events;
 use super::unclean::{has_compared_all_logs, is_unclean_election};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
 use crate::config::{ValueType, table};
@@ -12,6 +13,7 @@ use crate::grpc::admin as proto;
 use crate::metadata::configs::{ConfigScope, is_delegation_key};
 use crate::metadata::delta::TopicDelta;
 use crate::metadata::features::FEATURES;
+use crate::metadata::mirrors::MirrorRecord;
 use crate::metadata::nodes::NodeState;
 use crate::metadata::partitions::Partition;
 use crate::metadata::topics::Topic;
@@ -31,6 +33,7 @@ pub(super) fn between<'a>(old: &'a Image, new: &'a Image, delta: &'a Delta) -> i
         .chain(nodes)
         .chain(topics)
         .chain(purge_events(old, new, delta))
+        .chain(mirror_events::between(old, new))
         .chain(configs)
         .chain(security_events(old, new))
 }
@@ -295,6 +298,9 @@ pub(super) fn replaced_secrets(old: &Image, new: &Image, records: &[MetadataReco
     for record in records {
         match record {
             MetadataRecord::CredentialChanged { user, .. } => _ = users.insert(user),
+            MetadataRecord::Mirror(MirrorRecord::Set(it)) if old.mirrors().get(it.id) == Some(&**it) => {
+                events.push(mirror_events::replaced_credentials(it));
+            }
             MetadataRecord::ConfigSet { scope, key, .. }
                 if old.configs().value(scope, key) == new.configs().value(scope, key) =>
             {

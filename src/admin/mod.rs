@@ -74,6 +74,7 @@ mod held_lists;
 mod history;
 pub(crate) mod limits;
 mod min_isr;
+mod mirror_events;
 mod registry_client;
 mod rejections;
 mod relay;

@@ -228,6 +228,11 @@ fn format_summary(summary: &RecoverySummary) -> String {
         let hint = format_hint(remedy);
         let _ = writeln!(text, "{consequence} ({count}):\n  {}{more}{hint}", listed.join(", "));
     }
+    if !summary.paused_mirrors.is_empty() {
+        let consequence = "These mirrors will be paused, because a promotion may be among the lost changes";
+        let hint = format_hint("repeat a lost promotion with --force, and otherwise run `dohle mirror resume NAME`");
+        let _ = writeln!(text, "{consequence}:\n  {}{hint}", summary.paused_mirrors.join(", "));
+    }
     text
 }
 

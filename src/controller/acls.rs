@@ -35,7 +35,7 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreateAcls) -> Result<Vec<
     Ok(outcomes)
 }
 
-fn create_one(draft: &mut Draft<'_>, acl: &Acl) -> Result<(), Rejection> {
+pub(super) fn create_one(draft: &mut Draft<'_>, acl: &Acl) -> Result<(), Rejection> {
     let invalid = RejectionCode::InvalidRequest;
     for (what, value) in [("resource name", &acl.name), ("principal", &acl.principal), ("host", &acl.host)] {
         check_length(invalid, what, &**value)?;

@@ -3,6 +3,7 @@
 //! Decoding never panics: invalid input gives an error that names the bad field. Commands that a controller only
 //! submits to itself, such as `CreateCluster`, `Activate` and `Fence`, have no encoding.
 
+mod mirrors;
 mod security;
 
 use super::{
@@ -110,6 +111,16 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         Command::AlterUsers(it) => security::encode_alter_users(it),
         Command::AlterQuotas(it) => security::encode_alter_quotas(it),
         Command::SetSecurityStage(it) => security::encode_set_stage(it),
+        Command::CreateMirror { .. }
+        | Command::AlterMirror { .. }
+        | Command::PauseMirror { .. }
+        | Command::ResumeMirror { .. }
+        | Command::DeleteMirror { .. }
+        | Command::PromoteMirror { .. }
+        | Command::DemoteTopics { .. }
+        | Command::FollowSource { .. }
+        | Command::SyncMirror { .. }
+        | Command::ReportMirrorProgress { .. } => Request::Mirror(mirrors::encode_command(command)?),
     })
 }
 
@@ -193,6 +204,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::AlterUsers(it) => security::decode_alter_users(it)?,
         Request::AlterQuotas(it) => security::decode_alter_quotas(it)?,
         Request::SetSecurityStage(it) => security::decode_set_stage(it)?,
+        Request::Mirror(it) => mirrors::decode_command(it)?,
     })
 }
 
@@ -237,6 +249,7 @@ pub fn encode_reply(reply: &Reply) -> Kind {
         Reply::ProducerIds(block) => Kind::ProducerIds(proto::ProducerIds { first: block.first.0, len: block.len }),
         Reply::Outcomes(outcomes) => security::encode_outcomes(outcomes),
         Reply::DeletedAcls(filters) => security::encode_deleted_acls(filters),
+        Reply::MirrorSynced(failures) => Kind::MirrorSynced(mirrors::encode_failures(failures)),
     }
 }
 
@@ -287,6 +300,7 @@ pub(crate) fn decode_reply(reply: Option<Kind>) -> Result<Result<Reply, Rejectio
         Kind::ProducerIds(it) => Reply::ProducerIds(ProducerIdBlock { first: ProducerId(it.first), len: it.len }),
         Kind::Outcomes(it) => security::decode_outcomes(it)?,
         Kind::DeletedAcls(it) => security::decode_deleted_acls(it)?,
+        Kind::MirrorSynced(it) => Reply::MirrorSynced(mirrors::decode_failures(it)?),
     }))
 }
 

@@ -7,10 +7,11 @@
 
 use super::configs::value_too_long;
 use super::{
-    AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, Rejection, RejectionCode,
-    TopicNameOrId,
+    AlterConfigs, AlterUsers, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, Rejection,
+    RejectionCode, SourceTopic, TopicNameOrId,
 };
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
+use crate::metadata::acls::Acl;
 use crate::metadata::limits::MAX_STRING_BYTES;
 
 /// Maximum size of a user's command. It leaves ample room for the encoding in a peer message.
@@ -123,16 +124,7 @@ impl CommandSize {
                 let names = request.filters.iter().flat_map(|filter| [&filter.name, &filter.principal, &filter.host]);
                 names.for_each(|name| self.add_name(name.as_deref().unwrap_or_default()));
             }
-            Command::AlterUsers(request) => {
-                self.add_outcomes(request.users.len());
-                for user in &request.users {
-                    self.add_name(&user.name);
-                    self.add_fields(user.credentials.len());
-                    for credential in user.credentials.iter().filter_map(|(_, credential)| credential.as_ref()) {
-                        self.total += credential.salt.len() + credential.stored_key.len() + credential.server_key.len();
-                    }
-                }
-            }
+            Command::AlterUsers(request) => self.add_users(request),
             Command::AlterQuotas(request) => {
                 self.add_outcomes(request.entities.len());
                 for alteration in &request.entities {
@@ -140,6 +132,17 @@ impl CommandSize {
                     self.add_fields(2 * alteration.values.len());
                 }
             }
+            Command::CreateMirror { name, source_cluster, spec, .. } => {
+                self.add_name(name);
+                self.add_name(source_cluster);
+                self.total += spec.public_bytes() + spec.client.bytes();
+            }
+            Command::AlterMirror { spec, .. } => self.total += spec.public_bytes() + spec.client.bytes(),
+            Command::PromoteMirror { topics, .. } | Command::FollowSource { topics, .. } => {
+                self.add_fields(3 * topics.len());
+            }
+            Command::DemoteTopics { topics, .. } => self.add_fields(5 * topics.len()),
+            Command::SyncMirror { topics, acls, .. } => self.add_source(topics, acls.as_deref().unwrap_or_default()),
             // These commands have a fixed size, or a node chooses their contents.
             Command::Drain { .. }
             | Command::Remove { .. }
@@ -150,6 +153,10 @@ impl CommandSize {
             | Command::DropDeletedCopies { .. }
             | Command::PurgeExpiredTopics
             | Command::SetSecurityStage(_)
+            | Command::PauseMirror { .. }
+            | Command::ResumeMirror { .. }
+            | Command::DeleteMirror { .. }
+            | Command::ReportMirrorProgress { .. }
             | Command::CreateCluster(_)
             | Command::Activate { .. }
             | Command::AllocateNodeId { .. }
@@ -204,6 +211,28 @@ impl CommandSize {
                 }
             }
         }
+    }
+
+    fn add_users(&mut self, request: &AlterUsers) {
+        self.add_outcomes(request.users.len());
+        for user in &request.users {
+            self.add_name(&user.name);
+            self.add_fields(user.credentials.len());
+            for credential in user.credentials.iter().filter_map(|(_, credential)| credential.as_ref()) {
+                self.total += credential.salt.len() + credential.stored_key.len() + credential.server_key.len();
+            }
+        }
+    }
+
+    /// Counts only the total. One long string must not fail the whole command, and the reply has a bound of its own.
+    fn add_source(&mut self, topics: &[SourceTopic], acls: &[Acl]) {
+        for topic in topics {
+            self.add_fields(4 + topic.configs.len());
+            self.total += topic.name.len();
+            self.total += topic.configs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
+        }
+        self.add_fields(3 * acls.len());
+        self.total += acls.iter().map(|acl| acl.name.len() + acl.principal.len() + acl.host.len()).sum::<usize>();
     }
 
     fn add_configs(&mut self, configs: &[(String, String)]) {

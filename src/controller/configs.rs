@@ -4,7 +4,7 @@
 
 use super::draft::{Changes, Draft};
 use super::elections::update_topic;
-use super::{Rejection, RejectionCode, schema_registry};
+use super::{Rejection, RejectionCode, mirror_guards, schema_registry};
 use crate::base::ids::{NodeId, TopicId};
 use crate::base::quote::excerpt;
 use crate::config::listener::Protocol;
@@ -82,6 +82,13 @@ fn alter_one(draft: &mut Draft<'_>, resource: &ConfigAlteration) -> Result<(), R
     if let ConfigTarget::Topic(name) = &resource.target {
         for (key, value) in &values {
             schema_registry::check_setting(draft.image(), name, key, value.as_deref())?;
+        }
+    }
+    if let ConfigScope::Topic(topic) = scope {
+        for (key, value) in &values {
+            if draft.image().configs().value(&scope, key) != value.as_deref() {
+                mirror_guards::check_setting(draft.image(), topic, key)?;
+            }
         }
     }
     record_values(draft, &scope, values);

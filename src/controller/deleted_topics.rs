@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, topics};
+use super::{Rejection, RejectionCode, mirror_guards, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::{Ledger, Usage};
@@ -188,6 +188,7 @@ pub(super) fn restore(
         None => {}
     }
     if let Some(replaced) = &replaced {
+        mirror_guards::check_replacement(draft.image(), replaced.id, topic, name)?;
         delete_restorably(draft, replaced)?;
     }
     topics::check_new_name(draft, name)?;
@@ -215,6 +216,7 @@ pub(super) fn restore(
     if foreign != deleted.topic.foreign_epochs {
         draft.record(MetadataRecord::ForeignEpochsSet { topic, epochs: foreign });
     }
+    mirror_guards::review_restored(draft, topic, name);
     check_complete_copies(draft.image(), &deleted, &lost)?;
     if replaced.is_some() {
         enforce_limits(draft);

@@ -48,6 +48,18 @@ impl<'a> Draft<'a> {
         }
     }
 
+    /// Runs a step of a command that may fail on its own, and discards its records if it does.
+    pub(crate) fn attempt(&mut self, step: impl FnOnce(&mut Self) -> Result<(), Rejection>) -> Result<(), Rejection> {
+        let image = self.image.clone();
+        let record_count = self.records.len();
+        let outcome = step(self);
+        if outcome.is_err() {
+            self.image = image;
+            self.records.truncate(record_count);
+        }
+        outcome
+    }
+
     pub(crate) fn records(&self) -> &[MetadataRecord] {
         &self.records
     }

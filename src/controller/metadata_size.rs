@@ -102,7 +102,9 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         Command::DryRun(command) => is_essential(command, image),
         // Groups, transactions and the schema registry do not work without their topics.
         Command::CreateTopics(request) => request.topics.iter().all(|topic| image.is_internal_topic(&topic.name)),
-        Command::CreatePartitions(_) => false,
+        Command::CreatePartitions(_) | Command::CreateMirror { .. } => false,
+        // This command applies the bound to each of its topics and ACLs.
+        Command::SyncMirror { .. } => true,
         // A longer name makes the caller the topic's owner, which needs room for all of it.
         Command::RestoreTopic { name, .. } => name.is_none(),
         Command::AlterConfigs(request) => {
@@ -114,6 +116,14 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         Command::AlterUsers(request) => request.users.iter().any(|user| image.users().contains(&user.name)),
         // There is no wildcard arm, so that every new command must declare whether the bound applies to it.
         Command::AlterQuotas(_)
+        | Command::AlterMirror { .. }
+        | Command::PauseMirror { .. }
+        | Command::ResumeMirror { .. }
+        | Command::DeleteMirror { .. }
+        | Command::PromoteMirror { .. }
+        | Command::DemoteTopics { .. }
+        | Command::FollowSource { .. }
+        | Command::ReportMirrorProgress { .. }
         | Command::SetSecurityStage(_)
         | Command::DeleteAcls(_)
         | Command::DeleteTopics(_)

@@ -54,6 +54,7 @@ mod reassignments;
 mod strays;
 mod topics;
 
+mod mirror_guards;
 mod mirror_sync;
 mod mirrors;
 
@@ -351,8 +352,12 @@ fn dispatch(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection
     if draft.image().cluster().id.is_none() {
         return Err(RejectionCode::NotController.because("the cluster has not been bootstrapped"));
     }
+    dispatch_after_bootstrap(draft, command)
+}
+
+fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection> {
     match command {
-        Command::CreateCluster(_) => unreachable!("CreateCluster is handled above"),
+        Command::CreateCluster(_) => unreachable!("`dispatch` handles CreateCluster"),
         Command::DryRun(command) => dispatch(draft, command),
         Command::Activate { node } => {
             bootstrap::activate(draft, *node);

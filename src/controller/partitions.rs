@@ -2,7 +2,7 @@
 
 use super::draft::Draft;
 use super::placement::{self, Assignment};
-use super::{Rejection, RejectionCode, deleted_topics, elections};
+use super::{Rejection, RejectionCode, deleted_topics, elections, mirror_guards};
 use crate::base::ids::{NodeId, PartitionIndex};
 use crate::metadata::MetadataRecord;
 use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
@@ -44,12 +44,15 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreatePartitions) -> Resul
     }
     let mut results = Vec::with_capacity(request.topics.len());
     for topic in &request.topics {
-        results.push(ExpandedTopic { name: topic.name.clone(), outcome: expand(draft, topic) });
+        let existing = draft.image().topics().named(&topic.name);
+        let permission = existing.map_or(Ok(()), |it| mirror_guards::check_expansion(draft.image(), it.id));
+        let outcome = permission.and_then(|()| expand(draft, topic));
+        results.push(ExpandedTopic { name: topic.name.clone(), outcome });
     }
     Ok(results)
 }
 
-fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(), Rejection> {
+pub(super) fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(), Rejection> {
     let NewPartitions { name, count, assignments } = request;
     let Some(topic) = draft.image().topics().named(name) else {
         return Err(RejectionCode::UnknownTopicOrPartition.with_detail(format!("there is no topic {name}")));

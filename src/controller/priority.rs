@@ -9,7 +9,8 @@ pub(crate) enum Priority {
     Failover,
     /// Any other command that only nodes issue.
     Routine,
-    /// A command that a client can issue, even if a node issued this one. It may take long to decide.
+    /// A command that a client can issue, even if a node issued this one, or whose size the source of a mirror
+    /// chooses. It may take long to decide.
     User,
 }
 
@@ -34,6 +35,7 @@ impl Command {
             | Self::ReportStrays { .. }
             | Self::PurgeExpiredTopics
             | Self::AlterPartitions(_)
+            | Self::ReportMirrorProgress { .. }
             | Self::AllocateProducerIds { .. } => Priority::Routine,
 
             Self::DryRun(_)
@@ -58,7 +60,16 @@ impl Command {
             | Self::DeleteAcls(_)
             | Self::AlterUsers(_)
             | Self::AlterQuotas(_)
-            | Self::SetSecurityStage(_) => Priority::User,
+            | Self::SetSecurityStage(_)
+            | Self::CreateMirror { .. }
+            | Self::AlterMirror { .. }
+            | Self::PauseMirror { .. }
+            | Self::ResumeMirror { .. }
+            | Self::DeleteMirror { .. }
+            | Self::PromoteMirror { .. }
+            | Self::DemoteTopics { .. }
+            | Self::FollowSource { .. }
+            | Self::SyncMirror { .. } => Priority::User,
         }
     }
 }

@@ -6,8 +6,8 @@ use std::fmt::Display;
 
 use super::admin::event::Kind;
 use super::admin::{
-    Acl, AclChanged, Change, ConfigChanged, IsrChanged, LeaderChanged, NodeChanged, NodeState, PropertyChanged,
-    ReplicasChanged, TopicChanged, UserChanged,
+    Acl, AclChanged, Change, ConfigChanged, IsrChanged, LeaderChanged, MirrorChanged, NodeChanged, NodeState,
+    PropertyChanged, ReplicasChanged, TopicChanged, UserChanged,
 };
 use crate::base::counts::count_of;
 
@@ -23,6 +23,7 @@ pub(crate) fn describe(kind: &Kind) -> String {
             format!("node {} became the active controller{previous} in epoch {}", change.after, change.epoch)
         }
         Kind::TopicChanged(change) => describe_topic(change),
+        Kind::MirrorChanged(change) => describe_mirror(change),
         Kind::AclChanged(change) => describe_acl(change),
         Kind::UserChanged(change) => describe_user(change),
         Kind::QuotaChanged(change) => {
@@ -142,6 +143,26 @@ fn describe_topic(change: &TopicChanged) -> String {
     let deadline = deadline.map(|time| format!("{time:.0}").replace('T', " ").replace('Z', " UTC"));
     let undo = deadline.map(|time| format!(", and can be restored until {time}")).unwrap_or_default();
     format!("topic {} {action} {partitions} (id {}){undo}", change.topic, change.topic_id)
+}
+
+fn describe_mirror(event: &MirrorChanged) -> String {
+    let MirrorChanged { mirror, topic, partition, change, detail } = event;
+    if topic.is_none() {
+        return match change.as_str() {
+            "created" => format!("mirror {mirror} was created to copy from {detail}"),
+            "altered" => format!("mirror {mirror} was altered: {detail}"),
+            _ => format!("mirror {mirror} was {change}"),
+        };
+    }
+    let subject = subject(topic.as_deref(), *partition, None);
+    match change.as_str() {
+        "demoting" => format!("{subject} stopped taking writes, to become a copy in mirror {mirror}"),
+        "copying" => format!("mirror {mirror} began to copy {subject}"),
+        "promoting" => format!("the promotion of {subject} began"),
+        "stopped" => format!("mirror {mirror} stopped copying {subject}: {detail}"),
+        "skipped" => format!("the copy of {subject} skipped to offset {detail}, which is where the source now starts"),
+        _ => format!("{subject} was {change}, and takes writes from clients"),
+    }
 }
 
 fn describe_acl(change: &AclChanged) -> String {

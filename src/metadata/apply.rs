@@ -1,4 +1,5 @@
-//! Applies metadata records to an image (the in-memory cluster metadata). No other code modifies an image.
+//! Applies metadata records to an image (the in-memory cluster metadata). Only this file and
+//! `mirror_apply.rs` modify an image.
 //!
 //! Each record is validated: its epochs must follow the previous ones, and whatever it refers to must exist. An invalid
 //! record comes from a bug or a damaged disk, so the node stops and reports its log index.
@@ -24,7 +25,7 @@ use crate::base::ledger::Owner;
 use std::sync::Arc;
 
 /// The reason why a record cannot be applied to the image.
-type Violation = &'static str;
+pub(super) type Violation = &'static str;
 
 impl Image {
     /// Applies one log entry and returns the changes. On error, the partly updated image must be discarded.
@@ -150,6 +151,7 @@ impl Image {
             }
             MetadataRecord::QuotaChanged { entity, kind, value } => self.set_quota(entity, *kind, *value),
             MetadataRecord::SecurityStageSet { stage } => self.set_security_stage(*stage),
+            MetadataRecord::Mirror(record) => self.apply_mirror_record(record),
         }
     }
 
@@ -297,6 +299,7 @@ impl Image {
     fn delete_topic(&mut self, id: TopicId) -> Result<(), Violation> {
         self.remove_topic(id)?;
         self.remove_owner(&ConfigScope::Topic(id));
+        self.unlink_topic(id);
         self.add_tombstone(id)
     }
 
@@ -376,6 +379,7 @@ impl Image {
     fn purge_topic(&mut self, id: TopicId) -> Result<(), Violation> {
         self.take_restorable(id)?;
         self.remove_owner(&ConfigScope::Topic(id));
+        self.unlink_topic(id);
         self.add_tombstone(id)
     }
 
@@ -567,6 +571,6 @@ fn validate_partition(partition: &Partition) -> Result<(), Violation> {
     require(leader_in_isr, "the leader is not in the ISR")
 }
 
-fn require(condition: bool, violation: Violation) -> Result<(), Violation> {
+pub(super) fn require(condition: bool, violation: Violation) -> Result<(), Violation> {
     if condition { Ok(()) } else { Err(violation) }
 }

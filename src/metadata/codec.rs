@@ -12,6 +12,8 @@ use super::deleted::Deletion;
 use super::features::Feature;
 use super::foreign_epochs::{ForeignEpochs, OwnEpochs};
 use super::limits::MAX_SECURITY_NAME_BYTES;
+pub use super::malformed::MalformedRecord;
+use super::mirror_codec::{decode_mirror_record, encode_mirror_record};
 use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
 use super::past_names::PastName;
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
@@ -80,25 +82,6 @@ impl From<MetadataError> for HintedError {
     fn from(error: MetadataError) -> Self {
         Self { message: error.to_string(), hints: Vec::from_iter(error.hint().map(str::to_owned)) }
     }
-}
-
-/// The reason why a metadata record could not be decoded.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum MalformedRecord {
-    #[error("invalid protobuf message")]
-    Protobuf,
-    #[error("unknown record type")]
-    UnknownKind,
-    #[error("field {0} has an unknown value")]
-    UnknownValue(&'static str),
-    #[error("field {0} is missing")]
-    Missing(&'static str),
-    #[error("field {0} is not 16 bytes long")]
-    InvalidId(&'static str),
-    #[error("field {0} does not have one entry for each partition")]
-    Column(&'static str),
-    #[error("field {0} is out of range")]
-    OutOfRange(&'static str),
 }
 
 /// Encodes a batch for the metadata log.
@@ -315,6 +298,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         CredentialChanged { user, mechanism, credential } => credential_record(user, *mechanism, credential.as_ref()),
         QuotaChanged { entity, kind, value } => quota_record(entity, *kind, *value),
         SecurityStageSet { stage } => Kind::SecurityStageSet(stage.code()),
+        Mirror(record) => Kind::Mirror(encode_mirror_record(record)),
     };
     proto::MetadataRecord { metadata_record: Some(kind) }
 }
@@ -493,6 +477,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::CredentialChanged(it) => decode_credential_record(it)?,
         Kind::QuotaChanged(it) => decode_quota_record(it)?,
         Kind::SecurityStageSet(stage) => SecurityStageSet { stage: decode_stage(stage)? },
+        Kind::Mirror(it) => Mirror(decode_mirror_record(it)?),
     })
 }
 

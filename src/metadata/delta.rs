@@ -3,6 +3,7 @@
 //! A delta lists what changed, but not the old or new values, because its readers have both images.
 
 use super::configs::ConfigScope;
+use super::mirrors::MirrorRecord;
 use super::topics::Topic;
 use super::{Image, MetadataRecord};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
@@ -15,6 +16,7 @@ pub struct Delta {
     pub cluster: bool,
     pub nodes: BTreeSet<NodeId>,
     pub topics: BTreeMap<TopicId, TopicDelta>,
+    /// The scopes whose settings changed, and the topics in which a partition may have a new writer (M2).
     pub configs: BTreeSet<ConfigScope>,
     pub acls: bool,
     pub users: bool,
@@ -57,6 +59,8 @@ impl Delta {
                 delta.topics.entry(topic.id).or_default().partitions = partitions;
             }
         }
+        let mirrored = new.mirrors().changed_topics(old.mirrors()).into_iter();
+        delta.configs.extend(mirrored.filter(|topic| has_new_writer(old, new, *topic)).map(ConfigScope::Topic));
         delta
     }
 
@@ -122,7 +126,38 @@ impl Delta {
             MetadataRecord::AclCreated { .. } | MetadataRecord::AclDeleted { .. } => self.acls = true,
             MetadataRecord::CredentialChanged { .. } => self.users = true,
             MetadataRecord::QuotaChanged { .. } => self.quotas = true,
+            MetadataRecord::Mirror(record) => self.add_mirror_record(record),
         }
+    }
+
+    /// Notes only the changes of writers. The readers of mirrors compare the images with `Mirrors::is_same`.
+    fn add_mirror_record(&mut self, record: &MirrorRecord) {
+        match record {
+            MirrorRecord::TopicLinked { topic, .. } => {
+                self.configs.insert(ConfigScope::Topic(*topic));
+            }
+            MirrorRecord::PhaseChanged { topics, .. } => {
+                self.configs.extend(topics.iter().copied().map(ConfigScope::Topic));
+            }
+            MirrorRecord::ProgressChanged { topic, partitions } if partitions.iter().any(|it| it.1.is_promoted) => {
+                self.configs.insert(ConfigScope::Topic(*topic));
+            }
+            MirrorRecord::ProgressChanged { .. }
+            | MirrorRecord::Set(_)
+            | MirrorRecord::Deleted { .. }
+            | MirrorRecord::NamePromoted { .. }
+            | MirrorRecord::AclSeen { .. } => {}
+        }
+    }
+}
+
+/// Returns whether a topic whose link has changed may have a partition with another writer.
+fn has_new_writer(old: &Image, new: &Image, topic: TopicId) -> bool {
+    match old.mirrors().topic(topic).zip(new.mirrors().topic(topic)) {
+        Some((before, after)) if before.phase == after.phase => {
+            after.changed_partitions(Some(before)).into_iter().any(|index| before.writer(index) != after.writer(index))
+        }
+        _ => true,
     }
 }
 

@@ -48,6 +48,10 @@ pub(super) enum DigestKind {
     SecurityStage = 11,
     Deletion = 12,
     Owner = 13,
+    Mirror = 14,
+    MirroredTopic = 15,
+    MirrorProgress = 16,
+    PromotedName = 17,
 }
 
 /// The hash of one metadata entry, built up field by field.

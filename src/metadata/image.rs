@@ -1,6 +1,6 @@
 //! The metadata image: all cluster metadata as of one log index, in a value that is cheap to clone.
 //!
-//! Only `apply.rs` modifies an image, so the hash and the size always match the contents.
+//! Only applying a record modifies an image, so the hash and the size always match the contents.
 
 use std::sync::Arc;
 

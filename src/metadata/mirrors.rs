@@ -17,6 +17,7 @@ use std::fmt;
 use std::num::NonZeroU64;
 use std::sync::Arc;
 
+use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
 use super::acls::Acl;
@@ -48,6 +49,9 @@ const COPIED_SETTINGS: [&str; 19] = [
     "segment.ms",
 ];
 
+/// The cost of a string without its text. With it, a limit on bytes also bounds the number of empty strings.
+const TEXT_OVERHEAD_BYTES: usize = 24;
+
 /// Returns whether a mirror keeps a topic setting equal to the source's.
 pub fn is_copied_setting(key: &str) -> bool {
     COPIED_SETTINGS.contains(&key)
@@ -77,6 +81,18 @@ pub struct MirrorSpec {
     pub max_bytes_per_second: Option<NonZeroU64>,
 }
 
+impl MirrorSpec {
+    /// Returns the addresses, and each list of patterns.
+    pub(crate) fn lists(&self) -> [&Vec<String>; 5] {
+        [&self.bootstrap, &self.topics.include, &self.topics.exclude, &self.groups.include, &self.groups.exclude]
+    }
+
+    /// Returns the size of the addresses and patterns.
+    pub(crate) fn public_bytes(&self) -> usize {
+        self.lists().into_iter().flatten().map(|text| TEXT_OVERHEAD_BYTES + text.len()).sum()
+    }
+}
+
 /// Selects names by regular expressions, each of which must match a whole name.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct NameFilter {
@@ -87,6 +103,12 @@ pub struct NameFilter {
 /// The settings of the client that connects to the source, or `None` if they have been removed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClientProperties(pub Option<BTreeMap<String, String>>);
+
+impl ClientProperties {
+    pub(crate) fn bytes(&self) -> usize {
+        self.0.iter().flatten().map(|(key, value)| 2 * TEXT_OVERHEAD_BYTES + key.len() + value.len()).sum()
+    }
+}
 
 /// The default suits a source that needs no login.
 impl Default for ClientProperties {
@@ -104,6 +126,7 @@ impl fmt::Debug for ClientProperties {
 /// The link from a local topic to the topic that it copies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MirroredTopic {
+    /// The mirror may no longer exist. The id is zero if the topic has left its mirror when it was restored.
     pub mirror: MirrorId,
     pub source_name: Arc<str>,
     pub source_id: TopicId,
@@ -123,6 +146,14 @@ impl MirroredTopic {
         self.partitions.iter().map(|(index, progress)| (*index, *progress))
     }
 
+    /// Returns the partitions whose progress differs from that in `old`.
+    pub fn changed_partitions(&self, old: Option<&Self>) -> Vec<PartitionIndex> {
+        match old {
+            Some(old) => changed_keys(&old.partitions, &self.partitions),
+            None => self.partitions.keys().copied().collect(),
+        }
+    }
+
     pub fn writer(&self, index: PartitionIndex) -> PartitionWriter {
         match self.phase {
             MirrorPhase::Demoting => PartitionWriter::Demotion,
@@ -133,7 +164,7 @@ impl MirroredTopic {
     }
 }
 
-/// The stage of a mirrored topic.
+/// The stage of a mirrored topic. The order of the variants is part of the metadata log format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MirrorPhase {
     /// A local topic takes no new records, and waits for its transactions to end, so that it can become a copy.
@@ -185,7 +216,7 @@ impl MirrorStop {
             | StopReason::TopicRecreated
             | StopReason::MissedDeletions
             | StopReason::TransactionsInGap => {
-                "delete the topic here to copy it anew, or keep this copy with `dohle mirror promote --force`"
+                "delete the topic here to copy it again, or keep this copy with `dohle mirror promote --force`"
             }
             StopReason::CorruptBatch | StopReason::OversizedBatch | StopReason::OldFormat => {
                 "repair the source, or delete its records up to the end of that batch, and run `dohle mirror resume`"
@@ -286,7 +317,7 @@ pub enum PartitionWriter {
 pub enum MirrorRecord {
     /// Creates or changes a mirror.
     Set(Arc<Mirror>),
-    /// Removes a mirror with everything that it remembers, and with the links of its promoted topics.
+    /// Removes a mirror with what it remembers. The links of its topics stay, because their logs may have gaps.
     Deleted {
         mirror: MirrorId,
     },
@@ -322,8 +353,10 @@ pub enum MirrorRecord {
 
 impl MirrorRecord {
     /// Removes the credentials for the source, if the record has any. The state hash stays valid.
-    pub(crate) fn remove_credentials(&mut self) {
-        if let Self::Set(mirror) = self {
+    pub fn remove_credentials(&mut self) {
+        if let Self::Set(mirror) = self
+            && mirror.spec.client != ClientProperties::default()
+        {
             Arc::make_mut(mirror).spec.client = ClientProperties(None);
         }
     }
@@ -393,7 +426,7 @@ impl Mirrors {
     }
 
     /// Returns whether a promotion of that topic or of the whole mirror has ended the copying of `source_name`. The
-    /// answer does not change when the topic is deleted here.
+    /// result does not change when the topic is deleted here.
     pub fn was_promoted(&self, id: MirrorId, source_name: &str) -> bool {
         let entry = self.0.mirrors.get(&id);
         entry.is_some_and(|entry| entry.mirror.is_promoted || entry.promoted_names.contains(source_name))
@@ -409,7 +442,39 @@ impl Mirrors {
         self.0.mirrors.get(&id).is_some_and(|entry| entry.acls.contains(acl))
     }
 
+    /// Returns the topics whose link or progress differs from that in `old`.
+    pub fn changed_topics(&self, old: &Self) -> Vec<TopicId> {
+        if self.is_same(old) { Vec::new() } else { changed_keys(&old.0.topics, &self.0.topics) }
+    }
+
     pub fn writer(&self, topic: TopicId, index: PartitionIndex) -> PartitionWriter {
         self.topic(topic).map_or(PartitionWriter::Clients, |link| link.writer(index))
+    }
+}
+
+/// Compares two maps, without visiting the parts that they share.
+fn changed_keys<K: Ord + Copy, V: PartialEq + Clone>(old: &OrdMap<K, V>, new: &OrdMap<K, V>) -> Vec<K> {
+    let keys = old.diff(new).map(|item| match item {
+        DiffItem::Add(key, _) | DiffItem::Remove(key, _) => *key,
+        DiffItem::Update { new: (key, _), .. } => *key,
+    });
+    keys.collect()
+}
+
+#[cfg(test)]
+impl Mirror {
+    /// The password in the client properties of [`Self::example`].
+    pub(crate) const EXAMPLE_PASSWORD: &str = "correct-horse";
+
+    pub(crate) fn example() -> Self {
+        let client = ClientProperties(Some([("sasl.password".to_owned(), Self::EXAMPLE_PASSWORD.to_owned())].into()));
+        Self {
+            id: MirrorId(crate::base::ids::Uuid([3; 16])),
+            name: "old".into(),
+            source_cluster: "source".to_owned(),
+            spec: MirrorSpec { bootstrap: vec!["kafka:9092".to_owned()], client, ..MirrorSpec::default() },
+            is_paused: false,
+            is_promoted: false,
+        }
     }
 }

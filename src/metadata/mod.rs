@@ -41,10 +41,13 @@ pub mod users;
 mod apply;
 pub mod delta;
 mod hash;
+mod mirror_apply;
 mod size;
 
 pub mod codec;
 mod columns;
+mod malformed;
+pub(crate) mod mirror_codec;
 pub mod recovery;
 pub(crate) mod security_codec;
 pub mod snapshot;

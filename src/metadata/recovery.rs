@@ -4,6 +4,9 @@
 //! such changes could have used, and every partition loses its leader until the logs have been compared
 //! (`controller/election_rule.rs`).
 
+use std::sync::Arc;
+
+use super::mirrors::MirrorRecord;
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::record::MetadataRecord;
 use super::topics::Topic;
@@ -35,6 +38,10 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
             MetadataRecord::NodeUnfenced { .. } | MetadataRecord::NodeShuttingDown { .. } => return None,
             MetadataRecord::PartitionsCreated { partitions, .. } => {
                 partitions.iter_mut().for_each(|partition| await_recovery(partition, next.epoch()));
+            }
+            // The lost metadata may have promoted the mirror, and clients may have written to its topics since.
+            MetadataRecord::Mirror(MirrorRecord::Set(mirror)) if !mirror.is_promoted => {
+                Arc::make_mut(mirror).is_paused = true;
             }
             _ => {}
         }

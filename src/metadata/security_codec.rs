@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::MetadataRecord;
 use super::acls::{Acl, Effect, Operation, PatternType, ResourceType};
-use super::codec::MalformedRecord;
+use super::malformed::MalformedRecord;
 use super::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
 use super::security::SecurityStage;
 use super::users::{ScramCredential, ScramMechanism};

@@ -9,6 +9,7 @@ use super::acls::Acl;
 use super::configs::{ConfigScope, ELECTION_KEYS};
 use super::deleted::RestorableTopic;
 use super::limits::MAX_ESSENTIAL_VALUE_BYTES;
+use super::mirrors::Mirror;
 use super::quotas::QuotaEntity;
 use super::topics::Topic;
 use super::users::ScramCredential;
@@ -82,4 +83,15 @@ pub(super) fn credential(user: &str, credential: &ScramCredential) -> usize {
 pub(super) fn quota(entity: &QuotaEntity) -> usize {
     let names = entity.parts().filter_map(|(_, name)| name.name());
     ENTRY_BYTES + names.map(str::len).sum::<usize>()
+}
+
+/// Leaves out the client properties, which some copies of the metadata lack. The limits on mirrors bound them.
+pub(super) fn mirror(mirror: &Mirror) -> usize {
+    TOPIC_BYTES + mirror.name.len() + mirror.source_cluster.len() + mirror.spec.public_bytes()
+}
+
+/// Returns the size of a topic's link, or of a name that a mirror has promoted. Like the state of a partition, its
+/// progress does not count.
+pub(super) fn source_name(name: &str) -> usize {
+    ENTRY_BYTES + name.len()
 }

@@ -4,16 +4,18 @@
 //! than it declares is rejected.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::codec::MetadataError;
 use super::configs::{ConfigName, ConfigScope, ConfigValue};
 use super::deleted::RestorableTopic;
+use super::mirrors::{MirrorEntry, MirrorRecord, MirroredTopic};
 use super::nodes::{BootKind, Node, NodeState, Registration};
 use super::quotas::QuotaValue;
 use super::record::MetadataRecord;
 use super::security::SecurityStage;
 use super::{Image, StateHash, topics::Topic};
-use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId};
+use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId};
 
 /// The maximum number of partitions in one snapshot record. A full record takes about 50 kB.
 const PARTITIONS_PER_RECORD: usize = 4096;
@@ -34,6 +36,17 @@ pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
         .chain(image.configs().scopes().flat_map(|scope| config_records(image, scope)))
         .chain(owner_records(image))
         .chain(security_records(image))
+        .chain(mirror_records(image))
+}
+
+/// Returns the same as [`records`], but without the credentials for the sources of mirrors. The hash is the same.
+pub fn records_without_source_credentials(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
+    records(image).map(|mut record| {
+        if let MetadataRecord::Mirror(it) = &mut record {
+            it.remove_credentials();
+        }
+        record
+    })
 }
 
 /// Builds the image at log index `applied` from snapshot records, and verifies its hash.
@@ -183,4 +196,34 @@ fn security_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ 
     let stage = image.security_stage();
     let stage = (stage != SecurityStage::Open).then_some(MetadataRecord::SecurityStageSet { stage });
     acls.chain(users).chain(quotas).chain(stage)
+}
+
+fn mirror_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
+    let mirrors = image.mirrors().0.mirrors.values().flat_map(mirror_entry_records);
+    // A recovery leaves out the deleted topics, so their links must be left out too.
+    let exists = move |topic: TopicId| image.topics().get(topic).is_some() || image.restorable().get(topic).is_some();
+    let links = image.mirrors().topics().filter(move |(topic, _)| exists(*topic));
+    mirrors.chain(links.flat_map(|(topic, link)| link_records(topic, link))).map(MetadataRecord::Mirror)
+}
+
+fn mirror_entry_records(entry: &MirrorEntry) -> impl Iterator<Item = MirrorRecord> + '_ {
+    let mirror = entry.mirror.id;
+    let names = entry.promoted_names.iter();
+    let names = names.map(move |name| MirrorRecord::NamePromoted { mirror, source_name: Arc::clone(name) });
+    let acls = entry.acls.iter().map(move |acl| MirrorRecord::AclSeen { mirror, acl: acl.clone(), is_present: true });
+    std::iter::once(MirrorRecord::Set(Arc::clone(&entry.mirror))).chain(names).chain(acls)
+}
+
+fn link_records(topic: TopicId, link: &MirroredTopic) -> Vec<MirrorRecord> {
+    let linked = MirrorRecord::TopicLinked {
+        topic,
+        mirror: link.mirror,
+        source_name: Arc::clone(&link.source_name),
+        source_id: link.source_id,
+        phase: link.phase,
+    };
+    let reported: Vec<_> = link.reported().collect();
+    let chunks = reported.chunks(PARTITIONS_PER_RECORD);
+    let progress = chunks.map(|chunk| MirrorRecord::ProgressChanged { topic, partitions: chunk.to_vec() });
+    std::iter::once(linked).chain(progress).collect()
 }

@@ -145,6 +145,8 @@ pub struct RecoverySummary {
     pub partitions_offline: Vec<String>,
     /// The topics that will reject writes with `acks=all`, if there are any.
     pub topics_rejecting_writes: Option<RejectingTopics>,
+    /// The mirrors that will be paused, because the lost metadata may have promoted them.
+    pub paused_mirrors: Vec<String>,
 }
 
 /// The topics with a partition that has fewer replicas left than its min ISR. A recovery never lowers that setting,
@@ -328,6 +330,7 @@ impl RecoverySummary {
                 list.push(format!("{}-{index}", topic.name));
             }
         }
+        let paused = recovered.mirrors().iter().filter(|mirror| !mirror.is_promoted);
         Self {
             cluster_id: source.cluster.id.to_string(),
             node_id: node.0,
@@ -340,6 +343,7 @@ impl RecoverySummary {
             partitions_losing_replicas,
             partitions_offline,
             topics_rejecting_writes: RejectingTopics::find(recovered),
+            paused_mirrors: paused.map(|mirror| mirror.name.to_string()).collect(),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::base::error::HintedError;
 use crate::base::ids::MetadataIndex;
 use crate::grpc::controller as proto;
 use crate::metadata::codec::MetadataError;
-use crate::metadata::{Image, StateHash, codec, snapshot};
+use crate::metadata::{Image, MetadataRecord, StateHash, codec, snapshot};
 
 /// A receiver for the latest metadata image on this controller.
 pub type ImageReceiver = watch::Receiver<Arc<Image>>;
@@ -54,12 +54,20 @@ impl ReplicatedState for ImageState {
     }
 }
 
-/// Encodes an image for a Raft snapshot or a backup.
+/// Encodes an image for a Raft snapshot.
 pub(super) fn encode_image(image: &Image) -> Bytes {
-    let records: Vec<_> = snapshot::records(image).collect();
+    encode_records(image, &Vec::from_iter(snapshot::records(image)))
+}
+
+/// Encodes an image for a backup, which must not give its reader access to another cluster.
+pub(super) fn encode_backup_image(image: &Image) -> Bytes {
+    encode_records(image, &Vec::from_iter(snapshot::records_without_source_credentials(image)))
+}
+
+fn encode_records(image: &Image, records: &[MetadataRecord]) -> Bytes {
     let index = image.applied().0;
     let state_hash = image.hash().0;
-    proto::Snapshot { index, chunk: codec::encode_chunk(&records), is_last: true, state_hash }.encode_to_vec().into()
+    proto::Snapshot { index, chunk: codec::encode_chunk(records), is_last: true, state_hash }.encode_to_vec().into()
 }
 
 /// Decodes the output of [`encode_image`], and checks its hash.

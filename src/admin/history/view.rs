@@ -77,6 +77,7 @@ fn topic_of(kind: &Kind) -> Option<&str> {
         Kind::IsrChanged(it) => Some(&it.topic),
         Kind::ReplicasChanged(it) => Some(&it.topic),
         Kind::TopicChanged(it) => Some(&it.topic),
+        Kind::MirrorChanged(it) => it.topic.as_deref(),
         Kind::ConfigChanged(ConfigChanged { topic, .. }) | Kind::PropertyChanged(PropertyChanged { topic, .. }) => {
             topic.as_deref()
         }

@@ -86,7 +86,8 @@ impl InvariantChecker {
 
     /// Checks that topics are deleted and purged only on request.
     fn check_deleted(&mut self, before: &Image, after: &Image, command: &Command) {
-        let is_deletion = matches!(command, Command::DeleteTopics(_));
+        let is_deletion =
+            matches!(command, Command::DeleteTopics(_) | Command::DeleteMirror { delete_topics: true, .. });
         for topic in before.topics().iter().filter(|topic| after.topics().get(topic.id).is_none()) {
             let is_replaced = matches!(command, Command::RestoreTopic { replaced, .. } if *replaced == Some(topic.id));
             let is_kept = after.restorable().get(topic.id).is_some();
@@ -240,7 +241,7 @@ fn check_foreign_epochs(before: &Image, topic: &Topic, command: &Command) {
     if before.topics().get(topic.id).is_some() {
         return;
     }
-    if matches!(command, Command::CreateTopics(_)) {
+    if matches!(command, Command::CreateTopics(_) | Command::SyncMirror { .. }) {
         for deleted in before.restorable().named(&topic.name) {
             assert!(!deleted.topic.own_epochs().overlaps(&topic.own_epochs()), "{topic:?} overlaps {deleted:?}");
         }

@@ -3,6 +3,7 @@
 
 mod invariants;
 mod leaders;
+mod mirrors;
 mod model;
 mod placement;
 mod plans;

@@ -641,6 +641,7 @@ impl Printer<'_> {
             Ok(Reply::Outcomes(all)) => {
                 all.iter().enumerate().map(|(index, it)| format_outcome(&index.to_string(), it)).collect()
             }
+            Ok(Reply::MirrorSynced(all)) => all.iter().map(|(name, error)| format!("{name}: {error}")).collect(),
             Ok(Reply::DeletedAcls(all)) => {
                 let count = |it: &Result<Vec<_>, _>| format!("{} deleted", it.as_ref().map_or(0, Vec::len));
                 all.iter().map(|it| format_outcome(&count(it), it)).collect()

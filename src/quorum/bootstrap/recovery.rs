@@ -24,7 +24,7 @@ use crate::base::store::{Store, StoreBatch, Table};
 use crate::grpc::controller::probe_reply::State;
 use crate::grpc::{controller as proto, raft};
 use crate::metadata::{self, Image};
-use crate::quorum::image::{decode_image, encode_image, invalid_data, invalid_metadata};
+use crate::quorum::image::{decode_image, encode_backup_image, encode_image, invalid_data, invalid_metadata};
 use crate::quorum::limits::SEED_TIMEOUT;
 use crate::quorum::raft::codec;
 use crate::quorum::raft::log::{PURGED_KEY, VOTE_KEY, parse_entry};
@@ -109,7 +109,7 @@ impl Backup {
             cluster_id: self.cluster.encode(),
             created_ms: self.metadata.as_of.map_or(0, |time| time.0),
             voters: self.metadata.voters.iter().map(Member::to_message).collect(),
-            image: encode_image(&self.metadata.image),
+            image: encode_backup_image(&self.metadata.image),
         };
         let body = message.encode_to_vec();
         let first_line = format!("{BACKUP_MAGIC}{DATA_FORMAT}\n");
@@ -166,6 +166,18 @@ pub(crate) async fn find_recovery(world: &World, ours: ClusterIdentity, addresse
 mod tests {
     use super::*;
     use crate::metadata::MetadataRecord;
+    use crate::metadata::mirrors::{ClientProperties, Mirror, MirrorRecord};
+
+    #[test]
+    fn a_backup_has_no_credentials_for_the_source_of_a_mirror() {
+        let mut image = Image::default();
+        image.apply(MetadataIndex(0), &MetadataRecord::Mirror(MirrorRecord::Set(Mirror::example().into())));
+        let metadata = StoredMetadata { image, ..StoredMetadata::default() };
+        let bytes = Backup { cluster: ClusterIdentity::default(), metadata }.encode();
+        assert!(!String::from_utf8_lossy(&bytes).contains(Mirror::EXAMPLE_PASSWORD), "the backup has the password");
+        let image = Backup::decode(&bytes).unwrap().metadata.image;
+        assert_eq!(image.mirrors().named("old").unwrap().spec.client, ClientProperties(None));
+    }
 
     #[test]
     fn a_backup_is_rejected_if_any_byte_is_changed_or_missing() {

@@ -72,6 +72,7 @@ fn redact(record: &mut MetadataRecord) {
         MetadataRecord::CredentialChanged { credential: Some(it), .. } => {
             (it.salt, it.stored_key, it.server_key) = (Vec::new(), Vec::new(), Vec::new());
         }
+        MetadataRecord::Mirror(it) => it.remove_credentials(),
         MetadataRecord::ConfigSet { scope, key, value } if !is_delegation_key(key.as_str()) => {
             let key = match scope {
                 ConfigScope::Topic(_) => table::topic_key(key),
@@ -84,5 +85,21 @@ fn redact(record: &mut MetadataRecord) {
             }
         }
         _ => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::metadata::mirrors::{Mirror, MirrorRecord};
+
+    #[test]
+    fn the_history_has_no_credentials_for_the_source_of_a_mirror() {
+        let mut image = Image::default();
+        image.apply(MetadataIndex(1), &MetadataRecord::Mirror(MirrorRecord::Set(Mirror::example().into())));
+        let mut bytes = Vec::new();
+        encode_snapshot(&image, &mut bytes);
+        let text = String::from_utf8_lossy(&bytes);
+        assert!(text.contains("kafka:9092") && !text.contains(Mirror::EXAMPLE_PASSWORD), "{text}");
     }
 }

@@ -133,6 +133,10 @@ fn is_large_user_command(command: &EncodedCommand) -> bool {
         | EncodedCommand::ReportHealth(_)
         | EncodedCommand::ReportLogs(_)
         | EncodedCommand::ReportStrays(_) => false,
+        EncodedCommand::Mirror(proto::MirrorCommand {
+            action: Some(proto::mirror_command::Action::ReportProgress(_)),
+            ..
+        }) => false,
         _ => command.encoded_len() > MAX_INLINE_COMMAND_BYTES,
     }
 }
@@ -147,6 +151,7 @@ fn count_items(reply: &Reply) -> usize {
         Reply::AlteredConfigs(resources) => resources.len(),
         Reply::Outcomes(outcomes) => outcomes.len(),
         Reply::DeletedAcls(filters) => filters.len() + filters.iter().flatten().map(Vec::len).sum::<usize>(),
+        Reply::MirrorSynced(failures) => failures.len(),
         Reply::Done
         | Reply::NodeId(_)
         | Reply::Registered { .. }

@@ -51,9 +51,9 @@ fn replay(host: &NodeHost) -> Result<Arc<Image>, String> {
     Ok(last.unwrap_or_default())
 }
 
-/// Returns whether `replayed` equals `image` without its salts and keys.
+/// Returns whether `replayed` equals `image` without its salts, its keys and the credentials of its mirrors.
 fn matches(replayed: &Image, image: &Image) -> bool {
-    snapshot::records(replayed).eq(snapshot::records(image).map(|mut record| {
+    snapshot::records(replayed).eq(snapshot::records_without_source_credentials(image).map(|mut record| {
         if let MetadataRecord::CredentialChanged { credential: Some(it), .. } = &mut record {
             (it.salt, it.stored_key, it.server_key) = (Vec::new(), Vec::new(), Vec::new());
         }

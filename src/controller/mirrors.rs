@@ -1,0 +1,352 @@
+//! Handles the operator's commands for mirrors, and the progress that the leaders of mirrored partitions report.
+//!
+//! Each command succeeds again when it is repeated, because the reply to the first one may have been lost.
+//! `metadata/mirrors.rs` shows the phases of a topic, and `mirror_sync.rs` follows the source's topics and ACLs.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::draft::Draft;
+use super::mirror_guards::{end_copying, link_topic};
+use super::{Rejection, RejectionCode, deleted_topics};
+use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, PartitionIndex, TopicId};
+use crate::base::quote::excerpt;
+use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorSpec, MirroredTopic};
+use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
+use crate::metadata::{Image, MetadataRecord};
+
+/// Maximum number of mirrors. Each has its own tasks on the brokers, and its own connections to every source broker.
+pub(super) const MAX_MIRRORS: usize = 32;
+
+/// Maximum length of a mirror's name, which is a label of its metrics.
+const MAX_NAME_BYTES: usize = 64;
+
+/// Maximum length of the source's cluster id. Kafka generates 22 characters, but accepts any text.
+const MAX_CLUSTER_ID_BYTES: usize = 256;
+
+/// Maximum number of addresses, and of patterns in each list. Every name at the source is matched with each pattern.
+const MAX_LIST_ITEMS: usize = 1000;
+
+/// Maximum size of a mirror's addresses, patterns and client properties. It leaves room for inline certificates.
+pub(super) const MAX_SPEC_BYTES: usize = 512 * 1024;
+
+/// The progress of one mirrored partition, as its leader reports it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ProgressReport {
+    pub topic: TopicId,
+    pub index: PartitionIndex,
+    pub leader_epoch: LeaderEpoch,
+    /// The phase in the leader's image. The report is ignored if the topic is in another one.
+    pub phase: MirrorPhase,
+    pub progress: MirrorProgress,
+}
+
+pub(super) fn create(
+    draft: &mut Draft<'_>,
+    name: &str,
+    source_cluster: &str,
+    spec: &MirrorSpec,
+    is_paused: bool,
+) -> Result<(), Rejection> {
+    check_name(name)?;
+    check_spec(spec)?;
+    if spec.client.0.is_none() {
+        return Err(RejectionCode::InvalidRequest.because("a new mirror needs its client properties"));
+    }
+    if source_cluster.len() > MAX_CLUSTER_ID_BYTES {
+        let reason = format!("the source's cluster id is longer than {MAX_CLUSTER_ID_BYTES} bytes");
+        return Err(RejectionCode::InvalidRequest.because(reason));
+    }
+
+    let mirrors = draft.image().mirrors();
+    if let Some(existing) = mirrors.named(name) {
+        if existing.source_cluster == source_cluster && existing.spec == *spec && !existing.is_promoted {
+            return Ok(());
+        }
+        return Err(RejectionCode::DuplicateResource.because(format!("mirror {name} already exists")));
+    }
+    if mirrors.iter().count() >= MAX_MIRRORS {
+        let reason = format!("the cluster has reached its limit of {MAX_MIRRORS} mirrors");
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+
+    let id = MirrorId(draft.generate_topic_id().0);
+    let source_cluster = source_cluster.to_owned();
+    store(draft, Mirror { id, name: name.into(), source_cluster, spec: spec.clone(), is_paused, is_promoted: false });
+    Ok(())
+}
+
+/// Replaces a mirror's specification. One without client properties keeps the stored ones.
+pub(super) fn alter(draft: &mut Draft<'_>, id: MirrorId, spec: &MirrorSpec) -> Result<(), Rejection> {
+    let mirror = find(draft.image(), id)?;
+    let mut spec = spec.clone();
+    if spec.client.0.is_none() {
+        spec.client = mirror.spec.client.clone();
+    }
+    check_spec(&spec)?;
+    store(draft, Mirror { spec, ..mirror });
+    Ok(())
+}
+
+pub(super) fn pause(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejection> {
+    let mirror = find(draft.image(), id)?;
+    store(draft, Mirror { is_paused: true, ..mirror });
+    Ok(())
+}
+
+pub(super) fn resume(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejection> {
+    let mirror = find(draft.image(), id)?;
+    if mirror.spec.client.0.is_none() {
+        return Err(RejectionCode::PolicyViolation.because(format!(
+            "mirror {0} was restored from a backup, which has no credentials for the source: first run `dohle mirror \
+             alter {0} --source-config FILE`",
+            mirror.name
+        )));
+    }
+    store(draft, Mirror { is_paused: false, ..mirror });
+
+    let mirrors = draft.image().mirrors().clone();
+    for (topic, link) in mirrors.topics_of(id).filter(|(_, link)| link.phase == MirrorPhase::Copying) {
+        let stopped = link.reported().filter(|(_, progress)| progress.stop.is_some());
+        let cleared = stopped.map(|(index, progress)| (index, MirrorProgress { stop: None, ..progress }));
+        record_progress(draft, topic, cleared.collect());
+    }
+    Ok(())
+}
+
+pub(super) fn delete(draft: &mut Draft<'_>, id: MirrorId, delete_topics: bool) -> Result<(), Rejection> {
+    let image = draft.image().clone();
+    let Some(mirror) = image.mirrors().get(id) else { return Ok(()) };
+    let name = &mirror.name;
+    let mut has_deleted = false;
+    for (topic, link) in live_topics(&image, id) {
+        // A topic in another phase than `Copying` may hold records that the source lacks.
+        let advice = match link.phase {
+            MirrorPhase::Promoted => continue,
+            MirrorPhase::Promoting => "wait until its promotion has finished".to_owned(),
+            MirrorPhase::Copying if !delete_topics => {
+                format!("run `dohle mirror promote {name}` to keep the copies, or add --delete-topics")
+            }
+            MirrorPhase::Copying if !image.is_internal_topic(&topic.name) => {
+                deleted_topics::delete(draft, topic.id, topic.partition_count());
+                has_deleted = true;
+                continue;
+            }
+            MirrorPhase::Copying | MirrorPhase::Demoting => {
+                format!("it cannot be deleted with the mirror, so run `dohle mirror promote {name} {}`", topic.name)
+            }
+        };
+        let reason = format!("mirror {name} still has the unpromoted topic {}: {advice}", topic.name);
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+    if has_deleted {
+        deleted_topics::enforce_limits(draft);
+    }
+
+    // The remaining links belong to promoted or deleted topics. One that is restored must not wait for this mirror.
+    let remaining: Vec<TopicId> = draft.image().mirrors().topics_of(id).map(|(topic, _)| topic).collect();
+    end_copying(draft, &remaining);
+    draft.record(MetadataRecord::Mirror(MirrorRecord::Deleted { mirror: id }));
+    Ok(())
+}
+
+/// Starts the promotion of all `topics` in one entry (M7), or cancels their demotion.
+pub(super) fn promote(
+    draft: &mut Draft<'_>,
+    id: MirrorId,
+    topics: &[TopicId],
+    is_whole: bool,
+) -> Result<(), Rejection> {
+    let image = draft.image().clone();
+    let mirror = find(&image, id)?;
+    let chosen: BTreeSet<TopicId> = topics.iter().copied().collect();
+    for topic in &chosen {
+        let (_, link) = find_topic(&image, &mirror, *topic)?;
+        if !is_whole && !draft.image().mirrors().was_promoted(id, &link.source_name) {
+            let source_name = Arc::clone(&link.source_name);
+            draft.record(MetadataRecord::Mirror(MirrorRecord::NamePromoted { mirror: id, source_name }));
+        }
+    }
+
+    if is_whole {
+        // A topic that was created after the caller's checks has not passed them.
+        let mut unpromoted =
+            live_topics(&image, id).filter(|(_, it)| matches!(it.phase, MirrorPhase::Demoting | MirrorPhase::Copying));
+        if let Some((topic, _)) = unpromoted.find(|(topic, _)| !chosen.contains(&topic.id)) {
+            let reason = format!("mirror {} has just gained the topic {}: try again", mirror.name, topic.name);
+            return Err(RejectionCode::PolicyViolation.because(reason));
+        }
+        store(draft, Mirror { is_promoted: true, ..mirror });
+    }
+    end_copying(draft, &Vec::from_iter(chosen));
+    Ok(())
+}
+
+pub(super) fn demote(draft: &mut Draft<'_>, id: MirrorId, topics: &[(TopicId, TopicId)]) -> Result<(), Rejection> {
+    let mirror = find(draft.image(), id)?;
+    for &(topic, source_id) in topics {
+        let image = draft.image();
+        let name = Arc::clone(&image.topics().get(topic).ok_or_else(|| unknown_topic(topic))?.name);
+        let obstacle = match image.mirrors().unpromoted(topic) {
+            _ if INTERNAL_TOPICS.contains(&&*name) => "it is internal",
+            _ if image.mirrors().was_promoted(id, &name) => "this mirror has promoted it before",
+            Some(link) if link.mirror == id && link.source_id == source_id => continue,
+            Some(_) => "it is already a copy of another topic",
+            None => {
+                link_topic(draft, topic, id, name, source_id, MirrorPhase::Demoting);
+                continue;
+            }
+        };
+        let reason = format!("topic {name} cannot join mirror {}, because {obstacle}", mirror.name);
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+    Ok(())
+}
+
+pub(super) fn follow(draft: &mut Draft<'_>, id: MirrorId, topics: &[TopicId]) -> Result<(), Rejection> {
+    let image = draft.image().clone();
+    let mirror = find(&image, id)?;
+    for topic in topics {
+        let (topic, link) = find_topic(&image, &mirror, *topic)?;
+        let is_drained = topic.partitions().all(|(index, _)| link.progress(index).final_end.is_some());
+        let obstacle = match link.phase {
+            MirrorPhase::Copying => continue,
+            MirrorPhase::Demoting if is_drained => {
+                link_topic(draft, topic.id, id, Arc::clone(&link.source_name), link.source_id, MirrorPhase::Copying);
+                continue;
+            }
+            MirrorPhase::Demoting => "some of its partitions still wait for their last writes",
+            MirrorPhase::Promoting | MirrorPhase::Promoted => "it has been promoted",
+        };
+        let reason = format!("topic {} cannot start to copy its source, because {obstacle}", topic.name);
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+    Ok(())
+}
+
+/// Stores the reports that come from current leaders (M3), and completes the promotion of topics.
+pub(super) fn report_progress(draft: &mut Draft<'_>, node: NodeId, reports: &[ProgressReport]) {
+    let image = draft.image().clone();
+    let mut changed: BTreeMap<TopicId, BTreeMap<PartitionIndex, MirrorProgress>> = BTreeMap::new();
+    for report in reports {
+        let partition = image.topics().get(report.topic).and_then(|topic| topic.partition(report.index));
+        let Some((partition, link)) = partition.zip(image.mirrors().topic(report.topic)) else { continue };
+        let is_leader = partition.state.leader == Some(node) && partition.state.leader_epoch == report.leader_epoch;
+        if is_leader && link.phase == report.phase {
+            let progress =
+                changed.entry(report.topic).or_default().entry(report.index).or_insert(link.progress(report.index));
+            *progress = merge(link.phase, *progress, report.progress);
+        }
+    }
+
+    for (topic, mut partitions) in changed {
+        let Some(link) = image.mirrors().topic(topic) else { continue };
+        partitions.retain(|index, progress| link.progress(*index) != *progress);
+        let has_promoted = partitions.values().any(|progress| progress.is_promoted);
+        record_progress(draft, topic, Vec::from_iter(partitions));
+        if has_promoted && is_fully_promoted(draft.image(), topic) {
+            let record = MirrorRecord::PhaseChanged { topics: vec![topic], phase: MirrorPhase::Promoted };
+            draft.record(MetadataRecord::Mirror(record));
+        }
+    }
+}
+
+/// Combines the stored progress with a report. Nothing moves back, because the report may be a late duplicate.
+fn merge(phase: MirrorPhase, stored: MirrorProgress, reported: MirrorProgress) -> MirrorProgress {
+    match phase {
+        MirrorPhase::Demoting => MirrorProgress { final_end: stored.final_end.max(reported.final_end), ..stored },
+        MirrorPhase::Copying => MirrorProgress {
+            source_epoch: stored.source_epoch.max(reported.source_epoch),
+            skipped_to: stored.skipped_to.max(reported.skipped_to),
+            complete_at: stored.complete_at.max(reported.complete_at),
+            stop: stored.stop.or(reported.stop),
+            ..stored
+        },
+        MirrorPhase::Promoting if !stored.is_promoted => {
+            // The first end stays. A later leader's log may already contain the markers of the promotion.
+            let final_end = stored.final_end.or(reported.final_end);
+            let is_promoted = reported.is_promoted && final_end.is_some();
+            MirrorProgress { final_end, is_promoted, stop: stored.stop.filter(|_| !is_promoted), ..stored }
+        }
+        MirrorPhase::Promoting | MirrorPhase::Promoted => stored,
+    }
+}
+
+fn is_fully_promoted(image: &Image, topic: TopicId) -> bool {
+    let Some((topic, link)) = image.topics().get(topic).zip(image.mirrors().topic(topic)) else { return false };
+    topic.partitions().all(|(index, _)| link.progress(index).is_promoted)
+}
+
+pub(super) fn record_progress(
+    draft: &mut Draft<'_>,
+    topic: TopicId,
+    partitions: Vec<(PartitionIndex, MirrorProgress)>,
+) {
+    if !partitions.is_empty() {
+        draft.record(MetadataRecord::Mirror(MirrorRecord::ProgressChanged { topic, partitions }));
+    }
+}
+
+/// Records a mirror unless it is unchanged.
+fn store(draft: &mut Draft<'_>, mirror: Mirror) {
+    if draft.image().mirrors().get(mirror.id) != Some(&mirror) {
+        draft.record(MetadataRecord::Mirror(MirrorRecord::Set(Arc::new(mirror))));
+    }
+}
+
+fn find(image: &Image, id: MirrorId) -> Result<Mirror, Rejection> {
+    image.mirrors().get(id).cloned().ok_or_else(|| unknown_mirror(id))
+}
+
+/// Looks up a topic that belongs to `mirror`, and has not been deleted.
+fn find_topic<'a>(image: &'a Image, mirror: &Mirror, id: TopicId) -> Result<(&'a Topic, &'a MirroredTopic), Rejection> {
+    let topic = image.topics().get(id).ok_or_else(|| unknown_topic(id))?;
+    match image.mirrors().topic(id) {
+        Some(link) if link.mirror == mirror.id => Ok((topic, link)),
+        _ => {
+            let reason = format!("topic {} does not belong to mirror {}", topic.name, mirror.name);
+            Err(RejectionCode::InvalidRequest.because(reason))
+        }
+    }
+}
+
+/// Returns the topics of a mirror that have not been deleted.
+fn live_topics(image: &Image, id: MirrorId) -> impl Iterator<Item = (&Topic, &MirroredTopic)> {
+    image.mirrors().topics_of(id).filter_map(move |(topic, link)| Some((image.topics().get(topic)?, link)))
+}
+
+pub(super) fn unknown_mirror(id: MirrorId) -> Rejection {
+    RejectionCode::ResourceNotFound.because(format!("there is no mirror with id {id}"))
+}
+
+fn unknown_topic(id: TopicId) -> Rejection {
+    RejectionCode::UnknownTopicId.because(format!("there is no topic with id {id}"))
+}
+
+fn check_name(name: &str) -> Result<(), Rejection> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    let starts_well = name.starts_with(|first: char| first.is_ascii_alphanumeric());
+    if starts_well && name.len() <= MAX_NAME_BYTES && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    Err(RejectionCode::InvalidRequest.because(format!(
+        "'{}' cannot be the name of a mirror: use up to {MAX_NAME_BYTES} letters, digits, '.', '_' and '-', and start \
+         with a letter or a digit",
+        excerpt(name)
+    )))
+}
+
+/// Checks the bounds of a specification. An error never quotes it, because any part may hold a misplaced password.
+fn check_spec(spec: &MirrorSpec) -> Result<(), Rejection> {
+    let is_address = |text: &String| !text.is_empty() && text.bytes().all(|it| it.is_ascii_graphic() && it != b'@');
+    let reason = if spec.bootstrap.is_empty() || !spec.bootstrap.iter().all(is_address) {
+        "a mirror needs the addresses of its source in the form HOST:PORT".to_owned()
+    } else if spec.lists().iter().any(|list| list.len() > MAX_LIST_ITEMS) {
+        format!("a mirror can have at most {MAX_LIST_ITEMS} addresses, and as many patterns of each kind")
+    } else if spec.public_bytes() + spec.client.bytes() > MAX_SPEC_BYTES {
+        format!("a mirror's addresses, patterns and client properties can have at most {MAX_SPEC_BYTES} bytes")
+    } else {
+        return Ok(());
+    };
+    Err(RejectionCode::InvalidRequest.because(reason))
+}
