@@ -154,10 +154,14 @@ pub enum Mutant {
     IsolatedCoordinatorWaits,
     /// Planted bug: a restarted node reports that it has caught up as soon as it serves clients.
     CatchUpSkipped,
+    /// Planted bug: a mirrored partition does not index the source's aborted transactions.
+    CopiedAbortsIgnored,
+    /// Planted bug: a promotion does not abort the transactions that the source has left open. See rule M7.
+    PromotionLeavesTransactionsOpen,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 72] = [
+    pub const ALL: [Self; 74] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -230,6 +234,8 @@ impl Mutant {
         Self::ReplacedCoordinatorAccepted,
         Self::IsolatedCoordinatorWaits,
         Self::CatchUpSkipped,
+        Self::CopiedAbortsIgnored,
+        Self::PromotionLeavesTransactionsOpen,
     ];
 
     /// Returns whether this mutant is enabled.

@@ -225,6 +225,7 @@ impl Partitions {
             };
             let resolve = || TopicSettings::resolve(partition.topic, image, self.context.me, &self.node);
             let settings = *resolved.entry(partition.topic).or_insert_with(resolve);
+            partition.update_writer(image);
             if let Err(error) = partition.configure(settings, &role) {
                 log_failure(&partition.name, partition.index, &error);
             }
@@ -287,6 +288,7 @@ impl Partitions {
         let Some(partition) = partition else { return false };
         let was_leader = partition.epoch_if_leader().is_some();
         self.note_membership(&partition, assigned);
+        partition.update_writer(image);
         if let Err(error) = partition.apply_role(&role) {
             log_failure(&topic.name, index, &error);
         }
@@ -410,6 +412,7 @@ impl Partitions {
             self.note_membership(&partition, assigned);
             let resolve = || TopicSettings::resolve(key.0, image, me, &self.node);
             let settings = *resolved.entry(key.0).or_insert_with(resolve);
+            partition.update_writer(image);
             if let Err(error) = partition.configure(settings, &role) {
                 log_failure(&topic.name, key.1, &error);
             }
@@ -449,7 +452,8 @@ impl Partitions {
         let settings = *settings.get_or_init(|| TopicSettings::resolve(key.0, image, me, &self.node));
         let context = &self.context;
         let may_rebuild = self.may_rebuild(assigned);
-        let request = OpenRequest { context, topic, index: key.1, assigned, settings, disk, may_rebuild };
+        let is_mirrored = image.mirrors().topic(key.0).is_some();
+        let request = OpenRequest { context, topic, index: key.1, assigned, settings, disk, may_rebuild, is_mirrored };
         let opened = self.log_dirs.open_log(&request);
         if let Ok(OpenOutcome::Opened(partition)) = &opened {
             partition.set_topic_owner(&image.owners().of(&ConfigScope::Topic(key.0)));

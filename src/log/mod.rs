@@ -85,6 +85,7 @@ mod tail_cache;
 mod producer_visitor;
 mod recovery;
 pub use producer_visitor::ProducerVisitor;
+pub(crate) use recovery::MAX_BASE_OFFSET;
 pub(crate) use recovery::last_copy::{InvalidTail, LastCopy};
 pub use recovery::{LastShutdown, RecoveredLog, RecoveryParams, TruncatedTail};
 

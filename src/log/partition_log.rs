@@ -215,6 +215,8 @@ impl Log {
     ///
     /// As an exception, an empty log may start in the middle of the first batch, which is then stored in full. This
     /// happens when records were deleted up to that offset on the leader.
+    ///
+    /// The leader of a mirrored partition appends the source's batches in the same way.
     pub(crate) fn append_as_follower(&mut self, batches: &[Batch], now: WallMillis) -> Result<AppendInfo, LogError> {
         self.check_usable()?;
         let first = batches.first().map(Batch::header).filter(|first| self.starts_inside(first));

@@ -44,7 +44,7 @@ use crate::record::{BatchHeader, TxnOutcome};
 
 /// The largest base offset that recovery accepts, far above any real offset. A batch's checksum does not cover its base
 /// offset, and a damaged value near `i64::MAX` would overflow offset arithmetic.
-const MAX_BASE_OFFSET: i64 = i64::MAX / 2;
+pub(crate) const MAX_BASE_OFFSET: i64 = i64::MAX / 2;
 
 /// The way in which the broker last stopped.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,8 +80,8 @@ pub struct RecoveredLog {
     pub log: Log,
     /// The data that recovery truncated, if any.
     pub truncated: Option<TruncatedTail>,
-    /// Whether the last batch is unflushed, has records and follows a gap in the offsets. Unless the log was compacted,
-    /// its base offset is then damaged.
+    /// Whether the last batch is unflushed, has records and follows a gap in the offsets. Unless the log was compacted
+    /// or mirrored, its base offset is then damaged.
     pub ends_after_gap: bool,
     /// The first damage that `Log::salvage` left in place, if any.
     pub damage: Option<LogError>,

@@ -227,8 +227,8 @@ impl Segment {
         if self.size == 0 {
             self.first_timestamp = Some(header.max_timestamp);
         }
-        // After a gap left by compaction, an offset can be too far from the base for the index's 32-bit field.
-        let fits_index = header.last_offset().0.saturating_sub(self.base.0) <= i64::from(i32::MAX);
+        // After a gap, an offset can be too far from the base for the index's 32-bit field.
+        let fits_index = header.last_offset() <= self.max_indexed_offset();
         // Compaction can also grow a segment beyond the 32-bit position. Reads find the batches that have no entry by
         // scanning from the last one.
         if fits_index
@@ -286,8 +286,15 @@ impl Segment {
         if let Some(largest) = self.largest
             && largest.timestamp > indexed
         {
-            self.times.push(largest);
+            // The entry is needed even for a batch beyond a wide gap, because it stores the segment's largest
+            // timestamp. A lower offset only makes a search start earlier.
+            self.times.push(TimeEntry { last_offset: largest.last_offset.min(self.max_indexed_offset()), ..largest });
         }
+    }
+
+    /// Returns the highest offset that the 32-bit fields of the indexes can hold.
+    fn max_indexed_offset(&self) -> Offset {
+        Offset(self.base.0.saturating_add(i64::from(i32::MAX)))
     }
 
     /// Closes the index files and frees memory. Also closes the `.log` file if `is_durable` is set.
@@ -311,7 +318,9 @@ impl Segment {
         let file = self.open(dir)?;
         file.set_len(size).map_err(LogError::io(&path))?;
         self.offsets.truncate(dir, end)?;
-        self.times.truncate(dir, end)?;
+        // An entry at the highest offset may stand for a removed batch. The scan finds its timestamp again if not.
+        let times_end = end.min(self.max_indexed_offset());
+        self.times.truncate(dir, times_end)?;
         self.truncate_aborted(dir, end)?;
         let mut scan = BatchScanner::new(file, self.rewind_to_entry(), size);
         let mut last = None;

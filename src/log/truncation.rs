@@ -17,7 +17,7 @@ use super::{Log, LogError};
 use crate::base::clock::WallMillis;
 use crate::base::disk::{Disk, File};
 use crate::base::ids::{LeaderEpoch, Offset};
-use crate::record::{BatchBuilder, BatchHeader, NO_TIMESTAMP};
+use crate::record::{Batch, BatchHeader};
 
 /// Files that were removed from a log but still have to be deleted from disk, which can be slow.
 #[must_use = "the removed segment files stay on disk until `run` is called"]
@@ -182,8 +182,7 @@ impl Log {
         };
         self.epochs.begin(epoch, last);
         self.epochs.truncate_start(self.log_start);
-        let mut empty = BatchBuilder::new().record(NO_TIMESTAMP, None, None, &[]).build().without_records();
-        empty.assign(last, epoch);
+        let empty = Batch::empty_at(last, epoch);
         let options = self.options;
         let (active, dir) = self.active();
         active.write(dir, slice::from_ref(&empty), &options)?;

@@ -1,5 +1,7 @@
 //! Errors of partition operations, and their mapping to Kafka error codes.
 
+use std::sync::Arc;
+
 use tracing::debug;
 
 use super::limits::{MAX_LOGGED_NAME_CHARS, MAX_PRODUCERS_PER_PARTITION};
@@ -29,6 +31,10 @@ pub enum PartitionError {
     /// A client tried to write to an internal topic. This is forbidden, as it could corrupt a coordinator's state.
     #[error("clients may not write to an internal topic")]
     InternalTopic,
+    #[error("the topic is read-only while it belongs to mirror {mirror}; run `dohle mirror promote {mirror}` to write")]
+    Mirrored { mirror: Arc<str> },
+    #[error("the topic is a mirror's copy, and is being promoted; try again later")]
+    BeingPromoted,
     #[error("the requested offset is out of range")]
     OffsetOutOfRange,
     #[error(transparent)]
@@ -119,6 +125,8 @@ pub enum NotLeaderReason {
     OutdatedVerification,
     #[error("a newer leader has stored the producer's previous transaction marker")]
     Superseded,
+    #[error("the partition has another writer now, for example because its mirror was promoted")]
+    WriterChanged,
 }
 
 impl From<LogError> for PartitionError {
@@ -168,6 +176,7 @@ impl PartitionError {
             Self::FencedLeaderEpoch { .. } => ErrorCode::FencedLeaderEpoch,
             Self::UnknownLeaderEpoch { .. } => ErrorCode::UnknownLeaderEpoch,
             Self::InternalTopic => ErrorCode::InvalidTopicException,
+            Self::Mirrored { .. } => ErrorCode::PolicyViolation,
             Self::UnknownTopicOrPartition => ErrorCode::UnknownTopicOrPartition,
             Self::UnknownTopicId => ErrorCode::UnknownTopicId,
             Self::TopicUnauthorized => ErrorCode::TopicAuthorizationFailed,
@@ -184,6 +193,7 @@ impl PartitionError {
             Self::TooManyProducers
             | Self::ProducerMemoryFull
             | Self::SchemaRegistryUnavailable
+            | Self::BeingPromoted
             | Self::UnknownOutcome { .. } => ErrorCode::NotEnoughReplicas,
             Self::Record(error) => record_code(error),
             Self::Coordinator { code } => *code,

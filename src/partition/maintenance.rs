@@ -50,6 +50,7 @@ impl Partition {
     pub fn delete_before(self: &Arc<Self>, offset: Option<Offset>) -> Result<DeleteResult, PartitionError> {
         self.with_state(|state, effects| {
             let committed = state.role.as_leader(state.leader_hint)?.high_watermark();
+            state.check_client_writes()?;
             let before = offset.unwrap_or(committed);
             if before > committed {
                 return Err(PartitionError::OffsetOutOfRange);
@@ -124,7 +125,7 @@ impl Partition {
     pub fn finish_maintenance(self: &Arc<Self>, interval: Duration, backoff: Duration) -> Option<Duration> {
         let moment @ Moment { now, .. } = self.context.moment();
         self.with_state(|state, _| {
-            let producer_idle_ms = state.settings.producer_idle_ms;
+            let producer_idle_ms = state.producer_idle_ms();
             state.producers.expire(now, producer_idle_ms, state.role.high_watermark());
             state.recount_producers();
             let retention_check_at = state.schedule_retention_check(moment, interval);
@@ -383,7 +384,7 @@ impl PartitionInner {
     }
 
     /// Advances the log start offset and notifies readers and followers.
-    fn advance_log_start(
+    pub(crate) fn advance_log_start(
         &mut self,
         partition: &Arc<Partition>,
         start: Offset,

@@ -47,6 +47,7 @@ pub(crate) use traffic::TrafficCounts;
 pub use traffic::{Traffic, TrafficKind};
 pub use write::appends::AppendResult;
 pub use write::coordinator_log::{ReplayChunk, ReplayRange};
+pub use write::mirror::MirrorPosition;
 pub use write::produce::ParkedAppend;
 pub use write::producer_memory::ProducerMemory;
 pub use write::transactions::ProducerLoader;

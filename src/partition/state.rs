@@ -19,6 +19,7 @@ use crate::base::ledger::{Charge, Owner};
 use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::log::{Log, TxnIndexCount};
+use crate::metadata::mirrors::PartitionWriter;
 use crate::replication_rules::follower::{Follower, FollowerEffects, Watermarks};
 use crate::replication_rules::leader::{Leader, LeaderAssignment, LeaderEffects};
 use crate::replication_rules::producers::Producers;
@@ -70,6 +71,10 @@ pub(super) struct PartitionInner {
     pub(super) tail: TailShare,
     pub(super) role: Role,
     pub(super) settings: TopicSettings,
+    /// The only source of the batches that this replica may append as the leader (`write/mirror.rs`).
+    pub(super) writer: PartitionWriter,
+    /// The name of the mirror to which the topic is linked, for error messages.
+    pub(super) mirror: Option<Arc<str>>,
     pub(super) producers: Producers,
     /// The charge to the topic's owner for `producers`.
     pub(super) producer_charge: Charge,
@@ -236,6 +241,8 @@ impl Partition {
             tail: TailShare::new(&context.tail_memory),
             role: Role::follower(Follower::new(ends, high_watermark)),
             settings,
+            writer: PartitionWriter::Clients,
+            mirror: None,
             producer_charge: context.producer_memory.charge_replica(&name, producers.len()),
             producers,
             verifications: Verifications::default(),

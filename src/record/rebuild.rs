@@ -11,9 +11,9 @@ use bytes::Bytes;
 use super::batch::{Batch, BatchHeader, Codec, NO_TIMESTAMP};
 use super::compression::{Compression, compress_with_long_window};
 use super::records::RawRecord;
-use super::{RecordError, varint};
+use super::{BatchBuilder, RecordError, varint};
 use crate::base::clock::WallMillis;
-use crate::base::ids::Offset;
+use crate::base::ids::{LeaderEpoch, Offset};
 
 /// The window of zstd's default level. A longer window cannot improve the compression of fewer bytes than this.
 const DEFAULT_ZSTD_WINDOW_BYTES: usize = 2 << 20;
@@ -108,6 +108,13 @@ impl DecodedBatch {
 }
 
 impl Batch {
+    /// Builds a batch without records that occupies `offset`, so that a log can end after a gap.
+    pub(crate) fn empty_at(offset: Offset, epoch: LeaderEpoch) -> Self {
+        let mut empty = BatchBuilder::new().record(NO_TIMESTAMP, None, None, &[]).build().without_records();
+        empty.assign(offset, epoch);
+        empty
+    }
+
     /// Returns a copy of this batch with no records. The copy keeps only the offset range and producer state.
     pub(crate) fn without_records(&self) -> Self {
         let attributes = self.header().attributes.without_delete_horizon();
@@ -128,9 +135,9 @@ fn put_record(body: &mut Vec<u8>, timestamp_delta: i64, after_timestamp: &[u8]) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::{LeaderEpoch, ProducerEpoch, ProducerId};
+    use crate::base::ids::{ProducerEpoch, ProducerId};
     use crate::base::rng::Rng;
-    use crate::record::{BatchBuilder, Record};
+    use crate::record::Record;
 
     const LIMIT: usize = 1 << 20;
 

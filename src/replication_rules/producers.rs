@@ -311,6 +311,15 @@ impl Producers {
         !self.transactions.open.is_empty()
     }
 
+    pub(crate) fn count_open_transactions(&self) -> usize {
+        self.transactions.open.len()
+    }
+
+    /// Returns all open transactions, ordered by producer id.
+    pub(crate) fn open_transactions(&self) -> impl Iterator<Item = UnendedTransaction> {
+        self.by_id.iter().filter_map(|(id, producer)| producer.open_transaction(*id))
+    }
+
     /// Returns the open transactions whose producers have appended nothing for `idle_ms`.
     pub(crate) fn idle_transactions(&self, now: Millis, idle_ms: u64) -> Vec<UnendedTransaction> {
         if !self.has_open_transaction() {

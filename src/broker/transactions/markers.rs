@@ -294,6 +294,10 @@ impl Transactions<'_> {
             return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Superseded });
         }
         self.check_coordinator(coordinator, marker.coordinator_epoch)?;
+        if let Err(error) = partition.check_local_markers() {
+            // An administrator must not see a success.
+            return if coordinator.0 < 0 { Err(error) } else { Box::pin(self.skip_mirrored(partition)).await };
+        }
         if let Some(open) = partition.open_transaction(marker.producer)
             && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, evidence.previous))
         {
@@ -356,6 +360,18 @@ impl Transactions<'_> {
             }
         }
         self.append_marker_if_unchanged(partition, open, marker).await.map(MarkerOutcome::Written)
+    }
+
+    /// Acknowledges a coordinator's marker for a mirrored partition without appending it. A producer can add such a
+    /// partition to its transaction, but has no batch there, and the coordinator would otherwise retry for ever.
+    async fn skip_mirrored(self, partition: &Partition) -> Result<MarkerOutcome, PartitionError> {
+        // If this broker has missed a promotion, another leader may have batches that need the marker.
+        let is_current = self.broker.sync_metadata_together().await;
+        partition.require_leader()?;
+        if !is_current || partition.check_local_markers().is_ok() {
+            return Err(PartitionError::RequestTimedOut);
+        }
+        Ok(MarkerOutcome::Settled)
     }
 
     /// Appends a marker to the log that this broker leads in `leader_epoch`, and returns its end once it is committed.

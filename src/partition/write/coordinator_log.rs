@@ -58,6 +58,7 @@ impl Partition {
     /// # Errors
     /// Nothing is appended on error.
     /// - `NotLeader`: this replica is not the leader in `epoch`, or is isolated and its lease has expired.
+    /// - `Mirrored`, `BeingPromoted`: the topic belongs to a mirror.
     /// - `Record(TooLarge)`: the batch exceeds the topic's `max.message.bytes`.
     /// - `InvalidProducerEpoch`: the batch belongs to a transaction of a fenced producer.
     /// - `NoSpace`, `Storage`: the disk is full or has failed.
@@ -89,6 +90,7 @@ impl Partition {
         let moment = self.context.moment();
         self.with_state(|state, effects| {
             state.check_leader_in(self, epoch, moment.now)?;
+            state.check_client_writes()?;
             check(state, &batch)?;
             state.producers.check_epoch(batch.header().producer_id, batch.header().producer_epoch)?;
             if batch.header().base_sequence != NO_SEQUENCE {

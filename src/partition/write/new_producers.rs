@@ -67,6 +67,26 @@ impl PartitionInner {
         Ok(admitted)
     }
 
+    /// Fails if copied batches bring a new producer while the topic's owner has used up its memory. One append can
+    /// exceed the limit, by at most the producers that one partition may have.
+    pub(crate) fn admit_copied_producers(
+        &self,
+        partition: &Partition,
+        batches: &[Batch],
+    ) -> Result<(), PartitionError> {
+        let mut headers = batches.iter().map(Batch::header);
+        if !headers.any(|header| header.has_producer() && !self.producers.contains(header.producer_id)) {
+            return Ok(());
+        }
+        let memory = &partition.context.producer_memory;
+        let topic_owner = self.producer_charge.owner();
+        let used = memory.by_topic_owner.used_by(topic_owner);
+        if used + PRODUCER_BYTES > memory.total {
+            return Err(partition.reject_producer(topic_owner, format_args!("{topic_owner} holds {used} bytes here")));
+        }
+        Ok(())
+    }
+
     /// Ties the charges of admitted producers to their state, after their batches have been appended.
     pub(crate) fn hold_charges(&mut self, admitted: Vec<(ProducerId, Charge)>) {
         for (id, charge) in admitted {

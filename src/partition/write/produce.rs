@@ -192,6 +192,7 @@ impl PartitionInner {
         if self.has_coordinator {
             return Err(PartitionError::InternalTopic);
         }
+        self.check_client_writes()?;
         leader.may_append(acks)?;
         let infos: Vec<BatchInfo> = batches.iter().map(batch_info).collect();
 

@@ -10,6 +10,7 @@
 //!   has the total separately, because state that cannot be refused must not lock out the other owners.
 //!
 //! A topic of the cluster counts as its own owner, so that a flood in one such topic does not affect the others.
+//! A mirror has no principal here, so its new producers pass only the second check.
 
 use std::time::Duration;
 

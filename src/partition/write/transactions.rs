@@ -18,6 +18,7 @@ use crate::base::ids::{LeaderEpoch, LogEnd, Offset, ProducerEpoch, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::base::time::to_millis;
 use crate::log::{ProducerEntry, ProducerVisitor};
+use crate::metadata::mirrors::PartitionWriter;
 use crate::partition::effects::PostUnlock;
 use crate::partition::limits::MAX_PRODUCERS_PER_PARTITION;
 use crate::partition::state::{Partition, PartitionInner, Role};
@@ -42,6 +43,7 @@ impl Partition {
     /// Nothing is appended on error.
     /// - `InvalidProducerEpoch`: a newer producer epoch has written to this partition.
     /// - `CoordinatorFenced`: a newer coordinator has written to this partition.
+    /// - `Mirrored`, `BeingPromoted`: only the mirror may end this partition's transactions.
     /// - `NotLeader`, `NotEnoughReplicas`, `NoSpace`, `OutOfResources`, `Storage`: as for any append.
     pub fn append_marker(
         self: &Arc<Self>,
@@ -196,11 +198,14 @@ impl Partition {
     }
 
     /// Returns the open transactions that have not written to this partition for a while, if this replica leads it.
+    /// Copied transactions are left out, because no coordinator of this cluster knows them.
     pub(crate) fn old_transactions(&self) -> Vec<UnendedTransaction> {
         let now = self.context.now();
         let state = self.lock();
         match state.role {
-            Role::Leading(_) => state.producers.idle_transactions(now, to_millis(OLD_TRANSACTION_IDLE)),
+            Role::Leading(_) if state.check_local_markers().is_ok() => {
+                state.producers.idle_transactions(now, to_millis(OLD_TRANSACTION_IDLE))
+            }
             _ => Vec::new(),
         }
     }
@@ -255,6 +260,7 @@ impl PartitionInner {
         moment: Moment,
         effects: &mut PostUnlock,
     ) -> Result<Offset, PartitionError> {
+        self.check_local_markers()?;
         self.producers.check_marker(marker)?;
         let mut batch = marker.batch(moment.wall);
         let (at, _) = self.append(partition, slice::from_mut(&mut batch), epoch, moment, effects)?;
@@ -325,6 +331,8 @@ impl PartitionInner {
             // keep the index too, because any of them may become the leader.
             let info = batch_info(batch);
             let aborted = self.producers.record(&info, high_watermark, at);
+            let is_ignored = Mutant::CopiedAbortsIgnored.is_enabled() && self.writer == PartitionWriter::Mirror;
+            let aborted = aborted.filter(|_| !is_ignored);
             if let Some(Err(error)) = aborted.map(|transaction| self.log.add_aborted(transaction)) {
                 tracing::error!(event = "log.failed", %error, "failed to record an aborted transaction");
             }

@@ -5,6 +5,7 @@
 //!
 //! Errors:
 //! - POLICY_VIOLATION if `cleanup.policy` does not include `delete`; OFFSET_OUT_OF_RANGE beyond the high watermark.
+//! - POLICY_VIOLATION for a mirrored topic; NOT_ENOUGH_REPLICAS while it is being promoted.
 //! - NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION; INVALID_REQUEST if a partition is listed twice.
 //! - REQUEST_TIMED_OUT, although the deletion may still complete.
 

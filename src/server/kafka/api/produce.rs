@@ -11,6 +11,7 @@
 //!
 //! Errors:
 //! - INVALID_REQUIRED_ACKS, UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; INVALID_TOPIC_EXCEPTION for internal topics.
+//! - POLICY_VIOLATION for a mirrored topic; NOT_ENOUGH_REPLICAS while it is being promoted.
 //! - REQUEST_TIMED_OUT if a batch is not committed within `timeout_ms`. It may still be committed later.
 //! - NOT_LEADER_OR_FOLLOWER for a `NotLeaderReason`, with the current leader (v10+). The response is briefly delayed if
 //!   that leader may have just died (`partition/write/produce.rs`).
