@@ -5,6 +5,8 @@
 //! ```text
 //!   snapshot ─► decide without the lock ─► append, if the state is unchanged ─► wait for the commit
 //! ```
+//!
+//! While `_schemas` belongs to a mirror, the leader's shard is a standby too, and keeps replaying the copied records.
 
 use std::sync::Arc;
 
@@ -21,6 +23,7 @@ use crate::config::internal_topics::SCHEMAS;
 use crate::coordinator::registry::{Counts, Registry, noop_record};
 use crate::coordinator::{AppendError, CoordinatorLog, LogRecord};
 use crate::metadata::Image;
+use crate::partition::{Isolation, PartitionError};
 
 /// The state of the active registry at one offset. It may include records that are not committed yet.
 #[derive(Clone)]
@@ -128,6 +131,17 @@ impl Shard<Registry> {
     /// Returns the numbers of subjects and schemas. Blocks while the shard replays, so call it on a worker.
     pub(crate) fn counts(&self) -> Counts {
         self.lock().machine.counts()
+    }
+
+    /// Fails while the registry is read-only, because its topic belongs to a mirror.
+    pub(crate) fn check_writable(&self) -> Result<(), PartitionError> {
+        self.partition.check_client_writes()
+    }
+
+    /// Returns the state of a mirrored registry, if this broker leads in `epoch` and has replayed all that is committed.
+    pub(crate) fn copied_state(&self, epoch: LeaderEpoch) -> Option<Registry> {
+        let (committed, current_epoch) = self.partition.latest_offset(Isolation::ReadUncommitted).ok()?;
+        self.read_committed_to(committed, Registry::clone).filter(|_| current_epoch == epoch)
     }
 
     /// Returns the current state, or `None` unless this broker leads in `epoch`. Waits briefly for the log to load.

@@ -84,7 +84,7 @@ pub(super) struct ShardState<C: ShardStateMachine> {
 pub(super) enum ShardPhase {
     /// The coordinator has not checked yet whether this broker leads its partition.
     New,
-    /// Another broker leads the partition, or it has no leader.
+    /// Another broker leads the partition, it has no leader, or it belongs to a mirror.
     Standby,
     /// This broker leads the partition but has not replayed the whole log yet.
     Loading(LeaderEpoch),
@@ -175,7 +175,7 @@ impl<C: ShardStateMachine> Shard<C> {
     pub(super) fn advance(&self) {
         let _replay_guard = self.replay_lock.lock();
         loop {
-            let led_epoch = self.partition.epoch_if_leader();
+            let led_epoch = self.partition.epoch_if_writable();
             let watch = led_epoch.is_none().then_some(&self.watch);
             let range = self.partition.replay_range(watch);
             let from = self.begin_replay(led_epoch, &range);
@@ -203,7 +203,7 @@ impl<C: ShardStateMachine> Shard<C> {
 
     /// Returns whether the coordinator must be updated, because its partition's leader changed or a log read failed.
     pub(super) fn is_behind(&self) -> bool {
-        let led_epoch = self.partition.epoch_if_leader();
+        let led_epoch = self.partition.epoch_if_writable();
         let Some(state) = self.try_lock() else { return true };
         match (led_epoch, state.phase) {
             (None, ShardPhase::Standby) => false,
@@ -325,6 +325,11 @@ impl<C: ShardStateMachine> Shard<C> {
     /// Runs `read` on the last published snapshot, which has only committed records. It never waits for a replay.
     pub(crate) fn read_committed<T>(&self, read: impl FnOnce(&C) -> T) -> Option<T> {
         self.committed.lock().as_ref().map(|(_, machine)| read(machine))
+    }
+
+    /// Like [`Self::read_committed`], but returns `None` unless the snapshot has all records before `end`.
+    pub(super) fn read_committed_to<T>(&self, end: Offset, read: impl FnOnce(&C) -> T) -> Option<T> {
+        self.committed.lock().as_ref().filter(|(published, _)| *published >= end).map(|(_, machine)| read(machine))
     }
 
     /// Publishes the replayed state if it ends at `end`, below which all records must be committed. It replaces even a

@@ -54,7 +54,7 @@ pub(super) struct Forwarder {
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Route {
     node: NodeId,
-    /// The broker's leader epoch, or `None` if the topic does not exist and the broker must create it.
+    /// The broker's leader epoch, or `None` if the topic does not exist. The broker then creates it for a write.
     epoch: Option<LeaderEpoch>,
 }
 

@@ -3,6 +3,9 @@
 //! A response is sent only once all records that it depends on are committed. A response that denies a schema, subject
 //! or version also needs proof that this broker still leads, because a newer leader may have acknowledged it. So does
 //! a write that succeeds without a change, because a newer leader may have deleted the schema whose id it returns.
+//!
+//! A mirrored topic takes no record that could be such a proof, so the controller confirms this broker's metadata
+//! instead. The same goes for a read while there is no topic. Only a write creates it, so that a mirror still can.
 
 use std::sync::Arc;
 
@@ -21,6 +24,7 @@ use crate::controller::RejectionCode;
 use crate::coordinator::AppendError;
 use crate::coordinator::registry::{Outcome, Registry, RegistryEvent, Request, RequestKind, Response};
 use crate::grpc::peer::RestRequest;
+use crate::partition::PartitionError;
 use crate::schema::Budget;
 use crate::security::Principal;
 use crate::server::http_auth::{Caller, Limiter};
@@ -34,6 +38,15 @@ pub(super) enum Operation {
     Rest { rest: RestRequest, request: Request, caller: Caller },
     /// A check whether a live version of the subject has the id. The response has the status 200 or 404.
     HasId { subject: String, id: i32 },
+}
+
+impl Operation {
+    fn kind(&self) -> RequestKind {
+        match self {
+            Self::Rest { request, .. } => request.kind(),
+            Self::HasId { .. } => RequestKind::Read,
+        }
+    }
 }
 
 /// The reason why an attempt produced no response.
@@ -75,14 +88,16 @@ impl Leader {
     }
 
     /// Handles a request if this broker leads in `epoch`. A request that was delayed on its way thus cannot take effect
-    /// after its sender has retried it in a later epoch. Without an epoch, this only creates the topic.
+    /// after its sender has retried it in a later epoch. There is no epoch if the sender knows no topic.
     pub async fn execute(&self, operation: &Operation, epoch: Option<LeaderEpoch>) -> Result<Response, Failure> {
-        let Some(epoch) = epoch else { return self.create_topic().await };
+        let Some(epoch) = epoch else { return Box::pin(self.execute_without_topic(operation)).await };
         let shard = self.broker.coordinators().registry_shard().ok_or(Failure::NotApplied)?;
+        if shard.check_writable().is_err() {
+            return Box::pin(self.execute_on_copy(&shard, epoch, operation)).await;
+        }
         match operation {
             Operation::Rest { rest, request, caller } => {
-                let bytes = REGISTRY_REQUEST_OVERHEAD_BYTES + rest.target.len() + rest.body.len();
-                let Ok(_permit) = self.pending.try_acquire_many(&caller.principal, bytes) else {
+                let Ok(_permit) = self.pending.try_acquire_many(&caller.principal, count_bytes(rest)) else {
                     return Ok(too_many_requests());
                 };
                 match request.kind() {
@@ -92,13 +107,74 @@ impl Leader {
             }
             Operation::HasId { subject, id } => {
                 let snapshot = shard.snapshot(epoch).await.ok_or(Failure::NotApplied)?;
-                let response = match snapshot.registry.subject_has_id(subject, *id) {
-                    true => Response { status: 200, body: Bytes::new() },
-                    false => Response::error(codes::ID_NOT_FOUND, "the subject has no version with this id"),
-                };
+                let response = check_id(&snapshot.registry, subject, *id);
                 confirm(&shard, &snapshot, RequestKind::Read, response).await
             }
         }
+    }
+
+    /// Answers a read from an empty registry, and creates the topic for a write.
+    async fn execute_without_topic(&self, operation: &Operation) -> Result<Response, Failure> {
+        if matches!(operation.kind(), RequestKind::Write) {
+            return self.create_topic().await;
+        }
+        if !self.broker.sync_metadata_together().await {
+            return Err(Failure::NotApplied);
+        }
+        let image = self.broker.image();
+        if image.topics().named(SCHEMAS.name).is_some() {
+            return Err(Failure::NotApplied);
+        }
+
+        // An earlier topic may still have the schemas. The controller then rejects a new one, and says what to do.
+        let can_be_restored = image.restorable().named(SCHEMAS.name).next().is_some();
+        if can_be_restored || image.find_internal_stray(SCHEMAS.name).is_some() {
+            return self.create_topic().await;
+        }
+        drop(image);
+        Ok(self.decide_read_only(&Registry::default(), operation).await.response)
+    }
+
+    /// Handles a request while the topic belongs to a mirror. A write succeeds if it changes nothing, so a serializer
+    /// can still register a schema that has been copied.
+    async fn execute_on_copy(
+        &self,
+        shard: &Shard<Registry>,
+        epoch: LeaderEpoch,
+        operation: &Operation,
+    ) -> Result<Response, Failure> {
+        let registry = shard.copied_state(epoch).ok_or(Failure::NotApplied)?;
+        let Outcome { response, records, .. } = self.decide_read_only(&registry, operation).await;
+        if records.is_empty() && !needs_proof(operation.kind(), &response) {
+            return Ok(response);
+        }
+
+        // This broker may have missed a promotion or an election.
+        if !self.broker.sync_metadata_together().await || shard.copied_state(epoch).is_none() {
+            return Err(Failure::NotApplied);
+        }
+        match shard.check_writable() {
+            Err(_) if records.is_empty() => Ok(response),
+            Err(error @ PartitionError::Mirrored { .. }) => {
+                Ok(Response::error(codes::NOT_PERMITTED, &format!("cannot change the topic _schemas: {error}")))
+            }
+            // The promotion has begun, so a retry will find the registry active.
+            _ => Err(Failure::NotApplied),
+        }
+    }
+
+    /// Runs a request on a state to which its records will not be applied.
+    async fn decide_read_only(&self, registry: &Registry, operation: &Operation) -> Outcome {
+        let (rest, request, caller) = match operation {
+            Operation::Rest { rest, request, caller } => (rest, request, caller),
+            Operation::HasId { subject, id } => return check_id(registry, subject, *id).into(),
+        };
+        let Ok(_permit) = self.pending.try_acquire_many(&caller.principal, count_bytes(rest)) else {
+            return too_many_requests().into();
+        };
+        let queue = if matches!(request.kind(), RequestKind::Write) { &self.writes } else { &self.reads };
+        let turn = Arc::new(queue.wait_for_turn(&caller.principal).await);
+        self.decide(registry, request, caller, Some(turn)).await
     }
 
     /// Creates the topic, after which the request must be sent again. Responds only if an operator has to act first.
@@ -133,7 +209,7 @@ impl Leader {
             true => None,
             false => Some(Arc::new(self.reads.wait_for_turn(&caller.principal).await)),
         };
-        let outcome = self.decide(&snapshot, request, caller, turn).await;
+        let outcome = self.decide(&snapshot.registry, request, caller, turn).await;
         confirm(shard, &snapshot, request.kind(), outcome.response).await
     }
 
@@ -147,7 +223,7 @@ impl Leader {
         let turn = Arc::new(self.writes.wait_for_turn(&caller.principal).await);
         let snapshot = shard.snapshot(epoch).await.ok_or(Failure::NotApplied)?;
         let Outcome { response, records, event } =
-            self.decide(&snapshot, request, caller, Some(Arc::clone(&turn))).await;
+            self.decide(&snapshot.registry, request, caller, Some(Arc::clone(&turn))).await;
         if records.is_empty() {
             drop(turn);
             return confirm(shard, &snapshot, request.kind(), response).await;
@@ -179,7 +255,7 @@ impl Leader {
     /// Runs the state machine on a snapshot. A request without a turn must be cheap, because it gets no worker.
     async fn decide(
         &self,
-        snapshot: &RegistrySnapshot,
+        registry: &Registry,
         request: &Request,
         caller: &Caller,
         turn: Option<Arc<Turn>>,
@@ -190,7 +266,7 @@ impl Leader {
         };
         let image = self.broker.image();
         let now = self.broker.world().clock.now();
-        let registry = snapshot.registry.clone();
+        let registry = registry.clone();
         let request = request.clone();
         let caller = caller.clone();
         let handle =
@@ -226,10 +302,27 @@ async fn confirm(
     kind: RequestKind,
     response: Response,
 ) -> Result<Response, Failure> {
-    let is_acknowledgement = matches!(kind, RequestKind::Write) && response.status == 200;
-    let needs_proof = is_acknowledgement || is_not_found(&response);
-    let is_safe = shard.commit(snapshot).await && (!needs_proof || shard.confirm_leadership(snapshot).await);
+    let needs_leadership = needs_proof(kind, &response);
+    let is_safe = shard.commit(snapshot).await && (!needs_leadership || shard.confirm_leadership(snapshot).await);
     is_safe.then_some(response).ok_or(Failure::NotApplied)
+}
+
+/// Returns whether only the current leader may send this response to a request that appended nothing.
+fn needs_proof(kind: RequestKind, response: &Response) -> bool {
+    let is_acknowledgement = matches!(kind, RequestKind::Write) && response.status == 200;
+    is_acknowledgement || is_not_found(response)
+}
+
+fn check_id(registry: &Registry, subject: &str, id: i32) -> Response {
+    match registry.subject_has_id(subject, id) {
+        true => Response { status: 200, body: Bytes::new() },
+        false => Response::error(codes::ID_NOT_FOUND, "the subject has no version with this id"),
+    }
+}
+
+/// Returns the memory that a request holds while it is in progress.
+fn count_bytes(rest: &RestRequest) -> usize {
+    REGISTRY_REQUEST_OVERHEAD_BYTES + rest.target.len() + rest.body.len()
 }
 
 /// Returns whether the response says that a subject (40401), version (40402) or schema (40403) does not exist.

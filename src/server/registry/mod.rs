@@ -52,6 +52,7 @@ use crate::server::http_auth::Caller;
 mod codes {
     pub const UNAUTHORIZED: u32 = 40101;
     pub const ID_NOT_FOUND: u32 = 40403;
+    pub const NOT_PERMITTED: u32 = 42205;
     pub const SCHEMA_TOO_LARGE: u32 = 42209;
     pub const TOO_MANY_REQUESTS: u32 = 42901;
     pub const STORE_ERROR: u32 = 50001;

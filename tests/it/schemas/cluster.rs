@@ -307,6 +307,10 @@ fn a_deleted_topic_is_not_replaced_while_it_can_be_restored() {
     delete_topic(&mut cluster);
     shell(&cluster, 1, "dohle topic purge _schemas --yes").ok();
     assert_eq!(call(port, "GET /subjects", ""), (200, json!([])));
+
+    // Reads leave the name free, so that a mirror can still copy the topic.
+    assert_eq!(call(port, "GET /schemas/ids/1", "").0, 404);
+    json(&cluster, 1, "topic create _schemas --partitions 1 --config cleanup.policy=compact");
 }
 
 #[test]
