@@ -18,7 +18,7 @@ use tracing::info;
 use super::handle::{JoinedNode, NodeHandle};
 use super::relay::{Relay, TakesPositions};
 use super::session::{RelaySession, list_changes};
-use super::topics::{find_topic, visible_topics};
+use super::topics::{check_not_mirrored, find_topic, visible_topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use crate::client::{ClientError, KafkaCluster, OffsetSpec, TopicPartition};
@@ -191,6 +191,7 @@ fn check_trim(image: &Image, trim: &TrimTopicRequest, topic: &Topic) -> Result<(
     if image.is_internal_topic(name) {
         return Err(Status::failed_precondition(format!("internal topic {name} cannot be trimmed")));
     }
+    check_not_mirrored(image, topic, "be trimmed")?;
     if trim.topic_id.as_ref().is_some_and(|id| *id != topic.id.to_string()) {
         return Err(Status::failed_precondition(format!("topic {name} has been deleted and created again")));
     }

@@ -23,6 +23,7 @@ use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::acls::{Operation, ResourceType};
 use crate::metadata::configs::{ConfigScope, MIN_INSYNC_REPLICAS};
+use crate::metadata::mirrors::MirrorPhase;
 use crate::metadata::partitions::effective_min_isr;
 use crate::metadata::record::RecordOrigin;
 use crate::metadata::topics::{Topic as MetadataTopic, check_name};
@@ -165,6 +166,18 @@ pub(super) fn find_topic<'a>(image: &'a Image, caller: &Caller, name: &str) -> R
         }
         false => Status::not_found(format!("topic {} does not exist", excerpt(name))),
     })
+}
+
+/// Fails if the topic belongs to a mirror. `action` completes the sentence "the topic cannot ...".
+pub(super) fn check_not_mirrored(image: &Image, topic: &MetadataTopic, action: &str) -> Result<(), Status> {
+    let mirrors = image.mirrors();
+    let Some(link) = mirrors.topic(topic.id).filter(|link| link.phase != MirrorPhase::Promoted) else { return Ok(()) };
+    let hint = match mirrors.get(link.mirror).filter(|_| link.phase != MirrorPhase::Promoting) {
+        Some(mirror) => format!("do that at the source, or run `dohle mirror promote {}` first", mirror.name),
+        None => "wait until its promotion has finished".to_owned(),
+    };
+    let message = format!("topic {} belongs to a mirror, so it cannot {action}", topic.name);
+    Err(Status::failed_precondition(join_hints(message, [hint])))
 }
 
 /// Returns the caller's identity, which the controller records with the change.

@@ -15,6 +15,7 @@ use super::held_lists::HeldLists;
 use super::limits::RELAY_RETRY_TIMEOUT;
 use super::relay::Relay;
 use super::session::{RelaySession, log_outcome, not_found};
+use super::topics::check_not_mirrored;
 use crate::base::clock::WallMillis;
 use crate::base::ids::ProducerId;
 use crate::broker::TRANSACTION_STATE;
@@ -29,6 +30,7 @@ use crate::grpc::join_hints;
 use crate::kafka_wire::messages::describe_producers::ProducerState;
 use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::acls::{CLUSTER_NAME, Operation, ResourceType};
+use crate::metadata::mirrors::MirrorPhase;
 use crate::server::http_auth::Caller;
 
 /// How long an abort waits for the coordinator's response before it also looks at the transaction, and how often it
@@ -175,6 +177,11 @@ async fn end_unknown(
     session.require(Operation::Read, ResourceType::Topic, topic)?;
     let (producer, commit) = (ProducerId(*producer_id), *commit);
     let found = session.image.topics().named(topic).ok_or_else(|| not_found("topic", topic, &[]))?;
+
+    // A topic that is being demoted still has this cluster's transactions, and waits for them to end.
+    if session.image.mirrors().topic(found.id).is_some_and(|link| link.phase != MirrorPhase::Demoting) {
+        check_not_mirrored(&session.image, found, "have its transactions ended here")?;
+    }
 
     let name = Text::from(topic.as_str());
     let partitions: Vec<_> = found.partitions().map(|(index, _)| TopicPartition::new(&name, index)).collect();

@@ -13,11 +13,19 @@ use super::state::ClusterState;
 use super::transactions::advise_ending;
 use crate::base::quote::{excerpt, format_command};
 use crate::grpc::controller::{GroupProblem, GroupsReport, HangingTransaction, LongTransaction, ProblemKind};
+use crate::metadata::Image;
 use crate::metadata::acls::ResourceType;
+use crate::metadata::mirrors::MirrorPhase;
 
 pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     let reports: Vec<&GroupsReport> = state.reports().filter_map(|(_, report)| report.groups.as_ref()).collect();
-    findings.extend(check_reports(&reports));
+    findings.extend(check_reports(&reports, &|topic| is_copied(&state.image, topic)));
+}
+
+/// Returns whether the open transactions of a topic are those of a mirror's source.
+fn is_copied(image: &Image, topic: &str) -> bool {
+    let link = image.topics().named(topic).and_then(|topic| image.mirrors().topic(topic.id));
+    link.is_some_and(|link| matches!(link.phase, MirrorPhase::Copying | MirrorPhase::Promoting))
 }
 
 /// Returns the part of `diagnose` that is about one group, without visiting every partition.
@@ -29,7 +37,7 @@ pub(crate) fn diagnose_group(state: &ClusterState, group: &str) -> Vec<Finding> 
     findings
 }
 
-fn check_reports(reports: &[&GroupsReport]) -> Vec<Finding> {
+fn check_reports(reports: &[&GroupsReport], is_copied: &dyn Fn(&str) -> bool) -> Vec<Finding> {
     let transactions: BTreeMap<i64, &LongTransaction> =
         reports.iter().flat_map(|report| &report.transactions).map(|it| (it.producer_id, it)).collect();
     let mut problems: Vec<(&GroupProblem, u64)> = Vec::new();
@@ -48,6 +56,8 @@ fn check_reports(reports: &[&GroupsReport]) -> Vec<Finding> {
             continue;
         }
         findings.extend(match problem.kind() {
+            // Nobody can end a copied transaction here. If its marker is late, the mirror's own findings say why.
+            ProblemKind::Blocked if is_copied(&problem.topic) => None,
             // The transaction that a coordinator reports is then a later one, whose abort would release nothing.
             ProblemKind::Blocked if problem.has_unknown_outcome => Some(blocked_by_unknown(problem)),
             ProblemKind::Blocked => match transactions.get(&problem.producer_id) {
@@ -227,7 +237,7 @@ mod tests {
         };
         let groups = GroupsReport { problems: vec![problem], transactions: Vec::new(), stall_ms: 300_000 };
         let other = GroupsReport { transactions, ..Default::default() };
-        check_reports(&[&groups, &other])
+        check_reports(&[&groups, &other], &|_| false)
     }
 
     fn check_blocked(idle_ms: u64, transactions: Vec<LongTransaction>) -> Vec<(Id, String)> {
@@ -280,7 +290,8 @@ mod tests {
         let problem = GroupProblem { kind, topic, producer_id: 7, has_unknown_outcome: true, ..Default::default() };
         let next = LongTransaction { transactional_id: "w".into(), producer_id: 7, ..Default::default() };
         let report = GroupsReport { problems: vec![problem], transactions: vec![next], stall_ms: 300_000 };
-        let hint = check_reports(&[&report]).remove(0).hint.unwrap();
+        assert!(check_reports(&[&report], &|_| true).is_empty(), "a copied transaction does not hang");
+        let hint = check_reports(&[&report], &|_| false).remove(0).hint.unwrap();
         assert!(hint.contains("--producer-id 7 --topic=ledger"), "{hint}");
     }
 
