@@ -1,5 +1,6 @@
 //! Tests of appends, reads, truncation and recovery on a single log.
 
+mod wide_gaps;
 mod work_limits;
 
 use std::path::Path;

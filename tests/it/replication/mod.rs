@@ -9,6 +9,7 @@ mod flush_failures;
 mod grouped_appends;
 mod log_dirs;
 mod log_moves;
+mod mirrors;
 mod node;
 mod removal;
 mod restarts;

@@ -51,7 +51,7 @@ fn end_txn(cluster: &Cluster, leader: i32, marker: &TransactionMarker) -> Offset
 
 /// Reads to the end with `read_committed`. Returns the next offset, and the aborted transactions as (producer id, first
 /// offset, last offset).
-fn read_committed(partition: &Partition, mut offset: i64) -> (i64, Vec<(i64, i64, i64)>) {
+pub fn read_committed(partition: &Partition, mut offset: i64) -> (i64, Vec<(i64, i64, i64)>) {
     let mut aborted = Vec::new();
     loop {
         let fetched = partition.fetch(&fetch_from(offset, Isolation::ReadCommitted), None);

@@ -1,0 +1,146 @@
+//! Tests of a mirror's appends: the source's offsets and transactions reach every replica, and nobody else can write.
+
+use std::sync::Arc;
+
+use dohle::base::clock::WallMillis;
+use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
+use dohle::kafka_wire::ErrorCode;
+use dohle::metadata::mirrors::PartitionWriter;
+use dohle::partition::{Partition, PartitionError};
+use dohle::record::{Batch, BatchBuilder, TransactionMarker};
+use dohle::replication_rules::leader::Acks;
+
+use super::cluster::{Cluster, batch};
+use super::node::sole_leader;
+use super::transactions::read_committed;
+
+const EPOCH: LeaderEpoch = LeaderEpoch(0);
+const SOURCE_EPOCH: LeaderEpoch = LeaderEpoch(77);
+const FAR: i64 = 3 << 31;
+
+fn at(base: i64, mut batch: Batch) -> Batch {
+    batch.assign(Offset(base), SOURCE_EPOCH);
+    batch
+}
+
+/// Returns a transactional batch of one record. All have the same sequence, which no leader would take from a client.
+fn txn_batch(producer: i64) -> Batch {
+    let builder = BatchBuilder::transactional(ProducerId(producer), ProducerEpoch(3), 40);
+    builder.record(WallMillis(1), Some(b"key"), Some(b"value"), &[]).build()
+}
+
+fn marker(producer: i64, is_commit: bool) -> TransactionMarker {
+    let producer = ProducerId(producer);
+    TransactionMarker { producer, epoch: ProducerEpoch(3), coordinator_epoch: 5, is_commit, version: 1 }
+}
+
+fn set_writer(partition: &Arc<Partition>, writer: PartitionWriter) {
+    partition.set_writer(writer, Some("old".into()));
+}
+
+/// Returns a cluster of one broker, and its mirrored partition.
+fn start_alone() -> (Cluster, Arc<Partition>) {
+    let cluster = Cluster::new(1);
+    cluster.create(0);
+    let leader = cluster.broker(1).partition(0);
+    set_writer(&leader, PartitionWriter::Mirror);
+    leader.apply_role(&sole_leader(EPOCH.0)).unwrap();
+    (cluster, leader)
+}
+
+#[test]
+fn copied_batches_keep_their_offsets_on_every_replica_and_after_a_crash() {
+    let mut cluster = Cluster::new(3);
+    cluster.settings.log.segment_bytes = 200;
+    cluster.create(0);
+    cluster.elect(0, 1, EPOCH.0);
+    let leader = cluster.broker(1).partition(0);
+    set_writer(&leader, PartitionWriter::Mirror);
+
+    let copied = vec![
+        at(FAR, txn_batch(1)),
+        at(FAR + 5, txn_batch(2)),
+        at(FAR + 6, txn_batch(1)),
+        at(3 * FAR, marker(1, false).batch(WallMillis(1))),
+        at(3 * FAR + 1, marker(2, true).batch(WallMillis(1))),
+    ];
+    let mut expected = Vec::new();
+    for mut batch in copied.iter().cloned() {
+        batch.assign(batch.header().base_offset, EPOCH);
+        batch.parts().into_iter().for_each(|part| expected.extend_from_slice(part));
+    }
+    let end = 3 * FAR + 2;
+    assert_eq!(leader.append_copied(EPOCH, Offset(0), copied.clone()), Ok(Offset(end)));
+    assert_eq!(leader.append_copied(EPOCH, Offset(0), copied), Err(PartitionError::OffsetOutOfRange));
+    cluster.converge(0, 1);
+    assert!(cluster.bytes(1, 0) == expected, "only the leader epochs should have changed");
+    assert_eq!(read_committed(&leader, 0), (end, vec![(1, FAR, 3 * FAR)]));
+
+    leader.skip_to(EPOCH, Offset(end), Offset(5 * FAR)).unwrap();
+    cluster.converge(0, 1);
+    cluster.kill(NodeId(2));
+    cluster.start(NodeId(2));
+    cluster.open(NodeId(2), 0);
+    cluster.elect(0, 2, 1);
+    cluster.converge(0, 2);
+    assert_eq!(read_committed(&cluster.broker(2).partition(0), 7), (5 * FAR, vec![(1, FAR, 3 * FAR)]));
+}
+
+#[test]
+fn each_writer_excludes_the_others() {
+    let (_cluster, leader) = start_alone();
+    let read_only = ErrorCode::PolicyViolation;
+    let not_yet = ErrorCode::NotEnoughReplicas;
+    let wrong_writer = ErrorCode::NotLeaderOrFollower;
+    let accepted = ErrorCode::None;
+    let code = |error: Option<PartitionError>| error.map_or(accepted, |error| error.code());
+    for (writer, clients, markers, copies, aborts) in [
+        (PartitionWriter::Demotion, read_only, accepted, wrong_writer, wrong_writer),
+        (PartitionWriter::Mirror, read_only, read_only, accepted, wrong_writer),
+        (PartitionWriter::Promotion, not_yet, not_yet, wrong_writer, accepted),
+        (PartitionWriter::Clients, accepted, accepted, wrong_writer, wrong_writer),
+    ] {
+        set_writer(&leader, writer);
+        assert_eq!(code(leader.produce(vec![batch(0, 1, 10)], Acks::Leader).err()), clients, "{writer:?}");
+        assert_eq!(code(leader.append_in_epoch(EPOCH, batch(0, 1, 10)).err()), clients, "{writer:?}");
+        assert_eq!(code(leader.delete_before(None).err()), clients, "{writer:?}");
+        assert_eq!(code(leader.append_marker(&marker(1, true)).err()), markers, "{writer:?}");
+
+        let end = leader.log_ends().end;
+        assert_eq!(code(leader.append_copied(EPOCH, end, vec![at(end.0, batch(0, 1, 10))]).err()), copies);
+        assert_eq!(code(leader.follow_source_start(end).err()), copies, "{writer:?}");
+        assert_eq!(code(leader.abort_for_promotion(EPOCH).err()), aborts, "{writer:?}");
+    }
+
+    set_writer(&leader, PartitionWriter::Mirror);
+    let error = leader.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap_err();
+    assert!(error.to_string().contains("`dohle mirror promote old`"), "{error}");
+}
+
+#[test]
+fn open_transactions_are_aborted_in_a_gap_that_has_room_and_at_a_promotion() {
+    let (_cluster, leader) = start_alone();
+    leader.append_copied(EPOCH, Offset(0), vec![at(0, txn_batch(1)), at(1, txn_batch(2))]).unwrap();
+    assert_eq!(leader.abort_in_gap(EPOCH, Offset(2), Offset(3)), Ok(false));
+    assert_eq!(leader.abort_in_gap(EPOCH, Offset(2), Offset(4)), Ok(true));
+
+    // The source continues a transaction that was aborted in the gap.
+    leader.append_copied(EPOCH, Offset(4), vec![at(9, txn_batch(1))]).unwrap();
+    let position = leader.mirror_position().unwrap();
+    assert_eq!((position.end, position.last_stable, position.open_transactions), (Offset(10), Offset(9), 1));
+
+    set_writer(&leader, PartitionWriter::Promotion);
+    leader.abort_for_promotion(EPOCH).unwrap();
+    assert_eq!(read_committed(&leader, 0), (11, vec![(1, 0, 2), (2, 1, 3), (1, 9, 10)]));
+}
+
+#[test]
+fn a_source_cannot_open_any_number_of_transactions() {
+    let (_cluster, leader) = start_alone();
+    let open = |count: i64| -> Vec<Batch> { (0..count).map(|number| at(number, txn_batch(number))).collect() };
+    assert_eq!(leader.append_copied(EPOCH, Offset(0), open(10_001)), Err(PartitionError::TooManyProducers));
+    assert_eq!(leader.append_copied(EPOCH, Offset(0), open(10_000)), Ok(Offset(10_000)));
+
+    let replacement = vec![at(10_000, marker(0, true).batch(WallMillis(1))), at(10_001, txn_batch(10_001))];
+    assert_eq!(leader.append_copied(EPOCH, Offset(10_000), replacement), Ok(Offset(10_002)));
+}
