@@ -56,7 +56,7 @@ fn check_reports(reports: &[&GroupsReport], is_copied: &dyn Fn(&str) -> bool) ->
             continue;
         }
         findings.extend(match problem.kind() {
-            // Nobody can end a copied transaction here. If its marker is late, the mirror's own findings say why.
+            // No command ends a copied transaction here. If its marker is late, the mirror has its own finding.
             ProblemKind::Blocked if is_copied(&problem.topic) => None,
             // The transaction that a coordinator reports is then a later one, whose abort would release nothing.
             ProblemKind::Blocked if problem.has_unknown_outcome => Some(blocked_by_unknown(problem)),

@@ -138,7 +138,7 @@ impl Shard<Registry> {
         self.partition.check_client_writes()
     }
 
-    /// Returns the state of a mirrored registry, if this broker leads in `epoch` and has replayed all that is committed.
+    /// Returns the state of a mirrored registry, if this broker leads in `epoch` and has replayed every commit.
     pub(crate) fn copied_state(&self, epoch: LeaderEpoch) -> Option<Registry> {
         let (committed, current_epoch) = self.partition.latest_offset(Isolation::ReadUncommitted).ok()?;
         self.read_committed_to(committed, Registry::clone).filter(|_| current_epoch == epoch)

@@ -147,7 +147,7 @@ impl Partition {
             batch.assign(batch.header().base_offset, epoch);
         }
 
-        // A log rolls only between appends, so a long run of batches is written in pieces. Each takes the lock anew,
+        // A log rolls only between appends, so a long run of batches is written in pieces. Each takes the lock again,
         // which also lets readers and acknowledgements in.
         let segment_bytes = {
             let state = self.lock();

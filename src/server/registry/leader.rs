@@ -113,7 +113,7 @@ impl Leader {
         }
     }
 
-    /// Answers a read from an empty registry, and creates the topic for a write.
+    /// Handles a read with an empty registry, and creates the topic for a write.
     async fn execute_without_topic(&self, operation: &Operation) -> Result<Response, Failure> {
         if matches!(operation.kind(), RequestKind::Write) {
             return self.create_topic().await;
@@ -126,7 +126,7 @@ impl Leader {
             return Err(Failure::NotApplied);
         }
 
-        // An earlier topic may still have the schemas. The controller then rejects a new one, and says what to do.
+        // An earlier topic may still have the schemas. The controller then rejects a new one, with a hint.
         let can_be_restored = image.restorable().named(SCHEMAS.name).next().is_some();
         if can_be_restored || image.find_internal_stray(SCHEMAS.name).is_some() {
             return self.create_topic().await;

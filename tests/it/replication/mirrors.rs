@@ -1,4 +1,4 @@
-//! Tests of a mirror's appends: the source's offsets and transactions reach every replica, and nobody else can write.
+//! Tests of a mirror's appends: the source's offsets and transactions reach every replica, and clients cannot write.
 
 use std::sync::Arc;
 

@@ -1,6 +1,6 @@
 //! Tests of gaps that are wider than the 32-bit offsets in a segment's indexes. A mirror's source can have them.
 
-use super::{EPOCH, NOW, batch_at, create_on_new_disk, open, read};
+use super::{EPOCH, NOW, batch_at, contents, create_on_new_disk, open, read};
 use crate::base::clock::WallMillis;
 use crate::base::ids::Offset;
 use crate::log::{LastShutdown, Log, LogOptions};
@@ -41,9 +41,9 @@ fn records_are_found_across_wide_gaps_after_any_restart() {
 fn a_truncation_forgets_the_timestamp_of_a_batch_beyond_a_wide_gap() {
     let (disk, mut log) = create_on_new_disk(LogOptions::default());
     append_at(&mut log, FAR, 10);
-    log.close().expect("disk I/O succeeds").run().expect("disk I/O succeeds");
-    let (mut log, ..) = open(&disk, LastShutdown::CleanStop, 0).expect("the log is intact");
-    assert_eq!(log.max_timestamp(), Some(WallMillis(10)));
+    append_at(&mut log, FAR + 1, 20); // this append seals the first segment
+    let entry = [&10_i64.to_be_bytes()[..], &i32::MAX.to_be_bytes()].concat();
+    assert_eq!(contents(&disk, "00000000000000000000.timeindex"), Some(entry));
 
     log.truncate_to(Offset(FAR - 1)).expect("disk I/O succeeds");
     assert_eq!((log.log_end(), log.max_timestamp()), (Offset(FAR - 1), None));
