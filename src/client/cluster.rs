@@ -27,6 +27,8 @@ struct ClusterInner {
     runtime: ClientRuntime,
     bootstrap: Vec<String>,
     client_id: Text,
+    /// The least time that connecting or a `call` is allowed to take.
+    min_timeout: Duration,
     cache: Mutex<MetadataCache>,
     /// The broker currently used for requests that do not need a specific broker, such as Metadata.
     current: Mutex<CurrentBroker>,
@@ -48,8 +50,25 @@ impl CurrentBroker {
 impl KafkaCluster {
     /// Creates a handle. `bootstrap` lists the `host:port` addresses of one or more brokers.
     pub fn new(runtime: ClientRuntime, bootstrap: Vec<String>, client_id: &str) -> Self {
+        Self::with_min_timeout(runtime, bootstrap, client_id, Duration::ZERO)
+    }
+
+    /// Like `new`, for a cluster that may be far away. Connecting and each `call` may take at least `min_timeout`.
+    pub(crate) fn with_min_timeout(
+        runtime: ClientRuntime,
+        bootstrap: Vec<String>,
+        client_id: &str,
+        min_timeout: Duration,
+    ) -> Self {
         let client_id = Text::from(client_id);
-        let inner = ClusterInner { runtime, bootstrap, client_id, cache: Mutex::default(), current: Mutex::default() };
+        let inner = ClusterInner {
+            runtime,
+            bootstrap,
+            client_id,
+            min_timeout,
+            cache: Mutex::default(),
+            current: Mutex::default(),
+        };
         Self(Arc::new(inner))
     }
 
@@ -68,7 +87,7 @@ impl KafkaCluster {
     }
 
     /// Returns a topic's id, or zero if the topic is unknown or the cluster does not support topic ids.
-    pub(super) fn topic_id(&self, name: &str) -> Uuid {
+    pub(crate) fn topic_id(&self, name: &str) -> Uuid {
         self.cache().topic(name).map_or(Uuid::ZERO, |topic| topic.id.0)
     }
 
@@ -91,7 +110,7 @@ impl KafkaCluster {
     }
 
     /// Caches the new leader that a broker named in an error response (KIP-951). Does nothing if `node` is -1.
-    pub(super) fn apply_hint(&self, partition: &TopicPartition, node: i32, epoch: i32, endpoint: Option<(&str, i32)>) {
+    pub(crate) fn apply_hint(&self, partition: &TopicPartition, node: i32, epoch: i32, endpoint: Option<(&str, i32)>) {
         if node >= 0 {
             let leader = LeaderAndEpoch { node: NodeId(node), epoch: LeaderEpoch(epoch) };
             self.cache().apply_hint(partition, leader, endpoint);
@@ -106,6 +125,7 @@ impl KafkaCluster {
 
     /// Sends a request to each broker in turn until one responds.
     pub async fn call<R: Request>(&self, request: &R, timeout: Duration) -> Result<R::Response, ClientError> {
+        let timeout = timeout.max(self.0.min_timeout);
         let mut last_error = ClientError::NoAddress;
         for _ in 0..self.addresses().len() {
             let failure = match self.current_connection().await {
@@ -148,6 +168,12 @@ impl KafkaCluster {
         self.0.current.lock()
     }
 
+    /// Makes later calls go to the next broker, because the current one may have stale metadata.
+    pub(crate) fn switch_broker(&self) {
+        let mut state = self.lock_current();
+        *state = CurrentBroker { connection: None, failovers: state.failovers + 1 };
+    }
+
     /// Switches to the next broker, unless a concurrent call has already done so.
     fn fail_over(&self, failed: Option<BrokerConnection>) {
         let mut state = self.lock_current();
@@ -164,7 +190,7 @@ impl KafkaCluster {
     pub(super) async fn connect(&self, address: &str) -> Result<BrokerConnection, ClientError> {
         let is_plaintext = self.0.runtime.security.protocol() == "PLAINTEXT";
         let time_limit = if is_plaintext { CONNECT_TIMEOUT } else { SECURED_CONNECT_TIMEOUT };
-        BrokerConnection::open(&self.0.runtime, address, &self.0.client_id, time_limit).await
+        BrokerConnection::open(&self.0.runtime, address, &self.0.client_id, time_limit.max(self.0.min_timeout)).await
     }
 
     /// Returns the addresses to try: the last known live brokers, then the bootstrap addresses.

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
-use std::sync::atomic::{AtomicI32, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -22,10 +22,10 @@ use crate::base::executor::Task;
 use crate::base::network;
 use crate::base::sync::Mutex;
 use crate::kafka_wire::api::Versions;
-use crate::kafka_wire::frame::next_frame;
+use crate::kafka_wire::frame::{FrameError, next_frame, peek_length};
 use crate::kafka_wire::header::ResponseHeader;
 use crate::kafka_wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use crate::kafka_wire::{ApiKey, Frame, Message, Request, RequestHeader, Text, Writer};
+use crate::kafka_wire::{ApiKey, DecodeError, Frame, Message, Request, RequestHeader, Text, Writer};
 
 /// Requests that the built-in client may queue for sending on one connection.
 const MAX_CLIENT_QUEUED_REQUESTS: usize = 64;
@@ -35,6 +35,9 @@ const MAX_CLIENT_QUEUED_REQUESTS: usize = 64;
 const API_VERSIONS_VERSION: i16 = 3;
 
 const RECEIVE_BYTES: usize = 64 * 1024;
+
+/// The buffer for a response of more than this size is allocated at once, because growing it would copy it many times.
+const LARGE_RESPONSE_BYTES: usize = 1024 * 1024;
 
 /// A cloneable handle to a broker connection. The connection closes on failure or when the last clone is dropped.
 #[derive(Clone)]
@@ -48,6 +51,7 @@ struct ConnectionInner {
     /// The API versions that both sides support. Set when the ApiVersions response arrives.
     versions: OnceLock<BTreeMap<ApiKey, Versions>>,
     next_correlation_id: AtomicI32,
+    received_bytes: Arc<AtomicU64>,
     writer: Mutex<Writer>,
     queue: mpsc::Sender<UnsentRequest>,
     task: Mutex<Option<Task>>,
@@ -87,13 +91,16 @@ impl BrokerConnection {
     fn spawn(runtime: &ClientRuntime, stream: SecuredStream, address: &str, client_id: &Text) -> Self {
         let SecuredStream { stream, replace_at } = stream;
         let (queue, requests) = mpsc::channel(MAX_CLIENT_QUEUED_REQUESTS);
-        let task = runtime.executor.spawn("client.connection", Box::pin(run(stream, requests, address.to_owned())));
+        let received_bytes = Arc::new(AtomicU64::new(0));
+        let driver = run(stream, requests, address.to_owned(), Arc::clone(&received_bytes));
+        let task = runtime.executor.spawn("client.connection", Box::pin(driver));
         Self(Arc::new(ConnectionInner {
             address: address.to_owned(),
             client_id: client_id.clone(),
             replace_at,
             versions: OnceLock::new(),
             next_correlation_id: AtomicI32::new(0),
+            received_bytes,
             writer: Mutex::new(Writer::for_client()),
             queue,
             task: Mutex::new(Some(task)),
@@ -117,6 +124,16 @@ impl BrokerConnection {
 
     pub(crate) fn address(&self) -> &str {
         &self.0.address
+    }
+
+    /// Returns whether both sides support `version` of an API, or a later one.
+    pub(crate) fn supports(&self, api: ApiKey, version: i16) -> bool {
+        self.0.versions.get().and_then(|versions| versions.get(&api)).is_some_and(|common| common.last >= version)
+    }
+
+    /// Returns the bytes that have arrived so far, which tell a slow response from a dead connection.
+    pub(crate) fn received_bytes(&self) -> u64 {
+        self.0.received_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns whether both handles refer to the same connection.
@@ -202,6 +219,8 @@ fn common_versions(response: &ApiVersionsResponse) -> BTreeMap<ApiKey, Versions>
     common.collect()
 }
 
+type Decoder<M> = fn(i16, Bytes) -> Result<M, DecodeError>;
+
 /// A handle for awaiting the response to a sent request.
 #[must_use = "await the response to learn whether the request succeeded"]
 pub struct ResponseHandle<R: Request> {
@@ -215,14 +234,23 @@ pub struct ResponseHandle<R: Request> {
 
 impl<R: Request> ResponseHandle<R> {
     /// Waits for the response. Closes the connection on timeout, so that a late response cannot reach another request.
-    pub async fn recv(self) -> Result<R::Response, ClientError> {
+    pub fn recv(self) -> impl Future<Output = Result<R::Response, ClientError>> {
+        self.recv_with(R::Response::decode)
+    }
+
+    /// Like `recv`, but limits the memory of the decoded response.
+    pub(crate) fn recv_untrusted(self) -> impl Future<Output = Result<R::Response, ClientError>> {
+        self.recv_with(R::Response::decode_untrusted)
+    }
+
+    async fn recv_with(self, decode: Decoder<R::Response>) -> Result<R::Response, ClientError> {
         let address = || self.connection.0.address.clone();
         let Ok(received) = timeout_at(self.deadline, self.receiver).await else {
             self.connection.close();
             return Err(ClientError::TimedOut { address: address(), after: self.timeout });
         };
         let body = received.unwrap_or_else(|_| Err(self.connection.closed_error()))?;
-        R::Response::decode(self.version, body).map_err(|error| {
+        decode(self.version, body).map_err(|error| {
             self.connection.close();
             ClientError::Malformed { address: address(), cause: error.to_string() }
         })
@@ -230,42 +258,66 @@ impl<R: Request> ResponseHandle<R> {
 }
 
 /// Drives a connection until it breaks, then fails all in-flight requests.
-async fn run(stream: network::Connection, queue: mpsc::Receiver<UnsentRequest>, address: String) {
+async fn run(
+    stream: network::Connection,
+    queue: mpsc::Receiver<UnsentRequest>,
+    address: String,
+    received_bytes: Arc<AtomicU64>,
+) {
     let (reader, writer) = split(stream);
     let in_flight = Mutex::new(VecDeque::new());
-    let cause = tokio::select! {
+    let error = tokio::select! {
         biased;
-        cause = receive(reader, &in_flight) => cause,
-        cause = transmit(writer, queue, &in_flight) => cause,
+        error = receive(reader, &in_flight, &address, &received_bytes) => error,
+        cause = transmit(writer, queue, &in_flight) => ClientError::Disconnected { address: address.clone(), cause },
     };
-    let error = ClientError::Disconnected { address, cause };
     for request in in_flight.into_inner() {
         let _ = request.sender.send(Err(error.clone())); // the caller may have stopped waiting
     }
 }
 
 /// Reads and dispatches responses until the connection fails. Returns the reason.
-async fn receive(mut reader: impl AsyncRead + Unpin, in_flight: &Mutex<VecDeque<SentRequest>>) -> String {
+async fn receive(
+    mut reader: impl AsyncRead + Unpin,
+    in_flight: &Mutex<VecDeque<SentRequest>>,
+    address: &str,
+    received_bytes: &AtomicU64,
+) -> ClientError {
+    let disconnected = |cause: String| ClientError::Disconnected { address: address.to_owned(), cause };
     let mut received = BytesMut::with_capacity(RECEIVE_BYTES);
     loop {
         loop {
             match next_frame(&mut received, MAX_CLIENT_RESPONSE_BYTES) {
                 Ok(Some(frame)) => {
                     if let Err(cause) = dispatch(frame, in_flight) {
-                        return cause.to_string();
+                        return disconnected(cause.to_string());
                     }
                 }
                 Ok(None) => break,
-                Err(error) => return error.to_string(),
+                // Only records can be that large. Any other such length is garbage, such as the start of a TLS alert.
+                Err(FrameError::TooLong { length, .. }) if awaits_fetch(in_flight) => {
+                    return ClientError::ResponseTooLarge { address: address.to_owned(), bytes: length };
+                }
+                Err(error) => return disconnected(error.to_string()),
             }
         }
-        received.reserve(RECEIVE_BYTES);
+        let missing = match peek_length(&received, MAX_CLIENT_RESPONSE_BYTES) {
+            Ok(Some(length)) if length > LARGE_RESPONSE_BYTES => size_of::<i32>() + length - received.len(),
+            _ => RECEIVE_BYTES,
+        };
+        received.reserve(missing);
         match reader.read_buf(&mut received).await {
-            Ok(0) => return "closed by the broker".to_owned(),
-            Ok(_) => {}
-            Err(error) => return error.to_string(),
+            Ok(0) => return disconnected("closed by the broker".to_owned()),
+            Ok(count) => {
+                received_bytes.fetch_add(count as u64, Ordering::Relaxed);
+            }
+            Err(error) => return disconnected(error.to_string()),
         }
     }
+}
+
+fn awaits_fetch(in_flight: &Mutex<VecDeque<SentRequest>>) -> bool {
+    in_flight.lock().front().is_some_and(|oldest| oldest.api == ApiKey::Fetch)
 }
 
 /// Passes a response to the oldest in-flight request.
@@ -315,4 +367,34 @@ async fn transmit(
         }
     }
     "all connection handles were dropped".to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Receives `bytes` while one request is in flight. Returns the connection's error, and the request's response.
+    async fn receive_for(api: ApiKey, bytes: &[u8]) -> (ClientError, Option<Bytes>) {
+        let (sender, mut response) = oneshot::channel();
+        let in_flight = Mutex::new(VecDeque::from([SentRequest { api, version: 4, correlation_id: 0, sender }]));
+        let received_bytes = AtomicU64::new(0);
+        let error = receive(bytes, &in_flight, "broker", &received_bytes).await;
+        assert_eq!(received_bytes.into_inner(), bytes.len() as u64);
+        (error, response.try_recv().ok().and_then(Result::ok))
+    }
+
+    #[tokio::test]
+    async fn only_a_fetch_has_a_response_that_is_too_large() {
+        let length = (MAX_CLIENT_RESPONSE_BYTES as i32 + 1).to_be_bytes();
+        assert!(matches!(receive_for(ApiKey::Fetch, &length).await, (ClientError::ResponseTooLarge { .. }, None)));
+        assert!(matches!(receive_for(ApiKey::Metadata, &length).await, (ClientError::Disconnected { .. }, None)));
+    }
+
+    #[tokio::test]
+    async fn a_large_response_arrives_whole() {
+        let length = 2 * LARGE_RESPONSE_BYTES;
+        let frame = [(length as i32).to_be_bytes().to_vec(), vec![0; length]].concat();
+        let (_, body) = receive_for(ApiKey::Fetch, &frame).await;
+        assert_eq!(body.map(|body| body.len()), Some(length - size_of::<i32>()));
+    }
 }

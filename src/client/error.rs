@@ -20,6 +20,8 @@ pub enum ClientError {
     TimedOut { address: String, after: Duration },
     #[error("{address} sent a malformed response: {cause}")]
     Malformed { address: String, cause: String },
+    #[error("{address} sent a response of {bytes} bytes, which is more than this client accepts")]
+    ResponseTooLarge { address: String, bytes: i32 },
     #[error("{address} and this client have no version of {api} in common")]
     UnsupportedVersion { address: String, api: ApiKey },
     #[error("too many requests are queued for {address}")]
@@ -68,6 +70,7 @@ impl ClientError {
             | Self::Disconnected { .. }
             | Self::TimedOut { .. }
             | Self::Malformed { .. }
+            | Self::ResponseTooLarge { .. }
             | Self::Busy { .. }
             | Self::NoAddress
             | Self::TooFewBrokers { .. }
