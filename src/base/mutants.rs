@@ -158,10 +158,12 @@ pub enum Mutant {
     CopiedAbortsIgnored,
     /// Planted bug: a promotion does not abort the transactions that the source has left open. See rule M7.
     PromotionLeavesTransactionsOpen,
+    /// Planted bug: a mirror keeps copying from a source that has replaced records which were already copied (M3).
+    MirrorDivergenceIgnored,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 74] = [
+    pub const ALL: [Self; 76] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -236,6 +238,7 @@ impl Mutant {
         Self::CatchUpSkipped,
         Self::CopiedAbortsIgnored,
         Self::PromotionLeavesTransactionsOpen,
+        Self::MirrorDivergenceIgnored,
     ];
 
     /// Returns whether this mutant is enabled.

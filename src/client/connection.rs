@@ -131,7 +131,7 @@ impl BrokerConnection {
         self.0.versions.get().and_then(|versions| versions.get(&api)).is_some_and(|common| common.last >= version)
     }
 
-    /// Returns the bytes that have arrived so far, which tell a slow response from a dead connection.
+    /// Returns the bytes that have arrived so far, which distinguish a slow response from a dead connection.
     pub(crate) fn received_bytes(&self) -> u64 {
         self.0.received_bytes.load(Ordering::Relaxed)
     }

@@ -23,6 +23,7 @@ use crate::metadata::record::FeatureLevel;
 use crate::server::authorizer::NodeAuthorizer;
 use crate::server::kafka::listener::{BoundListener, KafkaPort};
 use crate::server::kafka::{PeerRequestHandler, PortMetrics};
+use crate::server::mirror::{MirrorService, MirrorStarter};
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 use crate::telemetry::{Condition, Health};
@@ -42,6 +43,7 @@ pub(super) struct NodeHealth<'a> {
 pub(super) struct DataPlane {
     port: KafkaPort,
     running: RunningBroker,
+    mirrors: MirrorService,
     addresses: String,
     _health: (Task, Task, Option<Task>),
     _authorizer_check: Task,
@@ -74,7 +76,9 @@ impl DataPlane {
         let check = check_authorizer(running.broker.clone(), security.authorizer.clone());
         let _authorizer_check = world.executor.spawn("authorizer.check", Box::pin(check));
         let port = KafkaPort::open(&running.broker, reactors, bound, security);
-        let watcher = watch_broker_state(running.broker.clone(), membership.incarnation, health.clone());
+        let mirrors = MirrorService::new(&running.broker);
+        let starter = MirrorStarter::new(mirrors.clone());
+        let watcher = watch_broker_state(running.broker.clone(), membership.incarnation, health.clone(), starter);
         let watcher = world.executor.spawn_essential("broker.health", Box::pin(watcher));
         let disks = watch_disks(running.broker.clone(), health.clone());
         let disks = world.executor.spawn_essential("node.disks", Box::pin(disks));
@@ -85,6 +89,7 @@ impl DataPlane {
         Ok(Self {
             port,
             running,
+            mirrors,
             addresses: addresses.join(","),
             _health: (watcher, disks, controllers),
             _authorizer_check,
@@ -102,6 +107,10 @@ impl DataPlane {
 
     pub(super) fn schema_registry(&self) -> &SchemaRegistry {
         self.port.schema_registry()
+    }
+
+    pub(super) fn mirrors(&self) -> &MirrorService {
+        &self.mirrors
     }
 
     /// Returns the metrics of the Kafka listeners.
@@ -124,6 +133,7 @@ impl DataPlane {
 
     /// Closes the Kafka listeners, and stops the broker and its logs.
     pub(super) async fn stop(self) {
+        self.mirrors.stop();
         self.port.close().await;
         self.running.stop().await;
     }
@@ -136,10 +146,12 @@ async fn check_authorizer(broker: Broker, authorizer: NodeAuthorizer) {
 }
 
 /// Updates the node's health when the broker is fenced or unfenced, and creates the topics of `dohle.create.topics`.
-async fn watch_broker_state(broker: Broker, incarnation: IncarnationId, health: Health) {
+/// This task also starts mirroring when that is first needed, so that no other task has to wait for a mirror.
+async fn watch_broker_state(broker: Broker, incarnation: IncarnationId, health: Health, mut mirrors: MirrorStarter) {
     let mut topics = PendingTopics::new(&broker);
     let mut image = broker.image();
     loop {
+        mirrors.on_metadata(&image).await;
         let me = image.nodes().get(broker.node());
         let is_unfenced = me.is_some_and(|me| me.is_active() && me.registration.incarnation == incarnation);
         if is_unfenced {

@@ -119,9 +119,15 @@ impl RunningNode {
         let control = control_router(&plane, &admin);
         let leading = SetOnce::default();
         let broker = SetOnce::default();
+        let mirrors = SetOnce::default();
         let reactors = if config.roles.broker { data::create_reactors(world) } else { Vec::new() };
-        let services =
-            PeerServices { control, leader: leading.clone(), broker: broker.clone(), reactors: reactors.clone() };
+        let services = PeerServices {
+            control,
+            leader: leading.clone(),
+            broker: broker.clone(),
+            mirrors: mirrors.clone(),
+            reactors: reactors.clone(),
+        };
         let peer = PeerPort::open(world, peer.listener, services, security.peers.clone());
         let security_task = manager.spawn(&peer_address, plane.controller.clone(), started.clone());
 
@@ -141,6 +147,7 @@ impl RunningNode {
             let data = DataPlane::start(world, config, &membership, &admin_address, health, ports)?;
             leading.set(data.broker().leading());
             broker.set(data.peer_handler().clone());
+            mirrors.set(data.mirrors().clone());
             Some(data)
         } else {
             health.set(Condition::Broker, true);

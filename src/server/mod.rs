@@ -14,6 +14,7 @@ pub mod kafka;
 pub(crate) mod lazy_reactor;
 pub mod limits;
 pub mod login;
+pub mod mirror;
 pub mod peer_port;
 pub mod peer_services;
 pub mod plaintext;

@@ -17,6 +17,7 @@ use tracing::{debug, warn};
 
 use super::kafka::PeerRequestHandler;
 use super::lazy_reactor::LazyReactor;
+use super::mirror::{MirrorService, create_peer_service};
 use super::peer_services;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
@@ -43,6 +44,8 @@ pub struct PeerServices {
     pub leader: SetOnce<Arc<ReplicationLeader>>,
     /// The handler for Kafka requests from other brokers. Unset until the broker has started.
     pub broker: SetOnce<PeerRequestHandler>,
+    /// The broker's part of all mirrors. Unset until the broker has started.
+    pub mirrors: SetOnce<MirrorService>,
     /// The reactors (event loops) that serve replication requests. Empty on a node without the broker role.
     pub reactors: Vec<Arc<dyn Reactor>>,
 }
@@ -58,6 +61,7 @@ struct LaneRouter {
     control: mpsc::Sender<Connection>,
     leader: SetOnce<Arc<ReplicationLeader>>,
     broker: SetOnce<PeerRequestHandler>,
+    mirrors: SetOnce<MirrorService>,
     reactors: Vec<Arc<dyn Reactor>>,
     next_reactor: usize,
     /// An event loop thread for followers that are catching up, so that their bulk reads do not delay clients.
@@ -68,12 +72,12 @@ struct LaneRouter {
 
 impl PeerPort {
     pub fn open(world: &World, listener: Box<dyn Listener>, services: PeerServices, tls: PeerTls) -> Self {
-        let PeerServices { control: router, leader, broker, reactors } = services;
+        let PeerServices { control: router, leader, broker, mirrors, reactors } = services;
         let (control, incoming) = Incoming::queue();
         let catch_up = reactors.first().map(|_| world.executor.reactor("catch-up-out"));
         let capacity = world.handshake_capacity(MAX_PEER_HANDSHAKES);
         let relays = Handshakes::new(capacity);
-        let lanes = LaneRouter { control, leader, broker, reactors, next_reactor: 0, catch_up, relays };
+        let lanes = LaneRouter { control, leader, broker, mirrors, reactors, next_reactor: 0, catch_up, relays };
         let tls_thread = Arc::new(LazyReactor::new(world, "peer-tls"));
         let acceptor = accept(listener, lanes, tls, tls_thread, capacity);
         Self {
@@ -117,6 +121,7 @@ impl LaneRouter {
                 let services = services.add_service(peer_services::forwarding::registry_service(self.broker.clone()));
                 let services = services.add_service(peer_services::log_stats::service(self.broker.clone()));
                 let services = services.add_service(peer_services::client_traffic::service(self.broker.clone()));
+                let services = services.add_service(create_peer_service(self.mirrors.clone()));
                 reactor.run(Box::new(move || Box::pin(serve_replication(services, connection)))).await;
             }
             Err(error) => debug!(event = "peer.connection_lost", %error, "failed to hand off a peer connection"),

@@ -150,8 +150,13 @@ async fn serve(world: &World, controller: MockController) -> (PeerPort, String) 
     let listener = world.network.listen("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let control = Server::builder().add_service(ControllerServer::new(controller));
-    let services =
-        PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
+    let services = PeerServices {
+        control,
+        leader: SetOnce::default(),
+        broker: SetOnce::default(),
+        mirrors: SetOnce::default(),
+        reactors: Vec::new(),
+    };
     (PeerPort::open(world, listener, services, Default::default()), address)
 }
 

@@ -157,8 +157,13 @@ async fn start(
     let control = Server::builder().add_service(peer_services::raft::service(quorum.clone(), |_, _| {}));
     let listener = Box::new(CountingListener(listener, Arc::clone(counters)));
     // Leak the peer port and the crash watcher, so that their tasks run until the runtime shuts down.
-    let services =
-        PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() };
+    let services = PeerServices {
+        control,
+        leader: SetOnce::default(),
+        broker: SetOnce::default(),
+        mirrors: SetOnce::default(),
+        reactors: Vec::new(),
+    };
     std::mem::forget(PeerPort::open(&world, listener, services, Default::default()));
     std::mem::forget(quorum.spawn_crash_watcher(&world, |_| false));
     quorum

@@ -276,7 +276,13 @@ async fn serve(cluster: &Arc<Cluster>, slot: usize, world: &World, trace: &Trace
     let _peer_port = PeerPort::open(
         world,
         peers,
-        PeerServices { control, leader: SetOnce::default(), broker: SetOnce::default(), reactors: Vec::new() },
+        PeerServices {
+            control,
+            leader: SetOnce::default(),
+            broker: SetOnce::default(),
+            mirrors: SetOnce::default(),
+            reactors: Vec::new(),
+        },
         Default::default(),
     );
     let _election_task = quorum.spawn_crash_watcher(world, |_| false);

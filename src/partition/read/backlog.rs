@@ -95,6 +95,21 @@ impl Partition {
         }
         Ok(search(fetched.loaded().0, &fetched.aborted, from))
     }
+
+    /// Returns the header of the first committed batch that ends at or after `offset`. Blocks on disk I/O.
+    pub(crate) fn read_header(&self, offset: Offset) -> Result<Option<BatchHeader>, PartitionError> {
+        let spec = FetchSpec {
+            offset,
+            max_bytes: READ_BYTES,
+            at_least_one: true,
+            leader_epoch: None,
+            last_fetched_epoch: None,
+            isolation: Isolation::ReadUncommitted,
+        };
+        let (reading, fetched) = self.begin_fetch(&spec, None, false)?;
+        let fetched = load_headers(self.finish_locate(reading, fetched)?)?;
+        Ok(fetched.loaded().0.first().and_then(|part| BatchHeader::parse(part).ok()))
+    }
 }
 
 /// Loads small batches whole, and only the header of a large one. Blocks on disk I/O.

@@ -385,8 +385,13 @@ impl BrokerParts {
         let address = listener.local_addr().unwrap().to_string();
         let no_quorum: SetOnce<Quorum> = SetOnce::default();
         let control = Server::builder().add_service(peer_services::raft::service(no_quorum, |_, _| {}));
-        let services =
-            PeerServices { control, leader: SetOnce::from(Arc::clone(&leading)), broker: SetOnce::default(), reactors };
+        let services = PeerServices {
+            control,
+            leader: SetOnce::from(Arc::clone(&leading)),
+            broker: SetOnce::default(),
+            mirrors: SetOnce::default(),
+            reactors,
+        };
         let port = PeerPort::open(&world, listener, services, Default::default());
         std::mem::forget(port); // keep the port open until the runtime shuts down
         let (reopened, truncated, is_disk_blocked, queued_flushes) = Default::default();

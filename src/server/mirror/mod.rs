@@ -1,0 +1,65 @@
+//! Mirrors, which copy topics from another cluster at the same offsets.
+//!
+//! ```text
+//!   source broker ⇠ fetcher ─┬─ copier ─► decision ─► Partition      one fetcher for each source broker, and
+//!   source broker ⇠ fetcher ─┘    └─► reporter ─► controller         one copier for each partition led here
+//!   source cluster ⇠ coordinator ─► topics, settings, ACLs, checkpoints      on one broker for each mirror
+//! ```
+//!
+//! Start with `service.rs` and `supervisor.rs`. The code and the tests cite these rules:
+//!
+//! - **M1.** A mirrored offset holds the source's batch, byte for byte, apart from the leader epoch, which is local.
+//!   Each partition's leader fetches from the source's leader as a `read_uncommitted` consumer, by topic id. That needs
+//!   Fetch 13, and so Kafka 3.1. Elections and recovery are the same as for any topic.
+//! - **M2.** The metadata names each partition's one writer, and the leader checks it under the partition's lock. While
+//!   it is the mirror, only copied markers end a transaction.
+//! - **M3.** Before a leader appends a batch of a new source epoch, it records that epoch in the metadata. Every fetch
+//!   sends it as `last_fetched_epoch`, so the source itself reports a divergence, which stops the partition. A leader
+//!   that starts to copy also fetches its last batch again and compares it, unless compaction may have changed it.
+//!   Neither check applies while the log is empty, or ends at or before `skipped_to`.
+//! - **M4.** If the source has deleted records that were not copied yet, the leader records `skipped_to`, logs a
+//!   warning, aborts its open transactions with markers inside the gap, and continues at the source's start. It stops
+//!   if the markers do not fit. It keeps its older records until a checkpoint moves the start, because the last copied
+//!   group offsets may need them. An empty log moves its start at once. If the source has no batch at its start, an
+//!   empty batch carries the end there.
+//! - **M5.** A compacted source drops tombstones and markers after `delete.retention.ms`. `complete_at` is a time at
+//!   which the source had nothing that is not now committed here, or the time at which the copy began. A leader that
+//!   meets removed offsets in a compacted topic stops if its log is not empty and `complete_at` is older than half of
+//!   that setting. It also stops at an emptied marker of a transaction that is open here. It saves `complete_at` when
+//!   the saved value is older than a tenth of the setting.
+//! - **M6.** Group offsets and start offsets are copied only by *checkpoints*. The mirror's coordinator reads from the
+//!   source, in this order: the start offsets, the groups' committed offsets, the list of partitions, and the end
+//!   offsets. The checkpoint is *reached* when, in every partition, the leader here, while the mirror is still its
+//!   writer, has a last stable offset at or above the end, and a `skipped_to` at or below the start. Only then are the
+//!   offsets stored, and after them the start offsets. A stopped partition, or a matching topic that has yet to be
+//!   created here, therefore holds back all of them.
+//! - **M7.** Promotion is one metadata entry that sets the phase of all chosen topics to `Promoting`. Each leader then
+//!   stops copying, waits for its log to commit, reports `final_end`, aborts what is still open, waits again, and
+//!   reports `is_promoted`. From then on the partition is an ordinary one. No epoch changes.
+//! - **M8.** A copied producer id is never one that this cluster may still allocate. Such a batch stops the partition.
+//! - **M9.** Nothing is written to the source. The command line swaps the roles of two clusters through their admin
+//!   APIs.
+
+mod checkpoint;
+mod coordinator;
+mod copier;
+mod decision;
+mod fetcher;
+mod handover;
+mod leader;
+mod peer_service;
+mod peers;
+mod reporter;
+mod service;
+mod source;
+mod supervisor;
+mod survey;
+
+pub use coordinator::Coordinators;
+pub(crate) use coordinator::find_coordinator;
+pub(crate) use peer_service::create_peer_service;
+pub use peers::{PartitionCopy, call_peer, cluster_id_bytes};
+use peers::{describe_copies, follow_starts};
+pub use service::MirrorService;
+pub(crate) use service::MirrorStarter;
+pub use survey::{NameMatcher, NotCopied, Survey, SurveyedTopic, survey};
