@@ -1,7 +1,7 @@
 //! Compiles clients' regular expressions, and matches them against topic names and transactional ids.
 //!
 //! In the worst case, a match visits the whole compiled pattern for each byte of the text. The work of a match is
-//! therefore counted as the product of the two sizes. A pattern can be matched only through a [`Search`], which
+//! therefore counted as the product of the two sizes. A client's pattern is matched only through a [`Search`], which
 //! divides that work into limited steps. Callers pass it only the names that the client may see, and run each step as a
 //! job on the regex worker.
 //!
@@ -42,6 +42,11 @@ pub(crate) struct Pattern {
 }
 
 impl Pattern {
+    /// Matches one name at once. This is only for a pattern that an operator has chosen, because the work has no limit.
+    pub(crate) fn matches(&self, name: &str) -> bool {
+        self.regex.is_match(name.as_bytes())
+    }
+
     fn estimate_work(&self, name: &Text) -> u64 {
         // The end of the name takes as much work as a byte.
         (name.as_bytes().len() as u64 + 1) * self.size as u64
