@@ -14,7 +14,7 @@ pub(super) mod sizes;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::source::connect;
 use crate::base::World;
@@ -43,6 +43,9 @@ const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The first version of Fetch that names topics by id (M1).
 const MIN_FETCH_VERSION: i16 = 13;
+
+/// The version of ApiVersions that every broker since Kafka 2.4 understands.
+const API_VERSIONS_VERSION: i16 = 3;
 
 /// The memory for the ids of the listed groups.
 const MAX_GROUP_ID_BYTES: usize = 2 * 1024 * 1024;
@@ -132,7 +135,8 @@ async fn check_version(connection: &BrokerConnection) -> Result<(), HintedError>
         client_software_version: Text::from_static(env!("CARGO_PKG_VERSION")),
         ..Default::default()
     };
-    let response = connection.call(&request, LIST_TIMEOUT).await?;
+    let response = connection.send_up_to(API_VERSIONS_VERSION, &request, Instant::now() + LIST_TIMEOUT)?;
+    let response = response.recv().await?;
     let fetch = response.api_keys.iter().find(|api| ApiKey::from_number(api.api_key) == Some(ApiKey::Fetch));
     if fetch.is_some_and(|fetch| fetch.max_version >= MIN_FETCH_VERSION) {
         return Ok(());
