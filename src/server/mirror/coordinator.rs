@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 use tracing::{info, warn};
@@ -66,8 +66,7 @@ struct State {
 }
 
 struct Running {
-    /// The mirror as it was when the task started.
-    mirror: Mirror,
+    mirror: watch::Sender<Mirror>,
     epoch: LeaderEpoch,
     clock: Arc<dyn WallClock>,
     report: Arc<Mutex<Report>>,
@@ -76,7 +75,7 @@ struct Running {
 }
 
 impl Coordinators {
-    /// Starts, replaces and ends tasks, so that they match `image`.
+    /// Starts, updates and ends tasks, so that they match `image`.
     pub(super) fn reconcile(&self, world: &World, broker: &Broker, image: &Image) {
         let mut state = self.0.lock();
         if state.is_stopped {
@@ -96,15 +95,16 @@ impl Coordinators {
             let coordinator = find_coordinator(image, mirror).filter(|(node, _)| *node == broker.node());
             let Some((_, epoch)) = coordinator else { continue };
             let running = match previous.remove(&mirror.id) {
-                Some(running) if running.mirror == *mirror && running.epoch == epoch => running,
-                Some(replaced) => {
-                    // The last error may concern an address that has been corrected, or a mirror that is now paused.
-                    replaced.report.lock().error = None;
-                    state.start(world, broker, mirror, epoch, Arc::clone(&replaced.report))
+                Some(running) if running.epoch == epoch => {
+                    let has_changed = *running.mirror.borrow() != *mirror;
+                    if has_changed {
+                        running.mirror.send_replace(mirror.clone());
+                    }
+                    running
                 }
-                None => {
+                _ => {
                     info!(event = "mirror.coordinating", mirror = %mirror.name, "became the coordinator of a mirror");
-                    state.start(world, broker, mirror, epoch, Arc::default())
+                    state.start(world, broker, mirror, epoch)
                 }
             };
             state.running.insert(mirror.id, running);
@@ -127,7 +127,7 @@ impl Coordinators {
     }
 
     /// Waits for the copy to catch up, and returns what a planned promotion would lose. Fails with UNAVAILABLE if this
-    /// broker is not the mirror's coordinator, or if its task is replaced meanwhile.
+    /// broker is not the mirror's coordinator, or if the mirror changes meanwhile.
     pub async fn check_promotion(&self, request: CheckPromotionRequest) -> Result<CheckPromotionReply, Status> {
         let mirror = MirrorId(decode_id(&request.mirror_id)?);
         let mut topics = Vec::new();
@@ -160,26 +160,23 @@ impl Coordinators {
 }
 
 impl State {
-    fn start(
-        &mut self,
-        world: &World,
-        broker: &Broker,
-        mirror: &Mirror,
-        epoch: LeaderEpoch,
-        report: Arc<Mutex<Report>>,
-    ) -> Running {
+    fn start(&mut self, world: &World, broker: &Broker, mirror: &Mirror, epoch: LeaderEpoch) -> Running {
         let reactor = self.reactor.get_or_insert_with(|| Arc::new(LazyReactor::new(world, "mirror-sync")));
         let reactor = Arc::clone(reactor);
         let (requests, receiver) = mpsc::channel(MAX_WAITING_CHECKS);
-        let (broker, coordinated, shared_report) = (broker.clone(), mirror.clone(), Arc::clone(&report));
+        let (sender, changes) = watch::channel(mirror.clone());
+        let report = Arc::new(Mutex::<Report>::default());
+
+        // The state is built on the reactor, so that it need not be `Send`.
+        let (broker, mirror, shared_report) = (broker.clone(), mirror.clone(), Arc::clone(&report));
         let run = move || async move {
-            Box::pin(Rounds::new(broker, coordinated, epoch, shared_report).run(receiver)).await;
+            Box::pin(Rounds::new(broker, mirror, epoch, shared_report).run(changes, receiver)).await;
             Ok::<(), Status>(())
         };
 
         // The call fails only if the node is stopping. Dropping this task cancels the one on the reactor.
         let task = world.executor.spawn("mirror.coordinator", Box::pin(async move { drop(reactor.call(run).await) }));
-        Running { mirror: mirror.clone(), epoch, clock: Arc::clone(&world.clock), report, requests, _task: task }
+        Running { mirror: sender, epoch, clock: Arc::clone(&world.clock), report, requests, _task: task }
     }
 }
 

@@ -34,8 +34,8 @@ use acls::SourceAcls;
 use catalog::{LIST_TIMEOUT, dial_any, list_brokers, read_acls, read_catalog};
 pub use names::NameMatcher;
 pub(super) use names::is_kafka_internal;
-use not_copied::{NAME_IN_USE, NO_AUTHORIZER};
 pub use not_copied::NotCopied;
+use not_copied::{NAME_IN_USE, NO_AUTHORIZER};
 use sizes::{ask_each, measure};
 
 /// How long a whole survey may take.

@@ -140,7 +140,8 @@ mod tests {
 
     #[test]
     fn each_difference_is_recognised() {
-        let same = LocalCopy { source_id: source(2).id, partition_count: 2, configs: retention("1"), is_stopped: false };
+        let same =
+            LocalCopy { source_id: source(2).id, partition_count: 2, configs: retention("1"), is_stopped: false };
         let other_id = LocalCopy { source_id: TopicId(Uuid([2; 16])), ..same.clone() };
         let cases = [
             (LocalTopic::Missing, Difference::Outdated),

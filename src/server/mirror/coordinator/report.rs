@@ -58,7 +58,8 @@ pub(super) fn limit_items(mut items: Vec<NotCopied>) -> Vec<NotCopied> {
     if items.len() > MAX_LISTED_ITEMS {
         let rest = items.split_off(MAX_LISTED_ITEMS);
         let is_serious = rest.iter().any(|item| item.is_serious);
-        items.push(NotCopied { is_serious, ..NotCopied::note(&format!("{} more", rest.len()), "the list is too long") });
+        items
+            .push(NotCopied { is_serious, ..NotCopied::note(&format!("{} more", rest.len()), "the list is too long") });
     }
     items
 }

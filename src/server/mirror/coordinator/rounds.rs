@@ -1,14 +1,14 @@
 //! The task of one mirror's coordinator. It works in rounds, and checks promotions between them.
 //!
 //! A round verifies the source's cluster id, and then performs the steps that are due. Each step has a deadline, and
-//! one that fails does not prevent the others. The task is replaced when the mirror is altered, paused or promoted.
+//! one that fails does not prevent the others. A round or a check is abandoned when the mirror changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
@@ -42,7 +42,7 @@ const SYNC_INTERVAL_PER_TOPIC: Duration = Duration::from_millis(20);
 const MIN_SYNC_INTERVAL: Duration = Duration::from_secs(3);
 const MAX_SYNC_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The pause before a comparison is repeated because the source's brokers disagreed, while a promotion waits.
+/// The pause before a comparison is repeated because a change was left over, while a promotion waits.
 const CONFIRMATION_RETRY: Duration = Duration::from_millis(200);
 
 const LATE_WRITE_INTERVAL: Duration = Duration::from_secs(2);
@@ -114,10 +114,42 @@ impl Rounds {
         }
     }
 
-    /// Runs until the sender of `requests` is dropped.
-    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<PromotionRequest>) {
+    /// Runs until the senders of the two channels are dropped.
+    pub(super) async fn run(
+        mut self,
+        mut changes: watch::Receiver<Mirror>,
+        mut requests: mpsc::Receiver<PromotionRequest>,
+    ) {
         // A restarted broker first replays old metadata, in which it may have been the coordinator.
         self.broker.wait_until_caught_up().await;
+        loop {
+            let has_changed = tokio::select! {
+                biased;
+                result = changes.changed() => result.is_ok(),
+                () = self.serve(&mut requests) => false,
+            };
+            if !has_changed {
+                return;
+            }
+            let mirror = changes.borrow_and_update().clone();
+            self.start_over(mirror);
+        }
+    }
+
+    /// Forgets what depended on the mirror's earlier state. The checkpoints stay, because they know which groups'
+    /// offsets are held.
+    fn start_over(&mut self, mirror: Mirror) {
+        self.mirror = mirror;
+        self.source = None;
+        self.synced_at = None;
+        self.sync_error = None;
+        self.late_write_error = None;
+        self.late_write_check = Cooldown::default();
+        self.measurement = Cooldown::default();
+        self.report.lock().error = None;
+    }
+
+    async fn serve(&mut self, requests: &mut mpsc::Receiver<PromotionRequest>) {
         let mut pause = Duration::ZERO;
         loop {
             let request = tokio::select! {
@@ -193,7 +225,12 @@ impl Rounds {
         self.synced_at.is_none_or(|synced_at| synced_at.elapsed() >= interval)
     }
 
-    async fn sync(&mut self, source: &KafkaCluster, always_confirms: bool, deadline: Instant) -> Result<(), HintedError> {
+    async fn sync(
+        &mut self,
+        source: &KafkaCluster,
+        always_confirms: bool,
+        deadline: Instant,
+    ) -> Result<(), HintedError> {
         let started_at = self.now();
         let matcher = NameMatcher::new(&self.mirror.spec.topics)?;
         let comparison = Comparison {
@@ -236,14 +273,10 @@ impl Rounds {
         let skipped = status.skipped_groups.iter().map(|(group, reason)| NotCopied::note(group, reason));
         let skipped = limit_items(skipped.collect());
         let mut report = self.report.lock();
+        report.checkpoint_at = status.applied_at;
         report.held_back_by = status.held_back_by;
-
-        // Until this task has applied a checkpoint, the one of the task that it replaced is still the last.
-        if status.applied_at.is_some() {
-            report.checkpoint_at = status.applied_at;
-            report.copied_groups = status.copied_groups;
-            report.skipped_groups = skipped;
-        }
+        report.copied_groups = status.copied_groups;
+        report.skipped_groups = skipped;
     }
 
     async fn measure_topics(&self, source: &KafkaCluster) {

@@ -2,7 +2,7 @@
 //!
 //! Any broker of the source can have old metadata. Acting on that could bring back a revoked ACL, restore a short
 //! retention, or take a topic for a recreated one. A change is therefore made only if a second broker reports the same.
-//! The brokers take turns at being asked first, so that one which has fallen behind delays a change, but cannot hide it.
+//! The brokers take turns at being asked first, so one that has fallen behind can delay a change, but not hide it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -28,8 +28,8 @@ use crate::server::mirror::survey::not_copied::{NAME_IN_USE, NO_AUTHORIZER, NotC
 /// How long one command may wait for the controller.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reason for a change that only one of the two brokers has reported.
-const UNCONFIRMED: &str = "the source's brokers do not agree yet";
+/// The reason for a change that only one of the two brokers has reported, or that needs another command.
+const UNCONFIRMED: &str = "the latest changes have yet to be confirmed by a second source broker, and stored here";
 
 const RECREATED: &str = "it was deleted and created again at the source; delete it here to copy the new one";
 
@@ -42,7 +42,7 @@ pub(super) struct SyncOutcome {
     pub failed_topics: BTreeMap<String, String>,
     /// Why the ACLs may be outdated.
     pub acl_failure: Option<String>,
-    /// The topics on which the source's brokers disagree. Time alone resolves that.
+    /// The topics with a change that has yet to be confirmed or stored. Another comparison resolves that.
     pub unconfirmed_topics: BTreeSet<String>,
     pub has_unconfirmed_acls: bool,
     /// The settings and ACLs that cannot be copied, and the topics that have gone from the source.
@@ -122,8 +122,20 @@ impl Comparison<'_> {
         let others: Vec<NodeId> = first.catalog.brokers.iter().copied().filter(|id| *id != first.broker).collect();
         let candidates = if others.is_empty() { vec![first.broker] } else { rotate(others, self.turn) };
         let second = self.read(&candidates).await?;
+        if let Err(error) = &second.acls {
+            outcome.acl_failure = Some(error.message.clone());
+        }
         let confirmed = confirm(changes, find_changes(&self.broker.image(), self.mirror, &second), &mut outcome);
         self.apply(confirmed, &mut outcome).await?;
+
+        // The controller does a bounded amount of work for each command, and does not report what it has left over.
+        let remaining = find_changes(&self.broker.image(), self.mirror, &first);
+        outcome.has_unconfirmed_acls |= remaining.acls.is_some() && outcome.acl_failure.is_none();
+        for topic in remaining.topics {
+            if !outcome.failed_topics.contains_key(&topic.name) {
+                outcome.unconfirmed_topics.insert(topic.name);
+            }
+        }
         Ok(outcome)
     }
 
@@ -153,7 +165,7 @@ impl Comparison<'_> {
                 Err(error) => Some(error.message),
             };
             if outcome.acl_failure.is_none() {
-                info!(event = "mirror.acls_copied", mirror = %self.mirror.name, count, "copied the source's ACLs");
+                info!(event = "mirror.acls_updated", mirror = %self.mirror.name, count, "updated the copied ACLs");
             }
         }
         for topics in split(changes.topics) {

@@ -79,7 +79,10 @@ fn describe(resource: &DescribeAclsResource, entry: &AclDescription, is_allow: b
     if is_allow {
         return NotCopied::note(&format!("ALLOW {subject}"), reason);
     }
-    NotCopied::serious(&format!("DENY {subject}"), &format!("{reason}, so this cluster may allow what the source denies"))
+    NotCopied::serious(
+        &format!("DENY {subject}"),
+        &format!("{reason}, so this cluster may allow what the source denies"),
+    )
 }
 
 #[cfg(test)]

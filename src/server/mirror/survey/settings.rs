@@ -4,13 +4,13 @@
 //! topic here if the source's topic sets it, or if it differs from Dohle's default. The settings in [`ALWAYS_COPIED`]
 //! are copied in any case, because this cluster's brokers may have defaults of their own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::not_copied::NotCopied;
 use crate::base::error::HintedError;
 use crate::base::quote::excerpt;
-use crate::config::ignore_reason;
 use crate::config::table::topic_key;
+use crate::config::{Value, ignore_reason};
 use crate::kafka_wire::messages::describe_configs::DescribeConfigsResourceResult;
 use crate::metadata::mirrors::is_copied_setting;
 
@@ -126,7 +126,8 @@ fn judge(name: &str, text: &str, config_source: i8) -> Verdict {
     if name.starts_with("remote.") || name.starts_with("local.retention.") {
         return Verdict::Skip;
     }
-    let omit_if = |is_changed: bool, reason: &'static str| if is_changed { Verdict::Omit(reason) } else { Verdict::Skip };
+    let omit_if =
+        |is_changed: bool, reason: &'static str| if is_changed { Verdict::Omit(reason) } else { Verdict::Skip };
     let Some(key) = topic_key(name) else {
         return omit_if(config_source != BUILT_IN_DEFAULT, "Dohle has no such setting");
     };
@@ -137,9 +138,15 @@ fn judge(name: &str, text: &str, config_source: i8) -> Verdict {
     if text.len() > MAX_VALUE_BYTES {
         return Verdict::Invalid;
     }
-    let Ok(value) = key.parse(text) else {
+    let Ok(mut value) = key.parse(text) else {
         return key.parse_stored(text).map_or(Verdict::Invalid, |nearest| Verdict::Adjust(nearest.to_string()));
     };
+
+    // The controller stores a list without its duplicates, and the stored value must not seem to differ.
+    if let Value::List(items) = &mut value {
+        let mut seen = BTreeSet::new();
+        items.retain(|item| seen.insert(item.to_ascii_lowercase()));
+    }
     if ALWAYS_COPIED.contains(&name) {
         return Verdict::Copy(value.to_string());
     }
@@ -173,7 +180,7 @@ mod tests {
         let cases = [
             ("retention.ms", "604800000", BUILT_IN_DEFAULT, copy("604800000")),
             ("retention.ms", "-1", SET_ON_BROKER, copy("-1")),
-            ("cleanup.policy", "compact, delete", SET_ON_TOPIC, copy("compact,delete")),
+            ("cleanup.policy", "compact, delete, compact", SET_ON_TOPIC, copy("compact,delete")),
             ("cleanup.policy", "archive", SET_ON_TOPIC, Verdict::Invalid),
             ("segment.bytes", "1073741824", SET_ON_BROKER, Verdict::Skip),
             ("segment.bytes", "1073741824", SET_ON_TOPIC, copy("1073741824")),
