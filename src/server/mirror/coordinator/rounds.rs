@@ -136,9 +136,13 @@ impl Rounds {
         }
     }
 
-    /// Forgets what depended on the mirror's earlier state. The checkpoints stay, because they know which groups'
-    /// offsets are held.
+    /// Forgets what depended on the mirror's earlier state. Until a promotion, the checkpoints stay, because they
+    /// know which groups' offsets are held.
     fn start_over(&mut self, mirror: Mirror) {
+        if mirror.is_promoted {
+            // No more checkpoints follow, so their connections to the source can be closed.
+            self.checkpoints = Checkpoints::default();
+        }
         self.mirror = mirror;
         self.source = None;
         self.synced_at = None;
@@ -348,7 +352,7 @@ impl Rounds {
             result = check => result,
         };
         let result = result.unwrap_or_else(|_| Err("timed out comparing the copy with the source".into()));
-        let mut checked = result.unwrap_or_else(|error| refuse(vec![error.message]));
+        let mut checked = result.unwrap_or_else(|error| refuse(vec![to_sentence(error)]));
         checked.obstacles = limit_lines(&checked.obstacles);
         checked.warnings = limit_lines(&checked.warnings);
         let _ = reply.send(checked); // the caller may have stopped waiting
@@ -419,6 +423,11 @@ impl Rounds {
 /// Returns the reply that refuses a promotion.
 pub(super) fn refuse(obstacles: Vec<String>) -> CheckPromotionReply {
     CheckPromotionReply { obstacles, ..CheckPromotionReply::default() }
+}
+
+/// Puts an error and its hints on one line, as an obstacle needs it.
+fn to_sentence(error: HintedError) -> String {
+    error.hints.into_iter().fold(error.message, |sentence, hint| format!("{sentence}; {hint}"))
 }
 
 fn encode_id(topic: TopicId) -> Bytes {
