@@ -127,7 +127,7 @@ impl Coordinators {
     }
 
     /// Waits for the copy to catch up, and returns what a planned promotion would lose. Fails with UNAVAILABLE if this
-    /// broker is not the mirror's coordinator, or if the mirror changes meanwhile.
+    /// broker is not the mirror's coordinator, or if the mirror changes during the check.
     pub async fn check_promotion(&self, request: CheckPromotionRequest) -> Result<CheckPromotionReply, Status> {
         let mirror = MirrorId(decode_id(&request.mirror_id)?);
         let mut topics = Vec::new();

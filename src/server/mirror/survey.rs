@@ -36,7 +36,7 @@ pub use names::NameMatcher;
 pub(super) use names::is_kafka_internal;
 pub use not_copied::NotCopied;
 use not_copied::{NAME_IN_USE, NO_AUTHORIZER};
-use sizes::{ask_each, measure};
+use sizes::{measure, query_each};
 
 /// How long a whole survey may take.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -50,7 +50,7 @@ const API_VERSIONS_VERSION: i16 = 3;
 /// The memory for the ids of the listed groups.
 const MAX_GROUP_ID_BYTES: usize = 2 * 1024 * 1024;
 
-/// What a mirror would copy.
+/// The topics, groups and ACLs that a mirror would copy.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Survey {
     pub cluster_id: String,
@@ -182,7 +182,7 @@ async fn survey_users_and_quotas(connection: &BrokerConnection) -> Vec<NotCopied
 async fn survey_transactions(source: &KafkaCluster, brokers: &[NodeId]) -> Option<NotCopied> {
     let mut count = 0;
     let request = ListTransactionsRequest::default();
-    let silent = ask_each(source, brokers, &request, |response| count += response.transaction_states.len()).await;
+    let silent = query_each(source, brokers, &request, |response| count += response.transaction_states.len()).await;
     let reason = "a producer gets a new id here, and cannot commit a transaction that it began at the source";
     note_count((silent == 0).then_some(count), "transactional id", reason)
 }
@@ -205,7 +205,7 @@ async fn survey_groups(
     let mut groups = BTreeSet::new();
     let mut bytes = 0;
     let mut has_error = false;
-    let silent = ask_each(source, brokers, &ListGroupsRequest::default(), |response| {
+    let silent = query_each(source, brokers, &ListGroupsRequest::default(), |response| {
         has_error |= response.error_code.is_error();
         for group in response.groups.iter().filter(|group| matcher.matches(&group.group_id)) {
             bytes += group.group_id.len() + size_of::<String>();

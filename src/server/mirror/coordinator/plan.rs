@@ -15,7 +15,7 @@ const MAX_COMMAND_TOPICS: usize = 100;
 /// The most partitions in one command, unless it has only one topic. Other commands wait while it is handled.
 const MAX_COMMAND_PARTITIONS: u64 = 1_000;
 
-/// What this cluster has under the name of a source topic.
+/// The state of a source topic's name in this cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum LocalTopic {
     Missing,

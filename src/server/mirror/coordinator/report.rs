@@ -1,4 +1,4 @@
-//! What a mirror's coordinator has found out, for `dohle mirror status`. Performs no I/O.
+//! The findings of a mirror's coordinator, for `dohle mirror status`. Performs no I/O.
 //!
 //! The lists are cut off, so that a reply stays below the default limit of 4 MiB for a gRPC message.
 
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_list_says_how_much_is_missing() {
+    fn a_long_list_shows_how_much_is_missing() {
         let items = limit_items(vec![NotCopied::topic("t", "no room"); MAX_LISTED_ITEMS + 2]);
         assert_eq!(items[MAX_LISTED_ITEMS..], [NotCopied::serious("2 more", "the list is too long")]);
 

@@ -165,7 +165,7 @@ impl Rounds {
                 () = sleep(pause), if !self.mirror.is_paused => None,
             };
             match request {
-                Some(request) => Box::pin(self.answer(request)).await,
+                Some(request) => Box::pin(self.handle(request)).await,
                 None => {
                     let result = Box::pin(self.run_round()).await;
                     self.record_result(result);
@@ -343,7 +343,7 @@ impl Rounds {
         self.report.lock().error = error;
     }
 
-    async fn answer(&mut self, request: PromotionRequest) {
+    async fn handle(&mut self, request: PromotionRequest) {
         let PromotionRequest { topics, deadline, mut reply } = request;
         let check = timeout_at(deadline + CHECK_GRACE, Box::pin(self.check_promotion(&topics, deadline)));
         let result = tokio::select! {

@@ -2,7 +2,7 @@
 //!
 //! Any broker of the source can have old metadata. Acting on that could bring back a revoked ACL, restore a short
 //! retention, or take a topic for a recreated one. A change is therefore made only if a second broker reports the same.
-//! The brokers take turns at being asked first, so one that has fallen behind can delay a change, but not hide it.
+//! The brokers take turns at being queried first, so one that has fallen behind can delay a change, but not hide it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +33,7 @@ const UNCONFIRMED: &str = "the latest changes have yet to be confirmed by a seco
 
 const RECREATED: &str = "it was deleted and created again at the source; delete it here to copy the new one";
 
-/// What is still different after a comparison with the source.
+/// The differences that remain after a comparison with the source.
 #[derive(Default)]
 pub(super) struct SyncOutcome {
     /// The names and partition counts of the selected topics at the source.
@@ -74,7 +74,7 @@ impl SyncOutcome {
     }
 }
 
-/// What one broker of the source has reported.
+/// The report of one broker of the source.
 struct Reading {
     broker: NodeId,
     catalog: Catalog,
@@ -88,7 +88,7 @@ impl Reading {
     }
 }
 
-/// What the controller is asked to change.
+/// The changes to send to the controller.
 #[derive(Default)]
 struct Changes {
     topics: Vec<SourceTopic>,
@@ -101,9 +101,9 @@ pub(super) struct Comparison<'a> {
     pub source: &'a KafkaCluster,
     pub mirror: &'a Mirror,
     pub matcher: &'a NameMatcher,
-    /// A counter that chooses the broker to ask first.
+    /// A counter that chooses the broker to query first.
     pub turn: usize,
-    /// Whether to ask a second broker even if the first one reports no change.
+    /// Whether to query a second broker even if the first one reports no change.
     pub always_confirms: bool,
 }
 
@@ -313,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn every_broker_is_asked_first_in_turn() {
+    fn every_broker_is_queried_first_in_turn() {
         let firsts = [0, 1, 2, 3].map(|turn| rotate(vec![NodeId(3), NodeId(1), NodeId(2)], turn)[0].0);
         assert_eq!(firsts, [1, 2, 3, 1]);
         assert!(rotate(Vec::new(), 5).is_empty());

@@ -32,7 +32,7 @@ const TOPICS_PER_REQUEST: usize = 250;
 /// The most topics that one mirror selects. Their settings take about 1 KB of memory each.
 const MAX_TOPICS: usize = 40_000;
 
-/// The most brokers of the source that are asked.
+/// The most brokers of the source that are queried.
 const MAX_BROKERS: usize = 1_000;
 
 /// The longest cluster id. Kafka's have 22 bytes, and hosted services add a prefix or use a host name.
@@ -44,7 +44,7 @@ const TOPIC_RESOURCE: i8 = 2;
 /// The code that matches anything in each field of an ACL filter.
 const ANY: i8 = 1;
 
-/// What one broker of the source knows about the selected topics.
+/// The selected topics, as one broker of the source knows them.
 #[derive(Default)]
 pub(crate) struct Catalog {
     pub cluster_id: String,

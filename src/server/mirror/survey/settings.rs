@@ -29,7 +29,7 @@ const ALWAYS_COPIED: [&str; 8] = [
 /// The settings that the source must report. With a guessed value, the copy could delete records that the source keeps.
 const REQUIRED: [&str; 2] = ["cleanup.policy", "retention.ms"];
 
-/// The values of `config_source` for a topic's own setting, and for a default that nobody has changed.
+/// The values of `config_source` for a topic's own setting, and for a default that no operator has changed.
 const SET_ON_TOPIC: i8 = 1;
 const BUILT_IN_DEFAULT: i8 = 5;
 
@@ -42,7 +42,7 @@ const MAX_OMITTED_KEYS: usize = 100;
 const TIERED_STORAGE: &str = "Dohle has no tiered storage, so the remote records are copied to the brokers' disks too, \
                               and need more space than the source reports";
 
-/// What happens to one setting.
+/// The treatment of one setting.
 #[derive(PartialEq, Eq, Debug)]
 enum Verdict {
     Copy(String),
@@ -97,7 +97,7 @@ pub(crate) fn choose_settings(
     for setting in reported {
         let name = setting.name.as_str();
         let Some(value) = setting.value.as_deref() else { continue };
-        match judge(name, value, setting.config_source) {
+        match classify(name, value, setting.config_source) {
             Verdict::Copy(copied) => {
                 settings.insert(name.to_owned(), copied);
             }
@@ -119,7 +119,7 @@ pub(crate) fn choose_settings(
     }
 }
 
-fn judge(name: &str, text: &str, config_source: i8) -> Verdict {
+fn classify(name: &str, text: &str, config_source: i8) -> Verdict {
     if name == "remote.storage.enable" && text.trim().eq_ignore_ascii_case("true") {
         return Verdict::Omit(TIERED_STORAGE);
     }
@@ -196,7 +196,7 @@ mod tests {
             ("local.retention.ms", "1000", SET_ON_TOPIC, Verdict::Skip),
         ];
         for (name, value, config_source, expected) in cases {
-            assert_eq!(judge(name, value, config_source), expected, "{name}={value} from source {config_source}");
+            assert_eq!(classify(name, value, config_source), expected, "{name}={value} from source {config_source}");
         }
     }
 
@@ -209,13 +209,13 @@ mod tests {
 
     #[test]
     fn a_topic_whose_retention_is_unknown_is_refused() {
-        let refusal = |settings: &[(&str, &str)]| {
+        let error_for = |settings: &[(&str, &str)]| {
             choose_settings("t", &report(settings), &mut OmittedSettings::default()).unwrap_err().message
         };
-        assert_eq!(refusal(&[]), "the source does not report its cleanup.policy");
-        assert_eq!(refusal(&[("cleanup.policy", "delete")]), "the source does not report its retention.ms");
+        assert_eq!(error_for(&[]), "the source does not report its cleanup.policy");
+        assert_eq!(error_for(&[("cleanup.policy", "delete")]), "the source does not report its retention.ms");
         let invalid = [("cleanup.policy", "delete"), ("retention.ms", "1"), ("retention.bytes", "lots")];
-        assert_eq!(refusal(&invalid), "Dohle does not support retention.bytes=lots");
+        assert_eq!(error_for(&invalid), "Dohle does not support retention.bytes=lots");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::client::{KafkaCluster, OffsetSpec, TopicPartition};
 use crate::kafka_wire::messages::describe_log_dirs::{DescribeLogDirsRequest, DescribeLogDirsResult};
 use crate::kafka_wire::{Request, Text};
 
-/// The brokers that are asked at once. This bounds the memory for their responses.
+/// The brokers that are queried at once. This bounds the memory for their responses.
 const CONCURRENT_BROKERS: usize = 4;
 
 /// How long one broker may take to accept a connection and to respond.
@@ -36,7 +36,7 @@ pub(crate) struct TopicSize {
 type ReplicaSizes = BTreeMap<TopicPartition, Option<u64>>;
 
 /// Sends a request to each broker, and passes each response to `handle`. Returns the number of brokers that sent none.
-pub(crate) async fn ask_each<R: Request>(
+pub(crate) async fn query_each<R: Request>(
     source: &KafkaCluster,
     brokers: &[NodeId],
     request: &R,
@@ -46,7 +46,7 @@ pub(crate) async fn ask_each<R: Request>(
     for chunk in brokers.chunks(CONCURRENT_BROKERS) {
         let mut calls = Vec::new();
         for broker in chunk {
-            calls.push(ask(source, *broker, request));
+            calls.push(query(source, *broker, request));
         }
         for response in join_all(calls).await.into_iter().flatten() {
             responses += 1;
@@ -56,7 +56,7 @@ pub(crate) async fn ask_each<R: Request>(
     brokers.len() - responses
 }
 
-async fn ask<R: Request>(source: &KafkaCluster, broker: NodeId, request: &R) -> Option<R::Response> {
+async fn query<R: Request>(source: &KafkaCluster, broker: NodeId, request: &R) -> Option<R::Response> {
     let deadline = Instant::now() + BROKER_TIMEOUT;
     let connection = timeout_at(deadline, source.dial(broker)).await.ok()?.ok()?;
     let response = connection.send(request, deadline).ok()?;
@@ -72,7 +72,7 @@ pub(crate) async fn measure(
     let partitions = list_partitions(topics);
     let mut replicas: ReplicaSizes = partitions.iter().map(|partition| (partition.clone(), None)).collect();
     let request = DescribeLogDirsRequest { topics: None, ..Default::default() };
-    ask_each(source, brokers, &request, |response| add_replicas(&mut replicas, &response.results)).await;
+    query_each(source, brokers, &request, |response| add_replicas(&mut replicas, &response.results)).await;
 
     // Reading the starts first keeps each of them at or below its end.
     let starts = source.try_offsets(&partitions, OffsetSpec::Earliest, LEADER_WAIT).await;
