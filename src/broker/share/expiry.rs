@@ -17,6 +17,7 @@ use tokio::task::yield_now;
 use tokio::time::sleep;
 use tracing::info;
 
+use crate::base::ids::TopicId;
 use crate::base::ledger::Owner;
 use crate::base::quote::excerpt;
 use crate::broker::Broker;
@@ -67,6 +68,14 @@ async fn expire_groups_of_shard(broker: &Broker, shard: &Arc<Shard<GroupCoordina
 async fn expire_group(broker: &Broker, shard: &Arc<Shard<GroupCoordinatorShard>>, id: &Text) -> Option<bool> {
     let owner = Owner::CLUSTER;
     let (states, version) = broker.share_groups().summarize_state(id, &owner).await?;
+
+    // A mirror renews the groups that it copies, but it cannot do so while it is paused or its source is unreachable.
+    let image = broker.image();
+    if states.iter().any(|((topic, _), _)| image.mirrors().unpromoted(TopicId(*topic)).is_some()) {
+        let group = id.clone();
+        let renewed = shard.submit(move |groups, env| groups.require_empty_share_group(env, &group, true));
+        return renewed.await.ok().map(|_| false);
+    }
     let group = id.clone();
     let is_expired = shard.submit(move |groups, env| groups.confirm_share_group_expiry(env, &group)).await.ok()?;
     if !is_expired {

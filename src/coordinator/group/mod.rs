@@ -32,6 +32,7 @@ pub use events::GroupEvent;
 #[cfg(test)]
 pub(crate) use events::Reason;
 pub(crate) use events::{Cause, GroupEventKind, MemberLabel};
+pub(crate) use offsets::{CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetCopy, Ticket};
 pub(crate) use progress::{GroupActivity, GroupPosition, MAX_MONITORED_ID_BYTES};
 pub use shard::GroupCoordinatorShard;
 

@@ -9,7 +9,7 @@ use super::env::Env;
 use super::kind::{Group, GroupKind};
 use super::offsets::{DeletedTopics, PendingTransaction, TopicPartition, is_qualified};
 use super::records::{self, OffsetCommitKey, OffsetsRecord, RETRY_BACKOFF_MS};
-use crate::base::ids::{Offset, ProducerId};
+use crate::base::ids::{MirrorId, Offset, ProducerId, Uuid};
 use crate::base::quote::excerpt;
 use crate::base::time::Millis;
 use crate::coordinator::steps::{Budget, Page, Sweep, entries_from, read_page};
@@ -42,6 +42,8 @@ pub struct GroupCoordinatorShard {
     /// The log offset of the latest record that has committed or deleted an offset of any group.
     pub(super) last_offset_record: Option<Offset>,
     pub(super) deleted_topics: DeletedTopics,
+    /// For each mirror, the id that its next request must have (`offsets/copy.rs`).
+    pub(super) mirror_tickets: BTreeMap<MirrorId, Uuid>,
     /// The running check for expired offsets.
     pub(super) expiry: Sweep<Text, TopicPartition>,
     /// The pass that notifies each group that the topics have changed.

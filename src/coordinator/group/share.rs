@@ -108,9 +108,13 @@ impl ShareGroup {
 
     /// Returns whether the group has had no members and no reset for `offsets.retention.minutes`.
     pub fn is_expired(&self, env: &Env<'_>) -> bool {
-        let last_used_ms = self.metadata.last_used_ms;
-        let is_old = last_used_ms >= 0 && env.wall.0.saturating_sub(last_used_ms) >= env.settings.offsets_retention_ms;
+        let is_old = self.metadata.last_used_ms >= 0 && self.unused_ms(env) >= env.settings.offsets_retention_ms;
         self.members.is_empty() && is_old
+    }
+
+    /// Returns the time since the group's retention period last began.
+    pub fn unused_ms(&self, env: &Env<'_>) -> i64 {
+        env.wall.0.saturating_sub(self.metadata.last_used_ms)
     }
 
     pub fn next_deadline(&self) -> Option<Millis> {

@@ -1,5 +1,6 @@
 //! Handles OffsetCommit, which stores a group's position in each partition.
 
+use super::origin::{OffsetOrigin, is_held};
 use super::{offset_bytes, pending_bytes};
 use crate::base::ids::{LeaderEpoch, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
@@ -81,8 +82,9 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Removes the records that do not fit in the total for groups, and fails their partitions. `codes` are the results
-    /// of all partitions, among which each success corresponds to the next record.
+    /// Removes the records that do not fit in the total for groups, or would replace an offset that a mirror holds, and
+    /// fails their partitions. `codes` are the results of all partitions, among which each success corresponds to the
+    /// next record.
     pub(super) fn admit_offsets<'a>(
         &self,
         env: &Env<'_>,
@@ -101,6 +103,15 @@ impl GroupCoordinatorShard {
             let code = accepted.next();
             let OffsetsRecord::OffsetCommit(key, Some(value)) = record else { return true };
             let current = offsets.and_then(|offsets| offsets.get(&key.topic, key.partition)).map(|it| &it.value);
+
+            // The error is retriable, because an application that has just moved here only needs to wait for the next
+            // checkpoint, or for this broker to learn of the promotion.
+            if current.is_some_and(|it| is_held(env.image, it)) && OffsetOrigin::of(value) == OffsetOrigin::Client {
+                if let Some(code) = code {
+                    *code = ErrorCode::CoordinatorLoadInProgress;
+                }
+                return false;
+            }
 
             // An offset in a transaction replaces the current one only when the transaction commits.
             let replaced = current.filter(|current| !is_transactional && current.owner == value.owner);

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::keys::{TopicState, id_or_zero, is_purged, visible_name};
+use super::origin::{OffsetOrigin, is_mirrored};
 use super::{CommittedOffset, GroupOffsets, TopicPartition, TopicsInUse, offset_bytes};
 use crate::base::clock::WallMillis;
 use crate::base::ids::PartitionIndex;
@@ -281,7 +282,13 @@ impl GroupCoordinatorShard {
             is_expired(group, &offset.value, now, retention_ms)
                 && !matches!(TopicState::of(image, offset), TopicState::Restorable(_))
         };
-        let mut page = group.offsets.find_obsolete(first, budget, has_expired);
+
+        // A mirrored offset is renewed instead, so that it has half of its retention period left at a promotion.
+        let is_due = |key: &Text, offset: &CommittedOffset| match is_mirrored(image, &offset.value) {
+            true => now.0.saturating_sub(offset.value.commit_timestamp) >= retention_ms / 2,
+            false => has_expired(key, offset),
+        };
+        let mut page = group.offsets.find_obsolete(first, budget, is_due);
         if !page.items.is_empty() {
             budget.spend(group.size(), 0);
             match &group.kind {
@@ -298,6 +305,16 @@ impl GroupCoordinatorShard {
                 !name.is_some_and(|name| in_use.contains(name)) && !group.offsets.is_pending(key, *index)
             });
         }
+        let mut renewals = Vec::new();
+        page.items.retain(|(topic, partition)| {
+            let mirrored = group.offsets.get(topic, *partition).filter(|offset| is_mirrored(image, &offset.value));
+            let Some(offset) = mirrored else { return true };
+            let key = OffsetCommitKey { group: id.clone(), topic: topic.clone(), partition: *partition };
+            let value = OffsetCommitValue { commit_timestamp: now.0, ..offset.value.clone() };
+            renewals.push(OffsetsRecord::OffsetCommit(key, Some(value)));
+            false
+        });
+        write_in_chunks(&renewals, |chunk| self.write(env, chunk.to_vec()).map(drop))?;
         self.delete_committed(env, id, &page.items)?;
 
         if self.by_id.get(id).is_some_and(|group| group.is_empty() && group.offsets.is_empty()) {
@@ -324,6 +341,11 @@ fn is_expired(group: &Group, committed: &OffsetCommitValue, now: WallMillis, ret
     if expiry >= 0 {
         return now.0 >= expiry;
     }
-    let since = group.retention_start(WallMillis(committed.commit_timestamp));
+    let committed_at = WallMillis(committed.commit_timestamp);
+    let mut since = group.retention_start(committed_at);
+    if OffsetOrigin::of(committed) != OffsetOrigin::Client {
+        // The group may have been empty here for a long time, while it was in use at the source.
+        since = since.map(|since| since.max(committed_at));
+    }
     since.is_some_and(|since| now.0.saturating_sub(since.0) >= retention_ms)
 }

@@ -7,10 +7,12 @@
 //! An offset belongs to a topic id, but is stored under the topic name in its record's key. `keys.rs` relates the two.
 
 mod commit;
+mod copy;
 mod delete;
 mod deleted_topics;
 mod fetch;
 mod keys;
+mod origin;
 mod transaction;
 
 use std::collections::btree_map::Entry;
@@ -23,6 +25,7 @@ use crate::coordinator::steps::{Budget, Page, entries_from};
 use crate::coordinator::totals::{Amounts, RECORD_OVERHEAD_BYTES};
 use crate::kafka_wire::Text;
 
+pub(crate) use copy::{CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetCopy, Ticket};
 pub(super) use deleted_topics::DeletedTopics;
 
 /// The estimated fixed memory cost of one offset, excluding its strings. It may be the only one of its topic, and then

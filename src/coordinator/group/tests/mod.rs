@@ -3,6 +3,7 @@
 //! `GROUP_SEED=17 cargo test coordinator` replays one seed of the randomized tests. `GROUP_SEEDS=5000` runs more seeds.
 
 mod classic;
+mod copies;
 mod denied_topics;
 mod descriptions;
 mod events;
