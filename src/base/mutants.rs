@@ -56,6 +56,8 @@ pub enum Mutant {
     StaleFeedKept,
     /// Planted bug: an offset commit is acknowledged before its records are committed.
     OffsetsNotAwaited,
+    /// Planted bug: a mirror stores the offsets of groups before its checkpoint is reached. See mirroring rule M6.
+    OffsetsCopiedEarly,
     /// Planted bug: a new group coordinator replays its log only up to the known high watermark, not to the end.
     CoordinatorLoadsHalf,
     /// Planted bug: a re-elected group coordinator reuses the state from its previous term.
@@ -187,6 +189,7 @@ impl Mutant {
         Self::UncleanElectionForgotten,
         Self::StaleFeedKept,
         Self::OffsetsNotAwaited,
+        Self::OffsetsCopiedEarly,
         Self::CoordinatorLoadsHalf,
         Self::CoordinatorStateKept,
         Self::SilentMemberKept,

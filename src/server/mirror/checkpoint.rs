@@ -1,0 +1,348 @@
+//! Copies the offsets of groups and the start offsets of partitions, by checkpoints (rule M6).
+//!
+//! ```text
+//!   take ─► pending ─► reached ─► confirmed by the source ─► store offsets ─► move starts
+//!     ▲        │
+//!     └─ void ─┘
+//! ```
+//!
+//! An application commits an input offset only after its output has been acknowledged. End offsets that are read
+//! *after* that offset therefore cover the output. Once the last stable offsets here have reached those ends, the
+//! output and the markers of its transactions are committed here, and a forced promotion cannot lose them.
+//!
+//! A pending checkpoint is kept until it is reached. A newer one would never be reached by a mirror with constant lag.
+//!
+//! - `reading.rs` defines a checkpoint, and `rules.rs` and `promotion.rs` make all decisions about one.
+//! - `brokers.rs` and `groups.rs` read from the source.
+//! - `delivery.rs` sends the offsets to the group coordinators here, whose brokers pass them to `store.rs`.
+
+mod brokers;
+mod delivery;
+mod groups;
+mod messages;
+mod promotion;
+mod reading;
+mod rules;
+mod store;
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::peers::{PartitionCopy, describe_copies, follow_starts};
+use super::survey::{NameMatcher, is_kafka_internal};
+use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
+use crate::base::mutants::Mutant;
+use crate::base::quote::excerpt;
+use crate::broker::{Broker, CONSUMER_OFFSETS};
+use crate::client::KafkaCluster;
+use crate::coordinator::group::{CopyOutcome, GroupCopy};
+use crate::kafka_wire::Text;
+use crate::metadata::Image;
+use crate::metadata::mirrors::{ClientProperties, Mirror};
+use brokers::{Boundary, SourceBrokers};
+use delivery::Tickets;
+use groups::{GroupQuery, read_groups};
+pub(super) use promotion::PromotionCheck;
+use reading::{Checkpoint, Copies, Scope};
+use rules::{Outcomes, Verdict};
+pub(super) use store::store_offsets;
+
+/// The pause between two attempts to find a planned promotion possible.
+const PROMOTION_RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// The most skipped groups that a status names.
+const MAX_LISTED_GROUPS: usize = 100;
+
+/// The checkpoints of one mirror, for as long as this broker coordinates it. Any call may be cancelled.
+#[derive(Default)]
+pub(super) struct Checkpoints {
+    brokers: SourceBrokers,
+    /// The properties with which `brokers` have logged in.
+    login: ClientProperties,
+    tickets: Tickets,
+    pending: Option<Checkpoint>,
+    /// The offsets of the last applied checkpoint.
+    stored: Vec<GroupCopy>,
+    status: CheckpointStatus,
+}
+
+/// The progress of a mirror's checkpoints.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct CheckpointStatus {
+    /// The time at which the last applied checkpoint began.
+    pub applied_at: Option<WallMillis>,
+    /// The reason why the last round applied no checkpoint.
+    pub held_back_by: Option<String>,
+    pub copied_groups: u32,
+    /// The ids of groups that need attention, each with a reason.
+    pub skipped_groups: Vec<(String, String)>,
+    /// Whether the source has a topic or a partition that has yet to be created here.
+    pub needs_sync: bool,
+}
+
+/// The inputs of one round.
+#[derive(Clone, Copy)]
+struct Round<'a> {
+    broker: &'a Broker,
+    source: &'a KafkaCluster,
+    mirror: &'a Mirror,
+    epoch: LeaderEpoch,
+}
+
+/// A checkpoint that has just been applied.
+struct Applied {
+    checkpoint: Checkpoint,
+    copies: Copies,
+    outcomes: Outcomes,
+}
+
+impl Checkpoints {
+    /// Takes a checkpoint if none is pending, and applies the pending one if it is reached.
+    pub(super) async fn advance(
+        &mut self,
+        broker: &Broker,
+        source: &KafkaCluster,
+        mirror: &Mirror,
+        epoch: LeaderEpoch,
+    ) -> Result<(), HintedError> {
+        if mirror.is_paused || mirror.is_promoted {
+            return Ok(());
+        }
+        let result = Box::pin(self.run_round(Round { broker, source, mirror, epoch })).await;
+        result.map(drop).inspect_err(|error| self.record_failure(source, error))
+    }
+
+    fn record_failure(&mut self, source: &KafkaCluster, error: &HintedError) {
+        self.status.held_back_by = Some(error.message.clone());
+
+        // A broker that is cut off from its cluster goes on listing itself, and would make every reading fail.
+        source.switch_broker();
+    }
+
+    pub(super) fn status(&self) -> CheckpointStatus {
+        self.status.clone()
+    }
+
+    /// Applies checkpoints until nothing stands in the way of a planned promotion, or until `deadline`. No topics means
+    /// the whole mirror. A checkpoint always covers the whole mirror, because the output for an offset can be anywhere.
+    pub(super) async fn check_promotion(
+        &mut self,
+        broker: &Broker,
+        source: &KafkaCluster,
+        mirror: &Mirror,
+        epoch: LeaderEpoch,
+        topics: &[TopicId],
+        deadline: Instant,
+    ) -> PromotionCheck {
+        let round = Round { broker, source, mirror, epoch };
+        let mut check = PromotionCheck::refuse(promotion::TIMED_OUT.to_owned());
+        loop {
+            if let Some(refusal) = promotion::find_lasting_obstacles(&broker.image(), mirror, topics) {
+                return refusal;
+            }
+            match timeout_at(deadline, Box::pin(self.check_once(round, topics))).await {
+                Ok(Ok(latest)) => check = latest,
+                Ok(Err(error)) => {
+                    self.record_failure(source, &error);
+                    check = PromotionCheck::unreadable(&error);
+                }
+                Err(_) => return check,
+            }
+            if check.obstacles.is_empty() || Instant::now() + PROMOTION_RETRY_PAUSE >= deadline {
+                return check;
+            }
+            sleep(PROMOTION_RETRY_PAUSE).await;
+        }
+    }
+
+    async fn check_once(&mut self, round: Round<'_>, topics: &[TopicId]) -> Result<PromotionCheck, HintedError> {
+        if let Some(Applied { checkpoint, copies, outcomes }) = Box::pin(self.run_round(round)).await?
+            && let Some(second) = Box::pin(self.take(round, Some(topics))).await?
+        {
+            return Ok(promotion::compare(&checkpoint, &second, &copies, &outcomes, topics));
+        }
+        Ok(PromotionCheck::refuse(self.status.held_back_by.clone().unwrap_or_default()))
+    }
+
+    /// Returns the checkpoint that this round has applied. If there is none, the status has the reason.
+    async fn run_round(&mut self, round: Round<'_>) -> Result<Option<Applied>, HintedError> {
+        if self.login != round.mirror.spec.client {
+            self.login = round.mirror.spec.client.clone();
+            self.brokers = SourceBrokers::default();
+        }
+        self.brokers.connect(round.source).await?;
+        if self.pending.is_none() {
+            self.pending = Box::pin(self.take(round, None)).await?;
+        }
+
+        // The first attempt may only obtain current tickets. They may be used only after another check of the leaders.
+        for is_last_attempt in [false, true] {
+            let Some(checkpoint) = &self.pending else { return Ok(None) };
+            let copies = index_copies(describe_copies(round.broker, round.mirror.id).await);
+            let image = round.broker.image();
+            match self.judge(round, checkpoint, &image, &copies).await? {
+                Verdict::Reached => {}
+                Verdict::Waiting(reason) => {
+                    self.status.held_back_by = Some(reason);
+                    return Ok(None);
+                }
+                Verdict::Void(reason) => {
+                    self.status.held_back_by = Some(reason);
+                    self.pending = None;
+                    return Ok(None);
+                }
+            }
+
+            let groups = rules::list_offsets(checkpoint);
+            let released = rules::find_released(&self.stored, &groups, &checkpoint.scope);
+            let all = groups.iter().chain(&released).collect();
+            let Some(outcomes) = self.tickets.deliver(round.broker, round.mirror.id, round.epoch, all).await else {
+                continue;
+            };
+            if !is_last_attempt && outcomes.values().any(|outcome| *outcome == CopyOutcome::JustCommitted) {
+                continue;
+            }
+
+            // The starts move last, because the offsets of the previous checkpoint may point at the older records.
+            let starts = rules::list_starts(checkpoint, &copies);
+            if !starts.is_empty() {
+                follow_starts(round.broker, starts).await;
+            }
+            self.status = describe(checkpoint, &outcomes);
+            self.stored = groups;
+            return Ok(self.pending.take().map(|checkpoint| Applied { checkpoint, copies, outcomes }));
+        }
+        self.status.held_back_by = Some("a group coordinator here is unavailable; run `dohle status`".to_owned());
+        Ok(None)
+    }
+
+    /// Reads a checkpoint in the order of rule M6. With `promoted`, it also looks for offsets that open transactions
+    /// have in those topics. Returns `None` if this cluster lacks something, and puts the reason in the status.
+    async fn take(
+        &mut self,
+        round: Round<'_>,
+        promoted: Option<&[TopicId]>,
+    ) -> Result<Option<Checkpoint>, HintedError> {
+        let Round { broker, source, mirror, .. } = round;
+        let began_at = broker.world().clock.now();
+        let image = broker.image();
+        let scope = Scope::of(&image, mirror);
+        let topic_filter = NameMatcher::new(&mirror.spec.topics)?;
+        let group_filter = NameMatcher::new(&mirror.spec.groups)?;
+        let cluster = Some(mirror.source_cluster.as_str());
+
+        // Requests name topics, so their ids are read before and after. Only a request that names a topic tells whether
+        // it is deleted or hidden by an ACL.
+        let names = scope.names();
+        let before = self.brokers.list_named(cluster, &names).await?;
+        let starts = self.brokers.read_boundaries(&before, &names, Boundary::Start).await?;
+
+        let query = GroupQuery {
+            filter: &group_filter,
+            topics: &names,
+            known: self.stored.iter().filter(|group| !group.is_share_group).map(|group| &group.id).collect(),
+            stable: promoted.map(|topics| before.partitions_of(&scope.names_among(topics))),
+        };
+        let groups = read_groups(source, &self.brokers, &query).await?;
+
+        // The output for those offsets may be in a topic or a partition that was created a moment ago.
+        let is_selected = |name: &str| topic_filter.matches(name) && !is_kafka_internal(name);
+        let is_wanted = |name: &str| names.contains(name) || is_selected(name) || name == CONSUMER_OFFSETS.name;
+        let layout = self.brokers.list_all(cluster, &is_wanted).await?;
+        let hold = rules::find_hold(&image, mirror, &scope, &before, &layout);
+        self.status.needs_sync = hold.as_ref().is_some_and(|hold| hold.needs_sync);
+        if let Some(hold) = hold {
+            self.status.held_back_by = Some(hold.reason);
+            return Ok(None);
+        }
+
+        let ends = self.brokers.read_boundaries(&layout, &names, Boundary::End).await?;
+        Ok(Some(Checkpoint { began_at, scope, layout, starts, ends, groups }))
+    }
+
+    /// Decides whether a checkpoint is reached. Offsets only identify records within one history of a log, so the
+    /// source must confirm that the checkpoint and the copy both belong to its current one.
+    async fn judge(
+        &self,
+        round: Round<'_>,
+        checkpoint: &Checkpoint,
+        image: &Image,
+        copies: &Copies,
+    ) -> Result<Verdict, HintedError> {
+        let verdict = rules::judge(checkpoint, image, round.mirror, copies);
+        if matches!(verdict, Verdict::Void(_)) {
+            return Ok(verdict);
+        }
+        if Mutant::OffsetsCopiedEarly.is_enabled() {
+            return Ok(Verdict::Reached);
+        }
+
+        // A checkpoint that is not reached is checked too, because a deletion or a truncation would keep it so forever.
+        let cluster = Some(round.mirror.source_cluster.as_str());
+        let layout = self.brokers.list_named(cluster, &checkpoint.scope.names()).await?;
+        if let Some(name) = checkpoint.scope.find_replaced(&checkpoint.layout, &layout) {
+            return Ok(Verdict::Void(rules::describe_replaced(name)));
+        }
+        let read = rules::list_read_prefixes(checkpoint);
+        if let Some(partition) = self.brokers.find_lost_prefix(&layout, read).await? {
+            return Ok(Verdict::Void(format!("the leader of {partition} at the source has changed; try again")));
+        }
+        if verdict != Verdict::Reached {
+            return Ok(verdict);
+        }
+
+        // The leader here may not have noticed yet that its records were replaced at the source.
+        let copied = rules::list_copied_prefixes(checkpoint, image);
+        Ok(match self.brokers.find_lost_prefix(&layout, copied).await? {
+            Some(partition) => Verdict::Waiting(format!(
+                "the source has not confirmed that it still has the copied records of {partition}; run `dohle mirror \
+                 status` to see whether the partition stops"
+            )),
+            None => Verdict::Reached,
+        })
+    }
+}
+
+fn index_copies(copies: Vec<PartitionCopy>) -> Copies {
+    copies.into_iter().map(|copy| ((copy.topic, copy.index), (copy.position, copy.skipped_to))).collect()
+}
+
+/// Builds the status after a checkpoint has been applied.
+fn describe(checkpoint: &Checkpoint, outcomes: &Outcomes) -> CheckpointStatus {
+    let skipped = rules::list_skipped(checkpoint, outcomes).take(MAX_LISTED_GROUPS);
+    let copied = outcomes.values().filter(|outcome| **outcome <= CopyOutcome::Contested).count();
+    CheckpointStatus {
+        applied_at: Some(checkpoint.began_at),
+        held_back_by: None,
+        copied_groups: u32::try_from(copied).unwrap_or(u32::MAX),
+        skipped_groups: skipped.map(|(id, reason)| (excerpt(id).to_string(), reason.to_owned())).collect(),
+        needs_sync: false,
+    }
+}
+
+/// Returns the end offset of each partition of these topics, under the source's topic ids. Omits deleted topics.
+pub(super) async fn read_ends(
+    source: &KafkaCluster,
+    names: &[Text],
+) -> Result<BTreeMap<(TopicId, PartitionIndex), Offset>, HintedError> {
+    let names: BTreeSet<Text> = names.iter().cloned().collect();
+    let mut brokers = SourceBrokers::default();
+    brokers.connect(source).await?;
+    let layout = brokers.list_named(None, &names).await?;
+    if let Some(name) = layout.hidden.first() {
+        let error = HintedError::new(format!("the source does not let the mirror describe topic {}", excerpt(name)));
+        return Err(error.with_hint("grant its user Describe and Read on that topic"));
+    }
+    let mut ends = BTreeMap::new();
+    for (partition, end) in brokers.read_boundaries(&layout, &names, Boundary::End).await? {
+        ends.extend(layout.id_of(&partition.topic).map(|id| ((id, partition.index), end)));
+    }
+    Ok(ends)
+}

@@ -1,0 +1,288 @@
+//! Reads the offsets of the source's groups, with a few requests to each coordinator.
+//!
+//! A coordinator that was replaced without knowing it reports old offsets. They are safe to store, but an application
+//! would repeat input after a planned promotion. Its successor lists the same groups, so a reading in which two brokers
+//! list one group fails. So does a reading in which no broker lists a group that still has offsets.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::brokers::{REQUEST_TIMEOUT, SourceBrokers, check_code};
+use super::reading::{SourceGroup, SourceGroups};
+use crate::base::error::HintedError;
+use crate::base::ids::{NodeId, Offset, PartitionIndex};
+use crate::base::quote::excerpt;
+use crate::client::{KafkaCluster, TopicPartition};
+use crate::kafka_wire::messages::describe_share_group_offsets::{
+    DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsRequestGroup, DescribeShareGroupOffsetsResponse,
+};
+use crate::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use crate::kafka_wire::messages::list_groups::{ListGroupsRequest, ListGroupsResponse};
+use crate::kafka_wire::messages::offset_fetch::{
+    OffsetFetchRequest, OffsetFetchRequestGroup, OffsetFetchRequestTopics, OffsetFetchResponse,
+};
+use crate::kafka_wire::{ApiKey, ErrorCode, Text};
+use crate::server::mirror::survey::NameMatcher;
+
+/// The last version of OffsetFetch that identifies topics by name.
+const MAX_TOPIC_NAME_VERSION: i16 = 9;
+
+const MAX_GROUPS_PER_REQUEST: usize = 100;
+
+/// The limits on the partitions that are named in one request and in all of them. See [`name_partitions`].
+const MAX_NAMED_PER_REQUEST: usize = 20_000;
+const MAX_NAMED_PARTITIONS: usize = 500_000;
+
+/// The memory for one reading. Each group and each offset counts as `ENTRY_BYTES`, besides its strings.
+const MAX_READING_BYTES: usize = 128 * 1024 * 1024;
+const ENTRY_BYTES: usize = 128;
+
+const FORBIDDEN: &str = "the source denies access to it; grant the mirror's user Describe on it, or exclude it";
+const UNSUPPORTED: &str = "the source cannot report the offsets of share groups; exclude it with `dohle mirror alter`";
+
+/// Selects the offsets to read.
+pub(super) struct GroupQuery<'a> {
+    pub filter: &'a NameMatcher,
+    pub topics: &'a BTreeSet<Text>,
+    /// The groups that had committed offsets in the last applied checkpoint.
+    pub known: BTreeSet<&'a Text>,
+    /// The partitions in which to look for the offsets of open transactions. Other offsets may then be left out.
+    pub stable: Option<Vec<(Text, Vec<i32>)>>,
+}
+
+/// A reading in progress.
+pub(super) struct GroupReader<'a> {
+    topics: &'a BTreeSet<Text>,
+    /// The groups whose offsets have yet to arrive, with their coordinators.
+    awaited: BTreeMap<Text, (NodeId, SourceGroup)>,
+    groups: SourceGroups,
+    bytes: usize,
+}
+
+pub(super) async fn read_groups(
+    source: &KafkaCluster,
+    brokers: &SourceBrokers,
+    query: &GroupQuery<'_>,
+) -> Result<SourceGroups, HintedError> {
+    // The members are read before the offsets, so the offsets of a group that appears empty are its last ones.
+    let mut reader = GroupReader::new(query.topics);
+    let requests = brokers.for_each(&ListGroupsRequest::default());
+    let mut receive = |node: NodeId, response: ListGroupsResponse| reader.add_listed(node, &response, query.filter);
+    brokers.ask(requests, i16::MAX, &mut receive).await?;
+
+    let unlisted = query.known.iter().filter(|id| !reader.awaited.contains_key(**id) && query.filter.matches(id));
+    let unlisted: BTreeSet<Text> = unlisted.map(|id| (*id).clone()).collect();
+    if !unlisted.is_empty() {
+        reader.add_unlisted(source, &unlisted).await?;
+    }
+
+    let requests = build_offset_fetches(&reader.list_awaited(false), query);
+    let mut receive = |_: NodeId, response: OffsetFetchResponse| reader.add_committed(&response);
+    brokers.ask(requests, MAX_TOPIC_NAME_VERSION, &mut receive).await?;
+    if let Some(id) = unlisted.iter().find(|id| reader.groups.by_id.contains_key(*id)) {
+        return Err(moving(id));
+    }
+
+    let mut requests = Vec::new();
+    for (node, ids) in reader.list_awaited(true) {
+        if !brokers.connection(node)?.supports(ApiKey::DescribeShareGroupOffsets, 0) {
+            for id in ids {
+                reader.awaited.remove(&id);
+                reader.groups.unreadable.insert(id, UNSUPPORTED);
+            }
+            continue;
+        }
+        for chunk in ids.chunks(MAX_GROUPS_PER_REQUEST) {
+            let to_group = |id: &Text| DescribeShareGroupOffsetsRequestGroup {
+                group_id: id.clone(),
+                topics: None,
+                ..Default::default()
+            };
+            let groups = chunk.iter().map(to_group).collect();
+            requests.push((node, DescribeShareGroupOffsetsRequest { groups, ..Default::default() }));
+        }
+    }
+    let mut receive = |_: NodeId, response: DescribeShareGroupOffsetsResponse| reader.add_share_starts(&response);
+    brokers.ask(requests, i16::MAX, &mut receive).await?;
+    reader.finish()
+}
+
+fn build_offset_fetches(
+    ids: &BTreeMap<NodeId, Vec<Text>>,
+    query: &GroupQuery<'_>,
+) -> Vec<(NodeId, OffsetFetchRequest)> {
+    let group_count: usize = ids.values().map(Vec::len).sum();
+    let topics = query.stable.as_deref().and_then(|partitions| name_partitions(partitions, group_count));
+    let named: usize = topics.iter().flatten().map(|topic| topic.partition_indexes.len()).sum();
+    let groups_per_request = (MAX_NAMED_PER_REQUEST / named.max(1)).clamp(1, MAX_GROUPS_PER_REQUEST);
+
+    // An exactly-once application nearly always has an open transaction, so a checkpoint must not wait for stability.
+    let require_stable = query.stable.is_some();
+    let to_group =
+        |id: &Text| OffsetFetchRequestGroup { group_id: id.clone(), topics: topics.clone(), ..Default::default() };
+    let mut requests = Vec::new();
+    for (node, ids) in ids {
+        for chunk in ids.chunks(groups_per_request) {
+            let groups = chunk.iter().map(to_group).collect();
+            requests.push((*node, OffsetFetchRequest { groups, require_stable, ..Default::default() }));
+        }
+    }
+    requests
+}
+
+/// Returns the partitions to name for each group, unless that would be too many. A request that names none overlooks
+/// a transaction's offset in a partition in which the group has never committed before.
+fn name_partitions(partitions: &[(Text, Vec<i32>)], group_count: usize) -> Option<Vec<OffsetFetchRequestTopics>> {
+    let count: usize = partitions.iter().map(|(_, indexes)| indexes.len()).sum();
+    let topics = partitions.iter().map(|(name, indexes)| OffsetFetchRequestTopics {
+        name: name.clone(),
+        partition_indexes: indexes.clone(),
+        ..Default::default()
+    });
+    let fits = count <= MAX_NAMED_PER_REQUEST && count.saturating_mul(group_count) <= MAX_NAMED_PARTITIONS;
+    fits.then(|| topics.collect())
+}
+
+impl<'a> GroupReader<'a> {
+    pub(super) fn new(topics: &'a BTreeSet<Text>) -> Self {
+        Self { topics, awaited: BTreeMap::new(), groups: SourceGroups::default(), bytes: 0 }
+    }
+
+    pub(super) fn add_listed(
+        &mut self,
+        node: NodeId,
+        response: &ListGroupsResponse,
+        filter: &NameMatcher,
+    ) -> Result<(), HintedError> {
+        check_code("its groups", response.error_code)?;
+        for listed in response.groups.iter().filter(|listed| filter.matches(&listed.group_id)) {
+            self.charge(&listed.group_id)?;
+            let group = SourceGroup {
+                is_share_group: listed.group_type.eq_ignore_ascii_case("share") || listed.protocol_type == "share",
+                has_members: !["Empty", "Dead"].iter().any(|state| listed.group_state.eq_ignore_ascii_case(state)),
+                ..Default::default()
+            };
+            if self.awaited.insert(listed.group_id.detached(), (node, group)).is_some() {
+                return Err(moving(&listed.group_id));
+            }
+        }
+        Ok(())
+    }
+
+    /// Awaits the offsets of groups that no broker has listed. They were deleted, or are between two coordinators.
+    async fn add_unlisted(&mut self, source: &KafkaCluster, ids: &BTreeSet<Text>) -> Result<(), HintedError> {
+        let request = FindCoordinatorRequest { coordinator_keys: ids.iter().cloned().collect(), ..Default::default() };
+        for found in source.call(&request, REQUEST_TIMEOUT).await?.coordinators {
+            let Some(id) = ids.get(&found.key) else { continue };
+            self.awaited.insert(id.clone(), (NodeId(found.node_id), SourceGroup::default()));
+            if found.error_code.is_error() {
+                self.take_awaited(id, found.error_code)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn list_awaited(&self, is_share_group: bool) -> BTreeMap<NodeId, Vec<Text>> {
+        let mut ids: BTreeMap<NodeId, Vec<Text>> = BTreeMap::new();
+        for (id, (node, group)) in &self.awaited {
+            if group.is_share_group == is_share_group {
+                ids.entry(*node).or_default().push(id.clone());
+            }
+        }
+        ids
+    }
+
+    pub(super) fn add_committed(&mut self, response: &OffsetFetchResponse) -> Result<(), HintedError> {
+        let names = self.topics;
+        for fetched in &response.groups {
+            let Some((id, mut group)) = self.take_awaited(&fetched.group_id, fetched.error_code)? else { continue };
+            for topic in &fetched.topics {
+                let Some(name) = names.get(&topic.name) else { continue };
+                for entry in &topic.partitions {
+                    let partition = TopicPartition::new(name, PartitionIndex(entry.partition_index));
+                    if entry.error_code == ErrorCode::UnstableOffsetCommit {
+                        self.charge("")?;
+                        group.unstable.insert(partition);
+                        continue;
+                    }
+                    check_code(&partition, entry.error_code)?;
+                    self.add_offset(&mut group, partition, entry.committed_offset, entry.metadata.as_ref())?;
+                }
+            }
+            self.keep(id, group);
+        }
+        Ok(())
+    }
+
+    fn add_share_starts(&mut self, response: &DescribeShareGroupOffsetsResponse) -> Result<(), HintedError> {
+        let names = self.topics;
+        for fetched in &response.groups {
+            let Some((id, mut group)) = self.take_awaited(&fetched.group_id, fetched.error_code)? else { continue };
+            for topic in &fetched.topics {
+                let Some(name) = names.get(&topic.topic_name) else { continue };
+                for entry in &topic.partitions {
+                    let partition = TopicPartition::new(name, PartitionIndex(entry.partition_index));
+                    check_code(&partition, entry.error_code)?;
+                    self.add_offset(&mut group, partition, entry.start_offset, None)?;
+                }
+            }
+            self.keep(id, group);
+        }
+        Ok(())
+    }
+
+    /// Handles the error code of a group. Returns the group if its offsets follow.
+    fn take_awaited(&mut self, id: &Text, code: ErrorCode) -> Result<Option<(Text, SourceGroup)>, HintedError> {
+        let Some((id, (_, group))) = self.awaited.remove_entry(id) else { return Ok(None) };
+        let reason = match code {
+            ErrorCode::None => return Ok(Some((id, group))),
+            ErrorCode::GroupIdNotFound => return Ok(None),
+            ErrorCode::GroupAuthorizationFailed => FORBIDDEN,
+            ErrorCode::UnsupportedVersion if group.is_share_group => UNSUPPORTED,
+            code => return check_code(format_args!("group {}", excerpt(&id)), code).map(|()| None),
+        };
+        self.groups.unreadable.insert(id, reason);
+        Ok(None)
+    }
+
+    fn add_offset(
+        &mut self,
+        group: &mut SourceGroup,
+        partition: TopicPartition,
+        offset: i64,
+        metadata: Option<&Text>,
+    ) -> Result<(), HintedError> {
+        if offset >= 0 {
+            let metadata = metadata.filter(|text| !text.is_empty()).map(Text::detached).unwrap_or_default();
+            self.charge(&metadata)?;
+            group.offsets.insert(partition, (Offset(offset), metadata));
+        }
+        Ok(())
+    }
+
+    fn keep(&mut self, id: Text, group: SourceGroup) {
+        if !group.offsets.is_empty() || !group.unstable.is_empty() {
+            self.groups.by_id.insert(id, group);
+        }
+    }
+
+    fn charge(&mut self, text: &str) -> Result<(), HintedError> {
+        self.bytes += ENTRY_BYTES + text.len();
+        if self.bytes > MAX_READING_BYTES {
+            let error = HintedError::new("the source has too many matching groups and offsets");
+            return Err(error.with_hint("choose fewer with `dohle mirror alter --groups`"));
+        }
+        Ok(())
+    }
+
+    pub(super) fn finish(self) -> Result<SourceGroups, HintedError> {
+        match self.awaited.keys().next() {
+            Some(id) => Err(HintedError::new(format!("the source did not answer for group {}", excerpt(id)))),
+            None => Ok(self.groups),
+        }
+    }
+}
+
+fn moving(id: &str) -> HintedError {
+    let error = HintedError::new(format!("the source's brokers disagree on the coordinator of group {}", excerpt(id)));
+    error.with_hint("try again, and if that goes on, check the source's brokers")
+}

@@ -1,0 +1,265 @@
+//! Decides whether a checkpoint covers the source, whether it is reached, and what is then stored (rule M6).
+//!
+//! Each reason is a sentence for the operator, which also serves as an obstacle to a planned promotion.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::reading::{Checkpoint, Copies, Layout, Prefix, Scope};
+use crate::base::ids::{Offset, PartitionIndex, TopicId};
+use crate::base::quote::excerpt;
+use crate::broker::CONSUMER_OFFSETS;
+use crate::client::TopicPartition;
+use crate::coordinator::group::{CopyOutcome, GroupCopy, OffsetCopy};
+use crate::kafka_wire::Text;
+use crate::metadata::Image;
+use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorStop, PartitionWriter};
+use crate::partition::MirrorPosition;
+
+/// What became of each group's offsets in this cluster.
+pub(super) type Outcomes = BTreeMap<Text, CopyOutcome>;
+
+/// The reason why no checkpoint can be taken.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) struct Hold {
+    pub reason: String,
+    /// Whether the controller must first learn of the source's topics.
+    pub needs_sync: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Verdict {
+    Reached,
+    Waiting(String),
+    /// The checkpoint will never be reached, and must be replaced.
+    Void(String),
+}
+
+/// Checks that every partition in which the source may have output is being copied.
+///
+/// `before` lists the topics of `scope` before the groups were read, and `after` lists all matching topics after that.
+/// `image` must be older than both.
+pub(super) fn find_hold(
+    image: &Image,
+    mirror: &Mirror,
+    scope: &Scope,
+    before: &Layout,
+    after: &Layout,
+) -> Option<Hold> {
+    let wait = |reason: String| Some(Hold { reason, needs_sync: false });
+    let sync = |reason: String| Some(Hold { reason, needs_sync: true });
+    if let Some(name) = before.hidden.first() {
+        return wait(format!("the source hides topic {name} from the mirror; grant its user Describe and Read on it"));
+    }
+    if let Some(name) = scope.find_replaced(before, after) {
+        return wait(describe_replaced(name));
+    }
+    let mut links = image.mirrors().topics_of(mirror.id).filter(|(id, _)| image.topics().get(*id).is_some());
+    if let Some((_, link)) = links.find(|(_, link)| link.phase == MirrorPhase::Demoting) {
+        return wait(format!("topic {} is still being demoted; finish or undo the reversal", link.source_name));
+    }
+
+    // A topic that the source has really deleted has no output left to wait for.
+    for (id, topic) in &scope.topics {
+        let name = &topic.name;
+        let Some(listed) = after.topics.get(name) else { continue };
+        if listed.id != topic.source_id {
+            return sync(format!("topic {name} was created again at the source; delete it here to copy it anew"));
+        }
+        if listed.leaders.keys().any(|index| image.topics().get(*id).and_then(|it| it.partition(*index)).is_none()) {
+            return sync(format!("topic {name} has more partitions at the source; wait until they are created here"));
+        }
+
+        // A partition that only exists here has no output either, unless records were copied into it.
+        for (index, progress) in image.mirrors().topic(*id).into_iter().flat_map(|link| link.reported()) {
+            if progress.source_epoch > listed.leaders.get(&index).map(|leader| leader.epoch) {
+                return wait(format!("the source's brokers have outdated metadata of {name}-{index}; check them"));
+            }
+        }
+    }
+
+    let names = scope.names();
+    for (name, listed) in &after.topics {
+        if name.as_str() == CONSUMER_OFFSETS.name {
+            // No broker lists the groups of such a partition, so they would be missing without any error.
+            if listed.leaders.values().any(|leader| leader.node.is_none()) {
+                return wait(format!("a partition of {name} has no leader at the source; check its brokers"));
+            }
+            continue;
+        }
+        let is_left_out =
+            image.mirrors().was_promoted(mirror.id, name) || image.topics().find_colliding(name).is_some();
+        if !names.contains(name) && !is_left_out {
+            return sync(format!(
+                "topic {} has yet to be created here; if `dohle mirror status` says that it cannot be, exclude it \
+                 with `dohle mirror alter`",
+                excerpt(name)
+            ));
+        }
+    }
+    None
+}
+
+pub(super) fn describe_replaced(name: &str) -> String {
+    format!("topic {name} has just been deleted or replaced at the source; try again")
+}
+
+pub(super) fn describe_stop(name: &str, index: PartitionIndex, stop: MirrorStop) -> String {
+    format!("partition {name}-{index} has stopped, because {stop}; {}", stop.hint())
+}
+
+/// Compares a checkpoint with what the leaders here have reported. `image` must be newer than their reports.
+pub(super) fn judge(checkpoint: &Checkpoint, image: &Image, mirror: &Mirror, copies: &Copies) -> Verdict {
+    if Scope::of(image, mirror) != checkpoint.scope {
+        return Verdict::Void("the mirror's topics or filters have just changed; try again".to_owned());
+    }
+    let mut stopped = None;
+    let mut behind = None;
+    for (id, topic) in &checkpoint.scope.topics {
+        let link = image.mirrors().topic(*id).filter(|_| checkpoint.layout.id_of(&topic.name).is_some());
+        let Some(link) = link else { continue };
+
+        // The offsets of a stopped partition may belong to other records than at the source, however high they are.
+        let stop = link.reported().find_map(|(index, progress)| Some((index, progress.stop?)));
+        stopped = stopped.or_else(|| stop.map(|(index, stop)| describe_stop(&topic.name, index, stop)));
+
+        for (partition, end) in checkpoint.ends_of(&topic.name) {
+            let copy = copies.get(&(*id, partition.index));
+
+            // The skipped records were still there when the offsets were read, so they may be output for them.
+            let skipped_to = link.progress(partition.index).skipped_to.max(copy.map_or(Offset(0), |copy| copy.1));
+            if skipped_to > checkpoint.start_of(partition) {
+                return Verdict::Void(format!(
+                    "the source has deleted records of {partition} before they were copied; if that goes on, raise \
+                     its retention or the mirror's rate"
+                ));
+            }
+            behind = behind.or_else(|| find_lag(partition, end, copy.map(|copy| &copy.0)));
+        }
+    }
+    stopped.or(behind).map_or(Verdict::Reached, Verdict::Waiting)
+}
+
+/// Returns why a partition has not reached `end`.
+fn find_lag(partition: &TopicPartition, end: Offset, position: Option<&MirrorPosition>) -> Option<String> {
+    // A promotion's abort markers also raise the last stable offset, although the source may have committed.
+    let Some(position) = position.filter(|position| position.writer == PartitionWriter::Mirror) else {
+        return Some(format!("no leader of {partition} reports that it is copying; run `dohle status`"));
+    };
+    let MirrorPosition { high_watermark, last_stable, .. } = *position;
+    if high_watermark < end {
+        return Some(format!(
+            "partition {partition} has been copied up to offset {high_watermark} of {end}; wait until it catches up"
+        ));
+    }
+    (last_stable < end).then(|| {
+        format!("a transaction is open in {partition} from offset {last_stable}; finish or abort it at the source")
+    })
+}
+
+/// Returns the parts of the source's logs that a checkpoint has seen.
+pub(super) fn list_read_prefixes(checkpoint: &Checkpoint) -> Vec<Prefix> {
+    let to_prefix = |(partition, end): (&TopicPartition, &Offset)| {
+        Some(Prefix { partition: partition.clone(), epoch: checkpoint.layout.leader_of(partition)?.epoch, end: *end })
+    };
+    checkpoint.ends.iter().filter_map(to_prefix).collect()
+}
+
+/// Returns the parts of the source's logs that the local logs have, as far as a reached checkpoint relies on them.
+pub(super) fn list_copied_prefixes(checkpoint: &Checkpoint, image: &Image) -> Vec<Prefix> {
+    let mut prefixes = Vec::new();
+    for (id, topic) in &checkpoint.scope.topics {
+        for (partition, end) in checkpoint.ends_of(&topic.name) {
+            let epoch = image.mirrors().topic(*id).and_then(|link| link.progress(partition.index).source_epoch);
+            if let Some(epoch) = epoch.filter(|epoch| epoch.0 >= 0 && end > checkpoint.start_of(partition)) {
+                prefixes.push(Prefix { partition: partition.clone(), epoch, end });
+            }
+        }
+    }
+    prefixes
+}
+
+/// Returns the offsets to store for a reached checkpoint, ordered by group.
+pub(super) fn list_offsets(checkpoint: &Checkpoint) -> Vec<GroupCopy> {
+    // A topic that was restored under another name shares its source with the new copy.
+    let mut ids: BTreeMap<&Text, Vec<TopicId>> = BTreeMap::new();
+    for (id, topic) in &checkpoint.scope.topics {
+        ids.entry(&topic.name).or_default().push(*id);
+    }
+
+    let mut groups = Vec::new();
+    for (id, group) in &checkpoint.groups.by_id {
+        let mut offsets = Vec::new();
+        for (partition, (offset, metadata)) in &group.offsets {
+            // The source accepts any offset. One beyond the end would skip records that are produced here later.
+            let Some(offset) = checkpoint.ends.get(partition).map(|end| (*offset).min(*end)) else { continue };
+            for topic in ids.get(&partition.topic).into_iter().flatten() {
+                offsets.push(OffsetCopy { topic: *topic, index: partition.index, offset, metadata: metadata.clone() });
+            }
+        }
+        if !offsets.is_empty() {
+            let is_share_group = group.is_share_group;
+            groups.push(GroupCopy { id: id.clone(), is_share_group, has_members: group.has_members, offsets });
+        }
+    }
+    groups
+}
+
+/// Returns the held offsets that the source no longer has, or that the mirror no longer copies. They are stored once
+/// more without members, or clients here could not commit in those partitions before the promotion.
+pub(super) fn find_released(stored: &[GroupCopy], current: &[GroupCopy], scope: &Scope) -> Vec<GroupCopy> {
+    let current: BTreeMap<&Text, &GroupCopy> = current.iter().map(|group| (&group.id, group)).collect();
+    let mut released = Vec::new();
+    for group in stored.iter().filter(|group| group.has_members && !group.is_share_group) {
+        let kept = current.get(&group.id).into_iter().flat_map(|group| &group.offsets);
+        let kept: BTreeSet<(TopicId, PartitionIndex)> = kept.map(|copy| (copy.topic, copy.index)).collect();
+        let copied = group.offsets.iter().filter(|copy| scope.topics.contains_key(&copy.topic));
+        let offsets: Vec<OffsetCopy> = copied.filter(|it| !kept.contains(&(it.topic, it.index))).cloned().collect();
+        if !offsets.is_empty() {
+            released.push(GroupCopy { id: group.id.clone(), is_share_group: false, has_members: false, offsets });
+        }
+    }
+    released
+}
+
+/// Returns the start offsets that a reached checkpoint moves.
+pub(super) fn list_starts(checkpoint: &Checkpoint, copies: &Copies) -> Vec<(TopicId, PartitionIndex, Offset)> {
+    let mut starts = Vec::new();
+    for (id, topic) in &checkpoint.scope.topics {
+        for (partition, end) in checkpoint.ends_of(&topic.name) {
+            let start = checkpoint.start_of(partition).min(end);
+            if copies.get(&(*id, partition.index)).is_some_and(|(position, _)| position.start < start) {
+                starts.push((*id, partition.index, start));
+            }
+        }
+    }
+    starts
+}
+
+/// Returns the groups whose offsets were not simply copied, with the reasons.
+pub(super) fn list_skipped<'a>(
+    checkpoint: &'a Checkpoint,
+    outcomes: &'a Outcomes,
+) -> impl Iterator<Item = (&'a Text, &'static str)> {
+    let unreadable = checkpoint.groups.unreadable.iter().map(|(id, reason)| (id, *reason));
+    unreadable.chain(outcomes.iter().filter_map(|(id, outcome)| Some((id, describe_outcome(*outcome)?))))
+}
+
+/// Returns what the operator must know about a group's outcome, if anything.
+pub(super) fn describe_outcome(outcome: CopyOutcome) -> Option<&'static str> {
+    Some(match outcome {
+        CopyOutcome::Stored => return None,
+        CopyOutcome::Contested => {
+            "it has members in both clusters, so its commits here fail; to try a consumer, give it another group id"
+        }
+        CopyOutcome::Ahead => {
+            "it has committed higher offsets here; unless the application has moved here, delete the group here, or \
+             it will skip records after the promotion"
+        }
+        CopyOutcome::InUse => "it is in use here; unless the application has moved here, stop those consumers",
+        CopyOutcome::JustCommitted => {
+            "it has just committed offsets here; unless the application has moved here, stop those consumers"
+        }
+        CopyOutcome::OtherKind => "it is a share group in only one of the clusters; delete the group here",
+        CopyOutcome::NoRoom => "this cluster has no room for its offsets; delete unused groups here, or exclude it",
+    })
+}
