@@ -144,8 +144,8 @@ impl Checkpoints {
         let round = Round { broker, source, mirror, epoch };
         let mut check = PromotionCheck::refuse(promotion::TIMED_OUT.to_owned());
         loop {
-            if let Some(refusal) = promotion::find_lasting_obstacles(&broker.image(), mirror, topics) {
-                return refusal;
+            if let Some(rejection) = promotion::find_lasting_obstacles(&broker.image(), mirror, topics) {
+                return rejection;
             }
             match timeout_at(deadline, Box::pin(self.check_once(round, topics))).await {
                 Ok(Ok(latest)) => check = latest,
@@ -187,7 +187,7 @@ impl Checkpoints {
             let Some(checkpoint) = &self.pending else { return Ok(None) };
             let copies = index_copies(describe_copies(round.broker, round.mirror.id).await);
             let image = round.broker.image();
-            match self.judge(round, checkpoint, &image, &copies).await? {
+            match self.evaluate(round, checkpoint, &image, &copies).await? {
                 Verdict::Reached => {}
                 Verdict::Waiting(reason) => {
                     self.status.held_back_by = Some(reason);
@@ -269,14 +269,14 @@ impl Checkpoints {
 
     /// Decides whether a checkpoint is reached. Offsets only identify records within one history of a log, so the
     /// source must confirm that the checkpoint and the copy both belong to its current one.
-    async fn judge(
+    async fn evaluate(
         &self,
         round: Round<'_>,
         checkpoint: &Checkpoint,
         image: &Image,
         copies: &Copies,
     ) -> Result<Verdict, HintedError> {
-        let verdict = rules::judge(checkpoint, image, round.mirror, copies);
+        let verdict = rules::evaluate(checkpoint, image, round.mirror, copies);
         if matches!(verdict, Verdict::Void(_)) {
             return Ok(verdict);
         }

@@ -75,7 +75,7 @@ pub(crate) struct CopyResponse {
     pub outcomes: Option<Vec<CopyOutcome>>,
 }
 
-/// What became of a group's offsets. If they fare differently, the greatest value describes the group.
+/// The result of copying the offsets of a group. If they differ in it, the greatest value describes the group.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum CopyOutcome {
     /// The offsets are those of the source. For a share group, the caller may now store them.
@@ -259,7 +259,7 @@ fn build_value(env: &Env<'_>, copy: &OffsetCopy, origin: OffsetOrigin) -> Offset
     }
 }
 
-/// What a group has here in one partition.
+/// The state that a group has here in one partition.
 #[derive(Clone, Copy, Default, Debug)]
 struct LocalState {
     offset: Option<(Offset, OffsetOrigin)>,
@@ -271,7 +271,7 @@ struct LocalState {
     is_in_use: bool,
 }
 
-/// What to do with one of the source's offsets.
+/// The decision about one offset of the source.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Action {
     Write(OffsetOrigin),

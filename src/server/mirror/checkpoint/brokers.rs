@@ -86,7 +86,7 @@ impl SourceBrokers {
     }
 
     /// Sends each request to its broker, and passes the responses to `receive`.
-    pub(super) async fn ask<R: Request>(
+    pub(super) async fn send_all<R: Request>(
         &self,
         requests: Vec<(NodeId, R)>,
         max_version: i16,
@@ -142,7 +142,7 @@ impl SourceBrokers {
             }
             merge(&mut layout, &response, is_wanted)
         };
-        self.ask(self.for_each(&request), i16::MAX, &mut receive).await?;
+        self.send_all(self.for_each(&request), i16::MAX, &mut receive).await?;
         Ok(layout)
     }
 
@@ -154,7 +154,7 @@ impl SourceBrokers {
         boundary: Boundary,
     ) -> Result<BTreeMap<TopicPartition, Offset>, HintedError> {
         let mut by_leader: ByLeader<ListOffsetsPartition> = BTreeMap::new();
-        let mut unanswered = BTreeSet::new();
+        let mut awaited = BTreeSet::new();
         for (name, indexes) in layout.partitions_of(names) {
             for partition_index in indexes {
                 let partition = TopicPartition::new(&name, PartitionIndex(partition_index));
@@ -167,7 +167,7 @@ impl SourceBrokers {
                     ..Default::default()
                 };
                 by_leader.entry(node).or_default().entry(name.clone()).or_default().push(query);
-                unanswered.insert(partition);
+                awaited.insert(partition);
             }
         }
         let mut requests = Vec::new();
@@ -186,18 +186,18 @@ impl SourceBrokers {
             for topic in &response.topics {
                 for entry in &topic.partitions {
                     let key = TopicPartition::new(&topic.name, PartitionIndex(entry.partition_index));
-                    let Some(partition) = unanswered.take(&key) else { continue };
+                    let Some(partition) = awaited.take(&key) else { continue };
                     check_code(&partition, entry.error_code)?;
                     if entry.offset < 0 {
-                        return Err(no_answer(&partition));
+                        return Err(no_offset(&partition));
                     }
                     offsets.insert(partition, Offset(entry.offset));
                 }
             }
             Ok(())
         };
-        self.ask(requests, i16::MAX, &mut receive).await?;
-        unanswered.first().map_or(Ok(offsets), |partition| Err(no_answer(partition)))
+        self.send_all(requests, i16::MAX, &mut receive).await?;
+        awaited.first().map_or(Ok(offsets), |partition| Err(no_offset(partition)))
     }
 
     /// Returns a partition whose current leader in `layout` cannot confirm one of the prefixes (KIP-320).
@@ -243,7 +243,7 @@ impl SourceBrokers {
                     let Some((epoch, end)) = unconfirmed.get(&partition).copied() else { continue };
                     check_code(&partition, entry.error_code)?;
 
-                    // A leader that answers with an earlier epoch may have other records below the same offset.
+                    // A leader that returns an earlier epoch may have other records below the same offset.
                     if entry.leader_epoch == epoch.0 && entry.end_offset >= end.0 {
                         unconfirmed.remove(&partition);
                     }
@@ -251,7 +251,7 @@ impl SourceBrokers {
             }
             Ok(())
         };
-        self.ask(requests, i16::MAX, &mut receive).await?;
+        self.send_all(requests, i16::MAX, &mut receive).await?;
         Ok(unconfirmed.into_keys().next())
     }
 }
@@ -307,7 +307,7 @@ fn find_leader(layout: &Layout, partition: &TopicPartition) -> Result<(NodeId, L
     leader.ok_or_else(|| HintedError::new(format!("partition {partition} has no leader at the source")))
 }
 
-/// Fails if the source has answered a question about `subject` with an error.
+/// Fails if the source has returned an error for `subject`.
 pub(super) fn check_code(subject: impl std::fmt::Display, code: ErrorCode) -> Result<(), HintedError> {
     if code.is_error() {
         return Err(HintedError::new(format!("the source failed to describe {subject}: {code}")));
@@ -315,6 +315,6 @@ pub(super) fn check_code(subject: impl std::fmt::Display, code: ErrorCode) -> Re
     Ok(())
 }
 
-fn no_answer(partition: &TopicPartition) -> HintedError {
+fn no_offset(partition: &TopicPartition) -> HintedError {
     HintedError::new(format!("the source reported no offset for {partition}"))
 }

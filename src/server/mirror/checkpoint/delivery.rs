@@ -39,7 +39,7 @@ struct Delivery<'a> {
     index: PartitionIndex,
     groups: Vec<&'a GroupCopy>,
     ticket: Ticket,
-    /// It is set once the coordinator has committed all requests.
+    /// The outcomes, once the coordinator has committed all requests.
     outcomes: Option<Vec<(Text, CopyOutcome)>>,
 }
 

@@ -67,7 +67,7 @@ pub(super) async fn read_groups(
     let mut reader = GroupReader::new(query.topics);
     let requests = brokers.for_each(&ListGroupsRequest::default());
     let mut receive = |node: NodeId, response: ListGroupsResponse| reader.add_listed(node, &response, query.filter);
-    brokers.ask(requests, i16::MAX, &mut receive).await?;
+    brokers.send_all(requests, i16::MAX, &mut receive).await?;
 
     let unlisted = query.known.iter().filter(|id| !reader.awaited.contains_key(**id) && query.filter.matches(id));
     let unlisted: BTreeSet<Text> = unlisted.map(|id| (*id).clone()).collect();
@@ -77,7 +77,7 @@ pub(super) async fn read_groups(
 
     let requests = build_offset_fetches(&reader.list_awaited(false), query);
     let mut receive = |_: NodeId, response: OffsetFetchResponse| reader.add_committed(&response);
-    brokers.ask(requests, MAX_TOPIC_NAME_VERSION, &mut receive).await?;
+    brokers.send_all(requests, MAX_TOPIC_NAME_VERSION, &mut receive).await?;
     if let Some(id) = unlisted.iter().find(|id| reader.groups.by_id.contains_key(*id)) {
         return Err(moving(id));
     }
@@ -102,7 +102,7 @@ pub(super) async fn read_groups(
         }
     }
     let mut receive = |_: NodeId, response: DescribeShareGroupOffsetsResponse| reader.add_share_starts(&response);
-    brokers.ask(requests, i16::MAX, &mut receive).await?;
+    brokers.send_all(requests, i16::MAX, &mut receive).await?;
     reader.finish()
 }
 
@@ -276,7 +276,7 @@ impl<'a> GroupReader<'a> {
 
     pub(super) fn finish(self) -> Result<SourceGroups, HintedError> {
         match self.awaited.keys().next() {
-            Some(id) => Err(HintedError::new(format!("the source did not answer for group {}", excerpt(id)))),
+            Some(id) => Err(HintedError::new(format!("the source sent no offsets for group {}", excerpt(id)))),
             None => Ok(self.groups),
         }
     }

@@ -66,7 +66,7 @@ impl Sentences {
     }
 }
 
-/// Returns a refusal if waiting would not help.
+/// Returns a rejection if waiting would not help.
 pub(super) fn find_lasting_obstacles(image: &Image, mirror: &Mirror, chosen: &[TopicId]) -> Option<PromotionCheck> {
     let mut obstacles = Sentences::default();
     if image.mirrors().get(mirror.id).unwrap_or(mirror).is_paused {

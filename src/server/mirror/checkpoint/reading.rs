@@ -38,7 +38,7 @@ impl Checkpoint {
 /// The position and the `skipped_to` that the leader of each local partition has reported.
 pub(super) type Copies = BTreeMap<(TopicId, PartitionIndex), (MirrorPosition, Offset)>;
 
-/// What a mirror copies. A checkpoint is void once this changes.
+/// The topics and groups that a mirror copies. A checkpoint is void once this changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Scope {
     /// The existing topics in the phase `Copying`, by their local ids.

@@ -15,7 +15,7 @@ use crate::metadata::Image;
 use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorStop, PartitionWriter};
 use crate::partition::MirrorPosition;
 
-/// What became of each group's offsets in this cluster.
+/// The result of storing the offsets of each group.
 pub(super) type Outcomes = BTreeMap<Text, CopyOutcome>;
 
 /// The reason why no checkpoint can be taken.
@@ -63,7 +63,7 @@ pub(super) fn find_hold(
         let name = &topic.name;
         let Some(listed) = after.topics.get(name) else { continue };
         if listed.id != topic.source_id {
-            return sync(format!("topic {name} was created again at the source; delete it here to copy it anew"));
+            return sync(format!("topic {name} was created again at the source; delete it here to copy it again"));
         }
         if listed.leaders.keys().any(|index| image.topics().get(*id).and_then(|it| it.partition(*index)).is_none()) {
             return sync(format!("topic {name} has more partitions at the source; wait until they are created here"));
@@ -90,7 +90,7 @@ pub(super) fn find_hold(
             image.mirrors().was_promoted(mirror.id, name) || image.topics().find_colliding(name).is_some();
         if !names.contains(name) && !is_left_out {
             return sync(format!(
-                "topic {} has yet to be created here; if `dohle mirror status` says that it cannot be, exclude it \
+                "topic {} has yet to be created here; if `dohle mirror status` reports that it cannot be, exclude it \
                  with `dohle mirror alter`",
                 excerpt(name)
             ));
@@ -108,7 +108,7 @@ pub(super) fn describe_stop(name: &str, index: PartitionIndex, stop: MirrorStop)
 }
 
 /// Compares a checkpoint with what the leaders here have reported. `image` must be newer than their reports.
-pub(super) fn judge(checkpoint: &Checkpoint, image: &Image, mirror: &Mirror, copies: &Copies) -> Verdict {
+pub(super) fn evaluate(checkpoint: &Checkpoint, image: &Image, mirror: &Mirror, copies: &Copies) -> Verdict {
     if Scope::of(image, mirror) != checkpoint.scope {
         return Verdict::Void("the mirror's topics or filters have just changed; try again".to_owned());
     }

@@ -304,7 +304,7 @@ fn a_checkpoint_is_reached_only_by_copied_records_and_markers() {
         ),
         ("another filter", |it| it.mirror.spec.groups.exclude.push("app".to_owned()), Some("void: the mirror's")),
     ];
-    run_cases(cases, |it| match rules::judge(&it.checkpoint, &it.image, &it.mirror, &it.copies) {
+    run_cases(cases, |it| match rules::evaluate(&it.checkpoint, &it.image, &it.mirror, &it.copies) {
         Verdict::Reached => None,
         Verdict::Waiting(reason) => Some(format!("wait: {reason}")),
         Verdict::Void(reason) => Some(format!("void: {reason}")),
@@ -448,7 +448,7 @@ fn a_stale_broker_hides_neither_a_leader_nor_a_partition() {
 }
 
 #[test]
-fn a_reading_of_groups_fails_unless_one_coordinator_answers_for_each() {
+fn a_reading_of_groups_fails_unless_one_coordinator_responds_for_each() {
     let topics = BTreeSet::from([Text::from("input")]);
     let filter = NameMatcher::new(&NameFilter::default()).unwrap();
     let group = ListedGroup { group_id: "app".into(), group_state: "Stable".into(), ..Default::default() };
