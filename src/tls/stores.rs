@@ -61,6 +61,12 @@ impl TlsSettings {
 
     /// Returns the private key and its certificate chain, or `None` if no key store is configured.
     pub fn certified_key(&self, files: &StoreFiles) -> Result<Option<Arc<CertifiedKey>>, TlsError> {
+        let Some((key, pair)) = self.key_pair(files)? else { return Ok(None) };
+        certify(pair).map(Some).map_err(|error| self.locate(key, error))
+    }
+
+    /// Returns the contents of the key store, and the name of the setting that has them.
+    fn key_pair(&self, files: &StoreFiles) -> Result<Option<(&'static str, KeyPair)>, TlsError> {
         let key_password = self.get("ssl.key.password");
         let (key, parts) = match (&files.key_store, self.get(INLINE_KEY), self.get(INLINE_CHAIN)) {
             (None, None, None) => return Ok(None),
@@ -74,11 +80,17 @@ impl TlsSettings {
                 return Err(TlsError::new("the key store settings are incomplete or conflict", hint));
             }
         };
-        parts.and_then(certify).map(Some).map_err(|error| self.locate(key, error))
+        parts.map(|pair| Some((key, pair))).map_err(|error| self.locate(key, error))
     }
 
     /// Returns the trusted certificates, or `None` if no trust store is configured.
     pub fn roots(&self, files: &StoreFiles) -> Result<Option<Arc<RootCertStore>>, TlsError> {
+        let Some((key, certificates)) = self.trusted_certificates(files)? else { return Ok(None) };
+        trust(certificates).map(Some).map_err(|error| self.locate(key, error))
+    }
+
+    /// Returns the contents of the trust store, and the name of the setting that has them.
+    fn trusted_certificates(&self, files: &StoreFiles) -> Result<Option<(&'static str, Certificates)>, TlsError> {
         let (key, certificates) = match (&files.trust_store, self.get(INLINE_TRUST)) {
             (None, None) => return Ok(None),
             (None, Some(text)) => (INLINE_TRUST, pem_certificates(text)),
@@ -90,7 +102,29 @@ impl TlsSettings {
                 return Err(TlsError::new(format!("{TRUST_STORE} and {INLINE_TRUST} are both set"), "remove one"));
             }
         };
-        certificates.and_then(trust).map(Some).map_err(|error| self.locate(key, error))
+        certificates.map(|certificates| Some((key, certificates))).map_err(|error| self.locate(key, error))
+    }
+
+    /// Returns settings that contain both stores as PEM text, for a client on another machine. They need neither files
+    /// nor passwords, so the private key is not encrypted.
+    pub fn inline_stores(&self, files: &StoreFiles) -> Result<BTreeMap<String, String>, TlsError> {
+        // An empty trust store would otherwise become an empty setting, which means the operating system's CAs.
+        self.roots(files)?;
+
+        let mut inline = BTreeMap::new();
+        if let Some((_, certificates)) = self.trusted_certificates(files)? {
+            inline.insert(INLINE_TRUST.to_owned(), encode_certificates(&certificates));
+        }
+        if let Some((_, (key, chain))) = self.key_pair(files)? {
+            let label = match &key {
+                PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
+                PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
+                _ => "PRIVATE KEY",
+            };
+            inline.insert(INLINE_KEY.to_owned(), encode_pem(label, key.secret_der()));
+            inline.insert(INLINE_CHAIN.to_owned(), encode_certificates(&chain));
+        }
+        Ok(inline)
     }
 
     /// Prefixes `error` with the name of the setting `key`. If the setting is a store's location, adds the path too.
@@ -123,7 +157,8 @@ fn read_store(disk: &dyn Disk, key: &str, path: &str) -> Result<Vec<u8>, TlsErro
     Ok(bytes)
 }
 
-type KeyPair = (PrivateKeyDer<'static>, Vec<CertificateDer<'static>>);
+type Certificates = Vec<CertificateDer<'static>>;
+type KeyPair = (PrivateKeyDer<'static>, Certificates);
 
 /// Checks that a private key belongs to the first certificate of its chain. rustls has such a check, but it rejects
 /// X.509 version 1 certificates.
@@ -156,6 +191,14 @@ fn malformed(problem: &str) -> TlsError {
 }
 
 const PEM_BEGIN: &str = "-----BEGIN ";
+
+fn encode_pem(label: &str, der: &[u8]) -> String {
+    format!("{PEM_BEGIN}{label}-----\n{}\n-----END {label}-----\n", BASE64_STANDARD.encode(der))
+}
+
+fn encode_certificates(certificates: &[CertificateDer<'_>]) -> String {
+    certificates.iter().map(|certificate| encode_pem("CERTIFICATE", certificate)).collect()
+}
 
 fn as_pem(file: &[u8]) -> Option<String> {
     Some(String::from_utf8_lossy(file).into_owned()).filter(|text| text.contains(PEM_BEGIN))

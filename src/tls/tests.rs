@@ -96,6 +96,22 @@ fn inline_pem_needs_no_line_breaks_and_is_never_quoted_in_errors() {
 }
 
 #[test]
+fn every_format_can_be_inlined_without_its_file_and_password() {
+    let (key, certificate) = key_pair();
+    let with_passwords = settings(&["ssl.key.password", "ssl.truststore.password"].map(|key| (key, PASSWORD)));
+    let no_files = StoreFiles { key_store: None, trust_store: None };
+    for store in stores(&key, &certificate) {
+        let files = StoreFiles { key_store: Some(store.clone()), trust_store: Some(store) };
+        let inline = TlsSettings(with_passwords.inline_stores(&files).unwrap());
+        assert!(inline.0.values().all(|value| !value.contains(PASSWORD)));
+        assert_eq!(inline.certified_key(&no_files).unwrap().unwrap().cert[0].to_vec(), certificate);
+        assert_eq!(inline.roots(&no_files).unwrap().unwrap().len(), 1);
+    }
+    let only_key = StoreFiles { key_store: None, trust_store: Some(pem("PRIVATE KEY", &key).into_bytes()) };
+    assert!(with_passwords.inline_stores(&only_key).is_err());
+}
+
+#[test]
 fn truncated_stores_are_rejected() {
     let (key, certificate) = key_pair();
     for store in stores(&key, &certificate) {
