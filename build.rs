@@ -72,7 +72,8 @@ fn compile_protobuf() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(&files, ["proto"])?;
     write_admin_descriptors(&descriptors)?;
     let mut config = Config::new();
-    let secrets = [".dohle.metadata.v1.ScramCredential", ".dohle.metadata.v1.ClientProperties"];
+    let secrets =
+        [".dohle.admin.v1.SourceLogin", ".dohle.metadata.v1.ClientProperties", ".dohle.metadata.v1.ScramCredential"];
     config.bytes(["."]).btree_map(["."]).skip_debug(secrets);
     add_admin_json(&mut config);
     config.service_generator(Box::new(services::Generator)).compile_fds(descriptors)?;
@@ -94,6 +95,8 @@ fn add_admin_json(config: &mut Config) {
         .field_attribute(".dohle.admin.v1.ConsumeRecordsRequest.key", "#[serde(skip)]")
         .field_attribute(".dohle.admin.v1.ScramKeys", "#[serde(skip)]")
         .field_attribute(".dohle.admin.v1.ScramSalt.salt", "#[serde(skip)]")
+        .field_attribute(".dohle.admin.v1.SourceLogin.properties", "#[serde(skip)]")
+        .field_attribute(".dohle.admin.v1.TopicSummary.mirror", SKIP_IF_NONE)
         // Without a leading dot, prost applies the attribute only to the `kind` field, not to its oneof variants.
         .field_attribute("dohle.admin.v1.Event.kind", "#[serde(flatten)]")
         .field_attribute("other_members", "#[serde(skip_serializing_if = \"Vec::is_empty\")]")

@@ -305,12 +305,14 @@ fn voter_problem(node: Option<&Node>, directory: DirectoryId, is_in_contact: boo
 pub(super) fn summary(image: &Image, topic: &Topic) -> proto::TopicSummary {
     let mut partitions = proto::PartitionCounts::default();
     add_counts(image, topic, &mut partitions);
+    let mirror = image.mirrors().unpromoted(topic.id).and_then(|link| image.mirrors().get(link.mirror));
     proto::TopicSummary {
         name: topic.name.to_string(),
         topic_id: topic.id.to_string(),
         replication_factor: replication_factor(topic),
         is_internal: image.is_internal_topic(&topic.name),
         partitions: Some(partitions),
+        mirror: mirror.map(|mirror| mirror.name.to_string()),
     }
 }
 

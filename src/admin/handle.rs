@@ -33,6 +33,7 @@ use crate::quorum::{Controller, Member, SetOnce};
 use crate::security::Principal;
 use crate::server::http_auth::current_owner;
 use crate::server::kafka::PortMetrics;
+use crate::server::lazy_reactor::LazyReactor;
 use crate::server::registry::SchemaRegistry;
 use crate::server::security::NodeSecurity;
 
@@ -78,6 +79,8 @@ pub(crate) struct JoinedNode {
     pub world: World,
     pub worker: AdminWorker,
     pub group_lag: LagMonitor,
+    /// The thread that talks to the sources of mirrors and decodes reports about them. It starts on first use.
+    pub mirror_reactor: LazyReactor,
 }
 
 /// The worker of the admin services, at which principals take turns.
@@ -103,7 +106,9 @@ impl NodeHandle {
     pub fn attach(&self, world: &World, services: NodeServices) {
         let worker = AdminWorker(Arc::new(FairWorkers::new(vec![world.executor.background_worker("admin")])));
         let group_lag = LagMonitor::new(world);
-        let is_first = self.0.set(JoinedNode { services, world: world.clone(), worker, group_lag }).is_ok();
+        let mirror_reactor = LazyReactor::background(world, "admin-mirrors");
+        let node = JoinedNode { services, world: world.clone(), worker, group_lag, mirror_reactor };
+        let is_first = self.0.set(node).is_ok();
         assert!(is_first, "the admin services must be attached only once");
     }
 

@@ -20,6 +20,7 @@
 pub(super) mod change_counts;
 mod cluster;
 mod groups;
+mod mirrors;
 mod rates;
 mod topics;
 mod usage;
@@ -160,6 +161,7 @@ fn gather(
     sources.gate.write_metrics(&mut out);
     if let Some(mut surveyed) = surveyed {
         findings::write_metric(&sources.surveyor.diagnose(&mut surveyed), &mut out);
+        mirrors::write(&surveyed, &mut out);
     }
     if let Ok(JoinedNode { services, .. }) = sources.node.state() {
         let changes = sources.changes.counts();

@@ -24,6 +24,7 @@
 //!   the same for the schema registry.
 //! - `held_lists.rs` limits the memory of the lists that those two return, until the callers have read them.
 //! - `findings/` decides what is wrong with the cluster, for `Cluster`, `Explain` and the metrics.
+//! - `mirror_status/` finds out how far the mirrors are, for `Mirrors`, the findings and the metrics.
 //! - `history/` replays the metadata history for `Metadata`, `Events` and `Explain`.
 //! - `convert.rs` turns an image into messages, and `changes.rs` turns the difference between two images into events.
 //!
@@ -49,6 +50,7 @@ mod explain;
 mod groups;
 mod logs;
 mod metadata;
+mod mirrors;
 mod nodes;
 mod partitions;
 mod quorum;
@@ -75,6 +77,7 @@ mod history;
 pub(crate) mod limits;
 mod min_isr;
 mod mirror_events;
+mod mirror_status;
 mod registry_client;
 mod rejections;
 mod relay;

@@ -27,6 +27,7 @@ use super::history::replay::History;
 use super::limits::MAX_ADMIN_LOOKUP_BYTES;
 use super::logs::LogsService;
 use super::metadata::MetadataService;
+use super::mirrors::MirrorsService;
 use super::nodes::NodesService;
 use super::partitions::PartitionsService;
 use super::quorum::QuorumService;
@@ -57,6 +58,7 @@ use proto::explain_server::ExplainServer;
 use proto::groups_server::GroupsServer;
 use proto::logs_server::LogsServer;
 use proto::metadata_server::MetadataServer;
+use proto::mirrors_server::MirrorsServer;
 use proto::nodes_server::NodesServer;
 use proto::partitions_server::PartitionsServer;
 use proto::quorum_server::QuorumServer;
@@ -113,6 +115,7 @@ pub(super) fn routes(
             .add_service(RecordsServer::new(records.clone()).max_decoding_message_size(MAX_ADMIN_PRODUCE_BYTES))
             .add_service(SchemasServer::new(schemas).max_decoding_message_size(MAX_ADMIN_SCHEMA_BYTES))
             .add_service(StraysServer::new(StraysService { node: node.clone() }))
+            .add_service(MirrorsServer::new(MirrorsService::new(world, node.clone(), surveyor.clone())))
             .add_service(DeletedTopicsServer::new(deleted_topics))
             .add_service(MetadataServer::new(MetadataService { node: node.clone(), queries: Arc::clone(&queries) }))
             .add_service(EventsServer::new(EventsService { node: node.clone(), queries }))
@@ -146,7 +149,7 @@ pub(super) fn routes(
 }
 
 /// The services that a health check can name.
-const SERVICES: [&str; 22] = [
+const SERVICES: [&str; 23] = [
     proto::cluster_server::SERVICE_NAME,
     proto::nodes_server::SERVICE_NAME,
     proto::quorum_server::SERVICE_NAME,
@@ -161,6 +164,7 @@ const SERVICES: [&str; 22] = [
     proto::records_server::SERVICE_NAME,
     proto::schemas_server::SERVICE_NAME,
     proto::strays_server::SERVICE_NAME,
+    proto::mirrors_server::SERVICE_NAME,
     proto::metadata_server::SERVICE_NAME,
     proto::events_server::SERVICE_NAME,
     proto::explain_server::SERVICE_NAME,

@@ -78,6 +78,7 @@ fn orders() -> proto::Topic {
             topic_id: "BwcHBwcHBwcHBwcHBwcHBw".into(),
             replication_factor: 3,
             is_internal: false,
+            mirror: None,
             partitions: Some(proto::PartitionCounts { total: 2, under_replicated: 1, under_min_isr: 1, offline: 1 }),
         }),
         partitions: vec![partition(0, Some(1), &[1, 2, 3], &[]), partition(1, None, &[], &[2])],

@@ -52,3 +52,12 @@ pub(crate) const ADMIN_STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long an explanation waits for the metadata history. Nodes may be frozen, so a partial result must arrive within
 /// seconds.
 pub(crate) const EXPLAIN_HISTORY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long a node may take to survey the source of a mirror.
+pub(crate) const MIRROR_SURVEY_TIMEOUT: Duration = Duration::from_secs(65);
+
+/// The longest time for which a planned promotion waits for a mirror to catch up.
+pub(crate) const MAX_PROMOTION_WAIT: Duration = Duration::from_secs(600);
+
+/// The further time that the check before a promotion may take, to finish its last requests to the source.
+pub(crate) const PROMOTION_CHECK_MARGIN: Duration = Duration::from_secs(20);

@@ -119,4 +119,12 @@ findings! {
     GroupRecordsExpiring "group_records_expiring" Warning,
     GroupWaiting "group_waiting" Advice,
     GroupIdle "group_idle" Advice,
+
+    // Mirrors.
+    MirrorPaused "mirror_paused" Warning,
+    MirrorFailing "mirror_failing" Warning,
+    MirrorStopped "mirror_stopped" Warning,
+    MirrorLagging "mirror_lagging" Warning,
+    MirrorOffsetsOld "mirror_offsets_old" Warning,
+    MirrorLateWrites "mirror_late_writes" Warning,
 }

@@ -21,6 +21,7 @@ mod finding;
 mod groups;
 mod ids;
 mod local;
+mod mirrors;
 mod nodes;
 mod partitions;
 mod phrases;
@@ -61,6 +62,7 @@ pub(super) fn diagnose(state: &ClusterState) -> Vec<Finding> {
     nodes::check(state, &mut findings);
     transactions::check(state, &mut findings);
     groups::check(state, &mut findings);
+    mirrors::check(state, &mut findings);
     causes::link(state, &mut findings);
 
     // Advice about the layout assumes that every node can take replicas, so it waits until all failures are repaired.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use crate::admin::mirror_status::Observations;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, TopicId};
 use crate::controller::Reassignment;
@@ -26,6 +27,8 @@ pub(crate) struct ClusterState {
     pub quorum: QuorumStatus,
     /// The response of each broker and each voter. They can be a few seconds older than the image.
     pub responses: BTreeMap<NodeId, NodeResponse>,
+    /// The brokers' reports about each mirror. They are as old as the responses.
+    pub mirrors: Arc<Observations>,
     /// The reason why this node cannot form or join a cluster, if it has none yet.
     pub seed_obstacle: Option<String>,
     /// The plan that `dohle rebalance apply` would follow. It is left empty if the cluster is even.

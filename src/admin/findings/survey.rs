@@ -23,6 +23,7 @@ use super::state::{ClusterState, NodeResponse};
 use super::{balance, diagnose, quorum};
 use crate::admin::convert;
 use crate::admin::handle::NodeHandle;
+use crate::admin::mirror_status::{Observations, observe_all};
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::executor::Task;
@@ -66,6 +67,7 @@ struct Survey {
     targets: Vec<Target>,
     /// The response of each target.
     responses: Vec<NodeResponse>,
+    mirrors: Arc<Observations>,
 }
 
 struct Plan {
@@ -127,7 +129,14 @@ impl Surveyor {
             quorum = convert::leaderless_quorum(&image, voters, quorum.unreachable);
         }
         let now = node.world.clock.now();
-        Ok(mark_wiped_voters(ClusterState { now, image, quorum, responses, ..ClusterState::default() }))
+        let mirrors = self.latest_mirrors();
+        Ok(mark_wiped_voters(ClusterState { now, image, quorum, responses, mirrors, ..ClusterState::default() }))
+    }
+
+    fn latest_mirrors(&self) -> Arc<Observations> {
+        let latest = self.0.latest.borrow();
+        let usable = latest.as_ref().filter(|survey| survey.finished_at.elapsed() < MAX_AGE);
+        usable.map(|survey| Arc::clone(&survey.mirrors)).unwrap_or_default()
     }
 
     /// Returns `None` if nothing is known to hold the node up.
@@ -200,8 +209,10 @@ impl Surveyor {
         let own_world = world.clone();
         let targets = targets.to_vec();
         let survey = async move {
-            let responses = shared.local.query_all(&own_world, cluster, &targets).await;
-            shared.latest.send_replace(Some(Arc::new(Survey { finished_at: Instant::now(), targets, responses })));
+            let reports = Box::pin(shared.local.query_all(&own_world, cluster, &targets));
+            let (responses, mirrors) = join(reports, Box::pin(observe_all(&shared.local.node))).await;
+            let survey = Survey { finished_at: Instant::now(), targets, responses, mirrors: Arc::new(mirrors) };
+            shared.latest.send_replace(Some(Arc::new(survey)));
         };
         let started_at = Instant::now();
         *running = Some((started_at, world.executor.spawn("admin.survey", Box::pin(survey))));

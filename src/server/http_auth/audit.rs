@@ -264,6 +264,12 @@ recorded! {
     "Strays/Adopt" => AdoptStraysRequest
         call.add(&topic(request.name.as_ref().unwrap_or(&request.topic_id)), &request.topic_id);
     "Strays/Purge" => PurgeStraysRequest call.add(&topic(&request.topic_id), "");
+    "Mirrors/Pause" | "Mirrors/Resume" | "Mirrors/Follow" => SelectMirror call.add(&mirror(&request.name), "");
+    "Mirrors/Delete" => DeleteMirrorRequest
+        call.add(&mirror(&request.name), if request.delete_topics { "with its topics" } else { "" });
+    "Mirrors/Promote" => PromoteMirrorRequest describe_promotion(call, &request);
+    "Mirrors/Demote" => DemoteTopicsRequest
+        call.add_list(&mirror(&request.name), request.topics.iter().map(|it| excerpt(&it.topic_id).to_string()));
     "Users/Create" | "Users/SetPassword" => UserCredentials call.add(&resource_name("USER", &request.name), "");
     "Users/Delete" => DeleteUserRequest call.add(&resource_name("USER", &request.name), "");
     "Acls/Create" | "Acls/Delete" => AclList describe_acls(call, &request);
@@ -275,6 +281,18 @@ fn find_recorded(method: &str) -> Option<Describe> {
     match method {
         "Records/Consume" => Some(describe_consume),
         "DebugFiles/Read" => Some(describe_debug_read),
+        "Mirrors/Create" => Some(|call, bytes| {
+            let request = proto::CreateMirrorRequest::decode(bytes.clone()).ok()?;
+            let details = list_mirror_settings(request.settings, request.login.is_some(), request.validate_only);
+            call.add_list(&mirror(&request.name), details);
+            Some(())
+        }),
+        "Mirrors/Alter" => Some(|call, bytes| {
+            let request = proto::AlterMirrorRequest::decode(bytes.clone()).ok()?;
+            let details = list_mirror_settings(request.settings, request.login.is_some(), request.validate_only);
+            call.add_list(&mirror(&request.name), details);
+            Some(())
+        }),
         "Metadata/Backup" => Some(|call, _| {
             call.add(&cluster(), "");
             Some(())
@@ -440,6 +458,44 @@ fn describe_quota(call: &Call, request: &proto::AlterQuotaRequest) {
         name.or(is_default.then_some("<default>")).map(|name| format!("{kind}={}", excerpt(name)))
     });
     call.add_list(&resource_name("QUOTA", &join(entity)), set.chain(unset));
+}
+
+/// Lists a mirror's settings, and only whether it has a login. Even a dry run is recorded, because it makes the node
+/// connect to the source.
+fn list_mirror_settings(
+    settings: Option<proto::MirrorSettings>,
+    has_login: bool,
+    validate_only: bool,
+) -> impl Iterator<Item = String> {
+    let settings = settings.unwrap_or_default();
+    let mut details = Vec::new();
+    details.extend(validate_only.then(|| "dry run".to_owned()));
+    for (name, values) in [
+        ("from", &settings.bootstrap),
+        ("topics", &settings.topics),
+        ("exclude-topics", &settings.exclude_topics),
+        ("groups", &settings.groups),
+        ("exclude-groups", &settings.exclude_groups),
+    ] {
+        if !values.is_empty() {
+            details.push(format!("{name}={}", join(values.iter().map(|value| excerpt(value).to_string()))));
+        }
+    }
+    details.extend(settings.copies_acls.map(|copies_acls| format!("acls={copies_acls}")));
+    details.extend(settings.max_bytes_per_second.map(|rate| format!("max-rate={rate}")));
+    details.extend(has_login.then(|| "with client settings".to_owned()));
+    details.into_iter()
+}
+
+fn describe_promotion(call: &Call, request: &proto::PromoteMirrorRequest) {
+    let kind = if request.force { "forced" } else { "planned" };
+    let whole = request.topics.is_empty().then(|| "all topics".to_owned());
+    let topics = request.topics.iter().map(|name| excerpt(name).to_string());
+    call.add_list(&mirror(&request.name), [kind.to_owned()].into_iter().chain(whole).chain(topics));
+}
+
+fn mirror(name: &str) -> String {
+    resource_name("MIRROR", name)
 }
 
 fn cluster() -> String {

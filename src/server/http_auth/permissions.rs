@@ -93,6 +93,17 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.Strays/List", Cluster(Describe)),
     ("dohle.admin.v1.Strays/Adopt", Cluster(Alter)),
     ("dohle.admin.v1.Strays/Purge", Cluster(Alter)),
+    ("dohle.admin.v1.Mirrors/List", Cluster(Describe)),
+    ("dohle.admin.v1.Mirrors/Describe", Cluster(Describe)),
+    // A mirror writes any topic, group offset and ACL, and makes the nodes connect to an address that the caller chose.
+    ("dohle.admin.v1.Mirrors/Create", SuperUser),
+    ("dohle.admin.v1.Mirrors/Alter", SuperUser),
+    ("dohle.admin.v1.Mirrors/Pause", SuperUser),
+    ("dohle.admin.v1.Mirrors/Resume", SuperUser),
+    ("dohle.admin.v1.Mirrors/Delete", SuperUser),
+    ("dohle.admin.v1.Mirrors/Promote", SuperUser),
+    ("dohle.admin.v1.Mirrors/Demote", SuperUser),
+    ("dohle.admin.v1.Mirrors/Follow", SuperUser),
     // A backup contains every user's credentials.
     ("dohle.admin.v1.Metadata/Backup", SuperUser),
     ("dohle.admin.v1.Metadata/Log", PerResource),

@@ -1,0 +1,187 @@
+//! The findings about mirrors. Their commands never promote, because only a person knows that the source is given up.
+
+use super::finding::{Finding, Resource};
+use super::ids::Id;
+use super::phrases::{count, format_period};
+use super::state::ClusterState;
+use crate::admin::mirror_status::{describe, list_topics};
+use crate::grpc::admin::MirrorStatus;
+use crate::grpc::split_hints;
+use crate::metadata::acls::{ResourceType, WILDCARD};
+use crate::metadata::mirrors::{Mirror, MirrorPhase};
+
+/// The lag that is reported. A failover of a leader on either side takes far less.
+const MAX_LAG_MS: u64 = 60_000;
+
+/// The age of the copied group offsets that is reported. After a failover, consumers repeat this much of their work.
+const MAX_OFFSETS_AGE_MS: u64 = 300_000;
+
+pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
+    for mirror in state.image.mirrors().iter() {
+        check_stops(state, mirror, findings);
+        if state.focus.is_none() {
+            let status = describe(&state.image, mirror, state.mirrors.get(&mirror.id), false);
+            findings.extend(find_delay(&status));
+            findings.extend(find_late_writes(&status));
+        }
+    }
+}
+
+fn check_stops(state: &ClusterState, mirror: &Mirror, findings: &mut Vec<Finding>) {
+    for (topic, link) in list_topics(&state.image, mirror) {
+        if link.phase != MirrorPhase::Copying || state.focus.is_some_and(|id| id != topic.id) {
+            continue;
+        }
+        let stops: Vec<_> = link.reported().filter_map(|(index, progress)| Some((index, progress.stop?))).collect();
+        let Some((index, stop)) = stops.first() else { continue };
+        let sentence = format!(
+            "Mirror {} has stopped copying {} of topic {}, because {stop}. That holds back all of its group offsets.",
+            mirror.name,
+            count(stops.len() as u64, "partition"),
+            topic.name
+        );
+        let finding = Finding::new(Id::MirrorStopped, Resource::Topic(topic.name.to_string()), sentence)
+            .with_evidence("partition", format!("{}-{index}", topic.name))
+            .with_evidence("reason", stop.reason.as_str())
+            .with_named_command(&["mirror", "status"], &[&*mirror.name])
+            .with_hint(stop.hint());
+        findings.push(Finding { count: Some(stops.len() as u64), ..finding });
+    }
+}
+
+/// Returns the first reason why the mirror is behind its source. Each of them also causes the later ones.
+fn find_delay(status: &MirrorStatus) -> Option<Finding> {
+    let name = &status.name;
+    if status.is_promoted {
+        return None;
+    }
+    if status.state == "demoting" {
+        let sentence = format!("The topics of mirror {name} are read-only, because a reversal has not finished.");
+        let hint = "run `dohle mirror promote --reverse` again on the other cluster";
+        return Some(new_finding(Id::MirrorPaused, status, sentence).with_hint(hint));
+    }
+    if status.is_paused {
+        let sentence = format!("Mirror {name} is paused, so this cluster falls behind its source.");
+        let hint = "someone may have paused it on purpose. Otherwise, run `dohle mirror resume`";
+        return Some(new_finding(Id::MirrorPaused, status, sentence).with_hint(hint));
+    }
+    if let Some(error) = &status.error {
+        let sentence = format!("Mirror {name} cannot copy from its source, and keeps trying.");
+        let finding = new_finding(Id::MirrorFailing, status, sentence);
+        return Some(with_free_text(finding, "error", &split_hints(error).message));
+    }
+    if status.stopped_partitions > 0 {
+        return None;
+    }
+    if let Some(lag_ms) = status.lag_ms.filter(|lag_ms| *lag_ms > MAX_LAG_MS) {
+        let sentence = format!("Mirror {name} has been behind its source for {}.", format_period(lag_ms / 1_000));
+        let finding = new_finding(Id::MirrorLagging, status, sentence)
+            .with_hint("this is normal during the first copy. Otherwise, check the link and the mirror's --max-rate");
+        let records = status.lag_records.map_or_else(|| "unknown".to_owned(), |records| records.to_string());
+        return Some(finding.with_evidence("lag in records", records));
+    }
+    find_old_offsets(status)
+}
+
+fn find_old_offsets(status: &MirrorStatus) -> Option<Finding> {
+    let name = &status.name;
+    let sentence = match status.offsets_age_ms {
+        Some(age_ms) if age_ms > MAX_OFFSETS_AGE_MS => {
+            format!("The group offsets that mirror {name} has copied are {} old.", format_period(age_ms / 1_000))
+        }
+        // A new coordinator knows no age, so an obstacle that is older than it would otherwise never be reported.
+        None if status.is_caught_up && status.offsets_held_back_by.is_some() => {
+            format!("Mirror {name} has copied no group offsets since its coordinator started.")
+        }
+        _ => return None,
+    };
+    let obstacle = status.offsets_held_back_by.as_deref().unwrap_or("unknown");
+    Some(with_free_text(new_finding(Id::MirrorOffsetsOld, status, sentence), "held back by", obstacle))
+}
+
+fn find_late_writes(status: &MirrorStatus) -> Option<Finding> {
+    let first = status.late_writes.first()?;
+    let sentence = format!(
+        "The source of mirror {} has up to {} that were not copied before the promotion.",
+        status.name,
+        count(status.late_records, "record")
+    );
+    let hint = "stop the producers that still use the source, and produce those records here if you need them. The \
+                finding ends when the mirror is deleted";
+    let finding = new_finding(Id::MirrorLateWrites, status, sentence).with_hint(hint);
+    Some(with_free_text(finding, "partition", &format!("{}-{}", first.topic, first.partition)))
+}
+
+fn new_finding(id: Id, status: &MirrorStatus, sentence: String) -> Finding {
+    Finding::new(id, Resource::Cluster, sentence)
+        .with_evidence("mirror", &status.name)
+        .with_named_command(&["mirror", "status"], &[status.name.as_str()])
+}
+
+/// Adds evidence that may name any topic or group, for the callers who may describe all of them.
+fn with_free_text(finding: Finding, name: &'static str, text: &str) -> Finding {
+    let redacted = Some(Box::new(finding.clone()));
+    let mentions = vec![(ResourceType::Topic, WILDCARD.to_owned()), (ResourceType::Group, WILDCARD.to_owned())];
+    Finding { mentions, redacted, ..finding.with_evidence(name, text) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::admin::mirror_status::tests::{Change, Fixture, MIRROR};
+
+    fn find(change: Change) -> Vec<Finding> {
+        let mut fixture = Fixture::new();
+        change(&mut fixture);
+        let mirrors = Arc::new([(MIRROR, fixture.observation)].into());
+        let mut findings = Vec::new();
+        check(&ClusterState { image: Arc::new(fixture.image), mirrors, ..ClusterState::default() }, &mut findings);
+        findings
+    }
+
+    fn lose_source(fixture: &mut Fixture) {
+        fixture.coordinator().error = "cannot read orders".to_owned();
+        fixture.leader().lag_ms = Some(MAX_LAG_MS + 1);
+    }
+
+    fn promote_after_loss(fixture: &mut Fixture) {
+        lose_source(fixture);
+        fixture.promote();
+    }
+
+    fn hold_back_new_coordinator(fixture: &mut Fixture) {
+        fixture.coordinator().checkpoint_age_ms = None;
+        fixture.coordinator().held_back_by = "a topic".to_owned();
+    }
+
+    #[test]
+    fn each_problem_of_a_mirror_has_one_finding() {
+        let rows: [(Change, Option<Id>); 11] = [
+            (|_| {}, None),
+            (|it| it.leader().lag_ms = Some(MAX_LAG_MS), None),
+            (promote_after_loss, None),
+            (Fixture::pause, Some(Id::MirrorPaused)),
+            (|it| it.link(MirrorPhase::Demoting), Some(Id::MirrorPaused)),
+            (lose_source, Some(Id::MirrorFailing)),
+            (Fixture::stop, Some(Id::MirrorStopped)),
+            (|it| it.leader().lag_ms = Some(MAX_LAG_MS + 1), Some(Id::MirrorLagging)),
+            (|it| it.coordinator().checkpoint_age_ms = Some(MAX_OFFSETS_AGE_MS + 1), Some(Id::MirrorOffsetsOld)),
+            (hold_back_new_coordinator, Some(Id::MirrorOffsetsOld)),
+            (Fixture::write_late, Some(Id::MirrorLateWrites)),
+        ];
+        for (row, (change, expected)) in rows.into_iter().enumerate() {
+            let ids: Vec<Id> = find(change).iter().map(|finding| finding.id).collect();
+            assert_eq!(ids, expected.as_slice(), "row {row}");
+        }
+    }
+
+    #[test]
+    fn an_error_is_hidden_from_a_caller_who_may_describe_only_the_cluster() {
+        let finding = find(lose_source).remove(0);
+        assert!(format!("{:?}", finding.evidence).contains("orders"));
+        let visible = finding.restrict(&|kind, _| kind == ResourceType::Cluster).unwrap();
+        assert!(!format!("{visible:?}").contains("orders"));
+    }
+}

@@ -1,0 +1,284 @@
+//! Finds out how far a mirror is. `dohle mirror status`, the findings and the metrics all show this result.
+//!
+//! ```text
+//!   the leaders and the mirror's coordinator ──► observation.rs ──► describe ──► restrict ──► MirrorStatus
+//!                                                       image ────────┘
+//! ```
+//!
+//! A figure that a broker has not reported is absent, and never zero. A mirror is therefore never shown as caught up
+//! only because a leader is down.
+
+mod observation;
+
+#[cfg(test)]
+pub(super) mod tests;
+
+use std::num::NonZeroU64;
+
+pub(super) use observation::{
+    LeaderReport, Observation, Observations, decode_topic_id, encode_id, observe, observe_all,
+};
+
+use crate::base::ids::{Offset, PartitionIndex};
+use crate::grpc::admin::{
+    LateRecords, MirrorPartitionStatus, MirrorSettings, MirrorStatus, MirrorTopicStatus, SkippedOffsets,
+    StoppedPartition, UncopiedResource,
+};
+use crate::grpc::peer::{DescribeMirrorReply, UncopiedItem};
+use crate::metadata::Image;
+use crate::metadata::acls::{ResourceType, WILDCARD};
+use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorProgress, MirrorSpec, MirroredTopic};
+use crate::metadata::topics::Topic;
+
+/// How recently the source must have confirmed a partition's end. The last known end says nothing once the link is cut.
+const MAX_CAUGHT_UP_LAG_MS: u64 = 5_000;
+
+/// The most stopped or skipped partitions that a status lists. One cause can affect every partition.
+const MAX_LISTED_PARTITIONS: usize = 1_000;
+
+/// Replaces a text that may name any topic or group.
+const HIDDEN_TEXT: &str = "only a user who may describe all topics and groups can see the details";
+
+/// Returns the topics of a mirror that are not deleted, sorted by name.
+pub(super) fn list_topics<'a>(image: &'a Image, mirror: &Mirror) -> Vec<(&'a Topic, &'a MirroredTopic)> {
+    let links = image.mirrors().topics_of(mirror.id);
+    let mut topics: Vec<_> = links.filter_map(|(id, link)| Some((image.topics().get(id)?, link))).collect();
+    topics.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+    topics
+}
+
+/// Converts everything except the client properties.
+pub(super) fn to_settings(spec: &MirrorSpec) -> MirrorSettings {
+    MirrorSettings {
+        bootstrap: spec.bootstrap.clone(),
+        topics: spec.topics.include.clone(),
+        exclude_topics: spec.topics.exclude.clone(),
+        groups: spec.groups.include.clone(),
+        exclude_groups: spec.groups.exclude.clone(),
+        copies_acls: Some(spec.copies_acls),
+        max_bytes_per_second: spec.max_bytes_per_second.map(NonZeroU64::get),
+    }
+}
+
+/// Combines the metadata with what the brokers have reported. It visits every partition, so call it on a worker.
+pub(super) fn describe(
+    image: &Image,
+    mirror: &Mirror,
+    observation: Option<&Observation>,
+    include_partitions: bool,
+) -> MirrorStatus {
+    let topics = list_topics(image, mirror);
+    let state = name_state(mirror, &topics);
+    let coordinator = observation.and_then(|observation| observation.coordinator.as_ref());
+
+    // Until the coordinator has compared the topics, the source may have some that are not even created here.
+    let is_in_sync = coordinator.is_some_and(|reply| reply.error.is_empty() && reply.sync_age_ms.is_some());
+    let mut status = MirrorStatus {
+        name: mirror.name.to_string(),
+        state: state.to_owned(),
+        is_paused: mirror.is_paused,
+        is_promoted: mirror.is_promoted,
+        source_cluster_id: mirror.source_cluster.clone(),
+        settings: Some(to_settings(&mirror.spec)),
+        is_caught_up: state == "copying" && is_in_sync,
+        lag_records: is_in_sync.then_some(0),
+        ..MirrorStatus::default()
+    };
+    if topics.iter().any(|(_, link)| link.phase == MirrorPhase::Copying) {
+        status.lag_records = Some(0);
+    }
+    for (topic, link) in topics {
+        add_topic(&mut status, topic, link, observation, include_partitions);
+    }
+    if let Some(reply) = coordinator {
+        add_coordinator(&mut status, image, reply);
+    }
+    status
+}
+
+fn name_state(mirror: &Mirror, topics: &[(&Topic, &MirroredTopic)]) -> &'static str {
+    let has_phase = |phase: MirrorPhase| topics.iter().any(|(_, link)| link.phase == phase);
+    if has_phase(MirrorPhase::Demoting) {
+        "demoting"
+    } else if has_phase(MirrorPhase::Promoting) {
+        "promoting"
+    } else if mirror.is_promoted {
+        "promoted"
+    } else if mirror.is_paused {
+        "paused"
+    } else {
+        "copying"
+    }
+}
+
+fn add_topic(
+    status: &mut MirrorStatus,
+    topic: &Topic,
+    link: &MirroredTopic,
+    observation: Option<&Observation>,
+    include_partitions: bool,
+) {
+    let is_copying = link.phase == MirrorPhase::Copying;
+    let mut summary = MirrorTopicStatus {
+        name: topic.name.to_string(),
+        topic_id: topic.id.to_string(),
+        source_topic_id: link.source_id.to_string(),
+        phase: link.phase.as_str().to_owned(),
+        partition_count: topic.partition_count() as u32,
+        lag_records: is_copying.then_some(0),
+        ..MirrorTopicStatus::default()
+    };
+    for (index, partition) in topic.partitions() {
+        let progress = link.progress(index);
+        let key = (topic.id, index, partition.state.leader_epoch);
+        let report = observation.and_then(|observation| observation.leaders.get(&key)).filter(|_| is_copying);
+        let leader = partition.state.leader.map(|leader| leader.0);
+        let row = MirrorPartitionStatus { leader, ..describe_partition(index, progress, report) };
+
+        let is_finished = match link.phase {
+            MirrorPhase::Copying => false,
+            MirrorPhase::Demoting => progress.final_end.is_some(),
+            MirrorPhase::Promoting => progress.is_promoted,
+            MirrorPhase::Promoted => true,
+        };
+        summary.finished_partitions += u32::from(is_finished);
+        if is_copying {
+            summary.lag_records = add_known(summary.lag_records, row.lag_records);
+            summary.lag_ms = summary.lag_ms.max(row.lag_ms);
+            add_copying_partition(status, &topic.name, &row, report);
+            add_problems(status, &topic.name, index, progress);
+        }
+        if include_partitions {
+            summary.partitions.push(row);
+        }
+    }
+    status.topics.push(summary);
+}
+
+fn describe_partition(
+    index: PartitionIndex,
+    progress: MirrorProgress,
+    report: Option<&LeaderReport>,
+) -> MirrorPartitionStatus {
+    MirrorPartitionStatus {
+        partition: index.0,
+        leader: None,
+        end_offset: report.map(|report| report.high_watermark),
+        source_end_offset: report.and_then(|report| report.source_end),
+        lag_records: report.and_then(|report| Some(count_offsets(report.high_watermark, report.source_end?))),
+        lag_ms: report.and_then(|report| report.lag_ms),
+        final_end: progress.final_end.map(|end| end.0),
+        error: report.and_then(|report| report.error.clone()),
+    }
+}
+
+fn add_copying_partition(
+    status: &mut MirrorStatus,
+    topic: &str,
+    row: &MirrorPartitionStatus,
+    report: Option<&LeaderReport>,
+) {
+    status.copying_partitions += 1;
+    status.unknown_partitions += u64::from(row.lag_records.is_none());
+    status.lag_records = add_known(status.lag_records, row.lag_records);
+    status.lag_ms = status.lag_ms.max(row.lag_ms);
+
+    let is_recent = row.lag_ms.is_some_and(|lag_ms| lag_ms <= MAX_CAUGHT_UP_LAG_MS);
+    status.is_caught_up &= row.lag_records == Some(0) && is_recent && row.error.is_none();
+
+    let Some(report) = report else { return };
+    status.copied_records = status.copied_records.saturating_add(count_offsets(report.start, report.high_watermark));
+    status.size_bytes += report.size_bytes;
+    if status.error.is_none() {
+        status.error = report.error.as_ref().map(|error| format!("{topic}-{}: {error}", row.partition));
+    }
+}
+
+fn add_problems(status: &mut MirrorStatus, topic: &str, index: PartitionIndex, progress: MirrorProgress) {
+    if progress.skipped_to > Offset(0) && status.skipped.len() < MAX_LISTED_PARTITIONS {
+        let skipped_to = progress.skipped_to.0;
+        status.skipped.push(SkippedOffsets { topic: topic.to_owned(), partition: index.0, skipped_to });
+    }
+    let Some(stop) = progress.stop else { return };
+    status.is_caught_up = false;
+    status.stopped_partitions += 1;
+    if status.stopped.len() < MAX_LISTED_PARTITIONS {
+        status.stopped.push(StoppedPartition {
+            topic: topic.to_owned(),
+            partition: index.0,
+            reason: stop.reason.as_str().to_owned(),
+            offset: stop.offset.0,
+            message: stop.to_string(),
+            hint: stop.hint().to_owned(),
+        });
+    }
+}
+
+fn add_coordinator(status: &mut MirrorStatus, image: &Image, reply: &DescribeMirrorReply) {
+    let unless_empty = |text: &str| (!text.is_empty()).then(|| text.to_owned());
+    let convert = |item: &UncopiedItem| UncopiedResource {
+        name: item.name.clone(),
+        reason: item.reason.clone(),
+        is_serious: item.is_serious,
+    };
+    status.has_coordinator = true;
+    status.error = unless_empty(&reply.error).or(status.error.take());
+    status.copied_groups = reply.copied_groups;
+    status.offsets_age_ms = reply.checkpoint_age_ms;
+    status.offsets_held_back_by = unless_empty(&reply.held_back_by);
+    status.not_copied = reply.not_copied.iter().map(convert).collect();
+    status.skipped_groups = reply.skipped_groups.iter().map(convert).collect();
+
+    let is_unpromoted = |id: &[u8]| decode_topic_id(id).is_some_and(|id| image.mirrors().unpromoted(id).is_some());
+    let sizes = reply.sizes.iter().filter(|size| is_unpromoted(&size.topic_id));
+    status.source_size_bytes = sizes.map(|size| size.size_bytes).reduce(add_known).flatten();
+
+    status.late_check_age_ms = reply.late_check_age_ms;
+    for late in &reply.late_writes {
+        status.late_records = status.late_records.saturating_add(count_offsets(late.final_end, late.source_end));
+        status.late_writes.push(LateRecords {
+            topic: late.topic.clone(),
+            partition: late.partition,
+            final_end: late.final_end,
+            source_end: late.source_end,
+        });
+    }
+}
+
+/// Adds two figures, unless one is unknown. The source chooses them, so the sum may not fit.
+pub(super) fn add_known(one: Option<u64>, other: Option<u64>) -> Option<u64> {
+    Some(one?.saturating_add(other?))
+}
+
+fn count_offsets(start: i64, end: i64) -> u64 {
+    end.saturating_sub(start).max(0).unsigned_abs()
+}
+
+/// Removes the names of the topics and groups that a caller may not describe. The totals still include them.
+pub(super) fn restrict(status: &mut MirrorStatus, may_describe: &dyn Fn(ResourceType, &str) -> bool) {
+    let sees_topic = |name: &str| may_describe(ResourceType::Topic, name);
+    let sees_group = |name: &str| may_describe(ResourceType::Group, name);
+    let sees_everything = sees_topic(WILDCARD)
+        && sees_group(WILDCARD)
+        && status.topics.iter().all(|topic| sees_topic(&topic.name))
+        && status.skipped_groups.iter().all(|group| sees_group(&group.name));
+
+    status.topics.retain(|topic| sees_topic(&topic.name));
+    status.stopped.retain(|stopped| sees_topic(&stopped.topic));
+    status.skipped.retain(|skipped| sees_topic(&skipped.topic));
+    status.late_writes.retain(|late| sees_topic(&late.topic));
+    status.skipped_groups.retain(|group| sees_group(&group.name));
+
+    // The name of a topic's item ends with that topic, as in "setting segment.ms of topic orders".
+    status.not_copied.retain(|item| match item.name.rsplit_once("topic ") {
+        Some((_, topic)) => sees_topic(topic),
+        None => sees_everything,
+    });
+    if !sees_everything {
+        let rows = status.topics.iter_mut().flat_map(|topic| &mut topic.partitions);
+        let texts = rows.map(|row| &mut row.error).chain([&mut status.error, &mut status.offsets_held_back_by]);
+        for text in texts.flatten() {
+            HIDDEN_TEXT.clone_into(text);
+        }
+    }
+}

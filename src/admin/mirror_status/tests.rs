@@ -1,0 +1,157 @@
+//! Tests the status of a mirror that has caught up, changed in one way at a time.
+
+use std::sync::Arc;
+
+use super::{LeaderReport, Observation, describe, restrict};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, NodeId, Offset, PartitionIndex, TopicId, Uuid};
+use crate::grpc::admin::MirrorStatus;
+use crate::grpc::peer::{DescribeMirrorReply, LateWrite, UncopiedItem};
+use crate::metadata::mirrors::{
+    ClientProperties, Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorSpec, MirrorStop, StopReason,
+};
+use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
+use crate::metadata::{Image, MetadataRecord};
+
+pub(crate) const MIRROR: MirrorId = MirrorId(Uuid([1; 16]));
+pub(crate) const ORDERS: TopicId = TopicId(Uuid([2; 16]));
+pub(crate) const SOURCE_ORDERS: TopicId = TopicId(Uuid([3; 16]));
+
+/// The mirror `old`, which has copied both partitions of the topic `orders` up to offset 100.
+pub(crate) struct Fixture {
+    pub image: Image,
+    pub observation: Observation,
+}
+
+impl Fixture {
+    pub fn new() -> Self {
+        let mut fixture = Self { image: Image::default(), observation: Observation::default() };
+        let client = ClientProperties(Some([("sasl.jaas.config".to_owned(), "hunter2".to_owned())].into()));
+        let mirror = Mirror {
+            id: MIRROR,
+            name: "old".into(),
+            source_cluster: "source".to_owned(),
+            spec: MirrorSpec { bootstrap: vec!["kafka:9092".to_owned()], client, ..MirrorSpec::default() },
+            is_paused: false,
+            is_promoted: false,
+        };
+        fixture.apply(MirrorRecord::Set(Arc::new(mirror)));
+
+        let state = PartitionState { leader: Some(NodeId(1)), isr: ReplicaSet::first(1), ..Default::default() };
+        let partitions = vec![Partition { replicas: [NodeId(1)].into_iter().collect(), state }; 2];
+        fixture.image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic: ORDERS, name: "orders".into() });
+        let created = MetadataRecord::PartitionsCreated { topic: ORDERS, first: PartitionIndex(0), partitions };
+        fixture.image.apply(MetadataIndex(1), &created);
+        fixture.link(MirrorPhase::Copying);
+
+        let report = LeaderReport { high_watermark: 100, source_end: Some(100), lag_ms: Some(0), ..Default::default() };
+        for index in 0..2 {
+            fixture.observation.leaders.insert((ORDERS, PartitionIndex(index), LeaderEpoch(0)), report.clone());
+        }
+        let reply = DescribeMirrorReply { sync_age_ms: Some(0), checkpoint_age_ms: Some(0), ..Default::default() };
+        fixture.observation.coordinator = Some(reply);
+        fixture
+    }
+
+    pub fn apply(&mut self, record: MirrorRecord) {
+        self.image.apply(MetadataIndex(1), &MetadataRecord::Mirror(record));
+    }
+
+    pub fn link(&mut self, phase: MirrorPhase) {
+        let source_name = "orders".into();
+        let source_id = SOURCE_ORDERS;
+        self.apply(MirrorRecord::TopicLinked { topic: ORDERS, mirror: MIRROR, source_name, source_id, phase });
+    }
+
+    pub fn mirror(&self) -> &Mirror {
+        self.image.mirrors().get(MIRROR).unwrap()
+    }
+
+    pub fn pause(&mut self) {
+        let paused = Mirror { is_paused: true, ..self.mirror().clone() };
+        self.apply(MirrorRecord::Set(Arc::new(paused)));
+    }
+
+    pub fn promote(&mut self) {
+        let promoted = Mirror { is_promoted: true, ..self.mirror().clone() };
+        self.apply(MirrorRecord::Set(Arc::new(promoted)));
+        self.link(MirrorPhase::Promoted);
+    }
+
+    pub fn stop(&mut self) {
+        let stop = Some(MirrorStop { reason: StopReason::Diverged, offset: Offset(100) });
+        let partitions = vec![(PartitionIndex(1), MirrorProgress { stop, ..MirrorProgress::default() })];
+        self.apply(MirrorRecord::ProgressChanged { topic: ORDERS, partitions });
+    }
+
+    pub fn write_late(&mut self) {
+        let late = LateWrite { topic: "orders".to_owned(), partition: 0, final_end: 100, source_end: 107 };
+        self.coordinator().late_writes.push(late);
+    }
+
+    pub fn leader(&mut self) -> &mut LeaderReport {
+        self.observation.leaders.values_mut().next().unwrap()
+    }
+
+    pub fn coordinator(&mut self) -> &mut DescribeMirrorReply {
+        self.observation.coordinator.as_mut().unwrap()
+    }
+
+    fn status(&self) -> MirrorStatus {
+        describe(&self.image, self.mirror(), Some(&self.observation), true)
+    }
+}
+
+pub(crate) type Change = fn(&mut Fixture);
+
+fn report_from_another_epoch(fixture: &mut Fixture) {
+    let ((topic, index, _), report) = fixture.observation.leaders.pop_first().unwrap();
+    fixture.observation.leaders.insert((topic, index, LeaderEpoch(1)), report);
+}
+
+#[test]
+fn a_mirror_is_caught_up_only_if_everything_is_known_to_be() {
+    let rows: [(Change, &str, bool, Option<u64>); 12] = [
+        (|_| {}, "copying", true, Some(0)),
+        (|it| it.leader().source_end = Some(130), "copying", false, Some(30)),
+        (|it| it.leader().source_end = None, "copying", false, None),
+        (|it| it.leader().lag_ms = Some(60_000), "copying", false, Some(0)),
+        (|it| it.leader().error = Some("refused".to_owned()), "copying", false, Some(0)),
+        (|it| it.observation.leaders.clear(), "copying", false, None),
+        (report_from_another_epoch, "copying", false, None),
+        (|it| it.observation.coordinator = None, "copying", false, Some(0)),
+        (|it| it.coordinator().sync_age_ms = None, "copying", false, Some(0)),
+        (Fixture::stop, "copying", false, Some(0)),
+        (Fixture::pause, "paused", false, Some(0)),
+        (Fixture::promote, "promoted", false, Some(0)),
+    ];
+    for (row, (change, state, is_caught_up, lag_records)) in rows.into_iter().enumerate() {
+        let mut fixture = Fixture::new();
+        change(&mut fixture);
+        let status = fixture.status();
+        let actual = (status.state.as_str(), status.is_caught_up, status.lag_records);
+        assert_eq!(actual, (state, is_caught_up, lag_records), "row {row}");
+    }
+}
+
+#[test]
+fn a_status_has_no_credentials_and_no_hidden_names() {
+    let mut fixture = Fixture::new();
+    fixture.stop();
+    fixture.write_late();
+    let item = |name: &str| UncopiedItem { name: name.to_owned(), ..UncopiedItem::default() };
+    let reply = fixture.coordinator();
+    reply.error = "cannot read orders".to_owned();
+    reply.held_back_by = "orders-1".to_owned();
+    reply.not_copied = vec![item("setting segment.ms of topic orders"), item("topic open")];
+    reply.skipped_groups = vec![item("orders-app")];
+
+    let complete = fixture.status();
+    assert!(!format!("{complete:?}").contains("hunter2"));
+    let mut status = complete.clone();
+    restrict(&mut status, &|_, _| true);
+    assert_eq!(status, complete);
+
+    restrict(&mut status, &|_, name| name == "open");
+    assert!(!format!("{status:?}").contains("orders"), "{status:?}");
+    assert_eq!((status.not_copied.len(), status.stopped_partitions, status.late_records), (1, 1, 7));
+}

@@ -1,0 +1,241 @@
+//! Decides which topics a promotion covers, and whether a planned one may go ahead (M7).
+//!
+//! The mirror's coordinator compares both clusters, because it alone copies the group offsets. A forced promotion uses
+//! only the metadata, so it works while the source and the coordinator are down.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tonic::{Code, Status};
+
+use crate::admin::handle::NodeHandle;
+use crate::admin::mirror_status::{decode_topic_id, encode_id, list_topics};
+use crate::base::ids::TopicId;
+use crate::base::quote::{excerpt, shorten};
+use crate::base::time::to_millis;
+use crate::controller::Command;
+use crate::grpc::admin::{DemotedEnd, PromoteMirrorRequest};
+use crate::grpc::join_hints;
+use crate::grpc::limits::{MAX_PROMOTION_WAIT, PROMOTION_CHECK_MARGIN};
+use crate::grpc::peer::{CheckPromotionReply, CheckPromotionRequest, CheckedEnd};
+use crate::metadata::Image;
+use crate::metadata::mirrors::{Mirror, MirrorPhase};
+use crate::server::mirror::{call_peer, find_coordinator};
+
+/// How often the check looks for the coordinator while that is moving or starting.
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The most obstacles that an error lists, and the length of each. The message of a status travels in a header.
+const MAX_LISTED_OBSTACLES: usize = 10;
+const MAX_OBSTACLE_BYTES: usize = 400;
+
+/// A promotion that may go ahead.
+pub(super) struct Promotion {
+    /// `None` if an earlier request has started the promotion of all chosen topics.
+    pub command: Option<Command>,
+    /// The names of the chosen topics, including those whose promotion has started.
+    pub topics: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+/// The topics that a request names.
+#[derive(Default)]
+struct Selection {
+    names: Vec<String>,
+    /// Those that are not yet `Promoted`.
+    unpromoted: Vec<TopicId>,
+    /// Those whose promotion has not started.
+    pending: Vec<TopicId>,
+}
+
+/// Returns the command for a promotion, or the reasons for which it is refused.
+pub(super) async fn prepare(
+    node: &NodeHandle,
+    mut image: Arc<Image>,
+    mirror: Mirror,
+    request: &PromoteMirrorRequest,
+) -> Result<Promotion, Status> {
+    let is_whole = request.topics.is_empty();
+    let mut selection = select(&image, &mirror, request)?;
+    if selection.pending.is_empty() && (mirror.is_promoted || !is_whole) {
+        return Ok(Promotion { command: None, topics: selection.names, warnings: Vec::new() });
+    }
+
+    let mut warnings = Vec::new();
+    if !request.force {
+        let topics = if is_whole { Vec::new() } else { selection.pending.clone() };
+        let reply = Box::pin(query_coordinator(node, &mirror, &topics, request.timeout_ms)).await?;
+        refuse_obstacles(&mirror, &reply.obstacles)?;
+
+        // The mirror may have created topics and partitions while it caught up.
+        image = node.image()?;
+        selection = select(&image, &mirror, request)?;
+        check_ends(&image, &selection.pending, &reply.ends, &request.demoted_ends)?;
+        warnings = reply.warnings;
+    }
+    let command = Command::PromoteMirror { mirror: mirror.id, topics: selection.unpromoted, is_whole };
+    Ok(Promotion { command: Some(command), topics: selection.names, warnings })
+}
+
+fn select(image: &Image, mirror: &Mirror, request: &PromoteMirrorRequest) -> Result<Selection, Status> {
+    if request.force && !request.demoted_ends.is_empty() {
+        return Err(Status::invalid_argument("a forced promotion cannot compare end offsets"));
+    }
+    let mut missing: BTreeSet<&str> = request.topics.iter().map(String::as_str).collect();
+    let mut selection = Selection::default();
+    for (topic, link) in list_topics(image, mirror) {
+        if !missing.remove(&*topic.name) && !request.topics.is_empty() {
+            continue;
+        }
+        if link.phase == MirrorPhase::Demoting && !request.force {
+            let message = format!("topic {} is being demoted, so the other cluster may be writable", topic.name);
+            let hint = "run `dohle mirror promote --reverse` there again; if it fails, it explains the way back";
+            return Err(Status::failed_precondition(join_hints(message, [hint])));
+        }
+        selection.names.push(topic.name.to_string());
+        if link.phase != MirrorPhase::Promoted {
+            selection.unpromoted.push(topic.id);
+        }
+        if matches!(link.phase, MirrorPhase::Copying | MirrorPhase::Demoting) {
+            selection.pending.push(topic.id);
+        }
+    }
+    if let Some(name) = missing.first() {
+        let message = format!("mirror {} has no topic {}", mirror.name, excerpt(name));
+        return Err(Status::not_found(join_hints(message, [format!("run `dohle mirror status {}`", mirror.name)])));
+    }
+    if mirror.is_paused && !request.force && !selection.pending.is_empty() {
+        let message = format!("mirror {} is paused, so it cannot catch up with its source", mirror.name);
+        let hint = format!("run `dohle mirror resume {}`", mirror.name);
+        return Err(Status::failed_precondition(join_hints(message, [hint])));
+    }
+    Ok(selection)
+}
+
+async fn query_coordinator(
+    node: &NodeHandle,
+    mirror: &Mirror,
+    topics: &[TopicId],
+    timeout_ms: u64,
+) -> Result<CheckPromotionReply, Status> {
+    let state = node.state()?;
+    let deadline = Instant::now() + Duration::from_millis(timeout_ms).min(MAX_PROMOTION_WAIT);
+    loop {
+        let image = node.image()?;
+        let remaining = deadline.saturating_duration_since(Instant::now());
+        let request = CheckPromotionRequest {
+            cluster_id: state.services.cluster.encode(),
+            mirror_id: encode_id(mirror.id.0),
+            topic_ids: topics.iter().map(|topic| encode_id(topic.0)).collect(),
+            timeout_ms: to_millis(remaining),
+        };
+        let mut problem = "its partition of __consumer_offsets has no leader".to_owned();
+        if let Some((coordinator, _)) = find_coordinator(&image, mirror) {
+            let limit = remaining + PROMOTION_CHECK_MARGIN;
+            let reply = call_peer(&state.world, &image, coordinator, limit, |mut client| async move {
+                client.check_promotion(request).await
+            });
+            match Box::pin(reply).await {
+                Ok(reply) => return Ok(reply),
+                Err(status) if status.code() == Code::Unavailable => status.message().clone_into(&mut problem),
+                Err(status) => return Err(status),
+            }
+        }
+        if Instant::now() + RETRY_INTERVAL >= deadline {
+            let message = format!("nothing was promoted, because the mirror's coordinator is unavailable: {problem}");
+            return Err(Status::unavailable(join_hints(message, ["run `dohle status`"])));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+}
+
+fn refuse_obstacles(mirror: &Mirror, obstacles: &[String]) -> Result<(), Status> {
+    if obstacles.is_empty() {
+        return Ok(());
+    }
+    let mut message = format!("mirror {} was not promoted, because that could lose records or offsets:", mirror.name);
+    for obstacle in obstacles.iter().take(MAX_LISTED_OBSTACLES) {
+        message += &format!("\n  {}", shorten(obstacle, MAX_OBSTACLE_BYTES));
+    }
+    if obstacles.len() > MAX_LISTED_OBSTACLES {
+        message += &format!("\n  and {} more", obstacles.len() - MAX_LISTED_OBSTACLES);
+    }
+    let hint = "stop the source's producers and consumers, check `dohle mirror status`, and try again";
+    Err(Status::failed_precondition(join_hints(message, [hint])))
+}
+
+/// Fails if the source's topics were demoted, unless the partitions to promote are exactly the demoted ones, and end
+/// at the same offsets. Any other partition could be writable in both clusters.
+fn check_ends(image: &Image, topics: &[TopicId], checked: &[CheckedEnd], demoted: &[DemotedEnd]) -> Result<(), Status> {
+    if demoted.is_empty() {
+        return Ok(());
+    }
+    let checked: BTreeMap<_, _> =
+        checked.iter().map(|end| ((decode_topic_id(&end.topic_id), end.partition), end.offset)).collect();
+    let mut demoted: BTreeMap<_, _> =
+        demoted.iter().map(|end| ((end.source_topic_id.parse::<TopicId>().ok(), end.partition), end.offset)).collect();
+    for id in topics {
+        let (Some(topic), Some(link)) = (image.topics().get(*id), image.mirrors().topic(*id)) else { continue };
+        for (index, _) in topic.partitions() {
+            let problem = match demoted.remove(&(Some(link.source_id), index.0)) {
+                Some(end) if checked.get(&(Some(*id), index.0)) == Some(&end) => continue,
+                Some(end) => format!("was demoted at offset {end}, which is not the end of its copy"),
+                None => "is not demoted at the source".to_owned(),
+            };
+            return Err(Status::failed_precondition(format!("partition {}-{index} {problem}", topic.name)));
+        }
+    }
+    if !demoted.is_empty() {
+        return Err(Status::failed_precondition("the source has demoted partitions that this mirror is not copying"));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::admin::mirror_status::tests::{Change, Fixture, ORDERS, SOURCE_ORDERS};
+
+    #[test]
+    fn only_a_forced_promotion_takes_paused_or_demoting_topics() {
+        let rows: [(Change, &str, bool, Result<usize, Code>); 8] = [
+            (|_| {}, "orders", false, Ok(1)),
+            (|_| {}, "other", true, Err(Code::NotFound)),
+            (Fixture::pause, "orders", false, Err(Code::FailedPrecondition)),
+            (Fixture::pause, "orders", true, Ok(1)),
+            (|it| it.link(MirrorPhase::Demoting), "orders", false, Err(Code::FailedPrecondition)),
+            (|it| it.link(MirrorPhase::Demoting), "orders", true, Ok(1)),
+            (|it| it.link(MirrorPhase::Promoting), "orders", false, Ok(0)),
+            (Fixture::promote, "orders", false, Ok(0)),
+        ];
+        for (row, (change, topic, force, expected)) in rows.into_iter().enumerate() {
+            let mut fixture = Fixture::new();
+            change(&mut fixture);
+            let request = PromoteMirrorRequest { topics: vec![topic.to_owned()], force, ..Default::default() };
+            let selection = select(&fixture.image, fixture.mirror(), &request);
+            assert_eq!(selection.map(|it| it.pending.len()).map_err(|it| it.code()), expected, "row {row}");
+        }
+    }
+
+    #[test]
+    fn a_reversal_needs_exactly_the_demoted_partitions_and_their_ends() {
+        let image = Fixture::new().image;
+        let checked = [0, 1].map(|partition| CheckedEnd { topic_id: encode_id(ORDERS.0), partition, offset: 100 });
+        let is_accepted = |topic: TopicId, offsets: &[i64]| {
+            let end = |(partition, offset): (i32, &i64)| DemotedEnd {
+                source_topic_id: topic.to_string(),
+                partition,
+                offset: *offset,
+            };
+            let demoted: Vec<DemotedEnd> = (0..).zip(offsets).map(end).collect();
+            check_ends(&image, &[ORDERS], &checked, &demoted).is_ok()
+        };
+        assert!(is_accepted(SOURCE_ORDERS, &[100, 100]));
+        assert!(!is_accepted(SOURCE_ORDERS, &[100, 101]));
+        assert!(!is_accepted(SOURCE_ORDERS, &[100]));
+        assert!(!is_accepted(SOURCE_ORDERS, &[100, 100, 0]));
+        assert!(!is_accepted(ORDERS, &[100, 100]));
+    }
+}
