@@ -98,7 +98,8 @@ impl Planner<'_> {
         let mut after_cluster = Vec::new();
         for (name, topic) in &state.topics {
             let Some(current) = &topic.settings else { continue };
-            let declared = declaration.topics.get(name).map_or(&no_settings, |topic| &topic.settings);
+            let declared = declaration.topics.get(name).filter(|_| topic.mirror.is_none());
+            let declared = declared.map_or(&no_settings, |topic| &topic.settings);
             let change = SettingsChange::new(declared, current, prune, &[]);
 
             let start = Retention::resolve(current, &state.settings, &state.startup);
@@ -141,6 +142,10 @@ impl Planner<'_> {
             match state.topics.get(name) {
                 Some(topic) if topic.is_internal => {
                     self.plan.conflicts.push(format!("{name} is an internal topic, which the cluster manages"));
+                }
+                // One file can then serve both a primary cluster and its standby.
+                Some(Topic { mirror: Some(mirror), .. }) => {
+                    self.plan.notes.push(format!("topic {name} is left as it is, because mirror {mirror} copies it"));
                 }
                 Some(topic) => self.compare_topic(name, declared, topic),
                 None => self.plan.steps.push(create_topic(name, declared)),
@@ -255,6 +260,10 @@ impl Planner<'_> {
         }
         for (name, topic) in &state.topics {
             if topic.is_internal || declaration.topics.contains_key(name) {
+                continue;
+            }
+            if let Some(mirror) = &topic.mirror {
+                self.plan.notes.push(format!("topic {name} is kept, because mirror {mirror} copies it"));
                 continue;
             }
             // Other programs mark their internal topics like this. An external schema registry has `_schemas`.

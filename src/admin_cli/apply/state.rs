@@ -64,6 +64,8 @@ pub(super) struct Topic {
     pub partitions: i32,
     pub replication_factor: i32,
     pub is_internal: bool,
+    /// The mirror that owns the topic. The source then decides the topic's partitions and settings.
+    pub mirror: Option<String>,
     /// The topic's own settings, or `None` if they were not needed.
     pub settings: Option<Settings>,
 }
@@ -144,6 +146,7 @@ impl State {
                 partitions: summary.partitions.unwrap_or_default().total as i32,
                 replication_factor: summary.replication_factor as i32,
                 is_internal: summary.is_internal,
+                mirror: summary.mirror,
                 settings: None,
             };
             if !topic.is_internal && needs_settings(&summary.name) {

@@ -39,6 +39,7 @@ fn to_state(current: &str, file: &Declaration) -> State {
             partitions: topic.partitions.unwrap_or(1),
             replication_factor: topic.replication_factor.unwrap_or(1),
             is_internal: false,
+            mirror: name.starts_with("mirrored").then(|| "old".to_owned()),
             settings: Some(topic.settings),
         };
         state.topics.insert(name, topic);
@@ -367,5 +368,16 @@ fn an_export_that_is_cut_short_grants_no_other_access() {
     for end in 0..exported.len() {
         let text = &exported[..end];
         assert!(try_parse(text).ok().is_none_or(|file| file.acls.is_subset(&original.acls)), "{text}");
+    }
+}
+
+#[test]
+fn a_mirrored_topic_is_neither_changed_nor_pruned() {
+    let current = "topics.mirrored = { partitions = 1, config = { retention.ms = 5000, segment.ms = 9000 } }";
+    for file in ["topics.mirrored = { partitions = 2, config = { retention.ms = 1000 } }", "topics.other = {}"] {
+        let declaration = declare(file);
+        let plan = compute(&declaration, &to_state(current, &declaration), true);
+        assert_eq!(plan.steps.len(), usize::from(file.contains("other")), "{file}");
+        assert!(plan.notes.iter().any(|note| note.ends_with("because mirror old copies it")), "{file}");
     }
 }
