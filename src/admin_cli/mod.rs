@@ -28,6 +28,7 @@ mod events;
 mod explain;
 mod groups;
 mod health;
+mod mirrors;
 mod nodes;
 mod operator;
 mod partitions;
@@ -98,6 +99,8 @@ pub(crate) enum AdminCommand {
     Top(top::TopArgs),
     /// List, adopt or purge replicas whose topic is missing from the metadata
     Stray(WithTarget<strays::StrayCommand>),
+    /// Copy topics from another cluster at the same offsets, and promote the copies
+    Mirror(WithTarget<mirrors::MirrorCommand>),
     /// List, describe, reset and delete consumer groups and share groups
     Group(WithTarget<groups::GroupCommand>),
     /// List, describe, abort and commit transactions
@@ -212,6 +215,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Schema(args) => schemas::run(args.command, &admin, world, output, console).await?,
         AdminCommand::Top(args) => return top::run(&args, &admin, world, console).await,
         AdminCommand::Stray(args) => strays::run(args.command, &admin, output, console).await?,
+        AdminCommand::Mirror(args) => Box::pin(mirrors::run(args.command, &admin, world, output, console)).await?,
         AdminCommand::Group(args) => groups::run(args.command, &admin, world, output, console).await?,
         AdminCommand::Transaction(args) => transactions::run(args.command, &admin, output, console).await?,
         AdminCommand::User(args) => {
@@ -245,6 +249,7 @@ impl AdminCommand {
             Self::Schema(_) => Some("schema"),
             Self::Top(_) | Self::Partition(_) => Some("topic"),
             Self::Stray(_) => Some("stray"),
+            Self::Mirror(_) => Some("mirror"),
             Self::Transaction(_) => Some("transaction"),
             Self::User(_) => Some("user"),
             Self::Acl(_) => Some("acl"),
@@ -268,6 +273,7 @@ impl AdminCommand {
             Self::Schema(args) => &args.target,
             Self::Top(args) => &args.target,
             Self::Stray(args) => &args.target,
+            Self::Mirror(args) => &args.target,
             Self::Group(args) => &args.target,
             Self::Transaction(args) => &args.target,
             Self::User(args) => &args.target,

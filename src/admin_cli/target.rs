@@ -4,7 +4,9 @@
 use std::error::Error;
 use std::future::Future;
 use std::io;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use clap::Args;
 use prost::Message;
@@ -53,6 +55,13 @@ pub(super) struct AdminAddress {
 impl From<String> for AdminAddress {
     fn from(address: String) -> Self {
         Self { address, is_default: false, credentials: CredentialArgs::default() }
+    }
+}
+
+impl AdminAddress {
+    /// Returns the address of another cluster, which must not receive the credentials of `--command-config`.
+    pub(super) fn of_other_cluster(address: String, command_config: Option<PathBuf>) -> Self {
+        Self { address, is_default: false, credentials: CredentialArgs::only_from(command_config) }
     }
 }
 
@@ -142,14 +151,29 @@ impl AdminClient {
         &self,
         request: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, CliError> {
-        match timeout(ADMIN_REQUEST_TIMEOUT, request).await {
-            Ok(Ok(response)) => {
+        self.finish_call(timeout(ADMIN_REQUEST_TIMEOUT, request).await.ok(), ADMIN_REQUEST_TIMEOUT)
+    }
+
+    /// Like [`Self::call`], for a request that may take `extra` time, because the node waits for another cluster.
+    pub(super) async fn call_slow<T>(
+        &self,
+        extra: Duration,
+        request: impl Future<Output = Result<Response<T>, Status>>,
+    ) -> Result<T, CliError> {
+        let limit = ADMIN_REQUEST_TIMEOUT + extra;
+        self.finish_call(timeout(limit, request).await.ok(), limit)
+    }
+
+    /// Handles the result of a call, which is `None` if the call took longer than `limit`.
+    fn finish_call<T>(&self, result: Option<Result<Response<T>, Status>>, limit: Duration) -> Result<T, CliError> {
+        match result {
+            Some(Ok(response)) => {
                 self.is_stale.store(response.metadata().contains_key(STALE_HEADER), Ordering::Relaxed);
                 self.is_incomplete.store(response.metadata().contains_key(INCOMPLETE_HEADER), Ordering::Relaxed);
                 Ok(response.into_inner())
             }
-            Ok(Err(status)) => Err(self.status_error(&status)),
-            Err(_) => Err(self.timeout_error()),
+            Some(Err(status)) => Err(self.status_error(&status)),
+            None => Err(self.timeout_error(limit)),
         }
     }
 
@@ -198,13 +222,12 @@ impl AdminClient {
         stream: &mut Streaming<T>,
     ) -> Result<Option<T>, CliError> {
         let next = timeout(ADMIN_REQUEST_TIMEOUT, stream.message()).await;
-        next.map_err(|_| self.timeout_error())?.map_err(|status| self.status_error(&status))
+        next.map_err(|_| self.timeout_error(ADMIN_REQUEST_TIMEOUT))?.map_err(|status| self.status_error(&status))
     }
 
-    fn timeout_error(&self) -> CliError {
+    fn timeout_error(&self, limit: Duration) -> CliError {
         let address = &self.address;
-        let message =
-            format!("timed out after {}s waiting for a response from {address}", ADMIN_REQUEST_TIMEOUT.as_secs());
+        let message = format!("timed out after {}s waiting for a response from {address}", limit.as_secs());
         CliError::cannot_connect(message)
     }
 

@@ -20,7 +20,7 @@ impl Throttle {
     }
 }
 
-fn parse_rate(text: &str) -> Result<NonZeroU64, HintedError> {
+pub(super) fn parse_rate(text: &str) -> Result<NonZeroU64, HintedError> {
     let rate = Quantity::BytesPerSecond.parse(text).map_err(|error| error.to_string())?;
 
     // A plain number would count bytes, and `--throttle 50` would all but stop the moves. Every unit ends in B.

@@ -240,6 +240,9 @@ fn format_topic(topic: &TopicView<'_>) -> String {
     info.push(["partitions".into(), summary.partitions.unwrap_or_default().total.to_string()]);
     info.push(["replication factor".into(), summary.replication_factor.to_string()]);
     info.push(["size".into(), usage.size_cell()]);
+    if let Some(mirror) = &summary.mirror {
+        info.push(["mirror".into(), format!("{mirror} (read-only until it is promoted)")]);
+    }
     if let Some(owner) = topic.owner {
         info.push(["owner".into(), printable(owner)]);
     }

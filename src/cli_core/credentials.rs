@@ -31,6 +31,8 @@ pub(crate) struct CredentialArgs {
     /// a local node's data directory]
     #[arg(long, global = true, value_name = "FILE")]
     command_config: Option<PathBuf>,
+    #[arg(skip)]
+    ignores_environment: bool,
 }
 
 /// The settings from a `client.properties` file.
@@ -51,9 +53,15 @@ pub(crate) struct LocalCredentials {
 }
 
 impl CredentialArgs {
+    /// Uses `file` or else the local credentials, but never the file that the environment names.
+    pub fn only_from(file: Option<PathBuf>) -> Self {
+        Self { command_config: file, ignores_environment: true }
+    }
+
     /// Reads the file that the flag or the environment names, if any. An empty variable counts as unset.
     pub fn explicit(&self, world: &World) -> Result<Option<ClientProperties>, HintedError> {
         let variable = host::environment().find(|(name, value)| name == COMMAND_CONFIG_ENV_VAR && !value.is_empty());
+        let variable = variable.filter(|_| !self.ignores_environment);
         let Some(path) = self.command_config.clone().or(variable.map(|(_, value)| value.into())) else {
             return Ok(None);
         };
