@@ -54,6 +54,7 @@ const ASSETS: &[Asset] = assets![
     "pages/groups.js",
     "pages/history.js",
     "pages/login.js",
+    "pages/mirrors.js",
     "pages/node.js",
     "pages/operations.js",
     "pages/produce.js",

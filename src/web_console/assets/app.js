@@ -13,6 +13,7 @@ import { ClusterPage, LabNodes } from './pages/cluster.js';
 import { GroupsPage } from './pages/groups.js';
 import { HistoryPage } from './pages/history.js';
 import { LoginPage } from './pages/login.js';
+import { MirrorsPage } from './pages/mirrors.js';
 import { OperationsPage } from './pages/operations.js';
 import { SchemasPage } from './pages/schemas.js';
 import { TopicsPage } from './pages/topics.js';
@@ -25,6 +26,7 @@ const PAGES = new Map([
   ['groups', GroupsPage],
   ['transactions', TransactionsPage],
   ['schemas', SchemasPage],
+  ['mirrors', MirrorsPage],
   ['history', HistoryPage],
   ['operations', OperationsPage],
   ['access', AccessPage],

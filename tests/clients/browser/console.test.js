@@ -638,6 +638,8 @@ describe('a secure cluster', () => {
     }
     await page.keyboard.type('gx');
     await heading('Transactions').waitFor();
+    await page.keyboard.type('gm');
+    await see('No mirrors');
     await page.keyboard.type('gt');
     await heading('Topics').waitFor();
     await page.keyboard.press('?');
