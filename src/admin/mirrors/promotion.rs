@@ -69,9 +69,12 @@ pub(super) async fn prepare(
         let reply = Box::pin(query_coordinator(node, &mirror, &topics, request.timeout_ms)).await?;
         refuse_obstacles(&mirror, &reply.obstacles)?;
 
-        // The mirror may have created topics and partitions while it caught up.
+        // The mirror may have been paused, or have created topics and partitions, while it caught up.
         image = node.image()?;
-        selection = select(&image, &mirror, request)?;
+        let known = selection.pending;
+        let current = image.mirrors().get(mirror.id).unwrap_or(&mirror);
+        selection = select(&image, current, request)?;
+        check_new_topics(&known, &selection.pending, &reply.ends)?;
         check_ends(&image, &selection.pending, &reply.ends, &request.demoted_ends)?;
         warnings = reply.warnings;
     }
@@ -166,6 +169,18 @@ fn refuse_obstacles(mirror: &Mirror, obstacles: &[String]) -> Result<(), Status>
     Err(Status::failed_precondition(join_hints(message, [hint])))
 }
 
+/// Fails if a topic was created too late for the check. One that was `known` before needs no end, because the source
+/// may have deleted it.
+fn check_new_topics(known: &[TopicId], pending: &[TopicId], checked: &[CheckedEnd]) -> Result<(), Status> {
+    let mut covered: BTreeSet<TopicId> = known.iter().copied().collect();
+    covered.extend(checked.iter().filter_map(|end| decode_topic_id(&end.topic_id)));
+    if pending.iter().all(|topic| covered.contains(topic)) {
+        return Ok(());
+    }
+    let message = "nothing was promoted, because the mirror has just gained a topic";
+    Err(Status::failed_precondition(join_hints(message, ["try again"])))
+}
+
 /// Fails if the source's topics were demoted, unless the partitions to promote are exactly the demoted ones, and end
 /// at the same offsets. Any other partition could be writable in both clusters.
 fn check_ends(image: &Image, topics: &[TopicId], checked: &[CheckedEnd], demoted: &[DemotedEnd]) -> Result<(), Status> {
@@ -217,6 +232,14 @@ mod tests {
             let selection = select(&fixture.image, fixture.mirror(), &request);
             assert_eq!(selection.map(|it| it.pending.len()).map_err(|it| it.code()), expected, "row {row}");
         }
+    }
+
+    #[test]
+    fn a_topic_that_appears_after_the_check_is_not_promoted() {
+        let checked = [CheckedEnd { topic_id: encode_id(ORDERS.0), partition: 0, offset: 100 }];
+        assert!(check_new_topics(&[], &[ORDERS], &[]).is_err());
+        assert!(check_new_topics(&[], &[ORDERS], &checked).is_ok());
+        assert!(check_new_topics(&[ORDERS], &[ORDERS], &[]).is_ok());
     }
 
     #[test]
