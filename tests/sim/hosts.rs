@@ -60,6 +60,15 @@ struct ProcessState {
 }
 
 impl Host {
+    /// Adds a host to the simulation. It starts a node at once if `flags` are given.
+    pub fn add(sim: &mut Sim<'_>, name: &str, flags: Option<String>, rng: &SharedRng, trace: &Trace) -> Arc<Self> {
+        let machine = Machine::new(name, &rng.fork(), trace).with_disk_stalls();
+        let host = Arc::new(Self { machine, flags: Mutex::new(flags), state: Mutex::default() });
+        let shared = Arc::clone(&host);
+        sim.host(name, move || Arc::clone(&shared).run_process());
+        host
+    }
+
     fn state(&self) -> MutexGuard<'_, ProcessState> {
         self.state.lock().expect("lock poisoned")
     }
@@ -182,14 +191,7 @@ impl Hosts<'_> {
             .max_message_latency(Duration::from_millis(5))
             .tcp_capacity(1 << 16)
             .build();
-        let mut all = Vec::new();
-        for name in (1..=count).map(|number| format!("n{number}")) {
-            let machine = Machine::new(&name, &rng.fork(), trace).with_disk_stalls();
-            let host = Arc::new(Host { machine, flags: Mutex::default(), state: Mutex::default() });
-            let shared = Arc::clone(&host);
-            sim.host(name, move || Arc::clone(&shared).run_process());
-            all.push(host);
-        }
+        let all = (1..=count).map(|number| Host::add(&mut sim, &format!("n{number}"), None, rng, trace)).collect();
         Self { sim, all, is_supervised: false, timeout: Duration::from_secs(30), task_count: 0 }
     }
 

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use dohle::base::ids::{Offset, TopicId};
+use dohle::base::ids::{Offset, PartitionIndex, TopicId};
 use dohle::client::{ClientError, KafkaCluster};
 use tokio::sync::watch;
 
@@ -86,7 +86,7 @@ pub async fn read_commits(client: &KafkaCluster, topic: TopicId, count: usize) -
     let mut values = Values::new();
     let mut from = Offset(0);
     while values.iter().filter(|value| *value == "committed").count() < count {
-        let (records, next) = fetch_committed(&mut requester, PAYMENTS, topic, from).await?;
+        let (records, next) = fetch_committed(&mut requester, PAYMENTS, topic, PartitionIndex(0), from).await?;
         values.extend(records.into_iter().filter_map(|record| record.value));
         from = next;
     }

@@ -356,7 +356,7 @@ impl TestTopic<'_> {
         let mut requester = Requester::new(self.client);
         let (mut unread, mut from) = (self.expected.clone(), Offset(0));
         while !unread.is_all_read() && self.cluster.phase() != Phase::Done {
-            match timeout(READ_TIMEOUT, fetch_committed(&mut requester, NAME, self.id, from)).await {
+            match timeout(READ_TIMEOUT, fetch_committed(&mut requester, NAME, self.id, PartitionIndex(0), from)).await {
                 Ok(Ok((records, next))) => {
                     self.cluster.check(unread.on_read(&records, next));
                     from = next;

@@ -42,7 +42,7 @@ pub use outcomes::{InputRange, STATE_PREFIX, TxnChecker};
 use processor::Processor;
 pub use producer::{GroupIdentity, TxnProducer, TxnVersions, VERSION_1, VERSION_2};
 pub use reader::fetch_committed;
-pub use requests::{GROUP_KEY_TYPE, Requester, TXN_KEY_TYPE, find_coordinator};
+pub use requests::{GROUP_KEY_TYPE, Requester, TXN_KEY_TYPE, Target, find_coordinator};
 pub use writer::TxnWriter;
 
 pub const OUTPUT: &str = "out";

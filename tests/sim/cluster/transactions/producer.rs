@@ -13,28 +13,24 @@ use bytes::Bytes;
 use dohle::base::clock::WallClock;
 use dohle::base::ids::{Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use dohle::client::{ClientError, KafkaCluster as Client, TopicPartition};
+use dohle::kafka_wire::Text;
 use dohle::kafka_wire::messages::add_offsets_to_txn::AddOffsetsToTxnRequest;
 use dohle::kafka_wire::messages::add_partitions_to_txn::{AddPartitionsToTxnRequest, AddPartitionsToTxnTopic};
 use dohle::kafka_wire::messages::end_txn::EndTxnRequest;
 use dohle::kafka_wire::messages::init_producer_id::InitProducerIdRequest;
-use dohle::kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use dohle::kafka_wire::messages::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use dohle::kafka_wire::messages::txn_offset_commit::{
     TxnOffsetCommitRequest, TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic,
 };
-use dohle::kafka_wire::{ErrorCode, Text};
 use dohle::record::BatchBuilder;
 
-use super::requests::{RequestError, Requester, Target};
+use super::requests::{RequestError, Requester, Target, first_error};
 use crate::cluster::TOPIC;
 use crate::world::process::SimClock;
 
 const ACKS_ALL: i16 = -1;
 /// The time that a leader may wait for its followers to replicate a batch.
 const PRODUCE_TIMEOUT_MS: i32 = 1_500;
-
-/// The last OffsetFetch version that takes a single group.
-const OFFSET_FETCH_VERSION: i16 = 7;
 
 /// The maximum API versions that a producer uses. They depend on the version of the transaction protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -69,6 +65,8 @@ impl GroupIdentity {
 pub struct TxnProducer<'a> {
     requester: Requester<'a>,
     id: Text,
+    /// The topic whose group offsets the producer fetches and commits.
+    input: &'static str,
     versions: TxnVersions,
     producer: ProducerId,
     epoch: ProducerEpoch,
@@ -100,6 +98,7 @@ impl<'a> TxnProducer<'a> {
         Ok(Self {
             requester,
             id,
+            input: TOPIC,
             versions,
             producer: ProducerId(response.producer_id),
             epoch: ProducerEpoch(response.producer_epoch),
@@ -110,34 +109,17 @@ impl<'a> TxnProducer<'a> {
         })
     }
 
+    pub fn with_input(self, input: &'static str) -> Self {
+        Self { input, ..self }
+    }
+
     pub fn identity(&self) -> (ProducerId, ProducerEpoch) {
         (self.producer, self.epoch)
     }
 
     /// Fetches a group's committed offset for an input partition, after any pending transactional commit has ended.
     pub async fn fetch_offset(&mut self, group: &Text, index: PartitionIndex) -> Result<Offset, ClientError> {
-        let topic = OffsetFetchRequestTopic {
-            name: Text::from_static(TOPIC),
-            partition_indexes: vec![index.0],
-            ..Default::default()
-        };
-        let request = OffsetFetchRequest {
-            group_id: group.clone(),
-            topics: Some(vec![topic]),
-            require_stable: true,
-            ..Default::default()
-        };
-        let code = |response: &<OffsetFetchRequest as dohle::kafka_wire::Request>::Response| {
-            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-            first_error(partitions.map(|partition| partition.error_code).chain([response.error_code]))
-        };
-        let response = self
-            .requester
-            .send_with_retry(&Target::GroupCoordinator(group.clone()), OFFSET_FETCH_VERSION, &request, code)
-            .await?;
-        let partition = response.topics.first().and_then(|topic| topic.partitions.first());
-        // An offset of -1 means that nothing is committed, so start from 0.
-        partition.map(|partition| Offset(partition.committed_offset.max(0))).ok_or(ClientError::NoResponse)
+        self.requester.fetch_offset(group, self.input, index).await
     }
 
     /// Writes the records to a partition as one batch. A producer must always name the same topic.
@@ -224,7 +206,7 @@ impl<'a> TxnProducer<'a> {
             ..Default::default()
         };
         let topic = TxnOffsetCommitRequestTopic {
-            name: Text::from_static(TOPIC),
+            name: Text::from_static(self.input),
             partitions: positions.iter().map(position).collect(),
             ..Default::default()
         };
@@ -287,8 +269,4 @@ impl fmt::Display for TxnProducer<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} ({}, epoch {})", self.id, self.producer, self.epoch)
     }
-}
-
-fn first_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCode {
-    codes.find(|code| code.is_error()).unwrap_or(ErrorCode::None)
 }

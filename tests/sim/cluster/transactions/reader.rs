@@ -48,14 +48,14 @@ pub async fn run_reader(cluster: &Cluster, client: &Client, reader: &'static str
     }
 }
 
-/// Fetches once from the first partition of a topic. Returns the committed records and the next offset to fetch.
+/// Fetches once from a partition. Returns the committed records and the next offset to fetch.
 pub async fn fetch_committed(
     requester: &mut Requester<'_>,
     name: &'static str,
     id: TopicId,
+    index: PartitionIndex,
     from: Offset,
 ) -> Result<(Vec<Record>, Offset), ClientError> {
-    let index = PartitionIndex(0);
     let leader = Target::Leader(TopicPartition::new(&Text::from_static(name), index));
     let response = requester.send_with_retry(&leader, i16::MAX, &request(name, id.0, index, from), error_code).await?;
     let data = partition_data(&response).expect("a successful response contains the partition");

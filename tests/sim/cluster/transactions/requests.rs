@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dohle::base::ids::NodeId;
+use dohle::base::ids::{NodeId, Offset, PartitionIndex};
 use dohle::client::{BrokerConnection, ClientError, KafkaCluster as Client, TopicPartition};
 use dohle::kafka_wire::messages::find_coordinator::FindCoordinatorRequest;
+use dohle::kafka_wire::messages::offset_fetch::{OffsetFetchRequest, OffsetFetchRequestTopic};
 use dohle::kafka_wire::{ErrorCode, Request, Text};
 use tokio::time::{Instant, sleep};
 
@@ -15,6 +16,9 @@ use crate::cluster::members::check_code;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(8);
 const RETRY_BACKOFF: Duration = Duration::from_millis(40);
+
+/// The last OffsetFetch version that takes a single group.
+const OFFSET_FETCH_VERSION: i16 = 7;
 
 /// The coordinator types (`key_type`) of a FindCoordinator request.
 pub const GROUP_KEY_TYPE: i8 = 0;
@@ -95,6 +99,35 @@ impl<'a> Requester<'a> {
         connection.send_up_to(max_version, request, Instant::now() + RESPONSE_TIMEOUT)?.recv().await
     }
 
+    /// Fetches a group's committed offset for a partition, after any pending transactional commit has ended.
+    pub async fn fetch_offset(
+        &mut self,
+        group: &Text,
+        topic: &'static str,
+        index: PartitionIndex,
+    ) -> Result<Offset, ClientError> {
+        let topic = OffsetFetchRequestTopic {
+            name: Text::from_static(topic),
+            partition_indexes: vec![index.0],
+            ..Default::default()
+        };
+        let request = OffsetFetchRequest {
+            group_id: group.clone(),
+            topics: Some(vec![topic]),
+            require_stable: true,
+            ..Default::default()
+        };
+        let code = |response: &<OffsetFetchRequest as Request>::Response| {
+            let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
+            first_error(partitions.map(|partition| partition.error_code).chain([response.error_code]))
+        };
+        let coordinator = Target::GroupCoordinator(group.clone());
+        let response = self.send_with_retry(&coordinator, OFFSET_FETCH_VERSION, &request, code).await?;
+        let partition = response.topics.first().and_then(|topic| topic.partitions.first());
+        // An offset of -1 means that nothing is committed, so start from 0.
+        partition.map(|partition| Offset(partition.committed_offset.max(0))).ok_or(ClientError::NoResponse)
+    }
+
     async fn connect(&mut self, target: &Target) -> Result<BrokerConnection, ClientError> {
         let topic = if let Target::Leader(partition) = target { Some(partition.topic.clone()) } else { None };
         self.client.refresh(topic.as_slice()).await?;
@@ -119,6 +152,10 @@ pub async fn find_coordinator(client: &Client, key_type: i8, key: &Text) -> Resu
     let found = response.coordinators.first().ok_or(ClientError::NoResponse)?;
     check_code("FindCoordinator", found.error_code)?;
     Ok(NodeId(found.node_id))
+}
+
+pub fn first_error(mut codes: impl Iterator<Item = ErrorCode>) -> ErrorCode {
+    codes.find(|code| code.is_error()).unwrap_or(ErrorCode::None)
 }
 
 impl Target {
