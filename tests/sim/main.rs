@@ -13,6 +13,7 @@
 //!     cargo sim --transactions …       Simulate clusters with transactional clients
 //!     cargo sim --queues …             Add share groups, fetches from followers and moves between disks
 //!     cargo sim --security …           Simulate locked clusters; even seeds lock an open one
+//!     cargo sim --mirror …             Simulate a mirror between two clusters; even seeds force its promotion
 //!     cargo sim --quorum …             Simulate only the metadata quorum
 //!     cargo sim --bootstrap …          Simulate cluster bootstrap, one scenario per seed
 //!     cargo sim --accidents …          Simulate lost majorities, restores, power loss and slow hardware
@@ -28,6 +29,7 @@ mod clock;
 mod cluster;
 mod failure;
 mod hosts;
+mod mirror;
 mod quorum;
 mod runner;
 mod scale;

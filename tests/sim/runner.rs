@@ -17,7 +17,7 @@ use crate::failure::{self, Failure, trace_excerpt};
 use crate::quorum::Nondeterminism;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
-use crate::{accidents, bootstrap, clock, cluster, quorum, scale};
+use crate::{accidents, bootstrap, clock, cluster, mirror, quorum, scale};
 
 /// How many seeds are tried by default to detect a mutant (a deliberately injected bug).
 const MAX_MUTANT_SEEDS: u64 = 500;
@@ -38,6 +38,8 @@ enum Suite {
     Queues,
     /// Complete nodes with TLS, logins and changing ACLs. Even seeds start with an open cluster and lock it.
     Security,
+    /// Two clusters, of which one mirrors the other and is then promoted.
+    Mirror,
     /// Three Raft nodes without brokers, under crashes, network partitions and disk failures.
     Quorum,
     /// The formation of a new cluster. Each seed selects one crash or configuration scenario.
@@ -91,6 +93,7 @@ impl Suite {
                 let protection = if seed.is_multiple_of(2) { Protection::Conversion } else { Protection::Locked };
                 cluster::run(seed, Workload::secured(protection), trace)
             }
+            Self::Mirror => mirror::run(seed, trace),
             Self::Quorum => quorum::run(seed, defect, trace),
             Self::Bootstrap => bootstrap::run(seed, trace),
             Self::Accidents => accidents::run(seed, trace),
@@ -107,6 +110,7 @@ impl Suite {
             Self::Transactions => cluster::TXN_COVERAGE,
             Self::Queues => cluster::QUEUE_COVERAGE,
             Self::Security => cluster::SECURITY_COVERAGE,
+            Self::Mirror => mirror::COVERAGE,
             Self::Quorum => quorum::COVERAGE,
             Self::Bootstrap => bootstrap::COVERAGE,
             Self::Accidents => accidents::COVERAGE,
@@ -121,6 +125,7 @@ impl Suite {
             Self::Transactions => "--transactions",
             Self::Queues => "--queues",
             Self::Security => "--security",
+            Self::Mirror => "--mirror",
             Self::Quorum => "--quorum",
             Self::Bootstrap => "--bootstrap",
             Self::Accidents => "--accidents",
@@ -195,6 +200,7 @@ impl Action {
                 "--transactions" => suite = Suite::Transactions,
                 "--queues" => suite = Suite::Queues,
                 "--security" => suite = Suite::Security,
+                "--mirror" => suite = Suite::Mirror,
                 "--quorum" => suite = Suite::Quorum,
                 "--bootstrap" => suite = Suite::Bootstrap,
                 "--accidents" => suite = Suite::Accidents,
@@ -386,6 +392,7 @@ fn quick_sets() -> Vec<SeedSet> {
     vec![
         // Two seeds cannot have every kind of fault. `--all-faults` checks that.
         SeedSet { must_cover_all: false, ..SeedSet::first(Suite::Mixed, 2, 1) },
+        SeedSet { must_cover_all: false, ..SeedSet::first(Suite::Mirror, 2, 1) },
         SeedSet::first(Suite::Cluster, 1, 0),
         SeedSet::first(Suite::Queues, 1, 0),
         SeedSet::first(Suite::Quorum, 1, 1),
@@ -402,6 +409,7 @@ fn sets_with_all_faults() -> Vec<SeedSet> {
     vec![
         SeedSet::first(Suite::Mixed, 64, 4),
         SeedSet::first(Suite::Cluster, 32, 2),
+        SeedSet::first(Suite::Mirror, 24, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
         SeedSet::first(Suite::Queues, 4, 1),
         SeedSet::first(Suite::Security, 2, 0),
@@ -594,6 +602,10 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::PrincipalNotForwarded
         | Mutant::ExpiredLoginAccepted
         | Mutant::RevokedLoginAccepted => Suite::Security,
+        Mutant::CopiedAbortsIgnored
+        | Mutant::PromotionLeavesTransactionsOpen
+        | Mutant::MirrorDivergenceIgnored
+        | Mutant::OffsetsCopiedEarly => Suite::Mirror,
         Mutant::RemountUnnoticed
         | Mutant::OldestCopyChosen
         | Mutant::StalledDiskIgnored

@@ -21,8 +21,8 @@ use super::monitor::unclean;
 use super::node::{KAFKA_PORT, NAMES};
 use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
 use super::{
-    Cluster, PARTITIONS, Phase, Plan, Processing, TOPIC, UNCLEAN, Workload, members, queues, recreated_topic,
-    restored_topic, schemas, security,
+    Cluster, PARTITIONS, Phase, Plan, Processing, TOPIC, UNCLEAN, Workload, members, mirroring, queues,
+    recreated_topic, restored_topic, schemas, security,
 };
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
@@ -73,6 +73,12 @@ pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> t
     if let Err(error) = create_topics(&cluster, &client).await {
         cluster.report_violation(format!("failed to create the topics: {error}"));
         return Ok(());
+    }
+    if cluster.workload.has_mirror {
+        mirroring::wait_for_topics(&cluster).await;
+        if cluster.phase() == Phase::Done {
+            return Ok(());
+        }
     }
     cluster.enter(Phase::Faults);
     let writers = (0..WRITERS).map(|writer| run_writer(&cluster, &client, writer, rng.fork()));

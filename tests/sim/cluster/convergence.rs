@@ -66,6 +66,7 @@ impl Driver {
             .or_else(|| self.node_blocker())
             .or_else(|| self.main_topic_blocker())
             .or_else(|| self.unclean_topic_blocker())
+            .or_else(|| self.mirror.as_ref()?.convergence_blocker())
             .or_else(|| self.transaction_blocker())
             .or_else(|| self.queue_blocker())
             .or_else(|| self.group_blocker())

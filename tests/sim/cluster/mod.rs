@@ -13,7 +13,8 @@
 //!
 //! Other workloads replace the group with transactions (`transactions/`) or with restricted users (`security/`). The
 //! queue workload adds a share group to the transactions (`queues/`). The mixed suite combines all of these at random,
-//! adds recoveries of the metadata (`recovery.rs`), and may leave one fault in place (`faults/operator.rs`).
+//! adds recoveries of the metadata (`recovery.rs`), and may leave one fault in place (`faults/operator.rs`). In
+//! some of its seeds, the cluster also mirrors a second one (`mirroring.rs`).
 
 mod classic_member;
 mod clients;
@@ -26,6 +27,7 @@ mod history;
 mod liveness;
 mod members;
 mod metadata_history;
+mod mirroring;
 mod monitor;
 mod node;
 mod plan;
@@ -58,6 +60,7 @@ use faults::FaultInjector;
 use groups::{GroupChecker, Positions};
 use history::{History, RecordId};
 use liveness::LivenessChecker;
+use mirroring::MixedMirror;
 use monitor::Monitor;
 use node::{NAMES, NodeHost};
 pub use plan::{GroupProtocol, Plan, Processing, Protection, Workload};
@@ -353,6 +356,9 @@ pub const MIXED_COVERAGE: Coverage = Coverage {
         "requested elections",
         "removed nodes",
         "faults at the end",
+        "mirrored offsets",
+        "planned mirror promotions",
+        "forced mirror promotions",
     ],
 };
 
@@ -375,7 +381,13 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
     let client = |name: &str| Machine::new(name, &rng.fork(), &trace);
     sim.client(CLIENTS[0], clients::write(Arc::clone(&cluster), client(CLIENTS[0]), rng.fork()));
     sim.client(CLIENTS[1], clients::read(Arc::clone(&cluster), client(CLIENTS[1])));
-    sim.client(CLIENTS[2], clients::process(Arc::clone(&cluster), client(CLIENTS[2]), rng.fork()));
+    let process = clients::process(Arc::clone(&cluster), client(CLIENTS[2]), rng.fork());
+    let mirror = workload.has_mirror.then(|| MixedMirror::new(&mut sim, &cluster, &rng.fork()));
+    match mirror.as_ref().map(|mirror| mirror.operate(Arc::clone(&cluster), rng.fork())) {
+        // The mirror's clients share a host with the others, so that the same faults cut them off.
+        Some(operator) => sim.client(CLIENTS[2], async move { tokio::join!(Box::pin(process), operator).0 }),
+        None => sim.client(CLIENTS[2], process),
+    }
     let mut driver = Driver {
         cluster: Arc::clone(&cluster),
         alarms,
@@ -384,6 +396,7 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
         propagation: PropagationChecker::default(),
         liveness: LivenessChecker::default(),
         commit_order: CommitOrder::default(),
+        mirror,
         faults: None,
         rng: rng.fork(),
         next_log_check: Duration::ZERO,
@@ -407,6 +420,7 @@ struct Driver {
     propagation: PropagationChecker,
     liveness: LivenessChecker,
     commit_order: CommitOrder,
+    mirror: Option<MixedMirror>,
     faults: Option<FaultInjector>,
     rng: SharedRng,
     next_log_check: Duration,
@@ -449,7 +463,11 @@ impl Driver {
         let elapsed = now - self.cluster.phase_start();
         match self.cluster.phase() {
             Phase::Bootstrap if elapsed > BOOTSTRAP_TIMEOUT => {
-                self.abort(sim, "timed out waiting for the cluster to bootstrap")
+                let mirror = self.mirror.as_ref().map(|mirror| format!("; {}", mirror.mirroring.describe()));
+                self.abort(
+                    sim,
+                    &format!("timed out waiting for the cluster to bootstrap{}", mirror.unwrap_or_default()),
+                )
             }
             Phase::Faults => self.inject_faults(sim, elapsed),
             Phase::Recovery if elapsed >= MIN_RECOVERY && elapsed.as_millis().is_multiple_of(100) => {
@@ -536,6 +554,9 @@ impl Driver {
         if self.cluster.workload.may_end_transactions() {
             violations.extend(self.commit_order.check(&self.cluster.hosts, self.monitor.newest()));
             self.cluster.outcomes().interrupted_commits.extend(self.commit_order.newly_interrupted.drain(..));
+        }
+        if let Some(mirror) = &self.mirror {
+            violations.extend(mirror.check(sim, &self.cluster));
         }
         if sim.elapsed() >= self.next_log_check {
             self.next_log_check = sim.elapsed() + LOG_CHECK_INTERVAL;
@@ -624,6 +645,7 @@ impl Driver {
         let counts = self.faults.iter().flat_map(|faults| faults.counts.iter().map(|(name, count)| (*name, *count)));
         let security = self.cluster.security.model().counts.clone();
         let counts = counts.chain(self.cluster.deliveries().counts.clone());
+        let counts = counts.chain(self.mirror.iter().flat_map(|mirror| mirror.mirroring.counts()));
         counters.into_iter().chain(counts).chain(security).map(|(name, count)| (name.to_owned(), count)).collect()
     }
 }

@@ -34,6 +34,7 @@ use super::node::{NAMES, NodeHandle, NodeHost};
 use super::queues::DEAD_LETTERS;
 use super::transactions::OUTPUT;
 use super::{MIN_INSYNC, PARTITIONS, STEP, TOPIC, UNCLEAN, restored_topic};
+use crate::mirror;
 use crate::world::trace::Trace;
 
 /// How often a broker may be fenced within `FENCING_WINDOW` before the monitor reports it as flapping.
@@ -44,8 +45,19 @@ const FENCING_WINDOW: Duration = Duration::from_secs(1);
 const MAX_RESPONSE_DELAY: Duration = Duration::from_secs(3);
 
 /// The topics that are never deleted, and must not lose committed records.
-pub const DURABLE_TOPICS: [&str; 7] =
-    [TOPIC, OUTPUT, DEAD_LETTERS, CONSUMER_OFFSETS.name, TRANSACTION_STATE.name, SHARE_GROUP_STATE.name, SCHEMAS.name];
+pub const DURABLE_TOPICS: [&str; 11] = [
+    TOPIC,
+    OUTPUT,
+    DEAD_LETTERS,
+    CONSUMER_OFFSETS.name,
+    TRANSACTION_STATE.name,
+    SHARE_GROUP_STATE.name,
+    SCHEMAS.name,
+    mirror::INPUT,
+    mirror::MIDDLE,
+    mirror::OUTPUT,
+    mirror::STATE,
+];
 
 /// What a host has lost.
 #[derive(Clone, Copy, PartialEq, Eq)]

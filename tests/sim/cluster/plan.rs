@@ -18,6 +18,8 @@ pub struct Workload {
     pub is_mixed: bool,
     /// Whether the cluster refuses the older transaction protocol.
     pub requires_txn_version_2: bool,
+    /// Whether the cluster also mirrors a second one.
+    pub has_mirror: bool,
 }
 
 /// The clients that process the main topic.
@@ -52,6 +54,7 @@ impl Workload {
             protection,
             is_mixed: false,
             requires_txn_version_2: false,
+            has_mirror: false,
         }
     }
 
@@ -73,7 +76,17 @@ impl Workload {
         let has_schema_registry = rng.chance(25) && protection == Protection::Open;
         let has_topic_changes = rng.chance(80);
         let requires_txn_version_2 = rng.chance(15);
-        Self { processing, has_topic_changes, has_schema_registry, protection, is_mixed: true, requires_txn_version_2 }
+        // The mirror's operator and clients do not log in.
+        let has_mirror = rng.chance(20) && protection == Protection::Open;
+        Self {
+            processing,
+            has_topic_changes,
+            has_schema_registry,
+            protection,
+            is_mixed: true,
+            requires_txn_version_2,
+            has_mirror,
+        }
     }
 
     /// Draws a version of the transaction protocol that the cluster accepts.

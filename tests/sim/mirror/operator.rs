@@ -1,0 +1,263 @@
+//! An operator who creates a mirror, promotes it at the time that the suite chooses, and moves the clients.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use dohle::client::TopicSpec;
+use dohle::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, NewPartitions};
+use dohle::grpc::peer::CheckPromotionRequest;
+use dohle::kafka_wire::Text;
+use dohle::metadata::Image;
+use dohle::metadata::configs::ConfigScope;
+use dohle::metadata::mirrors::{MirrorPhase, MirrorSpec, NameFilter};
+use dohle::server::mirror::{call_peer, cluster_id_bytes};
+use futures_util::FutureExt;
+use tokio::time::sleep;
+
+use super::checks::{self, PromotedPartition};
+use super::clients::{self, Clients, STAGES};
+use super::site::TOPIC_PREFIX;
+use super::{
+    INITIAL_TOPICS, INPUT, LATE, MIDDLE, Mirroring, OUTPUT, PARTITIONS, STATE, has_initial_topics, partitions,
+    run_with_background,
+};
+use crate::hosts::node_at;
+use crate::world::rng::SharedRng;
+
+const NAME: &str = "old";
+/// The setting of `INPUT` that is changed at the source, and its new value.
+const CHANGED_SETTING: (&str, &str) = ("max.message.bytes", "2000000");
+/// The number of inputs that the clients must write after the promotion.
+const MIN_NEW_INPUTS: usize = 10;
+
+const CREATION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the mirror's coordinator may wait for the copy to catch up, and how long its reply may take.
+const CHECK_TIMEOUT_MS: u64 = 3_000;
+const CHECK_REPLY_TIMEOUT: Duration = Duration::from_secs(8);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+
+/// Runs the operator and all clients, up to the final checks.
+pub async fn operate(mirroring: Rc<Mirroring>, rng: SharedRng) {
+    let mirroring = &*mirroring;
+    mirroring
+        .wait_for("both clusters to start", || mirroring.source.is_healthy() && mirroring.mirror.is_healthy())
+        .await;
+    mirroring.announce("the source to create its topics");
+    for name in INITIAL_TOPICS {
+        Box::pin(create_topic(mirroring, name, PARTITIONS)).await;
+    }
+    mirroring.wait_for("the source to have its topics", || has_initial_topics(&mirroring.source.image())).await;
+
+    let mut readers = Vec::new();
+    for topic in [MIDDLE, OUTPUT] {
+        readers.extend(partitions().map(|index| clients::read(mirroring, topic, index).boxed_local()));
+    }
+    run_with_background(readers, migrate(mirroring, &rng).boxed_local()).await;
+    mirroring.awaited.take();
+}
+
+async fn migrate(mirroring: &Mirroring, rng: &SharedRng) {
+    let mut watchers = vec![keep_mirror(mirroring, rng).boxed_local(), clients::try_writes(mirroring).boxed_local()];
+    watchers.extend(STAGES.map(|stage| clients::watch_offsets(mirroring, stage).boxed_local()));
+    run_with_background(watchers, copy_and_promote(mirroring, rng).boxed_local()).await;
+
+    let promoted = checks::promoted_partitions(&mirroring.mirror.image());
+    mirroring.check(checks::check_nothing_open(mirroring, &promoted));
+
+    let clients = Clients::on_mirror(mirroring, rng);
+    let has_worked = || mirroring.is_calm.get() && mirroring.history.borrow().new_inputs() >= MIN_NEW_INPUTS;
+    let work = mirroring.wait_for("the faults to end, and the mirror to take new inputs", has_worked);
+    run_with_background(clients.tasks(), work.boxed_local()).await;
+
+    let processed = clients.drain(STAGES[0]).await;
+    clients.drain(STAGES[1]).await;
+    Box::pin(wait_until_all_is_read(mirroring, &promoted)).await;
+    checks::check_all(mirroring, &promoted, &processed);
+}
+
+/// Runs the clients on the source, and returns once all partitions of the mirror are promoted.
+async fn copy_and_promote(mirroring: &Mirroring, rng: &SharedRng) {
+    let mut source_tasks = Clients::on_source(mirroring, rng).tasks();
+    if mirroring.plan.has_topic_changes {
+        source_tasks.push(change_topics(mirroring, rng).boxed_local());
+    }
+    let is_due = || mirroring.is_promotion_due.get();
+
+    if mirroring.plan.is_forced {
+        // The operator cannot stop the clients of a source that seems to be lost.
+        let promotion = async {
+            mirroring.wait_for("the time of the forced promotion", is_due).await;
+            promote(mirroring).await;
+        };
+        run_with_background(source_tasks, promotion.boxed_local()).await;
+    } else {
+        run_with_background(
+            source_tasks,
+            mirroring.wait_for("the time of the planned promotion", is_due).boxed_local(),
+        )
+        .await;
+        let has_setting = || {
+            let is_changed = has_changed_setting(&mirroring.source.image());
+            !is_changed || has_changed_setting(&mirroring.mirror.image())
+        };
+        mirroring.wait_for("the changed setting to be copied", has_setting).await;
+        Box::pin(wait_until_promotable(mirroring)).await;
+        promote(mirroring).await;
+    }
+    mirroring.count("mirror promotions", 1);
+    mirroring.count("forced mirror promotions", usize::from(mirroring.plan.is_forced));
+    mirroring.count("planned mirror promotions", usize::from(!mirroring.plan.is_forced));
+}
+
+async fn create_topic(mirroring: &Mirroring, name: &'static str, partitions: i32) {
+    // Clocks jump in the mixed suite. Nothing may expire because of that, and no record may be refused.
+    let mut configs = BTreeMap::from([
+        ("retention.ms", "-1".to_owned()),
+        ("delete.retention.ms", "1000000000000".to_owned()),
+        ("message.timestamp.after.max.ms", i64::MAX.to_string()),
+    ]);
+    if name == STATE {
+        configs.insert("cleanup.policy", "compact".to_owned());
+        configs.insert("min.cleanable.dirty.ratio", "0".to_owned());
+    }
+    if name == STATE || name == MIDDLE {
+        configs.insert("segment.ms", "1000".to_owned());
+    }
+    let replication_factor = mirroring.source.hosts.len() as i16;
+    let topic = TopicSpec { name: Text::from_static(name), partitions, replication_factor, configs };
+    while let Err(error) = mirroring.source.client().create_topic(&topic, CREATION_TIMEOUT).await {
+        mirroring.trace.event(format_args!("failed to create {name}: {error}"));
+        sleep(RETRY_BACKOFF).await;
+    }
+}
+
+/// Changes a setting at the source, creates a topic there and later expands it. The promotion can interrupt each step.
+async fn change_topics(mirroring: &Mirroring, rng: &SharedRng) {
+    let source = &mirroring.source;
+    let pause = || sleep(Duration::from_millis(rng.between(1_000, 7_000)));
+    let clients = Clients::on_source(mirroring, rng);
+
+    pause().await;
+    let (key, value) = CHANGED_SETTING;
+    let operations = vec![(key.to_owned(), ConfigOperation::Set(value.to_owned()))];
+    let change = Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Topic(INPUT.to_owned()), operations));
+    source.reconcile(|image| (!has_changed_setting(image)).then(|| change.clone())).await;
+
+    pause().await;
+    Box::pin(create_topic(mirroring, LATE, 1)).await;
+    mirroring.count("new topics at mirror sources", 1);
+    run_with_background(vec![clients.write(LATE, 1).boxed_local()], pause().boxed_local()).await;
+
+    let topics = vec![NewPartitions { name: LATE.to_owned(), count: PARTITIONS, assignments: None }];
+    let expansion = Command::CreatePartitions(CreatePartitions { topics });
+    let is_expanded = |image: &Image| image.topics().named(LATE).is_some_and(|topic| topic.partitions().count() > 1);
+    source.reconcile(|image| (!is_expanded(image)).then(|| expansion.clone())).await;
+    mirroring.count("new partitions at mirror sources", 1);
+    clients.write(LATE, PARTITIONS).await;
+}
+
+fn has_changed_setting(image: &Image) -> bool {
+    let (key, value) = CHANGED_SETTING;
+    let topic = image.topics().named(INPUT);
+    topic.is_some_and(|topic| image.configs().value(&ConfigScope::Topic(topic.id), key) == Some(value))
+}
+
+/// Creates the mirror, and then keeps it paused or running, as the suite wants. A delayed command or a recovery of the
+/// metadata can change it at any time.
+async fn keep_mirror(mirroring: &Mirroring, rng: &SharedRng) {
+    // After a head start, the source has deleted and compacted some records before the first copy.
+    sleep(Duration::from_millis(*rng.pick(&[0, 3_000]))).await;
+
+    let source_cluster = mirroring.source.image().cluster().id.expect("the source is running").to_string();
+    let spec = MirrorSpec {
+        bootstrap: mirroring.source.bootstrap(),
+        topics: NameFilter { include: vec![format!("{TOPIC_PREFIX}.*")], exclude: Vec::new() },
+        groups: NameFilter { include: vec![".*".to_owned()], exclude: Vec::new() },
+        ..MirrorSpec::default()
+    };
+    let find_missing = |image: &Image| match image.mirrors().named(NAME) {
+        None => Some(Command::CreateMirror {
+            name: NAME.to_owned(),
+            source_cluster: source_cluster.clone(),
+            spec: spec.clone(),
+            is_paused: false,
+        }),
+        Some(mirror) if mirror.is_promoted => None,
+        // A backup has no client properties.
+        Some(mirror) if mirror.spec.client.0.is_none() => {
+            Some(Command::AlterMirror { mirror: mirror.id, spec: spec.clone() })
+        }
+        Some(mirror) if mirror.is_paused == mirroring.wants_pause.get() => None,
+        Some(mirror) if mirror.is_paused => Some(Command::ResumeMirror { mirror: mirror.id }),
+        Some(mirror) => Some(Command::PauseMirror { mirror: mirror.id }),
+    };
+    loop {
+        mirroring.mirror.reconcile(find_missing).await;
+        sleep(RETRY_BACKOFF).await;
+    }
+}
+
+/// Repeats the check of a planned promotion until it finds no obstacle.
+async fn wait_until_promotable(mirroring: &Mirroring) {
+    let site = &mirroring.mirror;
+    mirroring.announce("a reply to the check of the planned promotion");
+    // All active nodes get the request in turn, and only the mirror's coordinator handles it.
+    for node in (0..site.hosts.len()).cycle().map(node_at) {
+        sleep(RETRY_BACKOFF).await;
+        let image = site.image();
+        if !image.nodes().is_active(node) {
+            continue;
+        }
+        let mirror = image.mirrors().named(NAME).expect("the mirror exists before its promotion is due");
+        let request = CheckPromotionRequest {
+            cluster_id: cluster_id_bytes(&image),
+            mirror_id: Bytes::copy_from_slice(&mirror.id.0.0),
+            topic_ids: Vec::new(),
+            timeout_ms: CHECK_TIMEOUT_MS,
+        };
+        let call = call_peer(&site.world, &image, node, CHECK_REPLY_TIMEOUT, |mut client| async move {
+            client.check_promotion(request).await
+        });
+        match Box::pin(call).await {
+            Ok(reply) if reply.obstacles.is_empty() => return,
+            Ok(reply) => mirroring.announce(format_args!("the end of these obstacles: {:?}", reply.obstacles)),
+            Err(status) => mirroring.trace.event(format_args!("node {node} did not check the promotion: {status}")),
+        }
+    }
+}
+
+async fn promote(mirroring: &Mirroring) {
+    mirroring.announce("the controller to accept the promotion");
+    let find_missing = |image: &Image| {
+        let mirror = image.mirrors().named(NAME).expect("the mirror exists before its promotion is due");
+        let topics = image.mirrors().topics_of(mirror.id).map(|(topic, _)| topic).collect();
+        (!mirror.is_promoted).then_some(Command::PromoteMirror { mirror: mirror.id, topics, is_whole: true })
+    };
+    mirroring.mirror.reconcile(find_missing).await;
+
+    let is_promoted = || {
+        let image = mirroring.mirror.image();
+        image.mirrors().topics().all(|(_, link)| link.phase == MirrorPhase::Promoted)
+    };
+    mirroring.wait_for("all partitions to be promoted", is_promoted).await;
+}
+
+/// Waits until the consumers and the observed logs have everything that the final checks need.
+async fn wait_until_all_is_read(mirroring: &Mirroring, promoted: &[PromotedPartition]) {
+    let (source, mirror) = (&mirroring.source, &mirroring.mirror);
+    for PromotedPartition { topic, index, final_end, .. } in promoted {
+        let awaited = format!("the source to commit {topic}-{index} up to its final end {final_end}");
+        mirroring.wait_for(&awaited, || source.log(topic, *index).next >= *final_end).await;
+        let awaited = format!("the mirror to commit all of {topic}-{index}");
+        mirroring.wait_for(&awaited, || mirror.ends_by(topic, *index, mirror.log(topic, *index).next)).await;
+    }
+    for topic in [MIDDLE, OUTPUT] {
+        for index in partitions() {
+            let read_to = || mirroring.history.borrow().read_to.get(&(topic, index)).copied().unwrap_or_default();
+            let awaited = format!("a read_committed consumer to reach the end of {topic}-{index}");
+            mirroring.wait_for(&awaited, || mirror.ends_by(topic, index, read_to())).await;
+        }
+    }
+}
