@@ -26,11 +26,18 @@ def frame(api, version, body=b""):
     return encode("y", encode("hhis", api, version, 0, "script") + body)
 
 
+def with_length(data):
+    """Prefixes fewer than 8,192 bytes with their length, as a zigzag varint."""
+    length = len(data)
+    return bytes([length * 2] if length < 64 else [length * 2 & 127 | 128, length >> 6]) + data
+
+
 @functools.cache
-def batch(records, producer=None):
-    """Returns a batch whose records have 50 bytes each. A producer's id, epoch and sequence make it transactional."""
+def batch(records, producer=None, value_bytes=42):
+    """Returns a batch, by default of 50-byte records. A producer's id, epoch and sequence make it transactional."""
     delta = lambda n: bytes([n * 2 & 127 | 128, n >> 6])
-    values = b"".join(b"\x62\0\0" + delta(n) + b"\x01\x54" + bytes(42) + b"\0" for n in range(records))
+    value = with_length(bytes(value_bytes))
+    values = b"".join(with_length(b"\0\0" + delta(n) + b"\x01" + value + b"\0") for n in range(records))
     now = int(time.time() * 1000)
     attributes = 0x10 if producer else 0
     body = encode("hiqqqhii", attributes, records - 1, now, now, *(producer or (-1, -1, -1)), records) + values
@@ -60,9 +67,9 @@ class Client:
         self.socket.sendall(request)
         return self.reader.read(struct.unpack(">i", self.reader.read(4))[0])[4:]
 
-    def produce(self, topic, partition=0, records=1):
+    def produce(self, topic, partition=0, records=1, value_bytes=42):
         """Returns the error code."""
-        data = encode("sa", topic, [encode("iy", partition, batch(records))])
+        data = encode("sa", topic, [encode("iy", partition, batch(records, value_bytes=value_bytes))])
         response = self.call(frame(0, 3, encode("hhia", -1, 1, 30000, [data])))
         return struct.unpack_from(">h", response, 14 + len(topic))[0]
 
