@@ -82,9 +82,17 @@ impl Cluster {
 
     /// Starts a single node of another server program that accepts the flags of `dohle server`.
     pub fn start_program(program: impl Into<PathBuf>) -> Self {
-        let mut cluster = Self::new(1, &[]);
+        Self::start_program_with(program, 1, &[])
+    }
+
+    /// Starts `size` nodes of another server program, and waits until they list each other.
+    pub fn start_program_with(program: impl Into<PathBuf>, size: usize, settings: &[&str]) -> Self {
+        let mut cluster = Self::new(size, settings);
         cluster.program = Some(program.into());
-        harness::setup("start Kafka", || cluster.restart(1));
+        harness::setup("start Kafka", || {
+            (1..=size).for_each(|id| cluster.launch(id));
+            cluster.wait_all_ready();
+        });
         cluster
     }
 
@@ -217,7 +225,7 @@ impl Cluster {
         let status = server.stop(Signal::TERM);
         let code = status.code();
         // A JVM exits with status 143 after SIGTERM. Dohle exits with 0.
-        assert!(code == Some(0) || server_override().is_some() && code == Some(143), "node {id} stopped with {status}");
+        assert!(code == Some(0) || self.program.is_some() && code == Some(143), "node {id} stopped with {status}");
     }
 
     /// Waits until `condition` returns true. Fails if the first running node exits in the meantime.

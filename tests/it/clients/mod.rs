@@ -12,7 +12,8 @@
 //! - `rollouts.rs`: `/readyz?caught-up`, `dohle node can-stop --wait` and `dohle cluster resize`.
 //! - `findings.rs`: what `dohle status` finds in a broken cluster, and the commands that it suggests.
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
-//! - `connect.rs`, `migration.rs`: Kafka Connect, and migrating from Kafka with MirrorMaker.
+//! - `connect.rs`, `migration.rs`: Kafka Connect, and copying from Kafka with MirrorMaker.
+//! - `mirroring/`: `dohle mirror` with Dohle, Kafka and a faulty source, and the adoption of Kafka's directories.
 //! - `security.rs`: every client over TLS and SASL, and Kafka's tools for users, ACLs and quotas.
 //! - `share_groups.rs`: Kafka's share consumer and its tools for share groups.
 //! - `console.rs`: the web console in a browser.
@@ -40,6 +41,7 @@ mod librdkafka;
 mod load;
 mod logs;
 mod migration;
+mod mirroring;
 mod older_protocol;
 mod readmission;
 mod reassignments;

@@ -18,6 +18,7 @@ mod fetches;
 mod groups;
 mod http_clients;
 mod markers;
+mod mirroring;
 mod owners;
 mod peers;
 mod principal;

@@ -1,0 +1,180 @@
+//! Tests of a Dohle cluster that mirrors another one, and of each kind of promotion.
+
+use rdkafka::producer::Producer;
+use serde_json::json;
+
+use super::topics::{
+    COMPACTED, ORDERS, TRIMMED, TRIMMED_START, append, assert_read_only, commit, fill_compacted, fill_orders,
+    fill_trimmed, find_leaders, read_commit, read_logs, set_setting, topic_id, trim, wait_for_committed_orders,
+    wait_for_copy, wait_for_logs, wait_for_markers, wait_for_setting,
+};
+use super::{
+    MIRROR, SETTINGS, assert_promotion_is_refused, promote, run, run_mirror, wait_for_status, wait_until_caught_up,
+};
+use crate::clients::transactions::{begin_with, read_committed_through};
+use crate::cluster::Cluster;
+use crate::health::wait_for_output;
+use crate::process::{TIMEOUT, poll_until};
+use crate::security::commands::{Outcome, shell};
+
+const GROUP: &str = "readers";
+const TARGET_NODES: usize = 3;
+
+/// A topic that the mirror excludes.
+const PRIVATE: &str = "private";
+/// A topic that the source gets after the mirror has started.
+const REFUNDS: &str = "refunds";
+
+fn register_schema(cluster: &Cluster, subject: &str, avro_type: &str) -> Outcome {
+    shell(cluster, 1, &format!(r#"echo '"{avro_type}"' | dohle schema register {subject} --type avro"#))
+}
+
+/// Creates the mirror, and checks what it copies from a source that already has records.
+fn check_first_copy(source: &Cluster, target: &Cluster) {
+    let options = format!("--from {} --exclude-topics {PRIVATE}", source.bootstrap());
+    let plan = run_mirror(target, "create", &format!("{options} --dry-run")).ok();
+    assert!(plan.contains(ORDERS) && !plan.contains(PRIVATE), "{plan}");
+    assert_eq!(run(target, "mirror list -o json").json(), json!([]));
+
+    run_mirror(target, "create", &options).ok();
+    wait_until_caught_up(target);
+    assert_eq!(read_commit(target, GROUP, ORDERS, 0), 7);
+    for topic in [ORDERS, COMPACTED, TRIMMED] {
+        wait_for_copy(source, target, topic);
+    }
+    assert_eq!(read_logs(target, TRIMMED)[0].start, TRIMMED_START);
+    assert_eq!(find_leaders(target, PRIVATE), None);
+    wait_for_committed_orders(target, &[]);
+    wait_for_setting(target, COMPACTED, "cleanup.policy", "compact");
+    wait_for_output(target, 1, "schema get 1", 0, "string");
+}
+
+fn check_changes_are_refused(target: &Cluster) {
+    assert_read_only(target, ORDERS);
+    for command in [
+        format!("topic add-partitions {ORDERS} --count 1"),
+        format!("config set --topic {ORDERS} retention.ms=1000"),
+        format!("topic trim {ORDERS} --all --yes"),
+        format!("mirror delete {MIRROR} --yes"),
+    ] {
+        let outcome = run(target, &command);
+        assert!(outcome.code != Some(0) && outcome.err.contains("mirror promote"), "{command}: {outcome:?}");
+    }
+    assert_ne!(register_schema(target, "refunds-value", "int").code, Some(0));
+
+    // Durability is a matter of each cluster.
+    run(target, &format!("config set --topic {ORDERS} durability=fsync")).ok();
+}
+
+/// Changes the source while the mirror is paused, and checks that every change arrives once it has resumed.
+fn check_changes_follow(source: &Cluster, target: &Cluster) {
+    run_mirror(target, "pause", "").ok();
+    wait_for_status(target, 1, "the mirror is paused", |status| status["state"] == "paused");
+    run(source, &format!("topic create {REFUNDS}")).ok();
+    append(source, REFUNDS, "first");
+    run(source, &format!("topic add-partitions {ORDERS} --total 3")).ok();
+    set_setting(source, ORDERS, "retention.ms", "123456789");
+    append(source, TRIMMED, "later");
+    trim(source, TRIMMED, TRIMMED_START + 10);
+    commit(source, GROUP, ORDERS, 9);
+    assert_promotion_is_refused(target, "is paused");
+    assert_eq!(find_leaders(target, REFUNDS), None);
+
+    run_mirror(target, "resume", "").ok();
+    for topic in [REFUNDS, ORDERS, TRIMMED] {
+        wait_for_copy(source, target, topic);
+    }
+    wait_for_setting(target, ORDERS, "retention.ms", "123456789");
+    poll_until("the new offset is copied", || read_commit(target, GROUP, ORDERS, 0), |offset| *offset == 9);
+}
+
+fn check_deletions_are_not_copied(source: &Cluster, target: &Cluster) {
+    let refunds = read_logs(target, REFUNDS);
+    run(source, &format!("topic delete {REFUNDS} --yes")).ok();
+    run(source, &format!("group delete {GROUP} --yes")).ok();
+
+    // Once this change has arrived, the mirror has compared the clusters after the deletions.
+    set_setting(source, ORDERS, "retention.ms", "987654321");
+    wait_for_setting(target, ORDERS, "retention.ms", "987654321");
+    commit(source, "auditors", ORDERS, 1);
+    poll_until("a later offset is copied", || read_commit(target, "auditors", ORDERS, 0), |offset| *offset == 1);
+    wait_for_logs(target, REFUNDS, "the records are still there", |logs| logs == refunds.as_slice());
+    assert_eq!(read_commit(target, GROUP, ORDERS, 0), 9);
+}
+
+fn check_planned_promotion(source: &Cluster, target: &Cluster) {
+    let producer = begin_with(&source.client(), "billing", ORDERS, "paid last");
+    assert_promotion_is_refused(target, "transaction");
+    assert_read_only(target, ORDERS);
+
+    producer.commit_transaction(TIMEOUT).unwrap();
+    let orders = wait_for_markers(source, ORDERS);
+    promote(target, TARGET_NODES);
+    wait_for_logs(target, ORDERS, "nothing is missing or added", |logs| logs == orders.as_slice());
+    append(target, ORDERS, "plain");
+
+    // This producer starts at sequence 0, so its batch would be dropped if it were mistaken for a copied producer.
+    begin_with(&target.client(), "billing", ORDERS, "paid here").commit_transaction(TIMEOUT).unwrap();
+    wait_for_committed_orders(target, &["paid last", "plain", "paid here"]);
+    let register = || register_schema(target, "refunds-value", "int");
+    let registered = poll_until("the registry accepts a schema", register, |outcome| outcome.code == Some(0)).out;
+    assert!(registered.contains("schema 2 "), "{registered}");
+
+    run_mirror(target, "delete", "--yes").ok();
+    append(target, REFUNDS, "second");
+}
+
+#[test]
+fn a_standby_follows_its_source_until_a_planned_promotion() {
+    let settings = [&SETTINGS[..], &["dohle.schema.registry.listen=127.0.0.1:0"]].concat();
+    let source = Cluster::start(1, &settings);
+    let target = Cluster::start(TARGET_NODES, &settings);
+    fill_orders(&source, 1);
+    fill_compacted(&source);
+    fill_trimmed(&source, 1);
+    run(&source, &format!("topic create {PRIVATE}")).ok();
+    commit(&source, GROUP, ORDERS, 7);
+    register_schema(&source, "orders-value", "string").ok();
+
+    check_first_copy(&source, &target);
+    check_changes_are_refused(&target);
+    check_changes_follow(&source, &target);
+    check_deletions_are_not_copied(&source, &target);
+    check_planned_promotion(&source, &target);
+}
+
+#[test]
+fn two_clusters_swap_their_roles_and_a_forced_promotion_aborts_what_is_open() {
+    let east = Cluster::start(1, &SETTINGS);
+    let mut west = Cluster::start(1, &SETTINGS);
+    run(&east, &format!("topic create {ORDERS}")).ok();
+    append(&east, ORDERS, "1 east");
+    commit(&east, GROUP, ORDERS, 1);
+    let original_id = topic_id(&east, ORDERS);
+    run_mirror(&west, "create", &format!("--from {}", east.bootstrap())).ok();
+    wait_until_caught_up(&west);
+
+    let reverse = format!("--reverse --source-admin {} --advertise {} --yes", east.admin(1), west.bootstrap());
+    poll_until("the roles are swapped", || run_mirror(&west, "promote", &reverse), |outcome| outcome.code == Some(0));
+    wait_for_status(&east, 1, "the old primary is the standby", |status| status["state"] == "copying");
+    assert_read_only(&east, ORDERS);
+    assert_eq!(read_commit(&west, GROUP, ORDERS, 0), 1);
+    append(&west, ORDERS, "2 west");
+    commit(&west, GROUP, ORDERS, 2);
+    wait_until_caught_up(&east);
+    wait_for_copy(&west, &east, ORDERS);
+    assert_eq!(read_commit(&east, GROUP, ORDERS, 0), 2);
+    assert_eq!(topic_id(&east, ORDERS), original_id, "the topic should be kept, and not be copied again");
+
+    let _producer = begin_with(&west.client(), "billing", ORDERS, "3 never committed");
+    wait_for_logs(&east, ORDERS, "the open transaction is copied", |logs| logs[0].end == 3);
+    west.kill(1);
+    assert_promotion_is_refused(&east, "was not promoted");
+    assert_read_only(&east, ORDERS);
+
+    let forced = run_mirror(&east, "promote", "--force --yes");
+    assert!(forced.code == Some(0) && forced.err.contains("Open transactions are aborted"), "{forced:?}");
+    append(&east, ORDERS, "4 east");
+    assert_eq!(read_committed_through(&east.client(), ORDERS, "4 east"), ["1 east", "2 west", "4 east"]);
+    assert_eq!(read_commit(&east, GROUP, ORDERS, 0), 2);
+}

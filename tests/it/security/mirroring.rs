@@ -1,0 +1,118 @@
+//! Mirrors a locked cluster into another one, with its ACLs, and searches the target for the source's password.
+
+use std::fs;
+use std::io::Read;
+
+use flate2::read::GzDecoder;
+
+use super::commands::{Outcome, locked_node, shell};
+use super::secrets::{PASSWORD, Secrets};
+use crate::cluster::Cluster;
+use crate::process::{TIMEOUT, poll_until};
+
+/// Creates a topic, a group and a user with only the permissions that docs/mirroring.md lists. The user's settings are
+/// in `mirror.properties`.
+fn prepare_source(source: &Cluster) {
+    let script = format!(
+        "echo {PASSWORD} | dohle user create mirror --password-stdin --client-properties mirror.properties
+         dohle acl grant mirror --operation read,describe-configs --topic '*'
+         dohle acl grant mirror --operation describe --group '*'
+         dohle acl grant mirror --operation describe --cluster
+         dohle acl grant alice --operation read --topic orders
+         dohle topic create orders
+         echo paid | dohle topic produce orders
+         dohle group reset billing --topic orders --to-latest --execute --yes"
+    );
+    shell(source, 1, &script).ok();
+}
+
+/// Returns a file that a command has written to its working directory.
+fn read_file(cluster: &Cluster, name: &str) -> Vec<u8> {
+    fs::read(cluster.data_directory(1).with_file_name(name)).unwrap()
+}
+
+/// Checks everything that the target shows or exports for the password.
+fn assert_password_is_absent(target: &Cluster, secrets: &Secrets) {
+    let sh = |command: &str| shell(target, 1, &format!("dohle {command}"));
+    for command in [
+        "mirror list",
+        "mirror list -o json",
+        "mirror status primary --partitions",
+        "mirror status primary -o json",
+        "metadata log --all --expand",
+        "metadata log --all --expand -o json",
+        "events --all --expand -o json",
+        "audit -o json",
+    ] {
+        let run = || {
+            let Outcome { out, err, .. } = sh(command);
+            let output = out + &err;
+            secrets.assert_absent(command, &output, "");
+            output
+        };
+        poll_until(&format!("`{command}` shows the mirror"), run, |output| output.contains("primary"));
+    }
+    secrets.assert_absent("the export", &sh("export").ok(), "");
+
+    sh("metadata backup backup").ok();
+    secrets.assert_absent("the backup", &String::from_utf8_lossy(&read_file(target, "backup")), "primary");
+
+    // A bundle leaves out whatever the node is too slow to return.
+    let take_bundle = || shell(target, 1, "rm -f bundle.tar.gz; dohle debug bundle bundle.tar.gz");
+    poll_until("the bundle is complete", take_bundle, |outcome| outcome.code == Some(0));
+    let mut bundle = Vec::new();
+    GzDecoder::new(read_file(target, "bundle.tar.gz").as_slice()).read_to_end(&mut bundle).unwrap();
+    secrets.assert_absent("the debug bundle", &String::from_utf8_lossy(&bundle), "primary");
+
+    secrets.assert_absent("the log", &target.log(1).join("\n"), "primary");
+}
+
+#[test]
+fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() {
+    let source = locked_node();
+    let target = locked_node();
+    prepare_source(&source);
+    let mut secrets = Secrets::default();
+    secrets.add("the source's password", PASSWORD);
+    let sh = |script: &str| {
+        let outcome = shell(&target, 1, script);
+        secrets.assert_absent(script, &format!("{outcome:?}"), "");
+        outcome
+    };
+    let login = source.data_directory(1).with_file_name("mirror.properties").display().to_string();
+    let create = format!("dohle mirror create primary --from {} --acls --source-config", source.bootstrap());
+
+    sh(&format!("sed 's/{PASSWORD}/{PASSWORD}-wrong/' {login} >wrong.properties")).ok();
+    let wrong_password = sh(&format!("{create} wrong.properties"));
+    assert!(
+        wrong_password.code != Some(0) && wrong_password.err.contains("failed to authenticate"),
+        "{wrong_password:?}"
+    );
+
+    // A mirror can create any topic and any ACL, so every permission on the cluster is too little.
+    sh("dohle user create carol --client-properties carol.properties").ok();
+    sh("dohle acl grant carol --operation all --cluster").ok();
+    let as_carol = |command: &str| sh(&format!("{command} --command-config carol.properties"));
+    as_carol(&format!("{create} {login}")).assert_fails(1, "User:carol is not a super user");
+
+    sh(&format!("{create} {login} --dry-run")).ok();
+    sh(&format!("{create} {login}")).ok();
+    sh(&format!("dohle mirror status primary --wait --timeout {}", TIMEOUT.as_secs())).ok();
+    assert_eq!(sh("dohle topic consume orders").ok(), "paid\n");
+    assert!(sh("dohle group describe billing").ok().contains("orders"), "the group's offset should be copied");
+    for change in ["alter primary --no-acls", "promote primary --force --yes", "delete primary --delete-topics --yes"] {
+        as_carol(&format!("dohle mirror {change}")).assert_fails(1, "User:carol is not a super user");
+    }
+
+    let list_acls = || sh("dohle acl list").ok();
+    poll_until("the ACL is copied", list_acls, |acls| acls.contains("alice"));
+    shell(&source, 1, "dohle acl revoke alice --operation read --topic orders --yes").ok();
+    let acls = poll_until("the revocation is copied", list_acls, |acls| !acls.contains("alice"));
+    assert!(acls.contains("carol"), "an ACL that the source never had should stay: {acls}");
+
+    // A failed login is the most likely occasion to quote the credentials.
+    shell(&source, 1, "dohle user set-password mirror").ok();
+    let status = || sh("dohle mirror status primary -o json").out;
+    poll_until("the mirror reports the failed login", status, |status| status.contains("failed to authenticate"));
+    assert_password_is_absent(&target, &secrets);
+}
