@@ -95,7 +95,7 @@ fn a_partition_stops_at_an_invalid_batch_a_truncated_log_and_a_recreated_topic()
     commit(&source, GROUP, HEALTHY, 1);
     append(&source, HEALTHY, "after the stops");
     wait_for_copy(&source, &target, HEALTHY);
-    assert_promotion_is_refused(&target, "was not promoted");
+    assert_promotion_is_refused(&target, "created again at the source");
     run_mirror(&target, "status", "--wait").assert_fails(1, "has stopped 5 partitions");
     poll_until("the stop is a finding", || dohle(&target, 1, "status").1, |status| status.contains("[mirror_stopped]"));
     assert_eq!(read_commit(&target, GROUP, HEALTHY, 0), -1);

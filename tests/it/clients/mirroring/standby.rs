@@ -104,7 +104,7 @@ fn check_deletions_are_not_copied(source: &Cluster, target: &Cluster) {
 
 fn check_planned_promotion(source: &Cluster, target: &Cluster) {
     let producer = begin_with(&source.client(), "billing", ORDERS, "paid last");
-    assert_promotion_is_refused(target, "transaction");
+    assert_promotion_is_refused(target, "a transaction is open");
     assert_read_only(target, ORDERS);
 
     producer.commit_transaction(TIMEOUT).unwrap();
