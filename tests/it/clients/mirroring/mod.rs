@@ -26,7 +26,7 @@ const MIRROR: &str = "old";
 
 /// The settings of every cluster, whether it runs Dohle or Kafka.
 const SETTINGS: [&str; 5] = [
-    // A client that asks for a topic before the mirror has created it must not take its name.
+    // A client that requests a topic before the mirror has created it must not take its name.
     "auto.create.topics.enable=false",
     "offsets.topic.num.partitions=3",
     "transaction.state.log.num.partitions=1",

@@ -243,7 +243,7 @@ pub(super) fn append(cluster: &Cluster, topic: &str, value: &str) {
 #[track_caller]
 pub(super) fn assert_read_only(cluster: &Cluster, topic: &str) {
     let send = || try_append(cluster, topic, &batch(b"refused"));
-    let code = poll_until("the leader answers", send, |code| code.is_some_and(|code| !code.is_retriable()));
+    let code = poll_until("the leader responds", send, |code| code.is_some_and(|code| !code.is_retriable()));
     assert_eq!(code, Some(ErrorCode::PolicyViolation));
 }
 
@@ -298,7 +298,7 @@ pub(super) fn read_commit(cluster: &Cluster, group: &str, topic: &str, index: i3
     let wanted = OffsetFetchRequestTopic { name: topic.into(), partition_indexes: vec![index], ..Default::default() };
     let request = OffsetFetchRequest { group_id: group.into(), topics: Some(vec![wanted]), ..Default::default() };
     let send = || connect_to_coordinator(cluster, group).call(7, &request);
-    let response = poll_until("the coordinator answers", send, |response| {
+    let response = poll_until("the coordinator responds", send, |response| {
         !response.error_code.is_error() && !response.topics[0].partitions[0].error_code.is_error()
     });
     response.topics[0].partitions[0].committed_offset
