@@ -158,7 +158,7 @@ fn with_settings(topic: SourceTopic, settings: &[(&str, &str)]) -> SourceTopic {
 
 fn restore(topic: TopicId, name: Option<&str>, replaced: Option<TopicId>) -> Command {
     let name = name.map(str::to_owned);
-    Command::RestoreTopic { topic, name, replaced, accepted_losses: Vec::new(), unread_partitions: None }
+    Command::RestoreTopic { topic, name, replaced, accepted_losses: Vec::new(), condition: None }
 }
 
 fn ended_at(end: i64, is_promoted: bool) -> MirrorProgress {

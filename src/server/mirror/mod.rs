@@ -59,7 +59,6 @@ pub use coordinator::Coordinators;
 pub(crate) use coordinator::find_coordinator;
 pub(crate) use peer_service::create_peer_service;
 pub use peers::{PartitionCopy, call_peer, cluster_id_bytes};
-use peers::{describe_copies, follow_starts};
 pub use service::MirrorService;
 pub(crate) use service::MirrorStarter;
 pub use survey::{NameMatcher, NotCopied, Survey, SurveyedTopic, survey};

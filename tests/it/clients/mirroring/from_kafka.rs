@@ -80,7 +80,7 @@ fn kill_source_in_transaction(kafka: &mut Cluster, dohle: &Cluster) {
     wait_for_committed_orders(dohle, &[]);
 
     kafka.restart(1);
-    txn_producer(&kafka.client(), "interrupted").unwrap();
+    drop(txn_producer(&kafka.client(), "interrupted").unwrap());
     wait_for_markers(kafka, ORDERS);
     append(kafka, ORDERS, "after the crash");
     wait_for_copy(kafka, dohle, ORDERS);
