@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use dohle::base::clock::WallMillis;
 use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
@@ -67,13 +68,25 @@ fn copied_batches_keep_their_offsets_on_every_replica_and_after_a_crash() {
     let mut expected = Vec::new();
     for mut batch in copied.iter().cloned() {
         batch.assign(batch.header().base_offset, EPOCH);
-        batch.parts().into_iter().for_each(|part| expected.extend_from_slice(part));
+        expected.push(*batch.header());
     }
     let end = 3 * FAR + 2;
     assert_eq!(leader.append_copied(EPOCH, Offset(0), copied.clone()), Ok(Offset(end)));
     assert_eq!(leader.append_copied(EPOCH, Offset(0), copied), Err(PartitionError::OffsetOutOfRange));
     cluster.converge(0, 1);
-    assert!(cluster.bytes(1, 0) == expected, "only the leader epochs should have changed");
+    let mut stored = Bytes::from(cluster.bytes(1, 0));
+    let mut with_records = Vec::new();
+    let mut next = Offset(0);
+    while let Ok(batch) = Batch::split_from(&mut stored) {
+        batch.verify().unwrap();
+        let header = *batch.header();
+        if header.count > 0 {
+            assert_eq!(header.base_offset, next, "recovery would reject a log that a crash has cut after this batch");
+            with_records.push(header);
+        }
+        next = header.next_offset();
+    }
+    assert_eq!(with_records, expected, "only the leader epochs should have changed");
     assert_eq!(read_committed(&leader, 0), (end, vec![(1, FAR, 3 * FAR)]));
 
     leader.skip_to(EPOCH, Offset(end), Offset(5 * FAR)).unwrap();
@@ -95,7 +108,7 @@ fn each_writer_excludes_the_others() {
     let accepted = ErrorCode::None;
     let code = |error: Option<PartitionError>| error.map_or(accepted, |error| error.code());
     for (writer, clients, markers, copies, aborts) in [
-        (PartitionWriter::Demotion, read_only, accepted, wrong_writer, wrong_writer),
+        (PartitionWriter::Demotion, read_only, read_only, wrong_writer, wrong_writer),
         (PartitionWriter::Mirror, read_only, read_only, accepted, wrong_writer),
         (PartitionWriter::Promotion, not_yet, not_yet, wrong_writer, accepted),
         (PartitionWriter::Clients, accepted, accepted, wrong_writer, wrong_writer),
@@ -115,6 +128,19 @@ fn each_writer_excludes_the_others() {
     set_writer(&leader, PartitionWriter::Mirror);
     let error = leader.produce(vec![batch(0, 1, 10)], Acks::Leader).unwrap_err();
     assert!(error.to_string().contains("`dohle mirror promote old`"), "{error}");
+}
+
+#[test]
+fn a_demoted_log_grows_only_by_the_markers_of_its_open_transactions() {
+    let (_cluster, leader) = start_alone();
+    leader.append_copied(EPOCH, Offset(0), vec![at(0, txn_batch(1))]).unwrap();
+    set_writer(&leader, PartitionWriter::Demotion);
+    assert_eq!(leader.append_marker(&marker(1, true)), Ok((EPOCH, Offset(1))));
+
+    // Another cluster may already have taken over at this end, so its first record will have the next offset.
+    assert!(leader.append_marker(&marker(1, true)).is_err(), "a repeated marker was appended");
+    assert!(leader.append_marker(&marker(2, false)).is_err(), "the marker of an empty transaction was appended");
+    assert_eq!(leader.log_ends().end, Offset(2));
 }
 
 #[test]

@@ -7,6 +7,7 @@ mod coordinator_log;
 mod costs;
 mod flush_failures;
 mod grouped_appends;
+mod kafka_dirs;
 mod log_dirs;
 mod log_moves;
 mod mirrors;

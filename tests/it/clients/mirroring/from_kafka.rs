@@ -14,9 +14,8 @@ use tempfile::TempDir;
 
 use super::link::Link;
 use super::topics::{
-    COMPACTED, ORDERS, TRIMMED, TRIMMED_START, append, assert_read_only, commit, fill_compacted, fill_orders,
-    fill_trimmed, read_commit, read_logs, trim, wait_for_committed_orders, wait_for_copy, wait_for_logs,
-    wait_for_markers,
+    COMPACTED, ORDERS, TRIMMED, append, assert_read_only, commit, fill_compacted, fill_orders, fill_trimmed,
+    read_commit, read_logs, wait_for_committed_orders, wait_for_copy, wait_for_logs, wait_for_markers,
 };
 use super::{SETTINGS, promote, run, run_mirror, wait_for_status, wait_until_caught_up};
 use crate::clients::create_topic;
@@ -163,8 +162,11 @@ fn assert_counted_once(dohle: &Cluster, inputs: &Inputs) {
     assert_eq!(payload_counts(&dohle.client(), OUTPUT, "read_committed"), expected);
 }
 
-/// Copies the partition directories of a Kafka broker, without its metadata log, into a new log directory.
+/// Copies a Kafka broker's partitions and their start offsets, without its metadata log, into a new log directory.
 fn copy_partitions(from: &Path, to: &Path) {
+    const START_OFFSETS: &str = "log-start-offset-checkpoint";
+    fs::create_dir_all(to).unwrap();
+    fs::copy(from.join(START_OFFSETS), to.join(START_OFFSETS)).unwrap();
     for partition in fs::read_dir(from).unwrap().map(Result::unwrap) {
         if !partition.path().is_dir() || partition.file_name() == "__cluster_metadata-0" {
             continue;
@@ -250,8 +252,6 @@ mod java {
         }
         wait_until_settled(&dohle);
 
-        // Kafka keeps start offsets outside of the partitions' directories, so the operator has to set them again.
-        trim(&dohle, TRIMMED, TRIMMED_START);
         for (topic, original) in originals {
             // Kafka may have stopped before it recorded a transaction's end, in which case Dohle repeats the marker.
             wait_for_logs(&dohle, topic, "all batches are back", |logs| {
