@@ -452,8 +452,7 @@ impl Partitions {
         let settings = *settings.get_or_init(|| TopicSettings::resolve(key.0, image, me, &self.node));
         let context = &self.context;
         let may_rebuild = self.may_rebuild(assigned);
-        let is_mirrored = image.mirrors().topic(key.0).is_some();
-        let request = OpenRequest { context, topic, index: key.1, assigned, settings, disk, may_rebuild, is_mirrored };
+        let request = OpenRequest { context, topic, index: key.1, assigned, settings, disk, may_rebuild };
         let opened = self.log_dirs.open_log(&request);
         if let Ok(OpenOutcome::Opened(partition)) = &opened {
             partition.set_topic_owner(&image.owners().of(&ConfigScope::Topic(key.0)));

@@ -80,8 +80,8 @@ pub struct RecoveredLog {
     pub log: Log,
     /// The data that recovery truncated, if any.
     pub truncated: Option<TruncatedTail>,
-    /// Whether the last batch is unflushed, has records and follows a gap in the offsets. Unless the log was compacted
-    /// or mirrored, its base offset is then damaged.
+    /// Whether the last batch is unflushed, has records and follows a gap in the offsets. Unless the log was compacted,
+    /// its base offset is then damaged.
     pub ends_after_gap: bool,
     /// The first damage that `Log::salvage` left in place, if any.
     pub damage: Option<LogError>,

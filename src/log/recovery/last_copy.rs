@@ -8,7 +8,7 @@ use crate::log::LogError;
 pub(crate) struct LastCopy<'a> {
     /// Makes a durable copy of the log's tail, before recovery truncates it.
     pub save_tail: &'a dyn Fn(InvalidTail) -> Result<(), LogError>,
-    /// Whether compaction or a mirror can explain a gap before the last batch. If not, its base offset is damaged.
+    /// Whether compaction can explain a gap before the last batch. If not, that batch has a damaged base offset.
     pub may_have_gaps: bool,
 }
 

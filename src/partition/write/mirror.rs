@@ -10,6 +10,9 @@
 //!
 //! The source has validated the copied batches. Their sequences and timestamps are not checked again, because its
 //! compaction and retention leave holes that no producer could. Followers copy them like any other batches.
+//!
+//! No checksum covers a base offset, so recovery trusts a gap before the last records only in a compacted topic. In any
+//! other, an empty batch ends each gap, as it does after a truncation. Recovery thus needs to know nothing of mirrors.
 
 use std::collections::BTreeMap;
 use std::slice;
@@ -130,7 +133,7 @@ impl Partition {
     /// and between them. The caller must have verified their checksums.
     ///
     /// # Errors
-    /// After a failed write, the log may have some of the batches. After any other error, it has none.
+    /// The log may have the first batches after an error, as it may after a failover. The caller continues at its end.
     /// - `NotLeader`: this replica does not lead in `epoch`, or the mirror is no longer the writer.
     /// - `OffsetOutOfRange`: the log does not end at `end`, or the first batch starts before that.
     /// - `Record`: a batch has impossible offsets, or overlaps the one before it.
@@ -149,14 +152,15 @@ impl Partition {
 
         // A log rolls only between appends, so a long run of batches is written in pieces. Each takes the lock again,
         // which also lets readers and acknowledgements in.
-        let segment_bytes = {
+        let (segment_bytes, is_compacted) = {
             let state = self.lock();
             state.check_mirror_append(self, epoch, PartitionWriter::Mirror)?;
             state.check_end(end)?;
             state.check_open_transactions(&batches)?;
             state.admit_copied_producers(self, &batches)?;
-            state.settings.log.segment_bytes as usize
+            (state.settings.log.segment_bytes as usize, state.settings.cleanup.compact.is_some())
         };
+        let batches = if is_compacted { batches } else { close_gaps(batches, end) };
         let mut end = end;
         let mut rest = batches.as_slice();
         while !rest.is_empty() {
@@ -360,6 +364,20 @@ fn check_offsets(batches: &[Batch], end: Offset) -> Result<(), PartitionError> {
         end = header.next_offset();
     }
     Ok(())
+}
+
+/// Inserts an empty batch at the end of each gap that is followed by records.
+fn close_gaps(batches: Vec<Batch>, mut end: Offset) -> Vec<Batch> {
+    let mut closed = Vec::with_capacity(batches.len());
+    for batch in batches {
+        let header = batch.header();
+        if header.base_offset > end && header.count > 0 {
+            closed.push(Batch::empty_at(header.base_offset.plus(-1), header.leader_epoch));
+        }
+        end = header.next_offset();
+        closed.push(batch);
+    }
+    closed
 }
 
 /// Returns how many of the first batches fit into one segment together. That is at least one, unless there are none.

@@ -31,8 +31,6 @@ pub struct OpenRequest<'a> {
     /// Whether a damaged or unreadable log may be replaced by an empty one. That is safe only while the metadata shows
     /// the replica as offline, and another replica leads.
     pub may_rebuild: bool,
-    /// Whether a mirror copies or has copied the topic.
-    pub is_mirrored: bool,
 }
 
 /// The result of [`LogDirs::open_log`].
@@ -182,13 +180,13 @@ impl LogDirs {
         let is_last_copy = request.assigned.is_only_copy(self.me);
         let mut opened = if is_last_copy {
             let save_tail = |tail| self.save_tail(entry, tail);
-            let last_copy = LastCopy { save_tail: &save_tail, may_have_gaps: may_have_gaps(entry, request) };
+            let last_copy = LastCopy { save_tail: &save_tail, may_have_gaps: may_have_gaps(entry, &request.settings) };
             Log::salvage(disk, &path, request.settings.log, params, last_copy, &mut found, now)?
         } else {
             Log::open(disk, &path, request.settings.log, params, &mut found, now)?
         };
 
-        if let Some(reason) = find_inconsistency(&opened, entry, request) {
+        if let Some(reason) = find_inconsistency(&opened, entry, &request.settings) {
             let error = LogError::Corrupt { path: path.clone(), position: 0, reason };
             if !is_last_copy {
                 return Err(error);
@@ -404,21 +402,21 @@ impl LogDirs {
 }
 
 /// Returns the damage that a log's own files do not reveal, but its checkpoint or its settings do.
-fn find_inconsistency(opened: &RecoveredLog, entry: &Entry, request: &OpenRequest<'_>) -> Option<String> {
+fn find_inconsistency(opened: &RecoveredLog, entry: &Entry, settings: &TopicSettings) -> Option<String> {
     // The log start offset is checkpointed before any segment is deleted.
     if opened.log.log_start() > entry.offsets.log_start {
         return Some(format!("the segments below offset {} are missing", opened.log.log_start()));
     }
-    let has_wrong_end = opened.ends_after_gap && !may_have_gaps(entry, request);
+    let has_wrong_end = opened.ends_after_gap && !may_have_gaps(entry, settings);
     has_wrong_end.then(|| "the last batch follows a gap in the offsets, but the topic is not compacted".to_owned())
 }
 
-/// Returns whether a gap before a log's last batch may be the work of compaction, or come from a mirror's source.
+/// Returns whether a gap before a log's last batch may be the work of compaction.
 ///
 /// A topic may also have been compacted in the past. That at worst causes a needless rebuild, or moves the last copy's
 /// unflushed last batch to `truncated/`. An unfinished rebuild is exempt, because it would not be replaced again.
-fn may_have_gaps(entry: &Entry, request: &OpenRequest<'_>) -> bool {
-    request.settings.cleanup.compact.is_some() || request.is_mirrored || entry.state == LogState::Missing
+fn may_have_gaps(entry: &Entry, settings: &TopicSettings) -> bool {
+    settings.cleanup.compact.is_some() || entry.state == LogState::Missing
 }
 
 impl OpenRequest<'_> {
