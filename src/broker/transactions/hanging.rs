@@ -158,7 +158,7 @@ impl Transactions<'_> {
         validate_only: bool,
     ) -> Result<(), PartitionError> {
         partition.require_leader()?;
-        partition.check_local_markers()?;
+        partition.check_local_marker(marker.producer)?;
         let open = partition.open_transaction(marker.producer).ok_or(PartitionError::UnknownTransaction)?;
         let (known, have_all_responded) = self.query_coordinators(&[(Arc::clone(partition), open)], true).await;
         let error = match known.get(&0) {

@@ -32,6 +32,7 @@ use crate::kafka_wire::messages::write_txn_markers::{
 };
 use crate::kafka_wire::{ApiKey, ErrorCode, Text};
 use crate::metadata::Image;
+use crate::metadata::mirrors::PartitionWriter;
 use crate::partition::{NotLeaderReason, Partition, PartitionError};
 use crate::record::TransactionMarker;
 use crate::replication_rules::markers::MarkerEvidence;
@@ -294,9 +295,11 @@ impl Transactions<'_> {
             return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Superseded });
         }
         self.check_coordinator(coordinator, marker.coordinator_epoch)?;
-        if let Err(error) = partition.check_local_markers() {
-            // An administrator must not see a success.
-            return if coordinator.0 < 0 { Err(error) } else { Box::pin(self.skip_mirrored(partition)).await };
+        if let Err(error) = partition.check_local_marker(marker.producer) {
+            if coordinator.0 < 0 {
+                return Err(error); // an administrator must not see a success
+            }
+            return Box::pin(self.skip_mirrored(partition, leader_epoch, marker.producer)).await;
         }
         if let Some(open) = partition.open_transaction(marker.producer)
             && (!marker.may_cover(open.epoch) || partition.has_lost_marker(&open, evidence.previous))
@@ -363,13 +366,26 @@ impl Transactions<'_> {
     }
 
     /// Acknowledges a coordinator's marker for a mirrored partition without appending it. A producer can add such a
-    /// partition to its transaction, but has no batch there, and the coordinator would otherwise retry for ever.
-    async fn skip_mirrored(self, partition: &Partition) -> Result<MarkerOutcome, PartitionError> {
+    /// partition to its transaction, but has no open batch there, and the coordinator would otherwise retry for ever.
+    async fn skip_mirrored(
+        self,
+        partition: &Arc<Partition>,
+        leader_epoch: LeaderEpoch,
+        producer: ProducerId,
+    ) -> Result<MarkerOutcome, PartitionError> {
         // If this broker has missed a promotion, another leader may have batches that need the marker.
         let is_current = self.broker.sync_metadata_together().await;
-        partition.require_leader()?;
-        if !is_current || partition.check_local_markers().is_ok() {
+        if !is_current || partition.check_local_marker(producer).is_ok() {
             return Err(PartitionError::RequestTimedOut);
+        }
+        let position = partition.mirror_position()?;
+        if position.leader_epoch != leader_epoch {
+            return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Resigned });
+        }
+
+        // An earlier attempt may have appended the marker to a demoted log, which can still lose it.
+        if position.writer == PartitionWriter::Demotion && position.high_watermark < position.end {
+            wait_for_commit(partition, leader_epoch, position.end.plus(-1)).await?;
         }
         Ok(MarkerOutcome::Settled)
     }

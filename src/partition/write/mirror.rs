@@ -4,7 +4,7 @@
 //! | Writer      | Clients, coordinators, DeleteRecords | This cluster's markers | Otherwise                      |
 //! |-------------|--------------------------------------|------------------------|--------------------------------|
 //! | `Clients`   | yes                                  | yes                    |                                |
-//! | `Demotion`  | no                                   | yes                    |                                |
+//! | `Demotion`  | no                                   | of open transactions   |                                |
 //! | `Mirror`    | no                                   | no                     | copied batches, aborts in gaps |
 //! | `Promotion` | not yet                              | no                     | aborts                         |
 //!
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::base::mutants::Mutant;
 use crate::base::time::to_millis;
 use crate::log::MAX_BASE_OFFSET;
@@ -93,9 +93,9 @@ impl Partition {
         self.lock().check_client_writes()
     }
 
-    /// Fails if only the mirror may end this partition's transactions.
-    pub(crate) fn check_local_markers(&self) -> Result<(), PartitionError> {
-        self.lock().check_local_markers()
+    /// Fails unless this cluster's coordinators and operators may append a marker for `producer`.
+    pub(crate) fn check_local_marker(&self, producer: ProducerId) -> Result<(), PartitionError> {
+        self.lock().check_local_marker(producer)
     }
 
     /// Returns the leader epoch if this replica leads, and the partition is an ordinary one.
@@ -266,9 +266,15 @@ impl PartitionInner {
         }
     }
 
-    /// Fails unless this cluster's coordinators and operators may end transactions (M2).
-    pub(crate) fn check_local_markers(&self) -> Result<(), PartitionError> {
-        if self.writer == PartitionWriter::Demotion { Ok(()) } else { self.check_client_writes() }
+    /// Fails unless this cluster's coordinators and operators may append a marker for `producer` (M2).
+    ///
+    /// A demoted log must not grow once its transactions have ended. The other cluster takes over at that end, and its
+    /// record at the offset of a later marker would never be copied.
+    pub(crate) fn check_local_marker(&self, producer: ProducerId) -> Result<(), PartitionError> {
+        if self.writer == PartitionWriter::Demotion && self.producers.open_transaction(producer).is_some() {
+            return Ok(());
+        }
+        self.check_client_writes()
     }
 
     /// Returns the time after which an idle producer is forgotten.

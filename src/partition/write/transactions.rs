@@ -43,7 +43,7 @@ impl Partition {
     /// Nothing is appended on error.
     /// - `InvalidProducerEpoch`: a newer producer epoch has written to this partition.
     /// - `CoordinatorFenced`: a newer coordinator has written to this partition.
-    /// - `Mirrored`, `BeingPromoted`: only the mirror may end this partition's transactions.
+    /// - `Mirrored`, `BeingPromoted`: the topic belongs to a mirror, and the marker ends no local transaction.
     /// - `NotLeader`, `NotEnoughReplicas`, `NoSpace`, `OutOfResources`, `Storage`: as for any append.
     pub fn append_marker(
         self: &Arc<Self>,
@@ -203,7 +203,7 @@ impl Partition {
         let now = self.context.now();
         let state = self.lock();
         match state.role {
-            Role::Leading(_) if state.check_local_markers().is_ok() => {
+            Role::Leading(_) if matches!(state.writer, PartitionWriter::Clients | PartitionWriter::Demotion) => {
                 state.producers.idle_transactions(now, to_millis(OLD_TRANSACTION_IDLE))
             }
             _ => Vec::new(),
@@ -260,7 +260,7 @@ impl PartitionInner {
         moment: Moment,
         effects: &mut PostUnlock,
     ) -> Result<Offset, PartitionError> {
-        self.check_local_markers()?;
+        self.check_local_marker(marker.producer)?;
         self.producers.check_marker(marker)?;
         let mut batch = marker.batch(moment.wall);
         let (at, _) = self.append(partition, slice::from_mut(&mut batch), epoch, moment, effects)?;

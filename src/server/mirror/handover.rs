@@ -56,8 +56,8 @@ async fn try_promote(led: &LedPartition) -> Result<(), HintedError> {
     led.record(MirrorProgress { final_end: Some(final_end), is_promoted: true, ..progress }).await.map(drop)
 }
 
-/// Keeps the `final_end` of a demoted partition current, for ever. A marker can still move the end after the last
-/// transaction has ended, because its coordinator may send it twice.
+/// Keeps the `final_end` of a demoted partition current, for ever. The log does not grow after its last transaction has
+/// ended, but an unclean election can still change its end.
 pub(super) async fn demote(mut led: LedPartition) {
     loop {
         match Box::pin(report_end(&led)).await {
