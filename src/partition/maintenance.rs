@@ -314,6 +314,7 @@ impl Partition {
             config: rules,
             producers,
             is_fully_replicated,
+            has_copied_horizons: state.was_mirrored,
         };
         Ok(Some(state.log.begin_compaction(dirty, input)?))
     }

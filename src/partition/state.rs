@@ -75,6 +75,8 @@ pub(super) struct PartitionInner {
     pub(super) writer: PartitionWriter,
     /// The name of the mirror to which the topic is linked, for error messages.
     pub(super) mirror: Option<Arc<str>>,
+    /// Whether the log may have batches from a mirror, even if that mirror has since been promoted or deleted.
+    pub(super) was_mirrored: bool,
     pub(super) producers: Producers,
     /// The charge to the topic's owner for `producers`.
     pub(super) producer_charge: Charge,
@@ -243,6 +245,7 @@ impl Partition {
             settings,
             writer: PartitionWriter::Clients,
             mirror: None,
+            was_mirrored: false,
             producer_charge: context.producer_memory.charge_replica(&name, producers.len()),
             producers,
             verifications: Verifications::default(),

@@ -105,6 +105,9 @@ pub(crate) struct CleanerInput {
     /// be kept. A replica that missed a tombstone would keep the deleted value, and one that missed a marker would
     /// apply the producer's next marker to the wrong transaction.
     pub is_fully_replicated: bool,
+    /// Whether batches may have the delete horizons of another cluster. Those run from the time when that cluster
+    /// removed the earlier records, which consumers can still read here.
+    pub has_copied_horizons: bool,
 }
 
 impl Log {

@@ -13,7 +13,7 @@ use crate::log::{
     LastShutdown, LogOptions, LogRead, Manifest, ReadOutcome, ReadRequest, RecoveredLog, RecoveryParams, TxnIndexCount,
 };
 use crate::record::compression::Compression;
-use crate::record::{Batch, BatchBuilder, Codec, EndTxnMarker, TxnOutcome};
+use crate::record::{Batch, BatchBuilder, Codec, DecodedBatch, EndTxnMarker, TxnOutcome};
 
 const DIR: &str = "/log/topic-0";
 const OPTIONS: LogOptions = LogOptions {
@@ -36,6 +36,7 @@ struct TestLog {
     max_map_bytes: usize,
     producers: BTreeMap<ProducerId, LastBatch>,
     is_fully_replicated: bool,
+    has_copied_horizons: bool,
 }
 
 /// A record read back from the log, as (offset, key, value).
@@ -48,7 +49,16 @@ impl TestLog {
         let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest, OPTIONS, WallMillis(0))
             .expect("create failed");
         let (owner, now, producers) = (TxnTracker::default(), WallMillis(1_000_000), BTreeMap::new());
-        Self { disk, log, owner, now, max_map_bytes: 1 << 20, producers, is_fully_replicated: true }
+        Self {
+            disk,
+            log,
+            owner,
+            now,
+            max_map_bytes: 1 << 20,
+            producers,
+            is_fully_replicated: true,
+            has_copied_horizons: false,
+        }
     }
 
     fn append(&mut self, batch: Batch) -> Offset {
@@ -109,6 +119,7 @@ impl TestLog {
             config: CONFIG,
             producers: self.producers.clone(),
             is_fully_replicated,
+            has_copied_horizons: self.has_copied_horizons,
         }
     }
 
@@ -326,6 +337,33 @@ fn tombstone_is_removed_after_its_delete_horizon() {
     assert_eq!(recompact(&mut test), with_tombstone[..2], "the delete horizon has not passed yet");
     test.now = WallMillis(1_001_000);
     assert_eq!(recompact(&mut test), with_tombstone[..1]);
+}
+
+#[test]
+fn a_copied_delete_horizon_starts_again_when_this_log_removes_the_earlier_records() {
+    let mut test = TestLog { has_copied_horizons: true, ..TestLog::new() };
+    let expire = |batch: Batch| DecodedBatch::new(&batch, 1 << 20).unwrap().retain(Some(WallMillis(1)), |_| true);
+    test.put("deleted", Some("1"));
+    test.put_transactional("replaced", "1");
+    let tombstone = test.record(BatchBuilder::new(), "deleted", None).build();
+    let tombstone = test.append(expire(tombstone).unwrap());
+    let commit = EndTxnMarker { outcome: TxnOutcome::Commit, coordinator_epoch: 0 };
+    let marker = commit.batch(ProducerId(1), ProducerEpoch(0), test.now);
+    let marker = test.append(expire(marker).unwrap());
+
+    let mut compact_after = |elapsed_ms: i64, key: &str| {
+        test.now = WallMillis(test.now.0 + elapsed_ms);
+        test.put(key, Some("2"));
+        test.close_segment();
+        test.compact().expect("compaction failed");
+        let batches = test.batches();
+        [tombstone, marker].map(|offset| batches.iter().any(|batch| batch.header().base_offset == offset))
+    };
+    assert_eq!(compact_after(0, "other"), [true, true]);
+    assert_eq!(compact_after(999, "other"), [true, true]);
+    assert_eq!(compact_after(1, "replaced"), [false, true], "this pass removes the transaction's record");
+    assert_eq!(compact_after(999, "other"), [false, true]);
+    assert_eq!(compact_after(1, "other"), [false, false]);
 }
 
 #[test]

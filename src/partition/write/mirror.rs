@@ -62,7 +62,11 @@ impl Partition {
     /// Takes the partition's writer from the metadata. Call this before applying a role from the same image (M2).
     pub(crate) fn update_writer(self: &Arc<Self>, image: &Image) {
         let mirrors = image.mirrors();
-        let mirror = mirrors.topic(self.topic).and_then(|topic| mirrors.get(topic.mirror));
+        let link = mirrors.topic(self.topic);
+        if link.is_some() {
+            self.lock().was_mirrored = true;
+        }
+        let mirror = link.and_then(|link| mirrors.get(link.mirror));
         self.set_writer(mirrors.writer(self.topic, self.index), mirror.map(|mirror| Arc::clone(&mirror.name)));
     }
 
