@@ -221,6 +221,9 @@ impl MirrorStop {
             StopReason::CorruptBatch | StopReason::OversizedBatch | StopReason::OldFormat => {
                 "repair the source, or delete its records up to the end of that batch, and run `dohle mirror resume`"
             }
+            StopReason::TooManyTransactions => {
+                "delete the source's records up to the end of those transactions, and run `dohle mirror resume`"
+            }
             StopReason::ProducerIdCollision => {
                 "mirror into another cluster, or delete that producer's records at the source and run `dohle mirror \
                  resume`"
@@ -255,6 +258,12 @@ impl fmt::Display for MirrorStop {
                 "the source deleted records from offset {offset} on before they were copied, and the transactions \
                  that are open here cannot be aborted in that gap"
             ),
+            StopReason::TooManyTransactions => {
+                write!(
+                    f,
+                    "the source's batches from offset {offset} on open more transactions than a partition can have"
+                )
+            }
         }
     }
 }
@@ -270,11 +279,12 @@ pub enum StopReason {
     ProducerIdCollision,
     MissedDeletions,
     TransactionsInGap,
+    TooManyTransactions,
 }
 
 impl StopReason {
     /// All reasons. Their order is part of the metadata log format.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 9] = [
         Self::Diverged,
         Self::TopicRecreated,
         Self::CorruptBatch,
@@ -283,6 +293,7 @@ impl StopReason {
         Self::ProducerIdCollision,
         Self::MissedDeletions,
         Self::TransactionsInGap,
+        Self::TooManyTransactions,
     ];
 
     /// Returns the name that is used in the output of commands.
@@ -296,6 +307,7 @@ impl StopReason {
             Self::ProducerIdCollision => "producer_id_collision",
             Self::MissedDeletions => "missed_deletions",
             Self::TransactionsInGap => "transactions_in_gap",
+            Self::TooManyTransactions => "too_many_transactions",
         }
     }
 }

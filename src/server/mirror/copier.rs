@@ -389,6 +389,8 @@ fn carry_out(
     if !decision.batches.is_empty() {
         match partition.append_copied(epoch, end, decision.batches) {
             Err(PartitionError::Record(_)) => return Ok(Written::Refused(StopReason::CorruptBatch, end)),
+            // Waiting would not help, because the markers that end those transactions come later in the log.
+            Err(PartitionError::TooManyProducers) => return Ok(Written::Refused(StopReason::TooManyTransactions, end)),
             result => result?,
         };
     }
