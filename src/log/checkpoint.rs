@@ -6,13 +6,19 @@
 //! 0 0
 //! 3 120
 //! ```
+//!
+//! Also parses Kafka's `log-start-offset-checkpoint`, whose lines have a topic, a partition and an offset.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 
 use super::LogError;
 use super::epochs::EpochStart;
-use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
+
+/// Log start offsets, by topic name and partition.
+pub(super) type StartOffsets = BTreeMap<(String, PartitionIndex), Offset>;
 
 pub(super) fn encode_epochs(epochs: &[EpochStart]) -> String {
     let mut text = encode_header(epochs.len());
@@ -30,6 +36,20 @@ pub(super) fn parse_epochs(path: &Path, bytes: &[u8]) -> Result<Vec<EpochStart>,
         Some(())
     })?;
     Ok(epochs)
+}
+
+pub(super) fn parse_start_offsets(path: &Path, bytes: &[u8]) -> Result<StartOffsets, LogError> {
+    let mut starts = StartOffsets::new();
+    // Kafka creates the file empty.
+    if bytes.is_empty() {
+        return Ok(starts);
+    }
+    parse(path, bytes, |fields| {
+        let [topic, partition, start] = fields else { return None };
+        starts.insert(((*topic).to_owned(), PartitionIndex(partition.parse().ok()?)), Offset(start.parse().ok()?));
+        Some(())
+    })?;
+    Ok(starts)
 }
 
 fn encode_header(count: usize) -> String {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::LogError;
+use super::checkpoint::{StartOffsets, parse_start_offsets};
 use crate::base::data_format::{DATA_FORMAT, check_format};
 use crate::base::disk::{Disk, OpenMode};
 use crate::base::ids::{BootstrapId, DirectoryId, NodeId, PartitionIndex, Uuid};
@@ -16,6 +17,7 @@ const DELETE_SUFFIX: &str = "-delete";
 /// The maximum length of a file name on most file systems.
 const MAX_NAME_BYTES: usize = 255;
 const CHECKPOINT_FILE: &str = "checkpoint";
+const KAFKA_STARTS_FILE: &str = "log-start-offset-checkpoint";
 const SPARE_FILE: &str = ".spare";
 
 /// The disk space reserved for writing checkpoints on a full disk, enough for 20,000 partitions.
@@ -193,6 +195,21 @@ impl LogDir {
 
     pub fn read_checkpoint(&self) -> Result<Option<Vec<u8>>, LogError> {
         self.read(CHECKPOINT_FILE)
+    }
+
+    /// Reads the start offsets of partitions that were copied from Kafka. Those that begin with their first segment are
+    /// not listed. A missing file is an error if it `is_required`.
+    pub(crate) fn read_kafka_starts(&self, is_required: bool) -> Result<StartOffsets, LogError> {
+        let path = self.path.join(KAFKA_STARTS_FILE);
+        match self.read(KAFKA_STARTS_FILE)? {
+            Some(bytes) => parse_start_offsets(&path, &bytes),
+            None if is_required => {
+                let reason = "this file is missing, but the directory has Kafka's partitions. Copy it from Kafka's log \
+                              directory, or deleted records would become readable again";
+                Err(LogError::Malformed { path, line: 1, reason })
+            }
+            None => Ok(StartOffsets::new()),
+        }
     }
 
     /// Durably replaces the checkpoint. This also syncs the log directory.

@@ -8,8 +8,9 @@
 //! - A directory without a readable manifest gets it back from the line with its name. If there is none, it gets a new
 //!   topic id, so that it is kept as a stray and can be adopted.
 //! - A directory with neither a manifest nor records is not a log. It is left alone, unless it has only a log's files.
+//! - A directory that was copied from Kafka takes its start offset from Kafka's checkpoint, until it has its own line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tracing::warn;
@@ -43,6 +44,8 @@ struct FoundLog {
     /// The topic id in the path, if the directory is under `stray/`.
     stray_topic: Option<TopicId>,
     manifest: FoundManifest,
+    /// The start offset in Kafka's checkpoint, if the directory may have been copied from Kafka.
+    kafka_start: Option<Offset>,
 }
 
 /// Reads a log directory that belongs to the node named in `meta`. An unformatted directory is formatted first.
@@ -88,9 +91,31 @@ pub(super) fn read_disk(
             Err(error) if error.is_retriable() => return Err(error),
             manifest => manifest.unwrap_or(FoundManifest::Unreadable),
         };
-        contents.found.push(FoundLog { disk, log, stray_topic, manifest });
+        contents.found.push(FoundLog { disk, log, stray_topic, manifest, kafka_start: None });
     }
+    contents.add_kafka_starts(&files)?;
     Ok(contents)
+}
+
+impl DiskContents {
+    /// Looks up the start offsets of the directories that may have been copied from Kafka, and have no line yet.
+    fn add_kafka_starts(&mut self, files: &LogDir) -> Result<(), LogError> {
+        let listed: BTreeSet<_> = self.saved.iter().map(|it| (it.manifest.topic, it.manifest.partition)).collect();
+        let is_unlisted = |found: &FoundLog| {
+            found.foreign_topic().is_some_and(|topic| !listed.contains(&(topic, found.log.partition)))
+        };
+        if !self.found.iter().any(is_unlisted) {
+            return Ok(());
+        }
+
+        // A crash can cut a new manifest after Kafka's two lines too, but only on a disk that has a checkpoint.
+        let has_kafka_manifest = self.found.iter().any(|found| matches!(found.manifest, FoundManifest::TopicOnly(_)));
+        let starts = files.read_kafka_starts(has_kafka_manifest && self.run.is_none())?;
+        for found in self.found.iter_mut().filter(|found| is_unlisted(found)) {
+            found.kafka_start = starts.get(&(found.log.topic.clone(), found.log.partition)).copied();
+        }
+        Ok(())
+    }
 }
 
 /// Matches the directories of all disks with the lines of all checkpoints.
@@ -147,6 +172,15 @@ impl FoundLog {
         match self.manifest {
             FoundManifest::TopicOnly(topic) => self.stray_topic.or(Some(topic)),
             FoundManifest::Valid(_) | FoundManifest::Unreadable => self.stray_topic,
+        }
+    }
+
+    /// Returns the topic id of a directory that Kafka may have created. An earlier start can replace its manifest.
+    fn foreign_topic(&self) -> Option<TopicId> {
+        match self.manifest {
+            FoundManifest::TopicOnly(topic) => Some(topic),
+            FoundManifest::Valid(manifest) if manifest.generation == Generation::UNKNOWN => Some(manifest.topic),
+            FoundManifest::Valid(_) | FoundManifest::Unreadable => None,
         }
     }
 
@@ -228,7 +262,8 @@ impl Scan<'_> {
             && last_run.is_some_and(|run| run.epoch == manifest.generation.run);
         if !is_from_last_run {
             // Without the offsets, recovery would take deleted segments for the losses of a crash.
-            let (log_start, recovery_point) = files.segment_range(path)?.unwrap_or_default();
+            let (first_base, recovery_point) = files.segment_range(path)?.unwrap_or_default();
+            let log_start = first_base.max(found.kafka_start.unwrap_or(first_base));
             let high_watermark = log_start;
             let cleaned_to = log_start;
             let txn_indexes = TxnIndexCount::UNKNOWN;
