@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::limits::MAX_CLIENT_RESPONSE_BYTES;
@@ -25,7 +25,7 @@ use crate::kafka_wire::api::Versions;
 use crate::kafka_wire::frame::{FrameError, next_frame, peek_length};
 use crate::kafka_wire::header::ResponseHeader;
 use crate::kafka_wire::messages::api_versions::{ApiVersionsRequest, ApiVersionsResponse};
-use crate::kafka_wire::{ApiKey, DecodeError, Frame, Message, Request, RequestHeader, Text, Writer};
+use crate::kafka_wire::{ApiKey, Frame, Message, Request, RequestHeader, Text, Writer};
 
 /// Requests that the built-in client may queue for sending on one connection.
 const MAX_CLIENT_QUEUED_REQUESTS: usize = 64;
@@ -92,7 +92,8 @@ impl BrokerConnection {
         let SecuredStream { stream, replace_at } = stream;
         let (queue, requests) = mpsc::channel(MAX_CLIENT_QUEUED_REQUESTS);
         let received_bytes = Arc::new(AtomicU64::new(0));
-        let driver = run(stream, requests, address.to_owned(), Arc::clone(&received_bytes));
+        let driver =
+            run(stream, requests, address.to_owned(), Arc::clone(&received_bytes), runtime.response_memory.clone());
         let task = runtime.executor.spawn("client.connection", Box::pin(driver));
         Self(Arc::new(ConnectionInner {
             address: address.to_owned(),
@@ -219,8 +220,6 @@ fn common_versions(response: &ApiVersionsResponse) -> BTreeMap<ApiKey, Versions>
     common.collect()
 }
 
-type Decoder<M> = fn(i16, Bytes) -> Result<M, DecodeError>;
-
 /// A handle for awaiting the response to a sent request.
 #[must_use = "await the response to learn whether the request succeeded"]
 pub struct ResponseHandle<R: Request> {
@@ -234,23 +233,14 @@ pub struct ResponseHandle<R: Request> {
 
 impl<R: Request> ResponseHandle<R> {
     /// Waits for the response. Closes the connection on timeout, so that a late response cannot reach another request.
-    pub fn recv(self) -> impl Future<Output = Result<R::Response, ClientError>> {
-        self.recv_with(R::Response::decode)
-    }
-
-    /// Like `recv`, but limits the memory of the decoded response.
-    pub(crate) fn recv_untrusted(self) -> impl Future<Output = Result<R::Response, ClientError>> {
-        self.recv_with(R::Response::decode_untrusted)
-    }
-
-    async fn recv_with(self, decode: Decoder<R::Response>) -> Result<R::Response, ClientError> {
+    pub async fn recv(self) -> Result<R::Response, ClientError> {
         let address = || self.connection.0.address.clone();
         let Ok(received) = timeout_at(self.deadline, self.receiver).await else {
             self.connection.close();
             return Err(ClientError::TimedOut { address: address(), after: self.timeout });
         };
         let body = received.unwrap_or_else(|_| Err(self.connection.closed_error()))?;
-        decode(self.version, body).map_err(|error| {
+        R::Response::decode(self.version, body).map_err(|error| {
             self.connection.close();
             ClientError::Malformed { address: address(), cause: error.to_string() }
         })
@@ -263,12 +253,13 @@ async fn run(
     queue: mpsc::Receiver<UnsentRequest>,
     address: String,
     received_bytes: Arc<AtomicU64>,
+    memory: Option<Arc<Semaphore>>,
 ) {
     let (reader, writer) = split(stream);
     let in_flight = Mutex::new(VecDeque::new());
     let error = tokio::select! {
         biased;
-        error = receive(reader, &in_flight, &address, &received_bytes) => error,
+        error = receive(reader, &in_flight, &address, &received_bytes, memory.as_deref()) => error,
         cause = transmit(writer, queue, &in_flight) => ClientError::Disconnected { address: address.clone(), cause },
     };
     for request in in_flight.into_inner() {
@@ -282,13 +273,16 @@ async fn receive(
     in_flight: &Mutex<VecDeque<SentRequest>>,
     address: &str,
     received_bytes: &AtomicU64,
+    memory: Option<&Semaphore>,
 ) -> ClientError {
     let disconnected = |cause: String| ClientError::Disconnected { address: address.to_owned(), cause };
     let mut received = BytesMut::with_capacity(RECEIVE_BYTES);
+    let mut reservation = None;
     loop {
         loop {
             match next_frame(&mut received, MAX_CLIENT_RESPONSE_BYTES) {
                 Ok(Some(frame)) => {
+                    reservation = None;
                     if let Err(cause) = dispatch(frame, in_flight) {
                         return disconnected(cause.to_string());
                     }
@@ -302,7 +296,12 @@ async fn receive(
             }
         }
         let missing = match peek_length(&received, MAX_CLIENT_RESPONSE_BYTES) {
-            Ok(Some(length)) if length > LARGE_RESPONSE_BYTES => size_of::<i32>() + length - received.len(),
+            Ok(Some(length)) if length > LARGE_RESPONSE_BYTES => {
+                if let Some(memory) = memory.filter(|_| reservation.is_none()) {
+                    reservation = Some(memory.acquire_many(length as u32).await);
+                }
+                size_of::<i32>() + length - received.len()
+            }
             _ => RECEIVE_BYTES,
         };
         received.reserve(missing);
@@ -378,7 +377,7 @@ mod tests {
         let (sender, mut response) = oneshot::channel();
         let in_flight = Mutex::new(VecDeque::from([SentRequest { api, version: 4, correlation_id: 0, sender }]));
         let received_bytes = AtomicU64::new(0);
-        let error = receive(bytes, &in_flight, "broker", &received_bytes).await;
+        let error = receive(bytes, &in_flight, "broker", &received_bytes, None).await;
         assert_eq!(received_bytes.into_inner(), bytes.len() as u64);
         (error, response.try_recv().ok().and_then(Result::ok))
     }
@@ -396,5 +395,21 @@ mod tests {
         let frame = [(length as i32).to_be_bytes().to_vec(), vec![0; length]].concat();
         let (_, body) = receive_for(ApiKey::Fetch, &frame).await;
         assert_eq!(body.map(|body| body.len()), Some(length - size_of::<i32>()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_response_waits_for_memory() {
+        let length = 2 * LARGE_RESPONSE_BYTES;
+        let frame = [(length as i32).to_be_bytes().to_vec(), vec![0; length]].concat();
+        let in_flight = Mutex::new(VecDeque::new());
+        let received_bytes = AtomicU64::new(0);
+        let memory = Semaphore::new(length - 1);
+        let mut receiving = Box::pin(receive(&frame[..], &in_flight, "broker", &received_bytes, Some(&memory)));
+        assert!(timeout(Duration::from_secs(1), &mut receiving).await.is_err());
+        assert!(received_bytes.load(Ordering::Relaxed) < LARGE_RESPONSE_BYTES as u64);
+
+        memory.add_permits(1);
+        receiving.await;
+        assert_eq!((received_bytes.load(Ordering::Relaxed), memory.available_permits()), (frame.len() as u64, length));
     }
 }

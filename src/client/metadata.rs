@@ -10,6 +10,16 @@ use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId, Uuid};
 use crate::kafka_wire::messages::metadata::{MetadataResponse, MetadataResponsePartition, MetadataResponseTopic};
 use crate::kafka_wire::{ErrorCode, Text};
 
+/// The most brokers that are cached, and the longest host name that DNS allows.
+const MAX_BROKERS: usize = 4_096;
+const MAX_HOST_BYTES: usize = 255;
+
+/// The estimated memory of the topics at which the cache starts anew. A mirror's source is not trusted, and could name
+/// other topics and partitions in each response.
+const MAX_CACHE_BYTES: usize = 256 * 1024 * 1024;
+const TOPIC_BYTES: usize = 1024;
+const PARTITION_BYTES: usize = 128;
+
 /// A topic name and partition index.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct TopicPartition {
@@ -58,6 +68,8 @@ pub struct PartitionView {
 pub(super) struct MetadataCache {
     brokers: BTreeMap<NodeId, String>,
     topics: BTreeMap<Text, TopicView>,
+    /// The estimated memory of `topics`.
+    bytes: usize,
 }
 
 impl MetadataCache {
@@ -75,18 +87,39 @@ impl MetadataCache {
     }
 
     pub(super) fn update(&mut self, response: &MetadataResponse) {
-        let addresses =
-            response.brokers.iter().map(|broker| (NodeId(broker.node_id), address(&broker.host, broker.port)));
-        self.brokers = addresses.collect();
+        self.brokers.clear();
+        for broker in &response.brokers {
+            self.add_broker(NodeId(broker.node_id), &broker.host, broker.port);
+        }
         for topic in &response.topics {
-            match (&topic.name, topic.error_code) {
-                (Some(name), ErrorCode::None) => self.update_topic(name, topic),
-                (Some(name), ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId) => {
+            let Some(name) = &topic.name else { continue };
+            self.bytes -= self.weigh(name);
+            match topic.error_code {
+                ErrorCode::None => self.update_topic(name, topic),
+                ErrorCode::UnknownTopicOrPartition | ErrorCode::UnknownTopicId => {
                     self.topics.remove(name);
                 }
                 _ => {} // keep the cached entry after a transient error
             }
+            self.bytes += self.weigh(name);
+            if self.bytes > MAX_CACHE_BYTES {
+                self.topics.clear();
+                self.bytes = 0;
+            }
         }
+    }
+
+    fn add_broker(&mut self, node: NodeId, host: &str, port: i32) {
+        if self.brokers.len() < MAX_BROKERS && host.len() <= MAX_HOST_BYTES {
+            self.brokers.insert(node, address(host, port));
+        }
+    }
+
+    /// Returns the estimated memory of a topic, or zero if it is not cached.
+    fn weigh(&self, name: &str) -> usize {
+        let Some(topic) = self.topics.get(name) else { return 0 };
+        let nodes: usize = topic.partitions.values().map(|view| view.replicas.len() + view.isr.len()).sum();
+        TOPIC_BYTES + name.len() + topic.partitions.len() * PARTITION_BYTES + nodes * size_of::<NodeId>()
     }
 
     fn update_topic(&mut self, name: &Text, response: &MetadataResponseTopic) {
@@ -113,7 +146,7 @@ impl MetadataCache {
         endpoint: Option<(&str, i32)>,
     ) {
         if let Some((host, port)) = endpoint {
-            self.brokers.insert(leader.node, address(host, port));
+            self.add_broker(leader.node, host, port);
         }
         let topic = self.topics.get_mut(&partition.topic);
         let cached = topic.and_then(|topic| topic.partitions.get_mut(&partition.index));
@@ -220,5 +253,23 @@ mod tests {
         let mut cache = MetadataCache::default();
         cache.update(&response(1, -1, 5));
         assert_eq!(leader(&cache), None);
+    }
+
+    #[test]
+    fn a_cluster_cannot_fill_the_cache_without_limit() {
+        let mut cache = MetadataCache::default();
+        let mut listing = response(1, 1, 5);
+        listing.topics[0].partitions.clear();
+        for number in 0..=MAX_CACHE_BYTES / TOPIC_BYTES {
+            listing.topics[0].name = Some(number.to_string().into());
+            cache.update(&listing);
+        }
+        assert!(cache.topic("0").is_none());
+
+        let orders = TopicPartition::new(&ORDERS, PartitionIndex(0));
+        for node in 0..=MAX_BROKERS as i32 {
+            cache.apply_hint(&orders, LeaderAndEpoch { node: NodeId(node), epoch: LeaderEpoch(0) }, Some(("c", 1)));
+        }
+        assert_eq!(cache.brokers().len(), MAX_BROKERS);
     }
 }

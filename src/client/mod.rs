@@ -96,6 +96,8 @@ mod tests;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::Semaphore;
+
 use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::executor::Executor;
@@ -108,12 +110,14 @@ pub struct ClientRuntime {
     pub executor: Arc<dyn Executor>,
     pub clock: Arc<dyn WallClock>,
     pub security: ClientSecurity,
+    /// The bytes of large responses that all connections may be receiving at once, if that is limited.
+    pub response_memory: Option<Arc<Semaphore>>,
 }
 
 impl From<&World> for ClientRuntime {
     fn from(world: &World) -> Self {
         let World { network, executor, clock, .. } = world.clone();
-        Self { network, executor, clock, security: ClientSecurity::default() }
+        Self { network, executor, clock, security: ClientSecurity::default(), response_memory: None }
     }
 }
 

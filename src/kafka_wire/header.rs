@@ -99,7 +99,7 @@ impl ResponseHeader {
 
     /// Decodes the header of a response to the given API and version. Returns the header and the remaining body.
     pub fn decode(api: ApiKey, version: i16, frame: Bytes) -> Result<(Self, Bytes), DecodeError> {
-        let mut r = Reader::new(frame, Self::is_flexible(api, version));
+        let mut r = Reader::for_response(frame, Self::is_flexible(api, version));
         let correlation_id = r.int32("correlation_id").map_err(|error| error.in_message(RESPONSE, 0))?;
         let tagged_fields = r.tagged_fields(|_, _| Ok(false)).map_err(|error| error.in_message(RESPONSE, 1))?;
         Ok((Self { correlation_id, tagged_fields }, r.rest()))

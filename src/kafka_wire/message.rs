@@ -29,12 +29,7 @@ pub trait Message: Clone + Default + PartialEq + fmt::Debug + Send + Sync + 'sta
 
     /// Decodes a message body and also returns the trailing bytes. No known client sends any.
     fn decode_with_rest(version: i16, body: Bytes) -> Result<(Self, Bytes), DecodeError> {
-        read_body::<Self>(version, body, Self::IS_REQUEST).map(|(message, reader)| (message, reader.rest()))
-    }
-
-    /// Like [`Self::decode`], but even a response is decoded with the limits for requests.
-    fn decode_untrusted(version: i16, body: Bytes) -> Result<Self, DecodeError> {
-        read_body::<Self>(version, body, true).map(|(message, _)| message)
+        read_body::<Self>(version, body).map(|(message, reader)| (message, reader.rest()))
     }
 
     /// Encodes the body, omitting fields that `version` lacks. Fails if an omitted field is set and is not ignorable.
@@ -52,17 +47,17 @@ pub trait Request: Message {
 
     /// Like [`Message::decode`], but also returns an estimate of the memory that handling its array elements takes.
     fn decode_with_cost(version: i16, body: Bytes) -> Result<(Self, usize), DecodeError> {
-        read_body::<Self>(version, body, Self::IS_REQUEST).map(|(request, reader)| (request, reader.request_cost()))
+        read_body::<Self>(version, body).map(|(request, reader)| (request, reader.request_cost()))
     }
 }
 
 /// Decodes a message body, and returns the reader at the end of the message.
-fn read_body<M: Message>(version: i16, body: Bytes, is_limited: bool) -> Result<(M, Reader), DecodeError> {
+fn read_body<M: Message>(version: i16, body: Bytes) -> Result<(M, Reader), DecodeError> {
     if !M::API.entry().versions.contains(version) {
         return Err(DecodeError::version(M::NAME, version));
     }
     let flexible = M::API.is_flexible(version);
-    let mut r = if is_limited { Reader::for_request(body, flexible) } else { Reader::new(body, flexible) };
+    let mut r = if M::IS_REQUEST { Reader::for_request(body, flexible) } else { Reader::for_response(body, flexible) };
     match M::read(version, &mut r) {
         Ok(message) => Ok((message, r)),
         Err(error) => Err(error.in_message(M::NAME, version)),

@@ -27,6 +27,10 @@ const KAFKA_REQUEST_ENTRY_BYTES: usize = 256;
 /// partitions.
 const MAX_DECODED_REQUEST_BYTES: usize = 64 * 1024 * 1024;
 
+/// Limit on the memory of a response's arrays. A mirror's source is not trusted, and an element can take dozens of
+/// times its encoded size. This allows the metadata of more than a million partitions.
+const MAX_DECODED_RESPONSE_BYTES: usize = 256 * 1024 * 1024;
+
 /// The most memory reserved for an array before its elements are decoded. Without this limit, a false element count
 /// could cause a large allocation at every level of nesting.
 const MAX_RESERVED_BYTES: usize = 64 * 1024;
@@ -41,6 +45,8 @@ pub struct Reader {
     max_string_bytes: usize,
     /// How many more bytes of memory may be spent on decoded array elements and tagged fields.
     budget_bytes: usize,
+    /// Whether an element costs only its own size, because no handler will work on it.
+    is_response: bool,
     /// The total size of the strings in the enclosing array elements, or `None` outside arrays. Each nested element,
     /// such as a partition within a topic, deducts this size from `budget_bytes` in addition to its own cost.
     enclosing_bytes: Option<usize>,
@@ -88,6 +94,7 @@ impl Reader {
             flexible,
             max_string_bytes: usize::MAX,
             budget_bytes: usize::MAX,
+            is_response: false,
             enclosing_bytes: None,
         }
     }
@@ -99,6 +106,11 @@ impl Reader {
             budget_bytes: MAX_DECODED_REQUEST_BYTES,
             ..Self::new(bytes, flexible)
         }
+    }
+
+    /// Creates a reader for responses, which limits the memory used for decoding.
+    pub(super) fn for_response(bytes: Bytes, flexible: bool) -> Self {
+        Self { budget_bytes: MAX_DECODED_RESPONSE_BYTES, is_response: true, ..Self::new(bytes, flexible) }
     }
 
     /// Limits the memory for array elements to `budget_bytes`.
@@ -163,7 +175,7 @@ impl Reader {
         if count > self.remaining() / min_bytes.max(1) {
             return Err(self.fault(field, Fault::Count { declared: count, left: self.remaining() }));
         }
-        self.charge(field, count)?;
+        self.charge(field, count, size_of::<T>())?;
         let enclosing_bytes = self.enclosing_bytes;
         let mut elements = Vec::with_capacity(count.min(MAX_RESERVED_BYTES / size_of::<T>().max(1)));
         for index in 0..count {
@@ -180,10 +192,11 @@ impl Reader {
         Ok(self.wide_length(field)?.unwrap_or(0))
     }
 
-    /// Deducts the memory cost of `count` array elements from `budget_bytes`.
+    /// Deducts the memory cost of `count` array elements of `size` bytes from `budget_bytes`.
     #[inline]
-    fn charge(&mut self, field: &'static str, count: usize) -> Result<(), DecodeError> {
-        let bytes = count.saturating_mul(KAFKA_REQUEST_ENTRY_BYTES + self.enclosing_bytes.unwrap_or(0));
+    fn charge(&mut self, field: &'static str, count: usize, size: usize) -> Result<(), DecodeError> {
+        let in_request = KAFKA_REQUEST_ENTRY_BYTES + self.enclosing_bytes.unwrap_or(0);
+        let bytes = count.saturating_mul(if self.is_response { size } else { in_request });
         let left = self.budget_bytes.checked_sub(bytes);
         self.budget_bytes = left.ok_or_else(|| self.fault(field, Fault::TooManyEntries))?;
         Ok(())
@@ -270,7 +283,7 @@ impl Reader {
             }
             let outer_end = std::mem::replace(&mut self.end, self.pos + size);
             if !known(self, tag)? {
-                self.charge(FIELD, 1)?;
+                self.charge(FIELD, 1, size_of::<TaggedField>())?;
                 unknown.push(TaggedField { tag, bytes: self.slice(size) });
             }
             if self.pos != self.end {
@@ -430,7 +443,7 @@ enum Fault {
     NotUtf8,
     #[error("a string of {0} bytes exceeds the limit of {MAX_KAFKA_STRING_BYTES}")]
     StringTooLong(usize),
-    #[error("the request has too many entries; split it into smaller requests")]
+    #[error("the message has too many entries; split the request into smaller ones")]
     TooManyEntries,
     #[error("the varint exceeds 32 bits")]
     Varint,
@@ -486,6 +499,7 @@ impl std::error::Error for DecodeError {}
 mod tests {
     use super::*;
     use crate::kafka_wire::messages::elect_leaders::{ElectLeadersRequest, TopicPartitions};
+    use crate::kafka_wire::messages::fetch::{FetchResponse, FetchableTopicResponse};
     use crate::kafka_wire::messages::join_group::JoinGroupRequest;
     use crate::kafka_wire::messages::produce::ProduceRequest;
     use crate::kafka_wire::{ApiKey, Frame, Message, Request, RequestHeader, Writer};
@@ -581,5 +595,17 @@ mod tests {
         assert!(is_accepted(1_000, 249, 100));
         assert!(!is_accepted(3, 1, 100_000));
         assert!(!is_accepted(1, 30_000, 3_000));
+    }
+
+    #[test]
+    fn entries_of_a_response_are_charged_with_their_size() {
+        // The throttle time is followed by topics that have neither a name nor partitions.
+        let fetch_response = |topics: usize| {
+            let body = [vec![0; 4], (topics as i32).to_be_bytes().to_vec(), vec![0; 6 * topics]].concat();
+            FetchResponse::decode(4, body.into()).map(|response| response.responses.len())
+        };
+        assert_eq!(fetch_response(300_000).unwrap(), 300_000);
+        let too_many = MAX_DECODED_RESPONSE_BYTES / size_of::<FetchableTopicResponse>() + 1;
+        assert_eq!(fetch_response(too_many).unwrap_err().0.fault, Fault::TooManyEntries);
     }
 }

@@ -107,6 +107,7 @@ impl MockBrokers {
             executor,
             clock: Arc::new(FixedClock),
             security: Default::default(),
+            response_memory: None,
         }
     }
 

@@ -6,8 +6,9 @@
 //! A partition that is being written misses the next request, and must wait for its response. A request therefore
 //! waits at the source only for as long as nothing has arrived, which makes it a long poll once all is quiet.
 //!
-//! A fetcher holds one response, of at most `MAX_CLIENT_RESPONSE_BYTES`. What it has handed out is bounded for each
-//! disk (`leader.rs`). A larger response is never read. Its partitions are halved until the one at fault is alone.
+//! The responses that are arriving are bounded for the whole link (`source.rs`), and those that have been handed out
+//! for each disk (`leader.rs`). A response above `MAX_CLIENT_RESPONSE_BYTES` is never read. Its partitions are halved
+//! until the one at fault is alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -36,7 +37,7 @@ use crate::kafka_wire::{ApiKey, ErrorCode, Records, Text};
 /// The first version of Fetch that names topics by id (M1).
 const MIN_FETCH_VERSION: i16 = 13;
 
-/// The most source brokers that one mirror fetches from at once. With the size of a response, this bounds its memory.
+/// The most source brokers that one mirror fetches from at once.
 const MAX_FETCHERS: usize = 256;
 
 /// The bytes that all fetchers of a mirror request together, and the limits for one fetcher and for one partition.
@@ -44,9 +45,8 @@ const MAX_LINK_FETCH_BYTES: usize = 64 * 1024 * 1024;
 const MAX_FETCH_BYTES: usize = 16 * 1024 * 1024;
 const MAX_PARTITION_FETCH_BYTES: i32 = 4 * 1024 * 1024;
 
-/// The memory that a response is charged in addition to its records: the connection's buffer, and each entry.
+/// The memory that a response is charged in addition to its size, for the connection's buffer that it shares.
 const RESPONSE_OVERHEAD_BYTES: usize = 64 * 1024;
-const ENTRY_OVERHEAD_BYTES: usize = 64;
 
 /// The range of the time for which a request waits for records.
 const MIN_WAIT: Duration = Duration::from_millis(10);
@@ -266,11 +266,11 @@ impl Fetcher {
             result = exchange(&self.source.cluster, self.node, &mut self.connection, &request) => result,
             never = release_moved(&self.source, &mut fetches) => match never {},
         };
-        let response = match result {
-            Ok(response) if response.error_code.is_error() => {
+        let (response, frame_bytes) = match result {
+            Ok((response, _)) if response.error_code.is_error() => {
                 return self.fail(fetches, &rejection(response.error_code));
             }
-            Ok(response) => response,
+            Ok(received) => received,
             Err(ClientError::ResponseTooLarge { .. }) => {
                 self.connection = None;
                 return isolate(fetches, &mut self.queue.waiting.lock());
@@ -279,7 +279,7 @@ impl Fetcher {
             Err(error) => return self.fail(fetches, &error.into()),
         };
 
-        let out_of_range = self.hand_out(fetches, response, sent_at);
+        let out_of_range = self.hand_out(fetches, response, frame_bytes, sent_at);
         if !out_of_range.is_empty() {
             Box::pin(self.list_ranges(out_of_range)).await;
         }
@@ -325,6 +325,7 @@ impl Fetcher {
         &mut self,
         fetches: Vec<PendingFetch>,
         response: FetchResponse,
+        frame_bytes: usize,
         sent_at: WallMillis,
     ) -> Vec<PendingFetch> {
         let now = Instant::now();
@@ -338,7 +339,7 @@ impl Fetcher {
         self.paused_until = self.paused_until.max(now + throttle.min(MAX_THROTTLE));
 
         // Records are not copied, so those of one partition keep the whole response in memory.
-        let memory_bytes = bytes + RESPONSE_OVERHEAD_BYTES + parts().count() * ENTRY_OVERHEAD_BYTES;
+        let memory_bytes = frame_bytes + RESPONSE_OVERHEAD_BYTES;
         let mut charges = Vec::new();
         let mut by_key: BTreeMap<_, _> = fetches.into_iter().map(|pending| (pending.key(), pending)).collect();
         let mut out_of_range = Vec::new();
@@ -356,7 +357,10 @@ impl Fetcher {
                     Outcome::Failed("the source's leader does not serve the partition itself".into())
                 }
                 ErrorCode::None => {
-                    let memory = records.map(|_| charge_once(&mut charges, &pending.fetch.disk, memory_bytes));
+                    let memory = records.and_then(|_| charge_once(&mut charges, &pending.fetch.disk, memory_bytes));
+                    if records.is_some() && memory.is_none() {
+                        continue;
+                    }
                     let records = records.map(Records::bytes).cloned().unwrap_or_default();
                     let fetched = Fetched {
                         from: pending.fetch.offset,
@@ -418,14 +422,17 @@ fn rejection(code: ErrorCode) -> HintedError {
     HintedError::new(format!("the source rejected a fetch: {code}, {}", code.message()))
 }
 
-/// Returns the charge of a response to `disk`, which all partitions on that disk share.
-fn charge_once(charges: &mut Vec<Arc<Unwritten>>, disk: &Arc<DiskQueue>, bytes: usize) -> Arc<Unwritten> {
+/// Returns the charge of a response to `disk`, which all partitions on that disk share, unless the disk has no room.
+fn charge_once(charges: &mut Vec<Arc<Unwritten>>, disk: &Arc<DiskQueue>, bytes: usize) -> Option<Arc<Unwritten>> {
     if let Some(charge) = charges.iter().find(|charge| charge.is_charged_to(disk)) {
-        return Arc::clone(charge);
+        return Some(Arc::clone(charge));
+    }
+    if disk.is_overfull() {
+        return None;
     }
     let charge = Arc::new(disk.charge(bytes));
     charges.push(Arc::clone(&charge));
-    charge
+    Some(charge)
 }
 
 /// Takes the partitions for the next request out of `waiting`, in the order in which they get records.
@@ -465,13 +472,13 @@ fn isolate(mut fetches: Vec<PendingFetch>, waiting: &mut Vec<PendingFetch>) {
     waiting.extend(fetches.into_iter().map(|pending| PendingFetch { is_suspect: true, ..pending }));
 }
 
-/// Connects if necessary, sends a request, and waits for as long as the response keeps arriving.
+/// Connects if necessary, sends a request, and waits for as long as the response keeps arriving. Also returns its size.
 async fn exchange(
     cluster: &KafkaCluster,
     node: NodeId,
     cached: &mut Option<BrokerConnection>,
     request: &FetchRequest,
-) -> Result<FetchResponse, ClientError> {
+) -> Result<(FetchResponse, usize), ClientError> {
     let connection = match cached.clone().filter(BrokerConnection::is_open) {
         Some(connection) => connection,
         None => cached.insert(Box::pin(cluster.dial(node)).await?).clone(),
@@ -481,11 +488,12 @@ async fn exchange(
         return Err(ClientError::UnsupportedVersion { address: address(), api: ApiKey::Fetch });
     }
 
-    let mut response = pin!(connection.send(request, Instant::now() + RESPONSE_TIMEOUT)?.recv_untrusted());
+    let before = connection.received_bytes();
+    let mut response = pin!(connection.send(request, Instant::now() + RESPONSE_TIMEOUT)?.recv());
     loop {
         let received = connection.received_bytes();
         match timeout(MAX_SILENCE, &mut response).await {
-            Ok(result) => return result,
+            Ok(result) => return Ok((result?, (connection.received_bytes() - before) as usize)),
             Err(_) if connection.received_bytes() > received => {}
             Err(_) => return Err(ClientError::TimedOut { address: address(), after: MAX_SILENCE }),
         }
@@ -522,7 +530,7 @@ async fn list_offsets(
     let topics =
         by_topic.into_iter().map(|(name, partitions)| ListOffsetsTopic { name, partitions, ..Default::default() });
     let request = ListOffsetsRequest { replica_id: -1, topics: topics.collect(), ..Default::default() };
-    let response = connection.send(&request, Instant::now() + MAX_SILENCE)?.recv_untrusted().await?;
+    let response = connection.send(&request, Instant::now() + MAX_SILENCE)?.recv().await?;
 
     let mut offsets = BTreeMap::new();
     for topic in &response.topics {
@@ -591,5 +599,12 @@ mod tests {
             let is_oversized = |index: &i32| matches!(outcomes[*index as usize].try_recv(), Ok(Outcome::Oversized));
             assert_eq!((0..7).filter(is_oversized).collect::<Vec<_>>(), [culprit]);
         }
+    }
+
+    #[test]
+    fn responses_that_arrive_together_cannot_pile_up_on_a_disk() {
+        let disk = new_disk();
+        let held: Vec<_> = (0..MAX_FETCHERS).filter_map(|_| charge_once(&mut Vec::new(), &disk, 64 << 20)).collect();
+        assert_eq!(held.len(), 3);
     }
 }

@@ -88,6 +88,11 @@ impl DiskQueue {
         self.unwritten_bytes.load(Ordering::Relaxed) >= MAX_UNWRITTEN_BYTES
     }
 
+    /// Returns whether even the responses to requests that were sent before the disk was full must be dropped.
+    pub fn is_overfull(&self) -> bool {
+        self.unwritten_bytes.load(Ordering::Relaxed) >= 3 * MAX_UNWRITTEN_BYTES
+    }
+
     pub fn charge(self: &Arc<Self>, bytes: usize) -> Unwritten {
         self.unwritten_bytes.fetch_add(bytes, Ordering::Relaxed);
         Unwritten(Arc::clone(self), bytes)

@@ -5,13 +5,14 @@ use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::World;
 use crate::base::error::HintedError;
 use crate::base::ids::TopicId;
 use crate::base::sync::Mutex;
+use crate::client::limits::MAX_CLIENT_RESPONSE_BYTES;
 use crate::client::{ClientRuntime, ClientSecurity, KafkaCluster, LeaderAndEpoch, TopicPartition};
 use crate::kafka_wire::Text;
 use crate::metadata::mirrors::MirrorSpec;
@@ -24,6 +25,9 @@ const FILE_KEYS: [&str; 2] = ["ssl.keystore.location", "ssl.truststore.location"
 
 /// The least time that connecting or a query may take. The source can be on another continent.
 const MIN_SOURCE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The bytes that one client may be receiving at once, however many brokers the source claims to have.
+const MAX_RECEIVING_BYTES: usize = 4 * MAX_CLIENT_RESPONSE_BYTES;
 
 /// The pause after each refresh of the source's metadata, in which the requests for another one are collected.
 const REFRESH_PAUSE: Duration = Duration::from_millis(200);
@@ -50,7 +54,8 @@ pub(crate) fn connect(world: &World, spec: &MirrorSpec) -> Result<KafkaCluster, 
         return Err(error.with_hint(hint));
     }
     let security = ClientSecurity::from_properties(world, properties)?;
-    let runtime = ClientRuntime { security, ..ClientRuntime::from(world) };
+    let response_memory = Some(Arc::new(Semaphore::new(MAX_RECEIVING_BYTES)));
+    let runtime = ClientRuntime { security, response_memory, ..ClientRuntime::from(world) };
     Ok(KafkaCluster::with_min_timeout(runtime, spec.bootstrap.clone(), CLIENT_ID, MIN_SOURCE_TIMEOUT))
 }
 
