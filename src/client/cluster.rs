@@ -8,7 +8,7 @@ use super::metadata::{LeaderAndEpoch, MetadataCache, TopicPartition, TopicView};
 use super::{BrokerConnection, ClientError, ClientRuntime};
 use crate::base::ids::{LeaderEpoch, NodeId, Uuid};
 use crate::base::sync::Mutex;
-use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic};
+use crate::kafka_wire::messages::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
 use crate::kafka_wire::{Request, Text};
 
 /// The connect timeout. It is short so that the client quickly moves on from an unresponsive broker.
@@ -98,15 +98,24 @@ impl KafkaCluster {
 
     /// Refreshes the cached metadata of the brokers and of `topics`.
     pub async fn refresh(&self, topics: &[Text]) -> Result<(), ClientError> {
-        let to_topic = |name: &Text| MetadataRequestTopic { name: Some(name.clone()), ..Default::default() };
-        let requested = Some(topics.iter().map(to_topic).collect());
-        let request = MetadataRequest { topics: requested, allow_auto_topic_creation: false, ..Default::default() };
-        let response = self.call(&request, QUERY_TIMEOUT).await?;
-        if response.error_code.is_error() {
-            return Err(ClientError::rejected("Metadata", response.error_code, None));
-        }
-        self.cache().update(&response);
+        let response = self.call(&metadata_request(topics), QUERY_TIMEOUT).await?;
+        self.cache().update(check_metadata(&response)?);
         Ok(())
+    }
+
+    /// Replaces the cached metadata with the newest that any broker has of `topics`, and returns those brokers. Unlike
+    /// `refresh`, this can lower an epoch, as a restore from a backup does. It fails unless all brokers respond.
+    pub(crate) async fn reload(&self, topics: &[Text]) -> Result<Vec<NodeId>, ClientError> {
+        let request = metadata_request(topics);
+        let nodes: Vec<NodeId> = self.brokers().into_keys().collect();
+        let mut cache = MetadataCache::default();
+        for node in &nodes {
+            let connection = Box::pin(self.dial(*node)).await?;
+            let response = connection.call(&request, QUERY_TIMEOUT.max(self.0.min_timeout)).await?;
+            cache.update(check_metadata(&response)?);
+        }
+        *self.cache() = cache;
+        Ok(nodes)
     }
 
     /// Caches the new leader that a broker named in an error response (KIP-951). Does nothing if `node` is -1.
@@ -204,4 +213,17 @@ impl KafkaCluster {
     fn cache(&self) -> MutexGuard<'_, MetadataCache> {
         self.0.cache.lock()
     }
+}
+
+fn metadata_request(topics: &[Text]) -> MetadataRequest {
+    let to_topic = |name: &Text| MetadataRequestTopic { name: Some(name.clone()), ..Default::default() };
+    let requested = Some(topics.iter().map(to_topic).collect());
+    MetadataRequest { topics: requested, allow_auto_topic_creation: false, ..Default::default() }
+}
+
+fn check_metadata(response: &MetadataResponse) -> Result<&MetadataResponse, ClientError> {
+    if response.error_code.is_error() {
+        return Err(ClientError::rejected("Metadata", response.error_code, None));
+    }
+    Ok(response)
 }

@@ -260,3 +260,24 @@ async fn reader_does_not_continue_in_a_topic_that_has_replaced_its_own() {
         assert_eq!(reader.commit().await, Err(error), "a commit would set the group's offset in the new topic");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn only_all_brokers_together_can_lower_a_cached_epoch() {
+    let brokers = MockBrokers::new();
+    let cluster = cluster(&brokers);
+    let topics = [TOPIC];
+    let cached_epoch = || cluster.leader(&TopicPartition::new(&topics[0], FIRST)).unwrap().epoch.0;
+    brokers.set_epoch(7);
+    cluster.refresh(&topics).await.unwrap();
+    brokers.set_epoch(5);
+    cluster.refresh(&topics).await.unwrap();
+    assert_eq!(cached_epoch(), 7);
+
+    assert_eq!(cluster.reload(&topics).await.unwrap().len(), 2);
+    assert_eq!(cached_epoch(), 5);
+
+    brokers.set_epoch(3);
+    brokers.stop(2);
+    assert!(cluster.reload(&topics).await.is_err());
+    assert_eq!(cached_epoch(), 5);
+}

@@ -128,6 +128,10 @@ impl MockBrokers {
         self.change(|state| state.set_leader(broker));
     }
 
+    pub(super) fn set_epoch(&self, epoch: i32) {
+        self.change(|state| state.epoch = epoch);
+    }
+
     pub(super) fn set_partition_count(&self, count: i32) {
         self.change(|state| state.partition_count = count);
     }

@@ -122,6 +122,7 @@ impl Copier {
                 Outcome::Oversized => (!cursor.cancel_comparison()).then(|| cursor.stop(StopReason::OversizedBatch)),
                 Outcome::Unanswered => None,
                 Outcome::Failed(error) => {
+                    cursor.repeat_comparison();
                     self.led.back_off(error).await;
                     None
                 }
@@ -205,7 +206,11 @@ impl Copier {
     ) -> Result<Option<MirrorStop>, HintedError> {
         let source_end = SourceEnd { offset: fetched.high_watermark, sent_at, received_at: Instant::now() };
         let is_comparing = fetched.from < cursor.position.end;
-        let decision = self.decide(cursor, fetched, memory.clone()).await?;
+        let mut decision = self.decide(cursor, fetched, memory.clone()).await?;
+        if decision.first_removal.is_some() {
+            let retention_ms = Box::pin(self.link.source.delete_retention_ms(&self.source.topic)).await?;
+            cursor.check_removal(&mut decision, retention_ms, self.now());
+        }
         let stop = decision.stop;
 
         // An end below ours comes from a leader that lags or has diverged, so it is no evidence of completeness.
@@ -235,9 +240,8 @@ impl Copier {
         fetched: Fetched,
         memory: Option<Arc<Unwritten>>,
     ) -> Result<Decision, HintedError> {
-        let now = self.now();
         if fetched.records.is_empty() {
-            let surroundings = Surroundings { now, next_producer_id: ProducerId(0), is_open: &|_| false };
+            let surroundings = Surroundings { next_producer_id: ProducerId(0), is_open: &|_| false };
             return Ok(cursor.decide(&fetched, &surroundings));
         }
 
@@ -252,7 +256,7 @@ impl Copier {
             }
             moved.position = position;
             let is_open = |producer| partition.open_transaction(producer).is_some();
-            let decision = moved.decide(&fetched, &Surroundings { now, next_producer_id, is_open: &is_open });
+            let decision = moved.decide(&fetched, &Surroundings { next_producer_id, is_open: &is_open });
             Ok((moved, decision))
         };
         let (checked, decision) = self.led.run_on_disk(check).await?;

@@ -2,7 +2,8 @@
 //!
 //! A batch's checksum does not cover its base offset, so a gap between offsets may be the work of compaction, or a
 //! damaged header. A topic's settings do not show whether it was compacted in the past. A gap is therefore checked by
-//! what follows it: a base offset that is too high overlaps the next batch, or passes the high watermark.
+//! what follows it: a base offset that is too high overlaps the next batch, or passes the high watermark. A gap that
+//! passes this check is taken for the work of compaction, whatever the settings are, and so falls under rule M5.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +67,6 @@ pub(super) struct Fetched {
 
 /// The state of this cluster that a decision depends on.
 pub(super) struct Surroundings<'a> {
-    pub now: WallMillis,
     pub next_producer_id: ProducerId,
     /// Returns whether a producer has an open transaction in the log.
     pub is_open: &'a dyn Fn(ProducerId) -> bool,
@@ -80,6 +80,9 @@ pub(super) struct Decision {
     pub gap_end: Option<Offset>,
     pub batches: Vec<Batch>,
     pub stop: Option<MirrorStop>,
+    /// The index of the first batch before or in which the source has removed offsets, if that can concern records in
+    /// the log. The decision must then pass [`Cursor::check_removal`] before it is carried out (M5).
+    pub first_removal: Option<usize>,
 }
 
 /// The reaction to OFFSET_OUT_OF_RANGE.
@@ -114,15 +117,20 @@ impl Cursor {
         self.progress.source_epoch.filter(|_| self.checks_divergence())
     }
 
-    /// Returns whether the log ends with a batch that the source must have too (M3).
+    /// Returns whether the log ends where a batch of the source ends, even if retention has deleted it here (M3).
     fn checks_divergence(&self) -> bool {
-        let ends_with_copy = !self.position.is_empty && self.position.end > self.progress.skipped_to;
+        let ends_with_copy = self.position.end > self.progress.skipped_to;
         ends_with_copy && !Mutant::MirrorDivergenceIgnored.is_enabled()
     }
 
     fn comparable_batch(&self) -> Option<BatchHeader> {
         let is_comparable = self.checks_divergence() && !self.position.is_compacted;
         self.last.filter(|last| is_comparable && last.next_offset() == self.position.end)
+    }
+
+    /// Compares the last batch again. A source that returns from a backup can reuse epochs for other records.
+    pub fn repeat_comparison(&mut self) {
+        self.comparison = Comparison::Due;
     }
 
     /// Gives up the comparison of the last batch, because the source cannot send it. Returns whether one was due.
@@ -143,23 +151,36 @@ impl Cursor {
         MirrorStop { reason, offset: self.next_offset() }
     }
 
-    /// Returns whether `time` is older than `delete.retention.ms` divided by `divisor`. A missing time is old.
-    fn is_older(&self, time: Option<WallMillis>, now: WallMillis, divisor: u64) -> bool {
-        let MirrorPosition { is_compacted, delete_retention_ms, .. } = self.position;
-        let retention_ms = if is_compacted { delete_retention_ms } else { DEFAULT_DELETE_RETENTION_MS };
-        let age = |time: WallMillis| u64::try_from(now.0.saturating_sub(time.0)).unwrap_or(0);
-        time.is_none_or(|time| age(time) > retention_ms / divisor)
+    /// Returns the topic's `delete.retention.ms` in this cluster, if it is compacted here.
+    fn local_retention_ms(&self) -> Option<u64> {
+        self.position.is_compacted.then_some(self.position.delete_retention_ms)
     }
 
-    fn may_have_missed_deletions(&self, now: WallMillis) -> bool {
+    /// Ends a decision before its first removed offsets, if they may have been needed to delete or abort a record that
+    /// is here (M5). It needs the source's current `delete.retention.ms`, because the settings here are older. They do
+    /// not show that the source began to compact, or lowered that setting, while the mirror was paused or cut off.
+    pub fn check_removal(&self, decision: &mut Decision, source_retention_ms: u64, now: WallMillis) {
+        let retention_ms = source_retention_ms.min(self.local_retention_ms().unwrap_or(u64::MAX));
         let complete_at = self.complete_at.max(self.progress.complete_at);
-        self.position.is_compacted && !self.position.is_empty && self.is_older(complete_at, now, 2)
+        if let Some(index) = decision.first_removal
+            && is_older(complete_at, now, retention_ms / 2)
+        {
+            decision.batches.truncate(index);
+            decision.gap_end = decision.gap_end.filter(|_| index > 0);
+            self.stop_after(decision, StopReason::MissedDeletions);
+        }
+    }
+
+    fn stop_after(&self, decision: &mut Decision, reason: StopReason) {
+        let offset = decision.batches.last().map_or(self.next_offset(), |last| last.header().next_offset());
+        decision.stop = Some(MirrorStop { reason, offset });
     }
 
     /// Returns the `complete_at` to save, if the saved one has become too old (M5).
     pub fn complete_at_to_save(&self, now: WallMillis) -> Option<WallMillis> {
         let saved = self.progress.complete_at;
-        self.complete_at.filter(|known| Some(*known) > saved && self.is_older(saved, now, 10))
+        let max_age_ms = self.local_retention_ms().unwrap_or(DEFAULT_DELETE_RETENTION_MS) / 10;
+        self.complete_at.filter(|known| Some(*known) > saved && is_older(saved, now, max_age_ms))
     }
 
     /// Returns the progress that the metadata must have before `batches` are appended (M3, M5).
@@ -209,8 +230,7 @@ impl Cursor {
 
         let mut decision = Decision::default();
         if let Err(reason) = self.accept_batches(rest, fetched, surroundings, &mut decision) {
-            let offset = decision.batches.last().map_or(self.next_offset(), |last| last.header().next_offset());
-            decision.stop = Some(MirrorStop { reason, offset });
+            self.stop_after(&mut decision, reason);
         }
         decision
     }
@@ -282,7 +302,7 @@ impl Cursor {
                 return Err(StopReason::Diverged);
             }
             let has_gap = header.base_offset > next;
-            if has_gap && !self.accept_gap(&header, &rest, fetched.high_watermark, is_first)? {
+            if has_gap && !self.accept_gap(&header, &rest, fetched, is_first)? {
                 break;
             }
 
@@ -291,8 +311,8 @@ impl Cursor {
             let gap_end = Some(first_base.min(self.progress.skipped_to)).filter(|end| *end > self.position.end);
 
             // M5: what compaction has removed may have been needed to delete or abort a record that is here.
-            if (has_gap || lacks_records(&header)) && self.may_have_missed_deletions(surroundings.now) {
-                return Err(StopReason::MissedDeletions);
+            if (has_gap || lacks_records(&header)) && !self.position.is_empty {
+                decision.first_removal.get_or_insert(decision.batches.len());
             }
             let producer = header.producer_id;
             if header.attributes.is_control() && header.count == 0 {
@@ -317,9 +337,10 @@ impl Cursor {
         &mut self,
         header: &BatchHeader,
         rest: &Bytes,
-        high_watermark: Offset,
+        fetched: &Fetched,
         is_first: bool,
     ) -> Result<bool, StopReason> {
+        let high_watermark = fetched.high_watermark;
         let following = BatchHeader::parse(rest).ok();
         let overlaps = following.is_some_and(|following| following.base_offset < header.next_offset());
         if overlaps || header.next_offset() > high_watermark {
@@ -339,6 +360,8 @@ impl Cursor {
             Ok(false) // the next response begins with this batch, and so has room for the one that follows
         } else if is_expected || is_compacted(header) {
             Ok(true)
+        } else if !fetched.is_first {
+            Ok(false) // other partitions have taken the room for the batch that follows
         } else {
             Err(StopReason::CorruptBatch)
         }
@@ -376,6 +399,11 @@ fn check_batch(batch: &Batch, next_producer_id: ProducerId) -> Result<(), StopRe
         return Err(StopReason::ProducerIdCollision);
     }
     Ok(())
+}
+
+/// Returns whether `time` was more than `age_ms` ago. A missing time is old.
+fn is_older(time: Option<WallMillis>, now: WallMillis, age_ms: u64) -> bool {
+    time.is_none_or(|time| u64::try_from(now.0.saturating_sub(time.0)).is_ok_and(|age| age > age_ms))
 }
 
 fn lacks_records(header: &BatchHeader) -> bool {

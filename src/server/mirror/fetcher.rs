@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::decision::Fetched;
 use super::leader::{DiskQueue, Unwritten};
-use super::source::{OLD_SOURCE, Source};
+use super::source::{CopiedEpoch, OLD_SOURCE, Source};
 use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
@@ -143,13 +143,22 @@ pub(super) struct Link {
     fetchers: Mutex<BTreeMap<NodeId, (Arc<FetchQueue>, Task)>>,
     fetcher_count: Arc<AtomicUsize>,
     _refresher: Task,
+    _reloader: Task,
 }
 
 impl Link {
     pub fn new(world: &World, cluster: KafkaCluster) -> Self {
         let source = Arc::new(Source::new(cluster));
         let _refresher = world.executor.spawn("mirror.metadata", Box::pin(Arc::clone(&source).refresh_leaders()));
-        Self { world: world.clone(), source, fetchers: Mutex::default(), fetcher_count: Arc::default(), _refresher }
+        let _reloader = world.executor.spawn("mirror.epochs", Box::pin(Arc::clone(&source).reload_epochs()));
+        Self {
+            world: world.clone(),
+            source,
+            fetchers: Mutex::default(),
+            fetcher_count: Arc::default(),
+            _refresher,
+            _reloader,
+        }
     }
 
     /// Fetches one partition from its leader at the source.
@@ -161,6 +170,10 @@ impl Link {
 
         // A former leader lacks the latest records, so it would report a divergence that does not exist.
         if let Some(copied) = fetch.last_fetched_epoch.filter(|copied| *copied > leader.epoch) {
+            let PartitionFetch { partition, source_id, .. } = fetch;
+            if self.source.has_lost(CopiedEpoch { partition, source_id, epoch: copied }) {
+                return Outcome::Diverged;
+            }
             self.source.request_refresh();
             let message = format!(
                 "the source's leader has the epoch {}, but records of the epoch {copied} have been copied; the source \
@@ -392,6 +405,9 @@ impl Fetcher {
         cluster.apply_hint(&pending.fetch.partition, hinted.leader_id, hinted.leader_epoch, endpoint);
         if cluster.leader(&pending.fetch.partition) != Some(pending.leader) {
             return Outcome::Unanswered;
+        }
+        if part.error_code == ErrorCode::UnknownLeaderEpoch {
+            self.source.request_reload();
         }
         self.source.request_refresh();
         Outcome::Failed(rejection(part.error_code))

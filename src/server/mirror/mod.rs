@@ -14,9 +14,10 @@
 //! - **M2.** The metadata names each partition's one writer, and the leader checks it under the partition's lock. While
 //!   it is the mirror, only copied markers end a transaction.
 //! - **M3.** Before a leader appends a batch of a new source epoch, it records that epoch in the metadata. Every fetch
-//!   sends it as `last_fetched_epoch`, so the source itself reports a divergence, which stops the partition. A leader
-//!   that starts to copy also fetches its last batch again and compares it, unless compaction may have changed it.
-//!   Neither check applies while the log is empty, or ends at or before `skipped_to`.
+//!   sends it as `last_fetched_epoch`, so the source itself reports a divergence, which stops the partition. So does
+//!   an epoch that none of the source's replicas knows any more. When a leader starts to copy, and after a fetch has
+//!   failed, it also fetches its last batch again and compares it, unless compaction may have changed it. No check
+//!   applies while the log ends at or before `skipped_to`.
 //! - **M4.** If the source has deleted records that were not copied yet, the leader records `skipped_to`, logs a
 //!   warning, aborts its open transactions with markers inside the gap, and continues at the source's start. It stops
 //!   if the markers do not fit. It keeps its older records until a checkpoint moves the start, because the last copied
@@ -24,9 +25,9 @@
 //!   empty batch carries the end there.
 //! - **M5.** A compacted source drops tombstones and markers after `delete.retention.ms`. `complete_at` is a time at
 //!   which the source had nothing that is not now committed here, or the time at which the copy began. A leader that
-//!   meets removed offsets in a compacted topic stops if its log is not empty and `complete_at` is older than half of
-//!   that setting. It also stops at an emptied marker of a transaction that is open here. It saves `complete_at` when
-//!   the saved value is older than a tenth of the setting.
+//!   meets removed offsets in any topic reads that setting from the source. It stops if its log is not empty and
+//!   `complete_at` is older than half of the setting, there or here. It also stops at an emptied marker of a
+//!   transaction that is open here. It saves `complete_at` when the saved value is older than a tenth of the setting.
 //! - **M6.** Group offsets and start offsets are copied only by *checkpoints*. The mirror's coordinator reads from the
 //!   source, in this order: the start offsets, the groups' committed offsets, the list of partitions, and the end
 //!   offsets. The checkpoint is *reached* when, in every partition, the leader here, while the mirror is still its

@@ -1,6 +1,6 @@
 //! A broker's view of a mirror's source: the client, the leaders of its partitions, and the limit on the byte rate.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU64;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +10,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::World;
 use crate::base::error::HintedError;
-use crate::base::ids::TopicId;
+use crate::base::ids::{LeaderEpoch, NodeId, TopicId};
 use crate::base::sync::Mutex;
 use crate::client::limits::MAX_CLIENT_RESPONSE_BYTES;
-use crate::client::{ClientRuntime, ClientSecurity, KafkaCluster, LeaderAndEpoch, TopicPartition};
+use crate::client::{ClientRuntime, ClientSecurity, KafkaCluster, LeaderAndEpoch, TopicPartition, TopicView};
 use crate::kafka_wire::Text;
+use crate::kafka_wire::messages::describe_configs::{DescribeConfigsRequest, DescribeConfigsResource};
 use crate::metadata::mirrors::MirrorSpec;
 
 /// The client id that the source sees, for example in its quotas.
@@ -35,6 +36,18 @@ const REFRESH_PAUSE: Duration = Duration::from_millis(200);
 /// How often the metadata is read from another broker. A leader that has been replaced and is cut off from its cluster
 /// reports no error, and neither does its own metadata.
 const METADATA_MAX_AGE: Duration = Duration::from_secs(10);
+
+/// The pause before all brokers are asked for their epochs. After an election, they disagree only for a moment.
+const RELOAD_PAUSE: Duration = Duration::from_secs(3);
+
+/// How long the source's `delete.retention.ms` is remembered, and how long a failure to read it.
+const RETENTION_MAX_AGE: Duration = Duration::from_secs(5);
+const RETENTION_RETRY: Duration = Duration::from_secs(1);
+
+const RETENTION_KEY: &str = "delete.retention.ms";
+
+/// The resource type of a topic in DescribeConfigs.
+const TOPIC_RESOURCE: i8 = 2;
 
 /// The time for which an unused byte rate can be saved up, and for which one fetch may use it in advance.
 const RATE_WINDOW: Duration = Duration::from_millis(250);
@@ -69,6 +82,36 @@ pub(super) struct Source {
     refreshed: Notify,
     /// Why the last refresh failed, if it did.
     failure: Mutex<Option<HintedError>>,
+    reload_needed: Notify,
+    /// The epochs that the next reload must look for, and those that the last one has not found.
+    doubted_epochs: Mutex<BTreeSet<CopiedEpoch>>,
+    lost_epochs: Mutex<BTreeSet<CopiedEpoch>>,
+    /// It stays locked during a query, so that all partitions share that one.
+    retentions: tokio::sync::Mutex<Retentions>,
+}
+
+/// A leader epoch of the source from which records have been copied.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CopiedEpoch {
+    pub partition: TopicPartition,
+    pub source_id: TopicId,
+    pub epoch: LeaderEpoch,
+}
+
+impl CopiedEpoch {
+    /// Returns whether the source has forgotten this epoch, if `topic` is the newest that `brokers` know. A broker that
+    /// is cut off has old metadata, but the replica that led in this epoch knows of it.
+    fn is_lost(&self, topic: &TopicView, brokers: &[NodeId]) -> bool {
+        let Some(partition) = topic.partitions.get(&self.partition.index) else { return false };
+        let has_all_replicas = partition.replicas.iter().all(|replica| brokers.contains(replica));
+        topic.id == self.source_id && partition.leader.is_some() && has_all_replicas && partition.epoch < self.epoch
+    }
+}
+
+/// The result of the last query for `delete.retention.ms`. It has an entry for each topic that was requested.
+struct Retentions {
+    read_at: Instant,
+    by_topic: BTreeMap<Text, Option<u64>>,
 }
 
 impl Source {
@@ -80,6 +123,10 @@ impl Source {
             refresh_needed: Notify::new(),
             refreshed: Notify::new(),
             failure: Mutex::default(),
+            reload_needed: Notify::new(),
+            doubted_epochs: Mutex::default(),
+            lost_epochs: Mutex::default(),
+            retentions: tokio::sync::Mutex::new(Retentions { read_at: Instant::now(), by_topic: BTreeMap::new() }),
         }
     }
 
@@ -106,6 +153,78 @@ impl Source {
             self.refreshed.notify_waiters();
             sleep(REFRESH_PAUSE).await;
         }
+    }
+
+    /// Makes sure that the cached epochs are not from before a restore of the source.
+    pub fn request_reload(&self) {
+        self.reload_needed.notify_one();
+    }
+
+    /// Returns whether the source is known to have forgotten an epoch (M3). If not, a later call may know more.
+    pub fn has_lost(&self, copied: CopiedEpoch) -> bool {
+        if self.lost_epochs.lock().remove(&copied) {
+            return true;
+        }
+        self.doubted_epochs.lock().insert(copied);
+        self.request_reload();
+        false
+    }
+
+    /// Reads the epochs from all brokers whenever that is requested, for ever.
+    pub async fn reload_epochs(self: Arc<Self>) {
+        loop {
+            self.reload_needed.notified().await;
+            sleep(RELOAD_PAUSE).await;
+
+            // Only responses that are newer than a copied epoch can show that it is lost.
+            let doubted = Vec::from_iter(std::mem::take(&mut *self.doubted_epochs.lock()));
+            let topics: Vec<Text> = self.topics.lock().iter().cloned().collect();
+            let Ok(brokers) = Box::pin(self.cluster.reload(&topics)).await else { continue };
+            let mut lost = BTreeSet::new();
+            for same_topic in doubted.chunk_by(|a, b| a.partition.topic == b.partition.topic) {
+                let Some(topic) = self.cluster.topic(&same_topic[0].partition.topic) else { continue };
+                lost.extend(same_topic.iter().filter(|copied| copied.is_lost(&topic, &brokers)).cloned());
+            }
+            *self.lost_epochs.lock() = lost;
+        }
+    }
+
+    /// Returns the `delete.retention.ms` that a topic has at the source now, whether or not it is compacted (M5).
+    pub async fn delete_retention_ms(&self, topic: &Text) -> Result<u64, HintedError> {
+        let mut known = self.retentions.lock().await;
+        let max_age = match known.by_topic.get(topic) {
+            Some(Some(_)) => RETENTION_MAX_AGE,
+            Some(None) => RETENTION_RETRY,
+            None => Duration::ZERO,
+        };
+        if known.read_at.elapsed() >= max_age {
+            let by_topic = Box::pin(self.query_retentions()).await;
+            *known = Retentions { read_at: Instant::now(), by_topic };
+        }
+        let unknown = || HintedError::new(format!("failed to read {RETENTION_KEY} of {topic} at the source"));
+        known.by_topic.get(topic).copied().flatten().ok_or_else(unknown)
+    }
+
+    async fn query_retentions(&self) -> BTreeMap<Text, Option<u64>> {
+        let mut by_topic: BTreeMap<Text, Option<u64>> =
+            self.topics.lock().iter().map(|name| (name.clone(), None)).collect();
+        let to_resource = |name: &Text| DescribeConfigsResource {
+            resource_type: TOPIC_RESOURCE,
+            resource_name: name.clone(),
+            configuration_keys: Some(vec![Text::from_static(RETENTION_KEY)]),
+            ..Default::default()
+        };
+        let resources = by_topic.keys().map(to_resource).collect();
+        let request = DescribeConfigsRequest { resources, ..Default::default() };
+        let call = Box::pin(self.cluster.call(&request, MIN_SOURCE_TIMEOUT));
+        let Ok(Ok(response)) = timeout(2 * MIN_SOURCE_TIMEOUT, call).await else { return by_topic };
+        for result in response.results.iter().filter(|result| !result.error_code.is_error()) {
+            let setting = result.configs.iter().find(|setting| setting.name == RETENTION_KEY);
+            if let Some(entry) = by_topic.get_mut(&result.resource_name) {
+                *entry = setting.and_then(|setting| setting.value.as_deref()?.parse().ok());
+            }
+        }
+        by_topic
     }
 
     /// Returns a partition's leader. If none is known, it first waits for a refresh.
@@ -177,6 +296,8 @@ impl RateLimit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::{PartitionIndex, Uuid};
+    use crate::client::PartitionView;
 
     #[test]
     fn a_broker_gets_the_rate_of_the_partitions_that_it_leads() {
@@ -196,5 +317,22 @@ mod tests {
 
         rate.set_share(None, 2, 4, later);
         assert_eq!((rate.delay(later), rate.max_fetch_bytes()), (Duration::ZERO, usize::MAX));
+    }
+
+    #[test]
+    fn m3_an_epoch_is_lost_only_if_no_replica_knows_it() {
+        let index = PartitionIndex(0);
+        let partition = TopicPartition::new(&Text::from_static("orders"), index);
+        let copied = CopiedEpoch { partition, source_id: TopicId(Uuid([1; 16])), epoch: LeaderEpoch(7) };
+        let replicas = [NodeId(1), NodeId(2)];
+        let topic = |id: u8, epoch: i32| {
+            let epoch = LeaderEpoch(epoch);
+            let view = PartitionView { leader: Some(NodeId(1)), epoch, replicas: replicas.to_vec(), isr: Vec::new() };
+            TopicView { id: TopicId(Uuid([id; 16])), partitions: BTreeMap::from([(index, view)]) }
+        };
+        assert!(copied.is_lost(&topic(1, 6), &replicas));
+        assert!(!copied.is_lost(&topic(1, 6), &replicas[..1]));
+        assert!(!copied.is_lost(&topic(1, 7), &replicas));
+        assert!(!copied.is_lost(&topic(2, 6), &replicas));
     }
 }

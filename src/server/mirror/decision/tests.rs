@@ -86,8 +86,9 @@ fn decide(cursor: &mut Cursor, records: Vec<u8>, high_watermark: i64) -> String 
         is_first: true,
     };
     let is_open = |producer: ProducerId| producer.0 == OPEN;
-    let surroundings = Surroundings { now: NOW, next_producer_id: ProducerId(NEXT_PRODUCER_ID), is_open: &is_open };
-    let decision = cursor.decide(&fetched, &surroundings);
+    let surroundings = Surroundings { next_producer_id: ProducerId(NEXT_PRODUCER_ID), is_open: &is_open };
+    let mut decision = cursor.decide(&fetched, &surroundings);
+    cursor.check_removal(&mut decision, RETENTION_MS as u64, NOW);
     let mut words = Vec::from_iter(decision.gap_end.map(|end| format!("gap<{end}")));
     words.extend(decision.batches.iter().map(|batch| batch.header().base_offset.to_string()));
     words.extend(decision.stop.map(|stop| format!("{}@{}", stop.reason.as_str(), stop.offset)));
@@ -160,6 +161,20 @@ fn a_gap_is_checked_by_what_follows_it() {
 }
 
 #[test]
+fn a_gap_is_not_judged_by_a_response_that_other_partitions_have_filled() {
+    let records = join(&[plain(13, 2)]).into();
+    let fetched = Fetched {
+        from: Offset(10),
+        records,
+        high_watermark: Offset(99),
+        leader_epoch: LeaderEpoch(3),
+        is_first: false,
+    };
+    let decision = compared().decide(&fetched, &Surroundings { next_producer_id: ProducerId(0), is_open: &|_| false });
+    assert_eq!((decision.batches.len(), decision.stop), (0, None));
+}
+
+#[test]
 fn a_batch_that_the_source_passes_over_is_found() {
     let mut cursor = Cursor { comparison: Comparison::NotNeeded, ..starting() };
     assert_eq!(decide(&mut cursor, join(&[plain(12, 2)]), 14), "");
@@ -186,16 +201,21 @@ fn m3_the_last_batch_is_compared() {
         assert_eq!(cursor.fetch_offset(), Offset(next_fetch), "case {case}");
     }
     check(compared(), &[plain(9, 2)], 11, "diverged@10");
+
+    let mut reconnected = compared();
+    reconnected.repeat_comparison();
+    check(reconnected, &[build(BatchBuilder::new(), 8, 2, b"other"), plain(10, 1)], 11, "diverged@8");
 }
 
 #[test]
 fn m3_only_a_log_that_ends_with_a_copy_is_checked() {
-    let mut empty = starting();
+    // Retention has deleted the copies, but the source can still replace the records that they stood for.
+    let mut empty = Cursor { last: None, ..starting() };
     empty.position.is_empty = true;
     let cases = [
         (starting(), 9, Some(2)),
         (compacted(0), 10, Some(2)),
-        (empty, 10, None),
+        (empty, 10, Some(2)),
         (skipped_to(10), 10, None),
         (skipped_to(20), 20, None),
     ];
@@ -253,9 +273,18 @@ fn m5_removed_offsets_stop_a_copy_that_has_been_behind_for_too_long() {
     check(late(), &with_gap, 15, "10 missed_deletions@11");
     check(late(), &[plain(10, 2).without_records()], 12, "missed_deletions@10");
     check(late(), &[plain(10, 2)], 12, "10");
-    let mut not_compacted = compared();
-    not_compacted.progress.complete_at = None;
-    check(not_compacted, &with_gap, 15, "10 13");
+
+    // The settings here may be older than the source's compaction, or than its `delete.retention.ms`.
+    let mut not_compacted = Cursor { comparison: Comparison::Done, ..late() };
+    not_compacted.position.is_compacted = false;
+    check(not_compacted, &with_gap, 15, "10 missed_deletions@11");
+    let mut lowered_at_source = late();
+    lowered_at_source.position.delete_retention_ms *= 100;
+    check(lowered_at_source, &with_gap, 15, "10 missed_deletions@11");
+    let mut raised_at_source = compacted(RETENTION_MS / 2);
+    raised_at_source.position.delete_retention_ms /= 2;
+    check(raised_at_source, &with_gap, 15, "10 missed_deletions@11");
+
     check(Cursor { complete_at: Some(NOW), ..late() }, &with_gap, 15, "10 13");
     let mut empty = late();
     empty.position.is_empty = true;
