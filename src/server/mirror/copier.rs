@@ -179,12 +179,12 @@ impl Copier {
         let committed = self.committed;
         if let Some(reached) = self.target.take_if(|target| target.offset <= committed) {
             self.complete_at = self.complete_at.max(Some(reached.sent_at));
-            self.led.status.lock().complete_at = reached.received_at;
+            self.led.status.lock().complete_at = Some(reached.received_at);
         }
         cursor.complete_at = self.complete_at;
 
         let now = self.now();
-        if cursor.position.is_empty || cursor.complete_at_to_save(now).is_none() {
+        if cursor.complete_at_to_save(now).is_none() {
             return;
         }
         // The copy does not wait for this report, so an earlier one may have arrived since the cursor last looked.

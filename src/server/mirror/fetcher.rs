@@ -563,7 +563,7 @@ mod tests {
     use crate::base::ids::PartitionIndex;
 
     fn new_disk() -> Arc<DiskQueue> {
-        Arc::new(DiskQueue::new(Arc::new(QueuedJobs::default())))
+        Arc::new(DiskQueue::new(Arc::new(QueuedJobs::default()), Arc::new(QueuedJobs::default())))
     }
 
     /// Adds a fetch of the partition `index` to `waiting`, and returns the receiver of its outcome.

@@ -41,6 +41,13 @@ const MAX_ERROR_CHARS: usize = 400;
 /// The memory of the responses that wait to be written to one disk, above which its partitions are not fetched.
 const MAX_UNWRITTEN_BYTES: usize = 64 * 1024 * 1024;
 
+/// A copy that has all of the source's records has no lag, unless the source has not confirmed that for this long. It
+/// is a few times as long as a long poll.
+const MAX_CONFIRMATION_AGE: Duration = Duration::from_secs(1);
+
+/// The time in which a new leader is expected to reach the source and to catch up, so that a failover raises no alarm.
+const FIRST_CONFIRMATION_TIME: Duration = Duration::from_secs(5);
+
 pub(super) type CommitWaiter = oneshot::Receiver<Result<(), PartitionError>>;
 
 /// The state that all mirrored partitions of this broker share.
@@ -65,14 +72,32 @@ pub(super) type SharedStatus = Arc<Mutex<CopyStatus>>;
 #[derive(Clone)]
 pub(super) struct CopyStatus {
     pub source_end: Option<Offset>,
-    /// When the copy was last complete, or else when this broker became its leader.
-    pub complete_at: Instant,
+    pub leading_since: Instant,
+    /// When this leader last saw that the copy was complete.
+    pub complete_at: Option<Instant>,
     pub error: Option<String>,
+}
+
+impl CopyStatus {
+    /// Returns the time since the copy was last complete. `saved_age` is the age of the `complete_at` in the metadata,
+    /// which is saved rarely. Using it may overstate what a forced promotion loses, but a new leader has nothing else.
+    pub fn lag(&self, high_watermark: Offset, saved_age: Duration, now: Instant) -> Duration {
+        let has_all = self.source_end.is_some_and(|end| end <= high_watermark);
+        let led_for = now - self.leading_since;
+        match self.complete_at.map(|complete_at| now - complete_at) {
+            Some(age) if has_all && age < MAX_CONFIRMATION_AGE => Duration::ZERO,
+            Some(age) => age,
+            None if led_for < FIRST_CONFIRMATION_TIME => led_for,
+            None => led_for.max(saved_age),
+        }
+    }
 }
 
 /// The worker that writes copied records to one disk.
 pub(super) struct DiskQueue {
     worker: Arc<dyn Worker>,
+    /// The worker that reads the positions of logs for a status, which must not wait behind the writes.
+    pub status_worker: Arc<dyn Worker>,
     unwritten_bytes: AtomicUsize,
 }
 
@@ -80,8 +105,8 @@ pub(super) struct DiskQueue {
 pub(super) struct Unwritten(Arc<DiskQueue>, usize);
 
 impl DiskQueue {
-    pub fn new(worker: Arc<dyn Worker>) -> Self {
-        Self { worker, unwritten_bytes: AtomicUsize::new(0) }
+    pub fn new(worker: Arc<dyn Worker>, status_worker: Arc<dyn Worker>) -> Self {
+        Self { worker, status_worker, unwritten_bytes: AtomicUsize::new(0) }
     }
 
     pub fn is_full(&self) -> bool {
@@ -120,7 +145,8 @@ impl Context {
     pub fn disk_of(&self, partition: &Partition) -> Arc<DiskQueue> {
         let dir = partition.log_dir();
         let mut disks = self.disks.lock();
-        let create = || Arc::new(DiskQueue::new(self.broker.world().executor.disk_worker("mirror-write", &dir)));
+        let worker = |name: &'static str| self.broker.world().executor.disk_worker(name, &dir);
+        let create = || Arc::new(DiskQueue::new(worker("mirror-write"), worker("mirror-status")));
         Arc::clone(disks.entry(Arc::clone(&dir)).or_insert_with(create))
     }
 
@@ -258,4 +284,23 @@ pub(super) fn local_error(error: PartitionError) -> HintedError {
 /// Returns an error's message, without its hints, for a partition's status.
 pub(super) fn shorten(error: &HintedError) -> String {
     error.message.chars().take(MAX_ERROR_CHARS).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_leader_that_cannot_reach_the_source_reports_the_saved_lag() {
+        let start = Instant::now();
+        let lag = |status: &CopyStatus, seconds: u64| {
+            status.lag(Offset(10), Duration::from_secs(600), start + Duration::from_secs(seconds)).as_secs()
+        };
+        let mut status = CopyStatus { source_end: None, leading_since: start, complete_at: None, error: None };
+        assert_eq!([1, 10, 700].map(|seconds| lag(&status, seconds)), [1, 600, 700]);
+
+        status.source_end = Some(Offset(10));
+        status.complete_at = Some(start + Duration::from_secs(10));
+        assert_eq!([10, 30].map(|seconds| lag(&status, seconds)), [0, 20]);
+    }
 }

@@ -45,7 +45,7 @@ impl MirrorPeer for MirrorPeerService {
         let request = request.into_inner();
         let service = self.service_for(&request.cluster_id)?;
         let mirror = MirrorId(decode_id(&request.mirror_id)?);
-        let partitions = service.fetch_states(mirror).into_iter().map(PartitionCopy::encode).collect();
+        let partitions = service.fetch_states(mirror).await.into_iter().map(PartitionCopy::encode).collect();
         Ok(Response::new(DescribeCopiesReply { partitions, copied_bytes: service.copied_bytes(mirror) }))
     }
 

@@ -36,8 +36,8 @@ pub struct PartitionCopy {
     pub skipped_to: Offset,
     /// The source's high watermark, if this leader has learnt it.
     pub source_end: Option<Offset>,
-    /// The time since the copy was last complete, or since this broker became its leader. It keeps growing while the
-    /// source cannot be reached. A promoted partition has none.
+    /// The time since the copy was last known to be complete. It keeps growing while the source cannot be reached. A
+    /// promoted partition has none.
     pub lag_ms: Option<u64>,
     pub size_bytes: u64,
     /// The current failure, if it may pass. A stop is in the metadata instead.

@@ -1,13 +1,14 @@
 //! The mirroring part of a broker. It has no thread and no task until the metadata first contains a mirror.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::coordinator::Coordinators;
 use super::leader::Context;
@@ -17,16 +18,15 @@ use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::base::time::to_millis;
 use crate::broker::Broker;
 use crate::metadata::Image;
-use crate::metadata::mirrors::MirrorId;
+use crate::metadata::mirrors::{MirrorId, MirrorProgress};
 use crate::partition::Partition;
 use crate::server::lazy_reactor::LazyReactor;
 
 /// The least time between two passes over all mirrored partitions, so that a stream of changes shares them.
 const RECONCILE_PAUSE: Duration = Duration::from_millis(20);
 
-/// A copy that has all of the source's records has no lag, unless the source has not confirmed that for this long. It
-/// is a few times as long as a long poll.
-const MAX_CONFIRMATION_AGE: Duration = Duration::from_secs(1);
+/// How long a status waits for the partitions of one disk. Its callers wait 2 s for those of all disks.
+const DISK_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// A shared handle to this broker's part of all mirrors.
 #[derive(Clone)]
@@ -63,36 +63,58 @@ impl MirrorService {
         self.0.context.totals.lock().get(&mirror).map_or(0, |totals| totals.copied_bytes.load(Ordering::Relaxed))
     }
 
-    /// Describes those of a mirror's partitions that this broker leads, apart from those on a stalled disk.
-    pub fn fetch_states(&self, mirror: MirrorId) -> Vec<PartitionCopy> {
-        let broker = self.broker();
-        let stalled = broker.disk_statuses().into_iter().filter(|disk| disk.is_stalled);
-        let stalled: BTreeSet<_> = stalled.map(|disk| disk.path).collect();
-        let image = broker.image();
-        let mut copies = Vec::new();
-        for topic in image.mirrors().topics_of(mirror).filter_map(|(id, _)| image.topics().get(id)) {
-            let led = topic.partitions().filter(|(_, partition)| partition.state.leader == Some(broker.node()));
-            let replicas = led.filter_map(|(index, _)| broker.partition(topic.id, index).ok());
-            let responsive = replicas.filter(|replica| !stalled.contains(&replica.log_dir()));
-            copies.extend(responsive.filter_map(|replica| self.describe(&replica)));
+    /// Describes those of a mirror's partitions that this broker leads, apart from those on a disk that hangs. A write
+    /// to such a disk holds its partition's lock, so the caller's thread, which serves followers too, takes none.
+    pub async fn fetch_states(&self, mirror: MirrorId) -> Vec<PartitionCopy> {
+        let mut reads = Vec::new();
+        for partitions in self.list_led(mirror).into_values() {
+            let disk = self.0.context.disk_of(&partitions[0]);
+            let service = self.clone();
+            let describe = move || Vec::from_iter(partitions.iter().filter_map(|led| service.describe(led)));
+            reads.push(async move { timeout(DISK_TIMEOUT, disk.status_worker.compute(describe)).await });
         }
-        copies
+        join_all(reads).await.into_iter().flatten().flatten().collect()
     }
 
+    /// Returns those of a mirror's partitions that this broker leads, by disk.
+    fn list_led(&self, mirror: MirrorId) -> BTreeMap<Arc<Path>, Vec<Arc<Partition>>> {
+        let broker = self.broker();
+        let image = broker.image();
+        let mut by_disk: BTreeMap<Arc<Path>, Vec<Arc<Partition>>> = BTreeMap::new();
+        for topic in image.mirrors().topics_of(mirror).filter_map(|(id, _)| image.topics().get(id)) {
+            let led = topic.partitions().filter(|(_, partition)| partition.state.leader == Some(broker.node()));
+            for replica in led.filter_map(|(index, _)| self.find_responsive(topic.id, index)) {
+                by_disk.entry(replica.log_dir()).or_default().push(replica);
+            }
+        }
+        by_disk
+    }
+
+    /// Returns a replica unless its disk is stalled. The jobs of callers that have given up would pile up there.
+    fn find_responsive(&self, topic: TopicId, index: PartitionIndex) -> Option<Arc<Partition>> {
+        let replica = self.broker().partition(topic, index).ok()?;
+        let stalled = self.broker().watch_stalled_disks();
+        let is_stalled = stalled.borrow().contains(&*replica.log_dir());
+        (!is_stalled).then_some(replica)
+    }
+
+    /// Blocks while the partition is locked.
     fn describe(&self, partition: &Partition) -> Option<PartitionCopy> {
         let topic = partition.topic;
         let index = partition.index;
         let position = partition.mirror_position().ok()?;
 
         // M6: a skip is recorded before the log moves, so metadata that is read later has every skip of `position`.
-        let skipped_to = self.broker().image().mirrors().topic(topic)?.progress(index).skipped_to;
+        let MirrorProgress { skipped_to, complete_at, .. } =
+            self.broker().image().mirrors().topic(topic)?.progress(index);
+        let saved_age_ms = complete_at.map_or(0, |saved| self.broker().world().clock.now().0.saturating_sub(saved.0));
+        let saved_age = Duration::from_millis(saved_age_ms.max(0).unsigned_abs());
 
         let status = self.0.context.statuses.lock().get(&(topic, index)).cloned();
         let status = status.map(|status| status.lock().clone());
         let source_end = status.as_ref().and_then(|status| status.source_end);
-        let is_complete = source_end.is_some_and(|end| end <= position.high_watermark);
-        let age = status.as_ref().map(|status| status.complete_at.elapsed());
-        let lag_ms = age.map(|age| if is_complete && age < MAX_CONFIRMATION_AGE { 0 } else { to_millis(age) });
+        let lag = status.as_ref().map(|status| status.lag(position.high_watermark, saved_age, Instant::now()));
+        let lag_ms = lag.map(to_millis);
         let error = status.and_then(|status| status.error);
         Some(PartitionCopy {
             topic,
@@ -107,8 +129,9 @@ impl MirrorService {
     }
 
     /// Moves the start offsets of partitions that this broker leads (M6). The next checkpoint repeats one that fails.
-    pub(super) async fn move_starts(&self, starts: Vec<(TopicId, PartitionIndex, Offset)>) {
+    pub(super) async fn move_starts(&self, mut starts: Vec<(TopicId, PartitionIndex, Offset)>) {
         let context = &self.0.context;
+        starts.retain(|(topic, index, _)| self.find_responsive(*topic, *index).is_some());
         let moves = starts.into_iter().map(|(topic, index, start)| {
             context.run_on_disk(topic, index, move |partition| partition.follow_source_start(start))
         });

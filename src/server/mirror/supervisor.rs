@@ -82,7 +82,8 @@ impl Supervisor {
             if self.tasks.contains_key(key) {
                 continue;
             }
-            let new_status = || CopyStatus { source_end: None, complete_at: Instant::now(), error: None };
+            let new_status =
+                || CopyStatus { source_end: None, leading_since: Instant::now(), complete_at: None, error: None };
             let mut statuses = self.context.statuses.lock();
             let status = Arc::clone(statuses.entry(*key).or_insert_with(|| Arc::new(Mutex::new(new_status()))));
             drop(statuses);
