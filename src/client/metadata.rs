@@ -14,7 +14,7 @@ use crate::kafka_wire::{ErrorCode, Text};
 const MAX_BROKERS: usize = 4_096;
 const MAX_HOST_BYTES: usize = 255;
 
-/// The estimated memory of the topics at which the cache starts anew. A mirror's source is not trusted, and could name
+/// The estimated memory of the topics at which the cache is emptied. A mirror's source is not trusted, and could name
 /// other topics and partitions in each response.
 const MAX_CACHE_BYTES: usize = 256 * 1024 * 1024;
 const TOPIC_BYTES: usize = 1024;

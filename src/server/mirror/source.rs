@@ -37,7 +37,7 @@ const REFRESH_PAUSE: Duration = Duration::from_millis(200);
 /// reports no error, and neither does its own metadata.
 const METADATA_MAX_AGE: Duration = Duration::from_secs(10);
 
-/// The pause before all brokers are asked for their epochs. After an election, they disagree only for a moment.
+/// The pause before all brokers are queried for their epochs. After an election, they disagree only for a moment.
 const RELOAD_PAUSE: Duration = Duration::from_secs(3);
 
 /// How long the source's `delete.retention.ms` is remembered, and how long a failure to read it.
@@ -86,7 +86,7 @@ pub(super) struct Source {
     /// The epochs that the next reload must look for, and those that the last one has not found.
     doubted_epochs: Mutex<BTreeSet<CopiedEpoch>>,
     lost_epochs: Mutex<BTreeSet<CopiedEpoch>>,
-    /// It stays locked during a query, so that all partitions share that one.
+    /// The lock is held during a query, so that all partitions share its result.
     retentions: tokio::sync::Mutex<Retentions>,
 }
 

@@ -161,7 +161,7 @@ fn a_gap_is_checked_by_what_follows_it() {
 }
 
 #[test]
-fn a_gap_is_not_judged_by_a_response_that_other_partitions_have_filled() {
+fn a_gap_is_not_called_corrupt_in_a_response_that_other_partitions_have_filled() {
     let records = join(&[plain(13, 2)]).into();
     let fetched = Fetched {
         from: Offset(10),
