@@ -16,6 +16,7 @@
 //! time, the metadata, the log and random IDs, so this module never reads a clock, draws a random number or blocks.
 
 pub mod group;
+pub(crate) mod name_matcher;
 pub(crate) mod pattern;
 pub mod registry;
 pub mod share;

@@ -113,8 +113,13 @@ impl ShareGroup {
     }
 
     /// Returns the time since the group's retention period last began.
-    pub fn unused_ms(&self, env: &Env<'_>) -> i64 {
+    fn unused_ms(&self, env: &Env<'_>) -> i64 {
         env.wall.0.saturating_sub(self.metadata.last_used_ms)
+    }
+
+    /// Returns whether a mirror has found the group at its source.
+    pub fn is_copied(&self) -> bool {
+        self.metadata.is_copied
     }
 
     pub fn next_deadline(&self) -> Option<Millis> {
@@ -285,6 +290,17 @@ impl ShareGroup {
         self.write(env, None, self.metadata.metadata_hash)
     }
 
+    /// Stores that a mirror has found the group at its source, and keeps the group from expiring.
+    pub fn mark_copied(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
+        let was_copied = std::mem::replace(&mut self.metadata.is_copied, true);
+        if was_copied && self.unused_ms(env) < env.settings.offsets_retention_ms / 2 {
+            return Ok(());
+        }
+        let result = self.mark_used(env);
+        self.metadata.is_copied = was_copied || result.is_ok();
+        result
+    }
+
     /// Appends the group's record unchanged. Its commit proves that no other broker has taken over the group.
     pub fn rewrite(&mut self, env: &mut Env<'_>) -> Result<(), AppendError> {
         let key = ShareGroupMetadataKey { group_id: self.id.clone() };
@@ -307,7 +323,9 @@ impl ShareGroup {
         let epoch = self.metadata.epoch.checked_add(1).unwrap_or(1);
         let owner = if self.written_at.is_some() { self.metadata.owner.clone() } else { env.owner.as_str().into() };
         let last_used_ms = env.wall.0;
-        let metadata = ShareGroupMetadataValue { epoch, metadata_hash, last_used_ms, owner, ..Default::default() };
+        let is_copied = self.metadata.is_copied;
+        let metadata =
+            ShareGroupMetadataValue { epoch, metadata_hash, last_used_ms, owner, is_copied, ..Default::default() };
         let group =
             OffsetsRecord::ShareGroupMetadata(ShareGroupMetadataKey { group_id: self.id.clone() }, Some(metadata));
         let changes: Vec<_> = member.into_iter().chain([group]).collect();

@@ -24,6 +24,7 @@ impl GroupCoordinatorShard {
         request: &ShareGroupHeartbeatRequest,
     ) -> Reply<ShareGroupHeartbeatResponse> {
         let result = validate(request)
+            .and_then(|()| self.check_not_held(env, request))
             .and_then(|()| self.share_group(env, &request.group_id, request.member_epoch == JOIN_EPOCH))
             .and_then(|group| group.heartbeat(env, client, request));
         self.reschedule(env, &request.group_id, env.now);
@@ -31,6 +32,29 @@ impl GroupCoordinatorShard {
             let error_message = Some(message.into());
             Reply::now(ShareGroupHeartbeatResponse { error_code: code, error_message, ..Default::default() })
         })
+    }
+
+    /// Fails if a member subscribes to a topic in which a mirror holds its group (`offsets/origin.rs`).
+    fn check_not_held(&mut self, env: &Env<'_>, request: &ShareGroupHeartbeatRequest) -> Result<(), GroupError> {
+        let names = request.subscribed_topic_names.as_ref().filter(|_| request.member_epoch != LEAVE_EPOCH);
+        let Some(names) = names else { return Ok(()) };
+        let holders = self.find_holders(env.image, &request.group_id);
+        let mut topics = names.iter().filter_map(|name| env.image.topics().named(name));
+        if topics.any(|topic| holders.hold(env.image, topic.id)) {
+            let message = "A mirror copies this share group. Use another group id, or exclude it from the mirror.";
+            return Err(GroupError::new(ErrorCode::PolicyViolation, message));
+        }
+        Ok(())
+    }
+
+    /// Marks a share group as one that a mirror copies, and creates it if necessary. Returns whether it has members.
+    pub(super) fn mark_share_group_copied(&mut self, env: &mut Env<'_>, id: &Text) -> Result<bool, GroupError> {
+        let result = self.share_group(env, id, true).and_then(|group| {
+            group.mark_copied(env)?;
+            Ok(group.size() > 0)
+        });
+        self.reschedule(env, id, env.now);
+        result
     }
 
     pub fn describe_share_group(&mut self, env: &Env<'_>, id: &Text, budget: &ResponseBudget) -> Reply<DescribedGroup> {

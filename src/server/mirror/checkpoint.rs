@@ -11,6 +11,7 @@
 //! output and the markers of its transactions are committed here, and a forced promotion cannot lose them.
 //!
 //! A pending checkpoint is kept until it is reached. A newer one would never be reached by a mirror with constant lag.
+//! In the meantime, the group coordinators are told which groups the source has, so that no consumer moves them here.
 //!
 //! - `reading.rs` defines a checkpoint, and `rules.rs` and `promotion.rs` make all decisions about one.
 //! - `brokers.rs` and `groups.rs` read from the source.
@@ -42,7 +43,7 @@ use crate::base::mutants::Mutant;
 use crate::base::quote::excerpt;
 use crate::broker::{Broker, CONSUMER_OFFSETS};
 use crate::client::KafkaCluster;
-use crate::coordinator::group::{CopyOutcome, GroupCopy};
+use crate::coordinator::group::CopyOutcome;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
 use crate::metadata::mirrors::{ClientProperties, Mirror};
@@ -50,7 +51,7 @@ use brokers::{Boundary, SourceBrokers};
 use delivery::Tickets;
 use groups::{GroupQuery, read_groups};
 pub(super) use promotion::PromotionCheck;
-use reading::{Checkpoint, Copies, Scope};
+use reading::{Checkpoint, Copies, Scope, SourceGroups};
 use rules::{Outcomes, Verdict};
 pub(super) use store::store_offsets;
 
@@ -68,8 +69,8 @@ pub(super) struct Checkpoints {
     login: ClientProperties,
     tickets: Tickets,
     pending: Option<Checkpoint>,
-    /// The offsets of the last applied checkpoint.
-    stored: Vec<GroupCopy>,
+    /// The groups that had committed offsets in the last applied checkpoint.
+    known: BTreeSet<Text>,
     status: CheckpointStatus,
 }
 
@@ -115,8 +116,30 @@ impl Checkpoints {
         if mirror.is_paused || mirror.is_promoted {
             return Ok(());
         }
-        let result = Box::pin(self.run_round(Round { broker, source, mirror, epoch })).await;
-        result.map(drop).inspect_err(|error| self.record_failure(source, error))
+        let round = Round { broker, source, mirror, epoch };
+        let result = Box::pin(self.run_round(round)).await;
+        if result.inspect_err(|error| self.record_failure(source, error))?.is_none() {
+            // The status keeps the reason why no checkpoint was applied, and the next round tries again.
+            let _ = Box::pin(self.hold_groups(round)).await;
+        }
+        Ok(())
+    }
+
+    /// Makes the group coordinators hold the groups that the source has now (`coordinator/group/offsets/origin.rs`).
+    async fn hold_groups(&mut self, round: Round<'_>) -> Result<(), HintedError> {
+        let Round { broker, source, mirror, epoch } = round;
+        let image = broker.image();
+        let scope = Scope::of(&image, mirror);
+        let filter = NameMatcher::new(&mirror.spec.groups)?;
+        let names = scope.names();
+        let query = GroupQuery { filter: &filter, topics: &names, known: &self.known, stable: Vec::new() };
+        let groups = read_groups(source, &self.brokers, &query).await?;
+
+        let unreached = rules::list_unreached(&image, &scope, &groups);
+        if let Some(outcomes) = self.tickets.deliver(broker, mirror.id, epoch, unreached.iter().collect()).await {
+            self.status.skipped_groups = describe_skipped(&groups, &outcomes);
+        }
+        Ok(())
     }
 
     fn record_failure(&mut self, source: &KafkaCluster, error: &HintedError) {
@@ -201,8 +224,7 @@ impl Checkpoints {
             }
 
             let groups = rules::list_offsets(checkpoint);
-            let released = rules::find_released(&self.stored, &groups, &checkpoint.scope);
-            let all = groups.iter().chain(&released).collect();
+            let all = groups.iter().collect();
             let Some(outcomes) = self.tickets.deliver(round.broker, round.mirror.id, round.epoch, all).await else {
                 continue;
             };
@@ -216,7 +238,7 @@ impl Checkpoints {
                 follow_starts(round.broker, starts).await;
             }
             self.status = describe(checkpoint, &outcomes);
-            self.stored = groups;
+            self.known = groups.into_iter().filter(|group| !group.is_share_group).map(|group| group.id).collect();
             return Ok(self.pending.take().map(|checkpoint| Applied { checkpoint, copies, outcomes }));
         }
         self.status.held_back_by = Some("a group coordinator here is unavailable; run `dohle status`".to_owned());
@@ -242,13 +264,14 @@ impl Checkpoints {
         // it is deleted or hidden by an ACL.
         let names = scope.names();
         let before = self.brokers.list_named(cluster, &names).await?;
-        let starts = self.brokers.read_boundaries(&before, &names, Boundary::Start).await?;
+        let mut starts = self.brokers.read_boundaries(&before, &names, Boundary::Start).await?;
+        rules::raise_starts(&mut starts, &image, &scope);
 
         let query = GroupQuery {
             filter: &group_filter,
             topics: &names,
-            known: self.stored.iter().filter(|group| !group.is_share_group).map(|group| &group.id).collect(),
-            stable: promoted.map(|topics| before.partitions_of(&scope.names_among(topics))),
+            known: &self.known,
+            stable: promoted.map(|topics| before.partitions_of(&scope.names_among(topics))).unwrap_or_default(),
         };
         let groups = read_groups(source, &self.brokers, &query).await?;
 
@@ -316,15 +339,19 @@ fn index_copies(copies: Vec<PartitionCopy>) -> Copies {
 
 /// Builds the status after a checkpoint has been applied.
 fn describe(checkpoint: &Checkpoint, outcomes: &Outcomes) -> CheckpointStatus {
-    let skipped = rules::list_skipped(checkpoint, outcomes).take(MAX_LISTED_GROUPS);
-    let copied = outcomes.values().filter(|outcome| **outcome <= CopyOutcome::Contested).count();
+    let copied = outcomes.values().filter(|outcome| **outcome == CopyOutcome::Stored).count();
     CheckpointStatus {
         applied_at: Some(checkpoint.began_at),
         held_back_by: None,
         copied_groups: u32::try_from(copied).unwrap_or(u32::MAX),
-        skipped_groups: skipped.map(|(id, reason)| (excerpt(id).to_string(), reason.to_owned())).collect(),
+        skipped_groups: describe_skipped(&checkpoint.groups, outcomes),
         needs_sync: false,
     }
+}
+
+fn describe_skipped(groups: &SourceGroups, outcomes: &Outcomes) -> Vec<(String, String)> {
+    let skipped = rules::list_skipped(groups, outcomes).take(MAX_LISTED_GROUPS);
+    skipped.map(|(id, reason)| (excerpt(id).to_string(), reason.to_owned())).collect()
 }
 
 /// Returns the end offset of each partition of these topics, under the source's topic ids. Omits deleted topics.

@@ -1,6 +1,8 @@
 //! Handles OffsetCommit, which stores a group's position in each partition.
 
-use super::origin::{OffsetOrigin, is_held};
+use std::cell::Cell;
+
+use super::origin::Holders;
 use super::{offset_bytes, pending_bytes};
 use crate::base::ids::{LeaderEpoch, PartitionIndex, TopicId};
 use crate::base::mutants::Mutant;
@@ -36,19 +38,24 @@ impl GroupCoordinatorShard {
         request: &OffsetCommitRequest,
     ) -> Reply<OffsetCommitResponse> {
         let retention_ms = Some(request.retention_time_ms).filter(|retention_ms| *retention_ms >= 0);
+        let holders = self.find_holders(env.image, &request.group_id);
 
         // Check the sender against the group, so that a consumer that has lost its partitions cannot overwrite the
         // offsets of their new owner. The response has no error code of its own, so a failure is kept and then reported
         // for each partition.
         let permission = self.validate_commit(env.now, version, request);
         let owner = env.owner.as_str().into();
-        let commit = CommitContext { group: request.group_id.detached(), owner, permission, retention_ms };
+        let group = request.group_id.detached();
+        let commit = CommitContext { group, owner, permission, retention_ms, holders, was_held: Cell::new(false) };
 
         // Collect the records of all accepted partitions, so that one append stores them all.
         let partition_count: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         let mut records = Vec::with_capacity(partition_count.min(MAX_PREALLOCATED_RECORDS));
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
+        if commit.was_held.get() {
+            self.record_refusal(env.now, &request.group_id);
+        }
         let codes = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.error_code);
         self.choose_keys(env, &request.group_id, &mut records);
         self.admit_offsets(env, &request.group_id, false, &mut records, codes);
@@ -82,9 +89,8 @@ impl GroupCoordinatorShard {
         }
     }
 
-    /// Removes the records that do not fit in the total for groups, or would replace an offset that a mirror holds, and
-    /// fails their partitions. `codes` are the results of all partitions, among which each success corresponds to the
-    /// next record.
+    /// Removes the records that do not fit in the total for groups, and fails their partitions. `codes` are the results
+    /// of all partitions, among which each success corresponds to the next record.
     pub(super) fn admit_offsets<'a>(
         &self,
         env: &Env<'_>,
@@ -103,15 +109,6 @@ impl GroupCoordinatorShard {
             let code = accepted.next();
             let OffsetsRecord::OffsetCommit(key, Some(value)) = record else { return true };
             let current = offsets.and_then(|offsets| offsets.get(&key.topic, key.partition)).map(|it| &it.value);
-
-            // The error is retriable, because an application that has just moved here only needs to wait for the next
-            // checkpoint, or for this broker to learn of the promotion.
-            if current.is_some_and(|it| is_held(env.image, it)) && OffsetOrigin::of(value) == OffsetOrigin::Client {
-                if let Some(code) = code {
-                    *code = ErrorCode::CoordinatorLoadInProgress;
-                }
-                return false;
-            }
 
             // An offset in a transaction replaces the current one only when the transaction commits.
             let replaced = current.filter(|current| !is_transactional && current.owner == value.owner);
@@ -198,6 +195,9 @@ pub(super) struct CommitContext<'a> {
     pub permission: Result<CommitPermission<'a>, ErrorCode>,
     /// The retention time that old clients can set in the request.
     pub retention_ms: Option<i64>,
+    pub holders: Holders,
+    /// Whether one of `holders` has refused a partition.
+    pub was_held: Cell<bool>,
 }
 
 /// The offset that a client wants to commit for one partition.
@@ -221,6 +221,12 @@ impl CommitContext<'_> {
         let index = PartitionIndex(position.partition);
         topic.partition(index).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         self.permission?.check(topic.id, index)?;
+
+        // The error is not retriable, because only the operator can end the hold.
+        if self.holders.hold(env.image, topic.id) {
+            self.was_held.set(true);
+            return Err(ErrorCode::PolicyViolation);
+        }
 
         // The consumer has read up to this offset in another topic with the same name, and would overwrite a restored
         // offset. A topic that was only created again accepts it, as in Kafka, because the error stops most

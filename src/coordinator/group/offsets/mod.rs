@@ -21,12 +21,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::records::OffsetCommitValue;
 use crate::base::ids::{Offset, ProducerId, Uuid};
 use crate::base::ledger::Owner;
+use crate::base::time::Millis;
 use crate::coordinator::steps::{Budget, Page, entries_from};
 use crate::coordinator::totals::{Amounts, RECORD_OVERHEAD_BYTES};
 use crate::kafka_wire::Text;
 
 pub(crate) use copy::{CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetCopy, Ticket};
 pub(super) use deleted_topics::DeletedTopics;
+pub(super) use origin::GroupFilters;
+use origin::OffsetOrigin;
 
 /// The estimated fixed memory cost of one offset, excluding its strings. It may be the only one of its topic, and then
 /// has an entry in `KeyNames` to itself.
@@ -61,6 +64,10 @@ pub(crate) struct GroupOffsets {
     written_at: Option<Offset>,
     /// The charges for the committed and pending offsets.
     bytes: Amounts,
+    /// The number of committed offsets that a mirror has written (`origin.rs`).
+    mirrored_count: usize,
+    /// The time at which this coordinator last refused a commit because the group is held.
+    refused_at: Option<Millis>,
 }
 
 /// For a topic id and a name, the number of that topic's committed and pending offsets that are stored under the name.
@@ -106,6 +113,10 @@ impl CommittedOffset {
     fn new(log_offset: Offset, value: OffsetCommitValue) -> Self {
         Self { log_offset, changed_at: value.commit_timestamp, value }
     }
+
+    fn is_from_mirror(&self) -> bool {
+        OffsetOrigin::of(&self.value) != OffsetOrigin::Client
+    }
 }
 
 /// The offsets that one producer's open transaction has in a shard.
@@ -138,6 +149,7 @@ impl GroupOffsets {
         }
         if let Some(partitions) = self.by_topic.get_mut(&topic) {
             if let Some(removed) = partitions.remove(&partition) {
+                self.mirrored_count -= usize::from(removed.is_from_mirror());
                 release(&mut self.bytes, self.group_id_bytes, &topic, &removed.value);
                 self.key_names.remove(removed.value.topic_id, &topic);
             }
@@ -154,8 +166,11 @@ impl GroupOffsets {
     }
 
     fn insert(&mut self, topic: Text, partition: i32, mut committed: CommittedOffset) {
+        self.mirrored_count += usize::from(committed.is_from_mirror());
         match self.by_topic.entry(topic.clone()).or_default().entry(partition) {
             Entry::Occupied(mut entry) => {
+                self.mirrored_count -= usize::from(entry.get().is_from_mirror());
+
                 // Nearly every commit replaces an offset with the same owner and size, which needs no accounting.
                 let old = &entry.get().value;
                 let new = &committed.value;

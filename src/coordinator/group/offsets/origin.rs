@@ -1,16 +1,32 @@
-//! Tells the offsets that a mirror has copied from those that clients have committed here.
+//! Keeps clients from moving a group that a mirror copies.
+//!
+//! A consumer that is tried here under the real group id would get ahead of the source, and the real application would
+//! skip input after a promotion. Lowering the offset later would not be enough, because the source can be lost before
+//! the next checkpoint. A group is therefore *held* in a topic while all of these are true:
+//! - A mirror has found the group at its source. The group's records say so.
+//! - The topic is being copied, and the filter of its mirror selects the group. The metadata says so.
+//!
+//! A held group can read, but cannot commit. A held share group cannot subscribe, because reading moves it. A promotion
+//! or a new filter ends the hold at once, without the source and without the mirror's coordinator.
 
-use crate::base::ids::TopicId;
+use std::collections::BTreeMap;
+
+use crate::base::ids::{MirrorId, TopicId};
+use crate::base::time::Millis;
+use crate::coordinator::group::kind::{Group, GroupKind};
 use crate::coordinator::group::records::OffsetCommitValue;
+use crate::coordinator::group::shard::GroupCoordinatorShard;
+use crate::coordinator::name_matcher::NameMatcher;
+use crate::kafka_wire::Text;
 use crate::metadata::Image;
-use crate::metadata::mirrors::MirrorPhase;
+use crate::metadata::mirrors::{Mirror, MirrorPhase, NameFilter};
 
 /// The writer of an offset. Its record stores the number.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum OffsetOrigin {
     Client = 0,
     Copied = 1,
-    /// The offset was copied while its group had members at the source.
+    /// A client has committed the offset, and a mirror keeps it only until it may store the source's.
     Held = 2,
 }
 
@@ -26,11 +42,67 @@ impl OffsetOrigin {
 
 /// Returns whether a mirror has written an offset, and still copies its topic. Such an offset does not expire.
 pub(super) fn is_mirrored(image: &Image, value: &OffsetCommitValue) -> bool {
-    OffsetOrigin::of(value) != OffsetOrigin::Client
-        && image.mirrors().topic(TopicId(value.topic_id)).is_some_and(|link| link.phase == MirrorPhase::Copying)
+    OffsetOrigin::of(value) != OffsetOrigin::Client && find_mirror(image, TopicId(value.topic_id)).is_some()
 }
 
-/// Returns whether clients must not replace an offset, because its group is in use at the source (`copy.rs`).
-pub(super) fn is_held(image: &Image, value: &OffsetCommitValue) -> bool {
-    OffsetOrigin::of(value) == OffsetOrigin::Held && is_mirrored(image, value)
+/// Returns the mirror that is copying a topic.
+pub(super) fn find_mirror(image: &Image, topic: TopicId) -> Option<MirrorId> {
+    image.mirrors().topic(topic).filter(|link| link.phase == MirrorPhase::Copying).map(|link| link.mirror)
+}
+
+/// The mirrors in whose topics a group is held.
+#[derive(Default)]
+pub(crate) struct Holders(Vec<MirrorId>);
+
+impl Holders {
+    pub(crate) fn hold(&self, image: &Image, topic: TopicId) -> bool {
+        !self.0.is_empty() && find_mirror(image, topic).is_some_and(|mirror| self.0.contains(&mirror))
+    }
+}
+
+/// The compiled group filter of each mirror.
+#[derive(Default)]
+pub(crate) struct GroupFilters(BTreeMap<MirrorId, (NameFilter, Option<NameMatcher>)>);
+
+impl GroupFilters {
+    /// Returns whether a mirror's filter selects a group. An invalid one selects all, so that it ends no hold.
+    pub(super) fn selects(&mut self, image: &Image, mirror: &Mirror, group: &str) -> bool {
+        let filter = &mirror.spec.groups;
+        if self.0.get(&mirror.id).is_none_or(|(compiled, _)| compiled != filter) {
+            self.0.retain(|id, _| image.mirrors().get(*id).is_some());
+            self.0.insert(mirror.id, (filter.clone(), NameMatcher::new(filter).ok()));
+        }
+        let matcher = self.0.get(&mirror.id).and_then(|(_, matcher)| matcher.as_ref());
+        matcher.is_none_or(|matcher| matcher.matches(group))
+    }
+}
+
+impl GroupCoordinatorShard {
+    pub(crate) fn find_holders(&mut self, image: &Image, id: &Text) -> Holders {
+        let mut holders = Holders::default();
+        if image.mirrors().is_empty() || !self.by_id.get(id).is_some_and(|group| is_copied(group)) {
+            return holders;
+        }
+        for mirror in image.mirrors().iter().filter(|mirror| !mirror.is_promoted) {
+            if self.group_filters.selects(image, mirror, id) {
+                holders.0.push(mirror.id);
+            }
+        }
+        holders
+    }
+
+    /// Notes that a held group has tried to commit. That is the only sign of a consumer that assigns its partitions.
+    pub(super) fn record_refusal(&mut self, now: Millis, id: &Text) {
+        if let Some(group) = self.by_id.get_mut(id) {
+            group.offsets.refused_at = Some(now);
+        }
+    }
+}
+
+/// Returns whether a mirror has found the group at its source.
+fn is_copied(group: &Group) -> bool {
+    match &group.kind {
+        GroupKind::Share(share) => share.is_copied(),
+        _ => group.offsets.mirrored_count > 0,
+    }
 }

@@ -1,5 +1,6 @@
 //! Handles TxnOffsetCommit, whose offsets take effect when the producer's transaction commits.
 
+use std::cell::Cell;
 use std::collections::btree_map::Entry;
 
 use super::commit::{CommitContext, PartitionOffset};
@@ -29,14 +30,21 @@ impl GroupCoordinatorShard {
         version: i16,
         request: &TxnOffsetCommitRequest,
     ) -> Reply<TxnOffsetCommitResponse> {
+        let holders = self.find_holders(env.image, &request.group_id);
+
         // The producer epoch does not show whether the application still owns the partitions that it read. Check the
         // consumer's membership too, so that it cannot commit for partitions that have moved to another member.
         let permission = self.validate_txn_commit(env.now, version, request);
         let owner = env.owner.as_str().into();
-        let commit = CommitContext { group: request.group_id.detached(), owner, permission, retention_ms: None };
+        let group = request.group_id.detached();
+        let was_held = Cell::new(false);
+        let commit = CommitContext { group, owner, permission, retention_ms: None, holders, was_held };
         let mut records = Vec::new();
         let topics = request.topics.iter().map(|topic| commit_topic(env, &commit, topic, &mut records));
         let mut response = TxnOffsetCommitResponse { topics: topics.collect(), ..Default::default() };
+        if commit.was_held.get() {
+            self.record_refusal(env.now, &request.group_id);
+        }
         let codes = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.error_code);
         self.choose_keys(env, &request.group_id, &mut records);
         self.admit_offsets(env, &request.group_id, true, &mut records, codes);

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use super::harness::*;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, Offset, PartitionIndex, ProducerId, Uuid};
 use crate::coordinator::AppendError;
-use crate::coordinator::group::{CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetCopy, Ticket};
+use crate::coordinator::group::{ClientInfo, CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetCopy, Ticket};
 use crate::kafka_wire::ErrorCode;
 use crate::kafka_wire::messages::offset_fetch::OffsetFetchRequestGroup;
+use crate::kafka_wire::messages::share_group_heartbeat::ShareGroupHeartbeatRequest;
 use crate::metadata::MetadataRecord;
 use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorRecord};
 
@@ -46,19 +47,30 @@ fn promote(shard: &mut TestShard) {
     apply(shard, MirrorRecord::PhaseChanged { topics: vec![ORDERS], phase: MirrorPhase::Promoting });
 }
 
+fn exclude_group(shard: &mut TestShard) {
+    let mut mirror = shard.image.mirrors().get(MIRROR).unwrap().clone();
+    mirror.spec.groups.exclude.push("g".to_owned());
+    apply(shard, MirrorRecord::Set(Arc::new(mirror)));
+}
+
+fn commit_in_second_partition(shard: &mut TestShard) -> ErrorCode {
+    let request = commit_request(None, ORDERS, 1, 50);
+    shard.with(|groups, env| groups.commit_offsets(env, 10, &request)).response.topics[0].partitions[0].error_code
+}
+
 fn send(shard: &mut TestShard, request: &CopyRequest) -> CopyResponse {
     shard.with(|groups, env| groups.copy_offsets(env, request)).response
 }
 
 /// Builds a request for partition 0 of `orders`, with the current ticket.
-fn prepare(shard: &mut TestShard, offset: i64, has_members: bool) -> CopyRequest {
+fn prepare(shard: &mut TestShard, offset: i64) -> CopyRequest {
     let offsets = vec![OffsetCopy {
         topic: ORDERS,
         index: PartitionIndex(0),
         offset: Offset(offset),
         metadata: "the time of the stream".into(),
     }];
-    let groups = vec![GroupCopy { id: "g".into(), is_share_group: false, has_members, offsets }];
+    let groups = vec![GroupCopy { id: "g".into(), is_share_group: false, offsets }];
     let topic = shard.image.topics().named("__consumer_offsets").unwrap();
     let epoch = topic.partition(PartitionIndex(0)).unwrap().state.leader_epoch;
     let mut request = CopyRequest { mirror: MIRROR, epoch, ticket: Ticket::default(), groups };
@@ -68,16 +80,16 @@ fn prepare(shard: &mut TestShard, offset: i64, has_members: bool) -> CopyRequest
     request
 }
 
-fn copy(shard: &mut TestShard, offset: i64, has_members: bool) -> CopyOutcome {
-    let request = prepare(shard, offset, has_members);
+fn copy(shard: &mut TestShard, offset: i64) -> CopyOutcome {
+    let request = prepare(shard, offset);
     send(shard, &request).outcomes.unwrap()[0]
 }
 
 #[test]
 fn a_copied_offset_keeps_its_metadata_and_is_written_once() {
     let mut shard = mirrored_shard();
-    assert_eq!(copy(&mut shard, 10, false), CopyOutcome::Stored);
-    assert_eq!(copy(&mut shard, 10, false), CopyOutcome::Stored);
+    assert_eq!(copy(&mut shard, 10), CopyOutcome::Stored);
+    assert_eq!(copy(&mut shard, 10), CopyOutcome::Stored);
     assert_eq!(shard.log.records.len(), 1);
 
     let request = OffsetFetchRequestGroup { group_id: "g".into(), topics: None, ..Default::default() };
@@ -88,58 +100,90 @@ fn a_copied_offset_keeps_its_metadata_and_is_written_once() {
 }
 
 #[test]
-fn a_reset_at_the_source_is_copied_unless_a_client_has_committed_here() {
+fn a_copied_group_follows_the_source_and_cannot_commit_here() {
     let mut shard = mirrored_shard();
-    copy(&mut shard, 10, false);
-    shard.fail_over();
-    assert_eq!((copy(&mut shard, 4, false), shard.committed()), (CopyOutcome::Stored, 4));
-
-    assert_eq!(shard.commit(None, 20), ErrorCode::None);
-    assert_eq!((copy(&mut shard, 10, false), shard.committed()), (CopyOutcome::Ahead, 20));
-}
-
-#[test]
-fn a_consumer_that_is_tried_here_cannot_get_ahead_of_the_source() {
-    let mut shard = mirrored_shard();
-    let member = shard.stable_group(1).remove(0);
-    assert_eq!(shard.commit(Some(&member), 50), ErrorCode::None);
-    assert_eq!((copy(&mut shard, 10, true), shard.committed()), (CopyOutcome::Contested, 10));
+    assert_eq!(shard.commit(None, 50), ErrorCode::None, "the source may not have this group");
+    assert_eq!((copy(&mut shard, 10), shard.committed()), (CopyOutcome::Stored, 10));
+    assert_eq!((copy(&mut shard, 4), shard.committed()), (CopyOutcome::Stored, 4));
 
     // The source may now be lost, so no later checkpoint can correct the offset.
     shard.fail_over();
-    assert_eq!(shard.commit(Some(&member), 60), ErrorCode::CoordinatorLoadInProgress);
-    assert_eq!(shard.commit_in_transaction(ProducerId(1), Some(&member), 60), ErrorCode::CoordinatorLoadInProgress);
+    assert_eq!(shard.commit(None, 60), ErrorCode::PolicyViolation);
+    assert_eq!(shard.commit_in_transaction(ProducerId(1), None, 60), ErrorCode::PolicyViolation);
+    assert_eq!(commit_in_second_partition(&mut shard), ErrorCode::PolicyViolation);
 
     promote(&mut shard);
-    assert_eq!(shard.committed(), 10);
-    assert_eq!(shard.commit(Some(&member), 11), ErrorCode::None);
+    assert_eq!(shard.committed(), 4);
+    assert_eq!(shard.commit(None, 5), ErrorCode::None);
 }
 
 #[test]
-fn a_group_that_has_left_the_source_can_commit_here() {
+fn a_group_is_held_before_its_first_checkpoint_is_reached() {
     let mut shard = mirrored_shard();
-    copy(&mut shard, 10, true);
-    let member = shard.stable_group(1).remove(0);
-    assert_eq!((copy(&mut shard, 12, false), shard.committed()), (CopyOutcome::Stored, 12));
-    assert_eq!(shard.commit(Some(&member), 11), ErrorCode::None);
-    assert_eq!((copy(&mut shard, 12, false), shard.committed()), (CopyOutcome::InUse, 11));
+    assert_eq!((copy(&mut shard, -1), shard.committed()), (CopyOutcome::Stored, -1));
+    assert_eq!(shard.commit(None, 50), ErrorCode::PolicyViolation);
+
+    copy(&mut shard, 10);
+    copy(&mut shard, -1);
+    assert_eq!(shard.committed(), 10);
+}
+
+#[test]
+fn an_offset_from_before_the_hold_is_reported_until_it_is_replaced() {
+    let mut shard = mirrored_shard();
+    assert_eq!(shard.commit(None, 50), ErrorCode::None);
+    for _ in 0..2 {
+        assert_eq!((copy(&mut shard, -1), shard.committed()), (CopyOutcome::Ahead, 50));
+    }
+    assert_eq!((copy(&mut shard, 10), shard.committed()), (CopyOutcome::Stored, 10));
+
+    // The source has no offset that could replace this one.
+    let mut shard = mirrored_shard();
+    assert_eq!(commit_in_second_partition(&mut shard), ErrorCode::None);
+    assert_eq!(copy(&mut shard, 10), CopyOutcome::Ahead);
+}
+
+#[test]
+fn a_consumer_that_runs_here_is_reported() {
+    let mut shard = mirrored_shard();
+    copy(&mut shard, 10);
+    assert_eq!(shard.commit(None, 50), ErrorCode::PolicyViolation);
+    assert_eq!(copy(&mut shard, 10), CopyOutcome::InUse);
+    shard.advance(10_000);
+    assert_eq!(copy(&mut shard, 10), CopyOutcome::Stored);
+
+    shard.consumer_heartbeat("member", 0);
+    assert_eq!((copy(&mut shard, 11), shard.committed()), (CopyOutcome::InUse, 11));
+}
+
+#[test]
+fn an_excluded_group_can_commit_here_at_once() {
+    let mut shard = mirrored_shard();
+    copy(&mut shard, 10);
+    assert_eq!(shard.commit(None, 11), ErrorCode::PolicyViolation);
+    exclude_group(&mut shard);
+    assert_eq!(shard.commit(None, 11), ErrorCode::None);
+
+    // The mirror's coordinator may not know of the new filter yet.
+    let request = prepare(&mut shard, 10);
+    assert_eq!((send(&mut shard, &request).outcomes, shard.committed()), (None, 11));
 }
 
 #[test]
 fn a_late_request_changes_nothing() {
     let mut shard = mirrored_shard();
-    copy(&mut shard, 5, false);
+    copy(&mut shard, 5);
 
     // The later request writes no record.
-    let late = prepare(&mut shard, 10, false);
-    copy(&mut shard, 5, false);
+    let late = prepare(&mut shard, 10);
+    copy(&mut shard, 5);
     assert_eq!(send(&mut shard, &late).outcomes, None);
 
-    let late = prepare(&mut shard, 10, false);
+    let late = prepare(&mut shard, 10);
     shard.fail_over();
     assert_eq!(send(&mut shard, &late).outcomes, None);
 
-    let request = prepare(&mut shard, 10, false);
+    let request = prepare(&mut shard, 10);
     let replaced = CopyRequest { epoch: LeaderEpoch(request.epoch.0 - 1), ..request.clone() };
     assert_eq!(send(&mut shard, &replaced), CopyResponse::default());
 
@@ -152,24 +196,24 @@ fn a_late_request_changes_nothing() {
 fn a_commit_that_is_newer_than_the_ticket_is_kept() {
     // The topic may have been promoted without this coordinator knowing it.
     let mut shard = mirrored_shard();
-    let late = prepare(&mut shard, 10, true);
+    let late = prepare(&mut shard, 10);
     assert_eq!(shard.commit(None, 20), ErrorCode::None);
     assert_eq!(send(&mut shard, &late).outcomes, Some(vec![CopyOutcome::JustCommitted]));
     assert_eq!(shard.committed(), 20);
 
     // It was not promoted, so another request follows, which the client cannot overtake.
-    assert_eq!(shard.commit(None, 30), ErrorCode::CoordinatorLoadInProgress);
-    assert_eq!((copy(&mut shard, 10, true), shard.committed()), (CopyOutcome::Stored, 10));
+    assert_eq!(shard.commit(None, 30), ErrorCode::PolicyViolation);
+    assert_eq!((copy(&mut shard, 10), shard.committed()), (CopyOutcome::InUse, 10));
 }
 
 #[test]
 fn only_a_transaction_from_before_the_ticket_is_overruled() {
     for (is_before_ticket, expected) in [(true, 10), (false, 20)] {
         let mut shard = mirrored_shard();
-        let mut request = prepare(&mut shard, 10, true);
+        let mut request = prepare(&mut shard, 10);
         assert_eq!(shard.commit_in_transaction(ProducerId(1), None, 20), ErrorCode::None);
         if is_before_ticket {
-            request = prepare(&mut shard, 10, true);
+            request = prepare(&mut shard, 10);
         }
         send(&mut shard, &request);
         shard.end_transaction(ProducerId(1), true).unwrap();
@@ -180,7 +224,7 @@ fn only_a_transaction_from_before_the_ticket_is_overruled() {
 #[test]
 fn a_failed_append_must_be_tried_again() {
     let mut shard = mirrored_shard();
-    let request = prepare(&mut shard, 10, false);
+    let request = prepare(&mut shard, 10);
     shard.log.error = Some(AppendError::NotAvailable);
     assert_eq!(send(&mut shard, &request).outcomes, None);
 }
@@ -188,7 +232,7 @@ fn a_failed_append_must_be_tried_again() {
 #[test]
 fn a_copied_offset_expires_only_long_after_the_promotion() {
     let mut shard = mirrored_shard();
-    copy(&mut shard, 10, false);
+    copy(&mut shard, 10);
     shard.advance(20 * DAY);
     promote(&mut shard);
     shard.advance(3 * DAY);
@@ -201,10 +245,36 @@ fn a_copied_offset_expires_only_long_after_the_promotion() {
 fn a_share_group_is_created_once_and_never_gets_committed_offsets() {
     let mut shard = mirrored_shard();
     for _ in 0..2 {
-        let mut request = prepare(&mut shard, 10, false);
+        let mut request = prepare(&mut shard, 10);
         request.groups[0].is_share_group = true;
         assert_eq!(send(&mut shard, &request).outcomes, Some(vec![CopyOutcome::Stored]));
     }
-    assert_eq!(copy(&mut shard, 10, false), CopyOutcome::OtherKind);
+    assert_eq!(copy(&mut shard, 10), CopyOutcome::OtherKind);
     assert_eq!(shard.log.records.len(), 1);
+}
+
+#[test]
+fn a_copied_share_group_cannot_consume_here_before_the_promotion() {
+    let join = |shard: &mut TestShard| {
+        let request = ShareGroupHeartbeatRequest {
+            group_id: "g".into(),
+            member_id: "worker".into(),
+            member_epoch: 0,
+            subscribed_topic_names: Some(vec!["orders".into()]),
+            ..Default::default()
+        };
+        let client = ClientInfo { id: "app", host: "/10.0.0.1", topic_filter: None, matches: None };
+        shard.with(|groups, env| groups.share_heartbeat(env, client, &request)).response.error_code
+    };
+    let mut shard = mirrored_shard();
+    shard.settings.share.max_size = 1;
+    shard.settings.share.session_timeout_ms = 45_000;
+    let mut request = prepare(&mut shard, -1);
+    request.groups[0].is_share_group = true;
+    send(&mut shard, &request);
+
+    shard.fail_over();
+    assert_eq!(join(&mut shard), ErrorCode::PolicyViolation);
+    promote(&mut shard);
+    assert_eq!(join(&mut shard), ErrorCode::None);
 }

@@ -3,7 +3,7 @@
 //! Errors (per partition): see `coordinator/group/offsets/commit.rs`. NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS and
 //! COORDINATOR_NOT_AVAILABLE apply to all partitions, and so does GROUP_AUTHORIZATION_FAILED. After
 //! TOPIC_AUTHORIZATION_FAILED, the offsets of the other topics are still committed. A single partition gets
-//! COORDINATOR_LOAD_IN_PROGRESS while a mirror holds its offset (`coordinator/group/offsets/copy.rs`).
+//! POLICY_VIOLATION while a mirror holds the group in its topic (`coordinator/group/offsets/origin.rs`).
 
 use std::future::{Future, ready};
 use std::rc::Rc;

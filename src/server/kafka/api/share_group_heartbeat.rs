@@ -6,6 +6,7 @@
 //! - GROUP_ID_NOT_FOUND, also if the id belongs to another type of group.
 //! - INVALID_GROUP_ID or INVALID_REQUEST if an id or a name is too long (`id_lengths.rs`).
 //! - NOT_COORDINATOR, COORDINATOR_LOAD_IN_PROGRESS, COORDINATOR_NOT_AVAILABLE.
+//! - POLICY_VIOLATION while a mirror holds the group in a subscribed topic (`coordinator/group/offsets/origin.rs`).
 //! - UNSUPPORTED_VERSION if share groups are disabled.
 //! - GROUP_AUTHORIZATION_FAILED; TOPIC_AUTHORIZATION_FAILED if the client may not describe a topic that it names.
 

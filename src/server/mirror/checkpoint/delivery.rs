@@ -46,7 +46,8 @@ struct Delivery<'a> {
 impl Tickets {
     /// Returns the outcome of each group, or `None` unless all coordinators have committed their parts.
     ///
-    /// The caller must have found the checkpoint to be reached since the previous call.
+    /// Unless all offsets are `UNREACHED`, the caller must have found their checkpoint to be reached since the previous
+    /// call.
     pub(super) async fn deliver(
         &mut self,
         broker: &Broker,

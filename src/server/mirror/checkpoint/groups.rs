@@ -28,9 +28,8 @@ const MAX_TOPIC_NAME_VERSION: i16 = 9;
 
 const MAX_GROUPS_PER_REQUEST: usize = 100;
 
-/// The limits on the partitions that are named in one request and in all of them. See [`name_partitions`].
+/// The most partitions that one request names, for all its groups together.
 const MAX_NAMED_PER_REQUEST: usize = 20_000;
-const MAX_NAMED_PARTITIONS: usize = 500_000;
 
 /// The memory for one reading. Each group and each offset counts as `ENTRY_BYTES`, besides its strings.
 const MAX_READING_BYTES: usize = 128 * 1024 * 1024;
@@ -44,9 +43,9 @@ pub(super) struct GroupQuery<'a> {
     pub filter: &'a NameMatcher,
     pub topics: &'a BTreeSet<Text>,
     /// The groups that had committed offsets in the last applied checkpoint.
-    pub known: BTreeSet<&'a Text>,
-    /// The partitions in which to look for the offsets of open transactions. Other offsets may then be left out.
-    pub stable: Option<Vec<(Text, Vec<i32>)>>,
+    pub known: &'a BTreeSet<Text>,
+    /// The partitions in which to look for the offsets of open transactions.
+    pub stable: Vec<(Text, Vec<i32>)>,
 }
 
 /// A reading in progress.
@@ -69,13 +68,31 @@ pub(super) async fn read_groups(
     let mut receive = |node: NodeId, response: ListGroupsResponse| reader.add_listed(node, &response, query.filter);
     brokers.send_all(requests, i16::MAX, &mut receive).await?;
 
-    let unlisted = query.known.iter().filter(|id| !reader.awaited.contains_key(**id) && query.filter.matches(id));
-    let unlisted: BTreeSet<Text> = unlisted.map(|id| (*id).clone()).collect();
+    let unlisted = query.known.iter().filter(|id| !reader.awaited.contains_key(*id) && query.filter.matches(id));
+    let unlisted: BTreeSet<Text> = unlisted.cloned().collect();
     if !unlisted.is_empty() {
         reader.add_unlisted(source, &unlisted).await?;
     }
 
-    let requests = build_offset_fetches(&reader.list_awaited(false), query);
+    // Open transactions come first, so that the offsets of one that commits in between are read too.
+    let ids = reader.list_awaited(false);
+    for topics in divide_partitions(&query.stable) {
+        let named: usize = topics.iter().map(|topic| topic.partition_indexes.len()).sum();
+        let groups_per_request = (MAX_NAMED_PER_REQUEST / named.max(1)).clamp(1, MAX_GROUPS_PER_REQUEST);
+        for (node, ids) in &ids {
+            // Each request repeats the partitions for each of its groups, so only one is built at a time.
+            for chunk in ids.chunks(groups_per_request) {
+                let requests = vec![(*node, build_offset_fetch(chunk, Some(topics.as_slice())))];
+                let mut receive = |_: NodeId, response: OffsetFetchResponse| reader.add_unstable(&response);
+                brokers.send_all(requests, MAX_TOPIC_NAME_VERSION, &mut receive).await?;
+            }
+        }
+    }
+
+    let mut requests = Vec::new();
+    for (node, ids) in &ids {
+        requests.extend(ids.chunks(MAX_GROUPS_PER_REQUEST).map(|chunk| (*node, build_offset_fetch(chunk, None))));
+    }
     let mut receive = |_: NodeId, response: OffsetFetchResponse| reader.add_committed(&response);
     brokers.send_all(requests, MAX_TOPIC_NAME_VERSION, &mut receive).await?;
     if let Some(id) = unlisted.iter().find(|id| reader.groups.by_id.contains_key(*id)) {
@@ -106,40 +123,37 @@ pub(super) async fn read_groups(
     reader.finish()
 }
 
-fn build_offset_fetches(
-    ids: &BTreeMap<NodeId, Vec<Text>>,
-    query: &GroupQuery<'_>,
-) -> Vec<(NodeId, OffsetFetchRequest)> {
-    let group_count: usize = ids.values().map(Vec::len).sum();
-    let topics = query.stable.as_deref().and_then(|partitions| name_partitions(partitions, group_count));
-    let named: usize = topics.iter().flatten().map(|topic| topic.partition_indexes.len()).sum();
-    let groups_per_request = (MAX_NAMED_PER_REQUEST / named.max(1)).clamp(1, MAX_GROUPS_PER_REQUEST);
-
-    // An exactly-once application nearly always has an open transaction, so a checkpoint must not wait for stability.
-    let require_stable = query.stable.is_some();
+/// Builds a request for all committed offsets, or for the offsets that open transactions have in `stable`.
+///
+/// The first must not wait for stability, because an exactly-once application nearly always has an open transaction.
+/// The second must name its partitions, or it would overlook those in which the group has never committed before.
+fn build_offset_fetch(ids: &[Text], stable: Option<&[OffsetFetchRequestTopics]>) -> OffsetFetchRequest {
+    let topics = stable.map(<[OffsetFetchRequestTopics]>::to_vec);
     let to_group =
         |id: &Text| OffsetFetchRequestGroup { group_id: id.clone(), topics: topics.clone(), ..Default::default() };
-    let mut requests = Vec::new();
-    for (node, ids) in ids {
-        for chunk in ids.chunks(groups_per_request) {
-            let groups = chunk.iter().map(to_group).collect();
-            requests.push((*node, OffsetFetchRequest { groups, require_stable, ..Default::default() }));
-        }
-    }
-    requests
+    let groups = ids.iter().map(to_group).collect();
+    OffsetFetchRequest { groups, require_stable: stable.is_some(), ..Default::default() }
 }
 
-/// Returns the partitions to name for each group, unless that would be too many. A request that names none overlooks
-/// a transaction's offset in a partition in which the group has never committed before.
-fn name_partitions(partitions: &[(Text, Vec<i32>)], group_count: usize) -> Option<Vec<OffsetFetchRequestTopics>> {
-    let count: usize = partitions.iter().map(|(_, indexes)| indexes.len()).sum();
-    let topics = partitions.iter().map(|(name, indexes)| OffsetFetchRequestTopics {
-        name: name.clone(),
-        partition_indexes: indexes.clone(),
-        ..Default::default()
-    });
-    let fits = count <= MAX_NAMED_PER_REQUEST && count.saturating_mul(group_count) <= MAX_NAMED_PARTITIONS;
-    fits.then(|| topics.collect())
+/// Divides partitions into parts that each fit into one request.
+pub(super) fn divide_partitions(partitions: &[(Text, Vec<i32>)]) -> Vec<Vec<OffsetFetchRequestTopics>> {
+    let mut parts: Vec<Vec<OffsetFetchRequestTopics>> = Vec::new();
+    let mut room = 0;
+    for (name, indexes) in partitions {
+        for chunk in indexes.chunks(MAX_NAMED_PER_REQUEST) {
+            let partition_indexes = chunk.to_vec();
+            let topic = OffsetFetchRequestTopics { name: name.clone(), partition_indexes, ..Default::default() };
+            match parts.last_mut() {
+                Some(part) if chunk.len() <= room => part.push(topic),
+                _ => {
+                    parts.push(vec![topic]);
+                    room = MAX_NAMED_PER_REQUEST;
+                }
+            }
+            room -= chunk.len();
+        }
+    }
+    parts
 }
 
 impl<'a> GroupReader<'a> {
@@ -191,9 +205,11 @@ impl<'a> GroupReader<'a> {
         ids
     }
 
-    pub(super) fn add_committed(&mut self, response: &OffsetFetchResponse) -> Result<(), HintedError> {
+    /// Notes the partitions in which open transactions have offsets. The groups' committed offsets must follow.
+    pub(super) fn add_unstable(&mut self, response: &OffsetFetchResponse) -> Result<(), HintedError> {
         let names = self.topics;
         for fetched in &response.groups {
+            let Some(node) = self.awaited.get(&fetched.group_id).map(|(node, _)| *node) else { continue };
             let Some((id, mut group)) = self.take_awaited(&fetched.group_id, fetched.error_code)? else { continue };
             for topic in &fetched.topics {
                 let Some(name) = names.get(&topic.name) else { continue };
@@ -202,8 +218,24 @@ impl<'a> GroupReader<'a> {
                     if entry.error_code == ErrorCode::UnstableOffsetCommit {
                         self.charge("")?;
                         group.unstable.insert(partition);
-                        continue;
+                    } else {
+                        check_code(&partition, entry.error_code)?;
                     }
+                }
+            }
+            self.awaited.insert(id, (node, group));
+        }
+        Ok(())
+    }
+
+    pub(super) fn add_committed(&mut self, response: &OffsetFetchResponse) -> Result<(), HintedError> {
+        let names = self.topics;
+        for fetched in &response.groups {
+            let Some((id, mut group)) = self.take_awaited(&fetched.group_id, fetched.error_code)? else { continue };
+            for topic in &fetched.topics {
+                let Some(name) = names.get(&topic.name) else { continue };
+                for entry in &topic.partitions {
+                    let partition = TopicPartition::new(name, PartitionIndex(entry.partition_index));
                     check_code(&partition, entry.error_code)?;
                     self.add_offset(&mut group, partition, entry.committed_offset, entry.metadata.as_ref())?;
                 }

@@ -16,7 +16,6 @@ pub(super) fn encode_request(cluster_id: Bytes, request: &CopyRequest) -> CopyOf
     let encode_group = |group: &GroupCopy| CopiedGroup {
         id: group.id.to_string(),
         is_share_group: group.is_share_group,
-        has_members: group.has_members,
         offsets: group.offsets.iter().map(encode_offset).collect(),
     };
     CopyOffsetsRequest {
@@ -43,7 +42,6 @@ pub(super) fn decode_request(request: CopyOffsetsRequest) -> Option<CopyRequest>
         Some(GroupCopy {
             id: group.id.into(),
             is_share_group: group.is_share_group,
-            has_members: group.has_members,
             offsets: group.offsets.into_iter().map(decode_offset).collect::<Option<_>>()?,
         })
     };

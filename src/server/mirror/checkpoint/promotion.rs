@@ -11,7 +11,6 @@ use crate::base::error::HintedError;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
 use crate::client::TopicPartition;
-use crate::coordinator::group::CopyOutcome;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
 use crate::metadata::mirrors::Mirror;
@@ -162,17 +161,9 @@ fn compare_groups(
         if later.has_members {
             warnings.push(format!("group {group} still has members at the source; restart them with this cluster"));
         }
-
-        // A group that has moved here needs no copy. One that is still at the source does.
-        let Some(outcome) = outcomes.get(id).copied() else { continue };
-        let Some(reason) = describe_outcome(outcome) else { continue };
-        let is_harmless = match outcome {
-            CopyOutcome::Stored | CopyOutcome::Contested => true,
-            CopyOutcome::Ahead | CopyOutcome::InUse | CopyOutcome::JustCommitted => !earlier.has_members,
-            CopyOutcome::OtherKind | CopyOutcome::NoRoom => false,
-        };
-        let sentences = if is_harmless { &mut *warnings } else { &mut *obstacles };
-        sentences.push(format!("group {group} needs attention, because {reason}"));
+        if let Some(reason) = outcomes.get(id).copied().and_then(describe_outcome) {
+            obstacles.push(format!("group {group} needs attention, because {reason}"));
+        }
     }
 }
 

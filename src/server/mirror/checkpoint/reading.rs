@@ -38,7 +38,7 @@ impl Checkpoint {
 /// The position and the `skipped_to` that the leader of each local partition has reported.
 pub(super) type Copies = BTreeMap<(TopicId, PartitionIndex), (MirrorPosition, Offset)>;
 
-/// The topics and groups that a mirror copies. A checkpoint is void once this changes.
+/// The topics and groups that a mirror copies. A checkpoint is void once this loses a topic, or a filter changes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Scope {
     /// The existing topics in the phase `Copying`, by their local ids.
@@ -62,6 +62,11 @@ impl Scope {
             }
         }
         Self { topics, filters: [mirror.spec.topics.clone(), mirror.spec.groups.clone()] }
+    }
+
+    /// Returns whether `later` differs at most by having more topics.
+    pub(super) fn is_within(&self, later: &Self) -> bool {
+        self.filters == later.filters && self.topics.iter().all(|(id, topic)| later.topics.get(id) == Some(topic))
     }
 
     pub(super) fn names(&self) -> BTreeSet<Text> {

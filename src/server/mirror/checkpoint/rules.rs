@@ -2,9 +2,9 @@
 //!
 //! Each reason is a sentence for the operator, which also serves as an obstacle to a planned promotion.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use super::reading::{Checkpoint, Copies, Layout, Prefix, Scope};
+use super::reading::{Checkpoint, Copies, Layout, Prefix, Scope, SourceGroups};
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
 use crate::broker::CONSUMER_OFFSETS;
@@ -99,6 +99,20 @@ pub(super) fn find_hold(
     None
 }
 
+/// Raises the source's start offsets to the `skipped_to` in an `image` from before they were read.
+///
+/// A start can move back when the source's leader crashes or changes. The skipped records are still missing here, so no
+/// checkpoint would be reached until the source had deleted them again.
+pub(super) fn raise_starts(starts: &mut BTreeMap<TopicPartition, Offset>, image: &Image, scope: &Scope) {
+    for (id, topic) in &scope.topics {
+        for (index, progress) in image.mirrors().topic(*id).into_iter().flat_map(|link| link.reported()) {
+            if let Some(start) = starts.get_mut(&TopicPartition::new(&topic.name, index)) {
+                *start = progress.skipped_to.max(*start);
+            }
+        }
+    }
+}
+
 pub(super) fn describe_replaced(name: &str) -> String {
     format!("topic {name} has just been deleted or replaced at the source; try again")
 }
@@ -109,7 +123,9 @@ pub(super) fn describe_stop(name: &str, index: PartitionIndex, stop: MirrorStop)
 
 /// Compares a checkpoint with what the leaders here have reported. `image` must be newer than their reports.
 pub(super) fn evaluate(checkpoint: &Checkpoint, image: &Image, mirror: &Mirror, copies: &Copies) -> Verdict {
-    if Scope::of(image, mirror) != checkpoint.scope {
+    // A newer topic has no output for these offsets. If it voided them, a source that keeps creating topics would never
+    // let a lagging mirror reach a checkpoint.
+    if !checkpoint.scope.is_within(&Scope::of(image, mirror)) {
         return Verdict::Void("the mirror's topics or filters have just changed; try again".to_owned());
     }
     let mut stopped = None;
@@ -180,45 +196,47 @@ pub(super) fn list_copied_prefixes(checkpoint: &Checkpoint, image: &Image) -> Ve
 
 /// Returns the offsets to store for a reached checkpoint, ordered by group.
 pub(super) fn list_offsets(checkpoint: &Checkpoint) -> Vec<GroupCopy> {
+    // The source accepts any offset. One beyond the end would skip records that are produced here later.
+    let to_copy = |topic: TopicId, partition: &TopicPartition, (offset, metadata): &(Offset, Text)| {
+        let offset = (*offset).min(*checkpoint.ends.get(partition)?);
+        Some(OffsetCopy { topic, index: partition.index, offset, metadata: metadata.clone() })
+    };
+    list_copies(&checkpoint.scope, &checkpoint.groups, &to_copy)
+}
+
+/// Returns the placeholders that tell the group coordinators which groups the source has, before a checkpoint does.
+pub(super) fn list_unreached(image: &Image, scope: &Scope, groups: &SourceGroups) -> Vec<GroupCopy> {
+    let to_copy = |topic: TopicId, partition: &TopicPartition, _: &(Offset, Text)| {
+        let index = partition.index;
+        let exists = image.topics().get(topic).is_some_and(|topic| topic.partition(index).is_some());
+        exists.then(|| OffsetCopy { topic, index, offset: OffsetCopy::UNREACHED, metadata: Text::default() })
+    };
+    list_copies(scope, groups, &to_copy)
+}
+
+/// Converts an offset of the source, with its metadata, for the local topic with the given id.
+type ToCopy<'a> = &'a dyn Fn(TopicId, &TopicPartition, &(Offset, Text)) -> Option<OffsetCopy>;
+
+fn list_copies(scope: &Scope, groups: &SourceGroups, to_copy: ToCopy<'_>) -> Vec<GroupCopy> {
     // A topic that was restored under another name shares its source with the new copy.
     let mut ids: BTreeMap<&Text, Vec<TopicId>> = BTreeMap::new();
-    for (id, topic) in &checkpoint.scope.topics {
+    for (id, topic) in &scope.topics {
         ids.entry(&topic.name).or_default().push(*id);
     }
 
-    let mut groups = Vec::new();
-    for (id, group) in &checkpoint.groups.by_id {
+    let mut copies = Vec::new();
+    for (id, group) in &groups.by_id {
         let mut offsets = Vec::new();
-        for (partition, (offset, metadata)) in &group.offsets {
-            // The source accepts any offset. One beyond the end would skip records that are produced here later.
-            let Some(offset) = checkpoint.ends.get(partition).map(|end| (*offset).min(*end)) else { continue };
+        for (partition, committed) in &group.offsets {
             for topic in ids.get(&partition.topic).into_iter().flatten() {
-                offsets.push(OffsetCopy { topic: *topic, index: partition.index, offset, metadata: metadata.clone() });
+                offsets.extend(to_copy(*topic, partition, committed));
             }
         }
         if !offsets.is_empty() {
-            let is_share_group = group.is_share_group;
-            groups.push(GroupCopy { id: id.clone(), is_share_group, has_members: group.has_members, offsets });
+            copies.push(GroupCopy { id: id.clone(), is_share_group: group.is_share_group, offsets });
         }
     }
-    groups
-}
-
-/// Returns the held offsets that the source no longer has, or that the mirror no longer copies. They are stored once
-/// more without members, or clients here could not commit in those partitions before the promotion.
-pub(super) fn find_released(stored: &[GroupCopy], current: &[GroupCopy], scope: &Scope) -> Vec<GroupCopy> {
-    let current: BTreeMap<&Text, &GroupCopy> = current.iter().map(|group| (&group.id, group)).collect();
-    let mut released = Vec::new();
-    for group in stored.iter().filter(|group| group.has_members && !group.is_share_group) {
-        let kept = current.get(&group.id).into_iter().flat_map(|group| &group.offsets);
-        let kept: BTreeSet<(TopicId, PartitionIndex)> = kept.map(|copy| (copy.topic, copy.index)).collect();
-        let copied = group.offsets.iter().filter(|copy| scope.topics.contains_key(&copy.topic));
-        let offsets: Vec<OffsetCopy> = copied.filter(|it| !kept.contains(&(it.topic, it.index))).cloned().collect();
-        if !offsets.is_empty() {
-            released.push(GroupCopy { id: group.id.clone(), is_share_group: false, has_members: false, offsets });
-        }
-    }
-    released
+    copies
 }
 
 /// Returns the start offsets that a reached checkpoint moves.
@@ -237,10 +255,10 @@ pub(super) fn list_starts(checkpoint: &Checkpoint, copies: &Copies) -> Vec<(Topi
 
 /// Returns the groups whose offsets were not simply copied, with the reasons.
 pub(super) fn list_skipped<'a>(
-    checkpoint: &'a Checkpoint,
+    groups: &'a SourceGroups,
     outcomes: &'a Outcomes,
 ) -> impl Iterator<Item = (&'a Text, &'static str)> {
-    let unreadable = checkpoint.groups.unreadable.iter().map(|(id, reason)| (id, *reason));
+    let unreadable = groups.unreadable.iter().map(|(id, reason)| (id, *reason));
     unreadable.chain(outcomes.iter().filter_map(|(id, outcome)| Some((id, describe_outcome(*outcome)?))))
 }
 
@@ -248,16 +266,13 @@ pub(super) fn list_skipped<'a>(
 pub(super) fn describe_outcome(outcome: CopyOutcome) -> Option<&'static str> {
     Some(match outcome {
         CopyOutcome::Stored => return None,
-        CopyOutcome::Contested => {
-            "it has members in both clusters, so its commits here fail; to try a consumer, give it another group id"
+        CopyOutcome::InUse | CopyOutcome::JustCommitted => {
+            "it is in use here, so the application could skip records after the promotion; stop those consumers, or \
+             exclude the group with `dohle mirror alter` if it has moved here"
         }
         CopyOutcome::Ahead => {
-            "it has committed higher offsets here; unless the application has moved here, delete the group here, or \
-             it will skip records after the promotion"
-        }
-        CopyOutcome::InUse => "it is in use here; unless the application has moved here, stop those consumers",
-        CopyOutcome::JustCommitted => {
-            "it has just committed offsets here; unless the application has moved here, stop those consumers"
+            "it has offsets of its own here, so the application could skip records after the promotion; delete the \
+             group here, or exclude it with `dohle mirror alter` if it has moved here"
         }
         CopyOutcome::OtherKind => "it is a share group in only one of the clusters; delete the group here",
         CopyOutcome::NoRoom => "this cluster has no room for its offsets; delete unused groups here, or exclude it",

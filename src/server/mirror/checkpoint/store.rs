@@ -2,7 +2,7 @@
 //!
 //! A share group's start offsets have another coordinator, and are stored like an operator's reset. The version of
 //! their state is read before the group's coordinator checks the request. A reset that arrives late therefore fails if
-//! a member or a later request has changed that state.
+//! a member or a later request has changed that state. Otherwise it is harmless even after a promotion.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::messages::{decode_request, encode_response};
 use crate::base::ids::LeaderEpoch;
 use crate::base::ledger::Owner;
 use crate::broker::Broker;
-use crate::coordinator::group::{CopyOutcome, CopyResponse, GroupCoordinatorShard, GroupCopy};
+use crate::coordinator::group::{CopyOutcome, CopyResponse, GroupCoordinatorShard, GroupCopy, OffsetCopy};
 use crate::coordinator::share::{PartitionKey, StartPosition, StateVersion, StoredState};
 use crate::grpc::peer::{CopyOffsetsReply, CopyOffsetsRequest};
 use crate::kafka_wire::ErrorCode;
@@ -89,20 +89,17 @@ pub(super) fn choose_starts(
     let mut outcome = CopyOutcome::Stored;
     for copy in &group.offsets {
         let key = (copy.topic.0, copy.index.0);
-        if let Some(state) = states.get(&key) {
-            // A reset clears the leader epoch, and a leader sets it before it delivers any record.
-            let was_consumed = state.leader_epoch >= 0;
-            if !was_consumed && state.start_offset == copy.offset.0 {
-                continue;
+        let state = states.get(&key);
+
+        // A reset clears the leader epoch, and a leader sets it before it delivers any record.
+        let was_consumed = state.is_some_and(|state| state.leader_epoch >= 0);
+        if copy.offset == OffsetCopy::UNREACHED {
+            if was_consumed {
+                outcome = CopyOutcome::Ahead;
             }
-            if was_consumed && !group.has_members && state.start_offset >= copy.offset.0 {
-                if state.start_offset > copy.offset.0 {
-                    outcome = CopyOutcome::Ahead;
-                }
-                continue;
-            }
+        } else if was_consumed || state.is_none_or(|state| state.start_offset != copy.offset.0) {
+            starts.push((key, StartPosition { offset: copy.offset, epoch: LeaderEpoch(-1) }));
         }
-        starts.push((key, StartPosition { offset: copy.offset, epoch: LeaderEpoch(-1) }));
     }
     (starts, outcome)
 }

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::groups::GroupReader;
 use super::reading::{Checkpoint, Copies, Layout, Leader, ListedTopic, Scope, SourceGroup, SourceGroups};
 use super::rules::{self, Outcomes, Verdict};
-use super::{brokers, delivery, messages, promotion, store};
+use super::{brokers, delivery, groups, messages, promotion, store};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::client::TopicPartition;
@@ -302,6 +302,22 @@ fn a_checkpoint_is_reached_only_by_copied_records_and_markers() {
             },
             Some("void: the mirror's topics"),
         ),
+        (
+            "a newer topic",
+            |it| {
+                create_topic(&mut it.image, OTHER, "new");
+                it.apply(link(OTHER, "new", MirrorPhase::Copying));
+            },
+            None,
+        ),
+        (
+            "a start that has moved back since a skip",
+            |it| {
+                it.report(0, MirrorProgress { skipped_to: Offset(11), ..Default::default() });
+                rules::raise_starts(&mut it.checkpoint.starts, &it.image, &it.checkpoint.scope);
+            },
+            None,
+        ),
         ("another filter", |it| it.mirror.spec.groups.exclude.push("app".to_owned()), Some("void: the mirror's")),
     ];
     run_cases(cases, |it| match rules::evaluate(&it.checkpoint, &it.image, &it.mirror, &it.copies) {
@@ -337,15 +353,13 @@ fn no_offset_is_stored_beyond_the_end() {
 }
 
 #[test]
-fn a_held_offset_is_released_when_the_source_no_longer_has_it() {
+fn an_unreached_offset_names_its_partition_but_no_position() {
     let mut fixture = Fixture::new();
-    let idle = rules::list_offsets(&fixture.second);
-    fixture.later_group().has_members = true;
-    let held = rules::list_offsets(&fixture.second);
-    let scope = &fixture.checkpoint.scope;
-    assert_eq!(rules::find_released(&held, &[], scope), idle);
-    assert_eq!(rules::find_released(&held, &held, scope), []);
-    assert_eq!(rules::find_released(&idle, &[], scope), []);
+    let missing = TopicPartition::new(&Text::from("input"), PartitionIndex(1));
+    fixture.later_group().offsets.insert(missing, (Offset(1), Text::default()));
+    let groups = rules::list_unreached(&fixture.image, &fixture.second.scope, &fixture.second.groups);
+    let expected = OffsetCopy { topic: INPUT, index: FIRST, offset: OffsetCopy::UNREACHED, metadata: Text::default() };
+    assert_eq!(groups[0].offsets, [expected]);
 }
 
 #[test]
@@ -365,17 +379,9 @@ fn a_planned_promotion_needs_two_equal_readings() {
         ("a hidden group", |it| it.second.groups.unreadable.extend([(Text::from("x"), "no")]), Some("not copied")),
         ("no room", |it| it.set_outcome(CopyOutcome::NoRoom), Some("no room")),
         ("members at the source", |it| it.later_group().has_members = true, Some("warning: group app still has")),
-        ("a group that has moved", |it| it.set_outcome(CopyOutcome::InUse), Some("warning: group app")),
+        ("a consumer here", |it| it.set_outcome(CopyOutcome::InUse), Some("obstacle: group app")),
+        ("offsets from here", |it| it.set_outcome(CopyOutcome::Ahead), Some("obstacle: group app")),
         ("a deleted topic", Fixture::delete_output_at_source, Some("warning: topic output was deleted")),
-        (
-            "a skipped group that has not moved",
-            |it| {
-                it.later_group().has_members = true;
-                it.checkpoint = it.second.clone();
-                it.set_outcome(CopyOutcome::JustCommitted);
-            },
-            Some("obstacle: group app needs attention"),
-        ),
     ];
     run_cases(cases, |it| {
         let check = it.compare(&[]);
@@ -478,16 +484,31 @@ fn a_reading_of_groups_fails_unless_one_coordinator_responds_for_each() {
     assert_eq!(reader.finish().unwrap().unreadable.len(), 1);
 
     let mut reader = start();
+    let mut pending = fetched(ErrorCode::None);
+    pending.groups[0].topics[0].partitions[0].error_code = ErrorCode::UnstableOffsetCommit;
+    reader.add_unstable(&pending).unwrap();
     reader.add_committed(&fetched(ErrorCode::None)).unwrap();
     let groups = reader.finish().unwrap();
     let group = &groups.by_id["app"];
     assert_eq!((group.has_members, group.offsets.keys().collect::<Vec<_>>()), (true, vec![&partition("input")]));
+    assert_eq!(group.unstable, BTreeSet::from([partition("input")]));
+}
+
+#[test]
+fn every_partition_is_checked_for_open_transactions_however_many_there_are() {
+    let topics =
+        [("a", 25_000), ("b", 15_000), ("c", 1)].map(|(name, count)| (Text::from(name), Vec::from_iter(0..count)));
+    let mut sizes = Vec::new();
+    for part in groups::divide_partitions(&topics) {
+        sizes.push(part.iter().map(|topic| topic.partition_indexes.len()).sum::<usize>());
+    }
+    assert_eq!(sizes, [20_000, 20_000, 1]);
 }
 
 fn group_with(count: i32, offset: i64) -> GroupCopy {
     let to_copy =
         |index| OffsetCopy { topic: INPUT, index: PartitionIndex(index), offset: Offset(offset), metadata: "m".into() };
-    GroupCopy { id: "app".into(), is_share_group: false, has_members: true, offsets: (0..count).map(to_copy).collect() }
+    GroupCopy { id: "app".into(), is_share_group: false, offsets: (0..count).map(to_copy).collect() }
 }
 
 #[test]
@@ -512,23 +533,23 @@ fn messages_round_trip() {
 }
 
 #[test]
-fn a_share_group_is_set_back_only_if_it_has_not_moved_here() {
-    // The source starts at 10. A leader epoch shows that members have consumed here.
-    for (state, has_members, is_written, outcome) in [
-        (None, false, true, CopyOutcome::Stored),
-        (Some((10, -1)), true, false, CopyOutcome::Stored),
-        (Some((20, -1)), false, true, CopyOutcome::Stored),
-        (Some((5, 0)), false, true, CopyOutcome::Stored),
-        (Some((10, 0)), false, false, CopyOutcome::Stored),
-        (Some((10, 0)), true, true, CopyOutcome::Stored),
-        (Some((20, 0)), false, false, CopyOutcome::Ahead),
-        (Some((20, 0)), true, true, CopyOutcome::Stored),
+fn a_share_group_follows_the_source_once_its_offset_is_reached() {
+    // A leader epoch shows that members have consumed here.
+    for (state, offset, is_written, outcome) in [
+        (None, 10, true, CopyOutcome::Stored),
+        (Some((10, -1)), 10, false, CopyOutcome::Stored),
+        (Some((20, -1)), 10, true, CopyOutcome::Stored),
+        (Some((10, 0)), 10, true, CopyOutcome::Stored),
+        (Some((20, 0)), 10, true, CopyOutcome::Stored),
+        (None, -1, false, CopyOutcome::Stored),
+        (Some((10, -1)), -1, false, CopyOutcome::Stored),
+        (Some((20, 0)), -1, false, CopyOutcome::Ahead),
     ] {
-        let group = GroupCopy { is_share_group: true, has_members, ..group_with(1, 10) };
+        let group = GroupCopy { is_share_group: true, ..group_with(1, offset) };
         let stored = state.map(|(start_offset, leader_epoch)| {
             ((INPUT.0, 0), StoredState { start_offset, leader_epoch, ..Default::default() })
         });
         let (starts, actual) = store::choose_starts(&group, Vec::from_iter(stored));
-        assert_eq!((!starts.is_empty(), actual), (is_written, outcome), "{state:?}, {has_members}");
+        assert_eq!((!starts.is_empty(), actual), (is_written, outcome), "{state:?}, {offset}");
     }
 }

@@ -1,45 +1,9 @@
-//! Selects a mirror's topics and groups by name.
+//! Names the source's topics that a mirror never copies.
 
-use crate::base::error::HintedError;
-use crate::base::quote::excerpt;
-use crate::coordinator::pattern::{Pattern, compile};
-use crate::metadata::mirrors::NameFilter;
 use crate::metadata::topics::INTERNAL_TOPICS;
 
 /// The topic in which Kafka records its tiered segments. Kafka does not mark it as internal.
 const REMOTE_LOG_METADATA: &str = "__remote_log_metadata";
-
-/// A compiled [`NameFilter`].
-pub struct NameMatcher {
-    include: Vec<Pattern>,
-    exclude: Vec<Pattern>,
-}
-
-impl NameMatcher {
-    /// Compiles a filter, and fails if one of its regular expressions is invalid.
-    pub fn new(filter: &NameFilter) -> Result<Self, HintedError> {
-        Ok(Self { include: compile_all(&filter.include)?, exclude: compile_all(&filter.exclude)? })
-    }
-
-    /// Returns whether the whole name is included and not excluded. An empty list of inclusions includes every name.
-    pub fn matches(&self, name: &str) -> bool {
-        let is_included = self.include.is_empty() || self.include.iter().any(|pattern| pattern.matches(name));
-        is_included && !self.exclude.iter().any(|pattern| pattern.matches(name))
-    }
-}
-
-fn compile_all(expressions: &[String]) -> Result<Vec<Pattern>, HintedError> {
-    let mut patterns = Vec::new();
-    for expression in expressions {
-        // A group's id can contain a line break, which `.*` must match too.
-        let pattern = compile(&format!("(?s){expression}")).map_err(|error| {
-            let error = error.with_context(format!("`{}` is not a valid regular expression", excerpt(expression)));
-            error.with_hint("to match any text, write `.*`")
-        })?;
-        patterns.push(pattern);
-    }
-    Ok(patterns)
-}
 
 /// Returns whether a topic holds the state of the source's own brokers, which means nothing in another cluster.
 pub(crate) fn is_kafka_internal(name: &str) -> bool {
@@ -49,30 +13,6 @@ pub(crate) fn is_kafka_internal(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn matcher(include: &[&str], exclude: &[&str]) -> Result<NameMatcher, HintedError> {
-        let own = |expressions: &[&str]| expressions.iter().map(|it| (*it).to_owned()).collect::<Vec<String>>();
-        NameMatcher::new(&NameFilter { include: own(include), exclude: own(exclude) })
-    }
-
-    #[test]
-    fn whole_names_match_and_exclusions_win() {
-        let matcher = matcher(&["orders|pay.*", "logs"], &[".*-tmp"]).unwrap();
-        let names = ["orders", "orders2", "my-orders", "payments", "pay-tmp", "pay\nroll", "logs"];
-        assert_eq!(names.map(|name| matcher.matches(name)), [true, false, false, true, false, true, true]);
-    }
-
-    #[test]
-    fn a_filter_without_inclusions_includes_everything() {
-        let matcher = matcher(&[], &["a"]).unwrap();
-        assert_eq!(["a", "b"].map(|name| matcher.matches(name)), [false, true]);
-    }
-
-    #[test]
-    fn an_invalid_expression_is_named() {
-        let error = matcher(&["a"], &["a)(b"]).err().unwrap();
-        assert!(error.message.starts_with("`a)(b` is not a valid regular expression"), "{error}");
-    }
 
     #[test]
     fn the_schemas_are_not_internal() {
