@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Status};
 
+use super::local_losses::describe_local_losses;
 use crate::admin::handle::NodeHandle;
 use crate::admin::mirror_status::{decode_topic_id, encode_id, list_topics};
 use crate::base::ids::TopicId;
@@ -63,7 +64,8 @@ pub(super) async fn prepare(
         return Ok(Promotion { command: None, topics: selection.names, warnings: Vec::new() });
     }
 
-    let mut warnings = Vec::new();
+    // The check of a planned promotion rules these losses out, and replaces the warning.
+    let mut warnings = Vec::from_iter(describe_local_losses(&image, &mirror, &selection.pending));
     if !request.force {
         let topics = if is_whole { Vec::new() } else { selection.pending.clone() };
         let reply = Box::pin(query_coordinator(node, &mirror, &topics, request.timeout_ms)).await?;

@@ -97,12 +97,15 @@ pub(super) async fn run(
     // A repeated command only waits for the promotion that has begun, so it has nothing to confirm.
     let mut warnings = Vec::new();
     if !pending.is_empty() || (args.topics.is_empty() && !status.is_promoted) {
-        let warning = if args.force {
+        let mut warning = if args.force {
             describe_losses(&status, &pending)
         } else {
             format!("mirror {name} will stop copying {} for good", count_of(pending.len() as u64, "topic"))
         };
         let skips_prompt = args.yes || args.dry_run.is_set();
+        if args.force && !skips_prompt {
+            warning += &fetch_forced_warnings(args, admin).await?;
+        }
         console.confirm_always(&warning, skips_prompt)?;
         warnings.extend((args.force && skips_prompt).then_some(warning));
     }
@@ -141,6 +144,19 @@ pub(super) async fn start(
         validate_only: args.dry_run.is_set(),
     };
     admin.call_slow(args.time_limit() + PROMOTION_CHECK_MARGIN, new_client(admin).promote(request)).await
+}
+
+/// Returns the node's warnings about a forced promotion as further lines, so that the prompt can show them.
+async fn fetch_forced_warnings(args: &PromoteArgs, admin: &AdminClient) -> Result<String, CliError> {
+    let name = args.name.clone();
+    let topics = args.topics.clone();
+    let request = PromoteMirrorRequest { name, topics, force: true, validate_only: true, ..Default::default() };
+    let reply = admin.call(new_client(admin).promote(request)).await?;
+    let mut lines = String::new();
+    for warning in &reply.warnings {
+        lines += &format!("\n  Note that {}.", printable(warning));
+    }
+    Ok(lines)
 }
 
 pub(super) fn print_warnings(warnings: &[String], output: Output, console: &mut Console) {
@@ -187,6 +203,12 @@ fn describe_losses(status: &MirrorStatus, pending: &[&MirrorTopicStatus]) -> Str
         let stopped = count_of(status.stopped_partitions, "partition");
         lines.push(format!("The mirror has stopped {stopped}, which may lack much more."));
     }
+    for group in &status.skipped_groups {
+        lines.push(format!("Group {} needs attention, because {}.", printable(&group.name), printable(&group.reason)));
+    }
+    if status.offsets_age_ms.is_none() {
+        lines.push("Groups may have no offsets here, or those of a trial. Check each before it starts.".to_owned());
+    }
     lines.join("\n  ")
 }
 
@@ -214,6 +236,14 @@ fn format_promotion(view: &PromotionView) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_forced_promotion_names_the_groups_that_could_skip_input() {
+        let mut status = MirrorStatus::default();
+        status.skipped_groups.push(Default::default());
+        status.skipped_groups[0].name = "billing".to_owned();
+        assert!(describe_losses(&status, &[]).contains("Group billing needs attention"));
+    }
 
     #[test]
     fn a_forced_promotion_never_understates_its_loss() {
