@@ -11,7 +11,7 @@
 //! output and the markers of its transactions are committed here, and a forced promotion cannot lose them.
 //!
 //! A pending checkpoint is kept until it is reached. A newer one would never be reached by a mirror with constant lag.
-//! In the meantime, the group coordinators are told which groups the source has, so that no consumer moves them here.
+//! In the meantime, the group coordinators learn which groups the source has, so that no consumer moves them here.
 //!
 //! - `reading.rs` defines a checkpoint, and `rules.rs` and `promotion.rs` make all decisions about one.
 //! - `brokers.rs` and `groups.rs` read from the source.

@@ -54,7 +54,7 @@ impl GroupCoordinatorShard {
         let topics = request.topics.iter().map(|topic| commit_topic(env, version, &commit, topic, &mut records));
         let mut response = OffsetCommitResponse { topics: topics.collect(), ..Default::default() };
         if commit.was_held.get() {
-            self.record_refusal(env.now, &request.group_id);
+            self.record_rejection(env.now, &request.group_id);
         }
         let codes = response.topics.iter_mut().flat_map(|topic| &mut topic.partitions).map(|it| &mut it.error_code);
         self.choose_keys(env, &request.group_id, &mut records);

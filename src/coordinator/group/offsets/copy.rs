@@ -26,7 +26,7 @@ use crate::kafka_wire::{ErrorCode, Text};
 use crate::metadata::Image;
 
 /// How long a refused commit counts as a sign of a running consumer. Clients commit every five seconds by default.
-const REFUSAL_MEMORY_MS: u64 = 10_000;
+const REJECTION_MEMORY_MS: u64 = 10_000;
 
 /// Offsets from the source. The sender limits them to the work of one step.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -194,7 +194,7 @@ fn inspect(env: &Env<'_>, group: &Group, keys: &BTreeSet<Text>) -> CopyOutcome {
         return CopyOutcome::Ahead;
     }
 
-    let was_refused = group.offsets.refused_at.is_some_and(|at| env.now.ms_since(at) < REFUSAL_MEMORY_MS);
+    let was_refused = group.offsets.refused_at.is_some_and(|at| env.now.ms_since(at) < REJECTION_MEMORY_MS);
     let subscribed = (!group.is_empty()).then(|| group.topics_in_use());
     let is_subscribed = subscribed.is_some_and(|topics| keys.iter().any(|key| topics.contains(key)));
     if was_refused || is_subscribed { CopyOutcome::InUse } else { CopyOutcome::Stored }

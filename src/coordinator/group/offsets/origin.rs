@@ -3,8 +3,8 @@
 //! A consumer that is tried here under the real group id would get ahead of the source, and the real application would
 //! skip input after a promotion. Lowering the offset later would not be enough, because the source can be lost before
 //! the next checkpoint. A group is therefore *held* in a topic while all of these are true:
-//! - A mirror has found the group at its source. The group's records say so.
-//! - The topic is being copied, and the filter of its mirror selects the group. The metadata says so.
+//! - A mirror has found the group at its source. That is stored in the group's records.
+//! - The topic is being copied, and the filter of its mirror selects the group. That is in the metadata.
 //!
 //! A held group can read, but cannot commit. A held share group cannot subscribe, because reading moves it. A promotion
 //! or a new filter ends the hold at once, without the source and without the mirror's coordinator.
@@ -92,7 +92,7 @@ impl GroupCoordinatorShard {
     }
 
     /// Notes that a held group has tried to commit. That is the only sign of a consumer that assigns its partitions.
-    pub(super) fn record_refusal(&mut self, now: Millis, id: &Text) {
+    pub(super) fn record_rejection(&mut self, now: Millis, id: &Text) {
         if let Some(group) = self.by_id.get_mut(id) {
             group.offsets.refused_at = Some(now);
         }

@@ -204,7 +204,7 @@ pub(super) fn list_offsets(checkpoint: &Checkpoint) -> Vec<GroupCopy> {
     list_copies(&checkpoint.scope, &checkpoint.groups, &to_copy)
 }
 
-/// Returns the placeholders that tell the group coordinators which groups the source has, before a checkpoint does.
+/// Returns the placeholders from which the group coordinators learn which groups the source has.
 pub(super) fn list_unreached(image: &Image, scope: &Scope, groups: &SourceGroups) -> Vec<GroupCopy> {
     let to_copy = |topic: TopicId, partition: &TopicPartition, _: &(Offset, Text)| {
         let index = partition.index;
