@@ -11,6 +11,8 @@ use super::mirror_guards::{end_copying, link_topic};
 use super::{Rejection, RejectionCode, deleted_topics};
 use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
+use crate::metadata::acls::Effect;
+use crate::metadata::limits::MAX_SECURITY_CHANGES;
 use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorSpec, MirroredTopic};
 use crate::metadata::topics::{INTERNAL_TOPICS, Topic};
 use crate::metadata::{Image, MetadataRecord};
@@ -72,24 +74,33 @@ pub(super) fn create(
 
     let id = MirrorId(draft.generate_topic_id().0);
     let source_cluster = source_cluster.to_owned();
-    store(draft, Mirror { id, name: name.into(), source_cluster, spec: spec.clone(), is_paused, is_promoted: false });
+    let spec = spec.clone();
+    store(draft, Mirror { id, name: name.into(), source_cluster, spec, is_paused, is_promoted: false, revision: 0 });
     Ok(())
 }
 
 /// Replaces a mirror's specification. One without client properties keeps the stored ones.
-pub(super) fn alter(draft: &mut Draft<'_>, id: MirrorId, spec: &MirrorSpec) -> Result<(), Rejection> {
+pub(super) fn alter(draft: &mut Draft<'_>, id: MirrorId, spec: &MirrorSpec, revision: u64) -> Result<(), Rejection> {
     let mirror = find(draft.image(), id)?;
     let mut spec = spec.clone();
     if spec.client.0.is_none() {
         spec.client = mirror.spec.client.clone();
     }
     check_spec(&spec)?;
+    if spec != mirror.spec {
+        check_revision(&mirror, revision)?;
+    }
     store(draft, Mirror { spec, ..mirror });
     Ok(())
 }
 
+/// Pauses a mirror. A success proves that it is not promoted, and that no planned promotion in progress will commit.
 pub(super) fn pause(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejection> {
     let mirror = find(draft.image(), id)?;
+    if mirror.is_promoted {
+        let reason = format!("mirror {} has been promoted, so this cluster accepts writes to its topics", mirror.name);
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
     store(draft, Mirror { is_paused: true, ..mirror });
     Ok(())
 }
@@ -103,13 +114,23 @@ pub(super) fn resume(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejectio
             mirror.name
         )));
     }
-    store(draft, Mirror { is_paused: false, ..mirror });
+    if let Some((topic, _)) = live_topics(draft.image(), id).find(|(_, link)| link.phase == MirrorPhase::Demoting) {
+        return Err(RejectionCode::PolicyViolation.because(format!(
+            "topic {} is still demoted: run `dohle mirror promote {} --reverse` on the other cluster again",
+            topic.name, mirror.name
+        )));
+    }
 
     let mirrors = draft.image().mirrors().clone();
     for (topic, link) in mirrors.topics_of(id).filter(|(_, link)| link.phase == MirrorPhase::Copying) {
         let stopped = link.reported().filter(|(_, progress)| progress.stop.is_some());
         let cleared = stopped.map(|(index, progress)| (index, MirrorProgress { stop: None, ..progress }));
         record_progress(draft, topic, cleared.collect());
+    }
+
+    // A promotion that was checked before a stop must fail, even if that stop is no longer recorded.
+    if mirror.is_paused || !draft.image().mirrors().is_same(&mirrors) {
+        record_revision(draft, Mirror { is_paused: false, ..mirror });
     }
     Ok(())
 }
@@ -156,10 +177,14 @@ pub(super) fn promote(
     id: MirrorId,
     topics: &[TopicId],
     is_whole: bool,
+    checked_revision: Option<u64>,
 ) -> Result<(), Rejection> {
     let image = draft.image().clone();
     let mirror = find(&image, id)?;
     let chosen: BTreeSet<TopicId> = topics.iter().copied().collect();
+    if let Some(revision) = checked_revision {
+        check_planned(&image, &mirror, &chosen, is_whole, revision)?;
+    }
     for topic in &chosen {
         let (_, link) = find_topic(&image, &mirror, *topic)?;
         if !is_whole && !draft.image().mirrors().was_promoted(id, &link.source_name) {
@@ -182,8 +207,49 @@ pub(super) fn promote(
     Ok(())
 }
 
+/// Fails unless the check of a planned promotion still applies. A repetition that has nothing left to do passes.
+fn check_planned(
+    image: &Image,
+    mirror: &Mirror,
+    chosen: &BTreeSet<TopicId>,
+    is_whole: bool,
+    revision: u64,
+) -> Result<(), Rejection> {
+    let mut is_repeated = !is_whole || mirror.is_promoted;
+    for topic in chosen {
+        let (topic, link) = find_topic(image, mirror, *topic)?;
+        let obstacle = match link.phase {
+            MirrorPhase::Promoting | MirrorPhase::Promoted => continue,
+            MirrorPhase::Demoting => "is demoted",
+            MirrorPhase::Copying if mirror.is_paused => "is paused",
+            MirrorPhase::Copying if link.reported().any(|(_, progress)| progress.stop.is_some()) => "has stopped",
+            MirrorPhase::Copying => {
+                is_repeated = false;
+                continue;
+            }
+        };
+        let reason = format!("mirror {} was not promoted, because its copy of {} {obstacle}", mirror.name, topic.name);
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+    if is_repeated { Ok(()) } else { check_revision(mirror, revision) }
+}
+
+fn check_revision(mirror: &Mirror, revision: u64) -> Result<(), Rejection> {
+    if mirror.revision == revision {
+        return Ok(());
+    }
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "mirror {} was changed while this command ran, so the command had no effect: check `dohle mirror status`",
+        mirror.name
+    )))
+}
+
 pub(super) fn demote(draft: &mut Draft<'_>, id: MirrorId, topics: &[(TopicId, TopicId)]) -> Result<(), Rejection> {
     let mirror = find(draft.image(), id)?;
+    if !mirror.is_paused || mirror.is_promoted {
+        let reason = format!("mirror {} must be paused, and not promoted", mirror.name);
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
     for &(topic, source_id) in topics {
         let image = draft.image();
         let name = Arc::clone(&image.topics().get(topic).ok_or_else(|| unknown_topic(topic))?.name);
@@ -200,7 +266,20 @@ pub(super) fn demote(draft: &mut Draft<'_>, id: MirrorId, topics: &[(TopicId, To
         let reason = format!("topic {name} cannot join mirror {}, because {obstacle}", mirror.name);
         return Err(RejectionCode::PolicyViolation.because(reason));
     }
+    if mirror.spec.copies_acls {
+        hand_over_grants(draft, id);
+    }
     Ok(())
+}
+
+/// Counts this cluster's ALLOW ACLs as the source's, which copies them before it is promoted. One that is revoked there
+/// before the mirror first reads them would otherwise stay here, and return to the source with the next reversal.
+fn hand_over_grants(draft: &mut Draft<'_>, id: MirrorId) {
+    let image = draft.image().clone();
+    let unseen = image.acls().iter().filter(|acl| acl.effect == Effect::Allow && !image.mirrors().has_seen(id, acl));
+    for acl in unseen.take(MAX_SECURITY_CHANGES) {
+        draft.record(MetadataRecord::Mirror(MirrorRecord::AclSeen { mirror: id, acl: acl.clone(), is_present: true }));
+    }
 }
 
 pub(super) fn follow(draft: &mut Draft<'_>, id: MirrorId, topics: &[TopicId]) -> Result<(), Rejection> {
@@ -290,8 +369,13 @@ pub(super) fn record_progress(
 /// Records a mirror unless it is unchanged.
 fn store(draft: &mut Draft<'_>, mirror: Mirror) {
     if draft.image().mirrors().get(mirror.id) != Some(&mirror) {
-        draft.record(MetadataRecord::Mirror(MirrorRecord::Set(Arc::new(mirror))));
+        record_revision(draft, mirror);
     }
+}
+
+fn record_revision(draft: &mut Draft<'_>, mirror: Mirror) {
+    let next = Mirror { revision: mirror.revision + 1, ..mirror };
+    draft.record(MetadataRecord::Mirror(MirrorRecord::Set(Arc::new(next))));
 }
 
 fn find(image: &Image, id: MirrorId) -> Result<Mirror, Rejection> {

@@ -242,6 +242,8 @@ pub enum Command {
     AlterMirror {
         mirror: MirrorId,
         spec: MirrorSpec,
+        /// The revision from which `spec` was derived.
+        revision: u64,
     },
     PauseMirror {
         mirror: MirrorId,
@@ -260,6 +262,8 @@ pub enum Command {
         topics: Vec<TopicId>,
         /// Whether the mirror ends. `topics` must then list all of its topics that are still being copied.
         is_whole: bool,
+        /// The revision that the mirror had before the promotion was checked, or `None` to force it.
+        checked_revision: Option<u64>,
     },
     /// Makes local topics read-only, so that they can become copies. Each is paired with its id at the source.
     DemoteTopics {
@@ -432,14 +436,16 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         Command::CreateMirror { name, source_cluster, spec, is_paused } => {
             mirrors::create(draft, name, source_cluster, spec, *is_paused).map(|()| Reply::Done)
         }
-        Command::AlterMirror { mirror, spec } => mirrors::alter(draft, *mirror, spec).map(|()| Reply::Done),
+        Command::AlterMirror { mirror, spec, revision } => {
+            mirrors::alter(draft, *mirror, spec, *revision).map(|()| Reply::Done)
+        }
         Command::PauseMirror { mirror } => mirrors::pause(draft, *mirror).map(|()| Reply::Done),
         Command::ResumeMirror { mirror } => mirrors::resume(draft, *mirror).map(|()| Reply::Done),
         Command::DeleteMirror { mirror, delete_topics } => {
             mirrors::delete(draft, *mirror, *delete_topics).map(|()| Reply::Done)
         }
-        Command::PromoteMirror { mirror, topics, is_whole } => {
-            mirrors::promote(draft, *mirror, topics, *is_whole).map(|()| Reply::Done)
+        Command::PromoteMirror { mirror, topics, is_whole, checked_revision } => {
+            mirrors::promote(draft, *mirror, topics, *is_whole, *checked_revision).map(|()| Reply::Done)
         }
         Command::DemoteTopics { mirror, topics } => mirrors::demote(draft, *mirror, topics).map(|()| Reply::Done),
         Command::FollowSource { mirror, topics } => mirrors::follow(draft, *mirror, topics).map(|()| Reply::Done),

@@ -36,6 +36,7 @@ pub(super) fn encode_mirror_record(record: &MirrorRecord) -> proto::MirrorRecord
             spec: Some(encode_spec(&mirror.spec)),
             is_paused: mirror.is_paused,
             is_promoted: mirror.is_promoted,
+            revision: mirror.revision,
         }),
         MirrorRecord::Deleted { mirror } => Change::Deleted(encode_id(mirror.0)),
         MirrorRecord::TopicLinked { topic, mirror, source_name, source_id, phase } => {
@@ -77,6 +78,7 @@ pub(super) fn decode_mirror_record(record: proto::MirrorRecord) -> Result<Mirror
             spec: decode_spec(it.spec)?,
             is_paused: it.is_paused,
             is_promoted: it.is_promoted,
+            revision: it.revision,
         })),
         Change::Deleted(id) => MirrorRecord::Deleted { mirror: decode_mirror_id(&id)? },
         Change::TopicLinked(it) => MirrorRecord::TopicLinked {

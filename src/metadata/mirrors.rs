@@ -68,6 +68,9 @@ pub struct Mirror {
     pub is_paused: bool,
     /// Whether the whole mirror has been promoted, so that nothing new is copied.
     pub is_promoted: bool,
+    /// Rises with each change of the fields above, and whenever stops are cleared. A command that rests on an earlier
+    /// reading of the mirror names the revision that it has read.
+    pub revision: u64,
 }
 
 /// The part of a mirror that an operator can change.
@@ -487,6 +490,7 @@ impl Mirror {
             spec: MirrorSpec { bootstrap: vec!["kafka:9092".to_owned()], client, ..MirrorSpec::default() },
             is_paused: false,
             is_promoted: false,
+            revision: 0,
         }
     }
 }

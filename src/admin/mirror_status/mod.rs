@@ -78,6 +78,7 @@ pub(super) fn describe(
         state: state.to_owned(),
         is_paused: mirror.is_paused,
         is_promoted: mirror.is_promoted,
+        revision: mirror.revision,
         source_cluster_id: mirror.source_cluster.clone(),
         settings: Some(to_settings(&mirror.spec)),
         is_caught_up: state == "copying" && is_in_sync,

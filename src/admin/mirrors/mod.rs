@@ -108,7 +108,8 @@ impl Mirrors for MirrorsService {
         }
 
         let settings = to_settings(&spec);
-        self.node.submit_or_validate(Command::AlterMirror { mirror: mirror.id, spec }, &origin, validate_only).await?;
+        let command = Command::AlterMirror { mirror: mirror.id, spec, revision: mirror.revision };
+        self.node.submit_or_validate(command, &origin, validate_only).await?;
         Ok(Response::new(settings))
     }
 
@@ -153,9 +154,6 @@ impl Mirrors for MirrorsService {
         let origin = origin(&request, "Mirrors/Demote");
         let DemoteTopicsRequest { name, topics: pairs, validate_only } = request.into_inner();
         let (image, mirror) = self.find_current(&name).await?;
-        if !mirror.is_paused || mirror.is_promoted {
-            return Err(Status::failed_precondition(format!("mirror {name} must be paused, and not promoted")));
-        }
         let mut ids = Vec::new();
         let mut topics = Vec::new();
         for pair in &pairs {

@@ -71,16 +71,17 @@ pub(super) async fn prepare(
         let reply = Box::pin(query_coordinator(node, &mirror, &topics, request.timeout_ms)).await?;
         refuse_obstacles(&mirror, &reply.obstacles)?;
 
-        // The mirror may have been paused, or have created topics and partitions, while it caught up.
+        // The mirror may have created topics and partitions while it caught up. The controller detects other changes.
         image = node.image()?;
         let known = selection.pending;
-        let current = image.mirrors().get(mirror.id).unwrap_or(&mirror);
-        selection = select(&image, current, request)?;
-        check_new_topics(&known, &selection.pending, &reply.ends)?;
+        selection = select(&image, &mirror, request)?;
+        check_topics(&image, &known, &selection.pending, &reply.ends)?;
         check_ends(&image, &selection.pending, &reply.ends, &request.demoted_ends)?;
         warnings = reply.warnings;
     }
-    let command = Command::PromoteMirror { mirror: mirror.id, topics: selection.unpromoted, is_whole };
+    let checked_revision = (!request.force).then_some(request.revision.unwrap_or(mirror.revision));
+    let command =
+        Command::PromoteMirror { mirror: mirror.id, topics: selection.unpromoted, is_whole, checked_revision };
     Ok(Promotion { command: Some(command), topics: selection.names, warnings })
 }
 
@@ -135,6 +136,7 @@ async fn query_coordinator(
             mirror_id: encode_id(mirror.id.0),
             topic_ids: topics.iter().map(|topic| encode_id(topic.0)).collect(),
             timeout_ms: to_millis(remaining),
+            revision: mirror.revision,
         };
         let mut problem = "its partition of __consumer_offsets has no leader".to_owned();
         if let Some((coordinator, _)) = find_coordinator(&image, mirror) {
@@ -171,15 +173,16 @@ fn refuse_obstacles(mirror: &Mirror, obstacles: &[String]) -> Result<(), Status>
     Err(Status::failed_precondition(join_hints(message, [hint])))
 }
 
-/// Fails if a topic was created too late for the check. One that was `known` before needs no end, because the source
-/// may have deleted it.
-fn check_new_topics(known: &[TopicId], pending: &[TopicId], checked: &[CheckedEnd]) -> Result<(), Status> {
+/// Fails if a topic was created too late for the check, or was deleted here and may not have been copied again. One
+/// that was `known` before needs no end, because the source may have deleted it.
+fn check_topics(image: &Image, known: &[TopicId], pending: &[TopicId], checked: &[CheckedEnd]) -> Result<(), Status> {
     let mut covered: BTreeSet<TopicId> = known.iter().copied().collect();
     covered.extend(checked.iter().filter_map(|end| decode_topic_id(&end.topic_id)));
-    if pending.iter().all(|topic| covered.contains(topic)) {
+    let is_present = |topic: &TopicId| image.topics().get(*topic).is_some();
+    if pending.iter().all(|topic| covered.contains(topic)) && covered.iter().all(is_present) {
         return Ok(());
     }
-    let message = "nothing was promoted, because the mirror has just gained a topic";
+    let message = "nothing was promoted, because the mirror has just gained or lost a topic";
     Err(Status::failed_precondition(join_hints(message, ["try again"])))
 }
 
@@ -237,11 +240,13 @@ mod tests {
     }
 
     #[test]
-    fn a_topic_that_appears_after_the_check_is_not_promoted() {
+    fn a_topic_that_appears_or_disappears_after_the_check_prevents_the_promotion() {
+        let image = Fixture::new().image;
         let checked = [CheckedEnd { topic_id: encode_id(ORDERS.0), partition: 0, offset: 100 }];
-        assert!(check_new_topics(&[], &[ORDERS], &[]).is_err());
-        assert!(check_new_topics(&[], &[ORDERS], &checked).is_ok());
-        assert!(check_new_topics(&[ORDERS], &[ORDERS], &[]).is_ok());
+        assert!(check_topics(&image, &[], &[ORDERS], &[]).is_err());
+        assert!(check_topics(&image, &[], &[ORDERS], &checked).is_ok());
+        assert!(check_topics(&image, &[ORDERS], &[ORDERS], &[]).is_ok());
+        assert!(check_topics(&Image::default(), &[ORDERS], &[], &checked).is_err());
     }
 
     #[test]

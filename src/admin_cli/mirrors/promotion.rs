@@ -72,6 +72,13 @@ impl PromoteArgs {
     }
 }
 
+/// The evidence that the source of a reversal is read-only.
+pub(super) struct Demotion {
+    pub ends: Vec<DemotedEnd>,
+    /// The revision of the standby's mirror before the ends were read. Going back from a reversal changes it.
+    pub revision: u64,
+}
+
 #[derive(Serialize)]
 struct PromotionView {
     name: String,
@@ -111,7 +118,7 @@ pub(super) async fn run(
     }
     print_warnings(&warnings, output, console);
 
-    let reply = start(args, Vec::new(), admin).await?;
+    let reply = start(args, None, admin).await?;
     print_warnings(&reply.warnings, output, console);
     warnings.extend(reply.warnings);
     if args.dry_run.is_set() {
@@ -132,7 +139,7 @@ pub(super) async fn run(
 /// Sends the request with which the node checks the promotion and starts it.
 pub(super) async fn start(
     args: &PromoteArgs,
-    demoted_ends: Vec<DemotedEnd>,
+    demotion: Option<Demotion>,
     admin: &AdminClient,
 ) -> Result<ChangedMirror, CliError> {
     let request = PromoteMirrorRequest {
@@ -140,7 +147,8 @@ pub(super) async fn start(
         topics: args.topics.clone(),
         force: args.force,
         timeout_ms: to_millis(args.time_limit()),
-        demoted_ends,
+        revision: demotion.as_ref().map(|demotion| demotion.revision),
+        demoted_ends: demotion.map(|demotion| demotion.ends).unwrap_or_default(),
         validate_only: args.dry_run.is_set(),
     };
     admin.call_slow(args.time_limit() + PROMOTION_CHECK_MARGIN, new_client(admin).promote(request)).await

@@ -5,18 +5,20 @@
 //! | 1 | Old primary | Create a mirror of the standby. It is paused, so it takes over no topic yet. | Old primary |
 //! | 2 | Old primary | Demote the topics, and wait for their final ends. | Neither |
 //! | 3 | Standby | Promote the mirror. The node refuses unless its partitions and ends are those. | Standby |
-//! | 4 | Standby | Delete the mirror. | Standby |
-//! | 5 | Old primary | Let the demoted topics follow the standby, and resume. | Standby |
+//! | 4 | Old primary | Let the demoted topics follow the standby, if the final ends of both are equal. | Standby |
+//! | 5 | Standby | Delete the mirror, which would take the records that step 6 copies for late writes. | Standby |
+//! | 6 | Old primary | Resume the mirror. | Standby |
 //!
 //! The command keeps no state. It finds the next step from the two mirrors, so it can be repeated after any failure.
-//! Until step 3, the way back is to promote the demoted topics on the old primary.
+//! Until step 3, the way back is to pause the standby's mirror, and to promote the demoted topics on the old primary.
+//! Step 3 names the revision that the standby's mirror had before step 2, so it fails once that pause has happened.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use super::calls::{Progress, fetch_metadata, fetch_status, new_client, wait_for_partitions};
-use super::promotion::{self, PromoteArgs, format_offsets, print_warnings};
+use super::promotion::{self, Demotion, PromoteArgs, format_offsets, print_warnings};
 use super::source::read_login;
 use crate::admin_cli::target::{AdminAddress, AdminClient, render};
 use crate::admin_cli::topic_views;
@@ -36,7 +38,7 @@ enum Step {
     Demote,
     /// The standby's promotion has begun, so there is no way back.
     AwaitPromotion,
-    Follow,
+    Resume,
 }
 
 #[derive(Serialize)]
@@ -77,9 +79,12 @@ pub(super) async fn run(
     let mut view = ReversalView { name, standby_cluster_id: &there.cluster_id, topics: Vec::new(), warnings: vec![] };
     let mut pairs = Vec::new();
     let mut creation = None;
+    let mut revision = 0;
     if matches!(step, Step::Create | Step::Demote) {
         let status = fetch_status(admin, name, false).await?;
-        pairs = Box::pin(reversal.check_topics(&status, &mut view.warnings)).await?;
+        revision = status.revision;
+        let checked = Box::pin(reversal.check_topics(&status, &mut view.warnings)).await;
+        pairs = checked.map_err(|error| if step == Step::Demote { explain_way_back(error, name) } else { error })?;
         if step == Step::Create {
             creation = Some(Box::pin(reversal.check_link(&status, &here.cluster_id, world)).await?);
         }
@@ -98,15 +103,16 @@ pub(super) async fn run(
         created.map_err(|error| error.with_hint("no topic has changed; run the command again"))?;
     }
     if matches!(step, Step::Create | Step::Demote) {
-        let promoted = Box::pin(reversal.demote_and_promote(pairs, console)).await;
+        let promoted = Box::pin(reversal.demote_and_promote(pairs, revision, console)).await;
         let warnings = promoted.map_err(|error| explain_way_back(error, name))?;
         print_warnings(&warnings, output, console);
         view.warnings.extend(warnings);
     }
-    if step != Step::Follow {
+    if step != Step::Resume {
         view.topics = Box::pin(reversal.finish_promotion(console)).await.map_err(explain_way_on)?;
     }
-    Box::pin(reversal.follow()).await.map_err(explain_way_on)?;
+    let request = SelectMirror { name: name.clone(), validate_only: false };
+    reversal.primary.call(new_client(&reversal.primary).resume(request)).await.map_err(explain_way_on)?;
 
     Ok(render(&view, output, |view| {
         let offsets = format_offsets(&view.topics);
@@ -132,20 +138,28 @@ fn find_step(name: &str, here: &MirrorList, there: &MirrorList) -> Result<Step, 
         )));
     }
     let is_unusable = |it: &MirrorStatus| it.source_cluster_id != here.cluster_id || it.is_promoted;
+    let is_following = |it: &MirrorStatus| it.state != "demoting" && it.copying_partitions > 0;
     match (own, reverse) {
         (None, None) => Err(CliError::not_found(format!("mirror {name} does not exist"))),
         (_, Some(reverse)) if is_unusable(reverse) || (own.is_some() && !reverse.is_paused) => {
             let message = format!("the source already has another mirror with the name {name}");
             Err(CliError::refused(message).with_hint("check it there with `dohle mirror status`"))
         }
-        (None, Some(_)) => Ok(Step::Follow),
+        (None, Some(reverse)) if is_following(reverse) => Ok(Step::Resume),
+        (None, Some(_)) => {
+            let message =
+                format!("mirror {name} is deleted here, so its final ends cannot be compared with the source's");
+            let hint = "to make the source a standby, delete its topics, and resume its mirror. If this cluster was \
+                        not promoted, run `dohle mirror promote --force` there instead";
+            Err(CliError::refused(message).with_hint(hint))
+        }
         (Some(own), _) if own.state == "demoting" => {
             let message = format!("mirror {name} belongs to a reversal in the other direction");
             Err(CliError::refused(message).with_hint("swap the addresses of --admin and --source-admin"))
         }
         (Some(own), None) if !own.is_promoted => Ok(Step::Create),
         (Some(own), Some(_)) if !own.is_promoted => Ok(Step::Demote),
-        (Some(_), Some(reverse)) if reverse.state == "demoting" => Ok(Step::AwaitPromotion),
+        (Some(_), Some(reverse)) if reverse.state == "demoting" || is_following(reverse) => Ok(Step::AwaitPromotion),
         (Some(_), _) => {
             let message = format!("mirror {name} is already promoted, so the two clusters may have diverged");
             let hint = "to make the source a standby, delete its topics, and create a mirror there";
@@ -217,7 +231,12 @@ impl Reversal<'_> {
     }
 
     /// Runs step 2, and starts step 3. Returns the warnings of the promotion.
-    async fn demote_and_promote(&self, topics: Vec<TopicPair>, console: &mut Console) -> Result<Vec<String>, CliError> {
+    async fn demote_and_promote(
+        &self,
+        topics: Vec<TopicPair>,
+        revision: u64,
+        console: &mut Console,
+    ) -> Result<Vec<String>, CliError> {
         let name = &self.args.name;
         let request = DemoteTopicsRequest { name: name.clone(), topics, validate_only: false };
         let demoted = self.primary.call(new_client(&self.primary).demote(request)).await?.topics;
@@ -230,10 +249,10 @@ impl Reversal<'_> {
         if ends.is_empty() || topics.iter().any(|topic| topic.phase != "demoting") {
             return Err(CliError::failed("the source's topics are no longer demoted"));
         }
-        Ok(promotion::start(self.args, ends, self.standby).await?.warnings)
+        Ok(promotion::start(self.args, Some(Demotion { ends, revision }), self.standby).await?.warnings)
     }
 
-    /// Waits for the end of step 3, and runs step 4. Returns the promoted topics.
+    /// Waits for the end of step 3, and runs steps 4 and 5. Returns the promoted topics.
     async fn finish_promotion(&self, console: &mut Console) -> Result<Vec<MirrorTopicStatus>, CliError> {
         let name = &self.args.name;
         let status = fetch_metadata(self.standby, name).await?;
@@ -247,19 +266,12 @@ impl Reversal<'_> {
 
         // Someone may have forced the promotion after an earlier run had failed.
         check_same_ends(&fetch_metadata(&self.primary, name).await?.topics, &promoted)?;
+        let request = SelectMirror { name: name.clone(), validate_only: false };
+        self.primary.call(new_client(&self.primary).follow(request)).await?;
 
         let request = DeleteMirrorRequest { name: name.clone(), delete_topics: false, validate_only: false };
         self.standby.call(new_client(self.standby).delete(request)).await?;
         Ok(promoted)
-    }
-
-    /// Runs step 5.
-    async fn follow(&self) -> Result<(), CliError> {
-        let request = SelectMirror { name: self.args.name.clone(), validate_only: false };
-        let mut client = new_client(&self.primary);
-        self.primary.call(client.follow(request.clone())).await?;
-        self.primary.call(client.resume(request)).await?;
-        Ok(())
     }
 }
 
@@ -291,13 +303,12 @@ fn check_same_ends(demoted: &[MirrorTopicStatus], promoted: &[MirrorTopicStatus]
 
 /// Adds the next steps to an error from before the promotion is known to have begun.
 ///
-/// The promotion may have succeeded without a response. A pause is a change of the metadata, so the status that
-/// follows it is current, and it makes the node refuse a promotion that it is still checking.
+/// The promotion may have succeeded without a response, or may still be on its way. A pause fails in the first case,
+/// and makes the promotion fail in the second.
 fn explain_way_back(error: CliError, name: &str) -> CliError {
     let way_back = format!(
-        "to go back instead, run `dohle mirror pause {name}` here. Only if `dohle mirror status {name}` then shows the \
-         state paused, run `dohle mirror promote {name} --force` and `dohle mirror delete {name}` against the source, \
-         and resume the mirror here"
+        "to go back instead, run `dohle mirror pause {name}` here. Only if that succeeds, run `dohle mirror promote \
+         {name} --force` and `dohle mirror delete {name}` against the source, and resume the mirror here"
     );
     error.with_hint("the source's topics may now be read-only; run this command again to continue").with_hint(way_back)
 }
@@ -312,13 +323,15 @@ mod tests {
     use super::*;
     use crate::grpc::admin::MirrorPartitionStatus;
 
-    /// Returns the mirrors of `cluster`. It has none, or one with this state and source.
+    /// Returns the mirrors of `cluster`. It has none, or one with this state and source. The state "following" stands
+    /// for a paused mirror after step 4.
     fn mirrors(cluster: &str, mirror: Option<(&str, &str)>) -> MirrorList {
         let status = mirror.map(|(state, source)| MirrorStatus {
             name: "m".into(),
-            state: state.into(),
+            state: state.replace("following", "paused"),
             source_cluster_id: source.into(),
-            is_paused: matches!(state, "paused" | "demoting"),
+            is_paused: matches!(state, "paused" | "demoting" | "following"),
+            copying_partitions: u64::from(matches!(state, "copying" | "following")),
             is_promoted: state.starts_with("promot"),
             ..MirrorStatus::default()
         });
@@ -333,9 +346,11 @@ mod tests {
             (Some(("copying", "a")), Some(("demoting", "b")), Some(Step::Demote)),
             (Some(("promoting", "a")), Some(("demoting", "b")), Some(Step::AwaitPromotion)),
             (Some(("promoted", "a")), Some(("demoting", "b")), Some(Step::AwaitPromotion)),
-            (None, Some(("demoting", "b")), Some(Step::Follow)),
-            (None, Some(("paused", "b")), Some(Step::Follow)),
-            (None, Some(("copying", "b")), Some(Step::Follow)),
+            (Some(("promoted", "a")), Some(("following", "b")), Some(Step::AwaitPromotion)),
+            (None, Some(("following", "b")), Some(Step::Resume)),
+            (None, Some(("copying", "b")), Some(Step::Resume)),
+            (None, Some(("demoting", "b")), None),
+            (None, Some(("paused", "b")), None),
             (None, None, None),
             (None, Some(("demoting", "c")), None),
             (Some(("copying", "c")), None, None),

@@ -26,14 +26,20 @@ pub(super) fn encode_command(command: &Command) -> Option<proto::MirrorCommand> 
             };
             (no_mirror, Action::Create(request))
         }
-        Command::AlterMirror { mirror, spec } => (*mirror, Action::Alter(encode_spec(spec))),
+        Command::AlterMirror { mirror, spec, revision } => {
+            (*mirror, Action::Alter(proto::AlterMirror { spec: Some(encode_spec(spec)), revision: *revision }))
+        }
         Command::PauseMirror { mirror } => (*mirror, Action::SetPaused(true)),
         Command::ResumeMirror { mirror } => (*mirror, Action::SetPaused(false)),
         Command::DeleteMirror { mirror, delete_topics } => {
             (*mirror, Action::Delete(proto::DeleteMirror { delete_topics: *delete_topics }))
         }
-        Command::PromoteMirror { mirror, topics, is_whole } => {
-            let request = proto::PromoteMirror { topic_ids: encode_topic_ids(topics), is_whole: *is_whole };
+        Command::PromoteMirror { mirror, topics, is_whole, checked_revision } => {
+            let request = proto::PromoteMirror {
+                topic_ids: encode_topic_ids(topics),
+                is_whole: *is_whole,
+                checked_revision: *checked_revision,
+            };
             (*mirror, Action::Promote(request))
         }
         Command::DemoteTopics { mirror, topics } => {
@@ -65,13 +71,16 @@ pub(super) fn decode_command(command: proto::MirrorCommand) -> Result<Command, M
             spec: decode_spec(it.spec)?,
             is_paused: it.is_paused,
         },
-        Action::Alter(spec) => Command::AlterMirror { mirror, spec: decode_spec(Some(spec))? },
+        Action::Alter(it) => Command::AlterMirror { mirror, spec: decode_spec(it.spec)?, revision: it.revision },
         Action::SetPaused(true) => Command::PauseMirror { mirror },
         Action::SetPaused(false) => Command::ResumeMirror { mirror },
         Action::Delete(it) => Command::DeleteMirror { mirror, delete_topics: it.delete_topics },
-        Action::Promote(it) => {
-            Command::PromoteMirror { mirror, topics: decode_topic_ids(&it.topic_ids)?, is_whole: it.is_whole }
-        }
+        Action::Promote(it) => Command::PromoteMirror {
+            mirror,
+            topics: decode_topic_ids(&it.topic_ids)?,
+            is_whole: it.is_whole,
+            checked_revision: it.checked_revision,
+        },
         Action::Demote(it) => {
             Command::DemoteTopics { mirror, topics: it.topics.iter().map(decode_demoted).collect::<Result<_, _>>()? }
         }

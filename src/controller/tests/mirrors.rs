@@ -86,8 +86,22 @@ impl Site {
         self.repeat(&self.report_command(index, phase, progress));
     }
 
+    fn revision(&self) -> u64 {
+        self.world.image.mirrors().get(self.mirror).unwrap().revision
+    }
+
+    /// Returns the command for a planned promotion that has just been checked.
     fn promote(&self, topics: &[TopicId], is_whole: bool) -> Command {
-        Command::PromoteMirror { mirror: self.mirror, topics: topics.to_vec(), is_whole }
+        let checked_revision = Some(self.revision());
+        Command::PromoteMirror { mirror: self.mirror, topics: topics.to_vec(), is_whole, checked_revision }
+    }
+
+    fn force(&self, topics: &[TopicId], is_whole: bool) -> Command {
+        Command::PromoteMirror { mirror: self.mirror, topics: topics.to_vec(), is_whole, checked_revision: None }
+    }
+
+    fn alter(&self, spec: MirrorSpec) -> Command {
+        Command::AlterMirror { mirror: self.mirror, spec, revision: self.revision() }
     }
 
     fn create_local(&mut self, name: &str) -> TopicId {
@@ -354,12 +368,68 @@ fn a_whole_promotion_must_list_every_topic() {
 }
 
 #[test]
+fn a_planned_promotion_commits_only_if_the_mirror_is_unchanged_since_its_check() {
+    type Change = fn(&mut Site);
+    let pause: Change = |site| site.repeat(&Command::PauseMirror { mirror: site.mirror });
+    let resume: Change = |site| site.repeat(&Command::ResumeMirror { mirror: site.mirror });
+    let alter: Change = |site| site.repeat(&site.alter(MirrorSpec { copies_acls: false, ..spec() }));
+    let stop: Change = |site| {
+        let stop = Some(MirrorStop { reason: StopReason::Diverged, offset: Offset(4) });
+        site.report(1, MirrorPhase::Copying, MirrorProgress { stop, ..MirrorProgress::default() });
+    };
+    let rows = [vec![pause], vec![pause, resume], vec![alter], vec![stop], vec![stop, resume]];
+    for (row, changes) in rows.iter().enumerate() {
+        for is_whole in [false, true] {
+            let mut site = Site::new();
+            let checked = site.promote(&[site.orders], is_whole);
+            for change in changes {
+                change(&mut site);
+            }
+            assert_eq!(site.run(&checked), Err(RejectionCode::PolicyViolation), "row {row}");
+            site.repeat(&site.force(&[site.orders], is_whole));
+            assert_eq!(site.phase(site.orders), MirrorPhase::Promoting, "row {row}");
+        }
+    }
+}
+
+#[test]
+fn a_pause_that_comes_too_late_to_prevent_a_promotion_fails() {
+    let mut site = Site::new();
+    site.repeat(&site.promote(&[site.orders], true));
+    assert_eq!(site.run(&Command::PauseMirror { mirror: site.mirror }), Err(RejectionCode::PolicyViolation));
+}
+
+#[test]
+fn a_slow_change_does_not_undo_another_one() {
+    let mut site = Site::new();
+    let slow = site.alter(MirrorSpec { max_bytes_per_second: None, ..spec() });
+    site.repeat(&site.alter(MirrorSpec { copies_acls: false, ..spec() }));
+    assert_eq!(site.run(&slow), Err(RejectionCode::PolicyViolation));
+}
+
+#[test]
+fn a_grant_that_the_new_primary_revokes_during_a_reversal_is_revoked_here() {
+    let mut site = Site::new();
+    let mirror = site.mirror;
+    let acls = ["kept", "revoked"].map(|name| topic_acl("ALLOW", name));
+    site.world.run_ok(Command::CreateAcls(CreateAcls { acls: acls.to_vec() }));
+    site.repeat(&Command::PauseMirror { mirror });
+    site.repeat(&Command::DemoteTopics { mirror, topics: Vec::new() });
+    site.repeat(&Command::ResumeMirror { mirror });
+    site.sync(Vec::new(), Some(acls[..1].to_vec()));
+    assert_eq!(acls.each_ref().map(|acl| site.has_acl(acl)), [true, false]);
+}
+
+#[test]
 fn a_demoted_topic_follows_the_source_once_all_partitions_have_ended() {
     let mut site = Site::new();
     let mirror = site.mirror;
     let topics = ["a", "b"].map(|name| site.create_local(name));
     let demote = Command::DemoteTopics { mirror, topics: topics.map(|topic| (topic, TopicId(text_id("x")))).into() };
+    assert_eq!(site.run(&demote), Err(RejectionCode::PolicyViolation));
+    site.repeat(&Command::PauseMirror { mirror });
     site.repeat(&demote);
+    assert_eq!(site.run(&Command::ResumeMirror { mirror }), Err(RejectionCode::PolicyViolation));
     assert_eq!(site.writers(topics[0]), [PartitionWriter::Demotion; 2]);
 
     site.orders = topics[0];
@@ -373,7 +443,8 @@ fn a_demoted_topic_follows_the_source_once_all_partitions_have_ended() {
     assert_eq!(site.progress(0), MirrorProgress::default());
 
     // A cancelled demotion must not abort the transactions of this cluster's own producers.
-    site.repeat(&site.promote(&topics[1..], false));
+    assert_eq!(site.run(&site.promote(&topics[1..], false)), Err(RejectionCode::PolicyViolation));
+    site.repeat(&site.force(&topics[1..], false));
     assert_eq!(site.writers(topics[1]), [PartitionWriter::Clients; 2]);
 }
 
@@ -456,8 +527,8 @@ fn a_mirror_from_a_backup_is_paused_until_it_has_credentials_again() {
     assert_eq!(site.world.image.mirrors().topics().count(), 1);
     assert_eq!(site.run(&Command::ResumeMirror { mirror }), Err(RejectionCode::PolicyViolation));
 
-    site.repeat(&Command::AlterMirror { mirror, spec: spec() });
-    site.repeat(&Command::AlterMirror { mirror, spec: MirrorSpec { client: ClientProperties(None), ..spec() } });
+    site.repeat(&site.alter(spec()));
+    site.repeat(&site.alter(MirrorSpec { client: ClientProperties(None), ..spec() }));
     site.repeat(&Command::ResumeMirror { mirror });
     assert_eq!(site.world.image.mirrors().get(mirror).unwrap().spec, spec());
 }

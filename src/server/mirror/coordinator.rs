@@ -136,16 +136,19 @@ impl Coordinators {
         }
         let deadline = Instant::now() + Duration::from_millis(request.timeout_ms).min(MAX_CHECK_TIME);
         let (reply, receiver) = oneshot::channel();
-        self.enqueue(mirror, PromotionRequest { topics, deadline, reply })?;
+        self.enqueue(mirror, request.revision, PromotionRequest { topics, deadline, reply })?;
         match timeout_at(deadline + CHECK_GRACE, receiver).await {
             Ok(reply) => reply.map_err(|_| not_coordinator()),
             Err(_) => Ok(refuse(vec![self.explain_timeout(mirror)])),
         }
     }
 
-    fn enqueue(&self, mirror: MirrorId, request: PromotionRequest) -> Result<(), Status> {
+    fn enqueue(&self, mirror: MirrorId, revision: u64, request: PromotionRequest) -> Result<(), Status> {
         let state = self.0.lock();
         let running = state.running.get(&mirror).ok_or_else(not_coordinator)?;
+        if running.mirror.borrow().revision < revision {
+            return Err(Status::unavailable("it has yet to learn of the mirror's latest change"));
+        }
         running.requests.try_send(request).map_err(|_| Status::unavailable("the mirror's coordinator is busy"))
     }
 

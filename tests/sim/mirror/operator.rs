@@ -187,7 +187,7 @@ async fn keep_mirror(mirroring: &Mirroring, rng: &SharedRng) {
         Some(mirror) if mirror.is_promoted => None,
         // A backup has no client properties.
         Some(mirror) if mirror.spec.client.0.is_none() => {
-            Some(Command::AlterMirror { mirror: mirror.id, spec: spec.clone() })
+            Some(Command::AlterMirror { mirror: mirror.id, spec: spec.clone(), revision: mirror.revision })
         }
         Some(mirror) if mirror.is_paused == mirroring.wants_pause.get() => None,
         Some(mirror) if mirror.is_paused => Some(Command::ResumeMirror { mirror: mirror.id }),
@@ -216,6 +216,7 @@ async fn wait_until_promotable(mirroring: &Mirroring) {
             mirror_id: Bytes::copy_from_slice(&mirror.id.0.0),
             topic_ids: Vec::new(),
             timeout_ms: CHECK_TIMEOUT_MS,
+            revision: mirror.revision,
         };
         let call = call_peer(&site.world, &image, node, CHECK_REPLY_TIMEOUT, |mut client| async move {
             client.check_promotion(request).await
@@ -233,7 +234,8 @@ async fn promote(mirroring: &Mirroring) {
     let find_missing = |image: &Image| {
         let mirror = image.mirrors().named(NAME).expect("the mirror exists before its promotion is due");
         let topics = image.mirrors().topics_of(mirror.id).map(|(topic, _)| topic).collect();
-        (!mirror.is_promoted).then_some(Command::PromoteMirror { mirror: mirror.id, topics, is_whole: true })
+        let command = Command::PromoteMirror { mirror: mirror.id, topics, is_whole: true, checked_revision: None };
+        (!mirror.is_promoted).then_some(command)
     };
     mirroring.mirror.reconcile(find_missing).await;
 

@@ -80,6 +80,7 @@ impl Fixture {
             spec: Default::default(),
             is_paused: false,
             is_promoted: false,
+            revision: 0,
         };
         let position = MirrorPosition {
             leader_epoch: LeaderEpoch(0),
