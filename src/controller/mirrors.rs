@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::draft::Draft;
 use super::mirror_guards::{end_copying, link_topic};
 use super::{Rejection, RejectionCode, deleted_topics};
+use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
 use crate::metadata::acls::Effect;
@@ -314,7 +315,7 @@ pub(super) fn report_progress(draft: &mut Draft<'_>, node: NodeId, reports: &[Pr
         if is_leader && link.phase == report.phase {
             let progress =
                 changed.entry(report.topic).or_default().entry(report.index).or_insert(link.progress(report.index));
-            *progress = merge(link.phase, *progress, report.progress);
+            *progress = merge(link.phase, *progress, report.progress, draft.env.now);
         }
     }
 
@@ -331,12 +332,15 @@ pub(super) fn report_progress(draft: &mut Draft<'_>, node: NodeId, reports: &[Pr
 }
 
 /// Combines the stored progress with a report. Nothing moves back, because the report may be a late duplicate.
-fn merge(phase: MirrorPhase, stored: MirrorProgress, reported: MirrorProgress) -> MirrorProgress {
+fn merge(phase: MirrorPhase, stored: MirrorProgress, reported: MirrorProgress, now: WallMillis) -> MirrorProgress {
+    // A copy records `complete_at` when it begins, and may skip to the source's start before that.
+    let has_lost_records = reported.skipped_to > stored.skipped_to && stored.complete_at.is_some();
     match phase {
         MirrorPhase::Demoting => MirrorProgress { final_end: stored.final_end.max(reported.final_end), ..stored },
         MirrorPhase::Copying => MirrorProgress {
             source_epoch: stored.source_epoch.max(reported.source_epoch),
             skipped_to: stored.skipped_to.max(reported.skipped_to),
+            lost_at: if has_lost_records { Some(now) } else { stored.lost_at },
             complete_at: stored.complete_at.max(reported.complete_at),
             stop: stored.stop.or(reported.stop),
             ..stored

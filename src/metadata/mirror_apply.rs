@@ -187,10 +187,11 @@ fn link_digest(topic: TopicId, link: &MirroredTopic) -> Digest {
 }
 
 fn progress_digest(topic: TopicId, index: PartitionIndex, progress: MirrorProgress) -> Digest {
-    let MirrorProgress { source_epoch, skipped_to, complete_at, stop, final_end, is_promoted } = progress;
+    let MirrorProgress { source_epoch, skipped_to, lost_at, complete_at, stop, final_end, is_promoted } = progress;
     let numbers = [
         source_epoch.map(|epoch| i64::from(epoch.0)),
         Some(skipped_to.0),
+        lost_at.map(|time| time.0),
         complete_at.map(|time| time.0),
         stop.map(|stop| stop.reason as i64),
         stop.map(|stop| stop.offset.0),

@@ -136,6 +136,7 @@ pub(crate) fn encode_progress(index: PartitionIndex, progress: MirrorProgress) -
         partition: index.0,
         source_epoch: progress.source_epoch.map(|epoch| epoch.0),
         skipped_to: progress.skipped_to.0,
+        lost_ms: progress.lost_at.map(|time| time.0),
         complete_ms: progress.complete_at.map(|time| time.0),
         stop: progress.stop.map(|stop| proto::MirrorStop { reason: stop.reason as u32, offset: stop.offset.0 }),
         final_end: progress.final_end.map(|end| end.0),
@@ -147,6 +148,7 @@ pub(crate) fn decode_progress(it: &proto::MirrorProgress) -> Result<(PartitionIn
     let progress = MirrorProgress {
         source_epoch: it.source_epoch.map(LeaderEpoch),
         skipped_to: Offset(it.skipped_to),
+        lost_at: it.lost_ms.map(WallMillis),
         complete_at: it.complete_ms.map(WallMillis),
         stop: it.stop.as_ref().map(decode_stop).transpose()?,
         final_end: it.final_end.map(Offset),

@@ -196,6 +196,8 @@ pub struct MirrorProgress {
     pub source_epoch: Option<LeaderEpoch>,
     /// The end of the last range that the source deleted before it was copied (M4).
     pub skipped_to: Offset,
+    /// When the controller last saw `skipped_to` rise after the copy had begun. Before that, a skip loses nothing.
+    pub lost_at: Option<WallMillis>,
     /// A time at which the source had nothing that is not now committed here (M5).
     pub complete_at: Option<WallMillis>,
     pub stop: Option<MirrorStop>,

@@ -124,6 +124,8 @@ findings! {
     MirrorPaused "mirror_paused" Warning,
     MirrorFailing "mirror_failing" Warning,
     MirrorStopped "mirror_stopped" Warning,
+    MirrorLostRecords "mirror_lost_records" Warning,
+    MirrorIncomplete "mirror_incomplete" Warning,
     MirrorLagging "mirror_lagging" Warning,
     MirrorOffsetsOld "mirror_offsets_old" Warning,
     MirrorLateWrites "mirror_late_writes" Warning,

@@ -4,49 +4,78 @@ use super::finding::{Finding, Resource};
 use super::ids::Id;
 use super::phrases::{count, format_period};
 use super::state::ClusterState;
-use crate::admin::mirror_status::{describe, list_topics};
+use crate::admin::mirror_status::{MAX_LAG_MS, describe, list_topics};
+use crate::base::clock::WallMillis;
 use crate::grpc::admin::MirrorStatus;
 use crate::grpc::split_hints;
 use crate::metadata::acls::{ResourceType, WILDCARD};
-use crate::metadata::mirrors::{Mirror, MirrorPhase};
+use crate::metadata::mirrors::{Mirror, MirrorPhase, MirroredTopic};
+use crate::metadata::topics::Topic;
 
-/// The lag that is reported. A failover of a leader on either side takes far less.
-const MAX_LAG_MS: u64 = 60_000;
+/// How long a loss is reported. Nothing can repair it, and `dohle mirror status` goes on listing it.
+const LOSS_REPORT_MS: i64 = 24 * 3_600_000;
 
 /// The age of the copied group offsets that is reported. After a failover, consumers repeat this much of their work.
 const MAX_OFFSETS_AGE_MS: u64 = 300_000;
 
 pub(super) fn check(state: &ClusterState, findings: &mut Vec<Finding>) {
     for mirror in state.image.mirrors().iter() {
-        check_stops(state, mirror, findings);
+        for (topic, link) in list_topics(&state.image, mirror) {
+            if state.focus.is_none_or(|id| id == topic.id) {
+                findings.extend(find_stops(mirror, topic, link));
+                findings.extend(find_losses(mirror, topic, link, state.now));
+            }
+        }
         if state.focus.is_none() {
             let status = describe(&state.image, mirror, state.mirrors.get(&mirror.id), false);
             findings.extend(find_delay(&status));
+            findings.extend(find_omission(&status));
             findings.extend(find_late_writes(&status));
         }
     }
 }
 
-fn check_stops(state: &ClusterState, mirror: &Mirror, findings: &mut Vec<Finding>) {
-    for (topic, link) in list_topics(&state.image, mirror) {
-        if link.phase != MirrorPhase::Copying || state.focus.is_some_and(|id| id != topic.id) {
-            continue;
-        }
-        let stops: Vec<_> = link.reported().filter_map(|(index, progress)| Some((index, progress.stop?))).collect();
-        let Some((index, stop)) = stops.first() else { continue };
-        let sentence = format!(
-            "Mirror {} has stopped copying {} of topic {}, because {stop}. That holds back all of its group offsets.",
-            mirror.name,
-            count(stops.len() as u64, "partition"),
-            topic.name
-        );
-        let finding = Finding::new(Id::MirrorStopped, Resource::Topic(topic.name.to_string()), sentence)
-            .with_evidence("partition", format!("{}-{index}", topic.name))
-            .with_evidence("reason", stop.reason.as_str())
-            .with_named_command(&["mirror", "status"], &[&*mirror.name])
-            .with_hint(stop.hint());
-        findings.push(Finding { count: Some(stops.len() as u64), ..finding });
-    }
+fn find_stops(mirror: &Mirror, topic: &Topic, link: &MirroredTopic) -> Option<Finding> {
+    let stops: Vec<_> = link.reported().filter_map(|(index, progress)| Some((index, progress.stop?))).collect();
+    let (index, stop) = stops.first().filter(|_| link.phase == MirrorPhase::Copying)?;
+    let sentence = format!(
+        "Mirror {} has stopped copying {} of topic {}, because {stop}. That holds back all of its group offsets.",
+        mirror.name,
+        count(stops.len() as u64, "partition"),
+        topic.name
+    );
+    let finding = Finding::new(Id::MirrorStopped, Resource::Topic(topic.name.to_string()), sentence)
+        .with_evidence("partition", format!("{}-{index}", topic.name))
+        .with_evidence("reason", stop.reason.as_str())
+        .with_named_command(&["mirror", "status"], &[&*mirror.name])
+        .with_hint(stop.hint());
+    Some(Finding { count: Some(stops.len() as u64), ..finding })
+}
+
+fn find_losses(mirror: &Mirror, topic: &Topic, link: &MirroredTopic, now: WallMillis) -> Option<Finding> {
+    let is_recent = |time: WallMillis| now.0.saturating_sub(time.0) < LOSS_REPORT_MS;
+    let losses: Vec<_> = link.reported().filter(|(_, progress)| progress.lost_at.is_some_and(is_recent)).collect();
+    let (index, progress) = losses.first()?;
+    let sentence = format!(
+        "Mirror {} lacks records in {} of topic {}, because the source deleted them before they were copied.",
+        mirror.name,
+        count(losses.len() as u64, "partition"),
+        topic.name
+    );
+    let finding = Finding::new(Id::MirrorLostRecords, Resource::Topic(topic.name.to_string()), sentence)
+        .with_evidence("partition", format!("{}-{index}", topic.name))
+        .with_evidence("continued at", progress.skipped_to.to_string())
+        .with_named_command(&["mirror", "status"], &[&*mirror.name])
+        .with_hint("raise the source's retention, or the mirror's --max-rate. The finding ends after a day");
+    Some(Finding { count: Some(losses.len() as u64), ..finding })
+}
+
+/// Reports a topic or a restriction of access that the source has and this cluster lacks.
+fn find_omission(status: &MirrorStatus) -> Option<Finding> {
+    let item = status.not_copied.iter().find(|item| item.is_serious && status.state == "copying")?;
+    let sentence = format!("Mirror {} cannot copy some of its source's topics or ACLs.", status.name);
+    let finding = new_finding(Id::MirrorIncomplete, status, sentence);
+    Some(with_free_text(finding, "not copied", &format!("{}: {}", item.name, item.reason)))
 }
 
 /// Returns the first reason why the mirror is behind its source. Each of them also causes the later ones.
@@ -158,7 +187,7 @@ mod tests {
 
     #[test]
     fn each_problem_of_a_mirror_has_one_finding() {
-        let rows: [(Change, Option<Id>); 11] = [
+        let rows: [(Change, Option<Id>); 15] = [
             (|_| {}, None),
             (|it| it.leader().lag_ms = Some(MAX_LAG_MS), None),
             (promote_after_loss, None),
@@ -169,6 +198,10 @@ mod tests {
             (|it| it.leader().lag_ms = Some(MAX_LAG_MS + 1), Some(Id::MirrorLagging)),
             (|it| it.coordinator().checkpoint_age_ms = Some(MAX_OFFSETS_AGE_MS + 1), Some(Id::MirrorOffsetsOld)),
             (hold_back_new_coordinator, Some(Id::MirrorOffsetsOld)),
+            (|it| it.skip(None), None),
+            (|it| it.skip(Some(WallMillis(0))), Some(Id::MirrorLostRecords)),
+            (|it| it.skip(Some(WallMillis(-LOSS_REPORT_MS))), None),
+            (Fixture::lack_topic, Some(Id::MirrorIncomplete)),
             (Fixture::write_late, Some(Id::MirrorLateWrites)),
         ];
         for (row, (change, expected)) in rows.into_iter().enumerate() {

@@ -5,8 +5,8 @@
 //!                                                       image ────────┘
 //! ```
 //!
-//! A figure that a broker has not reported is absent, and never zero. A mirror is therefore never shown as caught up
-//! only because a leader is down.
+//! A figure that a broker has not reported, or that may be outdated, is absent. A mirror therefore never shows a small
+//! lag only because a leader is down, or has lost sight of the source.
 
 mod observation;
 
@@ -19,7 +19,7 @@ pub(super) use observation::{
     LeaderReport, Observation, Observations, decode_topic_id, encode_id, observe, observe_all,
 };
 
-use crate::base::ids::{Offset, PartitionIndex};
+use crate::base::ids::PartitionIndex;
 use crate::grpc::admin::{
     LateRecords, MirrorPartitionStatus, MirrorSettings, MirrorStatus, MirrorTopicStatus, SkippedOffsets,
     StoppedPartition, UncopiedResource,
@@ -32,6 +32,12 @@ use crate::metadata::topics::Topic;
 
 /// How recently the source must have confirmed a partition's end. The last known end says nothing once the link is cut.
 const MAX_CAUGHT_UP_LAG_MS: u64 = 5_000;
+
+/// The lag that is a finding. A failover of a leader on either side takes far less.
+pub(super) const MAX_LAG_MS: u64 = 60_000;
+
+/// How recently the coordinator must have compared the topics. It starts to do that at least once a minute.
+const MAX_SYNC_AGE_MS: u64 = 180_000;
 
 /// The most stopped or skipped partitions that a status lists. One cause can affect every partition.
 const MAX_LISTED_PARTITIONS: usize = 1_000;
@@ -72,7 +78,9 @@ pub(super) fn describe(
     let coordinator = observation.and_then(|observation| observation.coordinator.as_ref());
 
     // Until the coordinator has compared the topics, the source may have some that are not even created here.
-    let is_in_sync = coordinator.is_some_and(|reply| reply.error.is_empty() && reply.sync_age_ms.is_some());
+    let sync_age_ms = coordinator.and_then(|reply| reply.sync_age_ms);
+    let knows_topics = !mirror.is_paused && sync_age_ms.is_some_and(|age_ms| age_ms <= MAX_SYNC_AGE_MS);
+    let is_in_sync = knows_topics && coordinator.is_some_and(|reply| reply.error.is_empty());
     let mut status = MirrorStatus {
         name: mirror.name.to_string(),
         state: state.to_owned(),
@@ -85,12 +93,14 @@ pub(super) fn describe(
         lag_records: is_in_sync.then_some(0),
         ..MirrorStatus::default()
     };
-    if topics.iter().any(|(_, link)| link.phase == MirrorPhase::Copying) {
+    if knows_topics && topics.iter().any(|(_, link)| link.phase == MirrorPhase::Copying) {
         status.lag_records = Some(0);
     }
+    let mut knows_times = true;
     for (topic, link) in topics {
-        add_topic(&mut status, topic, link, observation, include_partitions);
+        knows_times &= add_topic(&mut status, topic, link, observation, include_partitions);
     }
+    status.lag_ms = hide_lower_bound(status.lag_ms, knows_times);
     if let Some(reply) = coordinator {
         add_coordinator(&mut status, image, reply);
     }
@@ -112,14 +122,21 @@ fn name_state(mirror: &Mirror, topics: &[(&Topic, &MirroredTopic)]) -> &'static 
     }
 }
 
+/// Removes a time that is only a lower bound, unless it is too long to reassure anybody.
+fn hide_lower_bound(lag_ms: Option<u64>, is_exact: bool) -> Option<u64> {
+    lag_ms.filter(|lag_ms| is_exact || *lag_ms > MAX_LAG_MS)
+}
+
+/// Returns whether every partition that is being copied knows for how long it has been behind.
 fn add_topic(
     status: &mut MirrorStatus,
     topic: &Topic,
     link: &MirroredTopic,
     observation: Option<&Observation>,
     include_partitions: bool,
-) {
+) -> bool {
     let is_copying = link.phase == MirrorPhase::Copying;
+    let mut knows_times = true;
     let mut summary = MirrorTopicStatus {
         name: topic.name.to_string(),
         topic_id: topic.id.to_string(),
@@ -134,7 +151,7 @@ fn add_topic(
         let key = (topic.id, index, partition.state.leader_epoch);
         let report = observation.and_then(|observation| observation.leaders.get(&key)).filter(|_| is_copying);
         let leader = partition.state.leader.map(|leader| leader.0);
-        let row = MirrorPartitionStatus { leader, ..describe_partition(index, progress, report) };
+        let row = MirrorPartitionStatus { leader, ..describe_partition(index, progress, report, status.is_paused) };
 
         let is_finished = match link.phase {
             MirrorPhase::Copying => false,
@@ -146,6 +163,7 @@ fn add_topic(
         if is_copying {
             summary.lag_records = add_known(summary.lag_records, row.lag_records);
             summary.lag_ms = summary.lag_ms.max(row.lag_ms);
+            knows_times &= row.source_end_offset.is_some() && row.lag_ms.is_some();
             add_copying_partition(status, &topic.name, &row, report);
             add_problems(status, &topic.name, index, progress);
         }
@@ -153,24 +171,36 @@ fn add_topic(
             summary.partitions.push(row);
         }
     }
+    summary.lag_ms = hide_lower_bound(summary.lag_ms, knows_times);
     status.topics.push(summary);
+    knows_times
 }
 
 fn describe_partition(
     index: PartitionIndex,
     progress: MirrorProgress,
     report: Option<&LeaderReport>,
+    is_paused: bool,
 ) -> MirrorPartitionStatus {
+    let is_running = !is_paused && progress.stop.is_none();
     MirrorPartitionStatus {
         partition: index.0,
         leader: None,
         end_offset: report.map(|report| report.high_watermark),
         source_end_offset: report.and_then(|report| report.source_end),
-        lag_records: report.and_then(|report| Some(count_offsets(report.high_watermark, report.source_end?))),
-        lag_ms: report.and_then(|report| report.lag_ms),
+        lag_records: report.filter(|_| is_running).and_then(count_lag),
+        // A leader that has never reached the source counts from the time at which it became the leader.
+        lag_ms: report.and_then(|report| hide_lower_bound(report.lag_ms, report.source_end.is_some())),
         final_end: progress.final_end.map(|end| end.0),
         error: report.and_then(|report| report.error.clone()),
     }
+}
+
+/// Returns the lag of a running partition, unless its leader's last known end of the source may be outdated.
+fn count_lag(report: &LeaderReport) -> Option<u64> {
+    let lag = count_offsets(report.high_watermark, report.source_end?);
+    let is_confirmed = report.lag_ms.is_some_and(|lag_ms| lag_ms <= MAX_CAUGHT_UP_LAG_MS);
+    (report.error.is_none() && (lag > 0 || is_confirmed)).then_some(lag)
 }
 
 fn add_copying_partition(
@@ -183,9 +213,7 @@ fn add_copying_partition(
     status.unknown_partitions += u64::from(row.lag_records.is_none());
     status.lag_records = add_known(status.lag_records, row.lag_records);
     status.lag_ms = status.lag_ms.max(row.lag_ms);
-
-    let is_recent = row.lag_ms.is_some_and(|lag_ms| lag_ms <= MAX_CAUGHT_UP_LAG_MS);
-    status.is_caught_up &= row.lag_records == Some(0) && is_recent && row.error.is_none();
+    status.is_caught_up &= row.lag_records == Some(0);
 
     let Some(report) = report else { return };
     status.copied_records = status.copied_records.saturating_add(count_offsets(report.start, report.high_watermark));
@@ -196,12 +224,11 @@ fn add_copying_partition(
 }
 
 fn add_problems(status: &mut MirrorStatus, topic: &str, index: PartitionIndex, progress: MirrorProgress) {
-    if progress.skipped_to > Offset(0) && status.skipped.len() < MAX_LISTED_PARTITIONS {
+    if progress.lost_at.is_some() && status.skipped.len() < MAX_LISTED_PARTITIONS {
         let skipped_to = progress.skipped_to.0;
         status.skipped.push(SkippedOffsets { topic: topic.to_owned(), partition: index.0, skipped_to });
     }
     let Some(stop) = progress.stop else { return };
-    status.is_caught_up = false;
     status.stopped_partitions += 1;
     if status.stopped.len() < MAX_LISTED_PARTITIONS {
         status.stopped.push(StoppedPartition {
@@ -228,6 +255,8 @@ fn add_coordinator(status: &mut MirrorStatus, image: &Image, reply: &DescribeMir
     status.offsets_age_ms = reply.checkpoint_age_ms;
     status.offsets_held_back_by = unless_empty(&reply.held_back_by);
     status.not_copied = reply.not_copied.iter().map(convert).collect();
+    status.lacks_topics = reply.not_copied.iter().any(|item| item.is_serious && item.name.starts_with("topic "));
+    status.is_caught_up &= !status.lacks_topics;
     status.skipped_groups = reply.skipped_groups.iter().map(convert).collect();
 
     let is_unpromoted = |id: &[u8]| decode_topic_id(id).is_some_and(|id| image.mirrors().unpromoted(id).is_some());

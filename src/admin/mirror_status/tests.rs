@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{LeaderReport, Observation, describe, restrict};
+use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::grpc::admin::MirrorStatus;
 use crate::grpc::peer::{DescribeMirrorReply, LateWrite, UncopiedItem};
@@ -84,6 +85,17 @@ impl Fixture {
         self.apply(MirrorRecord::ProgressChanged { topic: ORDERS, partitions });
     }
 
+    /// Records that the source deleted offsets of one partition before they were copied.
+    pub fn skip(&mut self, lost_at: Option<WallMillis>) {
+        let progress = MirrorProgress { skipped_to: Offset(50), lost_at, ..MirrorProgress::default() };
+        self.apply(MirrorRecord::ProgressChanged { topic: ORDERS, partitions: vec![(PartitionIndex(0), progress)] });
+    }
+
+    pub fn lack_topic(&mut self) {
+        let item = UncopiedItem { name: "topic bills".to_owned(), reason: "no room".to_owned(), is_serious: true };
+        self.coordinator().not_copied.push(item);
+    }
+
     pub fn write_late(&mut self) {
         let late = LateWrite { topic: "orders".to_owned(), partition: 0, final_end: 100, source_end: 107 };
         self.coordinator().late_writes.push(late);
@@ -111,18 +123,20 @@ fn report_from_another_epoch(fixture: &mut Fixture) {
 
 #[test]
 fn a_mirror_is_caught_up_only_if_everything_is_known_to_be() {
-    let rows: [(Change, &str, bool, Option<u64>); 12] = [
+    let rows: [(Change, &str, bool, Option<u64>); 14] = [
         (|_| {}, "copying", true, Some(0)),
         (|it| it.leader().source_end = Some(130), "copying", false, Some(30)),
         (|it| it.leader().source_end = None, "copying", false, None),
-        (|it| it.leader().lag_ms = Some(60_000), "copying", false, Some(0)),
-        (|it| it.leader().error = Some("refused".to_owned()), "copying", false, Some(0)),
+        (|it| it.leader().lag_ms = Some(60_000), "copying", false, None),
+        (|it| it.leader().error = Some("refused".to_owned()), "copying", false, None),
         (|it| it.observation.leaders.clear(), "copying", false, None),
         (report_from_another_epoch, "copying", false, None),
-        (|it| it.observation.coordinator = None, "copying", false, Some(0)),
-        (|it| it.coordinator().sync_age_ms = None, "copying", false, Some(0)),
-        (Fixture::stop, "copying", false, Some(0)),
-        (Fixture::pause, "paused", false, Some(0)),
+        (|it| it.observation.coordinator = None, "copying", false, None),
+        (|it| it.coordinator().sync_age_ms = None, "copying", false, None),
+        (|it| it.coordinator().sync_age_ms = Some(3_600_000), "copying", false, None),
+        (Fixture::lack_topic, "copying", false, Some(0)),
+        (Fixture::stop, "copying", false, None),
+        (Fixture::pause, "paused", false, None),
         (Fixture::promote, "promoted", false, Some(0)),
     ];
     for (row, (change, state, is_caught_up, lag_records)) in rows.into_iter().enumerate() {
@@ -131,6 +145,28 @@ fn a_mirror_is_caught_up_only_if_everything_is_known_to_be() {
         let status = fixture.status();
         let actual = (status.state.as_str(), status.is_caught_up, status.lag_records);
         assert_eq!(actual, (state, is_caught_up, lag_records), "row {row}");
+    }
+}
+
+#[test]
+fn a_short_lag_in_time_is_shown_only_if_every_partition_knows_its_own() {
+    let restart = |lag_ms| LeaderReport { lag_ms: Some(lag_ms), ..LeaderReport::default() };
+    let mut fixture = Fixture::new();
+    assert_eq!(fixture.status().lag_ms, Some(0));
+    *fixture.leader() = restart(2_000);
+    assert_eq!((fixture.status().lag_ms, fixture.status().topics[0].lag_ms), (None, None));
+    *fixture.leader() = restart(90_000);
+    assert_eq!(fixture.status().lag_ms, Some(90_000));
+    report_from_another_epoch(&mut fixture);
+    assert_eq!(fixture.status().lag_ms, None);
+}
+
+#[test]
+fn the_first_copy_of_a_trimmed_topic_is_not_listed_as_a_loss() {
+    for (lost_at, expected) in [(None, 0), (Some(WallMillis(0)), 1)] {
+        let mut fixture = Fixture::new();
+        fixture.skip(lost_at);
+        assert_eq!(fixture.status().skipped.len(), expected);
     }
 }
 

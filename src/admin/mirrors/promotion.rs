@@ -13,6 +13,7 @@ use tonic::{Code, Status};
 use super::local_losses::describe_local_losses;
 use crate::admin::handle::NodeHandle;
 use crate::admin::mirror_status::{decode_topic_id, encode_id, list_topics};
+use crate::base::counts::count_of;
 use crate::base::ids::TopicId;
 use crate::base::quote::{excerpt, shorten};
 use crate::base::time::to_millis;
@@ -79,10 +80,20 @@ pub(super) async fn prepare(
         check_ends(&image, &selection.pending, &reply.ends, &request.demoted_ends)?;
         warnings = reply.warnings;
     }
+    warnings.extend(describe_losses(&image, &selection.pending));
     let checked_revision = (!request.force).then_some(request.revision.unwrap_or(mirror.revision));
     let command =
         Command::PromoteMirror { mirror: mirror.id, topics: selection.unpromoted, is_whole, checked_revision };
     Ok(Promotion { command: Some(command), topics: selection.names, warnings })
+}
+
+/// Warns of records that neither cluster has. Refusing the promotion would not bring them back.
+fn describe_losses(image: &Image, topics: &[TopicId]) -> Option<String> {
+    let links = topics.iter().filter_map(|topic| image.mirrors().topic(*topic));
+    let mut damaged = links.filter(|link| link.reported().any(|(_, progress)| progress.lost_at.is_some()));
+    let first = &damaged.next()?.source_name;
+    let topics = count_of(1 + damaged.count() as u64, "topic");
+    Some(format!("the source deleted records before they were copied in {topics}, such as {first}"))
 }
 
 fn select(image: &Image, mirror: &Mirror, request: &PromoteMirrorRequest) -> Result<Selection, Status> {
@@ -217,6 +228,7 @@ fn check_ends(image: &Image, topics: &[TopicId], checked: &[CheckedEnd], demoted
 mod tests {
     use super::*;
     use crate::admin::mirror_status::tests::{Change, Fixture, ORDERS, SOURCE_ORDERS};
+    use crate::base::clock::WallMillis;
 
     #[test]
     fn only_a_forced_promotion_takes_paused_or_demoting_topics() {
@@ -247,6 +259,15 @@ mod tests {
         assert!(check_topics(&image, &[], &[ORDERS], &checked).is_ok());
         assert!(check_topics(&image, &[ORDERS], &[ORDERS], &[]).is_ok());
         assert!(check_topics(&Image::default(), &[ORDERS], &[], &checked).is_err());
+    }
+
+    #[test]
+    fn a_promotion_warns_of_lost_records() {
+        for lost_at in [None, Some(WallMillis(0))] {
+            let mut fixture = Fixture::new();
+            fixture.skip(lost_at);
+            assert_eq!(describe_losses(&fixture.image, &[ORDERS]).is_some(), lost_at.is_some());
+        }
     }
 
     #[test]

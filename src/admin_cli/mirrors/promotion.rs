@@ -197,7 +197,7 @@ fn describe_losses(status: &MirrorStatus, pending: &[&MirrorTopicStatus]) -> Str
     let lag = pending.iter().try_fold(0_u64, |sum, topic| Some(sum.saturating_add(topic.lag_records?)));
     let records = lag.map_or_else(|| "an unknown number".to_owned(), |lag| format!("at least {lag}"));
     let lag_ms = pending.iter().filter_map(|topic| topic.lag_ms).max();
-    let since = lag_ms.map(|ms| format!(", from the last {}", format_period(ms))).unwrap_or_default();
+    let since = lag_ms.map(|ms| format!(", from at least the last {}", format_period(ms))).unwrap_or_default();
     let age = status.offsets_age_ms.map_or_else(|| "of unknown age".to_owned(), |ms| format_period(ms) + " old");
     let mut lines = vec![
         format!("a forced promotion of {} cannot be undone:", count_of(pending.len() as u64, "topic")),

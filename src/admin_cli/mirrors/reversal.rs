@@ -182,6 +182,9 @@ impl Reversal<'_> {
             let message = format!("mirror {name} is paused, has stopped a partition, or has no topic to promote");
             return Err(CliError::refused(message).with_hint(hint));
         }
+        if status.lacks_topics {
+            return Err(CliError::refused(format!("mirror {name} cannot copy all of its topics")).with_hint(hint));
+        }
         if let Some(error) = &status.error {
             let message = format!("mirror {name} cannot copy from its source: {}", printable(error));
             return Err(CliError::refused(message).with_hint(hint));

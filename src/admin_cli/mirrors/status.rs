@@ -24,7 +24,7 @@ const SAMPLE_TIME: Duration = Duration::from_secs(1);
 /// A source that is in use is always a few records ahead. `--wait` accepts that if a checkpoint is at most this old.
 const MAX_BUSY_CHECKPOINT_AGE_MS: u64 = 5_000;
 
-/// The partitions with skipped offsets that are shown without `--partitions`. Retention gives most old topics some.
+/// The partitions with skipped offsets that are shown without `--partitions`.
 const MAX_BRIEF_SKIPS: usize = 5;
 
 #[derive(Args)]
@@ -142,7 +142,7 @@ fn is_complete(status: &MirrorStatus, waited: Duration) -> Result<bool, CliError
     // A checkpoint is applied only when all records before it are here (M6).
     let Some(age_ms) = status.offsets_age_ms.filter(|age_ms| *age_ms < to_millis(waited)) else { return Ok(false) };
     let is_source_busy = status.lag_records.is_some_and(|lag| lag > 0) && status.error.is_none();
-    Ok(status.is_caught_up || (is_source_busy && age_ms <= MAX_BUSY_CHECKPOINT_AGE_MS))
+    Ok(status.is_caught_up || (is_source_busy && !status.lacks_topics && age_ms <= MAX_BUSY_CHECKPOINT_AGE_MS))
 }
 
 /// Returns the time that is left if the lag keeps shrinking as it has during `elapsed`.
@@ -159,6 +159,7 @@ fn describe_wait(view: &StatusView) -> String {
     }
     match (&status.offsets_held_back_by, status.lag_records) {
         _ if status.state == "promoting" => "waiting for the promotion to finish".to_owned(),
+        _ if status.lacks_topics => "a topic cannot be copied; see `dohle mirror status` for the reason".to_owned(),
         (Some(obstacle), Some(0)) => format!("the group offsets are held back: {}", printable(obstacle)),
         (None, Some(0)) => "waiting for the group offsets".to_owned(),
         _ => describe_progress(view).unwrap_or_else(|| format!("the lag is {}", describe_lag(status))),
@@ -281,7 +282,7 @@ fn format_problems(status: &MirrorStatus) -> Vec<String> {
         for skipped in status.skipped.iter().take(if shows_all { usize::MAX } else { MAX_BRIEF_SKIPS }) {
             table.push([format!("{}-{}", skipped.topic, skipped.partition), skipped.skipped_to.to_string()]);
         }
-        let heading = "The source deleted offsets before they were copied, possibly before the mirror existed:";
+        let heading = "These partitions lack records, which the source deleted before they were copied:";
         let is_cut = !shows_all && status.skipped.len() > MAX_BRIEF_SKIPS;
         let hint = if is_cut { "hint: add --partitions to list the others\n" } else { "" };
         sections.push(format!("{heading}\n{}{hint}", table.render()));
@@ -342,6 +343,7 @@ mod tests {
             (caught_up(), 800, Some(false)),
             (MirrorStatus { offsets_age_ms: None, ..caught_up() }, 1_000, Some(false)),
             (behind(Some(5)), 1_000, Some(true)),
+            (MirrorStatus { lacks_topics: true, ..behind(Some(5)) }, 1_000, Some(false)),
             (behind(None), 1_000, Some(false)),
             (MirrorStatus { offsets_age_ms: Some(9_000), ..behind(Some(5)) }, 10_000, Some(false)),
             (MirrorStatus { stopped_partitions: 1, ..caught_up() }, 1_000, None),

@@ -329,6 +329,18 @@ fn only_the_current_leader_moves_the_progress_and_only_forwards() {
 }
 
 #[test]
+fn a_skip_is_a_loss_only_after_the_copy_has_begun() {
+    let mut site = Site::new();
+    let skip = |offset| MirrorProgress { skipped_to: Offset(offset), ..MirrorProgress::default() };
+    site.report(0, MirrorPhase::Copying, skip(10));
+    site.report(0, MirrorPhase::Copying, MirrorProgress { complete_at: Some(WallMillis(1)), ..skip(10) });
+    assert_eq!(site.progress(0).lost_at, None);
+    site.report(0, MirrorPhase::Copying, skip(20));
+    site.report(0, MirrorPhase::Copying, skip(10));
+    assert!(site.progress(0).lost_at.is_some(), "the loss should be recorded");
+}
+
+#[test]
 fn each_partition_is_promoted_once_its_leader_has_finished() {
     let mut site = Site::new();
     let orders = site.orders;
