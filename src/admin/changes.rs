@@ -298,7 +298,7 @@ pub(super) fn replaced_secrets(old: &Image, new: &Image, records: &[MetadataReco
     for record in records {
         match record {
             MetadataRecord::CredentialChanged { user, .. } => _ = users.insert(user),
-            MetadataRecord::Mirror(MirrorRecord::Set(it)) if old.mirrors().get(it.id) == Some(&**it) => {
+            MetadataRecord::Mirror(MirrorRecord::Set(it)) if mirror_events::has_hidden_change(old, new, it) => {
                 events.push(mirror_events::replaced_credentials(it));
             }
             MetadataRecord::ConfigSet { scope, key, .. }

@@ -22,6 +22,17 @@ pub(super) fn between<'a>(old: &'a Image, new: &'a Image) -> impl Iterator<Item 
     events.into_iter().chain(topics.flat_map(move |topic| topic_events(old, new, topic))).map(Kind::MirrorChanged)
 }
 
+/// Returns whether a new revision of a mirror differs in nothing that the history shows, and has cleared no stop. It
+/// must then have replaced the client properties.
+pub(super) fn has_hidden_change(old: &Image, new: &Image, after: &Mirror) -> bool {
+    let count_stops = |image: &Image| {
+        let partitions = image.mirrors().topics_of(after.id).flat_map(|(_, link)| link.reported());
+        partitions.filter(|(_, progress)| progress.stop.is_some()).count()
+    };
+    let before = old.mirrors().get(after.id).map(|before| Mirror { revision: after.revision, ..before.clone() });
+    before.as_ref() == Some(after) && count_stops(new) >= count_stops(old)
+}
+
 /// Describes a change of nothing but a mirror's client properties.
 pub(super) fn replaced_credentials(mirror: &Mirror) -> Kind {
     Kind::MirrorChanged(event(&mirror.name, "altered", "client properties".to_owned()))
@@ -86,6 +97,7 @@ fn topic_events(old: &Image, new: &Image, id: TopicId) -> Vec<MirrorChanged> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admin::mirror_status::tests::Fixture;
     use crate::base::ids::{MetadataIndex, Uuid};
     use crate::grpc::sentences::describe;
     use crate::metadata::MetadataRecord;
@@ -95,6 +107,17 @@ mod tests {
         let old = image.clone();
         image.apply(MetadataIndex(1), &MetadataRecord::Mirror(record));
         between(&old, image).map(|kind| describe(&kind)).collect()
+    }
+
+    #[test]
+    fn a_revision_without_a_visible_cause_has_replaced_the_credentials() {
+        let mut fixture = Fixture::new();
+        let running = fixture.image.clone();
+        let revised = Mirror { revision: 1, ..fixture.mirror().clone() };
+        assert!(has_hidden_change(&running, &running, &revised));
+        assert!(!has_hidden_change(&running, &running, &Mirror { is_paused: true, ..revised.clone() }));
+        fixture.stop();
+        assert!(!has_hidden_change(&fixture.image, &running, &revised));
     }
 
     #[test]
