@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use super::security::acl;
+use super::security::{acl, credential};
 use super::world::{World, text_id};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, Offset, PartitionIndex, TopicId};
@@ -11,14 +11,17 @@ use crate::controller::codec::{decode_command, decode_reply, encode_command, enc
 use crate::controller::mirror_sync::MAX_ACL_CHANGES;
 use crate::controller::mirrors::{MAX_MIRRORS, MAX_SPEC_BYTES};
 use crate::controller::{
-    AlterConfigs, Command, ConfigOperation, ConfigTarget, CreateAcls, CreatePartitions, CreateTopics, DeleteTopics,
-    NewPartitions, NewTopic, ProgressReport, RejectionCode, Reply, SourceTopic, TopicNameOrId,
+    AlterConfigs, Command, ConfigOperation, ConfigTarget, CreateAcls, CreatePartitions, CreateTopics, DeleteAcls,
+    DeleteTopics, NewPartitions, NewTopic, ProgressReport, RejectionCode, Reply, SetSecurityStage, SourceTopic,
+    TopicNameOrId,
 };
-use crate::metadata::acls::Acl;
+use crate::metadata::acls::{Acl, AclFilter};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::mirrors::{
     ClientProperties, MirrorPhase, MirrorProgress, MirrorSpec, MirrorStop, NameFilter, PartitionWriter, StopReason,
 };
+use crate::metadata::security::SecurityStage;
+use crate::metadata::users::ScramMechanism;
 use crate::metadata::{Delta, MetadataRecord, snapshot};
 
 const PASSWORD: &str = "correct-horse";
@@ -277,6 +280,42 @@ fn acls_follow_the_source_and_local_ones_stay() {
     assert_eq!(acls.each_ref().map(|acl| site.has_acl(acl)), [true; 3]);
     site.sync(Vec::new(), Some(acls[1..2].to_vec()));
     assert_eq!(acls.each_ref().map(|acl| site.has_acl(acl)), [true, true, false]);
+}
+
+#[test]
+fn a_copied_acl_cannot_be_deleted_here_while_the_mirror_follows_it() {
+    let mut site = Site::new();
+    let mirror = site.mirror;
+    let deny = topic_acl("DENY", "a");
+    let delete = Command::DeleteAcls(DeleteAcls { filters: vec![AclFilter::default()] });
+    site.sync(Vec::new(), Some(vec![deny.clone()]));
+    let (records, reply) = site.world.run(&delete);
+    assert!(records.is_empty() && format!("{reply:?}").contains("--no-acls"), "{reply:?}");
+
+    site.repeat(&Command::AlterMirror { mirror, spec: MirrorSpec { copies_acls: false, ..spec() } });
+    site.world.run_ok(delete);
+    assert!(!site.has_acl(&deny), "the ACL should have been deleted");
+    site.repeat(&Command::AlterMirror { mirror, spec: spec() });
+    site.sync(Vec::new(), Some(vec![deny.clone()]));
+    assert!(site.has_acl(&deny), "the ACL should have been copied again");
+}
+
+#[test]
+fn a_mirror_that_anyone_could_have_created_grants_nothing_once_the_cluster_is_secured() {
+    let mut site = Site::new();
+    let admin_credentials = vec![(ScramMechanism::Sha256, credential(ScramMechanism::Sha256, "secret", 4096))];
+    let secure = |stage: SecurityStage| {
+        Command::SetSecurityStage(SetSecurityStage { stage, admin_credentials: admin_credentials.clone() })
+    };
+    let grant = topic_acl("ALLOW", "a");
+    site.world.run_ok(secure(SecurityStage::Audit));
+    site.sync(Vec::new(), Some(vec![grant.clone()]));
+    assert!(!site.has_acl(&grant), "the mirror should wait for a super user");
+
+    site.repeat(&Command::ResumeMirror { mirror: site.mirror });
+    site.world.run_ok(secure(SecurityStage::Locked));
+    site.sync(Vec::new(), Some(vec![grant.clone()]));
+    assert!(site.has_acl(&grant), "a later stage should not pause the mirror");
 }
 
 #[test]

@@ -104,6 +104,12 @@ fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() 
         as_carol(&format!("dohle mirror {change}")).assert_fails(1, "User:carol is not a super user");
     }
 
+    // A tenant who deleted a copy would hold back the group offsets of all others.
+    sh("dohle user create dave --client-properties dave.properties").ok();
+    sh("dohle acl grant dave --operation all --topic orders").ok();
+    let deletion = sh("dohle topic delete orders --yes --command-config dave.properties");
+    assert!(deletion.code != Some(0) && deletion.err.contains("User:dave"), "{deletion:?}");
+
     let list_acls = || sh("dohle acl list").ok();
     poll_until("the ACL is copied", list_acls, |acls| acls.contains("alice"));
     shell(&source, 1, "dohle acl revoke alice --operation read --topic orders --yes").ok();
