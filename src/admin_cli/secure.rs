@@ -17,10 +17,11 @@ use crate::base::error::{HintedError, format_hint};
 use crate::cli_core::console::{Console, Exit, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::acls_client::AclsClient;
+use crate::grpc::admin::mirrors_client::MirrorsClient;
 use crate::grpc::admin::users_client::UsersClient;
 use crate::grpc::admin::{
-    AwaitedNode, DescribeCapabilitiesRequest, DescribeSecurityRequest, ListAclsRequest, ListUsersRequest,
-    SecureRequest, SecurityStatus, SecuritySummary,
+    AwaitedNode, DescribeCapabilitiesRequest, DescribeSecurityRequest, ListAclsRequest, ListMirrorsRequest,
+    ListUsersRequest, SecureRequest, SecurityStatus, SecuritySummary,
 };
 use crate::host;
 use crate::metadata::security::{ADMIN_USER, SecurityStage};
@@ -294,6 +295,13 @@ async fn warn_about_existing_access(
     let acls = admin.call_stream(AclsClient::new(admin.channel()).list(ListAclsRequest { principal: None })).await?;
     if !acls.is_empty() {
         console.eprintln(&format!("\n{WARNING} ACLs:\n{}", acls::format_acls(&acls)));
+    }
+    let request = ListMirrorsRequest { only_metadata: true };
+    let mirrors = admin.call(MirrorsClient::new(admin.channel()).list(request)).await?.mirrors;
+    for mirror in mirrors.iter().filter(|mirror| mirror.is_paused) {
+        let name = &mirror.name;
+        let hint = format_hint(&format!("check `dohle mirror status {name}`, and then resume or delete the mirror"));
+        console.eprintln(&format!("warning: mirror {name} is paused, because anyone could have changed it{hint}\n"));
     }
     if !was_open && (!users.is_empty() || !acls.is_empty()) {
         console.eprintln("note: this includes what you have created since the stage audit\n");

@@ -106,6 +106,13 @@ pub(super) fn pause(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejection
     Ok(())
 }
 
+pub(super) fn pause_all(draft: &mut Draft<'_>) {
+    let mirrors = draft.image().mirrors().clone();
+    for mirror in mirrors.iter().filter(|mirror| !mirror.is_promoted) {
+        store(draft, Mirror { is_paused: true, ..mirror.clone() });
+    }
+}
+
 pub(super) fn resume(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejection> {
     let mirror = find(draft.image(), id)?;
     if mirror.spec.client.0.is_none() {

@@ -6,7 +6,7 @@
 use super::configs::check_stored_delegations;
 use super::draft::Draft;
 use super::security::{check_capacity, check_length, check_request};
-use super::{Rejection, RejectionCode};
+use super::{Rejection, RejectionCode, mirrors};
 use crate::metadata::MetadataRecord;
 use crate::metadata::limits::SCRAM_ITERATIONS_RANGE;
 use crate::metadata::security::{ADMIN_USER, ANONYMOUS_USER, LOCAL_OPERATOR, SecurityStage};
@@ -108,6 +108,8 @@ pub(super) fn set_stage(draft: &mut Draft<'_>, request: &SetSecurityStage) -> Re
     if current < SecurityStage::Audit && stage >= SecurityStage::Audit {
         check_stored_delegations(draft)?;
         reset_admin(draft, &request.admin_credentials)?;
+        // Anyone could have created a mirror, whose source could grant itself access after the ACLs have been checked.
+        mirrors::pause_all(draft);
     }
     draft.record(MetadataRecord::SecurityStageSet { stage });
     Ok(())
