@@ -122,6 +122,9 @@ impl Topics for TopicsService {
         // As in Kafka, `Delete` on the cluster applies to all topics.
         if !caller.may_on_cluster(&image, Operation::Delete) {
             caller.require(&image, Operation::Delete, ResourceType::Topic, &request.get_ref().name)?;
+            if image.is_mirrored(&request.get_ref().name) {
+                caller.require_on_cluster(&image, Operation::Delete)?;
+            }
         }
         let origin = origin(&request, "Topics/Delete");
         let DeleteTopicRequest { name, topic_id, validate_only } = request.into_inner();

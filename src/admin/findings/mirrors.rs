@@ -70,14 +70,6 @@ fn find_losses(mirror: &Mirror, topic: &Topic, link: &MirroredTopic, now: WallMi
     Some(Finding { count: Some(losses.len() as u64), ..finding })
 }
 
-/// Reports a topic or a restriction of access that the source has and this cluster lacks.
-fn find_omission(status: &MirrorStatus) -> Option<Finding> {
-    let item = status.not_copied.iter().find(|item| item.is_serious && status.state == "copying")?;
-    let sentence = format!("Mirror {} cannot copy some of its source's topics or ACLs.", status.name);
-    let finding = new_finding(Id::MirrorIncomplete, status, sentence);
-    Some(with_free_text(finding, "not copied", &format!("{}: {}", item.name, item.reason)))
-}
-
 /// Returns the first reason why the mirror is behind its source. Each of them also causes the later ones.
 fn find_delay(status: &MirrorStatus) -> Option<Finding> {
     let name = &status.name;
@@ -126,6 +118,15 @@ fn find_old_offsets(status: &MirrorStatus) -> Option<Finding> {
     };
     let obstacle = status.offsets_held_back_by.as_deref().unwrap_or("unknown");
     Some(with_free_text(new_finding(Id::MirrorOffsetsOld, status, sentence), "held back by", obstacle))
+}
+
+/// Reports a topic or a DENY that is not copied. A client can cause the former, by creating a topic of that name here.
+fn find_omission(status: &MirrorStatus) -> Option<Finding> {
+    let first = status.not_copied.iter().find(|item| item.is_serious).filter(|_| status.state == "copying")?;
+    let sentence = format!("Mirror {} cannot copy a topic or a DENY ACL of its source.", status.name);
+    let finding = new_finding(Id::MirrorIncomplete, status, sentence)
+        .with_hint("remove the cause, or leave the topic out with `dohle mirror alter --exclude-topics`");
+    Some(with_free_text(finding, "not copied", &format!("{}: {}", first.name, first.reason)))
 }
 
 fn find_late_writes(status: &MirrorStatus) -> Option<Finding> {

@@ -213,6 +213,11 @@ impl MetadataView {
         self.image.configs()
     }
 
+    /// See [`Image::is_mirrored`]. The caller must have authorized the client for the topic.
+    pub(crate) fn is_mirrored(&self, name: &str) -> bool {
+        self.image.is_mirrored(name)
+    }
+
     pub(crate) fn applied(&self) -> MetadataIndex {
         self.image.applied()
     }

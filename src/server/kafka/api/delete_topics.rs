@@ -4,6 +4,7 @@
 //!
 //! Errors (per topic):
 //! - TOPIC_AUTHORIZATION_FAILED without DELETE on the topic or the cluster.
+//! - CLUSTER_AUTHORIZATION_FAILED for a topic that a mirror copies, without DELETE on the cluster.
 //! - UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; TOPIC_DELETION_DISABLED if `delete.topic.enable=false`.
 //! - INVALID_REQUEST if a topic is listed twice, or has both a name and an id, or has neither.
 //! - THROTTLING_QUOTA_EXCEEDED (v5+) if the client has used up its `controller_mutation_rate`.
@@ -74,7 +75,15 @@ async fn authorize(context: &RequestContext, items: Items) -> (Items, Authorized
         Ok((name_to_check(context, &view, &topic, is_current)?, topic))
     });
     let (named, authorized) = context.authorize(named.collect(), |(name, _)| Resource::Topic(name));
-    (named.into_iter().map(|item| item.map(|(_, topic)| topic)).collect(), authorized)
+    let check_mirror = |item: Result<(String, TopicNameOrId), ApiError>| {
+        let (name, topic) = item?;
+        if view.is_mirrored(&name) && !context.access().allows(Operation::Delete, Resource::Cluster) {
+            let reason = "A mirror copies this topic, so deleting it needs DELETE on the cluster.";
+            return Err(ApiError::new(ErrorCode::ClusterAuthorizationFailed, reason));
+        }
+        Ok(topic)
+    };
+    (named.into_iter().map(check_mirror).collect(), authorized)
 }
 
 /// Returns the name on which the client needs DELETE, after the checks that Kafka makes before that one.
