@@ -30,8 +30,12 @@ pub(super) struct AclsService {
 #[tonic::async_trait]
 impl Acls for AclsService {
     async fn list(&self, request: Request<ListAclsRequest>) -> Result<Response<ResponseStream<proto::Acl>>, Status> {
-        let filter = AclFilter { principal: request.into_inner().principal, ..AclFilter::default() };
-        let select = move |image: &Image| Vec::from_iter(image.acls().matching(&filter).map(convert::acl));
+        let ListAclsRequest { principal, only_mirrored } = request.into_inner();
+        let filter = AclFilter { principal, ..AclFilter::default() };
+        let select = move |image: &Image| {
+            let is_selected = |acl: &&Acl| !only_mirrored || image.mirrors().owner_of(acl).is_some();
+            Vec::from_iter(image.acls().matching(&filter).filter(is_selected).map(convert::acl))
+        };
         let acls = self.node.read_on_worker(&self.node.image()?, select).await?;
         self.node.stream_from_worker(acls.into_iter()).map(Response::new)
     }

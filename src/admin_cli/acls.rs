@@ -241,7 +241,8 @@ pub(super) async fn run(
         AclCommand::Grant(rules) => (rules, "allow"),
         AclCommand::Deny(rules) => (rules, "deny"),
         AclCommand::List { user } => {
-            print_stream(client.list(ListAclsRequest { principal: user }), acl_table, admin, output, console).await?;
+            let request = ListAclsRequest { principal: user, only_mirrored: false };
+            print_stream(client.list(request), acl_table, admin, output, console).await?;
             return Ok(String::new());
         }
         AclCommand::Revoke { rules, deny, yes } => {

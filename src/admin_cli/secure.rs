@@ -292,7 +292,7 @@ async fn warn_about_existing_access(
     if !users.is_empty() {
         console.eprintln(&format!("\n{WARNING} users:\n{}\n", users.join("\n")));
     }
-    let acls = admin.call_stream(AclsClient::new(admin.channel()).list(ListAclsRequest { principal: None })).await?;
+    let acls = admin.call_stream(AclsClient::new(admin.channel()).list(ListAclsRequest::default())).await?;
     if !acls.is_empty() {
         console.eprintln(&format!("\n{WARNING} ACLs:\n{}", acls::format_acls(&acls)));
     }

@@ -3,6 +3,7 @@
 //! Both commands are safe to resend: it is not an error to create an ACL that exists, or to match none with a filter.
 
 use super::draft::Draft;
+use super::mirror_guards::check_acl_deletion;
 use super::security::{check_capacity, check_length, check_request};
 use super::{Rejection, RejectionCode};
 use crate::metadata::MetadataRecord;
@@ -78,6 +79,10 @@ pub(super) fn delete(
                 deleted.push(acl.clone());
             }
             check_effort(comparisons, matches)?;
+        }
+        if let Err(rejection) = deleted.iter().try_for_each(|acl| check_acl_deletion(draft.image(), acl)) {
+            results.push(Err(rejection));
+            continue;
         }
         for acl in &deleted {
             if draft.image().acls().contains(acl) {

@@ -7,11 +7,10 @@
 
 use super::configs::value_too_long;
 use super::{
-    AlterConfigs, AlterUsers, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, Rejection,
-    RejectionCode, SourceTopic, TopicNameOrId,
+    AclChange, AlterConfigs, AlterUsers, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics,
+    Rejection, RejectionCode, SourceTopic, TopicNameOrId,
 };
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
-use crate::metadata::acls::Acl;
 use crate::metadata::limits::MAX_STRING_BYTES;
 
 /// Maximum size of a user's command. It leaves ample room for the encoding in a peer message.
@@ -142,7 +141,7 @@ impl CommandSize {
                 self.add_fields(3 * topics.len());
             }
             Command::DemoteTopics { topics, .. } => self.add_fields(5 * topics.len()),
-            Command::SyncMirror { topics, acls, .. } => self.add_source(topics, acls.as_deref().unwrap_or_default()),
+            Command::SyncMirror { topics, acls, .. } => self.add_source(topics, acls),
             // These commands have a fixed size, or a node chooses their contents.
             Command::Drain { .. }
             | Command::Remove { .. }
@@ -225,14 +224,16 @@ impl CommandSize {
     }
 
     /// Counts only the total. One long string must not fail the whole command, and the reply has a bound of its own.
-    fn add_source(&mut self, topics: &[SourceTopic], acls: &[Acl]) {
+    fn add_source(&mut self, topics: &[SourceTopic], acls: &[AclChange]) {
         for topic in topics {
             self.add_fields(4 + topic.configs.len());
             self.total += topic.name.len();
             self.total += topic.configs.iter().map(|(key, value)| key.len() + value.len()).sum::<usize>();
         }
         self.add_fields(3 * acls.len());
-        self.total += acls.iter().map(|acl| acl.name.len() + acl.principal.len() + acl.host.len()).sum::<usize>();
+        for AclChange { acl, .. } in acls {
+            self.total += acl.name.len() + acl.principal.len() + acl.host.len();
+        }
     }
 
     fn add_configs(&mut self, configs: &[(String, String)]) {

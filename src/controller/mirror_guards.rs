@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{MirrorId, TopicId};
+use crate::metadata::acls::Acl;
 use crate::metadata::mirrors::{MirrorPhase, MirrorRecord, is_copied_setting};
 use crate::metadata::{Image, MetadataRecord};
 
@@ -22,6 +23,16 @@ pub(super) fn check_setting(image: &Image, topic: TopicId, key: &str) -> Result<
         return Ok(());
     }
     check_unmirrored(image, topic, &format!("change {key} at the source"))
+}
+
+/// Fails if only the source may delete this ACL. Without a DENY, the copied grants would allow more than they do there.
+pub(super) fn check_acl_deletion(image: &Image, acl: &Acl) -> Result<(), Rejection> {
+    let Some(mirror) = image.mirrors().owner_of(acl) else { return Ok(()) };
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "mirror {0} has copied a matching ACL: delete it at the source, override a grant with `dohle acl deny`, or \
+         first run `dohle mirror alter {0} --no-acls`",
+        mirror.name
+    )))
 }
 
 /// Fails if a restore would give the name of a mirrored topic to anything but an earlier copy from the same mirror.

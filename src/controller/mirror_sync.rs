@@ -29,7 +29,7 @@ use crate::metadata::{Image, MetadataRecord};
 const MAX_RECORDS: usize = 10_000;
 
 /// Maximum number of ACLs that one command creates or deletes.
-pub(super) const MAX_ACL_CHANGES: usize = 1_000;
+pub(crate) const MAX_ACL_CHANGES: usize = 1_000;
 
 /// Maximum number of failures in a reply, and the length of each one's name and message.
 const MAX_FAILURES: usize = 1_000;
@@ -52,6 +52,34 @@ pub struct SourceTopic {
     pub configs: BTreeMap<String, String>,
 }
 
+/// An ACL that the source has gained, or no longer has.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct AclChange {
+    pub acl: Acl,
+    pub is_present: bool,
+}
+
+impl AclChange {
+    /// Returns whether the change takes access away.
+    pub(crate) fn restricts(&self) -> bool {
+        (self.acl.effect == Effect::Deny) == self.is_present
+    }
+}
+
+/// Returns the changes that make a mirror's ACLs equal to `listed`, which are all ACLs of its source.
+///
+/// Those that take access away come first, so that an ALLOW is never in effect without the DENY that restricts it.
+/// Among each kind the deletions come first, because they make room.
+pub(crate) fn find_acl_changes(image: &Image, mirror: MirrorId, listed: &BTreeSet<Acl>) -> Vec<AclChange> {
+    let is_copied = |acl: &Acl| image.mirrors().has_seen(mirror, acl) && image.acls().contains(acl);
+    let gone = image.mirrors().acls_of(mirror).filter(|acl| !listed.contains(*acl)).map(|acl| (acl, false));
+    let missing = listed.iter().filter(|acl| !is_copied(acl)).map(|acl| (acl, true));
+    let mut changes: Vec<AclChange> =
+        gone.chain(missing).map(|(acl, is_present)| AclChange { acl: acl.clone(), is_present }).collect();
+    changes.sort_by_key(|change| !change.restricts());
+    changes
+}
+
 /// The state of one command.
 struct SyncRound {
     mirror: MirrorId,
@@ -63,15 +91,14 @@ pub(super) fn sync(
     draft: &mut Draft<'_>,
     id: MirrorId,
     topics: &[SourceTopic],
-    acls: Option<&[Acl]>,
+    acls: &[AclChange],
 ) -> Result<Vec<(String, Rejection)>, Rejection> {
     let mirror = draft.image().mirrors().get(id).ok_or_else(|| unknown_mirror(id))?;
     if mirror.is_paused || mirror.is_promoted {
         return Ok(Vec::new());
     }
-    let acls = acls.filter(|_| mirror.spec.copies_acls);
     let mut round = SyncRound { mirror: id, added_partitions: 0, failures: Vec::new() };
-    if let Some(acls) = acls {
+    if mirror.spec.copies_acls {
         round.sync_acls(draft, acls);
     }
     for source in topics {
@@ -210,38 +237,18 @@ impl SyncRound {
         configs::record_values(draft, &scope, values);
     }
 
-    /// Applies the changes of the source's ACLs since the mirror last saw them. One that an operator has deleted here
-    /// is not created again.
-    ///
-    /// Changes that take access away come first, and the others wait until all of them have succeeded. Otherwise an
-    /// ALLOW could be in effect without the DENY that restricts it.
-    fn sync_acls(&mut self, draft: &mut Draft<'_>, listed: &[Acl]) {
-        let mirrors = draft.image().mirrors().clone();
-        let mirror = self.mirror;
-        let listed: BTreeSet<&Acl> = listed.iter().collect();
-        let new = listed.iter().filter(|acl| !mirrors.has_seen(mirror, acl)).map(|acl| (*acl, true));
-        let gone = mirrors.acls_of(mirror).filter(|acl| !listed.contains(acl)).map(|acl| (acl, false));
-        let (revoking, granting): (Vec<_>, Vec<_>) =
-            gone.chain(new).partition(|(acl, is_new)| (acl.effect == Effect::Deny) == *is_new);
-
-        let mut changes = 0;
-        for group in [revoking, granting] {
-            let mut has_failed = false;
-            for (acl, is_new) in group {
-                if changes == MAX_ACL_CHANGES {
-                    return;
-                }
-                if !is_new {
-                    remove_acl(draft, mirror, acl);
-                } else if let Err(rejection) = add_acl(draft, mirror, acl) {
-                    self.add_failure(&format!("ACL {acl}"), &rejection);
-                    has_failed = true;
-                    continue;
-                }
-                changes += 1;
-            }
-            if has_failed {
+    /// Applies changes in the order of [`find_acl_changes`]. No access is granted after a restriction has failed.
+    fn sync_acls(&mut self, draft: &mut Draft<'_>, changes: &[AclChange]) {
+        let mut lacks_restriction = false;
+        for change in changes.iter().take(MAX_ACL_CHANGES) {
+            if lacks_restriction && !change.restricts() {
                 return;
+            }
+            if !change.is_present {
+                remove_acl(draft, self.mirror, &change.acl);
+            } else if let Err(rejection) = add_acl(draft, self.mirror, &change.acl) {
+                self.add_failure(&format!("ACL {}", change.acl), &rejection);
+                lacks_restriction |= change.restricts();
             }
         }
     }
@@ -255,22 +262,21 @@ fn add_acl(draft: &mut Draft<'_>, mirror: MirrorId, acl: &Acl) -> Result<(), Rej
         check_room(draft)?;
     }
     acls::create_one(draft, acl)?;
-    draft.record(MetadataRecord::Mirror(MirrorRecord::AclSeen { mirror, acl: acl.clone(), is_present: true }));
+    if !draft.image().mirrors().has_seen(mirror, acl) {
+        draft.record(MetadataRecord::Mirror(MirrorRecord::AclSeen { mirror, acl: acl.clone(), is_present: true }));
+    }
     Ok(())
 }
 
 /// Deletes an ACL that the source no longer has, unless the source of another mirror still has it.
 fn remove_acl(draft: &mut Draft<'_>, mirror: MirrorId, acl: &Acl) {
+    if !draft.image().mirrors().has_seen(mirror, acl) {
+        return;
+    }
     draft.record(MetadataRecord::Mirror(MirrorRecord::AclSeen { mirror, acl: acl.clone(), is_present: false }));
-    if draft.image().acls().contains(acl) && !is_copied(draft.image(), acl) {
+    if draft.image().acls().contains(acl) && draft.image().mirrors().owner_of(acl).is_none() {
         draft.record(MetadataRecord::AclDeleted { acl: acl.clone() });
     }
-}
-
-/// Returns whether a mirror that still follows the ACLs of its source has seen `acl` there.
-fn is_copied(image: &Image, acl: &Acl) -> bool {
-    let mut following = image.mirrors().iter().filter(|mirror| mirror.spec.copies_acls && !mirror.is_promoted);
-    following.any(|mirror| image.mirrors().has_seen(mirror.id, acl))
 }
 
 fn stop_recreated(draft: &mut Draft<'_>, topic: &Topic, link: &MirroredTopic) {

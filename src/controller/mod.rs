@@ -79,7 +79,8 @@ pub use features::{FeatureUpdate, UpdateFeatures};
 pub use isr::{AlterPartition, AlterPartitions, AlteredPartition, IsrMember, ReplicaHealth, ReportHealth};
 pub use metadata_size::metadata_usage;
 pub(crate) use metadata_size::{max_metadata_bytes, partition_usage};
-pub use mirror_sync::SourceTopic;
+pub use mirror_sync::{AclChange, SourceTopic};
+pub(crate) use mirror_sync::{MAX_ACL_CHANGES, find_acl_changes};
 pub use mirrors::ProgressReport;
 pub(crate) use nodes::describe_duplicate_id;
 pub use nodes::{Fence, ProducerIdBlock, Register, ReportLogDirs, Unfence};
@@ -279,8 +280,8 @@ pub enum Command {
     SyncMirror {
         mirror: MirrorId,
         topics: Vec<SourceTopic>,
-        /// All ACLs of the source, or `None` to leave the ACLs as they are.
-        acls: Option<Vec<Acl>>,
+        /// Those that take access away come first.
+        acls: Vec<AclChange>,
     },
     ReportMirrorProgress {
         node: NodeId,
@@ -450,7 +451,7 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         Command::DemoteTopics { mirror, topics } => mirrors::demote(draft, *mirror, topics).map(|()| Reply::Done),
         Command::FollowSource { mirror, topics } => mirrors::follow(draft, *mirror, topics).map(|()| Reply::Done),
         Command::SyncMirror { mirror, topics, acls } => {
-            mirror_sync::sync(draft, *mirror, topics, acls.as_deref()).map(Reply::MirrorSynced)
+            mirror_sync::sync(draft, *mirror, topics, acls).map(Reply::MirrorSynced)
         }
         Command::ReportMirrorProgress { node, partitions } => {
             mirrors::report_progress(draft, *node, partitions);

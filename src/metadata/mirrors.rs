@@ -460,6 +460,11 @@ impl Mirrors {
         self.0.mirrors.get(&id).is_some_and(|entry| entry.acls.contains(acl))
     }
 
+    /// Returns a mirror that has copied `acl`, and still follows the ACLs of its source.
+    pub fn owner_of(&self, acl: &Acl) -> Option<&Mirror> {
+        self.iter().find(|mirror| mirror.spec.copies_acls && !mirror.is_promoted && self.has_seen(mirror.id, acl))
+    }
+
     /// Returns the topics whose link or progress differs from that in `old`.
     pub fn changed_topics(&self, old: &Self) -> Vec<TopicId> {
         if self.is_same(old) { Vec::new() } else { changed_keys(&old.0.topics, &self.0.topics) }

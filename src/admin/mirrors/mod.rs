@@ -86,7 +86,10 @@ impl Mirrors for MirrorsService {
         source::check_patterns(node, &spec).await?;
         let survey = Box::pin(source::survey(node, &self.world, image, &spec, source_cluster_id)).await?;
         let cluster = Box::pin(self.surveyor.gather()).await?;
-        let survey = source::add_capacity(survey, self.node.broker()?, &cluster);
+        let mut survey = source::add_capacity(survey, self.node.broker()?, &cluster);
+        if spec.copies_acls && !self.node.security()?.authorizer.is_enforced() {
+            survey.not_copied.insert(0, source::describe_unenforced_acls());
+        }
 
         let source_cluster = survey.source_cluster_id.clone();
         let command = Command::CreateMirror { name: name.clone(), source_cluster, spec, is_paused };

@@ -155,6 +155,11 @@ fn to_message(survey: Survey) -> MirrorSurvey {
     message
 }
 
+pub(super) fn describe_unenforced_acls() -> UncopiedResource {
+    let reason = "this cluster only stores the ACLs, and lets anyone read the copies; run `dohle cluster secure`";
+    UncopiedResource { name: "the enforcement of ACLs".to_owned(), reason: reason.to_owned(), is_serious: true }
+}
+
 /// Adds whether the copy fits the disks. This is an estimate, because the controller uses its own default number of
 /// replicas, and log directories may share a disk.
 pub(super) fn add_capacity(survey: MirrorSurvey, broker: &Broker, cluster: &ClusterState) -> MirrorSurvey {

@@ -331,7 +331,9 @@ impl Planner<'_> {
         let mut extra = Vec::new();
         for rule in state.acls.difference(&declaration.acls) {
             let is_own = rule.principal == state.caller || (rule.is_on_cluster() && applies_to_caller(rule, state));
-            if state.is_caller_restricted && is_own && !rule.is_deny {
+            if state.mirrored_acls.contains(rule) {
+                self.plan.notes.push(format!("this ACL is kept, because a mirror has copied it: {rule}"));
+            } else if state.is_caller_restricted && is_own && !rule.is_deny {
                 self.plan.notes.push(format!("this ACL is kept, because the command may need it: {rule}"));
             } else {
                 extra.push(rule.clone());

@@ -48,6 +48,8 @@ pub(super) struct State {
     /// The users who have their declared password already.
     pub unchanged_passwords: BTreeSet<String>,
     pub acls: BTreeSet<Rule>,
+    /// The ACLs that only the source of a mirror may delete. They are read only for pruning.
+    pub mirrored_acls: BTreeSet<Rule>,
     pub quotas: BTreeMap<QuotaEntity, Limits>,
     /// The registry's default compatibility level.
     pub default_level: String,
@@ -108,6 +110,9 @@ impl State {
         }
         if !declaration.acls.is_empty() {
             state.read_acls(admin).await?;
+            if prune {
+                state.read_mirrored_acls(admin).await?;
+            }
         }
         if !declaration.quotas.is_empty() {
             state.read_quotas(admin).await?;
@@ -234,9 +239,16 @@ impl State {
         Ok(())
     }
 
+    async fn read_mirrored_acls(&mut self, admin: &AdminClient) -> Result<(), CliError> {
+        let mut client = AclsClient::new(admin.channel());
+        let acls = admin.call_stream(client.list(ListAclsRequest { principal: None, only_mirrored: true })).await?;
+        self.mirrored_acls = acls.into_iter().map(Rule::from_message).collect();
+        Ok(())
+    }
+
     pub(super) async fn read_acls(&mut self, admin: &AdminClient) -> Result<(), CliError> {
         let mut client = AclsClient::new(admin.channel());
-        let acls = admin.call_stream(client.list(ListAclsRequest { principal: None })).await?;
+        let acls = admin.call_stream(client.list(ListAclsRequest::default())).await?;
         self.acls = acls.into_iter().map(Rule::from_message).collect();
         Ok(())
     }

@@ -381,3 +381,13 @@ fn a_mirrored_topic_is_neither_changed_nor_pruned() {
         assert!(plan.notes.iter().any(|note| note.ends_with("because mirror old copies it")), "{file}");
     }
 }
+
+#[test]
+fn a_mirrored_acl_is_not_pruned() {
+    let current = "acls = [{ user = 'a', operations = ['read'], topics = ['t'], effect = 'deny' }]";
+    let declaration = declare("acls = [{ user = 'b', operations = ['read'], topics = ['t'] }]");
+    let mut state = to_state(current, &declaration);
+    assert_eq!(compute(&declaration, &state, true).steps.len(), 2);
+    state.mirrored_acls.clone_from(&state.acls);
+    assert_eq!(compute(&declaration, &state, true).steps.len(), 1);
+}

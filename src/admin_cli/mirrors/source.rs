@@ -75,7 +75,7 @@ struct MirrorOptions {
     /// Leave out the groups that match (repeatable)
     #[arg(long, value_name = "PATTERN")]
     exclude_groups: Vec<String>,
-    /// Copy the source's ACLs, and their removal
+    /// Copy all of the source's ACLs, which lets its operators grant any permission on this cluster
     #[arg(long)]
     acls: bool,
     /// Limit how fast the mirror copies, such as 50MB/s, or `unlimited`

@@ -2,9 +2,8 @@
 
 use super::{decode_rejection, encode_rejection};
 use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, TopicId};
-use crate::controller::{Command, ProgressReport, Rejection, SourceTopic};
+use crate::controller::{AclChange, Command, ProgressReport, Rejection, SourceTopic};
 use crate::grpc::controller as proto;
-use crate::metadata::acls::Acl;
 use crate::metadata::codec::MalformedRecord;
 use crate::metadata::mirror_codec::{
     decode_mirror_id, decode_phase, decode_progress, decode_spec, decode_topic_id, decode_topic_ids, encode_id,
@@ -50,7 +49,7 @@ pub(super) fn encode_command(command: &Command) -> Option<proto::MirrorCommand> 
         }
         Command::SyncMirror { mirror, topics, acls } => {
             let topics = topics.iter().map(encode_source_topic).collect();
-            let acls = acls.as_ref().map(|acls| proto::CreateAcls { acls: acls.iter().map(encode_acl).collect() });
+            let acls = acls.iter().map(encode_acl_change).collect();
             (*mirror, Action::Synchronize(proto::SyncMirror { topics, acls }))
         }
         Command::ReportMirrorProgress { node, partitions } => {
@@ -88,7 +87,7 @@ pub(super) fn decode_command(command: proto::MirrorCommand) -> Result<Command, M
         Action::Synchronize(it) => Command::SyncMirror {
             mirror,
             topics: it.topics.into_iter().map(decode_source_topic).collect::<Result<_, _>>()?,
-            acls: it.acls.map(decode_acls).transpose()?,
+            acls: it.acls.into_iter().map(decode_acl_change).collect::<Result<_, _>>()?,
         },
         Action::ReportProgress(it) => Command::ReportMirrorProgress {
             node: NodeId(it.node_id),
@@ -136,8 +135,12 @@ fn decode_source_topic(it: proto::SourceTopic) -> Result<SourceTopic, MalformedR
     Ok(SourceTopic { name: it.name, id, partition_count: it.partition_count, configs: it.configs })
 }
 
-fn decode_acls(list: proto::CreateAcls) -> Result<Vec<Acl>, MalformedRecord> {
-    list.acls.into_iter().map(decode_acl).collect()
+fn encode_acl_change(it: &AclChange) -> proto::MirrorAclChange {
+    proto::MirrorAclChange { acl: Some(encode_acl(&it.acl)), is_present: it.is_present }
+}
+
+fn decode_acl_change(it: proto::MirrorAclChange) -> Result<AclChange, MalformedRecord> {
+    Ok(AclChange { acl: decode_acl(it.acl.ok_or(MalformedRecord::Missing("acl"))?)?, is_present: it.is_present })
 }
 
 fn encode_report(it: &ProgressReport) -> proto::MirrorProgressReport {

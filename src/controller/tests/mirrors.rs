@@ -8,7 +8,7 @@ use super::world::{World, text_id};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, Offset, PartitionIndex, TopicId};
 use crate::controller::codec::{decode_command, decode_reply, encode_command, encode_reply};
-use crate::controller::mirror_sync::MAX_ACL_CHANGES;
+use crate::controller::mirror_sync::{MAX_ACL_CHANGES, find_acl_changes};
 use crate::controller::mirrors::{MAX_MIRRORS, MAX_SPEC_BYTES};
 use crate::controller::{
     AlterConfigs, Command, ConfigOperation, ConfigTarget, CreateAcls, CreatePartitions, CreateTopics, DeleteAcls,
@@ -71,6 +71,8 @@ impl Site {
     }
 
     fn sync(&mut self, topics: Vec<SourceTopic>, acls: Option<Vec<Acl>>) -> Vec<(String, RejectionCode)> {
+        let acls = acls.map(|acls| find_acl_changes(&self.world.image, self.mirror, &acls.into_iter().collect()));
+        let acls = acls.unwrap_or_default();
         match self.run(&Command::SyncMirror { mirror: self.mirror, topics, acls }) {
             Ok(Reply::MirrorSynced(failures)) => failures.into_iter().map(|(name, it)| (name, it.code)).collect(),
             other => panic!("unexpected reply {other:?}"),

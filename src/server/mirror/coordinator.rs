@@ -7,6 +7,7 @@
 //!
 //! The tasks have a thread of their own, because decoding the metadata of a large source would delay the records.
 
+mod acls;
 mod late_writes;
 mod plan;
 mod report;

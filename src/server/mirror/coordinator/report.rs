@@ -22,7 +22,7 @@ pub(super) struct Report {
     pub held_back_by: Option<String>,
     pub copied_groups: u32,
     pub skipped_groups: Vec<NotCopied>,
-    /// The time at which the last complete comparison of topics, settings and ACLs began.
+    /// The time at which the last complete comparison of topics and settings began.
     pub synced_at: Option<WallMillis>,
     pub not_copied: Vec<NotCopied>,
     pub sizes: Vec<SourceTopicSize>,

@@ -12,10 +12,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
+use super::acls::AclOutcome;
 use super::late_writes::find_late_writes;
 use super::plan::{find_copy, live_topics};
 use super::report::{Report, limit_items, limit_lines};
-use super::sync::{Comparison, SyncOutcome, check_cluster_id};
+use super::sync::{Comparison, SyncOutcome, UNCONFIRMED, check_cluster_id};
 use crate::base::clock::WallMillis;
 use crate::base::cooldown::Cooldown;
 use crate::base::error::HintedError;
@@ -44,6 +45,9 @@ const MAX_SYNC_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The pause before a comparison is repeated because a change was left over, while a promotion waits.
 const CONFIRMATION_RETRY: Duration = Duration::from_millis(200);
+
+/// The time between two comparisons of the ACLs, for which a revoked one can remain in effect here.
+const ACL_INTERVAL: Duration = Duration::from_secs(3);
 
 const LATE_WRITE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -83,6 +87,10 @@ pub(super) struct Rounds {
     /// The result of the last comparison that succeeded.
     outcome: SyncOutcome,
     sync_error: Option<HintedError>,
+    acl_turn: usize,
+    acl_check: Cooldown<Instant>,
+    acls: AclOutcome,
+    acl_error: Option<HintedError>,
     late_write_error: Option<HintedError>,
     late_write_check: Cooldown<Instant>,
     measurement: Cooldown<Instant>,
@@ -105,6 +113,10 @@ impl Rounds {
             synced_at: None,
             outcome: SyncOutcome::default(),
             sync_error: None,
+            acl_turn: 0,
+            acl_check: Cooldown::default(),
+            acls: AclOutcome::default(),
+            acl_error: None,
             late_write_error: None,
             late_write_check: Cooldown::default(),
             measurement: Cooldown::default(),
@@ -147,6 +159,9 @@ impl Rounds {
         self.source = None;
         self.synced_at = None;
         self.sync_error = None;
+        self.acl_check = Cooldown::default();
+        self.acls = AclOutcome::default();
+        self.acl_error = None;
         self.late_write_error = None;
         self.late_write_check = Cooldown::default();
         self.measurement = Cooldown::default();
@@ -182,6 +197,9 @@ impl Rounds {
         let source = self.reach_source().await?;
         let mut checkpoint_error = None;
         if !self.mirror.is_promoted {
+            if self.mirror.spec.copies_acls && self.acl_check.try_start(Instant::now(), ACL_INTERVAL) {
+                self.acl_error = self.sync_acls(&source, false).await.err();
+            }
             if self.is_sync_due() {
                 self.sync_error = self.sync(&source, false, Instant::now() + STEP_TIMEOUT).await.err();
             }
@@ -197,7 +215,8 @@ impl Rounds {
         if self.late_write_check.try_start(Instant::now(), LATE_WRITE_INTERVAL) {
             self.late_write_error = self.check_late_writes(&source).await.err();
         }
-        let error = self.sync_error.clone().or(checkpoint_error).or_else(|| self.late_write_error.clone());
+        let sync_error = self.acl_error.clone().or_else(|| self.sync_error.clone());
+        let error = sync_error.or(checkpoint_error).or_else(|| self.late_write_error.clone());
         error.map_or(Ok(()), Err)
     }
 
@@ -237,24 +256,46 @@ impl Rounds {
     ) -> Result<(), HintedError> {
         let started_at = self.now();
         let matcher = NameMatcher::new(&self.mirror.spec.topics)?;
-        let comparison = Comparison {
-            broker: &self.broker,
-            source,
-            mirror: &self.mirror,
-            matcher: &matcher,
-            turn: self.sync_count,
-            always_confirms,
-        };
-        let result = timeout_at(deadline, Box::pin(comparison.run())).await;
+        let comparison =
+            Comparison { broker: &self.broker, source, mirror: &self.mirror, turn: self.sync_count, always_confirms };
+        let result = timeout_at(deadline, Box::pin(comparison.run(&matcher))).await;
         self.sync_count = self.sync_count.wrapping_add(1);
         self.synced_at = Some(Instant::now());
-        self.outcome = result.map_err(|_| HintedError::new("timed out copying the topics, settings and ACLs"))??;
-        self.publish_outcome(started_at);
+        self.outcome = result.map_err(|_| HintedError::new("timed out copying the topics and settings"))??;
+        self.publish_not_copied();
+        if self.outcome.is_settled() {
+            self.report.lock().synced_at = Some(started_at);
+        }
         Ok(())
     }
 
-    fn publish_outcome(&self, started_at: WallMillis) {
-        let not_copied = limit_items(self.outcome.list_not_copied());
+    async fn sync_acls(&mut self, source: &KafkaCluster, always_confirms: bool) -> Result<(), HintedError> {
+        self.acl_turn = self.acl_turn.wrapping_add(1);
+        let comparison =
+            Comparison { broker: &self.broker, source, mirror: &self.mirror, turn: self.acl_turn, always_confirms };
+        let result = timeout(STEP_TIMEOUT, Box::pin(comparison.follow_acls())).await;
+        let result = result.unwrap_or_else(|_| Err("timed out".into()));
+        self.acls = result.map_err(|error| error.with_context("failed to copy the ACLs, which new topics wait for"))?;
+        self.publish_not_copied();
+        Ok(())
+    }
+
+    /// Copies the ACLs for the last time before a promotion. That follows the wait for the records, which can be long.
+    async fn settle_acls(&mut self, source: &KafkaCluster, deadline: Instant) -> Result<(), HintedError> {
+        loop {
+            self.sync_acls(source, true).await?;
+            if !self.acls.is_outdated {
+                return Ok(());
+            }
+            if Instant::now() + CONFIRMATION_RETRY >= deadline {
+                return Err(format!("the ACLs are not copied: {UNCONFIRMED}").into());
+            }
+            sleep(CONFIRMATION_RETRY).await;
+        }
+    }
+
+    fn publish_not_copied(&self) {
+        let not_copied = limit_items(self.outcome.list_not_copied(&self.acls.remarks));
         let mut report = self.report.lock();
         let known: BTreeSet<&str> = report.not_copied.iter().map(|item| item.name.as_str()).collect();
         for item in not_copied.iter().filter(|item| item.is_serious && !known.contains(item.name.as_str())) {
@@ -267,9 +308,6 @@ impl Rounds {
             );
         }
         report.not_copied = not_copied;
-        if self.outcome.is_settled() {
-            report.synced_at = Some(started_at);
-        }
     }
 
     fn publish_checkpoint(&self) {
@@ -375,7 +413,7 @@ impl Rounds {
         let names = self.find_source_names(topics)?;
         let source = self.reach_source().await?;
 
-        // After the promotion, nothing more is copied, so the partitions, settings and ACLs must be current now.
+        // After the promotion, nothing more is copied, so the partitions and settings must be current now.
         loop {
             let result = self.sync(&source, true, deadline + CHECK_GRACE).await;
             let is_final = result.is_ok() && self.outcome.is_settled();
@@ -393,7 +431,10 @@ impl Rounds {
         let check = self.checkpoints.check_promotion(&self.broker, &source, &self.mirror, self.epoch, topics, deadline);
         let check = Box::pin(check).await;
         self.publish_checkpoint();
-        let serious = self.outcome.remarks.iter().filter(|item| item.is_serious);
+        if check.obstacles.is_empty() {
+            Box::pin(self.settle_acls(&source, deadline)).await?;
+        }
+        let serious = self.acls.remarks.iter().chain(&self.outcome.remarks).filter(|item| item.is_serious);
         let mut warnings: Vec<String> =
             serious.map(|item| format!("{} is not copied: {}", item.name, item.reason)).collect();
         warnings.extend(check.warnings);

@@ -93,6 +93,13 @@ pub(crate) async fn dial_any(
     Err(HintedError::from(last_error).or_hint("check that this cluster can reach the source's advertised listeners"))
 }
 
+/// Returns a catalog that has only the cluster id and the brokers.
+pub(crate) async fn read_identity(connection: &BrokerConnection) -> Result<Catalog, HintedError> {
+    let request = MetadataRequest { topics: Some(Vec::new()), allow_auto_topic_creation: false, ..Default::default() };
+    let (catalog, _) = select_topics(&connection.call(&request, QUERY_TIMEOUT).await?, &|_: &str| false)?;
+    Ok(catalog)
+}
+
 /// Reads the topics that `is_selected` accepts, apart from Kafka's internal ones.
 pub(crate) async fn read_catalog(
     connection: &BrokerConnection,
