@@ -2,42 +2,68 @@
 //!
 //! Nothing is written to the source (M9), so its producers cannot be fenced. One that was overlooked keeps writing
 //! there, and its records never reach this cluster. After a forced promotion, the records that were lost show up too.
+//! So do those of partitions and topics that the source has created since.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::plan::live_topics;
 use crate::base::error::HintedError;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
 use crate::client::KafkaCluster;
+use crate::controller::SourceTopic;
 use crate::grpc::peer::LateWrite;
 use crate::kafka_wire::Text;
 use crate::metadata::Image;
-use crate::metadata::mirrors::{MirrorId, MirrorPhase, MirroredTopic};
+use crate::metadata::mirrors::{Mirror, MirrorPhase, MirroredTopic};
 use crate::server::mirror::checkpoint::read_ends;
+use crate::server::mirror::survey::NameMatcher;
+use crate::server::mirror::survey::catalog::list_topics;
 
-/// Returns the partitions with late writes, or `None` if no topic of the mirror has been promoted.
+/// Returns the partitions with late writes, or `None` if nothing has been promoted.
 pub(super) async fn find_late_writes(
     source: &KafkaCluster,
     image: &Image,
-    mirror: MirrorId,
+    mirror: &Mirror,
 ) -> Result<Option<Vec<LateWrite>>, HintedError> {
-    let links = live_topics(image, mirror).into_iter().map(|(_, link)| link);
-    let promoted = links.filter(|link| matches!(link.phase, MirrorPhase::Promoting | MirrorPhase::Promoted));
-    let by_source_id: BTreeMap<TopicId, &MirroredTopic> = promoted.map(|link| (link.source_id, link)).collect();
-    if by_source_id.is_empty() {
+    let links = image.mirrors().topics_of(mirror.id).map(|(_, link)| link);
+    let promoted: Vec<&MirroredTopic> =
+        links.filter(|link| matches!(link.phase, MirrorPhase::Promoting | MirrorPhase::Promoted)).collect();
+    if promoted.is_empty() && !mirror.is_promoted {
         return Ok(None);
     }
-    let names: Vec<Text> = by_source_id.values().map(|link| Text::from(&*link.source_name)).collect();
-    let ends: BTreeMap<(TopicId, PartitionIndex), Offset> = Box::pin(read_ends(source, &names)).await?;
+
+    let matcher = NameMatcher::new(&mirror.spec.topics)?;
+    let known: BTreeSet<&str> = promoted.iter().map(|link| &*link.source_name).collect();
+    let is_watched = |name: &str| known.contains(name) || (mirror.is_promoted && matcher.matches(name));
+    let listed = Box::pin(list_topics(source, &is_watched)).await?;
+
+    // The promoted topics are requested even if they are not listed, because a hidden one must be an error.
+    let names: BTreeSet<&str> = listed.iter().map(|topic| topic.name.as_str()).chain(known.iter().copied()).collect();
+    let names: Vec<Text> = names.into_iter().map(Text::from).collect();
+    let ends = Box::pin(read_ends(source, &names)).await?;
+    Ok(Some(compare_ends(&promoted, &listed, &ends)))
+}
+
+fn compare_ends(
+    promoted: &[&MirroredTopic],
+    listed: &[SourceTopic],
+    ends: &BTreeMap<(TopicId, PartitionIndex), Offset>,
+) -> Vec<LateWrite> {
+    let links: BTreeMap<TopicId, &MirroredTopic> = promoted.iter().map(|link| (link.source_id, *link)).collect();
+    let names: BTreeMap<TopicId, &str> = listed.iter().map(|topic| (topic.id, topic.name.as_str())).collect();
     let mut late_writes = Vec::new();
-    for ((source_id, index), source_end) in ends {
-        let Some(link) = by_source_id.get(&source_id) else { continue };
-        if let Some(final_end) = find_exceeded_end(link.phase, link.progress(index).final_end, source_end) {
-            let topic = link.source_name.to_string();
+    for (&(source_id, index), &source_end) in ends {
+        let (name, phase, final_end) = match (links.get(&source_id), names.get(&source_id)) {
+            (Some(link), _) => (&*link.source_name, link.phase, link.progress(index).final_end),
+            // The topic is new or was created again, so none of its records were copied.
+            (None, Some(name)) => (*name, MirrorPhase::Promoted, None),
+            (None, None) => continue,
+        };
+        if let Some(final_end) = find_exceeded_end(phase, final_end, source_end) {
+            let topic = name.to_owned();
             late_writes.push(LateWrite { topic, partition: index.0, final_end: final_end.0, source_end: source_end.0 });
         }
     }
-    Ok(Some(late_writes))
+    late_writes
 }
 
 /// Returns the offset at which copying ended, if the source's log is longer.
@@ -50,6 +76,16 @@ fn find_exceeded_end(phase: MirrorPhase, final_end: Option<Offset>, source_end: 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::ids::Uuid;
+
+    #[test]
+    fn all_records_of_a_topic_that_was_never_copied_are_late() {
+        let id = TopicId(Uuid([1; 16]));
+        let listed = [SourceTopic { name: "new".to_owned(), id, partition_count: 2, configs: BTreeMap::new() }];
+        let ends = BTreeMap::from([((id, PartitionIndex(0)), Offset(0)), ((id, PartitionIndex(1)), Offset(3))]);
+        let expected = LateWrite { topic: "new".to_owned(), partition: 1, final_end: 0, source_end: 3 };
+        assert_eq!(compare_ends(&[], &listed, &ends), [expected]);
+    }
 
     #[test]
     fn only_records_beyond_a_known_end_are_late() {

@@ -338,7 +338,7 @@ impl Rounds {
     async fn check_late_writes(&mut self, source: &KafkaCluster) -> Result<(), HintedError> {
         let started_at = self.now();
         let image = self.broker.image();
-        let found = timeout(STEP_TIMEOUT, find_late_writes(source, &image, self.mirror.id)).await;
+        let found = timeout(STEP_TIMEOUT, Box::pin(find_late_writes(source, &image, &self.mirror))).await;
         let found = found.unwrap_or_else(|_| Err("timed out".into()));
         let found = found.map_err(|error| error.with_context("failed to check the source for late writes"))?;
         let mut report = self.report.lock();

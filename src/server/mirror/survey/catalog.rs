@@ -100,6 +100,16 @@ pub(crate) async fn read_identity(connection: &BrokerConnection) -> Result<Catal
     Ok(catalog)
 }
 
+/// Lists the topics that `is_selected` accepts, without their settings.
+pub(crate) async fn list_topics(
+    source: &KafkaCluster,
+    is_selected: &dyn Fn(&str) -> bool,
+) -> Result<Vec<SourceTopic>, HintedError> {
+    let request = MetadataRequest { topics: None, allow_auto_topic_creation: false, ..Default::default() };
+    let (_, listed) = select_topics(&source.call(&request, LIST_TIMEOUT).await?, is_selected)?;
+    Ok(listed)
+}
+
 /// Reads the topics that `is_selected` accepts, apart from Kafka's internal ones.
 pub(crate) async fn read_catalog(
     connection: &BrokerConnection,
