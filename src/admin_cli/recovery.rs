@@ -230,7 +230,9 @@ fn format_summary(summary: &RecoverySummary) -> String {
     }
     if !summary.paused_mirrors.is_empty() {
         let consequence = "These mirrors will be paused, because a promotion may be among the lost changes";
-        let hint = format_hint("repeat a lost promotion with --force, and otherwise run `dohle mirror resume NAME`");
+        let hint = format_hint(
+            "repeat a lost promotion with --force, or else run `dohle mirror resume NAME --never-promoted`",
+        );
         let _ = writeln!(text, "{consequence}:\n  {}{hint}", summary.paused_mirrors.join(", "));
     }
     text

@@ -75,8 +75,17 @@ pub(super) fn create(
 
     let id = MirrorId(draft.generate_topic_id().0);
     let source_cluster = source_cluster.to_owned();
-    let spec = spec.clone();
-    store(draft, Mirror { id, name: name.into(), source_cluster, spec, is_paused, is_promoted: false, revision: 0 });
+    let mirror = Mirror {
+        id,
+        name: name.into(),
+        source_cluster,
+        spec: spec.clone(),
+        is_paused,
+        is_promoted: false,
+        is_recovered: false,
+        revision: 0,
+    };
+    store(draft, mirror);
     Ok(())
 }
 
@@ -138,7 +147,7 @@ pub(super) fn resume(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejectio
 
     // A promotion that was checked before a stop must fail, even if that stop is no longer recorded.
     if mirror.is_paused || !draft.image().mirrors().is_same(&mirrors) {
-        record_revision(draft, Mirror { is_paused: false, ..mirror });
+        record_revision(draft, Mirror { is_paused: false, is_recovered: false, ..mirror });
     }
     Ok(())
 }

@@ -178,7 +178,10 @@ fn mirror_digest(mirror: &Mirror) -> Digest {
         digest = list.iter().fold(digest.word(list.len() as u64), |digest, text| digest.bytes(text.as_bytes()));
     }
     digest = digest.word(spec.copies_acls.into()).word(spec.max_bytes_per_second.map_or(0, u64::from));
-    digest.pair(mirror.is_paused.into(), mirror.is_promoted.into()).word(mirror.revision)
+    digest
+        .pair(mirror.is_paused.into(), mirror.is_promoted.into())
+        .word(mirror.is_recovered.into())
+        .word(mirror.revision)
 }
 
 fn link_digest(topic: TopicId, link: &MirroredTopic) -> Digest {

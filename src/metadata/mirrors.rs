@@ -69,6 +69,8 @@ pub struct Mirror {
     pub is_paused: bool,
     /// Whether the whole mirror has been promoted, so that nothing new is copied.
     pub is_promoted: bool,
+    /// Whether a disaster recovery has paused the mirror. The lost metadata may have promoted it.
+    pub is_recovered: bool,
     /// Rises with each change of the fields above, and whenever stops are cleared. A command that rests on an earlier
     /// reading of the mirror names the revision that it has read.
     pub revision: u64,
@@ -506,6 +508,7 @@ impl Mirror {
             spec: MirrorSpec { bootstrap: vec!["kafka:9092".to_owned()], client, ..MirrorSpec::default() },
             is_paused: false,
             is_promoted: false,
+            is_recovered: false,
             revision: 0,
         }
     }

@@ -41,7 +41,9 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
             }
             // The lost metadata may have promoted the mirror, and clients may have written to its topics since.
             MetadataRecord::Mirror(MirrorRecord::Set(mirror)) if !mirror.is_promoted => {
-                Arc::make_mut(mirror).is_paused = true;
+                let mirror = Arc::make_mut(mirror);
+                mirror.is_paused = true;
+                mirror.is_recovered = true;
             }
             _ => {}
         }

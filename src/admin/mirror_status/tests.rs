@@ -34,6 +34,7 @@ impl Fixture {
             spec: MirrorSpec { bootstrap: vec!["kafka:9092".to_owned()], client, ..MirrorSpec::default() },
             is_paused: false,
             is_promoted: false,
+            is_recovered: false,
             revision: 0,
         };
         fixture.apply(MirrorRecord::Set(Arc::new(mirror)));

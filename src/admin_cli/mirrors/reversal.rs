@@ -27,7 +27,7 @@ use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::{
     CreateMirrorRequest, DeleteMirrorRequest, DemoteTopicsRequest, DemotedEnd, ListMirrorsRequest, ListTopicsRequest,
-    MirrorList, MirrorSettings, MirrorStatus, MirrorTopicStatus, SelectMirror, TopicPair,
+    MirrorList, MirrorSettings, MirrorStatus, MirrorTopicStatus, ResumeMirrorRequest, SelectMirror, TopicPair,
 };
 use crate::grpc::limits::MIRROR_SURVEY_TIMEOUT;
 

@@ -26,6 +26,7 @@ fn mirrored_shard() -> TestShard {
         spec: Default::default(),
         is_paused: false,
         is_promoted: false,
+        is_recovered: false,
         revision: 0,
     };
     apply(&mut shard, MirrorRecord::Set(Arc::new(mirror)));

@@ -80,6 +80,7 @@ impl Fixture {
             spec: Default::default(),
             is_paused: false,
             is_promoted: false,
+            is_recovered: false,
             revision: 0,
         };
         let position = MirrorPosition {
