@@ -136,6 +136,12 @@ impl Image {
         &self.mirrors
     }
 
+    /// Returns whether the topic with this name has yet to be promoted. Only an operator may delete such a topic,
+    /// because the group offsets of the whole mirror then wait until it has been copied again (M6).
+    pub(crate) fn is_mirrored(&self, name: &str) -> bool {
+        self.topics().named(name).is_some_and(|topic| self.mirrors().unpromoted(topic.id).is_some())
+    }
+
     pub fn security_stage(&self) -> SecurityStage {
         self.cluster.security_stage
     }

@@ -20,7 +20,6 @@ use std::sync::Arc;
 use imbl::ordmap::DiffItem;
 use imbl::{OrdMap, OrdSet};
 
-use super::Image;
 use super::acls::Acl;
 use crate::base::clock::WallMillis;
 pub use crate::base::ids::MirrorId;
@@ -474,14 +473,6 @@ impl Mirrors {
 
     pub fn writer(&self, topic: TopicId, index: PartitionIndex) -> PartitionWriter {
         self.topic(topic).map_or(PartitionWriter::Clients, |link| link.writer(index))
-    }
-}
-
-impl Image {
-    /// Returns whether the topic with this name has yet to be promoted. Only an operator may delete such a topic,
-    /// because the group offsets of the whole mirror then wait until it has been copied again (M6).
-    pub(crate) fn is_mirrored(&self, name: &str) -> bool {
-        self.topics().named(name).is_some_and(|topic| self.mirrors().unpromoted(topic.id).is_some())
     }
 }
 

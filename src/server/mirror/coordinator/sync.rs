@@ -99,8 +99,8 @@ impl Comparison<'_> {
         let second = self.read(&self.second_candidates(first.broker, &first.catalog.brokers), matcher).await?;
         let mut confirmed = confirm(changes, find_changes(&self.broker.image(), self.mirror, &second), &mut outcome);
 
-        // A copied grant may cover a new topic, so the topic waits for ACLs that are at least as new as itself. A failure
-        // is reported by the next comparison of the ACLs.
+        // A copied grant may cover a new topic, so the topic waits for ACLs that are at least as new as itself. A
+        // failure is reported by the next comparison of the ACLs.
         let is_new = |topic: &SourceTopic| self.broker.image().topics().named(&topic.name).is_none();
         if confirmed.iter().any(is_new) {
             let thorough = Self { always_confirms: true, ..*self };

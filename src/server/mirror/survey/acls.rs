@@ -1,7 +1,7 @@
 //! Converts the source's ACLs. Performs no I/O.
 //!
-//! An ACL that Dohle cannot enforce is replaced by one that gives nobody more access than the source does. A DENY is
-//! widened, because the grants that it restricts are copied. An ALLOW is given to nobody, because a resource without
+//! An ACL that Dohle cannot enforce is replaced by one that gives no user more access than the source does. A DENY is
+//! widened, because the grants that it restricts are copied. An ALLOW is kept for no user, because a resource without
 //! any ACL is open to all under `allow.everyone.if.no.acl.found`.
 
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use crate::metadata::limits::MAX_SECURITY_NAME_BYTES;
 const MAX_LISTED_ACLS: usize = 100;
 
 /// A principal that no client has.
-const NOBODY: &str = "Unsupported:nobody";
+const UNMATCHED_PRINCIPAL: &str = "Unsupported:none";
 
 /// All ACLs of the source.
 #[derive(Default, PartialEq, Eq, Debug)]
@@ -87,7 +87,7 @@ fn convert_acl(resource: &DescribeAclsResource, entry: &AclDescription) -> (Opti
     }
     let everything = (PatternType::Literal, if is_cluster { CLUSTER_NAME } else { WILDCARD });
     let (pattern_type, name) = pattern.unwrap_or(everything);
-    let principal = if is_inexact_allow { NOBODY } else { principal.unwrap_or(WILDCARD_PRINCIPAL) };
+    let principal = if is_inexact_allow { UNMATCHED_PRINCIPAL } else { principal.unwrap_or(WILDCARD_PRINCIPAL) };
     let acl = Acl {
         resource_type,
         pattern_type,
@@ -141,7 +141,7 @@ mod tests {
         ]);
         let copied: Vec<String> = acls.copied.iter().map(Acl::to_string).collect();
         let expected = [
-            "ALLOW Unsupported:nobody from * to READ TOPIC:LITERAL:t",
+            "ALLOW Unsupported:none from * to READ TOPIC:LITERAL:t",
             "DENY User:* from ::1 to READ TOPIC:LITERAL:t",
             "ALLOW User:ada from * to READ TOPIC:LITERAL:t",
             "DENY User:bob from * to ALL TOPIC:LITERAL:t",
