@@ -44,6 +44,7 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
                 let mirror = Arc::make_mut(mirror);
                 mirror.is_paused = true;
                 mirror.is_recovered = true;
+                mirror.revision += jump; // beyond any that a command may have read from the lost metadata
             }
             _ => {}
         }

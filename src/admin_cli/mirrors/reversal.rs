@@ -111,7 +111,7 @@ pub(super) async fn run(
     if step != Step::Resume {
         view.topics = Box::pin(reversal.finish_promotion(console)).await.map_err(explain_way_on)?;
     }
-    let request = SelectMirror { name: name.clone(), validate_only: false };
+    let request = ResumeMirrorRequest { name: name.clone(), ..ResumeMirrorRequest::default() };
     reversal.primary.call(new_client(&reversal.primary).resume(request)).await.map_err(explain_way_on)?;
 
     Ok(render(&view, output, |view| {

@@ -287,17 +287,16 @@ fn acls_follow_the_source_and_local_ones_stay() {
 #[test]
 fn a_copied_acl_cannot_be_deleted_here_while_the_mirror_follows_it() {
     let mut site = Site::new();
-    let mirror = site.mirror;
     let deny = topic_acl("DENY", "a");
     let delete = Command::DeleteAcls(DeleteAcls { filters: vec![AclFilter::default()] });
     site.sync(Vec::new(), Some(vec![deny.clone()]));
     let (records, reply) = site.world.run(&delete);
     assert!(records.is_empty() && format!("{reply:?}").contains("--no-acls"), "{reply:?}");
 
-    site.repeat(&Command::AlterMirror { mirror, spec: MirrorSpec { copies_acls: false, ..spec() } });
+    site.repeat(&site.alter(MirrorSpec { copies_acls: false, ..spec() }));
     site.world.run_ok(delete);
     assert!(!site.has_acl(&deny), "the ACL should have been deleted");
-    site.repeat(&Command::AlterMirror { mirror, spec: spec() });
+    site.repeat(&site.alter(spec()));
     site.sync(Vec::new(), Some(vec![deny.clone()]));
     assert!(site.has_acl(&deny), "the ACL should have been copied again");
 }
@@ -310,7 +309,9 @@ fn a_mirror_that_anyone_could_have_created_grants_nothing_once_the_cluster_is_se
         Command::SetSecurityStage(SetSecurityStage { stage, admin_credentials: admin_credentials.clone() })
     };
     let grant = topic_acl("ALLOW", "a");
+    let revision = site.revision();
     site.world.run_ok(secure(SecurityStage::Audit));
+    assert!(site.revision() > revision, "the pause should void every earlier check");
     site.sync(Vec::new(), Some(vec![grant.clone()]));
     assert!(!site.has_acl(&grant), "the mirror should wait for a super user");
 
@@ -575,7 +576,9 @@ fn a_mirror_from_a_backup_is_paused_until_it_has_credentials_again() {
     let image = &site.world.image;
     let records: Vec<MetadataRecord> = snapshot::records_without_source_credentials(image).collect();
     site.world.image = snapshot::rebuild(image.applied(), image.hash(), records).unwrap();
+    let revision = site.revision();
     site.world.recover(&[]);
+    assert!(site.revision() > revision, "the recovery should void every earlier check");
     assert!(site.world.image.mirrors().get(mirror).unwrap().is_paused, "the recovery should pause the mirror");
     assert!(site.world.image.mirrors().get(mirror).unwrap().is_recovered, "resuming should need a confirmation");
     assert_eq!(site.world.image.mirrors().topics().count(), 1);
