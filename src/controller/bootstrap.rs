@@ -59,3 +59,28 @@ pub(super) fn activate(draft: &mut Draft<'_>, node: NodeId) {
     let epoch = ControllerEpoch(draft.env.index.0 as i64);
     draft.record(MetadataRecord::ControllerActivated { node, epoch, activation });
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::ids::Uuid;
+
+    fn first_id(bits: u128) -> ProducerId {
+        first_producer_id(BootstrapId(Uuid(bits.to_be_bytes())))
+    }
+
+    #[test]
+    fn the_first_producer_id_depends_on_52_random_bits() {
+        for bit in 0..52 {
+            assert_ne!(first_id(1 << bit), first_id(0), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn producer_ids_stay_clear_of_those_of_kafka_and_of_the_transactional_bit() {
+        for bits in (0..4).flat_map(|step| [step, u128::MAX - step]) {
+            let first = first_id(bits);
+            assert!(first.0 >= 1 << 32 && first.0 + (1 << 32) < 1 << 52, "{first}");
+        }
+    }
+}
