@@ -45,13 +45,17 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
     Ok(())
 }
 
-/// Picks the cluster's first producer id at random. The id is below 2^53, so JSON tools can read it without rounding.
+/// Picks the cluster's first producer id at random. It leaves 2^32 ids below it for Kafka, and as many above it before
+/// the transactional bit. All ids are therefore below 2^53, so JSON tools can read them without rounding.
 ///
-/// Logs adopted from an earlier cluster still contain that cluster's producer ids. If this cluster reused them, a new
-/// batch could be mistaken for a duplicate and dropped.
+/// Adopted and mirrored logs contain another cluster's producer ids. If this cluster reused them, a new batch could be
+/// mistaken for a duplicate and dropped. Rule M8 accepts the ids that are already allocated here as this cluster's
+/// own, so the low bits are random too.
 fn first_producer_id(bootstrap: BootstrapId) -> ProducerId {
-    let random = (u128::from_be_bytes(bootstrap.0.0) & 0xf_ffff) as i64;
-    ProducerId((random + 1) << 32)
+    let random = u128::from_be_bytes(bootstrap.0.0);
+    let high = 1 + (random & 0xf_ffff) as i64 % 0xf_fffe;
+    let low = i64::from((random >> 20) as u32);
+    ProducerId((high << 32) + low)
 }
 
 pub(super) fn activate(draft: &mut Draft<'_>, node: NodeId) {

@@ -17,8 +17,8 @@ use crate::metadata::mirrors::{MirrorProgress, MirrorStop, StopReason};
 use crate::partition::MirrorPosition;
 use crate::record::{Batch, BatchHeader, EndTxnMarker, RecordError};
 
-/// The number of producer ids, from the next one on, that this cluster is expected ever to allocate (M8). It equals the
-/// distance between the first ids that clusters can draw (`controller/bootstrap.rs`).
+/// The number of producer ids, from the next one on, that this cluster is expected ever to allocate (M8). The first id
+/// leaves room for them (`controller/bootstrap.rs`).
 const FUTURE_PRODUCER_IDS: i64 = 1 << 32;
 
 /// Kafka's default `delete.retention.ms`. A topic that is not compacted saves `complete_at` as if it had this value,
