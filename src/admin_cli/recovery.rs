@@ -229,10 +229,8 @@ fn format_summary(summary: &RecoverySummary) -> String {
         let _ = writeln!(text, "{consequence} ({count}):\n  {}{more}{hint}", listed.join(", "));
     }
     if !summary.paused_mirrors.is_empty() {
-        let consequence = "These mirrors will be paused, because a promotion may be among the lost changes";
-        let hint = format_hint(
-            "repeat a lost promotion with --force, or else run `dohle mirror resume NAME --never-promoted`",
-        );
+        let consequence = "These mirrors will stop for good, because a promotion may be among the lost changes";
+        let hint = format_hint("promote each with --force, or delete it with --delete-topics and create it again");
         let _ = writeln!(text, "{consequence}:\n  {}{hint}", summary.paused_mirrors.join(", "));
     }
     text

@@ -26,7 +26,7 @@ use crate::grpc::admin::mirrors_server::Mirrors;
 use crate::grpc::admin::{
     AlterMirrorRequest, ChangedMirror, CreateMirrorRequest, DeleteMirrorRequest, DemoteTopicsRequest,
     DescribeMirrorRequest, ListMirrorsRequest, MirrorList, MirrorSettings, MirrorStatus, MirrorSurvey,
-    PromoteMirrorRequest, ResumeMirrorRequest, SelectMirror,
+    PromoteMirrorRequest, SelectMirror,
 };
 use crate::grpc::{join_hints, node_unavailable};
 use crate::metadata::Image;
@@ -124,11 +124,11 @@ impl Mirrors for MirrorsService {
         Ok(Response::new(ChangedMirror { name, ..ChangedMirror::default() }))
     }
 
-    async fn resume(&self, request: Request<ResumeMirrorRequest>) -> Result<Response<ChangedMirror>, Status> {
+    async fn resume(&self, request: Request<SelectMirror>) -> Result<Response<ChangedMirror>, Status> {
         let origin = origin(&request, "Mirrors/Resume");
-        let ResumeMirrorRequest { name, validate_only, never_promoted } = request.into_inner();
+        let SelectMirror { name, validate_only } = request.into_inner();
         let (_, mirror) = self.find_current(&name).await?;
-        source::check_resumable(&mirror, never_promoted)?;
+        source::check_resumable(&mirror)?;
         self.node.submit_or_validate(Command::ResumeMirror { mirror: mirror.id }, &origin, validate_only).await?;
         Ok(Response::new(ChangedMirror { name, ..ChangedMirror::default() }))
     }
@@ -158,6 +158,7 @@ impl Mirrors for MirrorsService {
         let origin = origin(&request, "Mirrors/Demote");
         let DemoteTopicsRequest { name, topics: pairs, validate_only } = request.into_inner();
         let (image, mirror) = self.find_current(&name).await?;
+        source::check_resumable(&mirror)?;
         let mut ids = Vec::new();
         let mut topics = Vec::new();
         for pair in &pairs {

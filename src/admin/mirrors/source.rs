@@ -97,17 +97,17 @@ fn is_address(text: &str) -> bool {
 }
 
 /// Fails if the source may no longer be the primary. A log does not show which of its records clients have written.
-pub(super) fn check_resumable(mirror: &Mirror, never_promoted: bool) -> Result<(), Status> {
-    if !mirror.is_recovered || never_promoted {
+pub(super) fn check_resumable(mirror: &Mirror) -> Result<(), Status> {
+    if !mirror.is_recovered {
         return Ok(());
     }
     let name = &mirror.name;
     let message = format!(
         "a recovery may have lost the promotion of mirror {name}, and copying on could delete what clients wrote here"
     );
-    let promote = format!("repeat every lost promotion with `dohle mirror promote {name} [TOPIC...] --force`");
-    let hints = [promote.as_str(), "if none of its remaining topics was ever promoted, add --never-promoted"];
-    Err(Status::failed_precondition(join_hints(message, hints)))
+    let promote = format!("to keep the topics, run `dohle mirror promote {name} [TOPIC...] --force`");
+    let delete = format!("to copy them again, run `dohle mirror delete {name} --delete-topics`, and create it anew");
+    Err(Status::failed_precondition(join_hints(message, [promote, delete])))
 }
 
 /// Fails unless all patterns compile. That can take long, so it happens on the thread for mirrors.
@@ -223,10 +223,9 @@ mod tests {
     }
 
     #[test]
-    fn a_recovered_mirror_is_resumed_only_with_a_confirmation() {
-        let recovered = Mirror { is_recovered: true, ..Mirror::example() };
-        assert_eq!([false, true].map(|confirms| check_resumable(&recovered, confirms).is_ok()), [false, true]);
-        check_resumable(&Mirror::example(), false).unwrap();
+    fn a_recovered_mirror_cannot_be_resumed() {
+        check_resumable(&Mirror { is_recovered: true, ..Mirror::example() }).unwrap_err();
+        check_resumable(&Mirror::example()).unwrap();
     }
 
     #[test]

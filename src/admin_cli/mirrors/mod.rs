@@ -19,7 +19,7 @@ use crate::base::World;
 use crate::base::counts::count_of;
 use crate::cli_core::console::{Console, Output};
 use crate::cli_core::error::CliError;
-use crate::grpc::admin::{DeleteMirrorRequest, ResumeMirrorRequest, SelectMirror};
+use crate::grpc::admin::{DeleteMirrorRequest, SelectMirror};
 
 #[derive(Subcommand)]
 pub(crate) enum MirrorCommand {
@@ -64,9 +64,6 @@ Examples:
     Resume {
         /// Name of the mirror
         name: String,
-        /// After `dohle quorum recover`, confirm that no promotion is among the lost changes
-        #[arg(long)]
-        never_promoted: bool,
         #[command(flatten)]
         dry_run: DryRun,
     },
@@ -118,9 +115,8 @@ pub(super) async fn run(
             let verb = if dry_run.is_set() { "would pause" } else { "paused" };
             Ok(render(&reply, output, |reply| format!("{verb} mirror {}\n", reply.name)))
         }
-        MirrorCommand::Resume { name, never_promoted, dry_run } => {
-            let request = ResumeMirrorRequest { name, validate_only: dry_run.is_set(), never_promoted };
-            let reply = admin.call(client.resume(request)).await?;
+        MirrorCommand::Resume { name, dry_run } => {
+            let reply = admin.call(client.resume(SelectMirror { name, validate_only: dry_run.is_set() })).await?;
             let verb = if dry_run.is_set() { "would resume" } else { "resumed" };
             Ok(render(&reply, output, |reply| format!("{verb} mirror {}\n", reply.name)))
         }

@@ -27,7 +27,7 @@ use crate::cli_core::console::{Console, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::{
     CreateMirrorRequest, DeleteMirrorRequest, DemoteTopicsRequest, DemotedEnd, ListMirrorsRequest, ListTopicsRequest,
-    MirrorList, MirrorSettings, MirrorStatus, MirrorTopicStatus, ResumeMirrorRequest, SelectMirror, TopicPair,
+    MirrorList, MirrorSettings, MirrorStatus, MirrorTopicStatus, SelectMirror, TopicPair,
 };
 use crate::grpc::limits::MIRROR_SURVEY_TIMEOUT;
 
@@ -111,7 +111,7 @@ pub(super) async fn run(
     if step != Step::Resume {
         view.topics = Box::pin(reversal.finish_promotion(console)).await.map_err(explain_way_on)?;
     }
-    let request = ResumeMirrorRequest { name: name.clone(), ..ResumeMirrorRequest::default() };
+    let request = SelectMirror { name: name.clone(), validate_only: false };
     reversal.primary.call(new_client(&reversal.primary).resume(request)).await.map_err(explain_way_on)?;
 
     Ok(render(&view, output, |view| {

@@ -580,7 +580,7 @@ fn a_mirror_from_a_backup_is_paused_until_it_has_credentials_again() {
     site.world.recover(&[]);
     assert!(site.revision() > revision, "the recovery should void every earlier check");
     assert!(site.world.image.mirrors().get(mirror).unwrap().is_paused, "the recovery should pause the mirror");
-    assert!(site.world.image.mirrors().get(mirror).unwrap().is_recovered, "resuming should need a confirmation");
+    assert!(site.world.image.mirrors().get(mirror).unwrap().is_recovered, "the admin API should refuse to resume");
     assert_eq!(site.world.image.mirrors().topics().count(), 1);
     assert_eq!(site.run(&Command::ResumeMirror { mirror }), Err(RejectionCode::PolicyViolation));
 
@@ -588,5 +588,4 @@ fn a_mirror_from_a_backup_is_paused_until_it_has_credentials_again() {
     site.repeat(&site.alter(MirrorSpec { client: ClientProperties(None), ..spec() }));
     site.repeat(&Command::ResumeMirror { mirror });
     assert_eq!(site.world.image.mirrors().get(mirror).unwrap().spec, spec());
-    assert!(!site.world.image.mirrors().get(mirror).unwrap().is_recovered, "one confirmation should be enough");
 }

@@ -264,9 +264,7 @@ recorded! {
     "Strays/Adopt" => AdoptStraysRequest
         call.add(&topic(request.name.as_ref().unwrap_or(&request.topic_id)), &request.topic_id);
     "Strays/Purge" => PurgeStraysRequest call.add(&topic(&request.topic_id), "");
-    "Mirrors/Pause" | "Mirrors/Follow" => SelectMirror call.add(&mirror(&request.name), "");
-    "Mirrors/Resume" => ResumeMirrorRequest
-        call.add(&mirror(&request.name), if request.never_promoted { "never promoted" } else { "" });
+    "Mirrors/Pause" | "Mirrors/Resume" | "Mirrors/Follow" => SelectMirror call.add(&mirror(&request.name), "");
     "Mirrors/Delete" => DeleteMirrorRequest
         call.add(&mirror(&request.name), if request.delete_topics { "with its topics" } else { "" });
     "Mirrors/Promote" => PromoteMirrorRequest describe_promotion(call, &request);
