@@ -106,7 +106,7 @@ pub(super) fn check_resumable(mirror: &Mirror) -> Result<(), Status> {
         "a recovery may have lost the promotion of mirror {name}, and copying on could delete what clients wrote here"
     );
     let promote = format!("to keep the topics, run `dohle mirror promote {name} [TOPIC...] --force`");
-    let delete = format!("to copy them again, run `dohle mirror delete {name} --delete-topics`, and create it anew");
+    let delete = format!("to copy them again, run `dohle mirror delete {name} --delete-topics`, and create it again");
     Err(Status::failed_precondition(join_hints(message, [promote, delete])))
 }
 

@@ -213,6 +213,10 @@ impl MetadataView {
         self.image.configs()
     }
 
+    pub(crate) fn has_mirrors(&self) -> bool {
+        !self.image.mirrors().is_empty()
+    }
+
     /// See [`Image::is_mirrored`]. The caller must have authorized the client for the topic.
     pub(crate) fn is_mirrored(&self, name: &str) -> bool {
         self.image.is_mirrored(name)

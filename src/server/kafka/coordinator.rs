@@ -20,6 +20,7 @@ use crate::coordinator::group::{Env, GroupCoordinatorShard, GroupResponse};
 use crate::coordinator::transaction::{self, TxnCoordinatorShard};
 use crate::coordinator::{Reply, RequestId};
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::metadata::mirrors::Mirrors;
 
 /// The number of groups or transactions of one request that may wait for their coordinators at once. It exceeds one
 /// step (`base/steps.rs`), so that a short list is submitted before its handler returns.
@@ -65,6 +66,35 @@ impl RequestContext {
         F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
     {
         ready(self.group_coordinator(group).map(|shard| shard.submit(self.charge_client(group, act)))).try_flatten()
+    }
+
+    /// Like `call_group`, for a request that is refused while a mirror holds the group.
+    ///
+    /// Applications start right after a promotion, which this broker may not know yet. A rejection is fatal to them, so
+    /// it becomes a retriable error unless the controller confirms the metadata on which it rests.
+    pub(crate) fn call_group_confirming<T, F>(
+        &self,
+        group: &str,
+        is_rejection: fn(&T) -> bool,
+        act: F,
+    ) -> impl Future<Output = Result<T, ErrorCode>> + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut GroupCoordinatorShard, &mut Env<'_>) -> Reply<T> + Send + 'static,
+    {
+        let call = self.call_group(group, move |groups, env| {
+            let Reply { response, after } = act(groups, env);
+            let mirrors = env.image.mirrors();
+            let used = (!mirrors.is_empty() && is_rejection(&response)).then(|| mirrors.clone());
+            Reply { response: (response, used), after }
+        });
+        let broker = self.listener_context().raw_broker().clone();
+        call.and_then(move |(response, used): (T, Option<Mirrors>)| async move {
+            let Some(used) = used else { return Ok(response) };
+            let is_current = Box::pin(broker.sync_metadata_together()).await;
+            let is_confirmed = is_current && broker.image().mirrors().is_same(&used);
+            if is_confirmed { Ok(response) } else { Err(ErrorCode::CoordinatorLoadInProgress) }
+        })
     }
 
     /// Like `call_group`, for a reply that holds data of the group. That data counts as memory of the request.

@@ -37,12 +37,19 @@ pub(crate) fn handle(
         Err(_) => Vec::new(),
     };
     let on_error = error_builder(&request.topics);
-    let committed = authorized
-        .map(|()| context.call_group(&group, move |groups, env| groups.commit_offsets(env, version, &request)));
+    let committed = authorized.map(|()| {
+        context.call_group_confirming(&group, is_rejection, move |groups, env| {
+            groups.commit_offsets(env, version, &request)
+        })
+    });
     ready(committed).try_flatten().unwrap_or_else(on_error).map(|mut response: OffsetCommitResponse| {
         response.topics.splice(..0, denied.into_iter().flat_map(|(topic, code)| error_builder(&[topic])(code).topics));
         response
     })
+}
+
+fn is_rejection(response: &OffsetCommitResponse) -> bool {
+    response.topics.iter().flat_map(|topic| &topic.partitions).any(|it| it.error_code == ErrorCode::PolicyViolation)
 }
 
 /// Returns a closure that builds a response in which every requested partition has the given error code.

@@ -11,7 +11,8 @@
 //!
 //! Errors:
 //! - INVALID_REQUIRED_ACKS, UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID; INVALID_TOPIC_EXCEPTION for internal topics.
-//! - POLICY_VIOLATION for a mirrored topic; NOT_ENOUGH_REPLICAS while it is being promoted.
+//! - POLICY_VIOLATION for a mirrored topic; NOT_ENOUGH_REPLICAS while it is being promoted, or if no controller
+//!   confirms that it is still mirrored.
 //! - REQUEST_TIMED_OUT if a batch is not committed within `timeout_ms`. It may still be committed later.
 //! - NOT_LEADER_OR_FOLLOWER for a `NotLeaderReason`, with the current leader (v10+). The response is briefly delayed if
 //!   that leader may have just died (`partition/write/produce.rs`).
@@ -63,6 +64,8 @@ pub(crate) struct ProduceGroup {
     requests: Vec<PendingProduce>,
     appends: Appends,
     unverified: UnverifiedAppends,
+    /// The indexes of the appends that a mirror would refuse.
+    read_only: Vec<usize>,
     view: MetadataView,
 }
 
@@ -76,16 +79,17 @@ impl ProduceGroup {
         let now = context.listener_context().world().clock.now();
         let mut appends = Appends::with_capacity(requests.len());
         let mut unverified = UnverifiedAppends::default();
+        let mut read_only = Vec::new();
         let start = |(context, request)| {
-            PendingProduce::new(context, request, &view, now, budget, (&mut appends, &mut unverified))
+            PendingProduce::new(context, request, &view, now, budget, (&mut appends, &mut unverified, &mut read_only))
         };
         let requests = requests.into_iter().map(start).collect();
-        Some(Self { requests, appends, unverified, view })
+        Some(Self { requests, appends, unverified, read_only, view })
     }
 
     /// Returns whether `prepare` must be called before `append_for_slice`.
     pub fn needs_prepare(&self) -> bool {
-        self.appends.needs_validation() || !self.unverified.is_empty()
+        self.appends.needs_validation() || !self.unverified.is_empty() || !self.read_only.is_empty()
     }
 
     /// Validates the deferred batches on workers, verifies new transactions, and looks up schema ids. If a batch has
@@ -93,6 +97,14 @@ impl ProduceGroup {
     pub async fn prepare(mut self) -> Self {
         let Some(request) = self.requests.first() else { return self };
         let listener = request.context.listener_context();
+
+        // Producers start right after a promotion, and a mirror's rejection is final, so it needs current metadata.
+        if !self.read_only.is_empty() && !Box::pin(request.context.sync_metadata_together()).await {
+            for index in &self.read_only {
+                self.appends.reject(*index, ErrorCode::NotEnoughReplicas);
+            }
+        }
+
         let verify = std::mem::take(&mut self.unverified).verify(&request.context);
         let client = &request.context.client;
         let decompress = self.appends.decompress(&listener.decompression, client.owner());
@@ -150,14 +162,14 @@ struct ResponseSlot {
 
 impl PendingProduce {
     /// Validates a request and adds its batches to `appends`. Batches of unverified transactions also go in
-    /// `unverified`.
+    /// `unverified`, and those that a mirror would refuse in `read_only`.
     fn new(
         context: RequestContext,
         request: ProduceRequest,
         view: &MetadataView,
         now: WallMillis,
         budget: &mut InlineBudget,
-        (appends, unverified): (&mut Appends, &mut UnverifiedAppends),
+        (appends, unverified, read_only): (&mut Appends, &mut UnverifiedAppends, &mut Vec<usize>),
     ) -> Self {
         let acks = parse_acks(&request);
         let id = request.transactional_id.as_ref();
@@ -186,6 +198,11 @@ impl PendingProduce {
                     Ok((partition, batch, acks)) => {
                         if let Some(id) = id.filter(|_| batch.header().attributes.is_transactional()) {
                             unverified.add(&context, appends.next_index(), &partition, batch.header(), id);
+                        }
+                        if view.has_mirrors()
+                            && matches!(partition.check_client_writes(), Err(PartitionError::Mirrored { .. }))
+                        {
+                            read_only.push(appends.next_index());
                         }
                         appends.push(partition, batch, acks, request.timeout_ms);
                         slots.push(slot);

@@ -32,7 +32,7 @@ pub(crate) fn handle(
     let id = context.header.client_id.clone().unwrap_or_default();
     let host = context.client_host();
     let pending = validate(&context, &request).map(|()| {
-        context.call_group(&request.group_id.clone(), move |groups, env| {
+        context.call_group_confirming(&request.group_id.clone(), is_rejection, move |groups, env| {
             groups.share_heartbeat(
                 env,
                 ClientInfo { id: &id, host: &host, topic_filter: None, matches: None },
@@ -49,6 +49,10 @@ pub(crate) fn handle(
         }
         response
     })
+}
+
+fn is_rejection(response: &ShareGroupHeartbeatResponse) -> bool {
+    response.error_code == ErrorCode::PolicyViolation
 }
 
 fn validate(context: &RequestContext, request: &ShareGroupHeartbeatRequest) -> Result<(), ErrorCode> {

@@ -61,7 +61,15 @@ async fn commit(
     confirmed.map_err(|code| offset_commit_error(version, code))?;
     context.broker(authorized).transactions().verify_offsets(context.client.owner(), version, &request).await?;
     let group = request.group_id.clone();
-    context.call_group(&group, move |groups, env| groups.commit_txn_offsets(env, version, &request)).await
+    context
+        .call_group_confirming(&group, is_rejection, move |groups, env| {
+            groups.commit_txn_offsets(env, version, &request)
+        })
+        .await
+}
+
+fn is_rejection(response: &TxnOffsetCommitResponse) -> bool {
+    response.topics.iter().flat_map(|topic| &topic.partitions).any(|it| it.error_code == ErrorCode::PolicyViolation)
 }
 
 /// Builds a response that fails every partition, for a request that the group coordinator did not process.

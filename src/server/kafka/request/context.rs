@@ -267,6 +267,11 @@ impl RequestContext {
         self.listener_context().raw_broker().sync_metadata().await
     }
 
+    /// See [`Broker::sync_metadata_together`].
+    pub(crate) async fn sync_metadata_together(&self) -> bool {
+        self.listener_context().raw_broker().sync_metadata_together().await
+    }
+
     /// See [`Broker::refresh_metadata`].
     pub(crate) fn refresh_metadata(&self) -> impl Future<Output = ()> + use<> {
         self.listener_context().raw_broker().refresh_metadata()
