@@ -11,6 +11,7 @@ mod copy;
 mod delete;
 mod deleted_topics;
 mod fetch;
+mod holds;
 mod keys;
 mod origin;
 mod transaction;
