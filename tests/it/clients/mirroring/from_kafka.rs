@@ -14,8 +14,9 @@ use tempfile::TempDir;
 
 use super::link::Link;
 use super::topics::{
-    COMPACTED, ORDERS, TRIMMED, append, assert_read_only, commit, fill_compacted, fill_orders, fill_trimmed,
-    read_commit, read_logs, wait_for_committed_orders, wait_for_copy, wait_for_logs, wait_for_markers,
+    COMPACTED, ORDERS, TRIMMED, TRIMMED_START, append, assert_read_only, commit, fill_compacted, fill_orders,
+    fill_trimmed, read_commit, read_logs, trim, wait_for_committed_orders, wait_for_copy, wait_for_logs,
+    wait_for_markers,
 };
 use super::{SETTINGS, promote, run, run_mirror, wait_for_status, wait_until_caught_up};
 use crate::clients::create_topic;
@@ -79,6 +80,8 @@ fn kill_source_in_transaction(kafka: &mut Cluster, dohle: &Cluster) {
     wait_for_committed_orders(dohle, &[]);
 
     kafka.restart(1);
+    // Kafka saves start offsets only once a minute, so the kill may have undone the deletion.
+    trim(kafka, TRIMMED, TRIMMED_START);
     drop(txn_producer(&kafka.client(), "interrupted").unwrap());
     wait_for_markers(kafka, ORDERS);
     append(kafka, ORDERS, "after the crash");
