@@ -58,6 +58,10 @@ pub(super) use store::store_offsets;
 /// The pause between two attempts to find a planned promotion possible.
 const PROMOTION_RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// How long the source must stay unchanged before a planned promotion. Two readings are only milliseconds apart, so
+/// the attempts would otherwise go on until one fell between two requests of a running client.
+const PROMOTION_QUIET_TIME: Duration = Duration::from_secs(2);
+
 /// The most skipped groups that a status names.
 const MAX_LISTED_GROUPS: usize = 100;
 
@@ -166,11 +170,12 @@ impl Checkpoints {
     ) -> PromotionCheck {
         let round = Round { broker, source, mirror, epoch };
         let mut check = PromotionCheck::refuse(promotion::TIMED_OUT.to_owned());
+        let quiet_time = PROMOTION_QUIET_TIME.min(deadline.saturating_duration_since(Instant::now()) / 2);
         loop {
             if let Some(rejection) = promotion::find_lasting_obstacles(&broker.image(), mirror, topics) {
                 return rejection;
             }
-            match timeout_at(deadline, Box::pin(self.check_once(round, topics))).await {
+            match timeout_at(deadline, Box::pin(self.check_once(round, topics, quiet_time))).await {
                 Ok(Ok(latest)) => check = latest,
                 Ok(Err(error)) => {
                     self.record_failure(source, &error);
@@ -185,11 +190,25 @@ impl Checkpoints {
         }
     }
 
-    async fn check_once(&mut self, round: Round<'_>, topics: &[TopicId]) -> Result<PromotionCheck, HintedError> {
-        if let Some(Applied { checkpoint, copies, outcomes }) = Box::pin(self.run_round(round)).await?
-            && let Some(second) = Box::pin(self.take(round, Some(topics))).await?
-        {
-            return Ok(promotion::compare(&checkpoint, &second, &copies, &outcomes, topics));
+    /// Compares the clusters before and after `quiet_time`, and checks that the source has not changed in between.
+    async fn check_once(
+        &mut self,
+        round: Round<'_>,
+        topics: &[TopicId],
+        quiet_time: Duration,
+    ) -> Result<PromotionCheck, HintedError> {
+        let mut first: Option<Checkpoint> = None;
+        while let Some(Applied { checkpoint, copies, outcomes }) = Box::pin(self.run_round(round)).await? {
+            let Some(second) = Box::pin(self.take(round, Some(topics))).await? else { break };
+            let check = promotion::compare(&checkpoint, &second, &copies, &outcomes, topics);
+            if !check.obstacles.is_empty() {
+                return Ok(check);
+            }
+            if let Some(first) = &first {
+                return Ok(promotion::compare(first, &second, &copies, &outcomes, topics));
+            }
+            first = Some(checkpoint);
+            sleep(quiet_time).await;
         }
         Ok(PromotionCheck::refuse(self.status.held_back_by.clone().unwrap_or_default()))
     }

@@ -1,5 +1,9 @@
 //! Tests of a Dohle cluster that mirrors another one, and of each kind of promotion.
 
+use std::sync::mpsc::{RecvTimeoutError, sync_channel};
+use std::thread;
+use std::time::Duration;
+
 use rdkafka::producer::Producer;
 use serde_json::json;
 
@@ -141,6 +145,30 @@ fn a_standby_follows_its_source_until_a_planned_promotion() {
     check_changes_follow(&source, &target);
     check_deletions_are_not_copied(&source, &target);
     check_planned_promotion(&source, &target);
+}
+
+#[test]
+fn a_slow_producer_prevents_a_planned_promotion() {
+    let source = Cluster::start(1, &SETTINGS);
+    let target = Cluster::start(1, &SETTINGS);
+    run(&source, &format!("topic create {ORDERS}")).ok();
+    append(&source, ORDERS, "first");
+    run_mirror(&target, "create", &format!("--from {}", source.bootstrap())).ok();
+    wait_until_caught_up(&target);
+
+    let outcome = thread::scope(|scope| {
+        let (_running, stopped) = sync_channel::<()>(1); // dropping the sender stops the producer
+        let source = &source;
+        scope.spawn(move || {
+            while stopped.recv_timeout(Duration::from_millis(300)) == Err(RecvTimeoutError::Timeout) {
+                append(source, ORDERS, "more");
+            }
+        });
+        run_mirror(&target, "promote", "--timeout 5 --yes")
+    });
+    outcome.assert_fails(5, "was not promoted");
+    promote(&target, 1);
+    wait_for_copy(&source, &target, ORDERS);
 }
 
 #[test]
