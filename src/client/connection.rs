@@ -292,6 +292,9 @@ async fn receive(
                 Err(FrameError::TooLong { length, .. }) if awaits_fetch(in_flight) => {
                     return ClientError::ResponseTooLarge { address: address.to_owned(), bytes: length };
                 }
+                Err(FrameError::TooLong { length, .. }) if length.to_be_bytes() == *b"HTTP" => {
+                    return disconnected("it speaks HTTP, so this is not a Kafka port".to_owned());
+                }
                 Err(error) => return disconnected(error.to_string()),
             }
         }
@@ -380,6 +383,12 @@ mod tests {
         let error = receive(bytes, &in_flight, "broker", &received_bytes, None).await;
         assert_eq!(received_bytes.into_inner(), bytes.len() as u64);
         (error, response.try_recv().ok().and_then(Result::ok))
+    }
+
+    #[tokio::test]
+    async fn an_http_response_shows_that_the_port_is_wrong() {
+        let (error, _) = receive_for(ApiKey::Metadata, b"HTTP/1.1 400 Bad Request").await;
+        assert!(error.to_string().ends_with("not a Kafka port"), "{error}");
     }
 
     #[tokio::test]
