@@ -180,7 +180,7 @@ fn refuse_obstacles(mirror: &Mirror, obstacles: &[String]) -> Result<(), Status>
     if obstacles.len() > MAX_LISTED_OBSTACLES {
         message += &format!("\n  and {} more", obstacles.len() - MAX_LISTED_OBSTACLES);
     }
-    let hint = "stop the source's producers and consumers, check `dohle mirror status`, and try again";
+    let hint = format!("check `dohle mirror status {}`, and try again", mirror.name);
     Err(Status::failed_precondition(join_hints(message, [hint])))
 }
 

@@ -23,7 +23,7 @@ use super::source::read_login;
 use crate::admin_cli::target::{AdminAddress, AdminClient, render};
 use crate::admin_cli::topic_views;
 use crate::base::World;
-use crate::cli_core::console::{Console, Output, printable};
+use crate::cli_core::console::{Console, Exit, Output, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::admin::{
     CreateMirrorRequest, DeleteMirrorRequest, DemoteTopicsRequest, DemotedEnd, ListMirrorsRequest, ListTopicsRequest,
@@ -70,11 +70,11 @@ pub(super) async fn run(
     let name = &args.name;
     let address = args.reversal.source_admin.clone().unwrap_or_default();
     let address = AdminAddress::of_other_cluster(address, args.reversal.source_command_config.clone());
-    let primary = Box::pin(AdminClient::connect(address, world)).await?;
+    let primary = Box::pin(AdminClient::connect(address, world)).await.map_err(blame_source_admin)?;
     let reversal = Reversal { args, standby: admin, primary, output };
 
     let here = list_mirrors(admin).await?;
-    let there = list_mirrors(&reversal.primary).await?;
+    let there = list_mirrors(&reversal.primary).await.map_err(blame_source_admin)?;
     let step = find_step(name, &here, &there)?;
     let mut view = ReversalView { name, standby_cluster_id: &there.cluster_id, topics: Vec::new(), warnings: vec![] };
     let mut pairs = Vec::new();
@@ -118,6 +118,14 @@ pub(super) async fn run(
         let offsets = format_offsets(&view.topics);
         format!("{offsets}promoted mirror {name}; cluster {} now mirrors this one\n", view.standby_cluster_id)
     }))
+}
+
+/// Replaces the advice to change `--admin`, which does not select the source.
+fn blame_source_admin(mut error: CliError) -> CliError {
+    if matches!(error.exit, Exit::CannotConnect) {
+        error.hints = vec!["check that --source-admin is the admin port of a running node of the source".to_owned()];
+    }
+    error
 }
 
 async fn list_mirrors(admin: &AdminClient) -> Result<MirrorList, CliError> {

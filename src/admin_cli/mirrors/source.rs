@@ -203,7 +203,7 @@ fn list_warnings(survey: &MirrorSurvey) -> Vec<String> {
     let serious = survey.not_copied.iter().filter(|item| item.is_serious);
     let mut warnings: Vec<_> =
         serious.map(|item| printable(&format!("{} is not copied: {}", item.name, item.reason))).collect();
-    if survey.topics.is_empty() {
+    if survey.topics.is_empty() && !survey.not_copied.iter().any(|item| item.name.starts_with("topic ")) {
         warnings.push("the source has no topic to copy yet; check the patterns and its ACLs".to_owned());
     }
     if survey.fits == Some(false) {
@@ -301,5 +301,8 @@ the topics have 2.0KiB, need 6.0KiB with 3 replicas, and the disks have 4.0KiB f
         assert_eq!(format_survey(&survey, true), expected);
         let warnings = ["topic a is not copied: in use", "the copy does not fit the disks of this cluster"];
         assert_eq!(list_warnings(&survey), warnings);
+
+        // The patterns and the ACLs are not to blame if every name is in use.
+        assert_eq!(list_warnings(&MirrorSurvey { topics: Vec::new(), ..survey }), warnings);
     }
 }

@@ -95,7 +95,7 @@ async fn survey_source(world: &World, image: &Image, spec: &MirrorSpec) -> Resul
     let catalog = read_catalog(&connection, &|name: &str| topic_matcher.matches(name)).await?;
     if image.cluster().id.is_some_and(|id| id.to_string() == catalog.cluster_id) {
         let error = HintedError::new("the source has the cluster id of this cluster");
-        return Err(error.with_hint("give `--from` the address of a broker of the other cluster"));
+        return Err(error.with_hint("give the address of a broker of the other cluster"));
     }
 
     let mut not_copied = catalog.omitted.list();

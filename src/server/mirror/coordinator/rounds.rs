@@ -411,7 +411,8 @@ impl Rounds {
             return Err("the mirror's source is still the standby of this cluster".into());
         }
         let names = self.find_source_names(topics)?;
-        let source = self.reach_source().await?;
+        let advice = "repair the source, or use `--force` if it is lost";
+        let source = self.reach_source().await.map_err(|error| error.or_hint(advice))?;
 
         // After the promotion, nothing more is copied, so the partitions and settings must be current now.
         loop {

@@ -182,6 +182,9 @@ fn two_clusters_swap_their_roles_and_a_forced_promotion_aborts_what_is_open() {
     run_mirror(&west, "create", &format!("--from {}", east.bootstrap())).ok();
     wait_until_caught_up(&west);
 
+    let kafka_port = format!("--reverse --source-admin {} --advertise {} --yes", east.bootstrap(), west.bootstrap());
+    run_mirror(&west, "promote", &kafka_port).assert_fails(3, "check that --source-admin is the admin port");
+
     let reverse = format!("--reverse --source-admin {} --advertise {} --yes", east.admin(1), west.bootstrap());
     poll_until("the roles are swapped", || run_mirror(&west, "promote", &reverse), |outcome| outcome.code == Some(0));
     wait_for_status(&east, 1, "the old primary is the standby", |status| status["state"] == "copying");
