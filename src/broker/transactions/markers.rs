@@ -32,7 +32,6 @@ use crate::kafka_wire::messages::write_txn_markers::{
 };
 use crate::kafka_wire::{ApiKey, ErrorCode, Text};
 use crate::metadata::Image;
-use crate::metadata::mirrors::PartitionWriter;
 use crate::partition::{NotLeaderReason, Partition, PartitionError};
 use crate::record::TransactionMarker;
 use crate::replication_rules::markers::MarkerEvidence;
@@ -373,6 +372,8 @@ impl Transactions<'_> {
         leader_epoch: LeaderEpoch,
         producer: ProducerId,
     ) -> Result<MarkerOutcome, PartitionError> {
+        partition.check_skipped_marker(producer)?;
+
         // If this broker has missed a promotion, another leader may have batches that need the marker.
         let is_current = self.broker.sync_metadata_together().await;
         if !is_current || partition.check_local_marker(producer).is_ok() {
@@ -383,8 +384,8 @@ impl Transactions<'_> {
             return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Resigned });
         }
 
-        // An earlier attempt may have appended the marker to a demoted log, which can still lose it.
-        if position.writer == PartitionWriter::Demotion && position.high_watermark < position.end {
+        // An earlier attempt may have appended the marker, and the log can still lose it.
+        if position.high_watermark < position.end {
             wait_for_commit(partition, leader_epoch, position.end.plus(-1)).await?;
         }
         Ok(MarkerOutcome::Settled)

@@ -8,13 +8,16 @@
 //! | `Mirror`    | no                                   | no                     | copied batches, aborts in gaps |
 //! | `Promotion` | not yet                              | no                     | aborts                         |
 //!
+//! A disaster recovery can lose a promotion, so a mirrored log may have open transactions of this cluster. Their
+//! markers wait for the next promotion, which does not abort them.
+//!
 //! The source has validated the copied batches. Their sequences and timestamps are not checked again, because its
 //! compaction and retention leave holes that no producer could. Followers copy them like any other batches.
 //!
 //! No checksum covers a base offset, so recovery trusts a gap before the last records only in a compacted topic. In any
 //! other, an empty batch ends each gap, as it does after a truncation. Recovery thus needs to know nothing of mirrors.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +35,7 @@ use crate::partition::state::{Partition, PartitionInner, Role};
 use crate::partition::{Moment, NotLeaderReason, PartitionError};
 use crate::record::{Batch, BatchHeader, EndTxnMarker, RecordError, TxnOutcome};
 use crate::replication_rules::leader::Acks;
+use crate::replication_rules::producers::UnendedTransaction;
 
 /// The longest time for which a mirrored partition remembers an idle producer. A first copy brings the producers of the
 /// topic's whole history at once, and only one that moves here in the middle of a retry needs its state.
@@ -100,6 +104,19 @@ impl Partition {
     /// Fails unless this cluster's coordinators and operators may append a marker for `producer`.
     pub(crate) fn check_local_marker(&self, producer: ProducerId) -> Result<(), PartitionError> {
         self.lock().check_local_marker(producer)
+    }
+
+    /// Fails with a retriable error if the log needs a coordinator's marker for `producer`, which it cannot take yet.
+    pub fn check_skipped_marker(&self, producer: ProducerId) -> Result<(), PartitionError> {
+        if self.open_transaction(producer).is_some() { Err(PartitionError::RequestTimedOut) } else { Ok(()) }
+    }
+
+    /// Returns the open transactions that clients may have written here after a promotion that the metadata has lost.
+    /// Only a disaster recovery loses one, and that counts as an unclean election.
+    pub fn list_possibly_local(&self) -> Vec<UnendedTransaction> {
+        let mut open: Vec<UnendedTransaction> = self.lock().producers.open_transactions().collect();
+        open.retain(|open| self.may_precede_unclean_election(open));
+        open
     }
 
     /// Returns the leader epoch if this replica leads, and the partition is an ordinary one.
@@ -190,7 +207,7 @@ impl Partition {
 
             // Older records will follow. The current time would mislead searches by timestamp, and delay retention.
             let timestamp = state.log.max_timestamp().unwrap_or(moment.wall);
-            let mut markers = state.build_aborts(timestamp);
+            let mut markers = state.build_aborts(timestamp, &BTreeSet::new());
             if markers.is_empty() {
                 return Ok(true);
             }
@@ -227,12 +244,16 @@ impl Partition {
         })
     }
 
-    /// Aborts all open transactions, whose outcomes will never be copied (M7).
-    pub fn abort_for_promotion(self: &Arc<Self>, epoch: LeaderEpoch) -> Result<(), PartitionError> {
+    /// Aborts the open transactions, whose outcomes will never be copied (M7). Those of `local` producers stay open.
+    pub fn abort_for_promotion(
+        self: &Arc<Self>,
+        epoch: LeaderEpoch,
+        local: &BTreeSet<ProducerId>,
+    ) -> Result<(), PartitionError> {
         let moment = self.context.moment();
         self.with_state(|state, effects| {
             state.check_mirror_append(self, epoch, PartitionWriter::Promotion)?;
-            let mut markers = state.build_aborts(moment.wall);
+            let mut markers = state.build_aborts(moment.wall, local);
             if !markers.is_empty() && !Mutant::PromotionLeavesTransactionsOpen.is_enabled() {
                 state.append(self, &mut markers, epoch, moment, effects)?;
             }
@@ -331,10 +352,11 @@ impl PartitionInner {
         Ok(())
     }
 
-    /// Returns an abort marker for each open transaction.
-    fn build_aborts(&self, timestamp: WallMillis) -> Vec<Batch> {
+    /// Returns an abort marker for each open transaction, except for those of the `kept` producers.
+    fn build_aborts(&self, timestamp: WallMillis, kept: &BTreeSet<ProducerId>) -> Vec<Batch> {
         let marker = EndTxnMarker { outcome: TxnOutcome::Abort, coordinator_epoch: NO_COORDINATOR_EPOCH };
-        self.producers.open_transactions().map(|open| marker.batch(open.producer, open.epoch, timestamp)).collect()
+        let aborted = self.producers.open_transactions().filter(|open| !kept.contains(&open.producer));
+        aborted.map(|open| marker.batch(open.producer, open.epoch, timestamp)).collect()
     }
 
     /// Like `append`, for batches that already have their offsets and their epoch.

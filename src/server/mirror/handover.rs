@@ -31,14 +31,22 @@ async fn try_promote(led: &LedPartition) -> Result<(), HintedError> {
     let position = settled_position(led, PartitionWriter::Promotion).await?;
     let final_end = progress.final_end.unwrap_or(position.end);
 
-    if position.open_transactions > 0 {
+    let candidates = led.run_on_disk(|partition| Ok(partition.list_possibly_local())).await?;
+    let transactions = led.context.broker.transactions();
+    let Some(local) = Box::pin(transactions.find_local_producers(led.topic, &candidates)).await else {
+        return Err(
+            "an open transaction may be this cluster's own, and a transaction coordinator is unavailable".into()
+        );
+    };
+    let local_count = local.len();
+    if position.open_transactions > local_count {
         // The end is recorded first. A later leader could not distinguish the markers from copied ones.
         if progress.final_end.is_none() {
             progress = led.record(MirrorProgress { final_end: Some(final_end), ..progress }).await?;
         }
         let epoch = led.leader_epoch;
-        led.run_on_disk(move |partition| partition.abort_for_promotion(epoch)).await?;
-        if settled_position(led, PartitionWriter::Promotion).await?.open_transactions > 0 {
+        led.run_on_disk(move |partition| partition.abort_for_promotion(epoch, &local)).await?;
+        if settled_position(led, PartitionWriter::Promotion).await?.open_transactions > local_count {
             return Err("a transaction is still open after it was aborted".into());
         }
     }
@@ -50,7 +58,7 @@ async fn try_promote(led: &LedPartition) -> Result<(), HintedError> {
         topic = %led.name,
         partition = %led.index,
         %final_end,
-        aborted_transactions = position.open_transactions,
+        aborted_transactions = position.open_transactions.saturating_sub(local_count),
         "ended the copy of a partition, which accepts writes once the controller has recorded that"
     );
     led.record(MirrorProgress { final_end: Some(final_end), is_promoted: true, ..progress }).await.map(drop)

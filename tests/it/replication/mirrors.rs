@@ -1,5 +1,6 @@
 //! Tests of a mirror's appends: the source's offsets and transactions reach every replica, and clients cannot write.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -7,7 +8,7 @@ use dohle::base::clock::WallMillis;
 use dohle::base::ids::{LeaderEpoch, NodeId, Offset, ProducerEpoch, ProducerId};
 use dohle::kafka_wire::ErrorCode;
 use dohle::metadata::mirrors::PartitionWriter;
-use dohle::partition::{Partition, PartitionError};
+use dohle::partition::{Partition, PartitionError, TargetRole};
 use dohle::record::{Batch, BatchBuilder, TransactionMarker};
 use dohle::replication_rules::leader::Acks;
 
@@ -122,7 +123,7 @@ fn each_writer_excludes_the_others() {
         let end = leader.log_ends().end;
         assert_eq!(code(leader.append_copied(EPOCH, end, vec![at(end.0, batch(0, 1, 10))]).err()), copies);
         assert_eq!(code(leader.follow_source_start(end).err()), copies, "{writer:?}");
-        assert_eq!(code(leader.abort_for_promotion(EPOCH).err()), aborts, "{writer:?}");
+        assert_eq!(code(leader.abort_for_promotion(EPOCH, &BTreeSet::new()).err()), aborts, "{writer:?}");
     }
 
     set_writer(&leader, PartitionWriter::Mirror);
@@ -156,8 +157,29 @@ fn open_transactions_are_aborted_in_a_gap_that_has_room_and_at_a_promotion() {
     assert_eq!((position.end, position.last_stable, position.open_transactions), (Offset(10), Offset(9), 1));
 
     set_writer(&leader, PartitionWriter::Promotion);
-    leader.abort_for_promotion(EPOCH).unwrap();
+    leader.abort_for_promotion(EPOCH, &BTreeSet::new()).unwrap();
     assert_eq!(read_committed(&leader, 0), (11, vec![(1, 0, 2), (2, 1, 3), (1, 9, 10)]));
+}
+
+#[test]
+fn a_local_transaction_survives_the_loss_of_its_promotion() {
+    let (_cluster, leader) = start_alone();
+    leader.append_copied(EPOCH, Offset(0), vec![at(0, txn_batch(1)), at(1, txn_batch(2))]).unwrap();
+    assert_eq!(leader.list_possibly_local(), [], "an ordinary promotion should need no coordinator");
+
+    let recovered = LeaderEpoch(9);
+    let TargetRole::Lead(mut assignment) = sole_leader(recovered.0) else { unreachable!() };
+    assignment.unclean_epoch = Some(recovered);
+    leader.apply_role(&TargetRole::Lead(assignment)).unwrap();
+    assert_eq!(leader.list_possibly_local().len(), 2);
+    assert_eq!(leader.check_skipped_marker(ProducerId(2)), Err(PartitionError::RequestTimedOut));
+    assert_eq!(leader.check_skipped_marker(ProducerId(3)), Ok(()));
+
+    set_writer(&leader, PartitionWriter::Promotion);
+    leader.abort_for_promotion(recovered, &BTreeSet::from([ProducerId(2)])).unwrap();
+    set_writer(&leader, PartitionWriter::Clients);
+    leader.append_marker(&marker(2, true)).unwrap();
+    assert_eq!(read_committed(&leader, 0), (4, vec![(1, 0, 2)]));
 }
 
 #[test]
