@@ -124,6 +124,7 @@ pub(super) fn pause_all(draft: &mut Draft<'_>) {
 
 pub(super) fn resume(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejection> {
     let mirror = find(draft.image(), id)?;
+    check_not_recovered(&mirror)?;
     if mirror.spec.client.0.is_none() {
         return Err(RejectionCode::PolicyViolation.because(format!(
             "mirror {0} was restored from a backup, which has no credentials for the source: first run `dohle mirror \
@@ -147,9 +148,22 @@ pub(super) fn resume(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejectio
 
     // A promotion that was checked before a stop must fail, even if that stop is no longer recorded.
     if mirror.is_paused || !draft.image().mirrors().is_same(&mirrors) {
-        record_revision(draft, Mirror { is_paused: false, is_recovered: false, ..mirror });
+        record_revision(draft, Mirror { is_paused: false, ..mirror });
     }
     Ok(())
+}
+
+/// Fails if the source may no longer be the primary. A log does not show which of its records clients have written.
+fn check_not_recovered(mirror: &Mirror) -> Result<(), Rejection> {
+    if !mirror.is_recovered {
+        return Ok(());
+    }
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "a recovery may have lost the promotion of mirror {0}, and copying on could delete what clients wrote here: \
+         keep the topics with `dohle mirror promote {0} --force`, or run `dohle mirror delete {0} --delete-topics` and \
+         create it again",
+        mirror.name
+    )))
 }
 
 pub(super) fn delete(draft: &mut Draft<'_>, id: MirrorId, delete_topics: bool) -> Result<(), Rejection> {
@@ -263,6 +277,7 @@ fn check_revision(mirror: &Mirror, revision: u64) -> Result<(), Rejection> {
 
 pub(super) fn demote(draft: &mut Draft<'_>, id: MirrorId, topics: &[(TopicId, TopicId)]) -> Result<(), Rejection> {
     let mirror = find(draft.image(), id)?;
+    check_not_recovered(&mirror)?;
     if !mirror.is_paused || mirror.is_promoted {
         let reason = format!("mirror {} must be paused, and not promoted", mirror.name);
         return Err(RejectionCode::PolicyViolation.because(reason));
@@ -302,6 +317,7 @@ fn hand_over_grants(draft: &mut Draft<'_>, id: MirrorId) {
 pub(super) fn follow(draft: &mut Draft<'_>, id: MirrorId, topics: &[TopicId]) -> Result<(), Rejection> {
     let image = draft.image().clone();
     let mirror = find(&image, id)?;
+    check_not_recovered(&mirror)?;
     for topic in topics {
         let (topic, link) = find_topic(&image, &mirror, *topic)?;
         let is_drained = topic.partitions().all(|(index, _)| link.progress(index).final_end.is_some());

@@ -128,7 +128,6 @@ impl Mirrors for MirrorsService {
         let origin = origin(&request, "Mirrors/Resume");
         let SelectMirror { name, validate_only } = request.into_inner();
         let (_, mirror) = self.find_current(&name).await?;
-        source::check_resumable(&mirror)?;
         self.node.submit_or_validate(Command::ResumeMirror { mirror: mirror.id }, &origin, validate_only).await?;
         Ok(Response::new(ChangedMirror { name, ..ChangedMirror::default() }))
     }
@@ -158,7 +157,6 @@ impl Mirrors for MirrorsService {
         let origin = origin(&request, "Mirrors/Demote");
         let DemoteTopicsRequest { name, topics: pairs, validate_only } = request.into_inner();
         let (image, mirror) = self.find_current(&name).await?;
-        source::check_resumable(&mirror)?;
         let mut ids = Vec::new();
         let mut topics = Vec::new();
         for pair in &pairs {

@@ -19,7 +19,7 @@ use crate::grpc::admin::{MirrorSettings, MirrorSurvey, SourceLogin, SurveyedTopi
 use crate::grpc::join_hints;
 use crate::grpc::limits::MIRROR_SURVEY_TIMEOUT;
 use crate::metadata::Image;
-use crate::metadata::mirrors::{ClientProperties, Mirror, MirrorSpec};
+use crate::metadata::mirrors::{ClientProperties, MirrorSpec};
 use crate::server::mirror::{self, NameMatcher, Survey};
 
 /// The most addresses, or patterns of one kind, and the length of each. They are used before the controller sees them.
@@ -94,20 +94,6 @@ fn needs_login(client: &ClientProperties) -> bool {
 
 fn is_address(text: &str) -> bool {
     text.rsplit_once(':').is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok())
-}
-
-/// Fails if the source may no longer be the primary. A log does not show which of its records clients have written.
-pub(super) fn check_resumable(mirror: &Mirror) -> Result<(), Status> {
-    if !mirror.is_recovered {
-        return Ok(());
-    }
-    let name = &mirror.name;
-    let message = format!(
-        "a recovery may have lost the promotion of mirror {name}, and copying on could delete what clients wrote here"
-    );
-    let promote = format!("to keep the topics, run `dohle mirror promote {name} [TOPIC...] --force`");
-    let delete = format!("to copy them again, run `dohle mirror delete {name} --delete-topics`, and create it again");
-    Err(Status::failed_precondition(join_hints(message, [promote, delete])))
 }
 
 /// Fails unless all patterns compile. That can take long, so it happens on the thread for mirrors.
@@ -220,12 +206,6 @@ mod tests {
         let without_secret = new_spec(from("old:9092"), login("ssl.truststore.certificates")).unwrap();
         assert_eq!(alter_spec(without_secret, from("new:9092"), None).unwrap().bootstrap, ["new:9092"]);
         assert!(!format!("{:?}", login("sasl.jaas.config")).contains("hunter2"));
-    }
-
-    #[test]
-    fn a_recovered_mirror_cannot_be_resumed() {
-        check_resumable(&Mirror { is_recovered: true, ..Mirror::example() }).unwrap_err();
-        check_resumable(&Mirror::example()).unwrap();
     }
 
     #[test]

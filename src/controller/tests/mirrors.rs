@@ -564,7 +564,7 @@ fn other_changes_leave_the_mirrors_the_same() {
 }
 
 #[test]
-fn a_mirror_from_a_backup_is_paused_until_it_has_credentials_again() {
+fn a_mirror_from_a_backup_stays_paused() {
     let mut site = Site::new();
     let mirror = site.mirror;
     let command = create("old", spec());
@@ -580,12 +580,18 @@ fn a_mirror_from_a_backup_is_paused_until_it_has_credentials_again() {
     site.world.recover(&[]);
     assert!(site.revision() > revision, "the recovery should void every earlier check");
     assert!(site.world.image.mirrors().get(mirror).unwrap().is_paused, "the recovery should pause the mirror");
-    assert!(site.world.image.mirrors().get(mirror).unwrap().is_recovered, "the admin API should refuse to resume");
     assert_eq!(site.world.image.mirrors().topics().count(), 1);
     assert_eq!(site.run(&Command::ResumeMirror { mirror }), Err(RejectionCode::PolicyViolation));
 
     site.repeat(&site.alter(spec()));
     site.repeat(&site.alter(MirrorSpec { client: ClientProperties(None), ..spec() }));
-    site.repeat(&Command::ResumeMirror { mirror });
     assert_eq!(site.world.image.mirrors().get(mirror).unwrap().spec, spec());
+    for command in [
+        Command::ResumeMirror { mirror },
+        Command::DemoteTopics { mirror, topics: Vec::new() },
+        Command::FollowSource { mirror, topics: Vec::new() },
+    ] {
+        assert_eq!(site.run(&command), Err(RejectionCode::PolicyViolation), "{command:?}");
+    }
+    site.repeat(&site.force(&[site.orders], true));
 }

@@ -279,7 +279,7 @@ fn check_acknowledged(mirroring: &Mirroring) -> Result<(), String> {
         let final_end = final_end(mirroring, topic, *index);
         let is_copied = Some(*offset) < final_end;
         if *is_on_source {
-            if !is_copied && !mirroring.plan.is_forced {
+            if !is_copied && !mirroring.is_forced() {
                 return Err(format!("a planned promotion at {final_end:?} lost {acknowledgement:?}"));
             }
             continue;
@@ -305,7 +305,7 @@ fn check_results(mirroring: &Mirroring, processed: &Positions) -> Result<(), Str
         for (offset, input) in mirroring.mirror.log(INPUT, *index).visible.range(..*end) {
             let value = &input.record.value;
             let found = results.get(value).map(Vec::as_slice).unwrap_or_default();
-            if found.is_empty() || found.len() > 1 && !mirroring.plan.is_forced {
+            if found.is_empty() || found.len() > 1 && !mirroring.is_forced() {
                 return Err(format!(
                     "the input {value:?} at {offset} of {INPUT}-{index} has {} results, at the partitions and offsets \
                      {found:?} of {OUTPUT}; {:?}",

@@ -133,6 +133,11 @@ impl Mirroring {
         links
     }
 
+    /// Returns whether the promotion is a forced one, by the plan or because the metadata has been recovered.
+    fn is_forced(&self) -> bool {
+        self.plan.is_forced || self.mirror.image().mirrors().iter().any(|mirror| mirror.is_recovered)
+    }
+
     pub fn is_done(&self) -> bool {
         self.awaited.borrow().is_none()
     }

@@ -100,15 +100,15 @@ async fn copy_and_promote(mirroring: &Mirroring, rng: &SharedRng) {
         .await;
         let has_setting = || {
             let is_changed = has_changed_setting(&mirroring.source.image());
-            !is_changed || has_changed_setting(&mirroring.mirror.image())
+            !is_changed || has_changed_setting(&mirroring.mirror.image()) || mirroring.is_forced()
         };
         mirroring.wait_for("the changed setting to be copied", has_setting).await;
         Box::pin(wait_until_promotable(mirroring)).await;
         promote(mirroring).await;
     }
     mirroring.count("mirror promotions", 1);
-    mirroring.count("forced mirror promotions", usize::from(mirroring.plan.is_forced));
-    mirroring.count("planned mirror promotions", usize::from(!mirroring.plan.is_forced));
+    mirroring.count("forced mirror promotions", usize::from(mirroring.is_forced()));
+    mirroring.count("planned mirror promotions", usize::from(!mirroring.is_forced()));
 }
 
 async fn create_topic(mirroring: &Mirroring, name: &'static str, partitions: i32) {
@@ -164,8 +164,8 @@ fn has_changed_setting(image: &Image) -> bool {
     topic.is_some_and(|topic| image.configs().value(&ConfigScope::Topic(topic.id), key) == Some(value))
 }
 
-/// Creates the mirror, and then keeps it paused or running, as the suite wants. A delayed command or a recovery of the
-/// metadata can change it at any time.
+/// Creates the mirror, and then keeps it paused or running, as the suite wants. A delayed command can change that at
+/// any time. A recovery of the metadata pauses it for good, so that only a forced promotion is left.
 async fn keep_mirror(mirroring: &Mirroring, rng: &SharedRng) {
     // After a head start, the source has deleted and compacted some records before the first copy.
     sleep(Duration::from_millis(*rng.pick(&[0, 3_000]))).await;
@@ -184,11 +184,7 @@ async fn keep_mirror(mirroring: &Mirroring, rng: &SharedRng) {
             spec: spec.clone(),
             is_paused: false,
         }),
-        Some(mirror) if mirror.is_promoted => None,
-        // A backup has no client properties.
-        Some(mirror) if mirror.spec.client.0.is_none() => {
-            Some(Command::AlterMirror { mirror: mirror.id, spec: spec.clone(), revision: mirror.revision })
-        }
+        Some(mirror) if mirror.is_promoted || mirror.is_recovered => None,
         Some(mirror) if mirror.is_paused == mirroring.wants_pause.get() => None,
         Some(mirror) if mirror.is_paused => Some(Command::ResumeMirror { mirror: mirror.id }),
         Some(mirror) => Some(Command::PauseMirror { mirror: mirror.id }),
@@ -199,13 +195,16 @@ async fn keep_mirror(mirroring: &Mirroring, rng: &SharedRng) {
     }
 }
 
-/// Repeats the check of a planned promotion until it finds no obstacle.
+/// Repeats the check of a planned promotion until it finds no obstacle, or the promotion must be forced.
 async fn wait_until_promotable(mirroring: &Mirroring) {
     let site = &mirroring.mirror;
     mirroring.announce("a reply to the check of the planned promotion");
     // All active nodes get the request in turn, and only the mirror's coordinator handles it.
     for node in (0..site.hosts.len()).cycle().map(node_at) {
         sleep(RETRY_BACKOFF).await;
+        if mirroring.is_forced() {
+            return;
+        }
         let image = site.image();
         if !image.nodes().is_active(node) {
             continue;
