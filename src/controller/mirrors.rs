@@ -179,12 +179,17 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: MirrorId, delete_topics: bool) -
             MirrorPhase::Copying if !delete_topics => {
                 format!("run `dohle mirror promote {name}` to keep the copies, or add --delete-topics")
             }
-            MirrorPhase::Copying if !image.is_internal_topic(&topic.name) => {
+            MirrorPhase::Copying if !image.is_internal_topic(&topic.name) || !has_other_topics(&image, id) => {
                 deleted_topics::delete(draft, topic.id, topic.partition_count());
                 has_deleted = true;
                 continue;
             }
-            MirrorPhase::Copying | MirrorPhase::Demoting => {
+            MirrorPhase::Copying => format!(
+                "the remaining topics may use its schema ids, so delete those first, or run `dohle mirror promote \
+                 {name} {}`",
+                topic.name
+            ),
+            MirrorPhase::Demoting => {
                 format!("it cannot be deleted with the mirror, so run `dohle mirror promote {name} {}`", topic.name)
             }
         };
@@ -200,6 +205,14 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: MirrorId, delete_topics: bool) -
     end_copying(draft, &remaining);
     draft.record(MetadataRecord::Mirror(MirrorRecord::Deleted { mirror: id }));
     Ok(())
+}
+
+/// Returns whether a user's topic would outlast the deletion of a mirror with its copies. If none does, the copy of
+/// `_schemas` can go too, because no record is left whose schema id the registry could give to another schema.
+fn has_other_topics(image: &Image, id: MirrorId) -> bool {
+    let is_copy = |link: &MirroredTopic| link.mirror == id && link.phase == MirrorPhase::Copying;
+    let mut topics = image.topics().iter().filter(|topic| !image.is_internal_topic(&topic.name));
+    topics.any(|topic| !image.mirrors().topic(topic.id).is_some_and(is_copy))
 }
 
 /// Starts the promotion of all `topics` in one entry (M7), or cancels their demotion.

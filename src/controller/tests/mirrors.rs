@@ -553,6 +553,30 @@ fn a_topic_that_was_deleted_with_its_mirror_is_promoted_when_it_is_restored() {
 }
 
 #[test]
+fn a_copied_registry_is_deleted_with_its_mirror_unless_another_topic_may_need_it() {
+    let mut site = Site::new();
+    let node = NodeId(1);
+    site.world.run_ok(Command::ReportSchemaRegistry { node, epoch: site.world.epoch(node), is_enabled: true });
+    let schemas = with_settings(source("_schemas", 1), &[("cleanup.policy", "compact")]);
+    assert_eq!(site.sync(vec![schemas.clone()], None), []);
+    let first_copy = site.id("_schemas");
+
+    let delete = Command::DeleteMirror { mirror: site.mirror, delete_topics: true };
+    let local = site.create_local("local");
+    assert_eq!(site.run(&delete), Err(RejectionCode::PolicyViolation));
+    site.delete(local);
+    site.repeat(&delete);
+
+    // The deleted copy keeps the registry from starting afresh, until the operator purges it.
+    site.repeat(&create("old", spec()));
+    site.mirror = site.world.image.mirrors().named("old").unwrap().id;
+    assert_eq!(site.sync(vec![schemas.clone()], None), [("_schemas".to_owned(), RejectionCode::PolicyViolation)]);
+    site.world.run_ok(Command::PurgeTopics { topics: vec![first_copy] });
+    assert_eq!(site.sync(vec![schemas], None), []);
+    assert_ne!(site.id("_schemas"), first_copy);
+}
+
+#[test]
 fn other_changes_leave_the_mirrors_the_same() {
     let mut site = Site::new();
     let before = site.world.image.mirrors().clone();
