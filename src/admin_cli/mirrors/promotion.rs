@@ -96,7 +96,7 @@ pub(super) async fn run(
     console: &mut Console,
 ) -> Result<String, CliError> {
     let name = &args.name;
-    let status = fetch_status(admin, name, false).await?;
+    let status = fetch_status(admin, name, args.force).await?;
     let is_chosen = |topic: &&MirrorTopicStatus| args.topics.is_empty() || args.topics.contains(&topic.name);
     let is_pending = |topic: &&MirrorTopicStatus| topic.phase == "copying" || topic.phase == "demoting";
     let pending: Vec<&MirrorTopicStatus> = status.topics.iter().filter(is_chosen).filter(is_pending).collect();
@@ -196,8 +196,15 @@ fn describe_losses(status: &MirrorStatus, pending: &[&MirrorTopicStatus]) -> Str
     }
     let lag = pending.iter().try_fold(0_u64, |sum, topic| Some(sum.saturating_add(topic.lag_records?)));
     let records = lag.map_or_else(|| "an unknown number".to_owned(), |lag| format!("at least {lag}"));
-    let lag_ms = pending.iter().filter_map(|topic| topic.lag_ms).max();
-    let since = lag_ms.map(|ms| format!(", from at least the last {}", format_period(ms))).unwrap_or_default();
+
+    // A partition whose lag is unknown may be much further behind than all others.
+    let rows = || pending.iter().flat_map(|topic| &topic.partitions);
+    let lag_ms = rows().filter_map(|row| row.lag_ms).max();
+    let since = match (lag_ms, rows().filter(|row| row.lag_ms.is_none()).count() as u64) {
+        (None, 0) => String::new(),
+        (Some(ms), 0) => format!(", from at least the last {}", format_period(ms)),
+        (_, unknown) => format!(", from an unknown period, because {} reported no lag", count_of(unknown, "partition")),
+    };
     let age = status.offsets_age_ms.map_or_else(|| "of unknown age".to_owned(), |ms| format_period(ms) + " old");
     let mut lines = vec![
         format!("a forced promotion of {} cannot be undone:", count_of(pending.len() as u64, "topic")),
@@ -251,6 +258,17 @@ mod tests {
         status.skipped_groups.push(Default::default());
         status.skipped_groups[0].name = "billing".to_owned();
         assert!(describe_losses(&status, &[]).contains("Group billing needs attention"));
+    }
+
+    #[test]
+    fn a_leader_that_did_not_respond_makes_the_lost_period_unknown() {
+        let describe = |lags: [Option<u64>; 2]| {
+            let rows = lags.map(|lag_ms| crate::grpc::admin::MirrorPartitionStatus { lag_ms, ..Default::default() });
+            let topic = MirrorTopicStatus { lag_ms: Some(180_000), partitions: rows.into(), ..Default::default() };
+            describe_losses(&MirrorStatus::default(), &[&topic])
+        };
+        assert!(describe([Some(180_000), Some(5)]).contains("from at least the last 3min."));
+        assert!(describe([Some(180_000), None]).contains("from an unknown period, because 1 partition reported"));
     }
 
     #[test]
