@@ -311,20 +311,30 @@ pub(super) fn demote(draft: &mut Draft<'_>, id: MirrorId, topics: &[(TopicId, To
         let reason = format!("topic {name} cannot join mirror {}, because {obstacle}", mirror.name);
         return Err(RejectionCode::PolicyViolation.because(reason));
     }
-    if mirror.spec.copies_acls {
-        hand_over_grants(draft, id);
-    }
-    Ok(())
+    hand_over_grants(draft, &mirror)
 }
 
 /// Counts this cluster's ALLOW ACLs as the source's, which copies them before it is promoted. One that is revoked there
 /// before the mirror first reads them would otherwise stay here, and return to the source with the next reversal.
-fn hand_over_grants(draft: &mut Draft<'_>, id: MirrorId) {
+fn hand_over_grants(draft: &mut Draft<'_>, mirror: &Mirror) -> Result<(), Rejection> {
+    if !mirror.spec.copies_acls {
+        return Ok(());
+    }
+    let id = mirror.id;
     let image = draft.image().clone();
     let unseen = image.acls().iter().filter(|acl| acl.effect == Effect::Allow && !image.mirrors().has_seen(id, acl));
-    for acl in unseen.take(MAX_SECURITY_CHANGES) {
+    let unseen: Vec<_> = unseen.collect();
+    if unseen.len() > MAX_SECURITY_CHANGES {
+        return Err(RejectionCode::PolicyViolation.because(format!(
+            "a reversal cannot keep track of more than {MAX_SECURITY_CHANGES} ALLOW ACLs: run `dohle mirror alter {} \
+             --no-acls` on the old primary, repeat the command, and keep the ACLs of both clusters equal yourself",
+            mirror.name
+        )));
+    }
+    for acl in unseen {
         draft.record(MetadataRecord::Mirror(MirrorRecord::AclSeen { mirror: id, acl: acl.clone(), is_present: true }));
     }
+    Ok(())
 }
 
 pub(super) fn follow(draft: &mut Draft<'_>, id: MirrorId, topics: &[TopicId]) -> Result<(), Rejection> {
@@ -346,7 +356,9 @@ pub(super) fn follow(draft: &mut Draft<'_>, id: MirrorId, topics: &[TopicId]) ->
         let reason = format!("topic {} cannot start to copy its source, because {obstacle}", topic.name);
         return Err(RejectionCode::PolicyViolation.because(reason));
     }
-    Ok(())
+
+    // The source has also copied the grants since the demotion. A late repetition must not hand over newer ones.
+    if draft.image().mirrors().is_same(image.mirrors()) { Ok(()) } else { hand_over_grants(draft, &mirror) }
 }
 
 /// Stores the reports that come from current leaders (M3), and completes the promotion of topics.

@@ -475,6 +475,29 @@ fn a_grant_that_the_new_primary_revokes_during_a_reversal_is_revoked_here() {
 }
 
 #[test]
+fn a_reversal_hands_over_every_grant_or_is_refused() {
+    let mut site = Site::new();
+    let mirror = site.mirror;
+    let grant = |site: &mut Site, numbers: std::ops::Range<usize>| {
+        let acls = numbers.map(|number| topic_acl("ALLOW", &format!("t{number}"))).collect();
+        site.world.run_ok(Command::CreateAcls(CreateAcls { acls }));
+    };
+    site.orders = site.create_local("a");
+    let demote = Command::DemoteTopics { mirror, topics: vec![(site.orders, TopicId(text_id("x")))] };
+    site.repeat(&Command::PauseMirror { mirror });
+    site.repeat(&demote);
+
+    grant(&mut site, 0..1);
+    (0..2).for_each(|index| site.report(index, MirrorPhase::Demoting, ended_at(0, false)));
+    site.repeat(&Command::FollowSource { mirror, topics: vec![site.orders] });
+    assert!(site.world.image.mirrors().has_seen(mirror, &topic_acl("ALLOW", "t0")), "a late grant was left out");
+
+    grant(&mut site, 1..10_001);
+    grant(&mut site, 10_001..10_002);
+    assert_eq!(site.run(&demote), Err(RejectionCode::PolicyViolation));
+}
+
+#[test]
 fn a_demoted_topic_follows_the_source_once_all_partitions_have_ended() {
     let mut site = Site::new();
     let mirror = site.mirror;
