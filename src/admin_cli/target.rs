@@ -329,7 +329,73 @@ pub(super) fn id_or_none(node: Option<i32>) -> String {
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+    use std::net::SocketAddr;
+    use std::sync::Arc;
+
+    use tokio::io::{DuplexStream, duplex};
+    use tokio::time::Instant;
+
     use super::*;
+    use crate::base::executor::BoxFuture;
+    use crate::base::network::{ByteStream, Connection, DetachedStream, Listener, Network, forward_stream};
+    use crate::host;
+
+    /// The address at which [`SilentNetwork`] accepts connections.
+    const BUSY_NODE: &str = "busy:9094";
+
+    /// A network in which no node responds.
+    struct SilentNetwork;
+
+    impl Network for SilentNetwork {
+        fn listen<'a>(&'a self, _address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
+            Box::pin(pending())
+        }
+
+        fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
+            if address != BUSY_NODE {
+                return Box::pin(pending());
+            }
+            // No handshake fits in this buffer.
+            let (client, server) = duplex(1);
+            let connection: Connection = Box::new(UnreadStream { client, _server: server });
+            Box::pin(async move { Ok(connection) })
+        }
+    }
+
+    struct UnreadStream {
+        client: DuplexStream,
+        _server: DuplexStream,
+    }
+
+    forward_stream!(UnreadStream, client);
+
+    impl ByteStream for UnreadStream {
+        fn peer_addr(&self) -> io::Result<SocketAddr> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn local_addr(&self) -> io::Result<SocketAddr> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+
+        fn detach(self: Box<Self>) -> io::Result<Box<dyn DetachedStream>> {
+            Err(io::ErrorKind::Unsupported.into())
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_that_accepts_the_connection_has_as_long_for_a_login_as_for_a_request() {
+        let world = World { network: Arc::new(SilentNetwork), ..host::world() };
+        for (addresses, expected_seconds) in
+            [("lost:9094", 5), (BUSY_NODE, 15), ("lost:9094,gone:9094", 5), ("busy:9094,lost:9094", 15)]
+        {
+            let started_at = Instant::now();
+            let result = Box::pin(AdminClient::connect(AdminAddress::from(addresses.to_owned()), &world)).await;
+            assert_eq!(result.err().map(|error| error.exit), Some(Exit::CannotConnect), "{addresses}");
+            assert_eq!(started_at.elapsed().as_secs(), expected_seconds, "{addresses}");
+        }
+    }
 
     #[test]
     fn flag_overrides_environment_which_overrides_default() {
