@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::health::get_readiness;
 use super::target::{AdminAddress, AdminClient, invalid_address, strip_scheme};
@@ -22,6 +22,9 @@ use crate::cli_core::lab_manifest::LabManifest;
 /// command by this much, and a node that is only slow can still be selected.
 const ADMIN_FAILOVER_DELAY: Duration = Duration::from_millis(500);
 
+/// How long a command waits for a silent node that may be ready, if another node has responded but is not ready.
+const MAX_WAIT_FOR_READY_NODE: Duration = Duration::from_secs(5);
+
 impl AdminClient {
     /// Connects to the first ready node in `target`. If none is ready, as after a loss of quorum, connects to the node
     /// with the fewest unmet readiness conditions.
@@ -34,8 +37,14 @@ impl AdminClient {
         let mut probes = FuturesUnordered::new();
         let mut unready = Vec::new();
         let mut failures = Vec::new();
+        let mut last_probe_at = Instant::now();
         loop {
-            probes.extend(addresses.next().map(|address| Box::pin(probe(target.for_node(address), world))));
+            if let Some(address) = addresses.next() {
+                probes.push(Box::pin(probe(target.for_node(address), world)));
+                last_probe_at = Instant::now();
+            } else if !unready.is_empty() && last_probe_at.elapsed() >= MAX_WAIT_FOR_READY_NODE {
+                break;
+            }
             match timeout(ADMIN_FAILOVER_DELAY, probes.next()).await {
                 Ok(Some(Ok((admin, 0)))) => return Ok(admin),
                 Ok(Some(Ok(node))) => unready.push(node),
@@ -100,11 +109,9 @@ fn parse_list(list: &str) -> Result<Vec<&str>, CliError> {
 
 /// Connects to one node, and returns the connection with the number of the node's unmet readiness conditions.
 async fn probe(node: AdminAddress, world: &World) -> Result<(AdminClient, usize), CliError> {
-    let message = format!("no response from {} within {}s", node.address, ADMIN_CONNECT_TIMEOUT.as_secs());
     let admin = AdminClient::connect_to_node(node, world).await?;
     // The kernel accepts connections for a frozen process, so only a response shows that the node is running.
-    let readiness = timeout(ADMIN_CONNECT_TIMEOUT, admin.call(get_readiness(&admin))).await;
-    let readiness = readiness.map_err(|_| CliError::cannot_connect(message))??;
+    let readiness = admin.call(get_readiness(&admin)).await?;
     Ok((admin, readiness.missing.len()))
 }
 

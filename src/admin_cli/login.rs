@@ -15,6 +15,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
 use http::{HeaderValue, Request};
+use tokio::time::timeout;
 use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::Service;
@@ -22,7 +23,7 @@ use tower::Service;
 use crate::base::World;
 use crate::base::error::HintedError;
 use crate::base::network::Connection;
-use crate::cli_core::credentials::{ClientProperties, LocalCredentials};
+use crate::cli_core::credentials::{ADMIN_CONNECT_TIMEOUT, ClientProperties, LocalCredentials};
 use crate::client::{is_loopback, start_tls};
 use crate::peer_transport;
 use crate::tls::token;
@@ -74,13 +75,13 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
         Ok(Login { channel: AdminChannel { channel, authorization }, advice, is_downgraded })
     };
     for token in &tokens {
-        if let Ok(connection) = token::connect(world, world.network.connect(address).await?, token).await {
+        if let Ok(connection) = token::connect(world, connect(world, address).await?, token).await {
             return finish(connection, Some(format!("Bearer {token}")), HintedError::default(), false).await;
         }
     }
     let mut has_failed = false;
     for ClientProperties { path, security } in &properties {
-        let connection = world.network.connect(address).await?;
+        let connection = connect(world, address).await?;
         let path = path.display();
         let login = security.user_and_password();
         let secured = match security.tls() {
@@ -110,7 +111,13 @@ pub(super) async fn log_in(world: &World, address: &str, explicit: Option<Client
     for problem in problems {
         advice = advice.followed_by(HintedError::new("; ")).followed_by(problem);
     }
-    let connection = world.network.connect(address).await?;
+    let connection = connect(world, address).await?;
     let is_downgraded = has_failed && (is_explicit || !is_loopback(&connection));
     finish(connection, None, advice.with_hint(hint), is_downgraded).await
+}
+
+/// Opens a TCP connection. The kernel accepts it however busy the node is, so this step has a short timeout.
+async fn connect(world: &World, address: &str) -> io::Result<Connection> {
+    let result = timeout(ADMIN_CONNECT_TIMEOUT, world.network.connect(address)).await;
+    result.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }

@@ -18,7 +18,7 @@ use super::login::{AdminChannel, Login, log_in};
 use crate::base::World;
 use crate::base::error::HintedError;
 use crate::cli_core::console::{Console, Exit, Output};
-use crate::cli_core::credentials::{ADMIN_CONNECT_TIMEOUT, ClientProperties, CredentialArgs};
+use crate::cli_core::credentials::{ClientProperties, CredentialArgs};
 use crate::cli_core::error::CliError;
 use crate::client::limits::MAX_CLIENT_RESPONSE_BYTES;
 use crate::config::NodeConfig;
@@ -117,7 +117,9 @@ impl AdminClient {
         world: &World,
     ) -> Result<Self, CliError> {
         let requires_tls = explicit.as_ref().is_some_and(|it| it.security.tls().is_some());
-        let result = timeout(ADMIN_CONNECT_TIMEOUT, Box::pin(log_in(world, &address, explicit))).await;
+
+        // The admin port's thread has a low priority, so a busy node is as slow to handle a login as any request.
+        let result = timeout(ADMIN_REQUEST_TIMEOUT, Box::pin(log_in(world, &address, explicit))).await;
         let result = result.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)));
         let login = result.map_err(|error| connect_error(&address, &error))?;
         let admin = Self { address, login, is_stale: AtomicBool::new(false), is_incomplete: AtomicBool::new(false) };

@@ -16,7 +16,7 @@ use crate::config::{ConfigFile, NodeConfig, parse_properties};
 use crate::host;
 use crate::tls::token::TOKEN_FILE;
 
-/// How long an admin command waits to connect to a node and log in. A frozen node would otherwise block it forever.
+/// How long an admin command waits for a connection. A machine that is down would otherwise block it for minutes.
 pub(crate) const ADMIN_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 const COMMAND_CONFIG_ENV_VAR: &str = "DOHLE_COMMAND_CONFIG";
