@@ -33,6 +33,13 @@ fn register_schema(cluster: &Cluster, subject: &str, avro_type: &str) -> Outcome
     shell(cluster, 1, &format!(r#"echo '"{avro_type}"' | dohle schema register {subject} --type avro"#))
 }
 
+/// Registers a schema in a registry that may still be starting, and returns the command's output.
+#[track_caller]
+fn register_when_ready(cluster: &Cluster, subject: &str, avro_type: &str) -> String {
+    let register = || register_schema(cluster, subject, avro_type);
+    poll_until("the registry accepts a schema", register, |outcome| outcome.code == Some(0)).out
+}
+
 /// Creates the mirror, and checks what it copies from a source that already has records.
 fn check_first_copy(source: &Cluster, target: &Cluster) {
     let options = format!("--from {} --exclude-topics {PRIVATE}", source.bootstrap());
@@ -61,8 +68,10 @@ fn check_changes_are_refused(target: &Cluster) {
         format!("topic trim {ORDERS} --all --yes"),
         format!("mirror delete {MIRROR} --yes"),
     ] {
-        let outcome = run(target, &command);
-        assert!(outcome.code != Some(0) && outcome.err.contains("mirror promote"), "{command}: {outcome:?}");
+        // While a leader or the controller is moving, an attempt fails for another reason.
+        let is_decided = |outcome: &Outcome| outcome.code == Some(0) || outcome.err.contains("mirror promote");
+        let outcome = poll_until(&format!("`{command}` is refused"), || run(target, &command), is_decided);
+        assert_ne!(outcome.code, Some(0), "{command}: {outcome:?}");
     }
     assert_ne!(register_schema(target, "refunds-value", "int").code, Some(0));
 
@@ -120,8 +129,7 @@ fn check_planned_promotion(source: &Cluster, target: &Cluster) {
     // This producer starts at sequence 0, so its batch would be dropped if it were mistaken for a copied producer.
     begin_with(&target.client(), "billing", ORDERS, "paid here").commit_transaction(TIMEOUT).unwrap();
     wait_for_committed_orders(target, &["paid last", "plain", "paid here"]);
-    let register = || register_schema(target, "refunds-value", "int");
-    let registered = poll_until("the registry accepts a schema", register, |outcome| outcome.code == Some(0)).out;
+    let registered = register_when_ready(target, "refunds-value", "int");
     assert!(registered.contains("schema 2 "), "{registered}");
 
     run_mirror(target, "delete", "--yes").ok();
@@ -138,7 +146,7 @@ fn a_standby_follows_its_source_until_a_planned_promotion() {
     fill_trimmed(&source, 1);
     run(&source, &format!("topic create {PRIVATE}")).ok();
     commit(&source, GROUP, ORDERS, 7);
-    register_schema(&source, "orders-value", "string").ok();
+    register_when_ready(&source, "orders-value", "string");
 
     check_first_copy(&source, &target);
     check_changes_are_refused(&target);
