@@ -9,14 +9,14 @@ use super::configs::{ConfigScope, Configs};
 use super::deleted::RestorableTopics;
 use super::features::{Feature, Features, SHARE_VERSION};
 use super::hash::{Digest, DigestKind};
-use super::mirrors::Mirrors;
+use super::mirrors::{MirrorId, MirroredTopic, Mirrors};
 use super::nodes::Nodes;
 use super::owners::Owners;
 use super::past_names::PastNames;
 use super::quotas::Quotas;
 use super::record::{Activation, FeatureLevel};
 use super::security::{AclVersion, SecurityStage};
-use super::topics::{INTERNAL_TOPICS, Topics};
+use super::topics::{INTERNAL_TOPICS, Topic, Topics};
 use super::users::Users;
 use super::{StateHash, size};
 use crate::base::ids::{ClusterId, ControllerEpoch, MetadataIndex, NodeId, ProducerId, TopicId};
@@ -134,6 +134,11 @@ impl Image {
 
     pub fn mirrors(&self) -> &Mirrors {
         &self.mirrors
+    }
+
+    /// Returns a mirror's topics that exist here. A deleted topic keeps its link while it can be restored.
+    pub(crate) fn mirrored_topics(&self, mirror: MirrorId) -> impl Iterator<Item = (&Topic, &MirroredTopic)> {
+        self.mirrors().topics_of(mirror).filter_map(move |(id, link)| Some((self.topics().get(id)?, link)))
     }
 
     /// Returns whether the topic with this name has yet to be promoted. Only an operator may delete such a topic,

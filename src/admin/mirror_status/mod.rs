@@ -15,9 +15,7 @@ pub(super) mod tests;
 
 use std::num::NonZeroU64;
 
-pub(super) use observation::{
-    LeaderReport, Observation, Observations, decode_topic_id, encode_id, observe, observe_all,
-};
+pub(super) use observation::{LeaderReport, Observation, Observations, decode_topic_id, observe, observe_all};
 
 use crate::base::ids::PartitionIndex;
 use crate::grpc::admin::{
@@ -47,8 +45,7 @@ const HIDDEN_TEXT: &str = "only a user who may describe all topics and groups ca
 
 /// Returns the topics of a mirror that are not deleted, sorted by name.
 pub(super) fn list_topics<'a>(image: &'a Image, mirror: &Mirror) -> Vec<(&'a Topic, &'a MirroredTopic)> {
-    let links = image.mirrors().topics_of(mirror.id);
-    let mut topics: Vec<_> = links.filter_map(|(id, link)| Some((image.topics().get(id)?, link))).collect();
+    let mut topics: Vec<_> = image.mirrored_topics(mirror.id).collect();
     topics.sort_by(|(one, _), (other, _)| one.name.cmp(&other.name));
     topics
 }

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use tokio::time::timeout;
 
@@ -13,6 +12,7 @@ use crate::base::World;
 use crate::base::ids::{ClusterIdentity, LeaderEpoch, MirrorId, NodeId, PartitionIndex, TopicId, Uuid};
 use crate::grpc::peer::{DescribeCopiesReply, DescribeCopiesRequest, DescribeMirrorReply, DescribeMirrorRequest};
 use crate::metadata::Image;
+use crate::metadata::mirror_codec::encode_id;
 use crate::metadata::mirrors::Mirror;
 use crate::server::mirror::{call_peer, find_coordinator};
 
@@ -69,10 +69,6 @@ pub(crate) async fn observe(node: &JoinedNode, image: Arc<Image>, mirrors: Vec<M
     }
 }
 
-pub(crate) fn encode_id(id: Uuid) -> Bytes {
-    Bytes::copy_from_slice(&id.0)
-}
-
 pub(crate) fn decode_topic_id(bytes: &[u8]) -> Option<TopicId> {
     Some(TopicId(Uuid(bytes.try_into().ok()?)))
 }
@@ -118,7 +114,7 @@ impl Observer {
         let image = &self.image;
         let mut brokers = BTreeSet::new();
         brokers.extend(image.nodes().get(self.own_id).filter(|node| node.is_broker()).map(|node| node.id));
-        for topic in image.mirrors().topics_of(mirror.id).filter_map(|(id, _)| image.topics().get(id)) {
+        for (topic, _) in image.mirrored_topics(mirror.id) {
             brokers.extend(topic.partitions().filter_map(|(_, partition)| partition.state.leader));
         }
         brokers

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 
 use super::local_losses::describe_local_losses;
 use crate::admin::handle::NodeHandle;
-use crate::admin::mirror_status::{decode_topic_id, encode_id, list_topics};
+use crate::admin::mirror_status::{decode_topic_id, list_topics};
 use crate::base::counts::count_of;
 use crate::base::ids::TopicId;
 use crate::base::quote::{excerpt, shorten};
@@ -23,6 +23,7 @@ use crate::grpc::join_hints;
 use crate::grpc::limits::{MAX_PROMOTION_WAIT, PROMOTION_CHECK_MARGIN};
 use crate::grpc::peer::{CheckPromotionReply, CheckPromotionRequest, CheckedEnd};
 use crate::metadata::Image;
+use crate::metadata::mirror_codec::encode_id;
 use crate::metadata::mirrors::{Mirror, MirrorPhase};
 use crate::server::mirror::{call_peer, find_coordinator};
 

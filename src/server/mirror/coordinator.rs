@@ -23,10 +23,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use tonic::Status;
 use tracing::{info, warn};
 
+use super::peers::decode_id;
 use crate::base::World;
 use crate::base::clock::WallClock;
 use crate::base::executor::Task;
-use crate::base::ids::{LeaderEpoch, NodeId, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, NodeId, TopicId};
 use crate::base::sync::Mutex;
 use crate::broker::{Broker, CONSUMER_OFFSETS};
 use crate::coordinator::partition_for;
@@ -194,10 +195,6 @@ async fn create_offsets_topic(broker: Broker) {
         );
         sleep(CREATION_RETRY).await;
     }
-}
-
-fn decode_id(bytes: &[u8]) -> Result<Uuid, Status> {
-    <[u8; 16]>::try_from(bytes).map(Uuid).map_err(|_| Status::invalid_argument("an id must have 16 bytes"))
 }
 
 fn not_coordinator() -> Status {

@@ -15,6 +15,7 @@ use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::mirror_peer_client::MirrorPeerClient;
 use crate::grpc::peer::{CopyState, DescribeCopiesRequest, FollowStartsRequest, SourceStart};
 use crate::metadata::Image;
+use crate::metadata::mirror_codec::encode_id;
 use crate::metadata::mirrors::{MirrorId, PartitionWriter};
 use crate::partition::MirrorPosition;
 use crate::peer_transport::{Lane, Peer, PeerError};
@@ -92,10 +93,6 @@ impl PartitionCopy {
             error: state.error,
         })
     }
-}
-
-fn encode_id(id: Uuid) -> Bytes {
-    Bytes::copy_from_slice(&id.0)
 }
 
 pub(super) fn decode_id(bytes: &[u8]) -> Result<Uuid, Status> {

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use crate::base::ids::{LeaderEpoch, MirrorId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::coordinator::group::{CopyOutcome, CopyRequest, CopyResponse, GroupCopy, OffsetCopy, Ticket};
 use crate::grpc::peer::{CopiedGroup, CopiedOffset, CopyOffsetsReply, CopyOffsetsRequest};
+use crate::metadata::mirror_codec::encode_id;
 
 pub(super) fn encode_request(cluster_id: Bytes, request: &CopyRequest) -> CopyOffsetsRequest {
     let encode_offset = |copy: &OffsetCopy| CopiedOffset {
@@ -67,10 +68,6 @@ pub(super) fn decode_response(reply: &CopyOffsetsReply) -> CopyResponse {
     let outcomes = reply.outcomes.iter().map(|number| CopyOutcome::ALL.get(*number as usize).copied());
     let outcomes = outcomes.collect::<Option<Vec<CopyOutcome>>>().filter(|_| reply.is_done);
     CopyResponse { ticket: Ticket { id, last_commit: Offset(reply.last_commit) }, outcomes }
-}
-
-fn encode_id(id: Uuid) -> Bytes {
-    Bytes::copy_from_slice(&id.0)
 }
 
 fn decode_id(bytes: &[u8]) -> Option<Uuid> {

@@ -55,12 +55,6 @@ impl Difference {
     }
 }
 
-/// Returns the mirror's topics that exist here. A deleted topic keeps its link while it can be restored.
-pub(super) fn live_topics(image: &Image, mirror: MirrorId) -> Vec<(&Topic, &MirroredTopic)> {
-    let links = image.mirrors().topics_of(mirror);
-    links.filter_map(|(id, link)| Some((image.topics().get(id)?, link))).collect()
-}
-
 /// Returns the topic of that name, if the mirror is its writer.
 pub(super) fn find_copy<'a>(image: &'a Image, mirror: MirrorId, name: &str) -> Option<(&'a Topic, &'a MirroredTopic)> {
     let topic = image.topics().named(name)?;

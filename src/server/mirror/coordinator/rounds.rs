@@ -7,14 +7,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tracing::{info, warn};
 
 use super::acls::AclOutcome;
 use super::late_writes::find_late_writes;
-use super::plan::{find_copy, live_topics};
+use super::plan::find_copy;
 use super::report::{Report, limit_items, limit_lines};
 use super::sync::{Comparison, SyncOutcome, UNCONFIRMED, check_cluster_id};
 use crate::base::clock::WallMillis;
@@ -26,6 +25,7 @@ use crate::broker::Broker;
 use crate::client::KafkaCluster;
 use crate::grpc::peer::{CheckPromotionReply, CheckedEnd, SourceTopicSize};
 use crate::kafka_wire::Text;
+use crate::metadata::mirror_codec::encode_id;
 use crate::metadata::mirrors::{Mirror, MirrorPhase};
 use crate::server::mirror::checkpoint::Checkpoints;
 use crate::server::mirror::source::connect;
@@ -222,8 +222,7 @@ impl Rounds {
 
     /// Returns whether the source is still the standby of some topics, in which case it has nothing to copy.
     fn is_demoting(&self) -> bool {
-        let image = self.broker.image();
-        live_topics(&image, self.mirror.id).iter().any(|(_, link)| link.phase == MirrorPhase::Demoting)
+        self.broker.image().mirrored_topics(self.mirror.id).any(|(_, link)| link.phase == MirrorPhase::Demoting)
     }
 
     /// Returns the source's client, after checking that it leads to the right cluster.
@@ -328,7 +327,7 @@ impl Rounds {
         let mut sizes = Vec::new();
         for (name, size) in &measured {
             if let Some((topic, _)) = find_copy(&image, self.mirror.id, name) {
-                let topic_id = encode_id(topic.id);
+                let topic_id = encode_id(topic.id.0);
                 sizes.push(SourceTopicSize { topic_id, size_bytes: size.bytes, records: size.records });
             }
         }
@@ -441,7 +440,7 @@ impl Rounds {
         warnings.extend(check.warnings);
         let mut ends = Vec::new();
         for (topic, index, offset) in check.ends {
-            ends.push(CheckedEnd { topic_id: encode_id(topic), partition: index.0, offset: offset.0 });
+            ends.push(CheckedEnd { topic_id: encode_id(topic.0), partition: index.0, offset: offset.0 });
         }
         Ok(CheckPromotionReply { obstacles: check.obstacles, warnings, ends })
     }
@@ -470,10 +469,6 @@ pub(super) fn refuse(obstacles: Vec<String>) -> CheckPromotionReply {
 /// Puts an error and its hints on one line, as an obstacle needs it.
 fn to_sentence(error: HintedError) -> String {
     error.hints.into_iter().fold(error.message, |sentence, hint| format!("{sentence}; {hint}"))
-}
-
-fn encode_id(topic: TopicId) -> Bytes {
-    Bytes::copy_from_slice(&topic.0.0)
 }
 
 /// Returns the pause after a comparison. It is shorter if something is known to be missing, but never zero, because a

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tracing::info;
 
-use super::plan::{Difference, compare, find_copy, live_topics, look_up, split};
+use super::plan::{Difference, compare, find_copy, look_up, split};
 use crate::base::error::HintedError;
 use crate::base::ids::NodeId;
 use crate::broker::Broker;
@@ -215,7 +215,7 @@ fn describe(image: &Image, mirror: &Mirror, reading: &Reading) -> SyncOutcome {
         outcome.failed_topics.insert(topic.name.clone(), reason.to_owned());
     }
     outcome.remarks.extend(catalog.omitted.list());
-    for (_, link) in live_topics(image, mirror.id) {
+    for (_, link) in image.mirrored_topics(mirror.id) {
         let name = &*link.source_name;
         let is_listed = catalog.topics.contains_key(name) || catalog.unreadable.contains_key(name);
         if link.phase == MirrorPhase::Copying && !is_listed {
