@@ -175,11 +175,14 @@ fn refuse_obstacles(mirror: &Mirror, obstacles: &[String]) -> Result<(), Status>
         return Ok(());
     }
     let mut message = format!("mirror {} was not promoted, because that could lose records or offsets:", mirror.name);
-    for obstacle in obstacles.iter().take(MAX_LISTED_OBSTACLES) {
+
+    // A single further line is kept. It may be the coordinator's own count of the obstacles that it has left out.
+    let listed = if obstacles.len() > MAX_LISTED_OBSTACLES + 1 { MAX_LISTED_OBSTACLES } else { obstacles.len() };
+    for obstacle in &obstacles[..listed] {
         message += &format!("\n  {}", shorten(obstacle, MAX_OBSTACLE_BYTES));
     }
-    if obstacles.len() > MAX_LISTED_OBSTACLES {
-        message += &format!("\n  and {} more", obstacles.len() - MAX_LISTED_OBSTACLES);
+    if obstacles.len() > listed {
+        message += &format!("\n  and {} more", obstacles.len() - listed);
     }
     let hint = format!("check `dohle mirror status {}`, and try again", mirror.name);
     Err(Status::failed_precondition(join_hints(message, [hint])))
@@ -260,6 +263,18 @@ mod tests {
         assert!(check_topics(&image, &[], &[ORDERS], &checked).is_ok());
         assert!(check_topics(&image, &[ORDERS], &[ORDERS], &[]).is_ok());
         assert!(check_topics(&Image::default(), &[ORDERS], &[], &checked).is_err());
+    }
+
+    #[test]
+    fn a_refusal_counts_all_obstacles_that_it_leaves_out() {
+        let fixture = Fixture::new();
+        let all = vec!["an obstacle".to_owned(); 25];
+        let mut shortened = all[..MAX_LISTED_OBSTACLES].to_vec();
+        shortened.push("and 15 more".to_owned());
+        for obstacles in [all, shortened] {
+            let refusal = refuse_obstacles(fixture.mirror(), &obstacles).unwrap_err();
+            assert!(refusal.message().contains("and 15 more"), "{refusal}");
+        }
     }
 
     #[test]
