@@ -28,7 +28,7 @@ use crate::metadata::acls::{ResourceType, WILDCARD};
 use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorProgress, MirrorSpec, MirroredTopic};
 use crate::metadata::topics::Topic;
 
-/// How recently the source must have confirmed a partition's end. The last known end says nothing once the link is cut.
+/// How recently the source must have confirmed a partition's end. The last known end is outdated once the link is cut.
 const MAX_CAUGHT_UP_LAG_MS: u64 = 5_000;
 
 /// The lag that is a finding. A failover of a leader on either side takes far less.

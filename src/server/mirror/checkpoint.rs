@@ -279,7 +279,7 @@ impl Checkpoints {
         let group_filter = NameMatcher::new(&mirror.spec.groups)?;
         let cluster = Some(mirror.source_cluster.as_str());
 
-        // Requests name topics, so their ids are read before and after. Only a request that names a topic tells whether
+        // Requests name topics, so their ids are read before and after. Only a request that names a topic shows whether
         // it is deleted or hidden by an ACL.
         let names = scope.names();
         let before = self.brokers.list_named(cluster, &names).await?;

@@ -1,8 +1,8 @@
 //! Reads the topics, the leaders and the ends of logs from the source's brokers.
 //!
 //! One broker can have old metadata, and can even believe that it still leads a partition. Every broker is therefore
-//! asked, and each request to a leader names the highest leader epoch that any of them knows. The leader that accepted
-//! a record knows its own epoch, so an end that is read after the record was acknowledged always covers it.
+//! queried, and each request to a leader names the highest leader epoch that any of them knows. The leader that
+//! accepted a record knows its own epoch, so an end that is read after the record was acknowledged always covers it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

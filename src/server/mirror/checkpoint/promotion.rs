@@ -23,7 +23,7 @@ pub(super) const TIMED_OUT: &str = "the source could not be checked in time; try
 /// The result of checking a planned promotion.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(crate) struct PromotionCheck {
-    /// The reasons to refuse it. Each says what to do.
+    /// The reasons to refuse it. Each includes a remedy.
     pub obstacles: Vec<String>,
     pub warnings: Vec<String>,
     /// The source's end offsets, under this cluster's topic ids.
