@@ -98,6 +98,16 @@ const EXEMPTIONS: &[Exemption] = &[
         word: "sleep(",
         reason: "paces a producer; librdkafka's poll would spin",
     },
+    Exemption {
+        path: "tests/it/clients/mirroring/link.rs",
+        word: "sleep(",
+        reason: "the injected fault is a slow link",
+    },
+    Exemption {
+        path: "tests/it/clients/mirroring/from_kafka.rs",
+        word: "#[ignore",
+        reason: "`.ci/nightly mirror` runs these tests",
+    },
     Exemption { path: "tests/it/security/rotation.rs", word: "sleep(", reason: "paces a producer" },
     Exemption { path: "tests/it/quorum.rs", word: "sleep(", reason: "the injected fault is a stalled thread" },
     Exemption { path: "tests/it/feed.rs", word: "sleep(", reason: "the injected fault is a slow controller" },

@@ -2,7 +2,9 @@
 // semantics. For each input it writes the number that the count implies: the third number that ends in 7 must be 27. It
 // uses a repartition topic and a state store with a changelog. Runs until it is killed.
 //
-// Usage: Counting BOOTSTRAP INPUT OUTPUT STATE_DIR
+// With --echo, it stores and writes the input itself instead of a count, so that each output names its input.
+//
+// Usage: Counting BOOTSTRAP INPUT OUTPUT STATE_DIR [--echo]
 
 import java.util.Properties;
 import org.apache.kafka.common.serialization.Serdes;
@@ -11,6 +13,8 @@ import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.StreamsConfig;
 import org.apache.kafka.streams.kstream.Consumed;
 import org.apache.kafka.streams.kstream.Grouped;
+import org.apache.kafka.streams.kstream.KGroupedStream;
+import org.apache.kafka.streams.kstream.KStream;
 import org.apache.kafka.streams.kstream.Produced;
 
 public class Counting {
@@ -28,13 +32,17 @@ public class Counting {
         settings.put(StreamsConfig.consumerPrefix("heartbeat.interval.ms"), 1000);
 
         StreamsBuilder builder = new StreamsBuilder();
-        builder.stream(arguments[1], Consumed.with(Serdes.ByteArray(), Serdes.String()))
-                .groupBy((key, number) -> number.substring(number.length() - 1), Grouped.with(Serdes.String(), Serdes.String()))
-                .count()
-                .toStream()
-                .peek((digit, count) -> work())
-                .mapValues((digit, count) -> String.valueOf((count - 1) * 10 + Long.parseLong(digit)))
-                .to(arguments[2], Produced.with(Serdes.String(), Serdes.String()));
+        KGroupedStream<String, String> byDigit = builder.stream(arguments[1], Consumed.with(Serdes.ByteArray(), Serdes.String()))
+                .groupBy((key, number) -> number.substring(number.length() - 1), Grouped.with(Serdes.String(), Serdes.String()));
+        KStream<String, String> results;
+        if (arguments.length > 4 && arguments[4].equals("--echo")) {
+            results = byDigit.reduce((previous, number) -> number).toStream();
+        } else {
+            results = byDigit.count()
+                    .toStream()
+                    .mapValues((digit, count) -> String.valueOf((count - 1) * 10 + Long.parseLong(digit)));
+        }
+        results.peek((digit, result) -> work()).to(arguments[2], Produced.with(Serdes.String(), Serdes.String()));
 
         KafkaStreams streams = new KafkaStreams(builder.build(), settings);
         Runtime.getRuntime().addShutdownHook(new Thread(streams::close));

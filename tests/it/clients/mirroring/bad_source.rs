@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::link::{FAULTY_OFFSET, Fault, Link};
 use super::topics::{append, commit, read_commit, read_logs, topic_id, wait_for_copy};
 use super::{SETTINGS, assert_promotion_is_refused, run, run_mirror, wait_for_status, wait_until_caught_up};
+use crate::clients::{create_topic, delete_topic};
 use crate::cluster::Cluster;
 use crate::health::dohle;
 use crate::process::poll_until;
@@ -63,15 +64,27 @@ fn replace_copied_record(source: &mut Cluster, target: &Cluster, link: &Link) {
     link.restore();
 }
 
+fn recreate_topic(source: &Cluster) {
+    let old_id = topic_id(source, RECREATED);
+    delete_topic(&source.client(), RECREATED).unwrap();
+    create_topic(&source.client(), RECREATED, (1, 1), &[]);
+    // Kafka's controller replies before its broker knows of the change, so a record could still reach the old topic.
+    poll_until("the broker has the new topic", || topic_id(source, RECREATED), |id| *id != old_id);
+}
+
 #[test]
 fn a_partition_stops_at_an_invalid_batch_a_truncated_log_and_a_recreated_topic() {
-    let mut source = Cluster::start(1, &SETTINGS);
+    check_stops(Cluster::start(1, &SETTINGS));
+}
+
+/// Makes a source of one node, which runs Dohle or Kafka, misbehave in each way, and checks how its mirror stops.
+pub(super) fn check_stops(mut source: Cluster) {
     let target = Cluster::start(1, &SETTINGS);
     let link = Link::start(source.kafka(1));
     let faulty = FAULTS.map(|(topic, _)| topic);
     let stopping = [&faulty[..], &[DIVERGED, RECREATED]].concat();
     for topic in stopping.iter().chain(&[HEALTHY]) {
-        run(&source, &format!("topic create {topic}")).ok();
+        create_topic(&source.client(), topic, (1, 1), &[]);
         append(&source, topic, "first");
     }
     run_mirror(&target, "create", &format!("--from {}", link.address())).ok();
@@ -79,8 +92,7 @@ fn a_partition_stops_at_an_invalid_batch_a_truncated_log_and_a_recreated_topic()
     check_pause(&source, &target, &link);
 
     replace_copied_record(&mut source, &target, &link);
-    run(&source, &format!("topic delete {RECREATED} --yes")).ok();
-    run(&source, &format!("topic create {RECREATED}")).ok();
+    recreate_topic(&source);
     for (topic, fault) in FAULTS {
         link.add_fault(topic_id(&source, topic), fault);
     }

@@ -1,4 +1,6 @@
 //! Moves data from Apache Kafka: with a mirror while nodes are killed, and offline by adopting its directories.
+//!
+//! The ignored tests take too long for every change. `.ci/nightly mirror` runs them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,16 +14,17 @@ use rustix::process::Signal;
 use serde_json::Value;
 use tempfile::TempDir;
 
+use super::bad_source::check_stops;
 use super::link::Link;
 use super::topics::{
     COMPACTED, ORDERS, TRIMMED, TRIMMED_START, append, assert_read_only, commit, fill_compacted, fill_orders,
-    fill_trimmed, read_commit, read_logs, trim, wait_for_committed_orders, wait_for_copy, wait_for_logs,
+    fill_trimmed, read_commit, read_logs, topic_id, trim, wait_for_committed_orders, wait_for_copy, wait_for_logs,
     wait_for_markers,
 };
-use super::{SETTINGS, promote, run, run_mirror, wait_for_status, wait_until_caught_up};
+use super::{SETTINGS, promote, promote_with, run, run_mirror, wait_for_status, wait_until_caught_up};
 use crate::clients::create_topic;
 use crate::clients::tools::{client_path, dump_log, files, install_client};
-use crate::clients::transactions::{begin_with, payload_counts, produce_numbers, txn_producer};
+use crate::clients::transactions::{begin_with, payload_counts, produce_and_abort, produce_numbers, txn_producer};
 use crate::cluster::Cluster;
 use crate::health::{json_at, wait_for_failure_tolerance};
 use crate::kafka_api::admin::wait_until_settled;
@@ -36,6 +39,8 @@ const INPUT: &str = "numbers";
 const OUTPUT: &str = "counts";
 const STREAMS_PARTITIONS: i32 = 2;
 const INPUTS_PER_STEP: usize = 200;
+/// Numbers that are produced to the input only in a transaction that is aborted.
+const ABORTED_INPUTS: Range<usize> = 1_000_000..1_000_050;
 
 fn start_kafka(nodes: usize) -> Cluster {
     install_client("kafka-tools.sh");
@@ -62,13 +67,19 @@ impl Inputs {
         let count = || payload_counts(&cluster.client(), OUTPUT, "read_committed").len();
         wait_for_count("every input is counted", self.0.len(), count);
     }
+
+    /// Returns the payload counts of a topic that has each of the numbers once.
+    fn once_each(&self) -> BTreeMap<String, usize> {
+        self.0.clone().map(|number| (number.to_string(), 1)).collect()
+    }
 }
 
 /// Starts an exactly-once application with a repartition topic and a state store. It has no local state.
-fn start_streams(cluster: &Cluster, state: &TempDir) -> Server {
+/// `Counting.java` describes the `options`.
+fn start_streams(cluster: &Cluster, state: &TempDir, options: &[&str]) -> Server {
     let mut command = Command::new(install_client("kafka-tools.sh"));
     command.arg(client_path("java/Counting.java")).args([&cluster.bootstrap(), INPUT, OUTPUT]).arg(state.path());
-    Server::start("Kafka Streams", &mut command)
+    Server::start("Kafka Streams", command.args(options))
 }
 
 /// Kills Kafka while the mirror has copied a part of a transaction, which is aborted after the restart.
@@ -161,8 +172,32 @@ fn assert_counted_once(dohle: &Cluster, inputs: &Inputs) {
         let read = || read_commit(dohle, OUTPUT, INPUT, index).max(0);
         poll_until("the application has committed its input", read, |offset| *offset == log.end);
     }
-    let expected: BTreeMap<_, _> = inputs.0.clone().map(|number| (number.to_string(), 1)).collect();
-    assert_eq!(payload_counts(&dohle.client(), OUTPUT, "read_committed"), expected);
+    assert_eq!(payload_counts(&dohle.client(), OUTPUT, "read_committed"), inputs.once_each());
+}
+
+/// Lets Kafka process inputs whose outputs are never copied, and then cuts the link for good. The copy of the input
+/// ends in an open transaction, which Kafka aborts after the cut.
+fn lose_source(kafka: &Cluster, dohle: &Cluster, link: &Link, inputs: &mut Inputs) {
+    link.withhold(topic_id(kafka, OUTPUT));
+    produce_and_abort(&kafka.client(), INPUT, ABORTED_INPUTS);
+    inputs.produce_more(kafka);
+    inputs.wait_for_outputs(kafka);
+    wait_for_copy(kafka, dohle, INPUT);
+
+    // Only the missing outputs now hold back Kafka's newer offsets. A mirror that ignored them would copy those.
+    let is_held_back = |status: &Value| status["offsets_age_ms"].as_u64().is_some_and(|age| age >= 5_000);
+    wait_for_status(dohle, 1, "the group offsets are held back", is_held_back);
+
+    let producer = begin_with(&kafka.client(), "undecided", INPUT, "aborted after the cut");
+    wait_for_copy(kafka, dohle, INPUT);
+    link.cut();
+    producer.abort_transaction(TIMEOUT).unwrap();
+}
+
+#[track_caller]
+fn wait_for_committed(dohle: &Cluster, topic: &str, expected: &BTreeMap<String, usize>) {
+    let read = || payload_counts(&dohle.client(), topic, "read_committed");
+    poll_until(&format!("{topic} shows exactly the committed records"), read, |found| found == expected);
 }
 
 /// Copies a Kafka broker's partitions and their start offsets, without its metadata log, into a new log directory.
@@ -207,7 +242,7 @@ mod java {
 
         // The application creates its internal topics, which get three replicas only while all nodes are running.
         let [old_state, new_state] = [TempDir::new().unwrap(), TempDir::new().unwrap()];
-        let mut streams = start_streams(&kafka, &old_state);
+        let mut streams = start_streams(&kafka, &old_state, &[]);
         let mut inputs = Inputs(0..0);
         inputs.produce_more(&kafka);
         inputs.wait_for_outputs(&kafka);
@@ -222,13 +257,77 @@ mod java {
         assert_same_segments(&kafka, &dohle);
         assert_eq!(read_commit(&dohle, GROUP, ORDERS, 0), 7);
 
-        let _streams = start_streams(&dohle, &new_state);
+        let _streams = start_streams(&dohle, &new_state, &[]);
         inputs.produce_more(&dohle);
         assert_counted_once(&dohle, &inputs);
 
         append(&kafka, ORDERS, "too late");
         wait_for_status(&dohle, 1, "the late write is reported", |status| status["late_records"] == 1);
         wait_for_committed_orders(&dohle, &["after the crash"]);
+    }
+
+    #[test]
+    #[ignore = "takes long, so `.ci/nightly mirror` runs it"]
+    fn a_mirror_of_kafka_stops_at_an_invalid_batch_a_truncated_log_and_a_recreated_topic() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        check_stops(start_kafka(1));
+    }
+
+    #[test]
+    #[ignore = "takes long, so `.ci/nightly mirror` runs it"]
+    fn a_mirror_of_kafka_survives_a_slow_link_and_kafka_streams_skips_no_input_after_a_forced_promotion() {
+        if is_missing(&["java", "mvn"]) {
+            return;
+        }
+        let mut kafka = start_kafka(1);
+        fill_orders(&kafka, 1);
+        fill_trimmed(&kafka, 1);
+        for topic in [INPUT, OUTPUT] {
+            create_topic(&kafka.client(), topic, (STREAMS_PARTITIONS, 1), &[]);
+        }
+        let mut dohle = Cluster::start(NODES, &SETTINGS);
+        let link = Link::start(kafka.kafka(1));
+        link.slow_down();
+        run_mirror(&dohle, "create", &format!("--from {}", link.address())).ok();
+        wait_until_caught_up(&dohle);
+        kill_source_in_transaction(&mut kafka, &dohle);
+
+        // A repeated input raises a count, which could hide a skipped one. Each output therefore names its input.
+        let [old_state, new_state] = [TempDir::new().unwrap(), TempDir::new().unwrap()];
+        let mut streams = start_streams(&kafka, &old_state, &["--echo"]);
+        let mut inputs = Inputs(0..0);
+        inputs.produce_more(&kafka);
+        inputs.wait_for_outputs(&kafka);
+        wait_until_caught_up(&dohle);
+
+        wait_for_failure_tolerance(&dohle, 2);
+        wait_until_settled(&dohle);
+        inputs.produce_more(&kafka);
+        dohle.kill(2);
+        inputs.wait_for_outputs(&kafka);
+        dohle.restart(2);
+        wait_until_settled(&dohle);
+        for topic in [ORDERS, TRIMMED, INPUT, OUTPUT] {
+            wait_for_copy(&kafka, &dohle, topic);
+        }
+        wait_until_caught_up(&dohle);
+
+        let copied_outputs = inputs.once_each();
+        lose_source(&kafka, &dohle, &link, &mut inputs);
+        streams.kill();
+        promote_with(&dohle, NODES, "--force --yes");
+        wait_for_committed(&dohle, INPUT, &inputs.once_each());
+        wait_for_committed(&dohle, OUTPUT, &copied_outputs);
+        wait_for_committed_orders(&dohle, &["after the crash"]);
+        assert!(read_commit(&dohle, OUTPUT, INPUT, 0) > 0, "the application should not start from the beginning");
+
+        let _streams = start_streams(&dohle, &new_state, &["--echo"]);
+        inputs.produce_more(&dohle);
+        inputs.wait_for_outputs(&dohle);
+        let outputs = payload_counts(&dohle.client(), OUTPUT, "read_committed");
+        assert!(outputs.keys().eq(inputs.once_each().keys()), "an output has no committed input: {outputs:?}");
     }
 
     #[test]

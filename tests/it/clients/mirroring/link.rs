@@ -1,4 +1,5 @@
-//! A proxy between a mirror and a source with one broker. A test can cut it, or make it alter a batch.
+//! A proxy between a mirror and a source with one broker. A test can cut it, slow it down, or make it alter or
+//! withhold batches.
 //!
 //! The proxy replaces the broker's address with its own in every response. A mirror that starts at the proxy therefore
 //! never bypasses it, while the test's clients still reach the broker directly.
@@ -8,6 +9,7 @@ use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::ids::{Offset, Uuid};
@@ -20,6 +22,10 @@ use crate::cluster::free_address;
 
 /// The base offset of the batch that a fault alters.
 pub(super) const FAULTY_OFFSET: i64 = 1;
+
+/// A slow link sends each response in pieces of this size, and waits before each piece.
+const SLOW_PIECE_BYTES: usize = 4 * 1024;
+const SLOW_PIECE_DELAY: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Copy)]
 pub(super) enum Fault {
@@ -62,9 +68,12 @@ struct Proxy {
     address: String,
     source: String,
     is_cut: AtomicBool,
+    is_slow: AtomicBool,
     is_stopped: AtomicBool,
     /// The fault of each topic, by its id at the source.
     faults: Mutex<BTreeMap<Uuid, Fault>>,
+    /// The topic whose records are removed from all responses.
+    withheld: Mutex<Option<Uuid>>,
     /// Each open connection that has carried a Fetch request holds a clone.
     fetchers: Arc<()>,
 }
@@ -78,8 +87,10 @@ impl Link {
             address,
             source: source.to_owned(),
             is_cut: AtomicBool::new(false),
+            is_slow: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             faults: Mutex::default(),
+            withheld: Mutex::default(),
             fetchers: Arc::default(),
         });
 
@@ -112,6 +123,16 @@ impl Link {
 
     pub fn restore(&self) {
         self.0.is_cut.store(false, Ordering::SeqCst);
+    }
+
+    /// Delays every response from now on, and limits each connection to 40 KiB per second.
+    pub fn slow_down(&self) {
+        self.0.is_slow.store(true, Ordering::SeqCst);
+    }
+
+    /// Passes on no more records of a topic, so that its copy falls behind the others.
+    pub fn withhold(&self, topic: Uuid) {
+        *self.0.withheld.lock().unwrap() = Some(topic);
     }
 
     /// Alters a topic's batch at [`FAULTY_OFFSET`] in all responses from now on.
@@ -155,16 +176,33 @@ impl Proxy {
             if let Some(header) = &fetch {
                 response = self.apply_faults(header, response);
             }
-            self.write_frame(&mut client, &response)?;
+            if self.is_slow.load(Ordering::SeqCst) {
+                self.write_frame_slowly(&mut client, &response)?;
+            } else {
+                self.write_frame(&mut client, &response)?;
+            }
         }
     }
 
     fn write_frame(&self, stream: &mut TcpStream, frame: &[u8]) -> Option<()> {
+        self.write(stream, &u32::try_from(frame.len()).unwrap().to_be_bytes())?;
+        self.write(stream, frame)
+    }
+
+    fn write_frame_slowly(&self, stream: &mut TcpStream, frame: &[u8]) -> Option<()> {
+        self.write(stream, &u32::try_from(frame.len()).unwrap().to_be_bytes())?;
+        for piece in frame.chunks(SLOW_PIECE_BYTES) {
+            std::thread::sleep(SLOW_PIECE_DELAY);
+            self.write(stream, piece)?;
+        }
+        Some(())
+    }
+
+    fn write(&self, stream: &mut TcpStream, bytes: &[u8]) -> Option<()> {
         if self.is_cut.load(Ordering::SeqCst) {
             return None;
         }
-        stream.write_all(&u32::try_from(frame.len()).unwrap().to_be_bytes()).ok()?;
-        stream.write_all(frame).ok()
+        stream.write_all(bytes).ok()
     }
 
     /// Replaces the source's endpoint with the proxy's. They have the same host, so the frame keeps its length.
@@ -177,15 +215,19 @@ impl Proxy {
 
     fn apply_faults(&self, request: &RequestHeader, frame: Bytes) -> Bytes {
         let faults = self.faults.lock().unwrap().clone();
-        if faults.is_empty() {
+        let withheld = *self.withheld.lock().unwrap();
+        if faults.is_empty() && withheld.is_none() {
             return frame;
         }
         let (_, body) = ResponseHeader::decode(ApiKey::Fetch, request.version, frame).unwrap();
         let mut response = FetchResponse::decode(request.version, body).unwrap();
         for topic in &mut response.responses {
-            let Some(fault) = faults.get(&topic.topic_id) else { continue };
             for records in topic.partitions.iter_mut().filter_map(|partition| partition.records.as_mut()) {
-                *records = alter_batches(records.bytes().clone(), *fault).into();
+                if withheld == Some(topic.topic_id) {
+                    *records = Bytes::new().into();
+                } else if let Some(fault) = faults.get(&topic.topic_id) {
+                    *records = alter_batches(records.bytes().clone(), *fault).into();
+                }
             }
         }
         Frame::response(&mut Writer::new(), request, &response).unwrap().body()

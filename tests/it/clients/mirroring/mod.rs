@@ -4,7 +4,7 @@
 //! - `bad_source.rs`: a source that sends invalid batches, truncates a log or recreates a topic.
 //! - `from_kafka.rs`: Apache Kafka as the source, and the offline route through `dohle stray adopt`.
 //! - `topics.rs`: fills and reads topics through Kafka's protocol, so that it works with both programs.
-//! - `link.rs`: a proxy in front of the source, which can be cut and can alter batches.
+//! - `link.rs`: a proxy in front of the source, which can be cut or slow, and can alter or withhold batches.
 //!
 //! The test of a source with TLS, logins and ACLs is in `security/mirroring.rs`.
 
@@ -61,7 +61,12 @@ fn wait_until_caught_up(cluster: &Cluster) {
 /// A promotion is refused for as long as the source still counts a client that has stopped, or a leader is moving.
 #[track_caller]
 fn promote(cluster: &Cluster, nodes: usize) {
-    let attempt = || run_mirror(cluster, "promote", "--yes");
+    promote_with(cluster, nodes, "--yes");
+}
+
+#[track_caller]
+fn promote_with(cluster: &Cluster, nodes: usize, options: &str) {
+    let attempt = || run_mirror(cluster, "promote", options);
     poll_until("the promotion succeeds", attempt, |outcome| outcome.code == Some(0));
     for node in 1..=nodes {
         wait_for_status(cluster, node, "the mirror is promoted", |status| status["state"] == "promoted");
