@@ -218,7 +218,12 @@ fn check_copies(mirroring: &Mirroring, partition: &PromotedPartition) -> Result<
 }
 
 /// Compares the batches before `until`. Those before `deleted` may be missing, or replaced by ones without data (M4).
-fn compare_batches(original: &ObservedLog, copy: &ObservedLog, deleted: Offset, until: Offset) -> Result<(), String> {
+pub fn compare_batches(
+    original: &ObservedLog,
+    copy: &ObservedLog,
+    deleted: Offset,
+    until: Offset,
+) -> Result<(), String> {
     for (offset, batch) in copy.batches.range(..until) {
         let is_abort = EndTxnMarker::from_batch(batch).is_some_and(|marker| marker.outcome == TxnOutcome::Abort);
         let fills_gap = batch.header().next_offset() <= deleted && (is_abort || batch.header().count == 0);

@@ -1,29 +1,36 @@
-//! Scripts in which the source loses or replaces records of one partition. That partition must stop for the right
-//! reason, and copy nothing more (I33). The scripts run without other faults, but the clients keep running.
+//! Scripts in which the source loses or replaces records of one partition, or sends an invalid batch. That partition
+//! must stop for the right reason, and copy nothing more (I33). The scripts run without other faults, but the clients
+//! keep running.
 
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use dohle::base::ids::{Offset, PartitionIndex};
+use dohle::base::limits::MAX_BATCH_BYTES;
 use dohle::client::Producer;
 use dohle::controller::{Command, CreateTopics, DeleteTopics, NewTopic, TopicNameOrId};
 use dohle::kafka_wire::Text;
 use dohle::metadata::Image;
 use dohle::metadata::mirrors::StopReason;
 use dohle::metadata::partitions::Partition;
+use dohle::record::BatchHeader;
 use futures_util::FutureExt;
 
+use super::checks::compare_batches;
 use super::clients::OPTIONS;
+use super::faults::SOURCE_HOSTS;
 use super::observed_log::ObservedLog;
 use super::suite::Run;
 use super::{FRAGILE, Mirroring};
 use crate::accidents::test_cluster::Outcome;
 use crate::hosts::node_at;
+use crate::world::network::Replacement;
 
 const PARTITION: PartitionIndex = PartitionIndex(0);
 /// The hosts of the topic's two replicas at the source.
 const REPLICAS: [usize; 2] = [0, 1];
+const KAFKA_PORT: u16 = 9092;
 const DELETED_KEY: &str = "deleted";
 /// The cleaner needs one run to date a tombstone, and another to remove it. This allows for many more.
 const MAX_CLEANING_ROUNDS: usize = 60;
@@ -35,6 +42,12 @@ pub enum Incident {
     Recreation,
     /// Compaction removes a tombstone while the mirror is paused.
     MissedTombstone,
+    /// The source sends a batch with the wrong checksum.
+    CorruptBatch,
+    /// The source sends a batch whose header announces more bytes than the mirror can store.
+    OversizedBatch,
+    /// The source sends a batch with the magic byte of Kafka's message format 1.
+    OldFormat,
 }
 
 pub fn cause(run: &mut Run<'_>, incident: Incident) -> Outcome {
@@ -46,6 +59,11 @@ pub fn cause(run: &mut Run<'_>, incident: Incident) -> Outcome {
         Incident::Truncation => (truncate(run)?, StopReason::Diverged, "truncated sources"),
         Incident::Recreation => (recreate(run)?, StopReason::TopicRecreated, "recreated source topics"),
         Incident::MissedTombstone => (remove_tombstone(run)?, StopReason::MissedDeletions, "missed tombstones"),
+        Incident::CorruptBatch => (damage_batch(run, corrupt)?, StopReason::CorruptBatch, "corrupt source batches"),
+        Incident::OversizedBatch => {
+            (damage_batch(run, enlarge)?, StopReason::OversizedBatch, "oversized source batches")
+        }
+        Incident::OldFormat => (damage_batch(run, downgrade)?, StopReason::OldFormat, "old-format source batches"),
     };
     run.mirroring.wants_pause.set(false);
 
@@ -59,7 +77,59 @@ pub fn cause(run: &mut Run<'_>, incident: Incident) -> Outcome {
         return Err(format!("the copy must stop at {copied} as {reason:?}, but it ends at {end} with stop {stop:?}"));
     }
     run.mirroring.count(counter, 1);
+
+    if matches!(incident, Incident::CorruptBatch | Incident::OversizedBatch | Incident::OldFormat) {
+        repair_and_resume(run)?;
+    }
     Ok(())
+}
+
+/// Makes the source alter the header of a new batch, which lies between two valid ones, in all of its responses.
+/// Returns the offset of that batch.
+fn damage_batch(run: &mut Run<'_>, alter: fn(BatchHeader) -> Vec<u8>) -> Outcome<Offset> {
+    let copied = wait_until_copied(run)?;
+    pause(run)?;
+    write_many(run, "new", 3)?;
+
+    let log = run.mirroring.source.log(FRAGILE, PARTITION);
+    let (offset, batch) = log.batches.range(copied..).nth(1).ok_or("the new batches were not observed")?;
+    let original = batch.parts()[0].to_vec();
+    set_damage(run, Some(&Replacement { port: KAFKA_PORT, original, damaged: alter(*batch.header()) }));
+    Ok(*offset)
+}
+
+fn corrupt(header: BatchHeader) -> Vec<u8> {
+    BatchHeader { crc: header.crc ^ 1, ..header }.encode().to_vec()
+}
+
+fn enlarge(header: BatchHeader) -> Vec<u8> {
+    BatchHeader { length: MAX_BATCH_BYTES as i32, ..header }.encode().to_vec()
+}
+
+fn downgrade(header: BatchHeader) -> Vec<u8> {
+    const MAGIC_POSITION: usize = 16;
+    let mut bytes = header.encode().to_vec();
+    bytes[MAGIC_POSITION] = 1;
+    bytes
+}
+
+fn set_damage(run: &Run<'_>, replacement: Option<&Replacement>) {
+    for host in &run.hosts.all[SOURCE_HOSTS] {
+        host.machine.damage.set(replacement.cloned());
+    }
+}
+
+/// Ends the damage, and checks that the copy continues with the batch at which it stopped.
+fn repair_and_resume(run: &mut Run<'_>) -> Outcome {
+    set_damage(run, None);
+    // The operator resumes only a mirror that is paused.
+    pause(run)?;
+    run.mirroring.wants_pause.set(false);
+
+    let end = wait_until_copied(run)?;
+    let original = run.mirroring.source.log(FRAGILE, PARTITION);
+    let copy = run.mirroring.mirror.log(FRAGILE, PARTITION);
+    compare_batches(&original, &copy, Offset(0), end).map_err(|reason| format!("the resumed copy differs: {reason}"))
 }
 
 /// Lets the leader commit records alone, and then elects the other replica. Returns the end of the copy.

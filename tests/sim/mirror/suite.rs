@@ -1,6 +1,6 @@
 //! The mirror suite: a source on the hosts `n1` to `n3`, and a mirror on `n4` to `n6`. Each numbers its nodes from 1.
 //!
-//! Odd seeds plan the promotion, and even seeds force it. Every other even seed first has an incident at the source.
+//! Odd seeds plan the promotion, and even seeds force it. Most even seeds first have an incident at the source.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -43,6 +43,9 @@ pub const COVERAGE: Coverage = Coverage {
         "truncated sources",
         "recreated source topics",
         "missed tombstones",
+        "corrupt source batches",
+        "oversized source batches",
+        "old-format source batches",
         "killed nodes",
         "machine crashes",
         "frozen nodes",
@@ -54,10 +57,13 @@ pub const COVERAGE: Coverage = Coverage {
 };
 
 pub fn run(seed: u64, trace: Trace) -> Report {
-    let incident = match seed % 12 {
-        2 => Some(Incident::Truncation),
-        6 => Some(Incident::Recreation),
-        10 => Some(Incident::MissedTombstone),
+    let incident = match seed % 24 {
+        2 | 14 => Some(Incident::Truncation),
+        6 | 18 => Some(Incident::Recreation),
+        10 | 22 => Some(Incident::MissedTombstone),
+        8 => Some(Incident::CorruptBatch),
+        12 => Some(Incident::OversizedBatch),
+        16 => Some(Incident::OldFormat),
         _ => None,
     };
     let mut run = Run::new(seed, &trace);

@@ -34,6 +34,7 @@ pub struct Machine {
     /// The switches that make single log directories hang. They work only with [`Self::with_disk_stalls`].
     pub disk_gates: DiskGates,
     pub sent: Arc<network::SentCounts>,
+    pub damage: network::Damage,
     clock_offset_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,
     stall_rng: Option<Arc<SharedRng>>,
@@ -53,6 +54,7 @@ impl Machine {
             directory_gate: Gate::default(),
             disk_gates: DiskGates::default(),
             sent: Arc::default(),
+            damage: network::Damage::default(),
             clock_offset_ms,
             sync_latency_ms: Arc::default(),
             stall_rng: None,
@@ -111,6 +113,7 @@ impl Machine {
                 bytes_per_ms: self.bytes_per_ms,
                 gate: self.gate.clone(),
                 sent: Arc::clone(&self.sent),
+                damage: self.damage.clone(),
             }),
             stores: Arc::new(store::JournalStores { disk: disk.clone() }),
             disk,

@@ -1,13 +1,14 @@
 //! The `Network` trait implemented on turmoil, whose links the simulation can delay, partition and reset.
 //!
-//! Bandwidth can also be limited, so that large messages take longer than small ones.
+//! Bandwidth can also be limited, so that large messages take longer than small ones, and the bytes that a
+//! machine sends can be damaged.
 
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -29,6 +30,38 @@ pub struct SimNetwork {
     pub bytes_per_ms: Option<u64>,
     pub gate: Gate,
     pub sent: Arc<SentCounts>,
+    pub damage: Damage,
+}
+
+/// A sequence of bytes that a machine replaces with another one of the same length, in all that it sends from a port.
+#[derive(Clone)]
+pub struct Replacement {
+    pub port: u16,
+    pub original: Vec<u8>,
+    pub damaged: Vec<u8>,
+}
+
+/// The replacement that a machine currently makes, if any.
+#[derive(Clone, Default)]
+pub struct Damage(Arc<Mutex<Option<Replacement>>>);
+
+impl Damage {
+    pub fn set(&self, replacement: Option<Replacement>) {
+        *self.0.lock().expect("lock poisoned") = replacement;
+    }
+
+    /// Returns what `stream` must send in place of `bytes`, if that differs. It misses a sequence that spans writes.
+    fn apply(&self, stream: &TcpStream, bytes: &[u8]) -> Option<Vec<u8>> {
+        let current = self.0.lock().expect("lock poisoned");
+        let Replacement { port, original, damaged } = current.as_ref()?;
+        if stream.local_addr().ok()?.port() != *port {
+            return None;
+        }
+        let position = bytes.windows(original.len()).position(|window| window == original.as_slice())?;
+        let mut altered = bytes.to_vec();
+        altered[position..position + original.len()].copy_from_slice(damaged);
+        Some(altered)
+    }
 }
 
 /// The socket writes and the bytes that a machine has sent.
@@ -81,13 +114,14 @@ impl Listener for SimListener {
     }
 }
 
-struct SimStream(TcpStream, Option<Throttle>, Gate, Arc<SentCounts>);
+struct SimStream(TcpStream, Option<Throttle>, Gate, Arc<SentCounts>, Damage);
 
 impl SimStream {
     fn wrap(stream: TcpStream, network: &SimNetwork) -> Connection {
         let throttle =
             |bytes_per_ms| Throttle { bytes_per_ms, idle_at: Instant::now(), wait: Box::pin(sleep(Duration::ZERO)) };
-        Box::new(Self(stream, network.bytes_per_ms.map(throttle), network.gate.clone(), Arc::clone(&network.sent)))
+        let throttle = network.bytes_per_ms.map(throttle);
+        Box::new(Self(stream, throttle, network.gate.clone(), Arc::clone(&network.sent), network.damage.clone()))
     }
 }
 
@@ -147,8 +181,10 @@ impl AsyncRead for SimStream {
 
 impl AsyncWrite for SimStream {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
-        let Self(stream, throttle, gate, counts) = &mut *self;
+        let Self(stream, throttle, gate, counts, damage) = &mut *self;
         ready!(gate.poll_open(cx));
+        let damaged = damage.apply(stream, bytes);
+        let bytes = damaged.as_deref().unwrap_or(bytes);
         let Some(throttle) = throttle else {
             return Pin::new(stream).poll_write(cx, bytes).map_ok(|sent| {
                 counts.record(sent);
