@@ -222,25 +222,32 @@ fn create_topic(run: &mut Run<'_>, incident: Incident) -> Outcome {
     run.complete("the creation of the topic", task.boxed_local())
 }
 
-/// Writes one record to the source, in a batch of its own.
 fn write(run: &mut Run<'_>, key: &str, value: Option<&'static str>) -> Outcome {
-    let key = Bytes::from(key.to_owned());
-    let mirroring = Rc::clone(&run.mirroring);
-    let task = async move {
-        loop {
-            let producer = Producer::new(&mirroring.source.client(), OPTIONS);
-            match producer.send(&Text::from_static(FRAGILE), PARTITION, Some(key.clone()), value.map(Bytes::from)).await
-            {
-                Ok(_) => return,
-                Err(error) => mirroring.trace.event(format_args!("failed to write to {FRAGILE}: {error}")),
-            }
-        }
-    };
-    run.complete("a write to the source", task.boxed_local())
+    write_keys(run, vec![key.to_owned()], value)
 }
 
 fn write_many(run: &mut Run<'_>, prefix: &str, count: i64) -> Outcome {
-    (0..count).try_for_each(|number| write(run, &format!("{prefix} {number}"), Some("value")))
+    write_keys(run, (0..count).map(|number| format!("{prefix} {number}")).collect(), Some("value"))
+}
+
+/// Writes a record for each key to the source, each in a batch of its own.
+fn write_keys(run: &mut Run<'_>, keys: Vec<String>, value: Option<&'static str>) -> Outcome {
+    let mirroring = Rc::clone(&run.mirroring);
+    let task = async move {
+        // The records share a producer, because a new one can lose a second by connecting to a node that is down.
+        let connect = || Producer::new(&mirroring.source.client(), OPTIONS);
+        let mut producer = connect();
+        let topic = Text::from_static(FRAGILE);
+        for key in keys.into_iter().map(Bytes::from) {
+            loop {
+                let result = producer.send(&topic, PARTITION, Some(key.clone()), value.map(Bytes::from)).await;
+                let Err(error) = result else { break };
+                mirroring.trace.event(format_args!("failed to write to {FRAGILE}: {error}"));
+                producer = connect();
+            }
+        }
+    };
+    run.complete("the writes to the source", task.boxed_local())
 }
 
 /// Waits until the mirror has committed all of the partition, and returns its end.
