@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, kubernetes, advisories]
+        job: [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, mirror, kubernetes, advisories]
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
