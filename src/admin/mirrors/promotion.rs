@@ -266,14 +266,14 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_counts_all_obstacles_that_it_leaves_out() {
+    fn an_error_counts_all_obstacles_that_it_leaves_out() {
         let fixture = Fixture::new();
         let all = vec!["an obstacle".to_owned(); 25];
         let mut shortened = all[..MAX_LISTED_OBSTACLES].to_vec();
         shortened.push("and 15 more".to_owned());
         for obstacles in [all, shortened] {
-            let refusal = refuse_obstacles(fixture.mirror(), &obstacles).unwrap_err();
-            assert!(refusal.message().contains("and 15 more"), "{refusal}");
+            let error = refuse_obstacles(fixture.mirror(), &obstacles).unwrap_err();
+            assert!(error.message().contains("and 15 more"), "{error}");
         }
     }
 

@@ -84,7 +84,7 @@ pub fn cause(run: &mut Run<'_>, incident: Incident) -> Outcome {
     Ok(())
 }
 
-/// Makes the source alter the header of a new batch, which lies between two valid ones, in all of its responses.
+/// Makes the source alter the header of a new batch, which is between two valid ones, in all of its responses.
 /// Returns the offset of that batch.
 fn damage_batch(run: &mut Run<'_>, alter: fn(BatchHeader) -> Vec<u8>) -> Outcome<Offset> {
     let copied = wait_until_copied(run)?;
