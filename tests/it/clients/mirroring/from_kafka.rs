@@ -129,7 +129,7 @@ fn dump_batches(cluster: &Cluster, node: usize, starts: &BTreeMap<String, i64>) 
     let dump = dump_log(&["--files", &segments.join(",")]);
     assert!(!dump.contains("isvalid: false"), "{dump}");
 
-    let batch_line = Regex::new(r"baseOffset: (\d+) lastOffset: (\d+) .* crc: (\d+) isvalid: true").unwrap();
+    let batch_line = Regex::new(r"baseOffset: ([0-9]+) lastOffset: ([0-9]+) .* crc: ([0-9]+) isvalid: true").unwrap();
     let mut batches: BTreeMap<String, Vec<[i64; 3]>> = BTreeMap::new();
     for section in dump.split("Dumping ").skip(1) {
         let segment = Path::new(section.lines().next().unwrap());
