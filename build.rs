@@ -117,7 +117,13 @@ fn write_admin_descriptors(all: &FileDescriptorSet) -> Result<(), Box<dyn Error>
     let file = all.file.iter().filter(|file| file.name() == "admin.proto").cloned().collect();
     let (mut admin, out) = (FileDescriptorSet { file }, PathBuf::from(env::var("OUT_DIR")?));
     fs::write(out.join("admin.descriptors"), admin.encode_to_vec())?;
-    admin.file.iter_mut().for_each(|file| file.source_code_info = None);
+    for file in &mut admin.file {
+        file.source_code_info = None;
+
+        // The console derives the JSON names from the field names, so it need not download both.
+        let fields = file.message_type.iter_mut().flat_map(|message| &mut message.field);
+        fields.for_each(|field| field.json_name = None);
+    }
     fs::write(out.join("admin.schema"), admin.encode_to_vec())?;
     Ok(())
 }
