@@ -60,6 +60,14 @@ build_tests() {
     source deploy/setup.sh
     with_progress "Building the tests" cargo build --bins --tests
     step_times+=("build $SECONDS s")
+    narrow_priorities
+}
+
+# The tests run dozens of busy threads on each core. A node's background threads, such as those of its admin port, have
+# a tenth of the usual share, and would wait for many seconds. Nice values end at 19, so from 16 they get half a share.
+narrow_priorities() {
+    # This fails if the script already runs at a lower priority, which has the same effect.
+    renice -n 16 -p $$ >/dev/null 2>&1 || true
 }
 
 list_ecosystem_tests() {

@@ -36,7 +36,7 @@ use super::scheduler::Scheduler;
 use crate::base::executor::Task;
 use crate::base::limits::ACCEPT_RETRY;
 use crate::base::network::{Connection, Listener};
-use crate::grpc::limits::ADMIN_STALL_TIMEOUT;
+use crate::grpc::limits::{ADMIN_REQUEST_TIMEOUT, ADMIN_STALL_TIMEOUT};
 use crate::server::handshake_slots::{HandshakeSlot, HandshakeSlots};
 use crate::server::lazy_reactor::LazyReactor;
 use crate::tls;
@@ -50,8 +50,10 @@ const MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS: usize = 128;
 /// the kernel's queue, in which everyone waits. With more, they would displace each other before they have run.
 const MAX_ACCEPTS_PER_TURN: usize = MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS / 4;
 
-/// How long a connection on probation may stay open. A health probe needs a few milliseconds.
-const ADMIN_LOGIN_TIMEOUT: Duration = Duration::from_secs(9);
+/// How long a connection on probation may stay open. The time includes this node's own part of the handshake, which
+/// takes seconds if the machine is saturated, because the port's threads have a low priority. The node therefore waits
+/// longer than a command does.
+const ADMIN_LOGIN_TIMEOUT: Duration = ADMIN_REQUEST_TIMEOUT.saturating_add(Duration::from_secs(5));
 
 /// The size of an admin request's headers. It leaves room for a large OAuth token.
 const MAX_ADMIN_HEADER_BYTES: u32 = 16 * 1024;
