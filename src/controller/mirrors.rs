@@ -132,7 +132,7 @@ pub(super) fn resume(draft: &mut Draft<'_>, id: MirrorId) -> Result<(), Rejectio
             mirror.name
         )));
     }
-    if let Some((topic, _)) = live_topics(draft.image(), id).find(|(_, link)| link.phase == MirrorPhase::Demoting) {
+    if let Some((topic, _)) = draft.image().mirrored_topics(id).find(|(_, link)| link.phase == MirrorPhase::Demoting) {
         return Err(RejectionCode::PolicyViolation.because(format!(
             "topic {} is still demoted: run `dohle mirror promote {} --reverse` on the other cluster again",
             topic.name, mirror.name
@@ -171,7 +171,7 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: MirrorId, delete_topics: bool) -
     let Some(mirror) = image.mirrors().get(id) else { return Ok(()) };
     let name = &mirror.name;
     let mut has_deleted = false;
-    for (topic, link) in live_topics(&image, id) {
+    for (topic, link) in image.mirrored_topics(id) {
         // A topic in another phase than `Copying` may hold records that the source lacks.
         let advice = match link.phase {
             MirrorPhase::Promoted => continue,
@@ -239,8 +239,9 @@ pub(super) fn promote(
 
     if is_whole {
         // A topic that was created after the caller's checks has not passed them.
-        let mut unpromoted =
-            live_topics(&image, id).filter(|(_, it)| matches!(it.phase, MirrorPhase::Demoting | MirrorPhase::Copying));
+        let mut unpromoted = image
+            .mirrored_topics(id)
+            .filter(|(_, it)| matches!(it.phase, MirrorPhase::Demoting | MirrorPhase::Copying));
         if let Some((topic, _)) = unpromoted.find(|(topic, _)| !chosen.contains(&topic.id)) {
             let reason = format!("mirror {} has just gained the topic {}: try again", mirror.name, topic.name);
             return Err(RejectionCode::PolicyViolation.because(reason));
@@ -453,11 +454,6 @@ fn find_topic<'a>(image: &'a Image, mirror: &Mirror, id: TopicId) -> Result<(&'a
             Err(RejectionCode::InvalidRequest.because(reason))
         }
     }
-}
-
-/// Returns the topics of a mirror that have not been deleted.
-fn live_topics(image: &Image, id: MirrorId) -> impl Iterator<Item = (&Topic, &MirroredTopic)> {
-    image.mirrors().topics_of(id).filter_map(move |(topic, link)| Some((image.topics().get(topic)?, link)))
 }
 
 pub(super) fn unknown_mirror(id: MirrorId) -> Rejection {
