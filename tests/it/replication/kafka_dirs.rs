@@ -3,39 +3,98 @@
 use std::fs;
 
 use dohle::base::ids::Offset;
+use dohle::metadata::Image;
 use tempfile::TempDir;
 
-use super::node::{NAME, Setup, TOPIC, image_of, lead_and_append, leaderless};
+use super::node::{NAME, Node, Setup, TOPIC, image_of, lead_and_append, leaderless, topic_records};
+
+const RECORDS: usize = 5;
+
+/// A node whose log directory Dohle has already used, and the log that stands in for Kafka's.
+struct Migration {
+    root: TempDir,
+    original: TempDir,
+}
+
+impl Migration {
+    fn new() -> Self {
+        let original = TempDir::new().unwrap();
+        let image = image_of(TOPIC, NAME, leaderless());
+        let node = Setup::new(original.path(), &["a"]).start(dohle::host::world(), &image);
+        lead_and_append(&node.replica(TOPIC), 0, RECORDS);
+        node.log_dirs.close_all();
+
+        let migration = Self { root: TempDir::new().unwrap(), original };
+        migration.start().log_dirs.close_all();
+        migration
+    }
+
+    fn start(&self) -> Node {
+        Setup::new(self.root.path(), &["a"]).start(dohle::host::world(), &Image::default())
+    }
+
+    /// Copies the partition as Kafka leaves it after deleting the records below `start`.
+    fn copy_partition(&self, start: i64) {
+        let partition = format!("a/{NAME}-0");
+        let copy = self.root.path().join(&partition);
+        fs::create_dir_all(&copy).unwrap();
+        for file in fs::read_dir(self.original.path().join(&partition)).unwrap().map(Result::unwrap) {
+            fs::copy(file.path(), copy.join(file.file_name())).unwrap();
+        }
+        fs::write(copy.join("partition.metadata"), format!("version: 0\ntopic_id: {TOPIC}")).unwrap();
+        fs::write(copy.join("leader-epoch-checkpoint"), format!("0\n1\n0 {start}\n")).unwrap();
+    }
+
+    fn copy_checkpoint(&self, start: i64) {
+        let text = format!("0\n2\n{NAME} 0 {start}\n{NAME} 1 4\n");
+        fs::write(self.root.path().join("a/log-start-offset-checkpoint"), text).unwrap();
+    }
+
+    /// Starts the node, gives it the topic, and returns the start offset of its replica.
+    fn adopt(&self) -> Offset {
+        let mut node = self.start();
+        node.apply(&topic_records(TOPIC, NAME, vec![leaderless()]));
+        let ends = node.replica(TOPIC).log_ends();
+        assert_eq!(ends.end, Offset(RECORDS as i64));
+        ends.log_start
+    }
+}
 
 #[test]
-fn kafkas_partitions_keep_their_start_offsets_and_are_refused_without_them() {
-    let image = image_of(TOPIC, NAME, leaderless());
-    let original = TempDir::new().unwrap();
-    let node = Setup::new(original.path(), &["a"]).start(dohle::host::world(), &image);
-    lead_and_append(&node.replica(TOPIC), 0, 5);
-    node.log_dirs.close_all();
+fn kafkas_start_offsets_survive_a_start_that_writes_no_checkpoint() {
+    let migration = Migration::new();
+    migration.copy_partition(3);
+    migration.copy_checkpoint(3);
+    drop(Setup::new(migration.root.path(), &["a"]).open(&dohle::host::world()).unwrap());
+    assert_eq!(migration.adopt(), Offset(3));
+}
 
-    let root = TempDir::new().unwrap();
-    let setup = Setup::new(root.path(), &["a"]);
-    let partition = format!("a/{NAME}-0");
-    let copy = root.path().join(&partition);
-    fs::create_dir_all(&copy).unwrap();
-    for file in fs::read_dir(original.path().join(&partition)).unwrap().map(Result::unwrap) {
-        fs::copy(file.path(), copy.join(file.file_name())).unwrap();
+#[test]
+fn kafkas_start_offsets_can_be_supplied_after_a_start_with_missing_or_wrong_ones() {
+    for wrong in [None, Some(1), Some(4)] {
+        let migration = Migration::new();
+        migration.copy_partition(3);
+        if let Some(start) = wrong {
+            migration.copy_checkpoint(start);
+        }
+        migration.start().log_dirs.close_all();
+
+        migration.copy_checkpoint(3);
+        assert_eq!(migration.adopt(), Offset(3), "the first checkpoint had {wrong:?}");
     }
-    fs::write(copy.join("partition.metadata"), format!("version: 0\ntopic_id: {TOPIC}")).unwrap();
+}
 
-    // A node that is merely started again must not get past the check.
-    for _ in 0..2 {
-        let Err(error) = setup.open(&dohle::host::world()) else { panic!("the start offsets are unknown") };
-        assert!(error.to_string().contains("log-start-offset-checkpoint"), "{error}");
+#[test]
+fn a_second_copy_from_kafka_does_not_inherit_the_start_offset_of_the_first() {
+    for (first, second) in [(1, 3), (3, 1)] {
+        let migration = Migration::new();
+        migration.copy_partition(first);
+        migration.copy_checkpoint(first);
+        migration.start().log_dirs.close_all();
+
+        fs::remove_dir_all(migration.root.path().join("a/stray")).unwrap();
+        migration.copy_partition(second);
+        migration.copy_checkpoint(second);
+        assert_eq!(migration.adopt(), Offset(second));
     }
-
-    // The first start replaces Kafka's manifest, and may end before it has written a checkpoint.
-    let starts = format!("0\n2\n{NAME} 0 3\n{NAME} 1 4\n");
-    fs::write(root.path().join("a/log-start-offset-checkpoint"), starts).unwrap();
-    drop(setup.open(&dohle::host::world()).unwrap());
-
-    let ends = setup.start(dohle::host::world(), &image).replica(TOPIC).log_ends();
-    assert_eq!((ends.log_start, ends.end), (Offset(3), Offset(5)));
 }
