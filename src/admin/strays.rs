@@ -29,10 +29,10 @@ impl Strays for StraysService {
 
     async fn adopt(&self, request: Request<AdoptStraysRequest>) -> Result<Response<Topic>, Status> {
         let origin = origin(&request, "Strays/Adopt");
-        let AdoptStraysRequest { topic_id, name, configs, validate_only } = request.into_inner();
+        let AdoptStraysRequest { topic_id, name, configs, allow_deleted_records, validate_only } = request.into_inner();
         let topic = parse_stray(&topic_id)?;
         let configs = configs.into_iter().collect();
-        let command = Command::AdoptStrays(AdoptStrays { topic, name: name.clone(), configs });
+        let command = Command::AdoptStrays(AdoptStrays { topic, name: name.clone(), configs, allow_deleted_records });
         self.node.submit_or_validate(command, &origin, validate_only).await?;
         let image = self.node.image()?;
         if validate_only {

@@ -36,6 +36,9 @@ Examples:
         /// Set a topic configuration property (repeatable)
         #[arg(short, long, value_name = "KEY=VALUE", value_parser = parse_key_value)]
         config: Vec<(String, String)>,
+        /// Adopt replicas whose start offset is unknown; deleted records that are still in their segments reappear
+        #[arg(long)]
+        allow_deleted_records: bool,
         #[command(flatten)]
         dry_run: DryRun,
     },
@@ -64,10 +67,11 @@ pub(super) async fn run(
             print_stream(client.list(ListStraysRequest {}), format_strays, admin, output, console).await?;
             Ok(String::new())
         }
-        StrayCommand::Adopt { topic_id, name, config, dry_run } => {
+        StrayCommand::Adopt { topic_id, name, config, allow_deleted_records, dry_run } => {
             let configs = configs::to_unique_map(config)?;
             let validate_only = dry_run.is_set();
-            let request = AdoptStraysRequest { topic_id: topic_id.to_string(), name, configs, validate_only };
+            let topic_id = topic_id.to_string();
+            let request = AdoptStraysRequest { topic_id, name, configs, allow_deleted_records, validate_only };
             let topic = admin.call(client.adopt(request)).await?;
             if !validate_only {
                 topic_views::measure_and_print(topic, admin, output, console).await;

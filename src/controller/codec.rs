@@ -157,7 +157,13 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         }
         Request::AdoptStrays(it) => {
             let configs = decode_settings(it.configs);
-            Command::AdoptStrays(AdoptStrays { topic: topic(&it.topic_id)?, name: it.name, configs })
+            let allow_deleted_records = it.allow_deleted_records;
+            Command::AdoptStrays(AdoptStrays {
+                topic: topic(&it.topic_id)?,
+                name: it.name,
+                configs,
+                allow_deleted_records,
+            })
         }
         Request::PurgeStrays(it) => Command::PurgeStrays { topic: topic(&it.topic_id)? },
         Request::CreateTopics(it) => {
@@ -330,7 +336,12 @@ fn decode_unfence(it: proto::Unfence) -> Unfence {
 }
 
 fn encode_adopt_strays(it: &AdoptStrays) -> proto::AdoptStrays {
-    proto::AdoptStrays { topic_id: id(it.topic.0), name: it.name.clone(), configs: encode_settings(&it.configs) }
+    proto::AdoptStrays {
+        topic_id: id(it.topic.0),
+        name: it.name.clone(),
+        configs: encode_settings(&it.configs),
+        allow_deleted_records: it.allow_deleted_records,
+    }
 }
 
 fn decode_report_log_dirs(it: proto::ReportLogDirs) -> ReportLogDirs {

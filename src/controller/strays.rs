@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::configs::to_topic_setting;
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, elections, topics};
-use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, PartitionIndex, TopicId};
+use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{StrayTopic, Strays};
 use crate::metadata::partitions::{MAX_REPLICAS, Partition, PartitionState, ReplicaSet};
@@ -24,7 +24,8 @@ const UNLIMITED_RETENTION: [(&str, &str); 3] =
     [("cleanup.policy", "delete"), ("retention.bytes", "-1"), ("retention.ms", "-1")];
 
 /// The leftover logs of one partition whose topic is not in the metadata. The most complete log sorts first.
-type Candidates = Vec<(Reverse<LogEnd>, NodeId)>;
+/// Among equals, it is the one with the highest start offset, because the others have missed a deletion.
+type Candidates = Vec<(Reverse<(LogEnd, Offset)>, NodeId)>;
 
 /// A request to rebuild a topic from stray replicas, which are logs whose topic is not in the metadata.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -33,6 +34,8 @@ pub struct AdoptStrays {
     /// The topic's name. Defaults to the name stored in the replicas' directories.
     pub name: Option<String>,
     pub configs: Vec<(String, String)>,
+    /// Whether to adopt logs whose start offset is unknown, although deleted records may become readable again.
+    pub allow_deleted_records: bool,
 }
 
 pub(super) fn report(
@@ -69,6 +72,9 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     let existing = image.topics().get(topic);
     let first = PartitionIndex(existing.map_or(0, Topic::partition_count) as i32);
     let mut partitions = build_partitions(&holders, first)?;
+    if !partitions.is_empty() && !request.allow_deleted_records {
+        check_starts(&holders)?;
+    }
     elections::skip_lost_epochs(draft, &mut partitions);
     super::deleted_topics::skip_foreign_epochs(image, topic, &mut partitions);
     match existing {
@@ -81,6 +87,17 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
     draft.record(MetadataRecord::PartitionsCreated { topic, first, partitions });
     super::schema_registry::configure_topic(draft);
     Ok(())
+}
+
+/// Fails if any replica may begin with deleted records. Even one that would not lead may know of a later deletion.
+fn check_starts(holders: &[(NodeId, &StrayTopic)]) -> Result<(), Rejection> {
+    let Some((node, stray)) = holders.iter().find(|(_, stray)| stray.has_unknown_start) else { return Ok(()) };
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "node {node} does not know which records of topic {} were deleted: copy the stopped Kafka broker's \
+         log-start-offset-checkpoint into the log directory that got its partitions and restart the node, or add \
+         --allow-deleted-records to let deleted records that are still in the segments become readable again",
+        stray.name
+    )))
 }
 
 fn explain_wait(image: &Image, node: NodeId) -> String {
@@ -129,7 +146,7 @@ fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) ->
     let mut replicas: BTreeMap<PartitionIndex, Candidates> = BTreeMap::new();
     for (node, stray) in holders {
         for (index, end) in stray.partitions.range(first..) {
-            replicas.entry(*index).or_default().push((Reverse(*end), *node));
+            replicas.entry(*index).or_default().push((Reverse((*end, stray.start_of(*index))), *node));
         }
     }
     let build = |(expected, (index, mut replicas)): (i32, (PartitionIndex, Candidates))| {
@@ -138,7 +155,7 @@ fn build_partitions(holders: &[(NodeId, &StrayTopic)], first: PartitionIndex) ->
             return Err(RejectionCode::InvalidReplicaAssignment.because(message));
         }
         replicas.sort_unstable();
-        let (Reverse(best), leader) = replicas[0];
+        let (Reverse((best, _)), leader) = replicas[0];
         let state = PartitionState {
             isr: ReplicaSet::at(0),
             leader: Some(leader),

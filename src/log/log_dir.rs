@@ -198,18 +198,10 @@ impl LogDir {
     }
 
     /// Reads the start offsets of partitions that were copied from Kafka. Those that begin with their first segment are
-    /// not listed. A missing file is an error if it `is_required`.
-    pub(crate) fn read_kafka_starts(&self, is_required: bool) -> Result<StartOffsets, LogError> {
-        let path = self.path.join(KAFKA_STARTS_FILE);
-        match self.read(KAFKA_STARTS_FILE)? {
-            Some(bytes) => parse_start_offsets(&path, &bytes),
-            None if is_required => {
-                let reason = "this file is missing, but the directory has Kafka's partitions. Copy it from Kafka's log \
-                              directory, or deleted records would become readable again";
-                Err(LogError::Malformed { path, line: 1, reason })
-            }
-            None => Ok(StartOffsets::new()),
-        }
+    /// not listed. A missing or malformed file lists nothing, which is safe because `confirm_start` checks each offset.
+    pub(crate) fn read_kafka_starts(&self) -> Result<StartOffsets, LogError> {
+        let bytes = self.read(KAFKA_STARTS_FILE)?.unwrap_or_default();
+        Ok(parse_start_offsets(&self.path.join(KAFKA_STARTS_FILE), &bytes).unwrap_or_default())
     }
 
     /// Durably replaces the checkpoint. This also syncs the log directory.

@@ -108,3 +108,4 @@ pub(crate) use closed_logs::Occupant;
 
 mod inspection;
 pub(crate) use inspection::EndEstimate;
+mod start_check;

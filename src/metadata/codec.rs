@@ -598,11 +598,18 @@ fn uuid(bytes: &Bytes, field: &'static str) -> Result<Uuid, MalformedRecord> {
 }
 
 pub(crate) fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
-    let encode = |(key, topic): (&TopicId, &StrayTopic)| proto::TopicLogs {
-        topic_id: id(key.0),
-        name: topic.name.clone(),
-        bytes: topic.bytes,
-        logs: topic.partitions.iter().map(|(index, end)| encode_log(*index, *end)).collect(),
+    let encode = |(key, topic): (&TopicId, &StrayTopic)| {
+        let with_start = |(index, end): (&PartitionIndex, &LogEnd)| proto::PartitionLog {
+            start_offset: topic.start_of(*index).0,
+            ..encode_log(*index, *end)
+        };
+        proto::TopicLogs {
+            topic_id: id(key.0),
+            name: topic.name.clone(),
+            bytes: topic.bytes,
+            logs: topic.partitions.iter().map(with_start).collect(),
+            has_unknown_start: topic.has_unknown_start,
+        }
     };
     strays.iter().map(encode).collect()
 }
@@ -610,7 +617,13 @@ pub(crate) fn encode_strays(strays: &Strays) -> Vec<proto::TopicLogs> {
 pub(crate) fn decode_strays(topics: Vec<proto::TopicLogs>) -> Result<Strays, MalformedRecord> {
     let decode = |topic: proto::TopicLogs| {
         let partitions = topic.logs.iter().map(decode_log).collect();
-        Ok((topic_id(&topic)?, StrayTopic { name: topic.name, bytes: topic.bytes, partitions }))
+        let trimmed = topic.logs.iter().filter(|log| log.start_offset > 0);
+        let starts = trimmed.map(|log| (PartitionIndex(log.partition), Offset(log.start_offset))).collect();
+        let has_unknown_start = topic.has_unknown_start;
+        Ok((
+            topic_id(&topic)?,
+            StrayTopic { name: topic.name, bytes: topic.bytes, partitions, starts, has_unknown_start },
+        ))
     };
     topics.into_iter().map(decode).collect()
 }

@@ -17,7 +17,7 @@ use super::hash::{Digest, DigestKind};
 use super::record::FeatureLevel;
 use crate::base::clock::WallMillis;
 use crate::base::ids::{
-    BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, NodeId, PartitionIndex, TopicId,
+    BrokerEpoch, DirectoryId, IncarnationId, LeaderEpoch, LogEnd, LogState, NodeId, Offset, PartitionIndex, TopicId,
 };
 use crate::config::Roles;
 use crate::config::listener::Protocol;
@@ -306,6 +306,16 @@ pub struct StrayTopic {
     pub name: String,
     pub bytes: u64,
     pub partitions: BTreeMap<PartitionIndex, LogEnd>,
+    /// The log start offsets that are above 0.
+    pub starts: BTreeMap<PartitionIndex, Offset>,
+    /// Whether a log may begin with deleted records, because nothing confirms its start offset.
+    pub has_unknown_start: bool,
+}
+
+impl StrayTopic {
+    pub(crate) fn start_of(&self, index: PartitionIndex) -> Offset {
+        self.starts.get(&index).copied().unwrap_or_default()
+    }
 }
 
 /// One broker's reports about its replicas of the partitions that have no leader.
@@ -330,6 +340,10 @@ fn digest_reports(mut digest: Digest, strays: &Strays, log_reports: &LogReports)
     for (id, topic) in strays {
         digest = digest.bytes(&id.0.0).bytes(topic.name.as_bytes()).word(topic.bytes);
         digest = topic.partitions.iter().fold(digest, |digest, (index, end)| with_end(digest, index, end));
+        digest = topic.starts.iter().fold(digest, |digest, (index, it)| digest.word(index.0 as u64).word(it.0 as u64));
+        if topic.has_unknown_start {
+            digest = digest.word(1);
+        }
     }
     for ((id, index), report) in log_reports {
         digest = digest.bytes(&id.0.0).word(index.0 as u64).pair(report.leader_epoch.0 as u32, report.state as u32);

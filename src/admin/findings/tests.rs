@@ -201,7 +201,7 @@ const CASES: &[(Fault, &[Id], &str)] = &[
     (
         |it| {
             let partitions = [(PartitionIndex(0), LogEnd::EMPTY)].into();
-            let topic = StrayTopic { name: "old".into(), bytes: 1, partitions };
+            let topic = StrayTopic { name: "old".into(), bytes: 1, partitions, ..StrayTopic::default() };
             let strays = Arc::new(Strays::from([(TopicId(Uuid([99; 16])), topic)]));
             apply(it, &MetadataRecord::NodeStrays { node: NodeId(3), strays });
         },

@@ -212,7 +212,7 @@ impl ScriptRunner {
     }
 
     /// Parses the script commands `log-ends` and `strays` (both take `NODE orders-0=EPOCH/OFFSET`), and `adopt` and
-    /// `purge` (both take a topic name).
+    /// `purge` (both take a topic name). A stray's end may be followed by `@START`, or by `@?` if its start is unknown.
     fn log_command(&self, verb: &str, args: &Args<'_>) -> Command {
         let existing =
             |name: &str| self.world.image.topics().named(name).filter(|_| self.world.recovery.has_happened());
@@ -233,14 +233,24 @@ impl ScriptRunner {
                 for ((name, index), end) in logs {
                     let topic = strays.entry(stray_id(&name)).or_default();
                     topic.name = name;
+                    let (end, start) = end.split_once('@').unwrap_or((end, "0"));
                     topic.partitions.insert(index, parse_log_end(end));
+                    match start {
+                        "0" => {}
+                        "?" => topic.has_unknown_start = true,
+                        _ => {
+                            topic.starts.insert(index, Offset(start.parse().expect("invalid start offset")));
+                        }
+                    }
                 }
                 let (node, strays) = (args.node(), Arc::new(strays));
                 Command::ReportStrays { node, epoch: self.world.epoch(node), strays }
             }
             "adopt" => {
                 let name = args.named.get("name").map(|name| (*name).to_owned());
-                Command::AdoptStrays(AdoptStrays { topic: stray_id(args.plain[0]), name, configs: Vec::new() })
+                let topic = stray_id(args.plain[0]);
+                let allow_deleted_records = args.plain.contains(&"allow-deleted-records");
+                Command::AdoptStrays(AdoptStrays { topic, name, configs: Vec::new(), allow_deleted_records })
             }
             _ => Command::PurgeStrays { topic: stray_id(args.plain[0]) },
         }

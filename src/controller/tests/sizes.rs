@@ -100,11 +100,13 @@ fn full_metadata_does_not_refuse_to_adopt_strays() {
     let node = NodeId(1);
     let topic = TopicId(Uuid([7; 16]));
     let end = LogEnd { epoch: LeaderEpoch(1), offset: Offset(5) };
-    let stray = StrayTopic { name: "orders".to_owned(), bytes: 1, partitions: [(PartitionIndex(0), end)].into() };
+    let partitions = [(PartitionIndex(0), end)].into();
+    let stray = StrayTopic { name: "orders".to_owned(), bytes: 1, partitions, ..StrayTopic::default() };
     let strays = Arc::new(Strays::from([(topic, stray)]));
     let epoch = world.epoch(node);
     world.run_ok(Command::ReportStrays { node, epoch, strays });
-    world.run_ok(Command::AdoptStrays(AdoptStrays { topic, name: None, configs: Vec::new() }));
+    let adoption = AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: false };
+    world.run_ok(Command::AdoptStrays(adoption));
     assert!(world.image.topics().get(topic).is_some());
 }
 

@@ -6,7 +6,7 @@ use dohle::base::ids::Offset;
 use dohle::metadata::Image;
 use tempfile::TempDir;
 
-use super::node::{NAME, Node, Setup, TOPIC, image_of, lead_and_append, leaderless, topic_records};
+use super::node::{NAME, Node, PARTITION, Setup, TOPIC, image_of, lead_and_append, leaderless, topic_records};
 
 const RECORDS: usize = 5;
 
@@ -50,6 +50,15 @@ impl Migration {
         fs::write(self.root.path().join("a/log-start-offset-checkpoint"), text).unwrap();
     }
 
+    /// Starts and stops the node, and returns the start offset that it reports for the stray, unless that is unknown.
+    fn report(&self) -> Option<i64> {
+        let node = self.start();
+        let strays = node.log_dirs.watch_strays().borrow().clone().unwrap();
+        node.log_dirs.close_all();
+        let stray = &strays[&TOPIC];
+        (!stray.has_unknown_start).then(|| stray.starts.get(&PARTITION).map_or(0, |start| start.0))
+    }
+
     /// Starts the node, gives it the topic, and returns the start offset of its replica.
     fn adopt(&self) -> Offset {
         let mut node = self.start();
@@ -77,7 +86,8 @@ fn kafkas_start_offsets_can_be_supplied_after_a_start_with_missing_or_wrong_ones
         if let Some(start) = wrong {
             migration.copy_checkpoint(start);
         }
-        migration.start().log_dirs.close_all();
+        // A node that is merely started again must not get past the check.
+        assert_eq!([migration.report(), migration.report()], [None, None], "the checkpoint has {wrong:?}");
 
         migration.copy_checkpoint(3);
         assert_eq!(migration.adopt(), Offset(3), "the first checkpoint had {wrong:?}");
@@ -97,4 +107,49 @@ fn a_second_copy_from_kafka_does_not_inherit_the_start_offset_of_the_first() {
         migration.copy_checkpoint(second);
         assert_eq!(migration.adopt(), Offset(second));
     }
+}
+
+#[test]
+fn a_start_offset_is_known_only_if_both_of_kafkas_files_agree() {
+    for (checkpoint, epochs, expected) in [
+        (None, Some("0\n1\n0 0\n"), Some(0)),
+        (Some(3), Some("0\n1\n0 3\n"), Some(3)),
+        (Some(3), Some("0\n1\n0 0\n"), None),
+        (Some(5), Some("0\n0\n"), Some(5)),
+        (Some(4), Some("0\n0\n"), None),
+        (Some(5), None, None),
+    ] {
+        let migration = Migration::new();
+        migration.copy_partition(0);
+        if let Some(start) = checkpoint {
+            migration.copy_checkpoint(start);
+        }
+        let path = migration.root.path().join(format!("a/{NAME}-0/leader-epoch-checkpoint"));
+        match epochs {
+            Some(text) => fs::write(path, text).unwrap(),
+            None => fs::remove_file(path).unwrap(),
+        }
+        assert_eq!(migration.report(), expected, "{checkpoint:?}, {epochs:?}");
+    }
+}
+
+#[test]
+fn a_log_that_is_adopted_with_an_unknown_start_offset_loses_no_record() {
+    let migration = Migration::new();
+    migration.copy_partition(3);
+    migration.copy_checkpoint(4);
+    assert_eq!(migration.adopt(), Offset(0));
+}
+
+#[test]
+fn a_second_copy_from_kafka_is_noticed_after_a_start_that_writes_no_checkpoint() {
+    let migration = Migration::new();
+    migration.copy_partition(0);
+    assert_eq!(migration.report(), Some(0));
+
+    fs::remove_dir_all(migration.root.path().join("a/stray")).unwrap();
+    migration.copy_partition(3);
+    migration.copy_checkpoint(3);
+    drop(Setup::new(migration.root.path(), &["a"]).open(&dohle::host::world()).unwrap());
+    assert_eq!([migration.report(), migration.report()], [None, Some(3)]);
 }

@@ -219,7 +219,9 @@ fn old_backup_is_restored(cluster: &mut TestCluster<'_>) -> Outcome {
 }
 
 fn adopt(cluster: &mut TestCluster<'_>, topic: TopicId) -> Outcome {
-    cluster.submit(Command::AdoptStrays(AdoptStrays { topic, name: None, configs: Vec::new() }))?;
+    // A crash can leave a log with neither a complete manifest nor an epoch file to confirm its start offset.
+    let adoption = AdoptStrays { topic, name: None, configs: Vec::new(), allow_deleted_records: true };
+    cluster.submit(Command::AdoptStrays(adoption))?;
     cluster.hosts.advance(Duration::from_millis(200))?;
     cluster.wait_until_healthy()
 }

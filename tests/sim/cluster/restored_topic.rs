@@ -440,7 +440,13 @@ impl TestTopic<'_> {
         self.cluster.restores().purged_strays += u64::from(is_purged);
 
         let configs = self.cluster.plan.topic_configs().into_iter().map(|(key, value)| (key.to_owned(), value));
-        let adoption = AdoptStrays { topic: self.id, name: Some(NAME.to_owned()), configs: configs.collect() };
+        // A crash can leave a log with neither a complete manifest nor an epoch file to confirm its start offset.
+        let adoption = AdoptStrays {
+            topic: self.id,
+            name: Some(NAME.to_owned()),
+            configs: configs.collect(),
+            allow_deleted_records: true,
+        };
         self.submit(Command::AdoptStrays(adoption)).await?;
         if is_purged && self.cluster.phase() != Phase::Done {
             self.cluster.report_violation(format!("topic {NAME} was adopted after it had been purged"));

@@ -32,6 +32,8 @@ pub(super) struct Entry {
     pub place: Place,
     pub user: User,
     pub offsets: SavedOffsets,
+    /// Whether `offsets.log_start` is only a lower bound, so that the log may begin with records that were deleted.
+    pub is_start_unknown: bool,
     pub state: LogState,
     /// The kind of recovery that the log needs when it is next opened.
     pub shutdown: LastShutdown,
@@ -102,6 +104,7 @@ impl Entry {
             place,
             user: User::None,
             offsets: SavedOffsets::default(),
+            is_start_unknown: false,
             state: manifest.state,
             shutdown: LastShutdown::Crash,
             may_be_open: false,

@@ -5,11 +5,11 @@
 //! run <broker epoch> <running|stopped> <recovery> <metadata index> <metadata hash>
 //! <topic> <partition> <topic id> <generation> <state> <closed|open|failed> <log start> <recovery point>
 //!     <high watermark> <cleaned to> <aborts in sealed segments> <aborts in the last segment>
-//!     <origin> <end epoch>/<end offset>/<bytes>
+//!     <origin> <end epoch>/<end offset>/<bytes> [start-unknown]
 //! crc <checksum>
 //! ```
 //!
-//! Each copy of a log has one line. Its last two fields are `-` while the log is open. The file is replaced as a
+//! Each copy of a log has one line. Its origin and its end are `-` while the log is open. The file is replaced as a
 //! whole, so the offsets and states in it always belong together.
 
 use std::fmt::Write;
@@ -22,6 +22,9 @@ use crate::log::{EndEstimate, LastShutdown, LogError, Manifest, TxnIndexCount};
 /// The word that a checkpoint stores for each kind of shutdown. The words are part of the file format.
 const SHUTDOWNS: [(LastShutdown, &str); 3] =
     [(LastShutdown::CleanStop, "closed"), (LastShutdown::Crash, "open"), (LastShutdown::MissedSync, "failed")];
+
+/// The optional last field of a line, with its separator.
+const START_UNKNOWN: &str = " start-unknown";
 
 /// The run of the broker that wrote a checkpoint.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -67,9 +70,13 @@ fn encode_entry(text: &mut String, entry: &Entry) -> std::fmt::Result {
     // The end of a log that was not closed can change in a crash. An inexact end is read again after a restart.
     let is_final = entry.shutdown == LastShutdown::CleanStop && !entry.may_be_open;
     match entry.end.and_then(EndEstimate::if_exact).zip(entry.bytes).filter(|_| is_final) {
-        Some((end, bytes)) => writeln!(text, " {}/{}/{bytes}", end.epoch, end.offset),
-        None => writeln!(text, " -"),
+        Some((end, bytes)) => write!(text, " {}/{}/{bytes}", end.epoch, end.offset)?,
+        None => text.push_str(" -"),
     }
+    if entry.is_start_unknown {
+        text.push_str(START_UNKNOWN);
+    }
+    writeln!(text)
 }
 
 /// Parses a checkpoint. Every entry is `Gone` until the scan finds its directory.
@@ -104,7 +111,8 @@ fn parse_run<'a>(lines: &mut impl Iterator<Item = &'a str>) -> Option<RunStamp> 
 }
 
 fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
-    let fields: Vec<&str> = line.split(' ').collect();
+    let without_flag = line.strip_suffix(START_UNKNOWN);
+    let fields: Vec<&str> = without_flag.unwrap_or(line).split(' ').collect();
     let [name, partition, topic, generation, state, shutdown, offsets @ .., sealed, in_last, origin, end] = &fields[..]
     else {
         return None;
@@ -112,6 +120,7 @@ fn parse_entry(line: &str, disk: DiskIndex) -> Option<Entry> {
     let manifest = Manifest::unknown(topic.parse().ok()?, PartitionIndex(partition.parse().ok()?));
     let manifest = Manifest { generation: generation.parse().ok()?, ..manifest };
     let mut entry = Entry::new(manifest, (*name).into(), disk, Place::Gone);
+    entry.is_start_unknown = without_flag.is_some();
     entry.state = LogState::named(state)?;
     entry.shutdown = SHUTDOWNS.iter().find(|(_, name)| name == shutdown)?.0;
 
@@ -142,6 +151,7 @@ mod tests {
         let open = Entry::new(manifest, "crc".into(), 0, Place::Top);
         let kept = Entry {
             offsets: SavedOffsets { recovery_point: Offset(8), high_watermark: Offset(7), ..SavedOffsets::default() },
+            is_start_unknown: true,
             shutdown: LastShutdown::CleanStop,
             origin: Some(BootstrapId(Uuid([1; 16]))),
             end: Some(EndEstimate::exactly(LogEnd { epoch: LeaderEpoch(-1), offset: Offset(8) })),

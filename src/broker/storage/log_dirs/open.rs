@@ -135,6 +135,7 @@ impl LogDirs {
             (entry.user, entry.shutdown) = (User::Replica(Arc::clone(&partition)), LastShutdown::Crash);
             (entry.is_damaged, entry.is_superseded) = (false, false);
             entry.is_undeletable = false;
+            entry.is_start_unknown = false; // clients can now see the start offset, so it is final
             (entry.end, entry.bytes, entry.unsaved_tail_bytes) = (None, None, None);
             if ends.end < entry.offsets.high_watermark {
                 entry.distrust(LogState::Truncated);

@@ -8,9 +8,10 @@
 //! - A directory without a readable manifest gets it back from the line with its name. If there is none, it gets a new
 //!   topic id, so that it is kept as a stray and can be adopted.
 //! - A directory with neither a manifest nor records is not a log. It is left alone, unless it has only a log's files.
-//! - A directory that was copied from Kafka takes its start offset from Kafka's checkpoint, until it has its own line.
+//! - A directory that may have been copied from Kafka takes its start offset from Kafka's checkpoint, if its own files
+//!   confirm that offset. Otherwise its start is unknown, which prevents its adoption, and the next scan tries again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tracing::warn;
@@ -98,20 +99,13 @@ pub(super) fn read_disk(
 }
 
 impl DiskContents {
-    /// Looks up the start offsets of the directories that may have been copied from Kafka, and have no line yet.
+    /// Looks up the start offsets of the directories that may have been copied from Kafka.
     fn add_kafka_starts(&mut self, files: &LogDir) -> Result<(), LogError> {
-        let listed: BTreeSet<_> = self.saved.iter().map(|it| (it.manifest.topic, it.manifest.partition)).collect();
-        let is_unlisted = |found: &FoundLog| {
-            found.foreign_topic().is_some_and(|topic| !listed.contains(&(topic, found.log.partition)))
-        };
-        if !self.found.iter().any(is_unlisted) {
+        if !self.found.iter().any(FoundLog::may_be_foreign) {
             return Ok(());
         }
-
-        // A crash can cut a new manifest after Kafka's two lines too, but only on a disk that has a checkpoint.
-        let has_kafka_manifest = self.found.iter().any(|found| matches!(found.manifest, FoundManifest::TopicOnly(_)));
-        let starts = files.read_kafka_starts(has_kafka_manifest && self.run.is_none())?;
-        for found in self.found.iter_mut().filter(|found| is_unlisted(found)) {
+        let starts = files.read_kafka_starts()?;
+        for found in self.found.iter_mut().filter(|found| found.may_be_foreign()) {
             found.kafka_start = starts.get(&(found.log.topic.clone(), found.log.partition)).copied();
         }
         Ok(())
@@ -175,13 +169,9 @@ impl FoundLog {
         }
     }
 
-    /// Returns the topic id of a directory that Kafka may have created. An earlier start can replace its manifest.
-    fn foreign_topic(&self) -> Option<TopicId> {
-        match self.manifest {
-            FoundManifest::TopicOnly(topic) => Some(topic),
-            FoundManifest::Valid(manifest) if manifest.generation == Generation::UNKNOWN => Some(manifest.topic),
-            FoundManifest::Valid(_) | FoundManifest::Unreadable => None,
-        }
+    /// Returns whether Kafka may have created the directory. An earlier start can have replaced its manifest.
+    fn may_be_foreign(&self) -> bool {
+        self.valid_manifest().is_none_or(|manifest| manifest.generation == Generation::UNKNOWN)
     }
 
     fn has_identity_of(&self, entry: &Entry) -> bool {
@@ -212,7 +202,12 @@ impl Scan<'_> {
         };
         let matching = lines.iter().enumerate().filter(|(_, entry)| matches(entry));
         let Some((position, _)) = matching.max_by_key(|(_, entry)| entry.manifest.generation) else { return false };
-        let entry = lines.swap_remove(position);
+        let mut entry = lines.swap_remove(position);
+
+        // Without Dohle's manifest, the directory may be a copy from Kafka that has replaced the one in the line.
+        let has_kafka_manifest = matches!(found.manifest, FoundManifest::TopicOnly(_));
+        let was_foreign = entry.manifest.generation == Generation::UNKNOWN;
+        entry.is_start_unknown |= has_kafka_manifest || was_foreign && found.valid_manifest().is_none();
         self.add(found, entry);
         true
     }
@@ -262,16 +257,47 @@ impl Scan<'_> {
             && last_run.is_some_and(|run| run.epoch == manifest.generation.run);
         if !is_from_last_run {
             // Without the offsets, recovery would take deleted segments for the losses of a crash.
-            let (first_base, recovery_point) = files.segment_range(path)?.unwrap_or_default();
-            let log_start = first_base.max(found.kafka_start.unwrap_or(first_base));
+            let (log_start, recovery_point) = files.segment_range(path)?.unwrap_or_default();
             let high_watermark = log_start;
             let cleaned_to = log_start;
             let txn_indexes = TxnIndexCount::UNKNOWN;
             entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes };
+            entry.is_start_unknown = manifest.generation == Generation::UNKNOWN;
             entry.distrust(LogState::Truncated);
         }
         self.add(found, entry);
         Ok(())
+    }
+
+    /// Gives a log the start offset that its files confirm, or marks its start offset as unknown.
+    fn find_start(&self, found: &FoundLog, entry: &mut Entry) {
+        // Dohle writes the manifest of a foreign log atomically. If Kafka's is back, the line describes an older copy.
+        let is_new_copy =
+            matches!(found.manifest, FoundManifest::TopicOnly(_)) && entry.manifest.generation == Generation::UNKNOWN;
+        let saved_start = if is_new_copy { Offset(0) } else { entry.offsets.log_start };
+        let kafka_start = found.kafka_start.filter(|_| entry.is_start_unknown);
+        let claimed = saved_start.max(kafka_start.unwrap_or_default());
+
+        let start = match self.dirs[found.disk].files.confirm_start(&found.log.path, claimed) {
+            Ok(Some(start)) if is_new_copy => start,
+            // A first segment above the saved start offset shows a loss, which must be noticed when the log is opened.
+            Ok(Some(_)) => claimed,
+            result => {
+                let path = found.log.path.display();
+                let error = result.err().map(|error| error.to_string());
+                warn!(event = "partition.start_unknown", %path, error, "failed to confirm a log's start offset");
+                entry.is_start_unknown = true;
+                return;
+            }
+        };
+        entry.is_start_unknown = false;
+        if start != entry.offsets.log_start {
+            let offsets = &mut entry.offsets;
+            offsets.log_start = start;
+            offsets.high_watermark = offsets.high_watermark.max(start);
+            offsets.cleaned_to = offsets.cleaned_to.max(start);
+            offsets.txn_indexes = TxnIndexCount::UNKNOWN;
+        }
     }
 
     /// Adds a directory to the catalog, and repairs its manifest if that differs from `entry`.
@@ -281,6 +307,12 @@ impl Scan<'_> {
         // The saved end is reliable only for a log that was closed and set aside. Any other may have changed since.
         if entry.place == Place::Top || entry.shutdown != LastShutdown::CleanStop {
             (entry.end, entry.bytes) = (None, None);
+        }
+
+        // The saved start offset of a foreign log is checked too. The last run may have replaced the manifest of a
+        // newer copy, and ended before it wrote that copy's line.
+        if entry.is_start_unknown || entry.manifest.generation == Generation::UNKNOWN {
+            self.find_start(found, &mut entry);
         }
 
         match found.valid_manifest().filter(|_| found.has_identity_of(&entry)) {

@@ -13,9 +13,9 @@ use tracing::{info, warn};
 
 use super::LogDirs;
 use super::catalog::{CopyId, DiskIndex, Entry, Place, User};
-use crate::base::ids::{LogEnd, TopicId};
+use crate::base::ids::{LogEnd, Offset, TopicId};
 use crate::broker::storage::copies::{Access, Assignment, Disposition, PartitionKey};
-use crate::log::{LastShutdown, LogDir, LogError, Occupant, PartitionDirEntry};
+use crate::log::{Generation, LastShutdown, LogDir, LogError, Occupant, PartitionDirEntry};
 use crate::metadata::Image;
 use crate::metadata::nodes::Strays;
 
@@ -393,6 +393,17 @@ impl LogDirs {
                 }
                 let stray = strays.entry(topic).or_default();
                 (stray.name, stray.bytes) = (entry.name.to_string(), stray.bytes + bytes);
+
+                // Two copies that were taken from Kafka at different times may disagree, and either can be installed.
+                let start = entry.offsets.log_start;
+                let other_start = stray.partitions.contains_key(&index).then(|| stray.start_of(index));
+                let is_foreign = entry.manifest.generation == Generation::UNKNOWN;
+                let is_disputed = is_foreign && other_start.is_some_and(|other| other != start);
+                stray.has_unknown_start |= entry.is_start_unknown || is_disputed;
+                if start > other_start.unwrap_or(Offset(0)) {
+                    stray.starts.insert(index, start);
+                }
+
                 // An unreadable copy counts as empty, so that it is reported but not preferred as leader.
                 let end = stray.partitions.entry(index).or_insert(LogEnd::EMPTY);
                 *end = entry.end.map_or(LogEnd::EMPTY, |end| end.likely).max(*end);

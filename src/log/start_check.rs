@@ -1,0 +1,69 @@
+//! Checks the start offset of a log that was copied from elsewhere.
+//!
+//! Segments do not show which of their records were deleted. Kafka saves that in two places, and each can mislead:
+//!
+//! - `log-start-offset-checkpoint` is outside the partition's directory, so it can be missing, older than the copy, or
+//!   describe another topic with the same name. It omits a log that starts with its first segment.
+//! - The first entry of `leader-epoch-checkpoint` moves up with the start offset, in a background write that follows
+//!   at once. But if that file is ever deleted, Kafka begins a new one at the log end, above records that still exist.
+//!
+//! A start offset is therefore believed only if both agree. They may differ by offsets that have no records, because
+//! a follower of a compacted log begins its first epoch at the first batch that it receives.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::LogError;
+use super::checkpoint::parse_epochs;
+use super::closed_logs::list_segments;
+use super::log_dir::LogDir;
+use super::segment::dir::EPOCHS_FILE;
+use super::segment::scan::BatchScanner;
+use crate::base::disk::{Disk, OpenMode};
+use crate::base::ids::Offset;
+
+const NO_RECORD: Offset = Offset(i64::MAX);
+
+impl LogDir {
+    /// Returns the start offset of a closed log if its own files agree with `claimed`, and `None` if they do not.
+    pub(crate) fn confirm_start(&self, log: &Path, claimed: Offset) -> Result<Option<Offset>, LogError> {
+        confirm_start(&*self.disk, log, claimed).map_err(LogError::io(log))
+    }
+}
+
+fn confirm_start(disk: &dyn Disk, log: &Path, claimed: Offset) -> io::Result<Option<Offset>> {
+    let segments = list_segments(disk, log)?;
+    let first_base = segments.first().map_or(Offset(0), |(base, _)| *base);
+    let start = claimed.max(first_base);
+
+    let path = log.join(EPOCHS_FILE);
+    let epochs = disk.read(&path)?.and_then(|bytes| parse_epochs(&path, &bytes).ok());
+    let (low, high) = match epochs {
+        Some(epochs) => {
+            // Kafka drops an epoch that starts at the log end, so a log whose records are all deleted may have none.
+            let first_epoch = epochs.first().map_or(NO_RECORD, |entry| entry.start).max(first_base);
+            (start.min(first_epoch), start.max(first_epoch))
+        }
+        None => (first_base, NO_RECORD),
+    };
+    let is_confirmed = low == high || find_first_record(disk, &segments, low)? >= high;
+    Ok(is_confirmed.then_some(start))
+}
+
+/// Returns the lowest offset, from `from` onwards, that may have a record. Any offset may have one after a defect.
+fn find_first_record(disk: &dyn Disk, segments: &[(Offset, PathBuf)], from: Offset) -> io::Result<Offset> {
+    let first = segments.iter().rposition(|(base, _)| *base <= from).unwrap_or(0);
+    for (_, path) in &segments[first..] {
+        let file = disk.open(path, OpenMode::Read)?;
+        let length = file.len()?;
+        let mut scan = BatchScanner::new(file, 0, length);
+        while let Some(header) = scan.header()? {
+            let Ok(header) = header else { return Ok(from) };
+            if header.next_offset() > from {
+                return Ok(header.base_offset.max(from));
+            }
+            scan.skip(&header);
+        }
+    }
+    Ok(NO_RECORD)
+}
