@@ -588,15 +588,58 @@ fn a_copied_registry_is_deleted_with_its_mirror_unless_another_topic_may_need_it
     let local = site.create_local("local");
     assert_eq!(site.run(&delete), Err(RejectionCode::PolicyViolation));
     site.delete(local);
+    assert_eq!(site.run(&delete), Err(RejectionCode::PolicyViolation), "the topic can still be restored");
+    site.world.run_ok(Command::PurgeTopics { topics: vec![local] });
     site.repeat(&delete);
 
     // The deleted copy keeps the registry from starting afresh, until the operator purges it.
     site.repeat(&create("old", spec()));
     site.mirror = site.world.image.mirrors().named("old").unwrap().id;
     assert_eq!(site.sync(vec![schemas.clone()], None), [("_schemas".to_owned(), RejectionCode::PolicyViolation)]);
-    site.world.run_ok(Command::PurgeTopics { topics: vec![first_copy] });
+    site.world.run_ok(Command::PurgeTopics { topics: vec![first_copy, site.orders] });
     assert_eq!(site.sync(vec![schemas], None), []);
     assert_ne!(site.id("_schemas"), first_copy);
+}
+
+#[test]
+fn a_deleted_topic_never_comes_back_without_its_schemas() {
+    let mut site = Site::new();
+    let node = NodeId(1);
+    site.world.run_ok(Command::ReportSchemaRegistry { node, epoch: site.world.epoch(node), is_enabled: true });
+    assert_eq!(site.sync(vec![with_settings(source("_schemas", 1), &[("cleanup.policy", "compact")])], None), []);
+    let schemas = site.id("_schemas");
+    site.repeat(&Command::DeleteMirror { mirror: site.mirror, delete_topics: true });
+
+    for command in [Command::PurgeTopics { topics: vec![schemas] }, restore(site.orders, Some("saved"), None)] {
+        assert_eq!(site.run(&command), Err(RejectionCode::PolicyViolation), "{command:?}");
+    }
+
+    // A later topic cannot have used the schemas.
+    let later = site.create_local("later");
+    site.delete(later);
+    site.repeat(&restore(later, None, None));
+
+    site.repeat(&restore(schemas, None, None));
+    site.repeat(&restore(site.orders, Some("saved"), None));
+}
+
+#[test]
+fn deleted_schemas_expire_only_after_the_topics_that_may_use_them() {
+    let mut site = Site::new();
+    assert_eq!(site.sync(vec![source("_schemas", 1)], None), []);
+    let schemas = site.id("_schemas");
+    site.delete(site.orders);
+    site.world.defaults.delete_grace_ms = 1;
+    site.delete(schemas);
+    let node = NodeId(1);
+    site.world.run_ok(Command::ReportSchemaRegistry { node, epoch: site.world.epoch(node), is_enabled: true });
+
+    site.world.now.0 += 1;
+    site.world.run_ok(Command::PurgeExpiredTopics);
+    assert!(site.world.image.restorable().get(schemas).is_some(), "orders can still be restored");
+    site.world.run_ok(Command::PurgeTopics { topics: vec![site.orders] });
+    site.world.run_ok(Command::PurgeExpiredTopics);
+    assert!(site.world.image.restorable().get(schemas).is_none(), "no topic needs the schemas any more");
 }
 
 #[test]
