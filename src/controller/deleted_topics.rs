@@ -15,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, mirror_guards, topics};
+use super::{Rejection, RejectionCode, mirror_guards, schema_registry, topics};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::base::ledger::{Ledger, Usage};
@@ -79,7 +79,15 @@ pub(super) fn enforce_limits(draft: &mut Draft<'_>) {
             excess.push(deleted.topic.id);
         }
     }
+    let excess = without_needed_schemas(draft.image(), excess);
     excess.into_iter().for_each(|topic| draft.record(MetadataRecord::TopicPurged { topic }));
+}
+
+/// Removes `_schemas` from the topics to purge if a deleted topic that stays may need it.
+fn without_needed_schemas(image: &Image, mut topics: Vec<TopicId>) -> Vec<TopicId> {
+    let purged: BTreeSet<TopicId> = topics.iter().copied().collect();
+    topics.retain(|topic| schema_registry::find_dependent(image, *topic, &purged).is_none());
+    topics
 }
 
 /// Lists how much of its limits on restorable topics each principal uses.
@@ -93,15 +101,28 @@ pub(super) fn usage(image: &Image) -> Vec<Usage> {
     [topics.usage(MAX_RESTORABLE_TOPICS as u64), partitions.usage(MAX_RESTORABLE_PARTITIONS as u64)].concat()
 }
 
+/// Returns the deleted topics that are due to be purged.
+pub(crate) fn list_expired_topics(image: &Image, now: WallMillis) -> Vec<TopicId> {
+    let expired = image.restorable().iter().filter(|it| it.deletion.expires_at <= now);
+    without_needed_schemas(image, expired.map(|it| it.topic.id).collect())
+}
+
 pub(super) fn purge_expired(draft: &mut Draft<'_>) {
-    let expired = draft.image().restorable().iter().filter(|it| it.deletion.expires_at <= draft.env.now);
-    let expired: Vec<TopicId> = expired.map(|it| it.topic.id).collect();
+    let expired = list_expired_topics(draft.image(), draft.env.now);
     expired.into_iter().for_each(|topic| draft.record(MetadataRecord::TopicPurged { topic }));
 }
 
 /// Purges deleted topics. Skips those that are already gone, so that a repeated request succeeds.
 pub(super) fn purge(draft: &mut Draft<'_>, topics: &[TopicId]) -> Result<(), Rejection> {
+    let purged: BTreeSet<TopicId> = topics.iter().copied().collect();
     for &topic in topics {
+        if let Some(dependent) = schema_registry::find_dependent(draft.image(), topic, &purged) {
+            return Err(RejectionCode::PolicyViolation.because(format!(
+                "the deleted topic {0} may use these schema ids, which the registry would assign again: first run \
+                 `dohle topic purge {0}`",
+                dependent.topic.name
+            )));
+        }
         if let Some(existing) = draft.image().topics().get(topic) {
             let reason = format!("topic {} (id {topic}) is not deleted, so nothing was purged", existing.name);
             return Err(RejectionCode::PolicyViolation.because(reason));
@@ -173,6 +194,8 @@ pub(super) fn restore(
         return Err(RejectionCode::PolicyViolation.because(reason));
     }
 
+    schema_registry::check_restore(draft.image(), &deleted)?;
+
     let lost = deleted.lost_partitions(draft.image().nodes());
     let accepted: BTreeSet<PartitionIndex> = accepted_losses.iter().copied().collect();
     if let Some(index) = lost.iter().find(|index| !accepted.contains(*index)) {
@@ -221,7 +244,7 @@ pub(super) fn restore(
     if replaced.is_some() {
         enforce_limits(draft);
     }
-    super::schema_registry::configure_topic(draft);
+    schema_registry::configure_topic(draft);
     Ok(())
 }
 

@@ -185,8 +185,8 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: MirrorId, delete_topics: bool) -
                 continue;
             }
             MirrorPhase::Copying => format!(
-                "the remaining topics may use its schema ids, so delete those first, or run `dohle mirror promote \
-                 {name} {}`",
+                "the remaining topics may use its schema ids, so delete and purge those first, or run `dohle mirror \
+                 promote {name} {}`",
                 topic.name
             ),
             MirrorPhase::Demoting => {
@@ -207,12 +207,13 @@ pub(super) fn delete(draft: &mut Draft<'_>, id: MirrorId, delete_topics: bool) -
     Ok(())
 }
 
-/// Returns whether a user's topic would outlast the deletion of a mirror with its copies. If none does, the copy of
-/// `_schemas` can go too, because no record is left whose schema id the registry could give to another schema.
+/// Returns whether a user's topic exists or can be restored, apart from a mirror's current copies. If none does, the
+/// copy of `_schemas` can go with those, and `schema_registry.rs` keeps it for as long as they can be restored.
 fn has_other_topics(image: &Image, id: MirrorId) -> bool {
     let is_copy = |link: &MirroredTopic| link.mirror == id && link.phase == MirrorPhase::Copying;
     let mut topics = image.topics().iter().filter(|topic| !image.is_internal_topic(&topic.name));
-    topics.any(|topic| !image.mirrors().topic(topic.id).is_some_and(is_copy))
+    let has_restorable = image.restorable().iter().any(|deleted| !image.is_internal_topic(&deleted.topic.name));
+    has_restorable || topics.any(|topic| !image.mirrors().topic(topic.id).is_some_and(is_copy))
 }
 
 /// Starts the promotion of all `topics` in one entry (M7), or cancels their demotion.

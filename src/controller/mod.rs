@@ -69,7 +69,7 @@ pub use acls::{CreateAcls, DeleteAcls};
 pub use bootstrap::CreateCluster;
 pub use configs::{AlterConfigs, AlteredConfig, ConfigAlteration, ConfigOperation, ConfigTarget};
 pub use deleted_topics::RestoreCondition;
-pub(crate) use deleted_topics::{grace_period_end, restored};
+pub(crate) use deleted_topics::{grace_period_end, list_expired_topics, restored};
 pub use draft::{ConfigValues, ControllerLevel, Defaults, Env};
 pub use election_rule::{Basis, Verdict, WaitReason};
 pub use elections::{ElectLeaders, ElectionKind, evaluate_leaderless};

@@ -2,12 +2,18 @@
 //!
 //! While the registry is enabled, the topic always overrides the `PINNED_KEYS`, so no cluster-wide default applies to
 //! them. While the registry is off, the topic is an ordinary one.
+//!
+//! A registry that has lost its topic assigns the same ids again. A deleted `_schemas` is therefore restored before,
+//! and purged after, the deleted topics whose records may have its ids.
+
+use std::collections::BTreeSet;
 
 use super::draft::Draft;
 use super::{Rejection, RejectionCode, configs};
-use crate::base::ids::{BrokerEpoch, NodeId};
+use crate::base::ids::{BrokerEpoch, NodeId, TopicId};
 use crate::config::internal_topics::SCHEMAS;
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, DURABILITY, UNCLEAN_LEADER_ELECTION};
+use crate::metadata::deleted::RestorableTopic;
 use crate::metadata::{Image, MetadataRecord};
 
 /// The settings that must keep their values in `SCHEMAS`. With other values, retention, a power failure or an election
@@ -65,6 +71,33 @@ pub(super) fn check_new_topic(
         return check_setting(image, topic, CLEANUP_POLICY, None);
     }
     overrides.iter().try_for_each(|(key, value)| check_setting(image, topic, key, Some(value)))
+}
+
+/// Fails if a deleted topic may need a deleted `_schemas`, which could be purged once that topic is back.
+pub(super) fn check_restore(image: &Image, topic: &RestorableTopic) -> Result<(), Rejection> {
+    if !image.restorable().named(SCHEMAS.name).any(|schemas| may_need(image, topic, schemas)) {
+        return Ok(());
+    }
+    Err(RejectionCode::PolicyViolation.because(format!(
+        "topic {0} may use the schema ids of the deleted topic {1}: first run `dohle topic restore {1}`",
+        topic.topic.name, SCHEMAS.name
+    )))
+}
+
+/// Returns a deleted topic that may need the schemas in the deleted topic `id`, and is not `purged` with it.
+pub(super) fn find_dependent<'a>(
+    image: &'a Image,
+    id: TopicId,
+    purged: &BTreeSet<TopicId>,
+) -> Option<&'a RestorableTopic> {
+    let schemas = image.restorable().get(id).filter(|it| &*it.topic.name == SCHEMAS.name)?;
+    image.restorable().iter().find(|it| !purged.contains(&it.topic.id) && may_need(image, it, schemas))
+}
+
+/// Returns whether the records of `topic` may have ids that the registry would assign again without `schemas`.
+fn may_need(image: &Image, topic: &RestorableTopic, schemas: &RestorableTopic) -> bool {
+    let lacks_topic = image.has_schema_registry() && image.topics().named(SCHEMAS.name).is_none();
+    lacks_topic && !image.is_internal_topic(&topic.topic.name) && topic.deletion.sequence <= schemas.deletion.sequence
 }
 
 /// Fails if the topic is the registry's, and a pinned setting would get another value or lose its override.

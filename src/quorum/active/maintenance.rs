@@ -14,7 +14,9 @@ use crate::base::World;
 use crate::base::executor::{Task, Worker};
 use crate::base::ids::NodeId;
 use crate::config::{KeyName, ResolvedConfig, key};
-use crate::controller::{AlterReassignments, Command, ElectLeaders, ElectionKind, Reassignment, find_imbalanced, plan};
+use crate::controller::{
+    AlterReassignments, Command, ElectLeaders, ElectionKind, Reassignment, find_imbalanced, list_expired_topics, plan,
+};
 use crate::metadata::Image;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::limits::PURGE_CHECK_INTERVAL;
@@ -51,7 +53,7 @@ async fn purge_expired_topics(world: World, controller: Controller) {
     loop {
         sleep(PURGE_CHECK_INTERVAL).await;
         let now = world.clock.now();
-        let expired = controller.image().restorable().iter().filter(|it| it.deletion.expires_at <= now).count();
+        let expired = list_expired_topics(&controller.image(), now).len();
         if expired == 0 || !controller.leader_term().is_leader {
             continue;
         }
