@@ -1,5 +1,6 @@
 //! Tests of a Dohle cluster that mirrors another one, and of each kind of promotion.
 
+use std::fs;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::Duration;
@@ -13,11 +14,12 @@ use super::topics::{
     wait_for_copy, wait_for_logs, wait_for_markers, wait_for_setting,
 };
 use super::{
-    MIRROR, SETTINGS, assert_promotion_is_refused, promote, run, run_mirror, wait_for_status, wait_until_caught_up,
+    MIRROR, SETTINGS, assert_promotion_is_refused, promote, promote_with, run, run_mirror, wait_for_status,
+    wait_until_caught_up,
 };
 use crate::clients::transactions::{begin_with, read_committed_through};
 use crate::cluster::Cluster;
-use crate::health::wait_for_output;
+use crate::health::{json_at, wait_for_output};
 use crate::process::{TIMEOUT, poll_until};
 use crate::security::commands::{Outcome, shell};
 
@@ -216,4 +218,47 @@ fn two_clusters_swap_their_roles_and_a_forced_promotion_aborts_what_is_open() {
     append(&east, ORDERS, "4 east");
     assert_eq!(read_committed_through(&east.client(), ORDERS, "4 east"), ["1 east", "2 west", "4 east"]);
     assert_eq!(read_commit(&east, GROUP, ORDERS, 0), 2);
+}
+
+#[test]
+fn a_repeated_promotion_does_not_abort_a_commit_that_no_coordinator_remembers() {
+    let source = Cluster::start(1, &SETTINGS);
+    let mut target = Cluster::start(1, &SETTINGS);
+    run(&source, &format!("topic create {ORDERS} --partitions 1")).ok();
+    append(&source, ORDERS, "copied");
+    run_mirror(&target, "create", &format!("--from {}", source.bootstrap())).ok();
+    wait_until_caught_up(&target);
+    let directory = tempfile::tempdir().unwrap();
+    let backup = directory.path().join("backup");
+    run(&target, &format!("metadata backup {}", backup.display())).ok();
+    promote_with(&target, 1, "--force --yes");
+
+    let producer = begin_with(&target.client(), "billing", ORDERS, "paid");
+    let logs = wait_for_logs(&target, ORDERS, "the batch is written", |logs| logs[0].end == 2);
+    let producer_id = logs[0].batches[1].producer_id.0;
+    let segment = target.partition_dir(1, &format!("{ORDERS}-0")).join("00000000000000000000.log");
+    let without_marker = fs::read(&segment).unwrap();
+    producer.commit_transaction(TIMEOUT).unwrap();
+    drop(producer);
+
+    // The disaster loses the marker, the promotion and the coordinator's topic, which the operator then purges.
+    target.kill(1);
+    fs::write(&segment, without_marker).unwrap();
+    let data = target.data_directory(1);
+    fs::remove_dir_all(data.join("metadata")).unwrap();
+    run(&target, &format!("metadata restore {} --data-dir {}", backup.display(), data.display())).ok();
+    target.restart(1);
+    let list_strays = || json_at(target.admin(1), "stray list");
+    let strays = poll_until("the stray is reported", list_strays, |strays| strays[0]["name"] == "__transaction_state");
+    let purge = format!("stray purge {} --yes", strays[0]["topic_id"].as_str().unwrap());
+    poll_until("the stray is purged", || run(&target, &purge), |outcome| outcome.code == Some(0));
+
+    promote_with(&target, 1, "--force --yes");
+    assert_eq!(read_logs(&target, ORDERS)[0].end, 2, "the promotion should not have written a marker");
+
+    // An attempt that has timed out may still have written the marker.
+    let commit_by_hand = format!("transaction commit --producer-id {producer_id} --topic {ORDERS} --yes");
+    let has_ended = |outcome: &Outcome| outcome.code == Some(0) || outcome.err.contains("has no open transaction");
+    poll_until("the operator commits the transaction", || run(&target, &commit_by_hand), has_ended);
+    assert_eq!(read_committed_through(&target.client(), ORDERS, "paid"), ["copied", "paid"]);
 }
