@@ -51,7 +51,7 @@ pub(super) fn create_cluster(draft: &mut Draft<'_>, request: &CreateCluster) -> 
 /// Adopted and mirrored logs contain another cluster's producer ids. If this cluster reused them, a new batch could be
 /// mistaken for a duplicate and dropped. Rule M8 accepts the ids that are already allocated here as this cluster's
 /// own, so the low bits are random too.
-fn first_producer_id(bootstrap: BootstrapId) -> ProducerId {
+pub(crate) fn first_producer_id(bootstrap: BootstrapId) -> ProducerId {
     let random = u128::from_be_bytes(bootstrap.0.0);
     let high = 1 + (random & 0xf_ffff) as i64 % 0xf_fffe;
     let low = i64::from((random >> 20) as u32);
@@ -77,6 +77,18 @@ mod tests {
     fn the_first_producer_id_depends_on_52_random_bits() {
         for bit in 0..52 {
             assert_ne!(first_id(1 << bit), first_id(0), "bit {bit}");
+        }
+    }
+
+    #[test]
+    fn a_cluster_recognizes_the_ids_of_its_transactional_producers() {
+        // The second range includes ids that have the transactional bit before they are marked.
+        for first in [first_id(0), ProducerId((1 << 52) - 10)] {
+            let next = ProducerId(first.0 + 1_000);
+            let id = |distance: i64| ProducerId(first.0 + distance).with_transactional_bit(true);
+            let is_own = [-1, 0, 999, 1_000].map(|distance| id(distance).is_transactional_among(first, next));
+            assert_eq!(is_own, [false, true, true, false], "{first}");
+            assert!(!ProducerId(7).is_transactional_among(first, next), "Kafka's ids are never this cluster's");
         }
     }
 

@@ -25,13 +25,12 @@ use tonic::Status;
 use tracing::warn;
 
 use super::Transactions;
-use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId, TopicId};
+use crate::base::ids::{LeaderEpoch, LogEnd, NodeId, Offset, PartitionIndex, ProducerEpoch, ProducerId};
 use crate::base::ledger::Owner;
 use crate::base::steps::{ENTRIES_PER_STEP, run_each};
 use crate::base::turns::run_for;
 use crate::broker::TRANSACTION_STATE;
 use crate::broker::peers::connections::parse_topic_id;
-use crate::coordinator::Reply;
 use crate::coordinator::transaction::{
     OpenTransaction, OperatorMarker, ProducerIdAndEpoch, TxnCoordinatorShard, Verdict,
 };
@@ -233,45 +232,7 @@ impl Transactions<'_> {
             transactions,
             confirm_leadership,
             owner: owner.as_str().to_owned(),
-            only_producers: false,
         };
-        self.send_to_all(request).await
-    }
-
-    /// Returns the producers of `open` that a coordinator of this cluster knows, or `None` if one that may know another
-    /// has not responded. It takes no partition's lock.
-    pub(crate) async fn find_local_producers(
-        self,
-        topic: TopicId,
-        open: &[UnendedTransaction],
-    ) -> Option<BTreeSet<ProducerId>> {
-        let describe = |open: &UnendedTransaction| proto::OpenTransaction {
-            topic_id: topic.0.0.to_vec().into(),
-            producer_id: open.producer.0,
-            ..Default::default()
-        };
-        let mut local = BTreeSet::new();
-        for part in open.chunks(MAX_TRANSACTIONS_PER_REQUEST) {
-            let request = CheckTransactionsRequest {
-                cluster_id: self.broker.peers().cluster_id_bytes(),
-                transactions: part.iter().map(describe).collect(),
-                confirm_leadership: true,
-                owner: String::new(),
-                only_producers: true,
-            };
-            let (known, have_all_responded) = self.send_to_all(request).await;
-            for (position, open) in (0..).zip(part) {
-                if known.contains_key(&position) {
-                    local.insert(open.producer);
-                } else if !have_all_responded {
-                    return None;
-                }
-            }
-        }
-        Some(local)
-    }
-
-    async fn send_to_all(self, request: CheckTransactionsRequest) -> (BTreeMap<u32, KnownTransaction>, bool) {
         let (leaders, coordinator_count) = self.find_txn_coordinators();
         let replies = join_all(leaders.into_iter().map(|node| self.send_check(node, request.clone()))).await;
 
@@ -357,11 +318,7 @@ impl Transactions<'_> {
                 yield_now().await;
             }
             let open = Arc::clone(&open);
-            let only_producers = request.only_producers;
-            results.push(shard.submit(move |transactions, env| match only_producers {
-                true => Reply::now(Ok(transactions.check_producers(&open))),
-                false => transactions.check_open(env, &open),
-            }));
+            results.push(shard.submit(move |transactions, env| transactions.check_open(env, &open)));
         }
 
         let mut reply = CheckTransactionsReply::default();

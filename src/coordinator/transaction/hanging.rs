@@ -105,15 +105,6 @@ impl TxnCoordinatorShard {
         }
     }
 
-    /// Returns `Pending` for each transaction whose producer this coordinator knows, whatever it can prove about it.
-    pub fn check_producers(&self, open: &[OpenTransaction]) -> Vec<Verdict> {
-        let check = |txn: &OpenTransaction| match self.find_transaction(txn.producer.id) {
-            Some(_) => Verdict::Pending,
-            None => Verdict::Unknown,
-        };
-        open.iter().map(check).collect()
-    }
-
     /// Returns the transactional ID of a producer that a partition has seen, with its state.
     fn find_transaction(&self, producer: ProducerId) -> Option<(&Text, &TxnMetadata)> {
         let (id, entry) = self.by_id.get_key_value(self.by_producer.get(&producer)?)?;

@@ -3,6 +3,7 @@
 //! Neither needs the source or the mirror, so both also work while it is paused, and after it has been deleted. Each
 //! step can be repeated, so a new leader continues from the progress in the metadata.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -10,6 +11,8 @@ use tracing::info;
 
 use super::leader::LedPartition;
 use crate::base::error::HintedError;
+use crate::base::ids::ProducerId;
+use crate::controller::first_producer_id;
 use crate::metadata::mirrors::{MirrorProgress, PartitionWriter};
 use crate::partition::MirrorPosition;
 
@@ -31,13 +34,7 @@ async fn try_promote(led: &LedPartition) -> Result<(), HintedError> {
     let position = settled_position(led, PartitionWriter::Promotion).await?;
     let final_end = progress.final_end.unwrap_or(position.end);
 
-    let candidates = led.run_on_disk(|partition| Ok(partition.list_possibly_local())).await?;
-    let transactions = led.context.broker.transactions();
-    let Some(local) = Box::pin(transactions.find_local_producers(led.topic, &candidates)).await else {
-        return Err(
-            "an open transaction may be this cluster's own, and a transaction coordinator is unavailable".into()
-        );
-    };
+    let local = find_local_producers(led).await?;
     let local_count = local.len();
     if position.open_transactions > local_count {
         // The end is recorded first. A later leader could not distinguish the markers from copied ones.
@@ -62,6 +59,17 @@ async fn try_promote(led: &LedPartition) -> Result<(), HintedError> {
         "ended the copy of a partition, which accepts writes once the controller has recorded that"
     );
     led.record(MirrorProgress { final_end: Some(final_end), is_promoted: true, ..progress }).await.map(drop)
+}
+
+/// Returns the producers that may have opened their transactions here, after a promotion that the metadata has lost.
+///
+/// Such a transaction may have been committed, even if no coordinator remembers its producer, so only the id is used.
+/// Once the partition is promoted, the transaction ends like any other that may hang.
+async fn find_local_producers(led: &LedPartition) -> Result<BTreeSet<ProducerId>, HintedError> {
+    let candidates = led.run_on_disk(|partition| Ok(partition.list_possibly_local())).await?;
+    let first = first_producer_id(led.context.broker.cluster_identity().bootstrap);
+    let next = led.context.broker.image().cluster().next_producer_id;
+    Ok(candidates.iter().map(|open| open.producer).filter(|id| id.is_transactional_among(first, next)).collect())
 }
 
 /// Keeps the `final_end` of a demoted partition current, for ever. The log does not grow after its last transaction has

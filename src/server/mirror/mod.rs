@@ -37,7 +37,7 @@
 //! - **M7.** Promotion is one metadata entry that sets the phase of all chosen topics to `Promoting`. Each leader then
 //!   stops copying, waits for its log to commit, reports `final_end`, aborts what is still open, waits again, and
 //!   reports `is_promoted`. From then on the partition is an ordinary one. No epoch changes. A disaster recovery may
-//!   have lost an earlier promotion, so a transaction from before it stays open if a coordinator knows its producer.
+//!   have lost an earlier promotion, so a transaction from before it stays open if its producer id is this cluster's.
 //! - **M8.** A copied producer id is never one that this cluster may still allocate. Such a batch stops the partition.
 //! - **M9.** Nothing is written to the source. The command line swaps the roles of two clusters through their admin
 //!   APIs.

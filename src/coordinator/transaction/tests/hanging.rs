@@ -209,16 +209,6 @@ fn after_a_loss_only_a_commit_of_the_same_leader_is_proof() {
 }
 
 #[test]
-fn a_promotion_learns_of_a_local_producer_even_if_its_outcome_is_unknown() {
-    let mut shard = TestShard::new();
-    let local = shard.new_producer().bump();
-    let copied = ProducerIdAndEpoch { id: crate::base::ids::ProducerId(local.id.0 + 1_000_000), ..local };
-    let open = [local, copied].map(|producer| in_doubt(producer, at(1, 11)));
-    assert_eq!(check(&mut shard, open[0]), UNKNOWN);
-    assert_eq!(shard.transactions.check_producers(&open), [Verdict::Pending, Verdict::Unknown]);
-}
-
-#[test]
 fn a_late_batch_stays_aborted_after_the_next_commit() {
     let mut shard = TestShard::new();
     let producer = abort_as_older_client(&mut shard, at(1, 10));
