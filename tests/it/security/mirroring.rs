@@ -67,6 +67,39 @@ fn assert_password_is_absent(target: &Cluster, secrets: &Secrets) {
     secrets.assert_absent("the log", &target.log(1).join("\n"), "primary");
 }
 
+/// Checks that a new topic is not created while its ACLs cannot be read, because an older grant may cover it.
+fn check_new_topic_waits_for_acls(source: &Cluster, target: &Cluster) {
+    let show = |command: &str| shell(target, 1, &format!("dohle {command}")).out;
+    shell(source, 1, "dohle acl revoke mirror --operation describe --cluster --yes").ok();
+    let status = || show("mirror status primary -o json");
+    poll_until("the ACLs cannot be read", status, |status| status.contains("without the DESCRIBE permission"));
+
+    // Once the setting has arrived, the mirror has seen the new topic too.
+    let script = "dohle acl grant erin --operation read --topic refunds
+                  dohle topic create refunds
+                  dohle config set --topic orders retention.ms=123456789";
+    shell(source, 1, script).ok();
+    poll_until("the setting is copied", || show("topic describe orders"), |topic| topic.contains("=123456789"));
+    let topics = shell(target, 1, "dohle topic list").ok();
+    assert!(!topics.contains("refunds"), "{topics}");
+
+    shell(source, 1, "dohle acl grant mirror --operation describe --cluster").ok();
+    poll_until("the topic is created", || show("topic list"), |topics| topics.contains("refunds"));
+    let acls = shell(target, 1, "dohle acl list").ok();
+    assert!(acls.contains("erin"), "{acls}");
+}
+
+/// Checks that the status notices the deletion of a copy before the mirror's coordinator does.
+fn check_deleted_copy_is_missed(target: &Cluster) {
+    let wait = format!("dohle mirror status primary --wait --timeout {}", TIMEOUT.as_secs());
+    shell(target, 1, &wait).ok();
+    shell(target, 1, "dohle topic delete orders --yes").ok();
+    let status = shell(target, 1, "dohle mirror status primary -o json").json();
+    let is_copied_again = status["topics"].as_array().unwrap().iter().any(|topic| topic["name"] == "orders");
+    assert!(is_copied_again || status["is_caught_up"] == false, "{status}");
+    shell(target, 1, &wait).ok();
+}
+
 #[test]
 fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() {
     let source = locked_node();
@@ -115,6 +148,8 @@ fn a_mirror_copies_the_acls_of_a_locked_source_and_never_reveals_its_password() 
     shell(&source, 1, "dohle acl revoke alice --operation read --topic orders --yes").ok();
     let acls = poll_until("the revocation is copied", list_acls, |acls| !acls.contains("alice"));
     assert!(acls.contains("carol"), "an ACL that the source never had should stay: {acls}");
+    check_new_topic_waits_for_acls(&source, &target);
+    check_deleted_copy_is_missed(&target);
 
     // A failed login is the most likely occasion to quote the credentials.
     shell(&source, 1, "dohle user set-password mirror").ok();

@@ -2,6 +2,7 @@
 //!
 //! - `standby.rs`: a Dohle source, with planned, reversed and forced promotions.
 //! - `bad_source.rs`: a source that sends invalid batches, truncates a log or recreates a topic.
+//! - `stale_metadata.rs`: a broker that cannot know whether its mirror has been promoted.
 //! - `from_kafka.rs`: Apache Kafka as the source, and the offline route through `dohle stray adopt`.
 //! - `topics.rs`: fills and reads topics through Kafka's protocol, so that it works with both programs.
 //! - `link.rs`: a proxy in front of the source, which can be cut or slow, and can alter or withhold batches.
@@ -11,6 +12,7 @@
 mod bad_source;
 mod from_kafka;
 mod link;
+mod stale_metadata;
 mod standby;
 mod topics;
 
