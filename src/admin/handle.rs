@@ -122,6 +122,20 @@ impl NodeHandle {
         Ok(Arc::clone(&self.state()?.services.images.borrow()))
     }
 
+    /// Returns an image that has every committed change.
+    pub async fn current_image(&self) -> Result<Arc<Image>, Status> {
+        if !Box::pin(self.broker()?.sync_metadata()).await {
+            return Err(node_unavailable("this node cannot reach the active controller"));
+        }
+        self.image()
+    }
+
+    /// Returns the image for a request that is refused while `topic` is mirrored. It has every promotion of that topic.
+    pub async fn image_for_write(&self, topic: &str) -> Result<Arc<Image>, Status> {
+        let image = self.image()?;
+        if image.is_mirrored(topic) { self.current_image().await } else { Ok(image) }
+    }
+
     pub fn security(&self) -> Result<&NodeSecurity, Status> {
         Ok(&self.state()?.services.security)
     }

@@ -99,6 +99,7 @@ impl Logs for LogsService {
         let image = self.node.image()?;
         let trim = request.get_ref();
         caller.require(&image, Operation::Delete, ResourceType::Topic, &trim.name)?;
+        let image = self.node.image_for_write(&trim.name).await?;
         check_trim(&image, trim, find_topic(&image, &caller, &trim.name)?)?;
         request.extensions_mut().insert(TakesPositions);
         self.relay.run_session(request, run_trim).await.map(Response::new)

@@ -92,6 +92,11 @@ impl RelaySession {
         self.node.image().unwrap_or_else(|_| Arc::clone(&self.image))
     }
 
+    /// See [`NodeHandle::image_for_write`].
+    pub async fn image_for_write(&self, topic: &str) -> Result<Arc<Image>, Status> {
+        self.node.image_for_write(topic).await
+    }
+
     pub fn now(&self) -> WallMillis {
         self.clock.now()
     }

@@ -176,11 +176,12 @@ async fn end_unknown(
     session.require(Operation::Alter, ResourceType::Cluster, CLUSTER_NAME)?;
     session.require(Operation::Read, ResourceType::Topic, topic)?;
     let (producer, commit) = (ProducerId(*producer_id), *commit);
-    let found = session.image.topics().named(topic).ok_or_else(|| not_found("topic", topic, &[]))?;
+    let image = session.image_for_write(topic).await?;
+    let found = image.topics().named(topic).ok_or_else(|| not_found("topic", topic, &[]))?;
 
     // A topic that is being demoted still has this cluster's transactions, and waits for them to end.
-    if session.image.mirrors().topic(found.id).is_some_and(|link| link.phase != MirrorPhase::Demoting) {
-        check_not_mirrored(&session.image, found, "have its transactions ended here")?;
+    if image.mirrors().topic(found.id).is_some_and(|link| link.phase != MirrorPhase::Demoting) {
+        check_not_mirrored(&image, found, "have its transactions ended here")?;
     }
 
     let name = Text::from(topic.as_str());

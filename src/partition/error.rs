@@ -35,6 +35,8 @@ pub enum PartitionError {
     Mirrored { mirror: Arc<str> },
     #[error("the topic is a mirror's copy, and is being promoted; try again later")]
     BeingPromoted,
+    #[error("the topic was a mirror's copy, and no controller has confirmed that it still is; try again later")]
+    UnconfirmedWriter,
     #[error("the requested offset is out of range")]
     OffsetOutOfRange,
     #[error(transparent)]
@@ -194,6 +196,7 @@ impl PartitionError {
             | Self::ProducerMemoryFull
             | Self::SchemaRegistryUnavailable
             | Self::BeingPromoted
+            | Self::UnconfirmedWriter
             | Self::UnknownOutcome { .. } => ErrorCode::NotEnoughReplicas,
             Self::Record(error) => record_code(error),
             Self::Coordinator { code } => *code,

@@ -28,7 +28,7 @@ use crate::grpc::admin::{
     DescribeMirrorRequest, ListMirrorsRequest, MirrorList, MirrorSettings, MirrorStatus, MirrorSurvey,
     PromoteMirrorRequest, SelectMirror,
 };
-use crate::grpc::{join_hints, node_unavailable};
+use crate::grpc::join_hints;
 use crate::metadata::Image;
 use crate::metadata::acls::Operation;
 use crate::metadata::mirrors::{Mirror, MirrorPhase};
@@ -76,7 +76,7 @@ impl Mirrors for MirrorsService {
         let invalid_name = "a mirror's name has 1 to 249 ASCII letters, digits, dots, underscores and hyphens";
         check_name(&name).map_err(|_| Status::invalid_argument(invalid_name))?;
         let spec = source::new_spec(settings.unwrap_or_default(), login)?;
-        let image = self.current_image().await?;
+        let image = self.node.current_image().await?;
         if image.mirrors().named(&name).is_some() {
             let message = format!("mirror {name} already exists");
             return Err(Status::already_exists(join_hints(message, ["change it with `dohle mirror alter`"])));
@@ -189,16 +189,9 @@ impl MirrorsService {
         Self { world: world.clone(), node, surveyor, readers }
     }
 
-    /// Returns an image that has every committed change. With a stale one, a change could undo an earlier one.
-    async fn current_image(&self) -> Result<Arc<Image>, Status> {
-        if !Box::pin(self.node.broker()?.sync_metadata()).await {
-            return Err(node_unavailable("this node cannot reach the active controller"));
-        }
-        self.node.image()
-    }
-
+    /// Finds a mirror in the current metadata. With stale metadata, a change could undo an earlier one.
     async fn find_current(&self, name: &str) -> Result<(Arc<Image>, Mirror), Status> {
-        let image = self.current_image().await?;
+        let image = self.node.current_image().await?;
         let mirror = find_mirror(&image, name)?;
         Ok((image, mirror))
     }

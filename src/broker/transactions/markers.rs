@@ -219,14 +219,22 @@ impl Transactions<'_> {
         };
         let coordinator = PartitionIndex(request.coordinator_index);
         let topic = &request.topics[target.topic_position];
-        let outcome = match self.find_partition(&topic.name, (TopicId(topic.topic_id), target.index)) {
+        let found = self.find_partition(&topic.name, (TopicId(topic.topic_id), target.index));
+        let mut outcome = match &found {
             Ok(partition) if request.if_hanging => {
-                let ended = Box::pin(self.end_if_hanging(&partition, marker, request.validate_only)).await;
+                let ended = Box::pin(self.end_if_hanging(partition, marker, request.validate_only)).await;
                 ended.map(|()| MarkerOutcome::Settled)
             }
-            Ok(partition) => self.append_marker(&partition, coordinator, marker, target.evidence).await,
-            Err(error) => Err(error),
+            Ok(partition) => self.append_marker(partition, coordinator, marker, target.evidence).await,
+            Err(error) => Err(error.clone()),
         };
+
+        // An administrator does not retry after a mirror's rejection, and this broker may have missed a promotion.
+        let is_refused = coordinator.0 < 0 && matches!(outcome, Err(PartitionError::Mirrored { .. }));
+        if is_refused && let Ok(partition) = &found {
+            let is_current = Box::pin(self.broker.sync_metadata_together()).await;
+            outcome = Err(partition.confirm_rejection(is_current));
+        }
 
         let is_left_out = matches!(outcome, Ok(MarkerOutcome::LeftOut(_)));
         let (error_code, end) = match outcome {

@@ -101,6 +101,15 @@ impl Partition {
         self.lock().check_client_writes()
     }
 
+    /// Returns the error for a request that has failed with `Mirrored` (M2). `is_current` is whether a controller has
+    /// confirmed this broker's metadata since then. Clients do not retry `Mirrored`, so it must not be outdated.
+    pub(crate) fn confirm_rejection(&self, is_current: bool) -> PartitionError {
+        match self.check_client_writes() {
+            Err(error) if is_current => error,
+            _ => PartitionError::UnconfirmedWriter,
+        }
+    }
+
     /// Fails unless this cluster's coordinators and operators may append a marker for `producer`.
     pub(crate) fn check_local_marker(&self, producer: ProducerId) -> Result<(), PartitionError> {
         self.lock().check_local_marker(producer)

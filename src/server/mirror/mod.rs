@@ -12,7 +12,8 @@
 //!   Each partition's leader fetches from the source's leader as a `read_uncommitted` consumer, by topic id. That needs
 //!   Fetch 13, and so Kafka 3.1. Elections and recovery are the same as for any topic.
 //! - **M2.** The metadata names each partition's one writer, and the leader checks it under the partition's lock. While
-//!   it is the mirror, only copied markers end a transaction.
+//!   it is the mirror, only copied markers end a transaction. Another writer gets an error that it does not retry only
+//!   after a controller has confirmed the metadata, because the broker may have missed a promotion.
 //! - **M3.** Before a leader appends a batch of a new source epoch, it records that epoch in the metadata. Every fetch
 //!   sends it as `last_fetched_epoch`, so the source itself reports a divergence, which stops the partition. So does
 //!   an epoch that none of the source's replicas knows any more. When a leader starts to copy, and after a fetch has

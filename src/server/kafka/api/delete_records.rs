@@ -5,7 +5,8 @@
 //!
 //! Errors:
 //! - POLICY_VIOLATION if `cleanup.policy` does not include `delete`; OFFSET_OUT_OF_RANGE beyond the high watermark.
-//! - POLICY_VIOLATION for a mirrored topic; NOT_ENOUGH_REPLICAS while it is being promoted.
+//! - POLICY_VIOLATION for a mirrored topic; NOT_ENOUGH_REPLICAS while it is being promoted, or if no controller
+//!   confirms that it is still mirrored.
 //! - NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION; INVALID_REQUEST if a partition is listed twice.
 //! - REQUEST_TIMED_OUT, although the deletion may still complete.
 
@@ -29,8 +30,15 @@ use crate::server::kafka::request::partitions;
 
 const HIGH_WATERMARK: i64 = -1;
 
-/// A partition's index, paired with its pending record deletion or with the error that rejected the deletion.
-type PendingDelete = (i32, Result<(Arc<Partition>, DeleteResult), ErrorCode>);
+/// A partition's index, paired with the state of its deletion.
+type PendingDelete = (i32, Deletion);
+
+enum Deletion {
+    Started(Arc<Partition>, DeleteResult),
+    /// The partition has refused because of a mirror, whose promotion this broker may have missed.
+    Mirrored(Arc<Partition>),
+    Failed(ErrorCode),
+}
 
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Delete);
 
@@ -45,22 +53,28 @@ pub(crate) async fn handle(context: Rc<RequestContext>, request: DeleteRecordsRe
         .map(|topic| {
             let delete = |item: &DeleteRecordsPartition| {
                 if duplicates.contains(&(topic.name.clone(), item.partition_index)) {
-                    return (item.partition_index, Err(ErrorCode::InvalidRequest));
+                    return (item.partition_index, Deletion::Failed(ErrorCode::InvalidRequest));
                 }
                 let found = partitions::find(&context, TopicRef::Name(&topic.name), item.partition_index);
-                start(found, item, |error| {
+                let to_code = |error: PartitionError| {
                     partitions::report_error(&context, &topic.name, item.partition_index, &error)
-                })
+                };
+                (item.partition_index, start(found, item, to_code))
             };
             let partitions: Vec<PendingDelete> = topic.partitions.iter().map(delete).collect();
             (topic.name, partitions)
         })
         .collect();
+
+    let is_mirrored = |(_, deletion): &PendingDelete| matches!(deletion, Deletion::Mirrored(_));
+    let needs_sync = started.iter().any(|(_, partitions)| partitions.iter().any(is_mirrored));
+    let is_current = needs_sync && Box::pin(context.sync_metadata_together()).await;
+
     let mut topics = Vec::with_capacity(started.len());
     for (name, started) in started {
         let mut partitions = Vec::with_capacity(started.len());
         for pending in started {
-            partitions.push(finish(&context, &name, pending, deadline).await);
+            partitions.push(finish(&context, &name, pending, is_current, deadline).await);
         }
         topics.push(DeleteRecordsTopicResult { name, partitions, ..Default::default() });
     }
@@ -71,32 +85,42 @@ fn start(
     partition: Result<Arc<Partition>, PartitionError>,
     item: &DeleteRecordsPartition,
     to_code: impl Fn(PartitionError) -> ErrorCode,
-) -> PendingDelete {
-    let delete = |partition: Arc<Partition>| {
-        if partition.settings().cleanup.delete.is_none() {
-            return Err(ErrorCode::PolicyViolation);
-        }
-        let offset = match item.offset {
-            HIGH_WATERMARK => None,
-            offset if offset < 0 => return Err(ErrorCode::OffsetOutOfRange),
-            offset => Some(Offset(offset)),
-        };
-        let deleted = partition.delete_before(offset).map_err(&to_code)?;
-        Ok((partition, deleted))
+) -> Deletion {
+    let partition = match partition {
+        Ok(partition) => partition,
+        Err(error) => return Deletion::Failed(to_code(error)),
     };
-    (item.partition_index, partition.map_err(&to_code).and_then(delete))
+    if partition.settings().cleanup.delete.is_none() {
+        return Deletion::Failed(ErrorCode::PolicyViolation);
+    }
+    let offset = match item.offset {
+        HIGH_WATERMARK => None,
+        offset if offset < 0 => return Deletion::Failed(ErrorCode::OffsetOutOfRange),
+        offset => Some(Offset(offset)),
+    };
+    match partition.delete_before(offset) {
+        Ok(deleted) => Deletion::Started(partition, deleted),
+        Err(PartitionError::Mirrored { .. }) => Deletion::Mirrored(partition),
+        Err(error) => Deletion::Failed(to_code(error)),
+    }
 }
 
 async fn finish(
     context: &RequestContext,
     topic: &str,
-    (partition_index, started): PendingDelete,
+    (partition_index, deletion): PendingDelete,
+    is_current: bool,
     deadline: Instant,
 ) -> DeleteRecordsPartitionResult {
     let result = DeleteRecordsPartitionResult { partition_index, low_watermark: -1, ..Default::default() };
-    let (partition, deleted) = match started {
-        Ok(started) => started,
-        Err(error_code) => return DeleteRecordsPartitionResult { error_code, ..result },
+    let (partition, deleted) = match deletion {
+        Deletion::Started(partition, deleted) => (partition, deleted),
+        Deletion::Mirrored(partition) => {
+            let error = partition.confirm_rejection(is_current);
+            let error_code = partitions::report_error(context, topic, partition_index, &error);
+            return DeleteRecordsPartitionResult { error_code, ..result };
+        }
+        Deletion::Failed(error_code) => return DeleteRecordsPartitionResult { error_code, ..result },
     };
     let outcome = match deleted.replicated {
         None => Ok(()),

@@ -8,7 +8,8 @@
 //! CONCURRENT_TRANSACTIONS or INVALID_TXN_STATE if the transaction changes in the meantime. With the tag that
 //! `dohle transaction abort` sends, also CONCURRENT_TRANSACTIONS if the transaction is ongoing, INVALID_TXN_STATE if it
 //! does not hang or has another outcome, and INVALID_REQUEST for more than one partition. A dry run without that tag
-//! also gets INVALID_REQUEST.
+//! also gets INVALID_REQUEST. POLICY_VIOLATION for a mirrored topic; NOT_ENOUGH_REPLICAS while it is being promoted, or
+//! if no controller confirms that it is still mirrored.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
