@@ -315,11 +315,18 @@ async fn send(
     {
         policy.charge(&config.writer, group, QuotaKind::ProducerByteRate, size);
     }
-    let describe = |code: ErrorCode| format!("partition {index} of topic {} returned {code}", config.topic);
+    check_append(code, &config.topic, index)
+}
+
+/// Interprets the response of a partition to a batch of dead letters.
+fn check_append(code: ErrorCode, topic: &str, index: PartitionIndex) -> Result<(), Failure> {
+    let describe = || format!("partition {index} of topic {topic} returned {code}");
     match code {
         ErrorCode::None => Ok(()),
-        code if code.is_retriable() => Err(Failure::Temporary(describe(code))),
-        code => Err(Failure::Permanent(describe(code))),
+        // A promotion ends this rejection, and may already have happened without the leader's knowledge.
+        ErrorCode::PolicyViolation => Err(Failure::Temporary(format!("topic {topic} belongs to a mirror"))),
+        code if code.is_retriable() => Err(Failure::Temporary(describe())),
+        _ => Err(Failure::Permanent(describe())),
     }
 }
 
@@ -557,4 +564,17 @@ async fn append(
     let Some(committed) = partition.produce(vec![batch], Acks::All)?.committed else { return Ok(()) };
     let result = timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await.ok().and_then(Result::ok);
     result.unwrap_or(Err(PartitionError::RequestTimedOut))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn dead_letters_wait_for_the_promotion_of_their_topic() {
+        let check = |code| check_append(code, "letters", PartitionIndex(0));
+        let rejection = PartitionError::Mirrored { mirror: "old".into() };
+        assert!(matches!(check(rejection.code()), Err(Failure::Temporary(_))));
+        assert!(matches!(check(ErrorCode::MessageTooLarge), Err(Failure::Permanent(_))));
+    }
 }
