@@ -13,11 +13,12 @@ mod observation;
 #[cfg(test)]
 pub(super) mod tests;
 
+use std::collections::BTreeSet;
 use std::num::NonZeroU64;
 
 pub(super) use observation::{LeaderReport, Observation, Observations, decode_topic_id, observe, observe_all};
 
-use crate::base::ids::PartitionIndex;
+use crate::base::ids::{PartitionIndex, TopicId};
 use crate::grpc::admin::{
     LateRecords, MirrorPartitionStatus, MirrorSettings, MirrorStatus, MirrorTopicStatus, SkippedOffsets,
     StoppedPartition, UncopiedResource,
@@ -76,8 +77,11 @@ pub(super) fn describe(
 
     // Until the coordinator has compared the topics, the source may have some that are not even created here.
     let sync_age_ms = coordinator.and_then(|reply| reply.sync_age_ms);
-    let knows_topics = !mirror.is_paused && sync_age_ms.is_some_and(|age_ms| age_ms <= MAX_SYNC_AGE_MS);
+    let is_recent = sync_age_ms.is_some_and(|age_ms| age_ms <= MAX_SYNC_AGE_MS);
+    let awaits_topic = coordinator.is_some_and(|reply| is_copy_missing(reply, &topics));
+    let knows_topics = !mirror.is_paused && is_recent && !awaits_topic;
     let is_in_sync = knows_topics && coordinator.is_some_and(|reply| reply.error.is_empty());
+    let knows_selection = coordinator.is_some_and(|reply| reply.synced_revision >= mirror.revision);
     let mut status = MirrorStatus {
         name: mirror.name.to_string(),
         state: state.to_owned(),
@@ -86,14 +90,14 @@ pub(super) fn describe(
         revision: mirror.revision,
         source_cluster_id: mirror.source_cluster.clone(),
         settings: Some(to_settings(&mirror.spec)),
-        is_caught_up: state == "copying" && is_in_sync,
+        is_caught_up: state == "copying" && is_in_sync && knows_selection,
         lag_records: is_in_sync.then_some(0),
         ..MirrorStatus::default()
     };
     if knows_topics && topics.iter().any(|(_, link)| link.phase == MirrorPhase::Copying) {
         status.lag_records = Some(0);
     }
-    let mut knows_times = true;
+    let mut knows_times = !awaits_topic;
     for (topic, link) in topics {
         knows_times &= add_topic(&mut status, topic, link, observation, include_partitions);
     }
@@ -102,6 +106,13 @@ pub(super) fn describe(
         add_coordinator(&mut status, image, reply);
     }
     status
+}
+
+/// Returns whether a topic that the coordinator has found at the source has no copy among `topics`. The coordinator's
+/// own result would be as old as its last comparison.
+fn is_copy_missing(reply: &DescribeMirrorReply, topics: &[(&Topic, &MirroredTopic)]) -> bool {
+    let copied: BTreeSet<TopicId> = topics.iter().map(|(_, link)| link.source_id).collect();
+    reply.source_topic_ids.iter().filter_map(|id| decode_topic_id(id)).any(|id| !copied.contains(&id))
 }
 
 fn name_state(mirror: &Mirror, topics: &[(&Topic, &MirroredTopic)]) -> &'static str {

@@ -7,6 +7,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MetadataIndex, MirrorId, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::grpc::admin::MirrorStatus;
 use crate::grpc::peer::{DescribeMirrorReply, LateWrite, UncopiedItem};
+use crate::metadata::mirror_codec::encode_id;
 use crate::metadata::mirrors::{
     ClientProperties, Mirror, MirrorPhase, MirrorProgress, MirrorRecord, MirrorSpec, MirrorStop, StopReason,
 };
@@ -122,9 +123,19 @@ fn report_from_another_epoch(fixture: &mut Fixture) {
     fixture.observation.leaders.insert((topic, index, LeaderEpoch(1)), report);
 }
 
+/// Lets the coordinator list a topic of the source.
+fn expect_topic(fixture: &mut Fixture, source_id: TopicId) {
+    fixture.coordinator().source_topic_ids.push(encode_id(source_id.0));
+}
+
+fn alter(fixture: &mut Fixture) {
+    let altered = Mirror { revision: 1, ..fixture.mirror().clone() };
+    fixture.apply(MirrorRecord::Set(Arc::new(altered)));
+}
+
 #[test]
 fn a_mirror_is_caught_up_only_if_everything_is_known_to_be() {
-    let rows: [(Change, &str, bool, Option<u64>); 14] = [
+    let rows: [(Change, &str, bool, Option<u64>); 17] = [
         (|_| {}, "copying", true, Some(0)),
         (|it| it.leader().source_end = Some(130), "copying", false, Some(30)),
         (|it| it.leader().source_end = None, "copying", false, None),
@@ -135,6 +146,9 @@ fn a_mirror_is_caught_up_only_if_everything_is_known_to_be() {
         (|it| it.observation.coordinator = None, "copying", false, None),
         (|it| it.coordinator().sync_age_ms = None, "copying", false, None),
         (|it| it.coordinator().sync_age_ms = Some(3_600_000), "copying", false, None),
+        (|it| expect_topic(it, SOURCE_ORDERS), "copying", true, Some(0)),
+        (|it| expect_topic(it, TopicId(Uuid([4; 16]))), "copying", false, None),
+        (alter, "copying", false, Some(0)),
         (Fixture::lack_topic, "copying", false, Some(0)),
         (Fixture::stop, "copying", false, None),
         (Fixture::pause, "paused", false, None),

@@ -4,7 +4,9 @@
 
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
+use crate::base::ids::TopicId;
 use crate::grpc::peer::{DescribeMirrorReply, LateWrite, SourceTopicSize, UncopiedItem};
+use crate::metadata::mirror_codec::encode_id;
 use crate::server::mirror::survey::not_copied::{NotCopied, make_printable};
 
 /// The most entries in a list of texts. An entry has up to 1 KB.
@@ -24,6 +26,9 @@ pub(super) struct Report {
     pub skipped_groups: Vec<NotCopied>,
     /// The time at which the last complete comparison of topics and settings began.
     pub synced_at: Option<WallMillis>,
+    pub synced_revision: u64,
+    /// The source's ids of the selected topics, apart from those in `not_copied`.
+    pub source_topics: Vec<TopicId>,
     pub not_copied: Vec<NotCopied>,
     pub sizes: Vec<SourceTopicSize>,
     pub late_checked_at: Option<WallMillis>,
@@ -45,6 +50,8 @@ impl Report {
             late_writes: self.late_writes.iter().take(MAX_LATE_WRITES).cloned().collect(),
             sync_age_ms: self.synced_at.map(age),
             late_check_age_ms: self.late_checked_at.map(age),
+            source_topic_ids: self.source_topics.iter().map(|id| encode_id(id.0)).collect(),
+            synced_revision: self.synced_revision,
         }
     }
 }

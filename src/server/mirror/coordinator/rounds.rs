@@ -263,7 +263,9 @@ impl Rounds {
         self.outcome = result.map_err(|_| HintedError::new("timed out copying the topics and settings"))??;
         self.publish_not_copied();
         if self.outcome.is_settled() {
-            self.report.lock().synced_at = Some(started_at);
+            let mut report = self.report.lock();
+            report.synced_at = Some(started_at);
+            report.synced_revision = self.mirror.revision;
         }
         Ok(())
     }
@@ -307,6 +309,7 @@ impl Rounds {
             );
         }
         report.not_copied = not_copied;
+        report.source_topics = self.outcome.list_expected();
     }
 
     fn publish_checkpoint(&self) {

@@ -11,7 +11,7 @@ use tracing::info;
 
 use super::plan::{Difference, compare, find_copy, look_up, split};
 use crate::base::error::HintedError;
-use crate::base::ids::NodeId;
+use crate::base::ids::{NodeId, TopicId};
 use crate::broker::Broker;
 use crate::client::KafkaCluster;
 use crate::controller::{AclChange, Command, Rejection, Reply, SourceTopic};
@@ -37,6 +37,8 @@ const RECREATED: &str = "it was deleted and created again at the source; delete 
 pub(super) struct SyncOutcome {
     /// The names and partition counts of the selected topics at the source.
     pub topics: Vec<(Text, u32)>,
+    /// The source's ids of the same topics, by name.
+    pub source_ids: BTreeMap<String, TopicId>,
     /// The reason for each topic that is not copied, or whose partitions or settings are outdated.
     pub failed_topics: BTreeMap<String, String>,
     /// The topics with a change that has yet to be confirmed or stored. Another comparison resolves that.
@@ -48,6 +50,12 @@ pub(super) struct SyncOutcome {
 impl SyncOutcome {
     pub(super) fn is_settled(&self) -> bool {
         self.unconfirmed_topics.is_empty()
+    }
+
+    /// Lists the source's ids of the topics that should have a copy here, whether or not it has been created yet.
+    pub(super) fn list_expected(&self) -> Vec<TopicId> {
+        let expected = self.source_ids.iter().filter(|(name, _)| !self.failed_topics.contains_key(*name));
+        expected.map(|(_, id)| *id).collect()
     }
 
     /// Lists what is not copied. Restrictions of access come first, and then topics.
@@ -207,6 +215,7 @@ fn describe(image: &Image, mirror: &Mirror, reading: &Reading) -> SyncOutcome {
     let mut outcome = SyncOutcome { failed_topics: catalog.unreadable.clone(), ..SyncOutcome::default() };
     for topic in catalog.topics.values() {
         outcome.topics.push((Text::from(topic.name.as_str()), topic.partition_count));
+        outcome.source_ids.insert(topic.name.clone(), topic.id);
         let reason = match compare(topic, &look_up(image, mirror.id, &topic.name)) {
             Difference::NameInUse => NAME_IN_USE,
             Difference::Abandoned => RECREATED,
@@ -250,7 +259,7 @@ fn confirm(first: Vec<SourceTopic>, second: Vec<SourceTopic>, outcome: &mut Sync
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::base::ids::{TopicId, Uuid};
+    use crate::base::ids::Uuid;
 
     fn topic(name: &str, id: u8) -> SourceTopic {
         SourceTopic { name: name.to_owned(), id: TopicId(Uuid([id; 16])), partition_count: 1, configs: BTreeMap::new() }
