@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::Transactions;
@@ -383,19 +384,10 @@ impl Transactions<'_> {
         partition.check_skipped_marker(producer)?;
 
         // If this broker has missed a promotion, another leader may have batches that need the marker.
-        let is_current = self.broker.sync_metadata_together().await;
-        if !is_current || partition.check_local_marker(producer).is_ok() {
+        if !self.broker.sync_metadata_together().await {
             return Err(PartitionError::RequestTimedOut);
         }
-        let position = partition.mirror_position()?;
-        if position.leader_epoch != leader_epoch {
-            return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Resigned });
-        }
-
-        // An earlier attempt may have appended the marker, and the log can still lose it.
-        if position.high_watermark < position.end {
-            wait_for_commit(partition, leader_epoch, position.end.plus(-1)).await?;
-        }
+        await_commit(partition.skip_marker(leader_epoch, producer)?).await?;
         Ok(MarkerOutcome::Settled)
     }
 
@@ -483,7 +475,11 @@ impl Transactions<'_> {
 
 /// Waits until the marker at offset `at`, which was appended in leader epoch `epoch`, is committed.
 async fn wait_for_commit(partition: &Arc<Partition>, epoch: LeaderEpoch, at: Offset) -> Result<(), PartitionError> {
-    let committed = partition.commit_waiter(epoch, at).filter(|_| !Mutant::MarkersNotAwaited.is_enabled());
+    await_commit(partition.commit_waiter(epoch, at)).await
+}
+
+async fn await_commit(waiter: Option<oneshot::Receiver<Result<(), PartitionError>>>) -> Result<(), PartitionError> {
+    let committed = waiter.filter(|_| !Mutant::MarkersNotAwaited.is_enabled());
     let Some(committed) = committed else { return Ok(()) };
     match timeout(COORDINATOR_COMMIT_TIMEOUT, committed).await {
         Ok(Ok(committed)) => committed,

@@ -22,6 +22,8 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::oneshot;
+
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset, ProducerId};
 use crate::base::mutants::Mutant;
@@ -118,6 +120,26 @@ impl Partition {
     /// Fails with a retriable error if the log needs a coordinator's marker for `producer`, which it cannot take yet.
     pub fn check_skipped_marker(&self, producer: ProducerId) -> Result<(), PartitionError> {
         if self.open_transaction(producer).is_some() { Err(PartitionError::RequestTimedOut) } else { Ok(()) }
+    }
+
+    /// Leaves out a coordinator's marker for `producer`, once a controller has confirmed this broker's metadata. The
+    /// marker must not be acknowledged before the returned receiver, if there is one, reports a commit.
+    pub fn skip_marker(
+        &self,
+        epoch: LeaderEpoch,
+        producer: ProducerId,
+    ) -> Result<Option<oneshot::Receiver<Result<(), PartitionError>>>, PartitionError> {
+        if self.check_local_marker(producer).is_ok() {
+            return Err(PartitionError::RequestTimedOut); // the coordinator's retry appends it
+        }
+        let position = self.mirror_position()?;
+        if position.leader_epoch != epoch {
+            return Err(PartitionError::NotLeader { leader: None, reason: NotLeaderReason::Resigned });
+        }
+
+        // An earlier attempt may have appended the marker, and the log can still lose it.
+        let is_committed = position.high_watermark >= position.end;
+        Ok(if is_committed { None } else { self.commit_waiter(epoch, position.end.plus(-1)) })
     }
 
     /// Returns the open transactions that clients may have written here after a promotion that the metadata has lost.

@@ -145,6 +145,31 @@ fn a_demoted_log_grows_only_by_the_markers_of_its_open_transactions() {
 }
 
 #[test]
+fn a_repeated_marker_is_acknowledged_only_after_the_first_one_is_committed() {
+    let cluster = Cluster::new(3);
+    cluster.create(0);
+    cluster.elect_on(NodeId(1), 0, 1, EPOCH.0);
+    let leader = cluster.broker(1).partition(0);
+    set_writer(&leader, PartitionWriter::Mirror);
+    leader.append_copied(EPOCH, Offset(0), vec![at(0, txn_batch(1))]).unwrap();
+    set_writer(&leader, PartitionWriter::Demotion);
+    let producer = ProducerId(1);
+    assert!(leader.skip_marker(EPOCH, producer).is_err(), "the marker of an open transaction was left out");
+
+    // The followers have not started to copy, so a failover would lose this marker.
+    leader.append_marker(&marker(1, true)).unwrap();
+    let mut committed = leader.skip_marker(EPOCH, producer).unwrap().expect("the retry should wait for the commit");
+    assert!(committed.try_recv().is_err(), "the retry was acknowledged before the commit");
+    assert!(leader.skip_marker(LeaderEpoch(1), producer).is_err(), "the log of another epoch was taken as evidence");
+
+    for follower in [2, 3] {
+        cluster.elect_on(NodeId(follower), 0, 1, EPOCH.0);
+    }
+    cluster.broker(1).wait_for(committed);
+    assert!(leader.skip_marker(EPOCH, producer).unwrap().is_none());
+}
+
+#[test]
 fn open_transactions_are_aborted_in_a_gap_that_has_room_and_at_a_promotion() {
     let (_cluster, leader) = start_alone();
     leader.append_copied(EPOCH, Offset(0), vec![at(0, txn_batch(1)), at(1, txn_batch(2))]).unwrap();
