@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::coordinator::Coordinators;
-use super::leader::Context;
+use super::leader::{Context, DiskQueue};
 use super::peers::PartitionCopy;
 use super::supervisor::Supervisor;
 use crate::base::ids::{Offset, PartitionIndex, TopicId};
@@ -71,9 +71,9 @@ impl MirrorService {
             let disk = self.0.context.disk_of(&partitions[0]);
             let service = self.clone();
             let describe = move || Vec::from_iter(partitions.iter().filter_map(|led| service.describe(led)));
-            reads.push(async move { timeout(DISK_TIMEOUT, disk.status_worker.compute(describe)).await });
+            reads.push((disk, describe));
         }
-        join_all(reads).await.into_iter().flatten().flatten().collect()
+        read_disks(reads).await
     }
 
     /// Returns those of a mirror's partitions that this broker leads, by disk.
@@ -164,6 +164,19 @@ impl MirrorService {
     }
 }
 
+/// Runs each job on the status worker of its disk, and returns the results of those that finish in time.
+async fn read_disks<T, F>(jobs: Vec<(Arc<DiskQueue>, F)>) -> Vec<T>
+where
+    T: Send + 'static,
+    F: FnOnce() -> Vec<T> + Send + 'static,
+{
+    let mut reads = Vec::new();
+    for (disk, job) in jobs {
+        reads.push(async move { timeout(DISK_TIMEOUT, disk.status_worker.compute(job)).await });
+    }
+    join_all(reads).await.into_iter().flatten().flatten().collect()
+}
+
 /// Starts a [`MirrorService`] on a thread of its own, once it is needed. Dropping this ends the service.
 pub(crate) struct MirrorStarter {
     service: MirrorService,
@@ -190,5 +203,35 @@ impl MirrorStarter {
 impl Drop for MirrorStarter {
     fn drop(&mut self) {
         self.service.stop();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::base::executor::Worker;
+    use crate::base::executor::tests::QueuedJobs;
+
+    /// Returns a disk whose writes never finish, and a job that reports the disk's number.
+    fn new_read(number: i32, status: &Arc<QueuedJobs>) -> (Arc<DiskQueue>, impl FnOnce() -> Vec<i32> + Send + use<>) {
+        let disk = DiskQueue::new(Arc::new(QueuedJobs::default()), Arc::clone(status) as Arc<dyn Worker>);
+        (Arc::new(disk), move || vec![number])
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_disk_that_hangs_hides_only_its_own_partitions() {
+        let hung = Arc::new(QueuedJobs::default());
+        let healthy = Arc::new(QueuedJobs::default());
+        let mut read = pin!(read_disks(vec![new_read(1, &hung), new_read(2, &healthy)]));
+        assert_eq!(read.as_mut().now_or_never(), None, "the caller's thread should run no job");
+
+        let job = healthy.0.lock().pop().expect("a disk should wait neither for its writes nor for another disk");
+        job();
+        let callers_timeout = Duration::from_secs(2);
+        assert_eq!(timeout(callers_timeout, read).await.ok(), Some(vec![2]));
     }
 }
