@@ -91,7 +91,7 @@ pub use transactions::TransactionView;
 pub(crate) use transactions::{HangingCheck, TxnStartOffsets};
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;

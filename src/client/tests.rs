@@ -1,6 +1,6 @@
 //! Tests the client against mock brokers with scripted failures, using paused time.
 
-mod broker;
+pub(crate) mod broker;
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use broker::{MockBrokers, ProduceAction, TOPIC};
 
 const FIRST: PartitionIndex = PartitionIndex(0);
 
-fn cluster(brokers: &MockBrokers) -> KafkaCluster {
+pub(crate) fn cluster(brokers: &MockBrokers) -> KafkaCluster {
     KafkaCluster::new(brokers.runtime(), vec!["b1:9092".to_owned(), "b2:9092".to_owned()], "story")
 }
 

@@ -34,8 +34,8 @@ use crate::kafka_wire::messages::produce::{
 use crate::kafka_wire::{ApiKey, ErrorCode, Frame, Message, Request, RequestHeader, Text, Writer};
 use crate::record::Batch;
 
-pub(super) const TOPIC: Text = Text::from_static("orders");
-const TOPIC_ID: Uuid = Uuid([7; 16]);
+pub(crate) const TOPIC: Text = Text::from_static("orders");
+pub(crate) const TOPIC_ID: Uuid = Uuid([7; 16]);
 const MAX_BYTES: usize = 1 << 20;
 const MAX_PIPELINED: usize = 64;
 
@@ -56,7 +56,7 @@ pub(super) enum ProduceAction {
 pub(super) type ReceivedProduce = (i32, i16, i32, i32);
 
 #[derive(Clone)]
-pub(super) struct MockBrokers(Arc<MockInner>);
+pub(crate) struct MockBrokers(Arc<MockInner>);
 
 struct MockInner {
     state: Mutex<MockState>,
@@ -83,7 +83,7 @@ struct MockState {
 }
 
 impl MockBrokers {
-    pub(super) fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let state = MockState {
             topic_id: TOPIC_ID,
             leader: 1,
@@ -100,7 +100,7 @@ impl MockBrokers {
         Self(Arc::new(MockInner { state: Mutex::new(state), changed: Notify::new() }))
     }
 
-    pub(super) fn runtime(&self) -> ClientRuntime {
+    pub(crate) fn runtime(&self) -> ClientRuntime {
         let executor = Arc::new(TestExecutor::default());
         ClientRuntime {
             network: Arc::new(self.clone()),
@@ -128,7 +128,7 @@ impl MockBrokers {
         self.change(|state| state.set_leader(broker));
     }
 
-    pub(super) fn set_epoch(&self, epoch: i32) {
+    pub(crate) fn set_epoch(&self, epoch: i32) {
         self.change(|state| state.epoch = epoch);
     }
 
@@ -150,7 +150,7 @@ impl MockBrokers {
     }
 
     /// Stops a broker, which closes its connections and accepts no new ones.
-    pub(super) fn stop(&self, broker: i32) {
+    pub(crate) fn stop(&self, broker: i32) {
         self.change(|state| {
             state.stopped.insert(broker);
         });
@@ -331,6 +331,7 @@ impl MockState {
             partition_index,
             leader_id,
             leader_epoch: self.epoch,
+            replica_nodes: vec![1, 2],
             ..Default::default()
         };
         let partitions = (0..self.partition_count).map(partition).collect();

@@ -163,26 +163,10 @@ impl Link {
 
     /// Fetches one partition from its leader at the source.
     pub async fn fetch(&self, fetch: PartitionFetch) -> Outcome {
-        let leader = match self.source.find_leader(&fetch.partition, fetch.source_id).await {
+        let leader = match find_leader(&self.source, &fetch).await {
             Ok(leader) => leader,
-            Err(error) => return Outcome::Failed(error),
+            Err(outcome) => return outcome,
         };
-
-        // A former leader lacks the latest records, so it would report a divergence that does not exist.
-        if let Some(copied) = fetch.last_fetched_epoch.filter(|copied| *copied > leader.epoch) {
-            let PartitionFetch { partition, source_id, .. } = fetch;
-            if self.source.has_lost(CopiedEpoch { partition, source_id, epoch: copied }) {
-                return Outcome::Diverged;
-            }
-            self.source.request_refresh();
-            let message = format!(
-                "the source's leader has the epoch {}, but records of the epoch {copied} have been copied; the source \
-                 may have been restored from a backup",
-                leader.epoch
-            );
-            return Outcome::Failed(message.into());
-        }
-
         let Some(queue) = self.queue_for(leader.node) else {
             return Outcome::Failed(format!("a broker can fetch from at most {MAX_FETCHERS} source brokers").into());
         };
@@ -219,6 +203,24 @@ impl Link {
         self.fetcher_count.store(fetchers.len(), Ordering::Relaxed);
         Some(queue)
     }
+}
+
+/// Returns the leader to which a fetch can be sent, or else the outcome of that fetch.
+async fn find_leader(source: &Source, fetch: &PartitionFetch) -> Result<LeaderAndEpoch, Outcome> {
+    let leader = source.find_leader(&fetch.partition, fetch.source_id).await.map_err(Outcome::Failed)?;
+
+    // A former leader lacks the latest records, so it would report a divergence that does not exist.
+    let Some(copied) = fetch.last_fetched_epoch.filter(|copied| *copied > leader.epoch) else { return Ok(leader) };
+    if source.has_lost(CopiedEpoch { partition: fetch.partition.clone(), source_id: fetch.source_id, epoch: copied }) {
+        return Err(Outcome::Diverged);
+    }
+    source.request_refresh();
+    let message = format!(
+        "the source's leader has the epoch {}, but records of the epoch {copied} have been copied; the source may have \
+         been restored from a backup",
+        leader.epoch
+    );
+    Err(Outcome::Failed(message.into()))
 }
 
 struct Fetcher {
@@ -558,9 +560,13 @@ async fn list_offsets(
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::interval;
+
     use super::*;
     use crate::base::executor::tests::QueuedJobs;
     use crate::base::ids::PartitionIndex;
+    use crate::client::tests::broker::{MockBrokers, TOPIC, TOPIC_ID};
+    use crate::client::tests::cluster;
 
     fn new_disk() -> Arc<DiskQueue> {
         Arc::new(DiskQueue::new(Arc::new(QueuedJobs::default()), Arc::new(QueuedJobs::default())))
@@ -622,5 +628,42 @@ mod tests {
         let disk = new_disk();
         let held: Vec<_> = (0..MAX_FETCHERS).filter_map(|_| charge_once(&mut Vec::new(), &disk, 64 << 20)).collect();
         assert_eq!(held.len(), 3);
+    }
+
+    /// Returns whether a copy whose last batch is from the source's epoch 7 is found to diverge within a minute.
+    async fn is_found_diverged(brokers: &MockBrokers) -> bool {
+        let source = Arc::new(Source::new(cluster(brokers)));
+        source.set_topics(BTreeSet::from([TOPIC]));
+        let executor = brokers.runtime().executor;
+        let _refresher = executor.spawn("refresher", Box::pin(Arc::clone(&source).refresh_leaders()));
+        let _reloader = executor.spawn("reloader", Box::pin(Arc::clone(&source).reload_epochs()));
+        let fetch = PartitionFetch {
+            partition: TopicPartition::new(&TOPIC, PartitionIndex(0)),
+            source_id: TopicId(TOPIC_ID),
+            offset: Offset(1),
+            last_fetched_epoch: Some(LeaderEpoch(7)),
+            served_at: None,
+            disk: new_disk(),
+        };
+        let mut retries = interval(Duration::from_secs(1));
+        for _ in 0..60 {
+            retries.tick().await;
+            if matches!(find_leader(&source, &fetch).await, Err(Outcome::Diverged)) {
+                return true;
+            }
+        }
+        false
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn m3_a_partition_stops_once_all_replicas_have_forgotten_its_epoch() {
+        for (epoch, is_replica_down, expected) in [(7, false, false), (5, true, false), (5, false, true)] {
+            let brokers = MockBrokers::new();
+            brokers.set_epoch(epoch);
+            if is_replica_down {
+                brokers.stop(2);
+            }
+            assert_eq!(is_found_diverged(&brokers).await, expected, "epoch {epoch}, down: {is_replica_down}");
+        }
     }
 }
