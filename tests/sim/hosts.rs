@@ -19,6 +19,7 @@ use dohle::metadata::record::RecordOrigin;
 use dohle::node::RunningNode;
 use turmoil::Sim;
 
+use crate::firewall::hide_ports;
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
@@ -111,7 +112,10 @@ impl Host {
         *self.state() = ProcessState::default();
         let flags = self.flags.lock().expect("lock poisoned").clone();
         if let Some(flags) = flags {
-            let world = self.machine.boot_node_process();
+            let mut world = self.machine.boot_node_process();
+            if flags.contains("authorizer.class.name") {
+                world = hide_ports(&world);
+            }
             let exit_error = self.run_node(&world, &flags).await;
             *self.state() = ProcessState { exit_error: Some(exit_error), ..ProcessState::default() };
         }

@@ -28,6 +28,7 @@ mod bootstrap;
 mod clock;
 mod cluster;
 mod failure;
+mod firewall;
 mod hosts;
 mod mirror;
 mod quorum;

@@ -8,6 +8,7 @@
 //!   record is missing (I31).
 //! - Clients cannot write before the promotion, and no copied transaction stays open after it (I32).
 //! - No partition stops unless its source has misbehaved (I33).
+//! - A promoted partition copies nothing more (I34). After a reversal, the old primary copies all that follows (I35).
 //!
 //! The observed logs can lag behind the replicas. The checks that run during the faults therefore compare with `end`,
 //! which is never too low, and the others run once the logs have been read completely.
@@ -22,7 +23,7 @@ use dohle::record::{Batch, BatchHeader, EndTxnMarker, Record, TxnOutcome};
 
 use super::clients::{Positions, Stage};
 use super::observed_log::ObservedLog;
-use super::{FRAGILE, INPUT, Mirroring, OUTPUT, STATE, partitions};
+use super::{FRAGILE, Handover, INPUT, Mirroring, OUTPUT, STATE, partitions};
 
 /// A record that a cluster has acknowledged.
 #[derive(Debug)]
@@ -57,9 +58,9 @@ impl History {
         self.read_to.insert((topic, index), next);
     }
 
-    /// Returns the number of inputs that the mirror has acknowledged.
-    pub fn new_inputs(&self) -> usize {
-        self.acknowledged.iter().filter(|it| !it.is_on_source && it.topic == INPUT).count()
+    /// Returns the number of records that the mirror has acknowledged in a topic.
+    pub fn new_records(&self, topic: &str) -> usize {
+        self.acknowledged.iter().filter(|it| !it.is_on_source && it.topic == topic).count()
     }
 }
 
@@ -182,6 +183,9 @@ pub fn check_nothing_open(mirroring: &Mirroring, promoted: &[PromotedPartition])
 pub fn check_all(mirroring: &Mirroring, promoted: &[PromotedPartition], processed: &Positions) {
     for partition in promoted {
         mirroring.check(check_copies(mirroring, partition));
+        if mirroring.scenario.handover == Handover::OneTopicFirst {
+            mirroring.check(check_copying_ended(mirroring, partition));
+        }
         count_coverage(mirroring, partition);
     }
     mirroring.check(check_reads(mirroring));
@@ -214,6 +218,40 @@ fn check_copies(mirroring: &Mirroring, partition: &PromotedPartition) -> Result<
     for (node, replica) in mirroring.mirror.replicas(topic, *index) {
         compare(&ObservedLog::of(&replica)).map_err(|reason| format!("{subject} differs on node {node}: {reason}"))?;
     }
+    Ok(())
+}
+
+/// Checks that no record of the source's writers follows the final end. Their keys start with the name of their site.
+fn check_copying_ended(mirroring: &Mirroring, partition: &PromotedPartition) -> Result<(), String> {
+    let PromotedPartition { topic, index, final_end, .. } = partition;
+    let prefix = mirroring.source.name.as_bytes();
+    let log = mirroring.mirror.log(topic, *index);
+    let mut later = log.visible.range(*final_end..).map(|(_, visible)| &visible.record);
+    match later.find(|record| record.key.as_deref().is_some_and(|key| key.starts_with(prefix))) {
+        Some(record) => Err(format!("{topic}-{index} was promoted at {final_end}, but has copied {record:?}")),
+        None => Ok(()),
+    }
+}
+
+/// Compares what the old primary has from the final end on with what the new one has written there. It does so for what
+/// has been committed during the run, and for what each replica has now. [`check_copies`] compares the earlier batches.
+pub fn check_copies_after_swap(mirroring: &Mirroring, partition: &PromotedPartition) -> Result<(), String> {
+    let PromotedPartition { topic, index, final_end, .. } = partition;
+    let original = mirroring.mirror.log(topic, *index).since(*final_end);
+    let compare = |log: &ObservedLog| {
+        let copy = log.since(*final_end);
+        if topic == STATE {
+            return compare_records(&original, &copy, copy.next);
+        }
+        compare_batches(&original, &copy, *final_end, copy.next)
+    };
+
+    let subject = format!("the old primary's {topic}-{index}, demoted at {final_end},");
+    compare(&mirroring.source.log(topic, *index)).map_err(|reason| format!("{subject} is no copy: {reason}"))?;
+    for (node, replica) in mirroring.source.replicas(topic, *index) {
+        compare(&ObservedLog::of(&replica)).map_err(|reason| format!("{subject} differs on node {node}: {reason}"))?;
+    }
+    mirroring.count("batches mirrored after reversals", original.batches.len());
     Ok(())
 }
 

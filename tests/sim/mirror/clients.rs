@@ -23,7 +23,10 @@ use futures_util::future::LocalBoxFuture;
 use tokio::time::sleep;
 
 use super::checks::{self, Acknowledgement};
-use super::{INPUT, MIDDLE, Mirroring, OUTPUT, PARTITIONS, STATE, Site, has_initial_topics, partitions, poll_until};
+use super::{
+    INPUT, MIDDLE, Mirroring, OUTPUT, PARTITIONS, RETRY_BACKOFF, STATE, Site, has_initial_topics, partitions,
+    poll_until,
+};
 use crate::cluster::transactions::{
     GroupIdentity, Requester, Target, TxnProducer, VERSION_1, VERSION_2, fetch_committed,
 };
@@ -36,8 +39,7 @@ pub const OPTIONS: ProducerOptions = ProducerOptions {
 };
 
 /// A planned promotion may have to wait this long for the transactions that the clients have left open.
-const TXN_TIMEOUT_MS: i32 = 3_000;
-const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+pub const TXN_TIMEOUT_MS: i32 = 3_000;
 /// The pause between two requests of a client that watches the mirror.
 const WATCH_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -268,6 +270,37 @@ pub async fn watch_offsets(mirroring: &Mirroring, stage: Stage) {
                 mirroring.check(checks::check_copied_offset(mirroring, stage, index, copied));
             }
         }
+    }
+}
+
+/// Returns the offset that a stage's group has in a cluster, once that has responded.
+pub async fn fetch_offset(site: &Site, stage: Stage, index: PartitionIndex) -> Offset {
+    let client = site.client();
+    let group = Text::from_static(stage.group);
+    let mut requester = Requester::new(&client);
+    loop {
+        if let Ok(offset) = requester.fetch_offset(&group, stage.input, index).await {
+            return offset;
+        }
+        sleep(RETRY_BACKOFF).await;
+    }
+}
+
+/// Writes to a partition that must be read-only, until its leader has refused or accepted the record.
+pub async fn expect_rejection(mirroring: &Mirroring, site: &Site, topic: &'static str, index: PartitionIndex) {
+    let subject = format!("{topic}-{index} on the {}", site.name);
+    mirroring.announce(format_args!("{subject} to refuse a write"));
+    loop {
+        let text = Bytes::from_static(b"intruder");
+        let producer = Producer::new(&site.client(), OPTIONS);
+        match producer.send(&Text::from_static(topic), index, Some(text.clone()), Some(text)).await {
+            Ok(offset) => {
+                return mirroring.check(Err(format!("{subject} must be read-only, but took record {offset}")));
+            }
+            Err(error) if error.code() == Some(ErrorCode::PolicyViolation) => return,
+            Err(error) => mirroring.trace.event(format_args!("a write to {subject} failed: {error}")),
+        }
+        sleep(RETRY_BACKOFF).await;
     }
 }
 

@@ -7,13 +7,18 @@
 //! An operator (`operator.rs`) takes these steps and moves the clients (`clients.rs`). `site.rs` records what the
 //! replicas of each cluster have committed, and `checks.rs` compares the two. None of them causes a fault. The mirror
 //! suite has its own faults (`suite.rs`), and the mixed suite copies into its usual cluster (`cluster/mirroring.rs`).
+//!
+//! A [`Scenario`] adds steps to some runs of the mirror suite: `single_topic.rs`, `reversal.rs` and `acls.rs`.
 
+mod acls;
 mod checks;
 mod clients;
 mod faults;
 mod incidents;
 mod observed_log;
 mod operator;
+mod reversal;
+mod single_topic;
 mod site;
 mod suite;
 
@@ -56,6 +61,7 @@ const PARTITIONS: i32 = 2;
 /// The interval between two calls of [`Mirroring::step`].
 pub const STEP_INTERVAL: Duration = Duration::from_millis(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const RETRY_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The settings that vary by seed, other than the faults.
 #[derive(Clone, Copy, Debug)]
@@ -73,11 +79,30 @@ impl Plan {
     }
 }
 
+/// The steps that a run adds to the promotion of the whole mirror. The default adds none.
+#[derive(Clone, Copy, Default)]
+struct Scenario {
+    handover: Handover,
+    /// Whether the mirror copies ACLs. The promotion must then be a planned one.
+    has_acls: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+enum Handover {
+    #[default]
+    Whole,
+    /// One topic is promoted before the others. The source must not be lost.
+    OneTopicFirst,
+    /// The clusters swap their roles. The promotion must be a planned one, and the source's topics must not change.
+    Reversal,
+}
+
 /// The state that a suite shares with the operator, the clients and the checks.
 pub struct Mirroring {
     source: Site,
     mirror: Site,
     plan: Plan,
+    scenario: Scenario,
     trace: Trace,
     /// Whether the suite wants the operator to promote the mirror.
     pub is_promotion_due: Cell<bool>,
@@ -100,6 +125,7 @@ impl Mirroring {
             source,
             mirror,
             plan,
+            scenario: Scenario::default(),
             trace: trace.with_source("mirror"),
             is_promotion_due: Cell::new(false),
             is_calm: Cell::new(false),
@@ -117,6 +143,7 @@ impl Mirroring {
         self.source.observe();
         self.mirror.observe();
         self.check(checks::check_no_stop(&self.mirror.image()));
+        self.check(checks::check_no_stop(&self.source.image()));
         if self.plan.loses_source && self.is_promotion_due.get() && !self.is_source_cut_off.replace(true) {
             self.trace.event_at(sim.elapsed().as_micros(), "cutting the source off");
             self.links().into_iter().for_each(|(from, to)| sim.partition(from, to));
@@ -162,6 +189,8 @@ impl Mirroring {
                 ));
             }
         }
+        let source = self.source.image();
+        lines.extend(source.mirrors().topics().map(|(_, link)| format!("the old primary has {link:?}")));
         lines.join("\n")
     }
 
@@ -187,6 +216,15 @@ impl Mirroring {
     async fn wait_for(&self, awaited: &str, condition: impl Fn() -> bool) {
         self.announce(awaited);
         poll_until(condition).await;
+    }
+
+    /// Like [`Self::wait_for`], but a run that times out also reports the last error of `check`.
+    async fn wait_until_ok(&self, awaited: &str, check: impl Fn() -> Result<(), String>) {
+        self.announce(awaited);
+        while let Err(reason) = check() {
+            *self.awaited.borrow_mut() = Some(format!("{awaited}, but {reason}"));
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns the progress of a copied partition, if the mirror has its topic.

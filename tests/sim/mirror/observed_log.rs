@@ -39,6 +39,14 @@ impl ObservedLog {
         log
     }
 
+    /// Returns a copy without the batches and records before `offset`.
+    pub fn since(&self, offset: Offset) -> Self {
+        let mut log = self.clone();
+        log.batches.retain(|base, _| *base >= offset);
+        log.visible.retain(|position, _| *position >= offset);
+        log
+    }
+
     /// Adds the batches that a replica has committed beyond `next`.
     pub fn read_from(&mut self, replica: &Partition) {
         let range = replica.replay_range(None);

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use dohle::base::ids::TopicId;
 use dohle::client::TopicSpec;
 use dohle::controller::{AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, NewPartitions};
 use dohle::grpc::peer::CheckPromotionRequest;
@@ -20,23 +21,25 @@ use super::checks::{self, PromotedPartition};
 use super::clients::{self, Clients, STAGES};
 use super::site::TOPIC_PREFIX;
 use super::{
-    INITIAL_TOPICS, INPUT, LATE, MIDDLE, Mirroring, OUTPUT, PARTITIONS, STATE, has_initial_topics, partitions,
-    run_with_background,
+    Handover, INITIAL_TOPICS, INPUT, LATE, MIDDLE, Mirroring, OUTPUT, PARTITIONS, RETRY_BACKOFF, STATE, Site, acls,
+    has_initial_topics, partitions, reversal, run_with_background, single_topic,
 };
 use crate::hosts::node_at;
 use crate::world::rng::SharedRng;
 
-const NAME: &str = "old";
+pub const NAME: &str = "old";
 /// The setting of `INPUT` that is changed at the source, and its new value.
 const CHANGED_SETTING: (&str, &str) = ("max.message.bytes", "2000000");
 /// The number of inputs that the clients must write after the promotion.
 const MIN_NEW_INPUTS: usize = 10;
 
 const CREATION_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the mirror's coordinator may wait for the copy to catch up, and how long its reply may take.
+/// How long the mirror's coordinator may wait for the copy to catch up. The check of single topics takes longer,
+/// because the clients of the others are still running.
 const CHECK_TIMEOUT_MS: u64 = 3_000;
-const CHECK_REPLY_TIMEOUT: Duration = Duration::from_secs(8);
-const RETRY_BACKOFF: Duration = Duration::from_millis(100);
+const TOPIC_CHECK_TIMEOUT_MS: u64 = 6_000;
+/// How much longer than that the coordinator's reply may take.
+const CHECK_REPLY_MARGIN: Duration = Duration::from_secs(5);
 
 /// Runs the operator and all clients, up to the final checks.
 pub async fn operate(mirroring: Rc<Mirroring>, rng: SharedRng) {
@@ -49,6 +52,12 @@ pub async fn operate(mirroring: Rc<Mirroring>, rng: SharedRng) {
         Box::pin(create_topic(mirroring, name, PARTITIONS)).await;
     }
     mirroring.wait_for("the source to have its topics", || has_initial_topics(&mirroring.source.image())).await;
+    if mirroring.scenario.handover == Handover::OneTopicFirst {
+        Box::pin(single_topic::create_topics(mirroring)).await;
+    }
+    if mirroring.scenario.has_acls {
+        Box::pin(acls::create_initial(mirroring)).await;
+    }
 
     let mut readers = Vec::new();
     for topic in [MIDDLE, OUTPUT] {
@@ -65,16 +74,29 @@ async fn migrate(mirroring: &Mirroring, rng: &SharedRng) {
 
     let promoted = checks::promoted_partitions(&mirroring.mirror.image());
     mirroring.check(checks::check_nothing_open(mirroring, &promoted));
+    if mirroring.scenario.has_acls {
+        mirroring.check(acls::check_copied(mirroring).map_err(|reason| format!("after a planned promotion, {reason}")));
+        mirroring.count("mirror promotions with ACLs", 1);
+    }
 
     let clients = Clients::on_mirror(mirroring, rng);
-    let has_worked = || mirroring.is_calm.get() && mirroring.history.borrow().new_inputs() >= MIN_NEW_INPUTS;
-    let work = mirroring.wait_for("the faults to end, and the mirror to take new inputs", has_worked);
+    let is_reversal = mirroring.scenario.handover == Handover::Reversal;
+    let has_worked = || mirroring.is_calm.get() && mirroring.history.borrow().new_records(INPUT) >= MIN_NEW_INPUTS;
+    let work = async {
+        if is_reversal {
+            Box::pin(reversal::follow(mirroring, &promoted, rng)).await;
+        }
+        mirroring.wait_for("the faults to end, and the mirror to take new inputs", has_worked).await;
+    };
     run_with_background(clients.tasks(), work.boxed_local()).await;
 
     let processed = clients.drain(STAGES[0]).await;
     clients.drain(STAGES[1]).await;
     Box::pin(wait_until_all_is_read(mirroring, &promoted)).await;
     checks::check_all(mirroring, &promoted, &processed);
+    if is_reversal {
+        Box::pin(reversal::check_standby(mirroring, &promoted)).await;
+    }
 }
 
 /// Runs the clients on the source, and returns once all partitions of the mirror are promoted.
@@ -83,27 +105,23 @@ async fn copy_and_promote(mirroring: &Mirroring, rng: &SharedRng) {
     if mirroring.plan.has_topic_changes {
         source_tasks.push(change_topics(mirroring, rng).boxed_local());
     }
-    let is_due = || mirroring.is_promotion_due.get();
 
     if mirroring.plan.is_forced {
         // The operator cannot stop the clients of a source that seems to be lost.
         let promotion = async {
-            mirroring.wait_for("the time of the forced promotion", is_due).await;
+            wait_until_due(mirroring, rng, "the time of the forced promotion").await;
             promote(mirroring).await;
         };
         run_with_background(source_tasks, promotion.boxed_local()).await;
     } else {
-        run_with_background(
-            source_tasks,
-            mirroring.wait_for("the time of the planned promotion", is_due).boxed_local(),
-        )
-        .await;
+        let due = wait_until_due(mirroring, rng, "the time of the planned promotion");
+        run_with_background(source_tasks, due.boxed_local()).await;
         let has_setting = || {
             let is_changed = has_changed_setting(&mirroring.source.image());
             !is_changed || has_changed_setting(&mirroring.mirror.image()) || mirroring.is_forced()
         };
         mirroring.wait_for("the changed setting to be copied", has_setting).await;
-        Box::pin(wait_until_promotable(mirroring)).await;
+        Box::pin(wait_until_promotable(mirroring, &[])).await;
         promote(mirroring).await;
     }
     mirroring.count("mirror promotions", 1);
@@ -111,7 +129,21 @@ async fn copy_and_promote(mirroring: &Mirroring, rng: &SharedRng) {
     mirroring.count("planned mirror promotions", usize::from(!mirroring.is_forced()));
 }
 
-async fn create_topic(mirroring: &Mirroring, name: &'static str, partitions: i32) {
+/// Waits until the promotion is due, and takes the scenario's steps that precede it. The source's clients are running.
+async fn wait_until_due(mirroring: &Mirroring, rng: &SharedRng, awaited: &str) {
+    if mirroring.scenario.has_acls {
+        Box::pin(acls::change_until_due(mirroring, rng)).await;
+    }
+    if mirroring.scenario.handover == Handover::OneTopicFirst {
+        Box::pin(single_topic::run(mirroring, rng)).await;
+    }
+    mirroring.wait_for(awaited, || mirroring.is_promotion_due.get()).await;
+    if mirroring.scenario.handover == Handover::Reversal {
+        Box::pin(reversal::demote(mirroring)).await;
+    }
+}
+
+pub async fn create_topic(mirroring: &Mirroring, name: &'static str, partitions: i32) {
     // Clocks jump in the mixed suite. Nothing may expire because of that, and no record may be refused.
     let mut configs = BTreeMap::from([
         ("retention.ms", "-1".to_owned()),
@@ -164,26 +196,28 @@ fn has_changed_setting(image: &Image) -> bool {
     topic.is_some_and(|topic| image.configs().value(&ConfigScope::Topic(topic.id), key) == Some(value))
 }
 
+/// Returns the command that makes the other cluster a mirror of `source`.
+pub fn build_creation(mirroring: &Mirroring, source: &Site, is_paused: bool) -> Command {
+    let source_cluster = source.image().cluster().id.expect("the source has started").to_string();
+    let spec = MirrorSpec {
+        bootstrap: source.bootstrap(),
+        topics: NameFilter { include: vec![format!("{TOPIC_PREFIX}.*")], exclude: Vec::new() },
+        groups: NameFilter { include: vec![".*".to_owned()], exclude: Vec::new() },
+        copies_acls: mirroring.scenario.has_acls,
+        ..MirrorSpec::default()
+    };
+    Command::CreateMirror { name: NAME.to_owned(), source_cluster, spec, is_paused }
+}
+
 /// Creates the mirror, and then keeps it paused or running, as the suite wants. A delayed command can change that at
 /// any time. A recovery of the metadata pauses it for good, so that only a forced promotion is left.
 async fn keep_mirror(mirroring: &Mirroring, rng: &SharedRng) {
     // After a head start, the source has deleted and compacted some records before the first copy.
     sleep(Duration::from_millis(*rng.pick(&[0, 3_000]))).await;
 
-    let source_cluster = mirroring.source.image().cluster().id.expect("the source is running").to_string();
-    let spec = MirrorSpec {
-        bootstrap: mirroring.source.bootstrap(),
-        topics: NameFilter { include: vec![format!("{TOPIC_PREFIX}.*")], exclude: Vec::new() },
-        groups: NameFilter { include: vec![".*".to_owned()], exclude: Vec::new() },
-        ..MirrorSpec::default()
-    };
+    let creation = build_creation(mirroring, &mirroring.source, false);
     let find_missing = |image: &Image| match image.mirrors().named(NAME) {
-        None => Some(Command::CreateMirror {
-            name: NAME.to_owned(),
-            source_cluster: source_cluster.clone(),
-            spec: spec.clone(),
-            is_paused: false,
-        }),
+        None => Some(creation.clone()),
         Some(mirror) if mirror.is_promoted || mirror.is_recovered => None,
         Some(mirror) if mirror.is_paused == mirroring.wants_pause.get() => None,
         Some(mirror) if mirror.is_paused => Some(Command::ResumeMirror { mirror: mirror.id }),
@@ -195,9 +229,12 @@ async fn keep_mirror(mirroring: &Mirroring, rng: &SharedRng) {
     }
 }
 
-/// Repeats the check of a planned promotion until it finds no obstacle, or the promotion must be forced.
-async fn wait_until_promotable(mirroring: &Mirroring) {
+/// Repeats the check of a planned promotion until it finds no obstacle, or the promotion must be forced. No
+/// topics means the whole mirror.
+pub async fn wait_until_promotable(mirroring: &Mirroring, topics: &[TopicId]) {
     let site = &mirroring.mirror;
+    let timeout_ms = if topics.is_empty() { CHECK_TIMEOUT_MS } else { TOPIC_CHECK_TIMEOUT_MS };
+    let reply_timeout = Duration::from_millis(timeout_ms) + CHECK_REPLY_MARGIN;
     mirroring.announce("a reply to the check of the planned promotion");
     // All active nodes get the request in turn, and only the mirror's coordinator handles it.
     for node in (0..site.hosts.len()).cycle().map(node_at) {
@@ -213,11 +250,11 @@ async fn wait_until_promotable(mirroring: &Mirroring) {
         let request = CheckPromotionRequest {
             cluster_id: cluster_id_bytes(&image),
             mirror_id: Bytes::copy_from_slice(&mirror.id.0.0),
-            topic_ids: Vec::new(),
-            timeout_ms: CHECK_TIMEOUT_MS,
+            topic_ids: topics.iter().map(|topic| Bytes::copy_from_slice(&topic.0.0)).collect(),
+            timeout_ms,
             revision: mirror.revision,
         };
-        let call = call_peer(&site.world, &image, node, CHECK_REPLY_TIMEOUT, |mut client| async move {
+        let call = call_peer(&site.world, &image, node, reply_timeout, |mut client| async move {
             client.check_promotion(request).await
         });
         match Box::pin(call).await {

@@ -1,16 +1,19 @@
 //! The mirror suite: a source on the hosts `n1` to `n3`, and a mirror on `n4` to `n6`. Each numbers its nodes from 1.
 //!
 //! Odd seeds plan the promotion, and even seeds force it. Most even seeds first have an incident at the source.
+//! [`choose_scenario`] lists the seeds that promote one topic first, swap the roles or copy ACLs.
 
 use std::rc::Rc;
 use std::time::Duration;
 
+use dohle::metadata::mirrors::MirrorPhase;
 use futures_util::future::LocalBoxFuture;
 
 use super::faults::{Faults, MIRROR_HOSTS, SOURCE_HOSTS};
 use super::incidents::{self, Incident};
 use super::{
-    FRAGILE, INPUT, Mirroring, Plan, STEP_INTERVAL, Site, has_initial_topics, node_flags, operate, partitions,
+    FRAGILE, Handover, INPUT, Mirroring, Plan, STEP_INTERVAL, Scenario, Site, acls, has_initial_topics, node_flags,
+    operate, partitions,
 };
 use crate::accidents::test_cluster::Outcome;
 use crate::hosts::Hosts;
@@ -30,6 +33,11 @@ pub const COVERAGE: Coverage = Coverage {
     required_in_set: &[
         "planned mirror promotions",
         "forced mirror promotions",
+        "promotions of single topics",
+        "mirror promotions with ACLs",
+        "mirror reversals",
+        "mirror reversals with ACLs",
+        "batches mirrored after reversals",
         "aborts by mirror promotions",
         "repeated mirror inputs",
         "mirror application aborts",
@@ -77,6 +85,18 @@ pub fn run(seed: u64, trace: Trace) -> Report {
     Report { stats, violations }
 }
 
+/// Returns a seed's scenario. None of these seeds has an incident, because a stopped partition holds back checkpoints.
+fn choose_scenario(seed: u64) -> Scenario {
+    let (handover, has_acls) = match seed % 24 {
+        11 => (Handover::Reversal, false),
+        17 | 23 => (Handover::Reversal, true),
+        13 | 19 | 20 => (Handover::OneTopicFirst, false),
+        21 => (Handover::Whole, true),
+        _ => (Handover::Whole, false),
+    };
+    Scenario { handover, has_acls }
+}
+
 /// The simulation of one seed.
 pub struct Run<'a> {
     pub hosts: Hosts<'a>,
@@ -92,18 +112,25 @@ impl Run<'_> {
         let rng = SharedRng::new(seed);
         let hosts = Hosts::new(&rng, trace);
 
+        let scenario = choose_scenario(seed);
         let is_fsync = rng.chance(70);
         let durability = if is_fsync { "fsync" } else { "replicated" };
-        let mut flags = Vec::new();
+        let mut flags: Vec<String> = Vec::new();
         for names in [SOURCE_NAMES, MIRROR_NAMES] {
             flags.extend((0..names.len()).map(|index| node_flags(&names, index, durability)));
+        }
+        if scenario.has_acls {
+            flags = flags.iter().map(|own| format!("{own} {}", acls::NODE_FLAGS)).collect();
         }
         let faults = Faults::new(flags, is_fsync, rng.fork(), trace);
 
         let source = Site::new("source", &SOURCE_NAMES, Site::nodes_on(&hosts.all[SOURCE_HOSTS]), &rng, trace);
         let mirror = Site::new("mirror", &MIRROR_NAMES, Site::nodes_on(&hosts.all[MIRROR_HOSTS]), &rng, trace);
-        let plan = Plan::new(&rng, seed.is_multiple_of(2), true);
-        Self { hosts, mirroring: Rc::new(Mirroring::new(source, mirror, plan, trace)), faults, rng, errors }
+        let mut plan = Plan::new(&rng, seed.is_multiple_of(2), scenario.handover != Handover::Reversal);
+        plan.loses_source &= scenario.handover == Handover::Whole;
+        let mut mirroring = Mirroring::new(source, mirror, plan, trace);
+        mirroring.scenario = scenario;
+        Self { hosts, mirroring: Rc::new(mirroring), faults, rng, errors }
     }
 
     fn simulate(&mut self, incident: Option<Incident>) -> Outcome {
@@ -128,6 +155,17 @@ impl Run<'_> {
         self.mirroring.is_promotion_due.set(true);
         self.advance(Duration::from_millis(self.rng.between(1_000, 6_000)))?;
         self.faults.end(&mut self.hosts, &self.mirroring);
+
+        // The check of a planned promotion seldom passes during faults, so the steps after it get faults of their own.
+        if self.mirroring.scenario.handover != Handover::Whole {
+            self.wait_for("the first promotion", |it| {
+                let image = it.mirror.image();
+                image.mirrors().topics().any(|(_, link)| link.phase != MirrorPhase::Copying)
+            })?;
+            self.faults.begin(self.hosts.sim.elapsed());
+            self.advance(Duration::from_millis(self.rng.between(5_000, 12_000)))?;
+            self.faults.end(&mut self.hosts, &self.mirroring);
+        }
         self.mirroring.is_calm.set(true);
         self.wait_for("the end of the run", Mirroring::is_done)
     }
