@@ -171,11 +171,12 @@ impl Checkpoints {
         let round = Round { broker, source, mirror, epoch };
         let mut check = PromotionCheck::refuse(promotion::TIMED_OUT.to_owned());
         let quiet_time = PROMOTION_QUIET_TIME.min(deadline.saturating_duration_since(Instant::now()) / 2);
+        let mut first = None;
         loop {
             if let Some(rejection) = promotion::find_lasting_obstacles(&broker.image(), mirror, topics) {
                 return rejection;
             }
-            match timeout_at(deadline, Box::pin(self.check_once(round, topics, quiet_time))).await {
+            match timeout_at(deadline, Box::pin(self.check_once(round, topics, quiet_time, &mut first))).await {
                 Ok(Ok(latest)) => check = latest,
                 Ok(Err(error)) => {
                     self.record_failure(source, &error);
@@ -191,23 +192,27 @@ impl Checkpoints {
     }
 
     /// Compares the clusters before and after `quiet_time`, and checks that the source has not changed in between.
+    ///
+    /// `first` keeps the checkpoint from before that time for the next attempt. While the clients of other topics are
+    /// running, the checkpoint after it is seldom reached at once, so starting over would never get any further.
     async fn check_once(
         &mut self,
         round: Round<'_>,
         topics: &[TopicId],
         quiet_time: Duration,
+        first: &mut Option<Checkpoint>,
     ) -> Result<PromotionCheck, HintedError> {
-        let mut first: Option<Checkpoint> = None;
         while let Some(Applied { checkpoint, copies, outcomes }) = Box::pin(self.run_round(round)).await? {
+            let earlier = first.take();
             let Some(second) = Box::pin(self.take(round, Some(topics))).await? else { break };
             let check = promotion::compare(&checkpoint, &second, &copies, &outcomes, topics);
             if !check.obstacles.is_empty() {
                 return Ok(check);
             }
-            if let Some(first) = &first {
-                return Ok(promotion::compare(first, &second, &copies, &outcomes, topics));
+            if let Some(earlier) = &earlier {
+                return Ok(promotion::compare(earlier, &second, &copies, &outcomes, topics));
             }
-            first = Some(checkpoint);
+            *first = Some(checkpoint);
             sleep(quiet_time).await;
         }
         Ok(PromotionCheck::refuse(self.status.held_back_by.clone().unwrap_or_default()))
