@@ -27,11 +27,13 @@ use crate::base::World;
 use crate::base::clock::WallMillis;
 use crate::base::error::HintedError;
 use crate::base::executor::Task;
-use crate::base::ids::{LeaderEpoch, NodeId, Offset, TopicId, Uuid};
+use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId, Uuid};
 use crate::base::sync::Mutex;
 use crate::client::{BrokerConnection, ClientError, KafkaCluster, LeaderAndEpoch, TopicPartition};
 use crate::kafka_wire::messages::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic, PartitionData};
-use crate::kafka_wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
+use crate::kafka_wire::messages::list_offsets::{
+    ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
+};
 use crate::kafka_wire::{ApiKey, ErrorCode, Records, Text};
 
 /// The first version of Fetch that names topics by id (M1).
@@ -426,9 +428,9 @@ impl Fetcher {
             (Err(error), _) | (_, Err(error)) => return self.fail(fetches, &error.into()),
         };
         for pending in fetches {
-            let key = (pending.fetch.partition.topic.clone(), pending.fetch.partition.index.0);
-            let outcome = match starts.get(&key) {
-                Some(start) => Outcome::OutOfRange { start: *start, end: ends.get(&key).copied() },
+            let partition = &pending.fetch.partition;
+            let outcome = match starts.get(partition) {
+                Some(start) => Outcome::OutOfRange { start: *start, end: ends.get(partition).copied() },
                 None => Outcome::Failed(rejection(ErrorCode::OffsetOutOfRange)),
             };
             pending.finish(outcome);
@@ -530,12 +532,12 @@ async fn release_moved(source: &Source, fetches: &mut Vec<PendingFetch>) -> Infa
     }
 }
 
-/// Returns the offsets that a leader lists without an error, by topic name and partition index.
+/// Returns the offsets that a leader lists without an error.
 async fn list_offsets(
     connection: &BrokerConnection,
     fetches: &[PendingFetch],
     timestamp: i64,
-) -> Result<BTreeMap<(Text, i32), Offset>, ClientError> {
+) -> Result<BTreeMap<TopicPartition, Offset>, ClientError> {
     let mut by_topic: BTreeMap<Text, Vec<ListOffsetsPartition>> = BTreeMap::new();
     for PendingFetch { fetch, leader, .. } in fetches {
         by_topic.entry(fetch.partition.topic.clone()).or_default().push(ListOffsetsPartition {
@@ -549,13 +551,23 @@ async fn list_offsets(
         by_topic.into_iter().map(|(name, partitions)| ListOffsetsTopic { name, partitions, ..Default::default() });
     let request = ListOffsetsRequest { replica_id: -1, topics: topics.collect(), ..Default::default() };
     let response = connection.send(&request, Instant::now() + MAX_SILENCE)?.recv().await?;
+    Ok(select_offsets(fetches, &response))
+}
 
+/// Returns the offsets of the requested partitions, under their own names. Every fetcher may keep such a result while
+/// it waits, and a name from the response would keep the whole response in memory.
+fn select_offsets(fetches: &[PendingFetch], response: &ListOffsetsResponse) -> BTreeMap<TopicPartition, Offset> {
+    let mut awaited: BTreeSet<TopicPartition> = fetches.iter().map(|pending| pending.fetch.partition.clone()).collect();
     let mut offsets = BTreeMap::new();
     for topic in &response.topics {
-        let listed = topic.partitions.iter().filter(|part| !part.error_code.is_error() && part.offset >= 0);
-        offsets.extend(listed.map(|part| ((topic.name.clone(), part.partition_index), Offset(part.offset))));
+        for part in topic.partitions.iter().filter(|part| !part.error_code.is_error() && part.offset >= 0) {
+            let listed = TopicPartition::new(&topic.name, PartitionIndex(part.partition_index));
+            if let Some(partition) = awaited.take(&listed) {
+                offsets.insert(partition, Offset(part.offset));
+            }
+        }
     }
-    Ok(offsets)
+    offsets
 }
 
 #[cfg(test)]
@@ -564,9 +576,9 @@ mod tests {
 
     use super::*;
     use crate::base::executor::tests::QueuedJobs;
-    use crate::base::ids::PartitionIndex;
     use crate::client::tests::broker::{MockBrokers, TOPIC, TOPIC_ID};
     use crate::client::tests::cluster;
+    use crate::kafka_wire::messages::list_offsets::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
 
     fn new_disk() -> Arc<DiskQueue> {
         Arc::new(DiskQueue::new(Arc::new(QueuedJobs::default()), Arc::new(QueuedJobs::default())))
@@ -621,6 +633,21 @@ mod tests {
             let is_oversized = |index: &i32| matches!(outcomes[*index as usize].try_recv(), Ok(Outcome::Oversized));
             assert_eq!((0..7).filter(is_oversized).collect::<Vec<_>>(), [culprit]);
         }
+    }
+
+    #[test]
+    fn listed_offsets_keep_nothing_else_of_their_response() {
+        let mut fetches = Vec::new();
+        let _outcome = add(&mut fetches, 1, &new_disk());
+        let list = |partition_index| ListOffsetsPartitionResponse { partition_index, offset: 7, ..Default::default() };
+        let name = Text::from("orders".to_owned());
+        let partitions = (0..3).map(list).collect();
+        let topic = ListOffsetsTopicResponse { name: name.clone(), partitions, ..Default::default() };
+        let response = ListOffsetsResponse { topics: vec![topic], ..Default::default() };
+
+        let offsets = select_offsets(&fetches, &response);
+        assert_eq!(offsets, BTreeMap::from([(fetches[0].fetch.partition.clone(), Offset(7))]));
+        assert!(offsets.keys().all(|partition| partition.topic.as_bytes().as_ptr() != name.as_bytes().as_ptr()));
     }
 
     #[test]
