@@ -280,7 +280,7 @@ async fn receive(
     let mut reservation = None;
     loop {
         loop {
-            match next_frame(&mut received, MAX_CLIENT_RESPONSE_BYTES) {
+            match take_response(&mut received) {
                 Ok(Some(frame)) => {
                     reservation = None;
                     if let Err(cause) = dispatch(frame, in_flight) {
@@ -316,6 +316,16 @@ async fn receive(
             Err(error) => return disconnected(error.to_string()),
         }
     }
+}
+
+/// Takes the next complete response out of `received`. A large one takes the buffer with it. The connection would
+/// otherwise keep that buffer for good if the caller has stopped waiting, and a client can have many connections.
+fn take_response(received: &mut BytesMut) -> Result<Option<Bytes>, FrameError> {
+    let frame = next_frame(received, MAX_CLIENT_RESPONSE_BYTES)?;
+    if frame.as_ref().is_some_and(|frame| frame.len() > LARGE_RESPONSE_BYTES) {
+        *received = BytesMut::from(&received[..]);
+    }
+    Ok(frame)
 }
 
 fn awaits_fetch(in_flight: &Mutex<VecDeque<SentRequest>>) -> bool {
@@ -404,6 +414,17 @@ mod tests {
         let frame = [(length as i32).to_be_bytes().to_vec(), vec![0; length]].concat();
         let (_, body) = receive_for(ApiKey::Fetch, &frame).await;
         assert_eq!(body.map(|body| body.len()), Some(length - size_of::<i32>()));
+    }
+
+    #[test]
+    fn a_connection_does_not_keep_the_buffer_of_a_large_response() {
+        let length = 2 * LARGE_RESPONSE_BYTES;
+        let bytes = [(length as i32).to_be_bytes().to_vec(), vec![0; length], vec![1, 2]].concat();
+        let mut received = BytesMut::from(&bytes[..]);
+        drop(take_response(&mut received).unwrap());
+        received.reserve(RECEIVE_BYTES);
+        assert_eq!(received[..], [1, 2]);
+        assert!(received.capacity() < LARGE_RESPONSE_BYTES);
     }
 
     #[tokio::test(start_paused = true)]
