@@ -24,7 +24,7 @@ MIRROR_MAKER_SETTINGS = [
     "tasks.max=2",
     "new.producer.batch.size=262144",
     "emit.heartbeats.enabled=false",
-    "emit.checkpoints.enabled=false",
+    "emit.checkpoints.interval.seconds=-1",  # `emit.checkpoints.enabled=false` would be logged as an error
     "sync.topic.acls.enabled=false",
     "offset-syncs.topic.location=target",
     "replication.factor=1",
