@@ -1,11 +1,13 @@
 //! Tests of a Dohle cluster that mirrors another one, and of each kind of promotion.
 
 use std::fs;
+use std::process::Command;
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
 use std::thread;
 use std::time::Duration;
 
 use rdkafka::producer::Producer;
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::topics::{
@@ -20,7 +22,7 @@ use super::{
 use crate::clients::transactions::{begin_with, read_committed_through};
 use crate::cluster::Cluster;
 use crate::health::{json_at, wait_for_output};
-use crate::process::{TIMEOUT, poll_until};
+use crate::process::{DOHLE, Server, TIMEOUT, eventually, poll_until};
 use crate::security::commands::{Outcome, shell};
 
 const GROUP: &str = "readers";
@@ -181,6 +183,24 @@ fn a_slow_producer_prevents_a_planned_promotion() {
     wait_for_copy(&source, &target, ORDERS);
 }
 
+/// Starts a swap that an open transaction holds up, and interrupts it. Returns its exit code and its error output.
+fn interrupt_swap(standby: &Cluster, options: &str) -> (Option<i32>, String) {
+    // The command runs through `env`, so that its output is not taken for the log of a node.
+    let mut command = Command::new("env");
+    command.args([DOHLE, "mirror", "promote", MIRROR, "--admin", standby.admin(1)]).args(options.split(' '));
+    let mut swap = Server::start("the swap", &mut command);
+    eventually("the swap waits for the transaction", || {
+        let log = swap.log();
+        if swap.exit_status().is_some() {
+            swap = Server::start("the swap", &mut command);
+        } else if log.iter().any(|line| line.ends_with("partitions are demoted")) {
+            return Ok(());
+        }
+        Err(log)
+    });
+    (swap.stop(Signal::INT).code(), swap.log().join("\n"))
+}
+
 #[test]
 fn two_clusters_swap_their_roles_and_a_forced_promotion_aborts_what_is_open() {
     let east = Cluster::start(1, &SETTINGS);
@@ -188,7 +208,10 @@ fn two_clusters_swap_their_roles_and_a_forced_promotion_aborts_what_is_open() {
     run(&east, &format!("topic create {ORDERS}")).ok();
     append(&east, ORDERS, "1 east");
     commit(&east, GROUP, ORDERS, 1);
+    run(&east, &format!("topic create {REFUNDS}")).ok();
     let original_id = topic_id(&east, ORDERS);
+    let error = run_mirror(&west, "create", &format!("--from {} --topics '*'", east.bootstrap()));
+    error.assert_fails(2, "`*` is not a valid regular expression: repetition operator missing expression\n");
     run_mirror(&west, "create", &format!("--from {}", east.bootstrap())).ok();
     wait_until_caught_up(&west);
 
@@ -196,6 +219,10 @@ fn two_clusters_swap_their_roles_and_a_forced_promotion_aborts_what_is_open() {
     run_mirror(&west, "promote", &kafka_port).assert_fails(3, "check that --source-admin is the admin port");
 
     let reverse = format!("--reverse --source-admin {} --advertise {} --yes", east.admin(1), west.bootstrap());
+    let producer = begin_with(&east.client(), "refunds", REFUNDS, "holds up the swap");
+    let (code, error) = interrupt_swap(&west, &reverse);
+    assert!(code == Some(1) && error.contains("run this command again to continue"), "{code:?}: {error}");
+    producer.commit_transaction(TIMEOUT).unwrap();
     poll_until("the roles are swapped", || run_mirror(&west, "promote", &reverse), |outcome| outcome.code == Some(0));
     wait_for_status(&east, 1, "the old primary is the standby", |status| status["state"] == "copying");
     assert_read_only(&east, ORDERS);
