@@ -29,8 +29,10 @@ fn compile_all(expressions: &[String]) -> Result<Vec<Pattern>, HintedError> {
     for expression in expressions {
         // A group's id can contain a line break, which `.*` must match too.
         let pattern = compile(&format!("(?s){expression}")).map_err(|error| {
-            let error = error.with_context(format!("`{}` is not a valid regular expression", excerpt(expression)));
-            error.with_hint("to match any text, write `.*`")
+            // A syntax error first quotes the expression with the flag above, and ends with a line that has the reason.
+            let reason = error.message.rsplit_once("\nerror: ").map_or(error.message.as_str(), |(_, reason)| reason);
+            let message = format!("`{}` is not a valid regular expression: {reason}", excerpt(expression));
+            HintedError::new(message).with_hint("a pattern is a regular expression; to match any text, write `.*`")
         })?;
         patterns.push(pattern);
     }
@@ -62,6 +64,6 @@ mod tests {
     #[test]
     fn an_invalid_expression_is_named() {
         let error = matcher(&["a"], &["a)(b"]).err().unwrap();
-        assert!(error.message.starts_with("`a)(b` is not a valid regular expression"), "{error}");
+        assert_eq!(error.message, "`a)(b` is not a valid regular expression: unopened group");
     }
 }
