@@ -14,6 +14,7 @@
 //! Step 3 names the revision that the standby's mirror had before step 2, so it fails once that pause has happened.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::pin::pin;
 
 use serde::Serialize;
 
@@ -30,6 +31,7 @@ use crate::grpc::admin::{
     MirrorList, MirrorSettings, MirrorStatus, MirrorTopicStatus, SelectMirror, TopicPair,
 };
 use crate::grpc::limits::MIRROR_SURVEY_TIMEOUT;
+use crate::host;
 
 /// The point from which a reversal continues.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -97,27 +99,41 @@ pub(super) async fn run(
     let warning = format!("the topics of mirror {name} will become read-only in cluster {}", there.cluster_id);
     console.confirm_always(&warning, args.yes)?;
 
+    // From here on, a signal must not end the command silently, because both clusters may be left read-only.
+    let mut stop = pin!(host::wait_for_stop_signal());
+    let mut client = new_client(&reversal.primary);
     if let Some(request) = creation {
-        let mut client = new_client(&reversal.primary);
-        let created = reversal.primary.call_slow(MIRROR_SURVEY_TIMEOUT, client.create(request)).await;
+        let creating = Box::pin(reversal.primary.call_slow(MIRROR_SURVEY_TIMEOUT, client.create(request)));
+        let created = run_until(&mut stop, creating).await;
         created.map_err(|error| error.with_hint("no topic has changed; run the command again"))?;
     }
     if matches!(step, Step::Create | Step::Demote) {
-        let promoted = Box::pin(reversal.demote_and_promote(pairs, revision, console)).await;
+        let promoted = run_until(&mut stop, Box::pin(reversal.demote_and_promote(pairs, revision, console))).await;
         let warnings = promoted.map_err(|error| explain_way_back(error, name))?;
         print_warnings(&warnings, output, console);
         view.warnings.extend(warnings);
     }
     if step != Step::Resume {
-        view.topics = Box::pin(reversal.finish_promotion(console)).await.map_err(explain_way_on)?;
+        let finishing = Box::pin(reversal.finish_promotion(console));
+        view.topics = run_until(&mut stop, finishing).await.map_err(explain_way_on)?;
     }
     let request = SelectMirror { name: name.clone(), validate_only: false };
-    reversal.primary.call(new_client(&reversal.primary).resume(request)).await.map_err(explain_way_on)?;
+    let resuming = Box::pin(reversal.primary.call(client.resume(request)));
+    run_until(&mut stop, resuming).await.map_err(explain_way_on)?;
 
     Ok(render(&view, output, |view| {
         let offsets = format_offsets(&view.topics);
         format!("{offsets}promoted mirror {name}; cluster {} now mirrors this one\n", view.standby_cluster_id)
     }))
+}
+
+/// Runs a step, and fails if the signal `stop` arrives first. The step may then have taken effect or not.
+async fn run_until<T>(stop: impl Future, step: impl Future<Output = Result<T, CliError>>) -> Result<T, CliError> {
+    tokio::select! {
+        biased;
+        _ = stop => Err(CliError::failed("the swap was interrupted before it had finished")),
+        result = step => result,
+    }
 }
 
 /// Replaces the advice to change `--admin`, which does not select the source.
