@@ -234,13 +234,25 @@ fn two_clusters_swap_their_roles_and_a_forced_promotion_aborts_what_is_open() {
     assert_eq!(read_commit(&east, GROUP, ORDERS, 0), 2);
     assert_eq!(topic_id(&east, ORDERS), original_id, "the topic should be kept, and not be copied again");
 
+    run(&west, &format!("topic create {REFUNDS}")).ok();
+    append(&west, REFUNDS, "first");
+    wait_for_copy(&west, &east, REFUNDS);
+
     let _producer = begin_with(&west.client(), "billing", ORDERS, "3 never committed");
     wait_for_logs(&east, ORDERS, "the open transaction is copied", |logs| logs[0].end == 3);
     west.kill(1);
     assert_promotion_is_refused(&east, "was not promoted");
     assert_read_only(&east, ORDERS);
 
+    // The group's offset may stand for output in this copy, of which the purge leaves no trace.
+    let deletion_warning = "a copied topic was deleted in this cluster";
+    assert!(!run_mirror(&east, "promote", "--force --dry-run").err.contains(deletion_warning));
+    run(&east, &format!("topic delete {REFUNDS} --yes")).ok();
+    let purge = || run(&east, &format!("topic purge {REFUNDS} --yes"));
+    poll_until("the copy is purged", purge, |outcome| outcome.code == Some(0));
+
     let forced = run_mirror(&east, "promote", "--force --yes");
+    assert!(forced.err.contains(deletion_warning), "{forced:?}");
     assert!(forced.code == Some(0) && forced.err.contains("Open transactions are aborted"), "{forced:?}");
     append(&east, ORDERS, "4 east");
     assert_eq!(read_committed_through(&east.client(), ORDERS, "4 east"), ["1 east", "2 west", "4 east"]);
