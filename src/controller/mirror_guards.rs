@@ -9,7 +9,7 @@ use super::draft::Draft;
 use super::{Rejection, RejectionCode};
 use crate::base::ids::{MirrorId, TopicId};
 use crate::metadata::acls::Acl;
-use crate::metadata::mirrors::{MirrorPhase, MirrorRecord, is_copied_setting};
+use crate::metadata::mirrors::{Mirror, MirrorPhase, MirrorRecord, is_copied_setting};
 use crate::metadata::{Image, MetadataRecord};
 
 /// Fails if only the source may add partitions to the topic.
@@ -61,6 +61,16 @@ fn check_unmirrored(image: &Image, id: TopicId, advice: &str) -> Result<(), Reje
         None => format!("topic {topic} is being promoted: try again when that has finished"),
     };
     Err(RejectionCode::PolicyViolation.because(reason))
+}
+
+/// Makes a mirror remember that one of its copies is being deleted, so that a forced promotion can warn of it.
+pub(super) fn record_deletion(draft: &mut Draft<'_>, topic: TopicId) {
+    let mirrors = draft.image().mirrors();
+    let link = mirrors.topic(topic).filter(|link| matches!(link.phase, MirrorPhase::Demoting | MirrorPhase::Copying));
+    let mirror = link.and_then(|link| mirrors.get(link.mirror));
+    let Some(mirror) = mirror.filter(|mirror| !mirror.has_deleted_copy) else { return };
+    let updated = Mirror { has_deleted_copy: true, ..mirror.clone() };
+    draft.record(MetadataRecord::Mirror(MirrorRecord::Set(Arc::new(updated))));
 }
 
 /// Returns whether a deleted topic may be mirrored again if it is restored as `name`.

@@ -84,6 +84,7 @@ pub(super) fn create(
         is_promoted: false,
         is_recovered: false,
         revision: 0,
+        has_deleted_copy: false,
     };
     store(draft, mirror);
     Ok(())

@@ -38,6 +38,7 @@ pub(super) fn encode_mirror_record(record: &MirrorRecord) -> proto::MirrorRecord
             is_promoted: mirror.is_promoted,
             is_recovered: mirror.is_recovered,
             revision: mirror.revision,
+            has_deleted_copy: mirror.has_deleted_copy,
         }),
         MirrorRecord::Deleted { mirror } => Change::Deleted(encode_id(mirror.0)),
         MirrorRecord::TopicLinked { topic, mirror, source_name, source_id, phase } => {
@@ -81,6 +82,7 @@ pub(super) fn decode_mirror_record(record: proto::MirrorRecord) -> Result<Mirror
             is_promoted: it.is_promoted,
             is_recovered: it.is_recovered,
             revision: it.revision,
+            has_deleted_copy: it.has_deleted_copy,
         })),
         Change::Deleted(id) => MirrorRecord::Deleted { mirror: decode_mirror_id(&id)? },
         Change::TopicLinked(it) => MirrorRecord::TopicLinked {

@@ -73,6 +73,9 @@ pub struct Mirror {
     /// Rises with each change of the fields above, and whenever stops are cleared. A command that rests on an earlier
     /// reading of the mirror names the revision that it has read.
     pub revision: u64,
+    /// Whether a copy has ever been deleted here. The copied group offsets may stand for output that was in it (M6).
+    /// Its link cannot show that, because it ends with the purge.
+    pub has_deleted_copy: bool,
 }
 
 /// The part of a mirror that an operator can change.
@@ -501,6 +504,7 @@ impl Mirror {
             is_promoted: false,
             is_recovered: false,
             revision: 0,
+            has_deleted_copy: false,
         }
     }
 }

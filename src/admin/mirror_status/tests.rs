@@ -37,6 +37,7 @@ impl Fixture {
             is_promoted: false,
             is_recovered: false,
             revision: 0,
+            has_deleted_copy: false,
         };
         fixture.apply(MirrorRecord::Set(Arc::new(mirror)));
 

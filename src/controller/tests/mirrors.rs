@@ -643,6 +643,17 @@ fn deleted_schemas_expire_only_after_the_topics_that_may_use_them() {
 }
 
 #[test]
+fn a_mirror_remembers_that_a_copy_was_deleted_without_a_grace_period() {
+    let mut site = Site::new();
+    site.world.defaults.delete_grace_ms = 0;
+    site.delete(site.orders);
+    assert!(site.world.image.mirrors().topic(site.orders).is_none());
+    assert_eq!(site.sync(vec![source("orders", 2)], None), []);
+    site.repeat(&Command::PauseMirror { mirror: site.mirror });
+    assert!(site.world.image.mirrors().get(site.mirror).unwrap().has_deleted_copy);
+}
+
+#[test]
 fn other_changes_leave_the_mirrors_the_same() {
     let mut site = Site::new();
     let before = site.world.image.mirrors().clone();

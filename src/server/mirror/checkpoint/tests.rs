@@ -82,6 +82,7 @@ impl Fixture {
             is_promoted: false,
             is_recovered: false,
             revision: 0,
+            has_deleted_copy: false,
         };
         let position = MirrorPosition {
             leader_epoch: LeaderEpoch(0),
