@@ -234,7 +234,6 @@ fn two_clusters_swap_their_roles_and_a_forced_promotion_aborts_what_is_open() {
     assert_eq!(read_commit(&east, GROUP, ORDERS, 0), 2);
     assert_eq!(topic_id(&east, ORDERS), original_id, "the topic should be kept, and not be copied again");
 
-    run(&west, &format!("topic create {REFUNDS}")).ok();
     append(&west, REFUNDS, "first");
     wait_for_copy(&west, &east, REFUNDS);
 
