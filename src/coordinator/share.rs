@@ -13,7 +13,7 @@
 //! The state also names the epoch of the newest delivered record, for a log that lacks the writer's epoch.
 //!
 //! Dead letters must be written even if the group has no members, and so no leader has loaded its state. While a
-//! partition has dead letters pending, the coordinator reminds its leader regularly, and refuses to discard the state.
+//! partition has dead letters pending, the coordinator reminds its leader regularly, and only a mirror may reset it.
 //!
 //! A write is never refused for lack of memory, because it carries acknowledgements. Instead, its result reports
 //! whether the state may grow, and the leader waits for that result before it delivers any record.
@@ -241,13 +241,27 @@ impl ShareCoordinatorShard {
         partitions: Vec<(PartitionKey, StartPosition)>,
         reset: Option<StateVersion>,
     ) -> Results<Result<StoredState, ErrorCode>> {
+        let has_dead_letters = || partitions.iter().any(|(key, _)| self.awaits_dead_letters(env.image, group, *key));
+        if reset.is_some_and(|version| has_dead_letters() && version == self.version(group)) {
+            return Reply::now(Err(ErrorCode::NonEmptyGroup));
+        }
+        self.store_starts(env, group, owner, partitions, reset)
+    }
+
+    /// Like [`Self::initialize`], but discards pending dead letters. A mirror needs that, because they may wait for its
+    /// promotion. Their records are not lost: the source's group has finished them, or they are delivered again.
+    pub fn store_starts(
+        &mut self,
+        env: &mut Env<'_>,
+        group: &Text,
+        owner: &Owner,
+        partitions: Vec<(PartitionKey, StartPosition)>,
+        reset: Option<StateVersion>,
+    ) -> Results<Result<StoredState, ErrorCode>> {
         // A reset is allowed only for a group without members, which the caller checked after reading this version. A
         // different version means that a member may have used the state since.
         if reset.is_some_and(|version| version != self.version(group)) {
             return Reply::now(Err(ErrorCode::FencedStateEpoch));
-        }
-        if reset.is_some() && partitions.iter().any(|(key, _)| self.awaits_dead_letters(env.image, group, *key)) {
-            return Reply::now(Err(ErrorCode::NonEmptyGroup));
         }
 
         let room = max_group_entries(group).saturating_sub(self.groups.get(group).map_or(0, BTreeMap::len));

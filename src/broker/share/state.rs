@@ -189,22 +189,30 @@ impl ShareGroups<'_> {
         offsets: Vec<(PartitionKey, StartPosition)>,
         reset: Option<StateVersion>,
     ) -> Option<Vec<ErrorCode>> {
-        let state_epoch = reset.map_or(CREATE, |version| version.0);
-        let topics = offsets.into_iter().map(|((topic_id, partition), start)| {
-            let start_offset = start.offset.0;
-            let offset_epoch = start.epoch.0;
-            let data =
-                initialize::PartitionData { partition, state_epoch, start_offset, offset_epoch, ..Default::default() };
-            initialize::InitializeStateData { topic_id, partitions: vec![data], ..Default::default() }
-        });
-        let request = initialize::InitializeShareGroupStateRequest {
-            group_id: group.clone(),
-            owner: owner.as_str().into(),
-            topics: topics.collect(),
-            ..Default::default()
-        };
+        self.send_initialization(owner, build_initialization(group, owner, offsets, reset)).await
+    }
+
+    /// Resets a group to the start offsets that a mirror has copied. See [`ShareCoordinatorShard::store_starts`].
+    pub(crate) async fn copy_state(
+        self,
+        group: &Text,
+        offsets: Vec<(PartitionKey, StartPosition)>,
+        version: StateVersion,
+    ) -> Option<Vec<ErrorCode>> {
+        let owner = Owner::CLUSTER;
+        let mut request = build_initialization(group, &owner, offsets, Some(version));
+        request.is_copy = true;
+        self.send_initialization(&owner, request).await
+    }
+
+    async fn send_initialization(
+        self,
+        owner: &Owner,
+        request: initialize::InitializeShareGroupStateRequest,
+    ) -> Option<Vec<ErrorCode>> {
+        let group = request.group_id.clone();
         let count = request.topics.len();
-        let response = self.call_coordinator(group, owner, request).await?;
+        let response = self.call_coordinator(&group, owner, request).await?;
         collect_exactly(count, response.results.iter().flat_map(|topic| &topic.partitions).map(|it| it.error_code))
     }
 
@@ -260,6 +268,28 @@ impl ShareGroups<'_> {
     ) -> Result<Vec<T>, ErrorCode> {
         let shard = self.broker.coordinators().shard::<ShareCoordinatorShard>(&group)?;
         shard.submit(move |coordinator, env| action(coordinator, env, &group)).await?
+    }
+}
+
+fn build_initialization(
+    group: &Text,
+    owner: &Owner,
+    offsets: Vec<(PartitionKey, StartPosition)>,
+    reset: Option<StateVersion>,
+) -> initialize::InitializeShareGroupStateRequest {
+    let state_epoch = reset.map_or(CREATE, |version| version.0);
+    let topics = offsets.into_iter().map(|((topic_id, partition), start)| {
+        let start_offset = start.offset.0;
+        let offset_epoch = start.epoch.0;
+        let data =
+            initialize::PartitionData { partition, state_epoch, start_offset, offset_epoch, ..Default::default() };
+        initialize::InitializeStateData { topic_id, partitions: vec![data], ..Default::default() }
+    });
+    initialize::InitializeShareGroupStateRequest {
+        group_id: group.clone(),
+        owner: owner.as_str().into(),
+        topics: topics.collect(),
+        ..Default::default()
     }
 }
 
@@ -353,9 +383,14 @@ impl PeerRequest for initialize::InitializeShareGroupStateRequest {
         }
         let count = offsets.len();
         let owner = Owner::new(&self.owner);
-        let created = broker
-            .share_groups()
-            .run_coordinator(self.group_id, move |it, env, group| it.initialize(env, group, &owner, offsets, reset));
+        let is_copy = self.is_copy;
+        let created = broker.share_groups().run_coordinator(self.group_id, move |it, env, group| {
+            if is_copy {
+                it.store_starts(env, group, &owner, offsets, reset)
+            } else {
+                it.initialize(env, group, &owner, offsets, reset)
+            }
+        });
         let created = match created.await {
             Err(rejection @ (ErrorCode::NonEmptyGroup | ErrorCode::PolicyViolation)) => vec![Err(rejection); count],
             created => created.unwrap_or_default(),

@@ -69,11 +69,9 @@ async fn reset_share_group(broker: &Broker, group: &GroupCopy, summary: Option<S
     if starts.is_empty() {
         return Some(outcome);
     }
-    let owner = Owner::CLUSTER;
-    let codes = broker.share_groups().initialize_state(&group.id, &owner, starts, Some(version)).await?;
+    let codes = broker.share_groups().copy_state(&group.id, starts, version).await?;
     match codes.into_iter().find(|code| code.is_error()) {
         None => Some(outcome),
-        Some(ErrorCode::NonEmptyGroup) => Some(CopyOutcome::InUse), // dead letters are pending
         Some(ErrorCode::PolicyViolation) => Some(CopyOutcome::NoRoom),
         Some(_) => None,
     }
