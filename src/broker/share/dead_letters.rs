@@ -81,12 +81,16 @@ const OVERHEAD_BYTES: usize = 430;
 /// How often dead letters that wait for a permission or a quota look for a change of either.
 const DEAD_LETTER_PERMISSION_RETRY: Duration = Duration::from_secs(1);
 
+/// The pause between two attempts while the dead-letter topic belongs to a mirror, which can last for months. Each
+/// attempt appends the group's state, and so finds out whether the mirror has reset it.
+const DEAD_LETTER_PROMOTION_RETRY: Duration = Duration::from_secs(5);
+
 /// A group's dead-letter topic, and what keeps dead letters from reaching it.
 pub(crate) struct DeadLetterStatus {
     pub topic: String,
     /// Why the dead letters are dropped.
     pub problem: Option<String>,
-    /// Which permission the dead letters wait for, and the remedy.
+    /// The permission or the promotion that the dead letters wait for, and the remedy.
     pub denial: Option<String>,
 }
 
@@ -126,6 +130,8 @@ impl ShareGroups<'_> {
             denial_of(Operation::Write)
                 .or_else(|| denial_of(Operation::Create).filter(|_| config.would_create_topic(&image)))
         });
+        let awaits_promotion = problem.is_none() && image.is_mirrored(&config.topic);
+        let denial = denial.or_else(|| awaits_promotion.then(|| describe_mirrored(&config.topic)));
         Some(DeadLetterStatus { topic: config.topic, problem, denial })
     }
 }
@@ -151,9 +157,19 @@ pub(super) async fn forward_all(broker: &Broker, group: &ShareGroup) {
             log_failure(group, &failure, &mut log_cooldown);
         }
         if must_retry {
-            sleep(SHARE_LOAD_BACKOFF).await;
+            sleep(choose_backoff(broker, group)).await;
         }
     }
+}
+
+fn choose_backoff(broker: &Broker, group: &ShareGroup) -> Duration {
+    let image = broker.image();
+    let is_mirrored = resolve_config(broker, &group.id, &image).is_some_and(|config| image.is_mirrored(&config.topic));
+    if is_mirrored { DEAD_LETTER_PROMOTION_RETRY } else { SHARE_LOAD_BACKOFF }
+}
+
+fn describe_mirrored(topic: &str) -> String {
+    format!("topic {topic} belongs to a mirror; promote it, or choose another dead-letter topic")
 }
 
 fn resolve_config(broker: &Broker, group: &str, image: &Image) -> Option<DeadLetterConfig> {
@@ -269,6 +285,12 @@ async fn send(
         found => found?,
     };
     let Destination { topic, index, leader, max_bytes, is_compacted } = destination;
+
+    // No quota limits a failed attempt, so one that cannot succeed must not read and send the records.
+    if broker.image().is_mirrored(&config.topic) {
+        return Err(Failure::Temporary(describe_mirrored(&config.topic)));
+    }
+
     let replica = Arc::clone(&source);
     let writer = BatchWriter {
         source,
@@ -324,7 +346,7 @@ fn check_append(code: ErrorCode, topic: &str, index: PartitionIndex) -> Result<(
     match code {
         ErrorCode::None => Ok(()),
         // A promotion ends this rejection, and may already have happened without the leader's knowledge.
-        ErrorCode::PolicyViolation => Err(Failure::Temporary(format!("topic {topic} belongs to a mirror"))),
+        ErrorCode::PolicyViolation => Err(Failure::Temporary(describe_mirrored(topic))),
         code if code.is_retriable() => Err(Failure::Temporary(describe())),
         _ => Err(Failure::Permanent(describe())),
     }
