@@ -10,6 +10,7 @@ mod grouped_appends;
 mod kafka_dirs;
 mod log_dirs;
 mod log_moves;
+mod lost_checkpoint;
 mod mirrors;
 mod node;
 mod removal;

@@ -1,0 +1,48 @@
+//! Tests of where a log starts after an operator has deleted a damaged `checkpoint`.
+
+use std::fs;
+
+use dohle::base::ids::Offset;
+use tempfile::TempDir;
+
+use super::node::{NAME, Setup, TOPIC, image_of, lead_and_append, leaderless};
+
+const RECORDS: usize = 5;
+
+/// Deletes the records below `start`, and crashes. Returns the start offset after a restart without the checkpoint,
+/// and with `epochs` in the place of the log's epoch file.
+fn restart_after_trim(start: i64, epochs: Option<&str>) -> i64 {
+    let root = TempDir::new().unwrap();
+    let setup = Setup::new(root.path(), &["a"]);
+    let image = image_of(TOPIC, NAME, leaderless());
+    let node = setup.start(dohle::host::world(), &image);
+    let partition = node.replica(TOPIC);
+    lead_and_append(&partition, 1, RECORDS);
+    partition.delete_before(Some(Offset(start))).unwrap();
+    drop(partition);
+    drop(node);
+
+    fs::remove_file(root.path().join("a/checkpoint")).unwrap();
+    if let Some(text) = epochs {
+        fs::write(root.path().join(format!("a/{NAME}-0/leader-epoch-checkpoint")), text).unwrap();
+    }
+    let node = setup.start(dohle::host::world(), &image);
+    let ends = node.replica(TOPIC).log_ends();
+    assert_eq!(ends.end, Offset(RECORDS as i64));
+    ends.log_start.0
+}
+
+#[test]
+fn deleted_records_stay_deleted_without_the_checkpoint() {
+    for start in [0, 3, 5] {
+        assert_eq!(restart_after_trim(start, None), start);
+    }
+}
+
+#[test]
+fn an_epoch_file_that_does_not_fit_the_segments_hides_no_record() {
+    // The first two are from before a truncation: one starts beyond the log end, and one has an older epoch.
+    for epochs in ["0\n1\n1 6\n", "0\n1\n0 3\n", "0\n0\n", "0\n1\n1 3"] {
+        assert_eq!(restart_after_trim(0, Some(epochs)), 0, "{epochs:?}");
+    }
+}
