@@ -364,7 +364,7 @@ impl Log {
 
     /// Writes the leader epoch checkpoint. After a retriable error, the next append or flush retries the write. Any
     /// other error marks the log as failed.
-    fn store_epochs(&mut self) {
+    pub(crate) fn store_epochs(&mut self) {
         if self.check_usable().is_ok() {
             drop(self.guard_write(|log| log.epochs.store(&log.dir)));
         }

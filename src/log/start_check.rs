@@ -1,4 +1,4 @@
-//! Checks the start offset of a log that was copied from elsewhere.
+//! Finds the start offset of a log that was copied from elsewhere, or that the checkpoint does not list.
 //!
 //! Segments do not show which of their records were deleted. Kafka saves that in two places, and each can mislead:
 //!
@@ -9,6 +9,8 @@
 //!
 //! A start offset is therefore believed only if both agree. They may differ by offsets that have no records, because
 //! a follower of a compacted log begins its first epoch at the first batch that it receives.
+//!
+//! In a log that Dohle has created, the first epoch is enough, because a lost epoch file is rebuilt from all batches.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,6 +18,7 @@ use std::path::{Path, PathBuf};
 use super::LogError;
 use super::checkpoint::parse_epochs;
 use super::closed_logs::list_segments;
+use super::epochs::EpochStart;
 use super::log_dir::LogDir;
 use super::segment::dir::EPOCHS_FILE;
 use super::segment::scan::BatchScanner;
@@ -29,6 +32,49 @@ impl LogDir {
     pub(crate) fn confirm_start(&self, log: &Path, claimed: Offset) -> Result<Option<Offset>, LogError> {
         confirm_start(&*self.disk, log, claimed).map_err(LogError::io(log))
     }
+
+    /// Returns the start offset of a closed log that Dohle has created, or `None` if its files do not show it.
+    pub(crate) fn recall_start(&self, log: &Path) -> Result<Option<Offset>, LogError> {
+        recall_start(&*self.disk, log).map_err(LogError::io(log))
+    }
+}
+
+fn recall_start(disk: &dyn Disk, log: &Path) -> io::Result<Option<Offset>> {
+    let segments = list_segments(disk, log)?;
+    let first_base = segments.first().map_or(Offset(0), |(base, _)| *base);
+    let Some(first_epoch) = read_epochs(disk, log)?.and_then(|epochs| epochs.first().copied()) else { return Ok(None) };
+    if find_first_record(disk, &segments, first_base)? >= first_epoch.start {
+        return Ok(Some(first_base));
+    }
+
+    // A power loss can bring back the file from before a truncation, which may have lowered the start offset. The log
+    // then ends before that file's first epoch, or has batches of a newer epoch below it.
+    for (_, path) in &segments {
+        let mut scan = scan_segment(disk, path)?;
+        while let Some(header) = scan.header()? {
+            let Ok(header) = header else { return Ok(None) };
+            if header.base_offset < first_epoch.start && header.leader_epoch > first_epoch.epoch {
+                return Ok(None);
+            }
+            if header.next_offset() >= first_epoch.start {
+                return Ok(Some(first_epoch.start));
+            }
+            scan.skip(&header);
+        }
+    }
+    Ok(None)
+}
+
+/// Returns `None` if the epoch file is missing or malformed.
+fn read_epochs(disk: &dyn Disk, log: &Path) -> io::Result<Option<Vec<EpochStart>>> {
+    let path = log.join(EPOCHS_FILE);
+    Ok(disk.read(&path)?.and_then(|bytes| parse_epochs(&path, &bytes).ok()))
+}
+
+fn scan_segment(disk: &dyn Disk, path: &Path) -> io::Result<BatchScanner> {
+    let file = disk.open(path, OpenMode::Read)?;
+    let length = file.len()?;
+    Ok(BatchScanner::new(file, 0, length))
 }
 
 fn confirm_start(disk: &dyn Disk, log: &Path, claimed: Offset) -> io::Result<Option<Offset>> {
@@ -36,9 +82,7 @@ fn confirm_start(disk: &dyn Disk, log: &Path, claimed: Offset) -> io::Result<Opt
     let first_base = segments.first().map_or(Offset(0), |(base, _)| *base);
     let start = claimed.max(first_base);
 
-    let path = log.join(EPOCHS_FILE);
-    let epochs = disk.read(&path)?.and_then(|bytes| parse_epochs(&path, &bytes).ok());
-    let (low, high) = match epochs {
+    let (low, high) = match read_epochs(disk, log)? {
         Some(epochs) => {
             // Kafka drops an epoch that starts at the log end, so a log whose records are all deleted may have none.
             let first_epoch = epochs.first().map_or(NO_RECORD, |entry| entry.start).max(first_base);
@@ -54,9 +98,7 @@ fn confirm_start(disk: &dyn Disk, log: &Path, claimed: Offset) -> io::Result<Opt
 fn find_first_record(disk: &dyn Disk, segments: &[(Offset, PathBuf)], from: Offset) -> io::Result<Offset> {
     let first = segments.iter().rposition(|(base, _)| *base <= from).unwrap_or(0);
     for (_, path) in &segments[first..] {
-        let file = disk.open(path, OpenMode::Read)?;
-        let length = file.len()?;
-        let mut scan = BatchScanner::new(file, 0, length);
+        let mut scan = scan_segment(disk, path)?;
         while let Some(header) = scan.header()? {
             let Ok(header) = header else { return Ok(from) };
             if header.next_offset() > from {

@@ -56,6 +56,7 @@ impl Partition {
                 return Err(PartitionError::OffsetOutOfRange);
             }
             state.advance_log_start(self, before, effects)?;
+            state.log.store_epochs(); // they give the start offset if the checkpoint is lost
             state.request_maintenance(self, effects);
             Ok(DeleteResult { log_start: state.log.log_start(), replicated: state.wait_for_deletion(before) })
         })

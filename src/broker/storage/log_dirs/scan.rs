@@ -4,7 +4,8 @@
 //! leave either without the other, so the scan matches them:
 //!
 //! - A line without a directory stays in the catalog if the log ever had records, as evidence that they are lost.
-//! - A directory without a line is new if the last run created it. Otherwise, nothing about it is trusted.
+//! - A directory without a line is new if the last run created it. Otherwise, it counts as truncated, and its
+//!   first leader epoch gives its start offset.
 //! - A directory without a readable manifest gets it back from the line with its name. If there is none, it gets a new
 //!   topic id, so that it is kept as a stray and can be adopted.
 //! - A directory with neither a manifest nor records is not a log. It is left alone, unless it has only a log's files.
@@ -257,12 +258,17 @@ impl Scan<'_> {
             && last_run.is_some_and(|run| run.epoch == manifest.generation.run);
         if !is_from_last_run {
             // Without the offsets, recovery would take deleted segments for the losses of a crash.
-            let (log_start, recovery_point) = files.segment_range(path)?.unwrap_or_default();
+            let (first_base, recovery_point) = files.segment_range(path)?.unwrap_or_default();
+
+            // If the start offset cannot be recalled, `find_start` tries again and reports the failure.
+            let is_own = manifest.generation != Generation::UNKNOWN;
+            let recalled = if is_own { files.recall_start(path).unwrap_or_default() } else { None };
+            let log_start = recalled.unwrap_or(first_base);
             let high_watermark = log_start;
             let cleaned_to = log_start;
             let txn_indexes = TxnIndexCount::UNKNOWN;
             entry.offsets = SavedOffsets { log_start, recovery_point, high_watermark, cleaned_to, txn_indexes };
-            entry.is_start_unknown = manifest.generation == Generation::UNKNOWN;
+            entry.is_start_unknown = recalled.is_none();
             entry.distrust(LogState::Truncated);
         }
         self.add(found, entry);
