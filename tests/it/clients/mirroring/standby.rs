@@ -300,3 +300,22 @@ fn a_repeated_promotion_does_not_abort_a_commit_that_no_coordinator_remembers() 
     poll_until("the operator commits the transaction", || run(&target, &commit_by_hand), has_ended);
     assert_eq!(read_committed_through(&target.client(), ORDERS, "paid"), ["copied", "paid"]);
 }
+
+#[test]
+fn a_forced_promotion_does_not_reuse_the_id_of_a_schema_that_was_not_copied() {
+    let settings = [&SETTINGS[..], &["dohle.schema.registry.listen=127.0.0.1:0"]].concat();
+    let source = Cluster::start(1, &settings);
+    let target = Cluster::start(1, &settings);
+    register_when_ready(&source, "orders-value", "string");
+    run_mirror(&target, "create", &format!("--from {}", source.bootstrap())).ok();
+    wait_for_output(&target, 1, "schema get 1", 0, "string");
+    let dry_run = run_mirror(&target, "promote", "--force --dry-run");
+    promote_with(&target, 1, "--force --yes");
+
+    // To the target, this schema is the same as one that was registered just before the promotion, and not copied.
+    let uncopied = register_when_ready(&source, "refunds-value", "int");
+    assert!(uncopied.contains("schema 2 "), "{uncopied}");
+    let local = register_when_ready(&target, "payments-value", "long");
+    assert!(!local.contains("schema 2 "), "{local}");
+    assert!(dry_run.err.contains("skips millions of ids"), "{dry_run:?}");
+}
