@@ -241,6 +241,7 @@ pub(super) fn restore(
         draft.record(MetadataRecord::ForeignEpochsSet { topic, epochs: foreign });
     }
     mirror_guards::review_restored(draft, topic, name);
+    schema_registry::review_restored(draft, topic);
     check_complete_copies(draft.image(), &deleted, &lost)?;
     if replaced.is_some() {
         enforce_limits(draft);

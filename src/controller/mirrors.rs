@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use super::draft::Draft;
 use super::mirror_guards::{end_copying, link_topic};
-use super::{Rejection, RejectionCode, deleted_topics};
+use super::{Rejection, RejectionCode, deleted_topics, schema_registry};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, PartitionIndex, TopicId};
 use crate::base::quote::excerpt;
@@ -249,6 +249,9 @@ pub(super) fn promote(
             return Err(RejectionCode::PolicyViolation.because(reason));
         }
         store(draft, Mirror { is_promoted: true, ..mirror });
+    }
+    if schema_registry::needs_id_skip(&image, topics, checked_revision.is_some(), is_whole) {
+        schema_registry::skip_ids(draft);
     }
     end_copying(draft, &Vec::from_iter(chosen));
     Ok(())

@@ -91,6 +91,7 @@ pub(crate) use priority::Priority;
 pub use quotas::{AlterQuotas, QuotaAlteration};
 pub use reassignments::{AlterReassignments, Reassignment};
 pub use rejection::{PartitionOutcome, Rejection, RejectionCode};
+pub(crate) use schema_registry::needs_id_skip;
 pub(crate) use security::check_acl_version;
 pub use strays::AdoptStrays;
 pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicNameOrId, TopicSummary};

@@ -5,6 +5,9 @@
 //!
 //! A registry that has lost its topic assigns the same ids again. A deleted `_schemas` is therefore restored before,
 //! and purged after, the deleted topics whose records may have its ids.
+//!
+//! Copied records can also have ids whose schemas were never copied. When a copy ends without proof that none has, the
+//! registry is ordered to continue far above its highest id.
 
 use std::collections::BTreeSet;
 
@@ -14,6 +17,7 @@ use crate::base::ids::{BrokerEpoch, NodeId, TopicId};
 use crate::config::internal_topics::SCHEMAS;
 use crate::metadata::configs::{CLEANUP_POLICY, ConfigScope, DURABILITY, UNCLEAN_LEADER_ELECTION};
 use crate::metadata::deleted::RestorableTopic;
+use crate::metadata::mirrors::MirrorPhase;
 use crate::metadata::{Image, MetadataRecord};
 
 /// The settings that must keep their values in `SCHEMAS`. With other values, retention, a power failure or an election
@@ -98,6 +102,32 @@ pub(super) fn find_dependent<'a>(
 fn may_need(image: &Image, topic: &RestorableTopic, schemas: &RestorableTopic) -> bool {
     let lacks_topic = image.has_schema_registry() && image.topics().named(SCHEMAS.name).is_none();
     lacks_topic && !image.is_internal_topic(&topic.topic.name) && topic.deletion.sequence <= schemas.deletion.sequence
+}
+
+/// Returns whether promoting `topics` lets the registry assign ids that the source may have used in copied records.
+pub(crate) fn needs_id_skip(image: &Image, topics: &[TopicId], is_planned: bool, is_whole: bool) -> bool {
+    let is_copy = |id: &TopicId| image.mirrors().topic(*id).is_some_and(|link| link.phase == MirrorPhase::Copying);
+    match image.topics().named(SCHEMAS.name) {
+        // While other topics are still copied, the source's new ids keep arriving in their records.
+        Some(schemas) => topics.contains(&schemas.id) && is_copy(&schemas.id) && !(is_planned && is_whole),
+        // The source may have a `_schemas` whose copy has yet to be created, or was deleted.
+        None => !is_planned && topics.iter().any(is_copy),
+    }
+}
+
+/// Skips ids if a restored copy has left its mirror, which is like a forced promotion.
+pub(super) fn review_restored(draft: &mut Draft<'_>, topic: TopicId) {
+    let image = draft.image();
+    let has_left = image.mirrors().topic(topic).is_some_and(|link| link.phase == MirrorPhase::Promoting);
+    if has_left && image.topics().named(SCHEMAS.name).is_none_or(|schemas| schemas.id == topic) {
+        skip_ids(draft);
+    }
+}
+
+/// Orders the registry to skip ids before its next change, even if it is only enabled later.
+pub(super) fn skip_ids(draft: &mut Draft<'_>) {
+    let random = u128::from_be_bytes(draft.generate_topic_id().0.0);
+    draft.record(MetadataRecord::SchemaIdsSkipped { token: random as u64 });
 }
 
 /// Fails if the topic is the registry's, and a pinned setting would get another value or lose its override.

@@ -144,6 +144,10 @@ impl Image {
                 self.change_cluster(|it| it.next_producer_id = *next);
                 Ok(())
             }
+            MetadataRecord::SchemaIdsSkipped { token } => {
+                self.change_cluster(|it| it.schema_id_skip = Some(*token));
+                Ok(())
+            }
             MetadataRecord::AclCreated { acl } => self.create_acl(acl),
             MetadataRecord::AclDeleted { acl } => self.delete_acl(acl),
             MetadataRecord::CredentialChanged { user, mechanism, credential } => {

@@ -293,6 +293,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
             let next_producer_id = next.0;
             Kind::ProducerIdsAllocated(proto::ProducerIdsAllocated { node_id, broker_epoch, next_producer_id })
         }
+        SchemaIdsSkipped { token } => Kind::SchemaIdsSkipped(*token),
         AclCreated { acl } => Kind::AclCreated(encode_acl(acl)),
         AclDeleted { acl } => Kind::AclDeleted(encode_acl(acl)),
         CredentialChanged { user, mechanism, credential } => credential_record(user, *mechanism, credential.as_ref()),
@@ -472,6 +473,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
             let epoch = BrokerEpoch(it.broker_epoch);
             ProducerIdsAllocated { node, epoch, next: ProducerId(it.next_producer_id) }
         }
+        Kind::SchemaIdsSkipped(token) => SchemaIdsSkipped { token },
         Kind::AclCreated(it) => AclCreated { acl: decode_acl(it)? },
         Kind::AclDeleted(it) => AclDeleted { acl: decode_acl(it)? },
         Kind::CredentialChanged(it) => decode_credential_record(it)?,

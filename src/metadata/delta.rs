@@ -83,6 +83,7 @@ impl Delta {
             | MetadataRecord::TopicPurged { .. }
             | MetadataRecord::DeletedTopicRenamed { .. }
             | MetadataRecord::DeletedCopiesDropped { .. }
+            | MetadataRecord::SchemaIdsSkipped { .. }
             | MetadataRecord::ProducerIdsAllocated { .. } => self.cluster = true,
             MetadataRecord::NodeIdAllocated { node, .. }
             | MetadataRecord::NodeRegistered { node, .. }

@@ -185,6 +185,8 @@ pub struct Cluster {
     pub controller: Option<ActiveController>,
     /// The lowest producer id that has not been allocated.
     pub next_producer_id: ProducerId,
+    /// The token of the latest order to skip schema ids. The registry skips once for each token.
+    pub schema_id_skip: Option<u64>,
     pub features: Features,
     pub security_stage: SecurityStage,
 }
@@ -213,6 +215,10 @@ impl Cluster {
         let digest = Digest::new(DigestKind::Cluster).bytes(&id.0.0).word(u64::from(self.feature_level.0));
         let digest = self.features.digest(digest.word(self.next_producer_id.0 as u64));
         let digest = self.security_stage.digest(digest);
+        let digest = match self.schema_id_skip {
+            Some(token) => digest.word(token),
+            None => digest,
+        };
         match self.controller {
             None => digest,
             Some(ActiveController { node, epoch, activation }) => {

@@ -69,6 +69,7 @@ pub enum MetadataRecord {
     OwnerSet { scope: ConfigScope, owner: Owner },
 
     ProducerIdsAllocated { node: NodeId, epoch: BrokerEpoch, next: ProducerId },
+    SchemaIdsSkipped { token: u64 },
 
     AclCreated { acl: Acl },
     AclDeleted { acl: Acl },
@@ -129,6 +130,7 @@ impl MetadataRecord {
             | Self::ConfigUnset { .. }
             | Self::OwnerSet { .. }
             | Self::ProducerIdsAllocated { .. }
+            | Self::SchemaIdsSkipped { .. }
             | Self::AclCreated { .. }
             | Self::AclDeleted { .. }
             | Self::CredentialChanged { .. }

@@ -81,7 +81,8 @@ fn cluster_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
     let epoch = BrokerEpoch(0);
     let producers = (next != ProducerId(0)).then_some(MetadataRecord::ProducerIdsAllocated { node, epoch, next });
     let lowered = cluster.features.lowered().map(|(feature, level)| MetadataRecord::FeatureSet { feature, level });
-    [created, level_set, activated, producers].into_iter().flatten().chain(lowered)
+    let skipped = cluster.schema_id_skip.map(|token| MetadataRecord::SchemaIdsSkipped { token });
+    [created, level_set, activated, producers, skipped].into_iter().flatten().chain(lowered)
 }
 
 fn node_records(it: &Node) -> impl Iterator<Item = MetadataRecord> {

@@ -109,6 +109,7 @@ fn cluster_history() -> Vec<MetadataRecord> {
         MetadataRecord::ConfigUnset { scope: ConfigScope::Node(NodeId(1)), key: "log.cleaner.threads".into() },
         config_set(ConfigScope::Group("g".into()), "share.renew.acknowledge.enable", "false"),
         MetadataRecord::ProducerIdsAllocated { node: leaving, epoch: leaving_epoch, next: ProducerId(1000) },
+        MetadataRecord::SchemaIdsSkipped { token: 7 },
         MetadataRecord::NodeShuttingDown { node: leaving, epoch: leaving_epoch },
     ]);
     records

@@ -17,7 +17,8 @@ use crate::base::counts::count_of;
 use crate::base::ids::TopicId;
 use crate::base::quote::{excerpt, shorten};
 use crate::base::time::to_millis;
-use crate::controller::Command;
+use crate::config::internal_topics::SCHEMAS;
+use crate::controller::{Command, needs_id_skip};
 use crate::grpc::admin::{DemotedEnd, PromoteMirrorRequest};
 use crate::grpc::join_hints;
 use crate::grpc::limits::{MAX_PROMOTION_WAIT, PROMOTION_CHECK_MARGIN};
@@ -33,6 +34,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The most obstacles that an error lists, and the length of each. The message of a status travels in a header.
 const MAX_LISTED_OBSTACLES: usize = 10;
 const MAX_OBSTACLE_BYTES: usize = 400;
+
+const ID_SKIP_WARNING: &str = "copied records may have the ids of schemas that were not copied, so the built-in \
+    registry skips millions of ids; an external registry would give those ids to other schemas";
 
 /// A promotion that may go ahead.
 pub(super) struct Promotion {
@@ -82,6 +86,10 @@ pub(super) async fn prepare(
         warnings = reply.warnings;
     }
     warnings.extend(describe_losses(&image, &selection.pending));
+    let uses_schemas = image.has_schema_registry() || image.topics().named(SCHEMAS.name).is_some();
+    if uses_schemas && needs_id_skip(&image, &selection.pending, !request.force, is_whole) {
+        warnings.push(ID_SKIP_WARNING.to_owned());
+    }
     let checked_revision = (!request.force).then_some(request.revision.unwrap_or(mirror.revision));
     let command =
         Command::PromoteMirror { mirror: mirror.id, topics: selection.unpromoted, is_whole, checked_revision };

@@ -624,6 +624,38 @@ fn a_deleted_topic_never_comes_back_without_its_schemas() {
 }
 
 #[test]
+fn schema_ids_are_skipped_unless_the_copy_of_the_registry_is_complete_or_continues() {
+    type Ending = fn(&Site, TopicId) -> Vec<Command>;
+    let rows: [(Ending, bool); 6] = [
+        (|site, schemas| vec![site.promote(&[site.orders, schemas], true)], false),
+        (|site, schemas| vec![site.force(&[site.orders, schemas], true)], true),
+        (|site, schemas| vec![site.promote(&[schemas], false)], true),
+        (|site, _| vec![site.force(&[site.orders], false)], false),
+        (
+            |site, schemas| {
+                let delete = Command::DeleteTopics(DeleteTopics { topics: vec![TopicNameOrId::Id(schemas)] });
+                vec![delete, site.force(&[site.orders], true)]
+            },
+            true,
+        ),
+        (
+            |site, schemas| {
+                vec![Command::DeleteMirror { mirror: site.mirror, delete_topics: true }, restore(schemas, None, None)]
+            },
+            true,
+        ),
+    ];
+    for (row, (ending, is_skipped)) in rows.into_iter().enumerate() {
+        let mut site = Site::new();
+        assert_eq!(site.sync(vec![source("_schemas", 1)], None), []);
+        for command in ending(&site, site.id("_schemas")) {
+            site.world.run_ok(command);
+        }
+        assert_eq!(site.world.image.cluster().schema_id_skip.is_some(), is_skipped, "row {row}");
+    }
+}
+
+#[test]
 fn deleted_schemas_expire_only_after_the_topics_that_may_use_them() {
     let mut site = Site::new();
     assert_eq!(site.sync(vec![source("_schemas", 1)], None), []);

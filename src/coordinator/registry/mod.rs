@@ -5,6 +5,7 @@
 //!
 //! An id never refers to two schemas. Before a version is deleted permanently, a record that survives compaction
 //! reserves its id. New ids continue after the highest one, and a reserved id can be imported only with its old schema.
+//! A similar record skips the ids that a mirror may not have copied.
 
 mod context;
 mod delete;

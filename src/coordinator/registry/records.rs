@@ -16,6 +16,10 @@ use crate::schema::SchemaType;
 /// The start of the subject of a [`Reservation`]'s key. The id follows.
 pub(super) const RESERVATION_PREFIX: &str = "__dohle_reserved_id_";
 
+/// The start of the subject of a record that skips ids. The token of the order follows, and the value is a
+/// [`Reservation`] of the last skipped id.
+pub(super) const SKIP_PREFIX: &str = "__dohle_skipped_ids_";
+
 /// The field of a record's value that names who pays for it. Other registries ignore fields that they do not know.
 pub(super) const OWNER_FIELD: &str = "dohleOwner";
 

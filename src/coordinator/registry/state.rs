@@ -11,8 +11,8 @@ use serde_json::{Map, Value};
 use super::ledgers::Ledgers;
 use super::messages::SchemaMessage;
 use super::records::{
-    Content, Fingerprint, Key, KeyType, OWNER_FIELD, RESERVATION_PREFIX, Reservation, SubjectDeletion, decode_owner,
-    find_id,
+    Content, Fingerprint, Key, KeyType, OWNER_FIELD, RESERVATION_PREFIX, Reservation, SKIP_PREFIX, SubjectDeletion,
+    decode_owner, find_id,
 };
 use crate::base::ledger::{Owner, Usage};
 use crate::coordinator::LogRecord;
@@ -20,6 +20,9 @@ use crate::schema::SchemaType;
 
 /// Maximum number of keys for which one request adds the tombstones that another registry left out.
 const MAX_REPAIRED_SCHEMA_KEYS: usize = 1000;
+
+/// The least number of ids that a skip leaves out. It is far more than the versions that a registry can hold.
+const MIN_SKIPPED_IDS: i32 = 5_000_000;
 
 /// The approximate memory of a small entry in one of the maps.
 const ENTRY_BYTES: usize = 64;
@@ -65,6 +68,8 @@ pub struct Registry {
     highest_id: i32,
     /// The highest id that has a [`Reservation`] in the log.
     highest_recorded_id: i32,
+    /// The tokens for which ids have been skipped.
+    skips: OrdSet<u64>,
     /// The spellings in which the log holds a value for a key, oldest first. Most keys have only our own spelling, and
     /// no entry.
     spellings: OrdMap<Key, Vec<Bytes>>,
@@ -280,6 +285,19 @@ impl Registry {
         record.into_iter().chain(keys.flat_map(|key| self.tombstones(key))).collect()
     }
 
+    /// Returns the record that skips ids for `token`, unless the log already has it.
+    pub fn skip_record(&self, token: u64) -> Option<LogRecord> {
+        if self.skips.contains(&token) {
+            return None;
+        }
+        // A skip takes at most an eighth of the remaining ids. Its length is random, because the source, or another of
+        // its standbys, may have skipped from the same id.
+        let least = ((i32::MAX - self.highest_id) / 16).min(MIN_SKIPPED_IDS);
+        let extra = token.checked_rem(least as u64).unwrap_or(0) as i32;
+        let last = Reservation { id: self.highest_id + least + extra, fingerprint: None };
+        Some(Key::new(KeyType::Noop, Some(&format!("{SKIP_PREFIX}{token}"))).record(&last))
+    }
+
     /// Applies one record of `_schemas`. The leader also calls it for each record that it has appended.
     ///
     /// # Errors
@@ -331,6 +349,14 @@ impl Registry {
                 self.reserve(id, fingerprint);
                 self.charge_reservation(id, owner);
                 self.highest_recorded_id = self.highest_recorded_id.max(id);
+                return Ok(());
+            }
+            (KeyType::Noop, Some(value)) => {
+                let token = subject.and_then(|name| name.strip_prefix(SKIP_PREFIX)?.parse::<u64>().ok());
+                let Some(token) = token else { return Ok(()) };
+                let Reservation { id, .. } = serde_json::from_slice(value)?;
+                self.skips.insert(token);
+                self.highest_id = self.highest_id.max(id);
                 return Ok(());
             }
             _ => return Ok(()),

@@ -666,3 +666,26 @@ fn a_deletion_frees_the_charge_of_the_principal_that_paid() {
     test.run("DELETE /subjects/a/versions/1?permanent=true -> 1\nCOMPACT");
     assert_eq!([used(&test, &ada), used(&test, &bob)], [(72, 0), (bytes, 1)], "only the reserved id remains");
 }
+
+#[test]
+fn ids_are_skipped_once_for_each_token_and_can_still_be_imported() {
+    let mut test = TestRegistry::default();
+    test.run(r#"POST /subjects/a/versions {$STRING} -> {"id":1}"#);
+    let skip = test.registry.skip_record(7).unwrap();
+    test.append(skip).unwrap();
+    test.run(
+        r#"
+        COMPACT
+        POST /subjects/b/versions {$INT} -> {"id":5000009}
+        PUT /mode/c {"mode":"IMPORT"} -> {"mode":"IMPORT"}
+        POST /subjects/c/versions {$LONG,"id":2,"version":1} -> {"id":2}
+        "#,
+    );
+    assert!(test.registry.skip_record(7).is_none(), "the skip should have survived compaction");
+
+    for token in 8..1_000 {
+        let skip = test.registry.skip_record(token).unwrap();
+        test.append(skip).unwrap();
+    }
+    assert!((2_000_000_000..i32::MAX).contains(&test.registry.highest_id()), "skips should never use up the ids");
+}

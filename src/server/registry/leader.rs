@@ -17,13 +17,14 @@ use tracing::{info, warn};
 use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, REGISTRY_REQUEST_OVERHEAD_BYTES};
 use super::{access, catch_panic, codes, too_many_requests};
 use crate::base::fair_queue::{FairQueue, Turn};
-use crate::base::ids::LeaderEpoch;
+use crate::base::ids::{LeaderEpoch, PartitionIndex};
 use crate::broker::{Broker, RegistryAppendError, RegistrySnapshot, Shard, SubmitError};
 use crate::config::internal_topics::SCHEMAS;
 use crate::controller::RejectionCode;
 use crate::coordinator::AppendError;
 use crate::coordinator::registry::{Outcome, Registry, RegistryEvent, Request, RequestKind, Response};
 use crate::grpc::peer::RestRequest;
+use crate::metadata::mirrors::PartitionWriter;
 use crate::partition::PartitionError;
 use crate::schema::Budget;
 use crate::security::Principal;
@@ -222,6 +223,7 @@ impl Leader {
     ) -> Result<Response, Failure> {
         let turn = Arc::new(self.writes.wait_for_turn(&caller.principal).await);
         let snapshot = shard.snapshot(epoch).await.ok_or(Failure::NotApplied)?;
+        let snapshot = self.skip_uncopied_ids(shard, snapshot).ok_or(Failure::NotApplied)?;
         let Outcome { response, records, event } =
             self.decide(&snapshot.registry, request, caller, Some(Arc::clone(&turn))).await;
         if records.is_empty() {
@@ -250,6 +252,22 @@ impl Leader {
         };
         self.reactor.spawn(commit).await;
         committed.await.map(|()| response).map_err(|_| Failure::UnknownOutcome)
+    }
+
+    /// Skips ids if a promotion has ordered that. Returns the new state, or `None` if the request must be retried.
+    fn skip_uncopied_ids(&self, shard: &Shard<Registry>, snapshot: RegistrySnapshot) -> Option<RegistrySnapshot> {
+        // The partition learns of a promotion before the broker publishes the image that has the order.
+        let image = self.broker.image();
+        let topic = image.topics().named(SCHEMAS.name)?;
+        let index = PartitionIndex(0);
+        let is_promoted = image.mirrors().writer(topic.id, index) == PartitionWriter::Clients;
+        if !is_promoted || topic.partition(index)?.state.leader_epoch < snapshot.epoch {
+            return None;
+        }
+        match image.cluster().schema_id_skip.and_then(|token| snapshot.registry.skip_record(token)) {
+            Some(record) => shard.append(&snapshot, &[record]).ok(),
+            None => Some(snapshot),
+        }
     }
 
     /// Runs the state machine on a snapshot. A request without a turn must be cheap, because it gets no worker.
