@@ -5,7 +5,8 @@ use std::fs;
 use dohle::base::ids::Offset;
 use tempfile::TempDir;
 
-use super::node::{NAME, Setup, TOPIC, image_of, lead_and_append, leaderless};
+use super::cluster::settings;
+use super::node::{NAME, Setup, TOPIC, image_of, lead_and_append, leaderless, sole_leader};
 
 const RECORDS: usize = 5;
 
@@ -18,13 +19,17 @@ fn restart_after_trim(start: i64, epochs: Option<&str>) -> i64 {
     let node = setup.start(dohle::host::world(), &image);
     let partition = node.replica(TOPIC);
     lead_and_append(&partition, 1, RECORDS);
+    let epochs_path = root.path().join(format!("a/{NAME}-0/leader-epoch-checkpoint"));
+    let untrimmed = fs::read(&epochs_path).unwrap();
     partition.delete_before(Some(Offset(start))).unwrap();
+    assert_eq!(fs::read(&epochs_path).unwrap(), untrimmed, "a trim runs on a reactor, so it should write no file");
+    partition.enforce_retention().unwrap();
     drop(partition);
     drop(node);
 
     fs::remove_file(root.path().join("a/checkpoint")).unwrap();
     if let Some(text) = epochs {
-        fs::write(root.path().join(format!("a/{NAME}-0/leader-epoch-checkpoint")), text).unwrap();
+        fs::write(&epochs_path, text).unwrap();
     }
     let node = setup.start(dohle::host::world(), &image);
     let ends = node.replica(TOPIC).log_ends();
@@ -44,5 +49,29 @@ fn an_epoch_file_that_does_not_fit_the_segments_hides_no_record() {
     // The first two are from before a truncation: one starts beyond the log end, and one has an older epoch.
     for epochs in ["0\n1\n1 6\n", "0\n1\n0 3\n", "0\n0\n", "0\n1\n1 3"] {
         assert_eq!(restart_after_trim(0, Some(epochs)), 0, "{epochs:?}");
+    }
+}
+
+#[test]
+fn an_empty_epoch_file_hides_no_record_when_the_checkpoint_is_lost_again() {
+    let root = TempDir::new().unwrap();
+    let setup = Setup::new(root.path(), &["a"]);
+    let image = image_of(TOPIC, NAME, leaderless());
+    let node = setup.start(dohle::host::world(), &image);
+    let partition = node.replica(TOPIC);
+    let mut settings = settings();
+    settings.log.segment_bytes = 100; // one batch per segment
+    partition.configure(settings, &sole_leader(1)).unwrap();
+    lead_and_append(&partition, 1, RECORDS);
+    drop(partition);
+    drop(node);
+
+    // A power loss can bring back the file that a follower wrote when it reset its log.
+    fs::write(root.path().join(format!("a/{NAME}-0/leader-epoch-checkpoint")), "0\n0\n").unwrap();
+    for _ in 0..2 {
+        fs::remove_file(root.path().join("a/checkpoint")).unwrap();
+        let node = setup.start(dohle::host::world(), &image);
+        let ends = node.replica(TOPIC).log_ends();
+        assert_eq!((ends.log_start, ends.end), (Offset(0), Offset(RECORDS as i64)));
     }
 }
