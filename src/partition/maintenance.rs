@@ -56,7 +56,7 @@ impl Partition {
                 return Err(PartitionError::OffsetOutOfRange);
             }
             state.advance_log_start(self, before, effects)?;
-            state.log.store_epochs(); // they give the start offset if the checkpoint is lost
+            state.maintenance.was_trimmed = true;
             state.request_maintenance(self, effects);
             Ok(DeleteResult { log_start: state.log.log_start(), replicated: state.wait_for_deletion(before) })
         })
@@ -73,6 +73,9 @@ impl Partition {
         let Moment { now, wall } = self.context.moment();
         self.with_state(|state, effects| {
             state.maintenance.run_requested = false;
+            if std::mem::take(&mut state.maintenance.was_trimmed) {
+                state.log.store_epochs(); // they give the start offset if the checkpoint is lost
+            }
             let is_check_due = state.maintenance.retention_check_at.take_if(|at| *at <= now).is_some();
             if is_check_due
                 && let Role::Leading(leader) = &state.role

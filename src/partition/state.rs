@@ -116,6 +116,8 @@ pub(super) struct MaintenanceState {
     pub(super) flush_at: Option<Millis>,
     /// Whether a maintenance run has been requested and has not started yet.
     pub(super) run_requested: bool,
+    /// Whether the next run must write the epoch file. A reactor must not do that, as one request can trim many logs.
+    pub(super) was_trimmed: bool,
     /// Whether a future maintenance run is already scheduled for this log.
     pub(super) run_scheduled: bool,
     /// Whether the next run is due within `PARTITION_IDLE`, which is soon enough to look for old transactions.

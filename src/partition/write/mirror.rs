@@ -269,7 +269,7 @@ impl Partition {
             state.check_writer(PartitionWriter::Mirror)?;
             if start > state.log.log_start() {
                 state.advance_log_start(self, start, effects)?;
-                state.log.store_epochs(); // they give the start offset if the checkpoint is lost
+                state.maintenance.was_trimmed = true;
                 state.request_maintenance(self, effects);
             }
             Ok(())
