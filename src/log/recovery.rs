@@ -288,6 +288,8 @@ impl<'a> Recovery<'a> {
         // Reading every segment would make a start slow, so scan only what is in doubt. After a crash, that is
         // everything from the recovery point. After a clean stop, it is the last segment, to find where the log ends.
         let stored = if files.has_epochs { read_epochs(dir)? } else { None };
+        // A crash can bring back the empty file of a reset. The first epoch must not begin above existing records.
+        let stored = stored.filter(|epochs| !epochs.is_empty() || !params.shutdown.may_have_lost_writes());
         let last = segments.len().saturating_sub(1);
         let (first, rebuild) = match (&stored, params.shutdown) {
             // Without the epoch checkpoint, the epochs must be rebuilt from all batches.
