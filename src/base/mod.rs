@@ -1,8 +1,9 @@
 //! The lowest layer: shared types, and the traits that abstract the operating system.
 //!
-//! Six small traits cover the network, the disk, the metadata store, threads, the wall clock and randomness. They are
-//! bundled in a [`World`], which `cli` (using `host`) or the simulator builds once and passes down. Nothing else
-//! accesses the operating system, so a whole cluster can run deterministically in one thread from one seed.
+//! Seven small traits cover the network, the disk, the metadata store, object stores, threads, the wall clock and
+//! randomness. They are bundled in a [`World`], which `cli` (using `host`) or the simulator builds once and passes
+//! down. Nothing else accesses the operating system, so a whole cluster can run deterministically in one thread from
+//! one seed.
 //!
 //! Monotonic time needs no trait: the code uses `tokio::time` directly, and the simulator pauses it.
 
@@ -29,6 +30,7 @@ pub mod executor;
 pub(crate) mod fair_queue;
 pub mod fair_workers;
 pub mod network;
+pub mod object_store;
 pub(crate) mod owner_queue;
 pub mod read_origin;
 pub(crate) mod shared_work;

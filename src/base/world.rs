@@ -1,4 +1,4 @@
-//! [`World`], which bundles the six traits through which a node accesses the operating system.
+//! [`World`], which bundles the seven traits through which a node accesses the operating system.
 
 use std::sync::Arc;
 
@@ -7,6 +7,7 @@ use super::disk::Disk;
 use super::entropy::Entropy;
 use super::executor::Executor;
 use super::network::Network;
+use super::object_store::ObjectStoreFactory;
 use super::store::StoreFactory;
 
 /// The open-file limit below which the handshake slots of all three ports shrink in proportion. Connections without
@@ -19,6 +20,7 @@ pub struct World {
     pub network: Arc<dyn Network>,
     pub disk: Arc<dyn Disk>,
     pub stores: Arc<dyn StoreFactory>,
+    pub object_stores: Arc<dyn ObjectStoreFactory>,
     pub executor: Arc<dyn Executor>,
     pub clock: Arc<dyn WallClock>,
     pub entropy: Arc<dyn Entropy>,
