@@ -112,5 +112,14 @@ pub(crate) fn is_valid_key(key: &str) -> bool {
     key.split('/').all(|name| !matches!(name, "" | "." | ".."))
 }
 
+/// Adds an entry to a listing, and fails as [`ObjectStore::list`] must if the listing would exceed `limit`.
+pub(crate) fn push_listed<T>(listing: &mut Vec<T>, entry: T, limit: usize) -> io::Result<()> {
+    if listing.len() >= limit {
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("the listing has more than {limit} entries")));
+    }
+    listing.push(entry);
+    Ok(())
+}
+
 #[cfg(test)]
 pub(crate) mod tests;

@@ -12,6 +12,7 @@ pub mod limits;
 mod links;
 mod network;
 mod new_file;
+mod object_store;
 mod priority;
 mod process;
 mod queue;
@@ -30,6 +31,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use crate::base::World;
 use crate::base::clock::{WallClock, WallMillis};
 use crate::base::entropy::Entropy;
+use crate::base::executor::Executor;
 
 pub(crate) use children::{Child, ChildExit, die_with_parent};
 pub(crate) use executor::control_runtime;
@@ -49,11 +51,13 @@ pub(crate) use text_file::read_text_file;
 
 /// Returns a [`World`] backed by this machine's network, disk, threads, clock and randomness.
 pub fn world() -> World {
+    let executor: Arc<dyn Executor> = Arc::new(executor::ThreadExecutor::default());
     World {
         network: Arc::new(network::TcpNetwork),
         disk: Arc::new(disk::SystemDisk::default()),
         stores: Arc::new(store::RocksStoreFactory),
-        executor: Arc::new(executor::ThreadExecutor::default()),
+        object_stores: Arc::new(object_store::SystemObjectStores::new(Arc::clone(&executor))),
+        executor,
         clock: Arc::new(SystemClock),
         entropy: Arc::new(SystemEntropy),
     }

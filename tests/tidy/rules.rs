@@ -25,6 +25,7 @@ pub const HOST_ONLY_PATHS: &[&str] = &[
     "tokio::task::spawn_local",
     "getrandom",
     "rand",
+    "reqwest",
     "rocksdb",
     "rustix",
 ];

@@ -12,11 +12,13 @@ pub mod rng;
 pub mod store;
 pub mod trace;
 
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use dohle::base::World;
 use dohle::base::executor::{FailureSignal, LocalTaskFactory};
+use dohle::base::object_store::{ObjectStore, ObjectStoreFactory};
 use tokio::sync::mpsc;
 
 use disk::SimDisk;
@@ -116,6 +118,7 @@ impl Machine {
                 damage: self.damage.clone(),
             }),
             stores: Arc::new(store::JournalStores { disk: disk.clone() }),
+            object_stores: Arc::new(NoObjectStores),
             disk,
             executor: Arc::new(process::SimExecutor {
                 gate: self.gate.clone(),
@@ -129,5 +132,14 @@ impl Machine {
             clock: Arc::new(process::SimClock { offset_ms: Arc::clone(&self.clock_offset_ms) }),
             entropy: Arc::new(process::SimEntropy::new(self.rng.fork())),
         }
+    }
+}
+
+/// The factory of a machine that can reach no object store.
+struct NoObjectStores;
+
+impl ObjectStoreFactory for NoObjectStores {
+    fn open(&self, _url: &str) -> io::Result<Arc<dyn ObjectStore>> {
+        Err(io::Error::new(io::ErrorKind::Unsupported, "the simulated machine has no object store"))
     }
 }

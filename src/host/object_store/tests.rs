@@ -1,0 +1,202 @@
+//! Tests the directory store on real files, and the S3 store against a server with fixed responses.
+
+use std::fs::{self, File};
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::UNIX_EPOCH;
+
+use bytes::Bytes;
+use tempfile::TempDir;
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpListener;
+
+use super::s3::S3Store;
+use super::{MAX_DIRECTORY_CALLS, SystemObjectStores};
+use crate::base::executor::tests::TestExecutor;
+use crate::base::object_store::tests::check_behaviour;
+use crate::base::object_store::{ObjectInfo, ObjectStore, ObjectStoreFactory};
+use crate::base::sync::Mutex;
+use crate::host::executor::ThreadExecutor;
+
+fn open_directory(root: &Path) -> Arc<dyn ObjectStore> {
+    let stores = SystemObjectStores::new(Arc::new(ThreadExecutor::default()));
+    stores.open(&format!("file://{}", root.display())).unwrap()
+}
+
+#[tokio::test]
+async fn a_directory_behaves_like_an_object_store_and_keeps_only_its_root() {
+    let root = TempDir::new().unwrap();
+    check_behaviour(&*open_directory(root.path())).await;
+    assert_eq!(fs::read_dir(root.path()).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn a_missing_root_is_not_created_and_does_not_look_empty() {
+    let mount = TempDir::new().unwrap();
+    let root = mount.path().join("store");
+    let store = open_directory(&root);
+    let errors = [
+        store.put("a/b", Bytes::new()).await.unwrap_err(),
+        store.get("a/b", 0..1).await.unwrap_err(),
+        store.list("a/", 1).await.unwrap_err(),
+        store.list_directories("", 1).await.unwrap_err(),
+        store.delete(&["a/b".to_owned()]).await.unwrap_err(),
+    ];
+    for error in errors {
+        assert_eq!(error.kind(), ErrorKind::Other);
+        assert!(error.to_string().ends_with("store does not exist; create or mount it"), "{error}");
+    }
+    assert!(!root.exists());
+
+    fs::create_dir(&root).unwrap();
+    store.put("a/b", Bytes::new()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_key_cannot_leave_the_directory() {
+    let mount = TempDir::new().unwrap();
+    let outside = mount.path().join("outside");
+    fs::write(&outside, "secret").unwrap();
+    fs::create_dir(mount.path().join("store")).unwrap();
+    let store = open_directory(&mount.path().join("store"));
+    for key in ["../outside".to_owned(), outside.display().to_string()] {
+        assert_eq!(store.get(&key, 0..9).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+        assert_eq!(store.put(&key, Bytes::new()).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+        assert_eq!(store.delete(&[key]).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+    }
+    assert_eq!(store.list("../", 9).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+    assert_eq!(store.list_directories("../", 9).await.unwrap_err().kind(), ErrorKind::InvalidInput);
+}
+
+#[tokio::test]
+async fn partial_files_are_hidden_and_the_old_ones_are_removed() {
+    let root = TempDir::new().unwrap();
+    let [old, recent, foreign] = [".dohle-partial-1", ".dohle-partial-2", ".other"].map(|name| root.path().join(name));
+    File::create(&old).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    File::create(&foreign).unwrap().set_modified(UNIX_EPOCH).unwrap();
+    File::create(&recent).unwrap();
+
+    let store = open_directory(root.path());
+    store.put("key", Bytes::new()).await.unwrap();
+    assert_eq!(store.list("", 9).await.unwrap(), [ObjectInfo { key: "key".to_owned(), size: 0 }]);
+    assert_eq!([old.exists(), recent.exists(), foreign.exists()], [false, true, true]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hung_mount_holds_a_limited_number_of_threads() {
+    let root = TempDir::new().unwrap();
+    let url = format!("file://{}", root.path().display());
+    // This executor runs no job by itself.
+    let executor = Arc::new(TestExecutor::default());
+    let stores = SystemObjectStores::new(Arc::<TestExecutor>::clone(&executor));
+
+    // The second round shows that the permits return when the mount recovers.
+    for _ in 0..2 {
+        for _ in 0..3 * MAX_DIRECTORY_CALLS {
+            let store = stores.open(&url).unwrap();
+            assert_eq!(store.get("key", 0..1).await.unwrap_err().kind(), ErrorKind::TimedOut);
+        }
+        let jobs = std::mem::take(&mut *executor.jobs.0.lock());
+        assert_eq!(jobs.len(), MAX_DIRECTORY_CALLS);
+        for job in jobs {
+            job();
+        }
+    }
+}
+
+fn open_s3(endpoint: &str) -> std::io::Result<S3Store> {
+    let variables = [
+        ("AWS_ENDPOINT_URL", endpoint),
+        ("AWS_ACCESS_KEY_ID", "the-key\n"),
+        ("AWS_SECRET_ACCESS_KEY", "the-secret"),
+        ("AWS_SESSION_TOKEN", "the-token"),
+        // An explicit proxy that excludes the server overrides the proxy of the machine that runs the test.
+        ("AWS_PROXY_URL", "http://127.0.0.1:1"),
+        ("AWS_PROXY_EXCLUDES", "127.0.0.1"),
+    ];
+    let environment = variables.into_iter().map(|(name, value)| (name.to_owned(), value.to_owned()));
+    S3Store::open("logs", "eu/".to_owned(), environment)
+}
+
+/// Starts a server that sends these responses to requests without a body, and repeats the last one. Each has a status,
+/// which further header lines may follow, and a body. Also returns the first line of each request.
+async fn serve(responses: &[(&str, &str)]) -> (S3Store, Arc<Mutex<Vec<String>>>) {
+    let format_response = |(status, body): &(&str, &str)| {
+        let headers = "ETag: \"1\"\r\nLast-Modified: Tue, 05 Nov 2024 15:01:15 GMT\r\nConnection: close";
+        format!("HTTP/1.1 {status}\r\n{headers}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
+    };
+    let responses: Vec<String> = responses.iter().map(format_response).collect();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let store = open_s3(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+
+    let requests = Arc::new(Mutex::new(Vec::new()));
+    let received = Arc::clone(&requests);
+    tokio::spawn(async move {
+        for index in 0_usize.. {
+            let (mut socket, _) = listener.accept().await.unwrap();
+            let mut lines = BufReader::new(&mut socket).lines();
+            let first = lines.next_line().await.unwrap().unwrap();
+            received.lock().push(first);
+            while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+            let response = &responses[index.min(responses.len() - 1)];
+            socket.write_all(response.as_bytes()).await.unwrap();
+        }
+    });
+    (store, requests)
+}
+
+#[tokio::test]
+async fn s3_reads_distinguish_short_and_missing_objects_from_failures() {
+    let partial = "206 Partial Content\r\nContent-Range: bytes 2-4/5";
+    let cases = [
+        ((partial, "234"), Ok("234")),
+        (("416 Range Not Satisfiable", "<Error><Code>InvalidRange</Code></Error>"), Ok("")),
+        (("404 Not Found", "<Error><Code>NoSuchKey</Code></Error>"), Err(ErrorKind::NotFound)),
+        (("404 Not Found", "<Error><Code>NoSuchBucket</Code></Error>"), Err(ErrorKind::Other)),
+        (("404 Not Found", "no such route"), Err(ErrorKind::Other)),
+        ((partial, "23"), Err(ErrorKind::Other)),
+        ((partial, "2345"), Err(ErrorKind::Other)),
+    ];
+    let (store, requests) = serve(&cases.map(|(response, _)| response)).await;
+    for (response, expected) in cases {
+        let read = store.get("a/b", 2..u64::MAX).await.map_err(|error| error.kind());
+        assert_eq!(read, expected.map(Bytes::from), "{response:?}");
+    }
+    assert_eq!(requests.lock()[0], "GET /logs/eu/a/b HTTP/1.1");
+}
+
+#[tokio::test]
+async fn s3_listings_follow_pages_up_to_their_limit() {
+    let page = |key: &str, next: &str| {
+        let object = format!("<Key>{key}</Key><Size>7</Size><LastModified>2024-11-05T15:01:15Z</LastModified>");
+        format!("<ListBucketResult><Contents>{object}</Contents>{next}</ListBucketResult>")
+    };
+    let next = "<IsTruncated>true</IsTruncated><NextContinuationToken>more</NextContinuationToken>";
+    let pages = [page("eu/a/", next), page("eu/a/x", next), page("eu/a/y/z", ""), page("eu/a/x", next)];
+    let (store, requests) = serve(&pages.each_ref().map(|page| ("200 OK", page.as_str()))).await;
+
+    let expected = ["a/x", "a/y/z"].map(|key| ObjectInfo { key: key.to_owned(), size: 7 });
+    assert_eq!(store.list("a/", 2).await.unwrap(), expected);
+    assert!(requests.lock()[1].contains("continuation-token=more"));
+    // The server now repeats its last page forever.
+    assert_eq!(store.list("a/", 2).await.unwrap_err().kind(), ErrorKind::FileTooLarge);
+}
+
+#[tokio::test]
+async fn s3_errors_contain_no_credentials_and_are_retried_only_briefly() {
+    let body = "<Error><Code>SignatureDoesNotMatch</Code><AWSAccessKeyId>the-key</AWSAccessKeyId>\
+                <CanonicalRequest>x-amz-security-token:the-token</CanonicalRequest></Error>";
+    let (store, requests) = serve(&[("403 Forbidden", body), ("503 Service Unavailable", "the-token")]).await;
+    for expected in ["403 Forbidden (SignatureDoesNotMatch)", "503 Service Unavailable"] {
+        let error = store.get("key", 0..1).await.unwrap_err();
+        assert_eq!(error.to_string(), format!("a request to S3 failed: the server responded with {expected}"));
+    }
+    assert!(requests.lock().len() <= 4);
+
+    for endpoint in ["https://the-key:the-secret@example.com", "minio:9000"] {
+        let Err(error) = open_s3(endpoint) else { panic!("{endpoint} was accepted") };
+        let message = error.to_string();
+        assert!(message.starts_with("AWS_ENDPOINT_URL must be a URL") && !message.contains("the-"), "{message}");
+    }
+}
