@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand, ValueEnum};
 
+use super::store_check::check_store;
 use crate::admin_cli::{ClusterAccess, Owner, SettingCommand};
 use crate::base::World;
 use crate::base::error::HintedError;
@@ -41,7 +42,7 @@ Examples:
   dohle config explain retention.ms --topic orders
   dohle config explain num.partitions --config server.properties")]
     Explain(ExplainArgs),
-    /// Validate a configuration file; exit with status 1 if it has errors
+    /// Validate a configuration file and try its object store; exit with status 1 if it has errors
     Check {
         /// Configuration file, in Kafka's server.properties format or TOML
         file: PathBuf,
@@ -91,7 +92,8 @@ pub(super) fn run(args: ConfigArgs, world: &World, console: &mut Console) -> Exi
         }
         ConfigCommand::Check { file } => {
             let Some(text) = read_file(&file, world, console) else { return Exit::Failed };
-            report::check(ConfigFile { name: &file.display().to_string(), text: &text }, format)
+            let name = file.display().to_string();
+            report::check_with(ConfigFile { name: &name, text: &text }, format, |config| check_store(config, world))
         }
     };
     console.print(&report.output);

@@ -10,6 +10,7 @@
 mod config;
 mod manual;
 mod secret;
+mod store_check;
 mod suggestions;
 
 use std::io;

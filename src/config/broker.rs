@@ -235,6 +235,13 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         long("log.cleaner.backoff.ms", 15 * SECOND)
             .at_least(0)
             .doc("Time that the log cleaner sleeps when no log needs compaction."),
+        // Tiered storage.
+        long("remote.log.manager.copy.max.bytes.per.second", LONG_MAX)
+            .at_least(1)
+            .doc("Maximum bytes per second that a broker uploads to the object store."),
+        long("remote.log.manager.fetch.max.bytes.per.second", LONG_MAX)
+            .at_least(1)
+            .doc("Maximum bytes per second that a broker reads from the object store."),
         // Dead-letter queues.
         text("errors.deadletterqueue.topic.name.prefix", "dlq.")
             .doc("Prefix that the name of a dead-letter topic must have. An empty prefix allows all names."),

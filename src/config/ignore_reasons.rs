@@ -29,6 +29,8 @@ pub(super) const AUTOMATIC_METADATA_LOG_SIZE: IgnoreReason =
 pub(super) const AUTOMATIC_VOTERS: IgnoreReason = note("the nodes that bootstrap the cluster are its controllers");
 pub(super) const BUILT_IN_SHARE_ASSIGNOR: IgnoreReason =
     note("Dohle reassigns the partitions of a share group at once, with one built-in assignor");
+pub(super) const BUILT_IN_TIERED_STORAGE: IgnoreReason =
+    warning("Dohle has its own tiered storage, which needs no plugin and is turned on by dohle.remote.url");
 pub(super) const DEFAULT_SOCKET_SETTINGS: IgnoreReason = note("Dohle uses the default socket settings");
 pub(super) const DETECTED_STORE_TYPE: IgnoreReason = note("Dohle detects PEM and PKCS12 from the contents of the file");
 pub(super) const FIXED_PEER_TIMEOUTS: IgnoreReason =
@@ -57,13 +59,14 @@ pub(super) const NO_STREAMS_GROUPS: IgnoreReason =
     note("streams groups are not supported yet, so Kafka Streams uses classic groups");
 pub(super) const NO_SUCH_COMPONENT: IgnoreReason = note("this key tunes a part of Kafka that does not exist in Dohle");
 pub(super) const NO_THREAD_POOLS: IgnoreReason = note("Dohle runs one reactor per core instead of this thread pool");
-pub(super) const NO_TIERED_STORAGE: IgnoreReason =
-    warning("tiered storage is not supported, so records stay on the brokers' disks");
+pub(super) const NO_TIERING_TUNING: IgnoreReason =
+    note("Dohle chooses the threads, queues and timeouts of tiered storage itself");
 pub(super) const NO_TOKEN_REQUESTS: IgnoreReason =
     warning("nodes do not authenticate as clients, so they never request OAuth tokens");
 pub(super) const NO_TOKEN_SCOPES: IgnoreReason = note("permissions come from ACLs, not from the scopes of a token");
 pub(super) const NO_TWO_PHASE_COMMIT: IgnoreReason = warning("two-phase commit is not supported");
 pub(super) const ONE_COMPACTION_THREAD: IgnoreReason = note("Dohle compacts logs on a single thread");
+pub(super) const ONLY_LOCAL_LOG_COPIED: IgnoreReason = note("a new replica always copies only its leader's local log");
 pub(super) const OWN_RAFT_TIMEOUTS: IgnoreReason = note("Dohle's Raft implementation uses its own timeouts and limits");
 pub(super) const PEER_PORT_NOT_LISTENER: IgnoreReason =
     note("nodes communicate over dohle.peer.listen, not over a Kafka listener");
@@ -135,7 +138,7 @@ const UNDECLARED_KEYS: &[Rule] = &[
     (&["sasl.kerberos.*"], NO_KERBEROS),
     (&["sasl.oauthbearer.assertion.*", "sasl.oauthbearer.client.*", "sasl.oauthbearer.token.*"], NO_TOKEN_REQUESTS),
     (&["config.providers*"], NO_PLACEHOLDERS),
-    (&["remote.*", "rlmm.config.*", "rsm.config.*"], NO_TIERED_STORAGE),
+    (&["remote.*", "rlmm.config.*", "rsm.config.*"], BUILT_IN_TIERED_STORAGE),
     (&["confluent.*"], warning("this key is specific to Confluent Server")),
 ];
 

@@ -4,7 +4,7 @@
 //! keys (`topic.rs`, `group.rs`) that have no effect either.
 
 use super::ignore_reasons as reason;
-use super::key::{Constraint, INT_MAX, KIB, Key, LONG_MAX, MIB, MINUTE, SECOND, Scope, ValueType};
+use super::key::{Constraint, INT_MAX, KIB, Key, MIB, MINUTE, SECOND, Scope, ValueType};
 use super::key::{boolean, class, double, int, list, long, scoped, short, text, unset};
 
 pub(super) const STATIC: &[Key] = &scoped(
@@ -215,55 +215,55 @@ pub(super) const STATIC: &[Key] = &scoped(
             .ignored(reason::NO_REQUEST_QUEUE),
         int("remote.log.manager.copy.quota.window.num", 11)
             .doc("Number of quota windows for tiered storage uploads.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_QUOTA_WINDOWS),
         int("remote.log.manager.copy.quota.window.size.seconds", 1)
             .doc("Length of a remote write quota window.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_QUOTA_WINDOWS),
         int("remote.log.manager.fetch.quota.window.num", 11)
             .doc("Number of quota windows for tiered storage reads.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_QUOTA_WINDOWS),
         int("remote.log.manager.fetch.quota.window.size.seconds", 1)
             .doc("Length of a remote read quota window.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_QUOTA_WINDOWS),
         long("remote.log.manager.task.interval.ms", 30_000)
             .doc("Interval between tiered storage tasks.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         int("remote.log.manager.thread.pool.size", 2)
             .doc("Number of threads for tiered storage tasks.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         int("remote.log.metadata.custom.metadata.max.bytes", 128)
             .doc("Maximum size of the metadata that a tiered storage plugin may attach to a segment.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         text(
             "remote.log.metadata.manager.class.name",
             "org.apache.kafka.server.log.remote.metadata.storage.TopicBasedRemoteLogMetadataManager",
         )
         .doc("Java class that stores the metadata of tiered storage.")
-        .ignored(reason::NO_TIERED_STORAGE),
+        .ignored(reason::BUILT_IN_TIERED_STORAGE),
         unset("remote.log.metadata.manager.class.path", ValueType::Text)
             .doc("Remote metadata manager's class path.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::BUILT_IN_TIERED_STORAGE),
         text("remote.log.metadata.manager.impl.prefix", "rlmm.config.")
             .doc("Prefix of the keys that are passed to the remote log metadata manager.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::BUILT_IN_TIERED_STORAGE),
         unset("remote.log.metadata.manager.listener.name", ValueType::Text)
             .doc("Listener through which the remote log metadata manager connects to brokers.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::BUILT_IN_TIERED_STORAGE),
         int("remote.log.reader.max.pending.tasks", 100)
             .doc("Maximum number of queued reads from tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         unset("remote.log.storage.manager.class.name", ValueType::Text)
             .doc("Java class that implements tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::BUILT_IN_TIERED_STORAGE),
         unset("remote.log.storage.manager.class.path", ValueType::Text)
             .doc("Class path of the remote storage manager.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::BUILT_IN_TIERED_STORAGE),
         text("remote.log.storage.manager.impl.prefix", "rsm.config.")
             .doc("Prefix of the keys that are passed to the remote storage manager.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::BUILT_IN_TIERED_STORAGE),
         boolean("remote.log.storage.system.enable", false)
             .doc("Whether tiered storage is enabled.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::BUILT_IN_TIERED_STORAGE),
         int("replica.fetch.backoff.ms", 1000)
             .doc("Backoff before a follower retries a failed fetch.")
             .ignored(reason::NO_FOLLOWER_FETCHES),
@@ -527,7 +527,7 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .ignored(reason::NO_PLACEHOLDERS),
         boolean("follower.fetch.last.tiered.offset.enable", false)
             .doc("Whether a new replica starts fetching after the last offset in tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::ONLY_LOCAL_LOG_COPIED),
         int("group.coordinator.cached.buffer.max.bytes", 1_048_588)
             .doc("Maximum size of the write buffer that a group coordinator reuses.")
             .ignored(reason::AUTOMATIC_COORDINATOR_TUNING),
@@ -573,31 +573,25 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .ignored(reason::NO_FOLLOWER_FETCHES),
         int("remote.fetch.max.wait.ms", 500)
             .doc("Maximum time that a fetch waits for tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         long("remote.list.offsets.request.timeout.ms", 30_000)
             .doc("Maximum time that a ListOffsets request waits for tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         long("remote.log.index.file.cache.total.size.bytes", 1_073_741_824)
             .doc("Space that a broker uses to cache the indexes of tiered segments.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         int("remote.log.manager.copier.thread.pool.size", 10)
             .doc("Number of threads for tiered storage uploads.")
-            .ignored(reason::NO_TIERED_STORAGE),
-        long("remote.log.manager.copy.max.bytes.per.second", LONG_MAX)
-            .doc("Maximum bytes per second uploaded to tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         int("remote.log.manager.expiration.thread.pool.size", 10)
             .doc("Number of threads that delete expired segments from tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
-        long("remote.log.manager.fetch.max.bytes.per.second", LONG_MAX)
-            .doc("Maximum bytes per second read from tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         int("remote.log.manager.follower.thread.pool.size", 2)
             .doc("Number of threads with which followers read tiered storage metadata.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         int("remote.log.reader.threads", 10)
             .doc("Number of threads that read from tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
+            .ignored(reason::NO_TIERING_TUNING),
         int("share.coordinator.cached.buffer.max.bytes", 1_048_588)
             .doc("Maximum size of the write buffer that a share coordinator reuses.")
             .ignored(reason::NO_SHARE_TUNING),

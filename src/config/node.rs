@@ -153,6 +153,18 @@ pub(super) const STATIC: &[Key] = &scoped(
             .alias(&["log.dir"])
             .kafka_default("/tmp/kafka-logs")
             .doc("Directories that store partitions. If empty, the log subdirectory of dohle.data.dir is used."),
+        // Tiered storage. The URL has no constraint here, because that error would repeat a password in it.
+        unset("dohle.remote.url", ValueType::Text).doc(
+            "Object store for tiered storage, as s3://BUCKET/PREFIX or file:///DIRECTORY, identical on every broker. \
+             The AWS_ environment variables provide the credentials. If not set, no topic can be tiered.",
+        ),
+        int("dohle.remote.check.interval.ms", MINUTE).at_least(1).doc(
+            "Interval at which the cluster confirms that it alone uses its directory in the object store, backs up \
+             its metadata there, and deletes unused objects. Uploaded segments stay local for at least one interval.",
+        ),
+        long("dohle.remote.cache.bytes", 256 * MIB)
+            .at_least(MIB)
+            .doc("Memory in which a broker caches the records that it has read from the object store."),
         // Connections.
         int("socket.request.max.bytes", 100 * MIB).at_least(1).doc("Maximum size of a client request."),
         long("connections.max.idle.ms", 10 * MINUTE).doc("Time after which an idle connection is closed."),

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::base::ids::{ClusterId, NodeId};
+use crate::base::object_store::StoreUrl;
 
 use super::key_name::{KeyName, key};
 use super::listener::{ADMIN_PORT, Address, ListenerConfig, PEER_PORT, Protocol, SCHEMA_REGISTRY_PORT, parse_listener};
@@ -30,6 +31,7 @@ const INTER_BROKER_LISTENER: KeyName<String> = key!("inter.broker.listener.name"
 const INTER_BROKER_PROTOCOL: KeyName<String> = key!("security.inter.broker.protocol");
 const SECURE: KeyName<bool> = key!("dohle.secure");
 const SECRET_FILE: KeyName<String> = key!("dohle.secret.file");
+const REMOTE_URL: KeyName<String> = key!("dohle.remote.url");
 
 /// The data directory that is used if no key sets one.
 const DEFAULT_DATA_DIR: &str = "./dohle-data";
@@ -115,6 +117,7 @@ impl NodeConfig {
         let (data_dir, log_dirs) = validator.directories();
         validator.check_inter_broker_protocol();
         validator.check_min_isr();
+        validator.check_remote_url();
         let is_secure = validator.is_secure(&listeners);
         validator.problems.extend(unsupported_security::validate(&settings));
         validator.problems.extend(validate_authorizer(&settings));
@@ -152,6 +155,11 @@ impl NodeConfig {
     /// Returns the configured id for a new cluster, if any.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         self.settings.optional_text(CLUSTER_ID)?.parse().ok()
+    }
+
+    /// Returns the URL of the object store, if it is valid and this node is a broker. It contains no credentials.
+    pub fn remote_url(&self) -> Option<&str> {
+        self.settings.optional_text(REMOTE_URL).filter(|url| self.roles.broker && StoreUrl::parse(url).is_ok())
     }
 
     /// Returns the first advertised host that is not a loopback address, preferring the inter-broker listener.
@@ -558,6 +566,13 @@ impl<'a> Validator<'a> {
                  than {min_isr} replicas"
             );
             self.warn(min_isr_key, text);
+        }
+    }
+
+    fn check_remote_url(&mut self) {
+        let url = self.settings.optional_text(REMOTE_URL).filter(|url| !url.is_empty());
+        if let Some(Err(reason)) = url.map(StoreUrl::parse) {
+            self.error(REMOTE_URL, format!("{REMOTE_URL} is invalid: {reason}"));
         }
     }
 

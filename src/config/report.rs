@@ -5,7 +5,7 @@ use serde::Serialize;
 use super::key::{Key, Scope};
 use super::load::{ConfigFile, ResolvedConfig, unknown_key_message, variable_names};
 use super::node_config::NodeConfig;
-use super::problem::{Level, Origin, Problem, has_errors};
+use super::problem::{Level, Origin, Problem, has_errors, sort};
 use super::{ignore_reason, table, unsupported_reason};
 use crate::base::counts::count_of;
 use crate::base::error::HintedError;
@@ -155,7 +155,18 @@ fn explain_with(
 
 /// Reports the problems that a node would find if it were started with only this file.
 pub fn check(file: ConfigFile<'_>, format: Format) -> Report {
-    let (_, problems) = NodeConfig::load(Some(file), [], &[]);
+    check_with(file, format, |_| None)
+}
+
+/// Like [`check`], but also reports the result of `probe`, which can test what the configuration refers to.
+pub(crate) fn check_with(
+    file: ConfigFile<'_>,
+    format: Format,
+    probe: impl FnOnce(&NodeConfig) -> Option<Problem>,
+) -> Report {
+    let (config, mut problems) = NodeConfig::load(Some(file), [], &[]);
+    problems.extend(probe(&config));
+    sort(&mut problems);
     let count = |level| problems.iter().filter(|problem| problem.level == level).count();
     let errors = count(Level::Error);
     let warnings = count(Level::Warning);

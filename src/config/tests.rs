@@ -10,6 +10,7 @@ use super::report::{Format, check, explain, list};
 use super::{ignore_reason, key, table};
 
 mod images;
+mod remote;
 
 /// Kafka's sample configuration files, reduced to their settings.
 const KAFKA_FILES: [ConfigFile<'static>; 3] = [

@@ -170,6 +170,24 @@ fn config_check_reports_unknown_invalid_and_ignored_keys() {
 }
 
 #[test]
+fn config_check_tries_the_object_store_and_leaves_nothing_in_it() {
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join("server.properties");
+    let store = dir.path().join("store");
+    std::fs::write(&path, format!("dohle.remote.url=file://{}\n", store.display())).unwrap();
+    let check = |code: i32, expected: &str| {
+        let output = Command::new(DOHLE).args(["config", "check"]).arg(&path).output().unwrap();
+        let text = String::from_utf8(output.stdout).unwrap();
+        assert!(output.status.code() == Some(code) && text.contains(expected), "{text}");
+    };
+
+    check(1, "store does not exist; create or mount it");
+    std::fs::create_dir(&store).unwrap();
+    check(0, ":1: note: a test object was written, read, listed and deleted in file://");
+    assert_eq!(std::fs::read_dir(&store).unwrap().count(), 0);
+}
+
+#[test]
 fn usage_errors_exit_with_status_2_and_the_version_is_printed() {
     let run = |arguments: &[&str]| Command::new(DOHLE).args(arguments).output().unwrap();
     assert_eq!(run(&["server", "--no-such-flag"]).status.code(), Some(2));
