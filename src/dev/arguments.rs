@@ -40,6 +40,9 @@ pub(crate) struct DevArguments {
     /// Keep the data in this directory [default: a temporary directory, which is removed at the end]
     #[arg(long, value_name = "DIR")]
     pub(super) data_dir: Option<PathBuf>,
+    /// Allow tiered topics, with an object store in the data directory
+    #[arg(long)]
+    pub(super) tiered: bool,
     /// Set a configuration key on every node (repeatable)
     #[arg(long, value_name = "KEY=VALUE")]
     pub(super) set: Vec<String>,

@@ -47,10 +47,17 @@ pub(super) struct NodePlan {
 }
 
 /// Binds the ports of all nodes and builds their configurations. The result has at least one node.
-pub(super) async fn plan_nodes(arguments: &DevArguments, dirs: &DataDirs) -> Result<Vec<NodePlan>, CliError> {
+pub(super) async fn plan_nodes(
+    arguments: &DevArguments,
+    world: &World,
+    dirs: &DataDirs,
+) -> Result<Vec<NodePlan>, CliError> {
     // The variable comes first, so that `--set` overrides it.
     let mut shared = Vec::from_iter(settings::read_listed_topics(host::environment(), dirs.node_count));
     shared.extend(settings::shared_settings(&arguments.set)?);
+    if let Some(dir) = dirs.open_store(world, arguments.tiered)? {
+        settings::add_store(&mut shared, &dir);
+    }
 
     // Each node gets its own threads and its own disk state, as if it were a process.
     let mut bound = Vec::new();

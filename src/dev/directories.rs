@@ -15,6 +15,9 @@ const TEMP_DIR_PREFIX: &str = "dohle-dev-";
 /// taken for one. That node would contact its cluster.
 const NODE_DIR_PREFIX: &str = "dev-node-";
 
+/// The name of the directory that is the nodes' object store.
+const STORE_DIR: &str = "dev-remote";
+
 /// The directory that contains those of all nodes. Dropping it deletes it, if it is temporary.
 pub(super) struct DataDirs {
     pub(super) root: PathBuf,
@@ -50,6 +53,17 @@ impl DataDirs {
 
     pub(super) fn of_node(&self, id: usize) -> PathBuf {
         self.root.join(format!("{NODE_DIR_PREFIX}{id}"))
+    }
+
+    /// Returns the directory of the object store, and creates it if `is_wanted`. An existing one is always used,
+    /// because it may hold the only copy of some records.
+    pub(super) fn open_store(&self, world: &World, is_wanted: bool) -> Result<Option<PathBuf>, CliError> {
+        let dir = self.root.join(STORE_DIR);
+        if is_wanted {
+            let created = world.disk.create_dir(&dir);
+            created.map_err(|cause| CliError::failed(format!("failed to create {}: {cause}", dir.display())))?;
+        }
+        Ok(world.disk.list(&dir).is_ok().then_some(dir))
     }
 }
 

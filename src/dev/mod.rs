@@ -80,7 +80,7 @@ async fn run_cluster(
     console: &mut Console,
 ) -> Result<u8, CliError> {
     let file = arguments.apply.as_deref().map(|path| DevelopmentFile::load(path, dirs.node_count)).transpose()?;
-    let plans = Box::pin(plan_nodes(arguments, dirs)).await?;
+    let plans = Box::pin(plan_nodes(arguments, world, dirs)).await?;
     print_warnings(arguments, &plans[0], console);
 
     let endpoints = Endpoints::new(&plans, &dirs.root);

@@ -4,6 +4,8 @@
 //! are meant for another cluster, and they could make the node join that cluster or use its directories.
 //! `KAFKA_CREATE_TOPICS` is the exception, because it can do neither.
 
+use std::path::Path;
+
 use crate::cli_core::error::CliError;
 use crate::config::{Level, NodeConfig, Origin, Problem, RawSetting, startup_topics, table};
 use crate::host;
@@ -55,12 +57,23 @@ pub(super) fn shared_settings(assignments: &[String]) -> Result<Vec<RawSetting>,
         settings.push(setting);
     }
     for (key, value) in DEVELOPMENT_DEFAULTS {
-        if !settings.iter().any(|setting| setting.key == key) {
-            let origin = Origin::Flag("dohle dev".to_owned());
-            settings.push(RawSetting { key: key.to_owned(), value: value.to_owned(), origin });
-        }
+        add_default(&mut settings, key, value);
     }
     Ok(settings)
+}
+
+/// Adds the settings that make `dir` the nodes' object store, unless `--set` has chosen others.
+pub(super) fn add_store(settings: &mut Vec<RawSetting>, dir: &Path) {
+    add_default(settings, "dohle.remote.url", &format!("file://{}", dir.display()));
+    // Local retention waits for these checks, and a test should not wait for minutes.
+    add_default(settings, "dohle.remote.check.interval.ms", "2000");
+}
+
+fn add_default(settings: &mut Vec<RawSetting>, key: &str, value: &str) {
+    if !settings.iter().any(|setting| setting.key == key) {
+        let origin = Origin::Flag("dohle dev".to_owned());
+        settings.push(RawSetting { key: key.to_owned(), value: value.to_owned(), origin });
+    }
 }
 
 /// Returns the setting for `KAFKA_CREATE_TOPICS`, with replicas lowered to `nodes` so that no topic waits for a broker.
@@ -108,6 +121,19 @@ mod tests {
         assert_eq!(config.settings.number(key!("offsets.topic.num.partitions")), 7);
         assert_eq!(config.settings.number(key!("group.initial.rebalance.delay.ms")), 0);
         assert!(warnings.is_empty(), "{warnings:?}");
+    }
+
+    #[test]
+    fn the_own_store_is_used_unless_set_names_another() {
+        let url_with = |assignments: &[String]| {
+            let mut settings = shared_settings(assignments).unwrap();
+            add_store(&mut settings, Path::new("/data/dev-remote"));
+            let (config, warnings) = load(&settings).unwrap();
+            assert!(warnings.is_empty(), "{warnings:?}");
+            config.remote_url().unwrap().to_owned()
+        };
+        assert_eq!(url_with(&[]), "file:///data/dev-remote");
+        assert_eq!(url_with(&["dohle.remote.url=s3://logs".to_owned()]), "s3://logs");
     }
 
     #[test]

@@ -93,6 +93,9 @@ pub(crate) struct LabArguments {
     /// Use free ports, instead of 9092 to 9094 for node 1, 9192 to 9194 for node 2, and 9090 for the web console
     #[arg(long)]
     free_ports: bool,
+    /// Allow tiered topics, with an object store in the lab's directory
+    #[arg(long)]
+    tiered: bool,
     /// Duration of the --headless scenario
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     seconds: u64,
@@ -175,7 +178,11 @@ pub(crate) fn run(arguments: &LabArguments, world: &World, console: &mut Console
 async fn run_lab(arguments: &LabArguments, world: &World, console: &mut Console) -> Result<Exit, LabError> {
     let mut stop = pin!(wait_for_signal(arguments.headless.is_none()));
     if arguments.headless.is_none() && host::is_interactive() {
-        let options = NodeOptions { prefers_default_ports: !arguments.free_ports, settings: INTERACTIVE_SETTINGS };
+        let options = NodeOptions {
+            prefers_default_ports: !arguments.free_ports,
+            settings: INTERACTIVE_SETTINGS,
+            has_store: arguments.tiered,
+        };
         let (nodes, cluster) = tokio::select! {
             biased;
             signal = &mut stop => return signal.map(|_| Exit::Success),
@@ -209,7 +216,8 @@ async fn run_scripted(arguments: &LabArguments, world: &World, console: &mut Con
     if arguments.headless.is_none() {
         console.eprintln("note: there is no terminal, so the lab runs one scripted failover");
     }
-    let (nodes, cluster) = start_cluster(NodeOptions::default(), world, console).await?;
+    let options = NodeOptions { has_store: arguments.tiered, ..NodeOptions::default() };
+    let (nodes, cluster) = start_cluster(options, world, console).await?;
     scenario::run_headless(scenario, arguments, world, nodes, &cluster, console).await
 }
 

@@ -56,6 +56,8 @@ pub(super) struct NodeOptions {
     pub(super) prefers_default_ports: bool,
     /// The `key=value` settings of each node.
     pub(super) settings: &'static [&'static str],
+    /// Whether the nodes share an object store in the lab's directory.
+    pub(super) has_store: bool,
 }
 
 pub(super) struct LabNodes {
@@ -93,6 +95,9 @@ impl LabNodes {
     pub(super) async fn start(world: &World, options: NodeOptions) -> Result<Self, LabError> {
         let dir = TempDir::create(world, LAB_DIR_PREFIX).map_err(io_error("create a temporary directory"))?;
         let mut nodes = Self { world: world.clone(), options, nodes: BTreeMap::new(), dir };
+        if options.has_store {
+            world.disk.create_dir(&nodes.store_dir()).map_err(io_error("create the directory of the object store"))?;
+        }
         for node in (1..=INITIAL_NODES).map(NodeId) {
             nodes.assign_addresses(node).await?;
         }
@@ -345,13 +350,23 @@ impl LabNodes {
             ("--admin-listen", node.admin.clone()),
             ("--die-with", host::id().to_string()),
         ];
-        let settings = self.options.settings.iter().map(|setting| ("--set", (*setting).to_owned()));
+        let mut settings: Vec<String> = self.options.settings.iter().map(|setting| (*setting).to_owned()).collect();
+        if self.options.has_store {
+            settings.push(format!("dohle.remote.url=file://{}", self.store_dir().display()));
+            // Local retention waits for these checks, and a person should not wait for minutes.
+            settings.push("dohle.remote.check.interval.ms=2000".to_owned());
+        }
+        let settings = settings.into_iter().map(|setting| ("--set", setting));
         let flags = flags.into_iter().chain(settings).flat_map(|(flag, value)| [flag.to_owned(), value]);
         std::iter::once("lab-node".to_owned()).chain(flags).collect()
     }
 
     fn data_dir(&self, node: NodeId) -> PathBuf {
         self.dir.path().join(format!("n{node}"))
+    }
+
+    fn store_dir(&self) -> PathBuf {
+        host::absolute(&self.dir.path().join("remote"))
     }
 
     fn log_path(&self, node: NodeId) -> PathBuf {
