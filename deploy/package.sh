@@ -84,6 +84,7 @@ Architecture: $deb_architecture
 Maintainer: The Dohle maintainers
 Installed-Size: $(du -sk "$root" | cut -f1)
 Depends: $depends
+Recommends: ca-certificates
 Section: net
 Priority: optional
 Description: Kafka-compatible message broker

@@ -30,6 +30,13 @@ storage:
   # If empty, the default StorageClass is used.
   className: ""
 
+# Lets topics keep their old records in an object store. See docs/object-stores.md.
+tieredStorage:
+  # s3://BUCKET/PREFIX, or file:///DIRECTORY on a volume that all nodes share. If empty, no topic can be tiered.
+  url: ""
+  # A Secret whose keys become variables of the nodes, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION.
+  secretName: ""
+
 resources:
   requests: {cpu: 100m, memory: 256Mi}
 
@@ -45,6 +52,8 @@ podLabels: {}
 podAnnotations: {}
 # An existing ServiceAccount for the nodes. They never call the Kubernetes API.
 serviceAccountName: ""
+# Alternatively, the annotations of a ServiceAccount NAME-nodes that the chart creates, such as a role for the bucket.
+serviceAccountAnnotations: {}
 
 # Gives each node a second listener and a Service for clients outside Kubernetes. It needs `secretName`.
 external:

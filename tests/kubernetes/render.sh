@@ -39,6 +39,9 @@ check_rendering() {
     check_rejected "set podMonitor.secretName" "$monitor"
     check_rejected "only limits a LoadBalancer" \
         "$balancers,external.type=NodePort,external.domain=test,external.loadBalancerSourceRanges={10.0.0.0/8}"
+    check_rejected "without credentials" insecure=true,tieredStorage.url=s3://key:secret@logs
+    check_rejected "move dohle.remote.url" 'insecure=true,settings.dohle\.remote\.url=s3://logs'
+    check_rejected "remove serviceAccountAnnotations" insecure=true,serviceAccountName=a,serviceAccountAnnotations.b=c
     for key in ssl.key.password ssl.keystore.key delegation.token.secret.key listener.name.a.plain.sasl.jaas.config; do
         check_rejected "move $key" "insecure=true,settings.${key//./\\.}=secret"
     done
@@ -51,4 +54,10 @@ check_rendering() {
     check_rendered "EXTERNAL://c:9092" "$balancers,external.hosts={a,b,c}"
     check_rendered "host: dohle-2.test" "$balancers,external.domain=test,external.annotations.host=\$(POD).test"
     check_rendered 'password: {name: "metrics"' "$monitor,podMonitor.secretName=metrics"
+
+    # Nor does it have an object store.
+    check_rendered 'value: "s3://logs/eu"' insecure=true,tieredStorage.url=s3://logs/eu
+    check_rendered 'secretRef: {name: "s3"}' insecure=true,tieredStorage.url=s3://logs,tieredStorage.secretName=s3
+    check_rendered "role: uploader" insecure=true,serviceAccountAnnotations.role=uploader
+    check_rendered "serviceAccountName: dohle-nodes" insecure=true,serviceAccountAnnotations.role=uploader
 }

@@ -100,6 +100,15 @@ capabilities: {drop: [ALL]}
 {{- if and .Values.podMonitor.enabled .Values.secretName (not .Values.podMonitor.secretName) }}
   {{- fail "set podMonitor.secretName, because the metrics of a secure cluster need a login" }}
 {{- end }}
+{{- if not (regexMatch "^(s3://[^@:?]+|file:///.*)?$" .Values.tieredStorage.url) }}
+  {{- fail "set tieredStorage.url to s3://BUCKET/PREFIX or file:///DIRECTORY, without credentials" }}
+{{- end }}
+{{- if hasKey .Values.settings "dohle.remote.url" }}
+  {{- fail "move dohle.remote.url from settings to tieredStorage.url" }}
+{{- end }}
+{{- if and .Values.serviceAccountName .Values.serviceAccountAnnotations }}
+  {{- fail "remove serviceAccountAnnotations, and annotate the ServiceAccount that serviceAccountName names" }}
+{{- end }}
 {{- $reserved := list "node.id" "broker.id" "listeners" "advertised.listeners" "listener.security.protocol.map"
   "log.dir" "log.dirs" "dohle.data.dir" "dohle.seeds" "dohle.peer.listen" "dohle.peer.advertised" "dohle.admin.listen"
   "dohle.secure" "dohle.secret.file" "dohle.certificate.hosts" "dohle.schema.registry.listen" }}

@@ -46,6 +46,9 @@ spec:
       {{ $key }}: {{ toJson . }}
       {{- end }}
       {{- end }}
+      {{- if .Values.serviceAccountAnnotations }}
+      serviceAccountName: {{ $name }}-nodes
+      {{- end }}
       {{- if or .Values.nodeAffinity .Values.onePodPerMachine }}
       affinity:
         {{- with .Values.nodeAffinity }}
@@ -114,6 +117,10 @@ spec:
             - name: DOHLE_SCHEMA_REGISTRY_LISTEN
               value: ":8081"
             {{- end }}
+            {{- with .Values.tieredStorage.url }}
+            - name: DOHLE_REMOTE_URL
+              value: {{ replace "$" "$$" . | quote }}
+            {{- end }}
             {{- if .Values.secretName }}
             - name: DOHLE_SECURE
               value: "true"
@@ -127,6 +134,10 @@ spec:
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
+          {{- with .Values.tieredStorage.secretName }}
+          envFrom:
+            - secretRef: {name: {{ quote . }}}
+          {{- end }}
           ports:
             - {name: kafka, containerPort: 9092}
             - {name: peer, containerPort: 9093}
