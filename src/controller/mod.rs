@@ -58,6 +58,8 @@ mod mirror_guards;
 mod mirror_sync;
 mod mirrors;
 
+mod remote;
+
 pub mod liveness;
 
 pub mod codec;
@@ -91,18 +93,21 @@ pub(crate) use priority::Priority;
 pub use quotas::{AlterQuotas, QuotaAlteration};
 pub use reassignments::{AlterReassignments, Reassignment};
 pub use rejection::{PartitionOutcome, Rejection, RejectionCode};
+pub use remote::{RemoteAction, RemoteLogChange};
 pub(crate) use schema_registry::needs_id_skip;
 pub(crate) use security::check_acl_version;
 pub use strays::AdoptStrays;
 pub use topics::{CreateTopics, CreatedTopic, DeleteTopics, DeletedTopic, NewTopic, TopicNameOrId, TopicSummary};
 pub use users::{AlterUsers, SetSecurityStage, UserAlteration};
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::base::ids::{BrokerEpoch, DirectoryId, MirrorId, NodeId, PartitionIndex, TopicId};
 use crate::metadata::acls::Acl;
 use crate::metadata::mirrors::MirrorSpec;
 use crate::metadata::nodes::{LogReports, Strays};
+use crate::metadata::remote::{Claim, Ownership, RemoteLog};
 use crate::metadata::{Image, MetadataRecord};
 use draft::Draft;
 
@@ -288,6 +293,51 @@ pub enum Command {
     ReportMirrorProgress {
         node: NodeId,
         partitions: Vec<ProgressReport>,
+    },
+
+    /// Changes the remote logs of partitions that the node leads. Like the other commands of tiered storage that
+    /// brokers send by themselves, it is ignored if it is outdated, so the sender goes by what appears in its image.
+    ChangeRemoteLogs {
+        node: NodeId,
+        changes: Vec<RemoteLogChange>,
+    },
+    /// Names the cluster's directory in the store, and makes the first claim. The first such command wins.
+    CreateRemoteStore {
+        node: NodeId,
+        directory: String,
+        token: u64,
+    },
+    /// Makes the claim that follows the verified claim `previous`. The node becomes the keeper.
+    RenewRemoteClaim {
+        node: NodeId,
+        previous: Claim,
+        token: u64,
+    },
+    /// Reports what a broker found in the store after it wrote the current claim.
+    ReportRemoteClaim {
+        claim: Claim,
+        ownership: Ownership,
+    },
+    /// Reports that a broker sees the marker of the cluster's directory.
+    ReportRemoteWitness {
+        node: NodeId,
+        directory: String,
+    },
+    /// Reports that the objects of purged topics have been deleted.
+    ForgetRemoteTopics {
+        topics: Vec<TopicId>,
+    },
+    /// Ends a conflict with another cluster, by making a claim whose number is above all that are in the store.
+    TakeRemoteStore {
+        number: u64,
+        token: u64,
+    },
+    /// Creates a topic from a backup, with its id and remote logs. Repeating the command changes nothing.
+    RestoreRemoteTopic {
+        name: String,
+        id: TopicId,
+        configs: BTreeMap<String, String>,
+        partitions: Vec<Option<RemoteLog>>,
     },
 }
 

@@ -52,6 +52,9 @@ pub(super) enum DigestKind {
     MirroredTopic = 15,
     MirrorProgress = 16,
     PromotedName = 17,
+    RemoteLog = 18,
+    RemoteStore = 19,
+    RemotePurge = 20,
 }
 
 /// The hash of one metadata entry, built up field by field.

@@ -15,6 +15,7 @@ use super::owners::Owners;
 use super::past_names::PastNames;
 use super::quotas::Quotas;
 use super::record::{Activation, FeatureLevel};
+use super::remote::Remote;
 use super::security::{AclVersion, SecurityStage};
 use super::topics::{INTERNAL_TOPICS, Topic, Topics};
 use super::users::Users;
@@ -37,6 +38,7 @@ pub struct Image {
     pub(super) users: Arc<Users>,
     pub(super) quotas: Arc<Quotas>,
     pub(super) mirrors: Mirrors,
+    pub(super) remote: Remote,
     pub(super) hash: StateHash,
     pub(super) owners: Owners,
 }
@@ -145,6 +147,16 @@ impl Image {
     /// because the group offsets of the whole mirror then wait until it has been copied again (M6).
     pub(crate) fn is_mirrored(&self, name: &str) -> bool {
         self.topics().named(name).is_some_and(|topic| self.mirrors().unpromoted(topic.id).is_some())
+    }
+
+    pub fn remote(&self) -> &Remote {
+        &self.remote
+    }
+
+    /// Returns the brokers, fenced or not, that have registered with `dohle.remote.url`, ordered by id.
+    pub fn remote_brokers(&self) -> impl Iterator<Item = NodeId> {
+        let brokers = self.nodes().iter().filter(|node| node.is_broker() && node.registration.has_remote_store);
+        brokers.map(|node| node.id)
     }
 
     pub fn security_stage(&self) -> SecurityStage {

@@ -34,6 +34,7 @@ pub mod owners;
 pub mod partitions;
 pub mod past_names;
 pub mod quotas;
+pub mod remote;
 pub mod security;
 pub mod topics;
 pub mod users;

@@ -76,6 +76,8 @@ pub struct Registration {
     pub rack: Option<String>,
     pub version: String,
     pub max_feature_level: FeatureLevel,
+    /// Whether the node has `dohle.remote.url`.
+    pub has_remote_store: bool,
 }
 
 /// The way in which a node's previous process run ended. No election depends on it, because brokers report each log.
@@ -173,6 +175,7 @@ impl Registration {
             rack: None,
             version: "0.1.0".to_owned(),
             max_feature_level: FeatureLevel(1),
+            has_remote_store: false,
         }
     }
 }

@@ -20,6 +20,7 @@ mod readers;
 mod relocation;
 mod roles;
 mod settings;
+mod tiering;
 mod traffic;
 mod write;
 
@@ -40,7 +41,7 @@ pub use roles::change::TargetRole;
 pub(crate) use roles::streams::{OutgoingData, ReadCheck};
 pub use roles::suspects::Suspects;
 pub use roles::throttle::ReassignmentThrottle;
-pub use settings::{CleanupPolicy, FlushPolicy, TopicSettings};
+pub use settings::{CleanupPolicy, FlushPolicy, TieringSettings, TopicSettings};
 pub use state::Partition;
 pub(crate) use state::SendQueue;
 pub(crate) use traffic::TrafficCounts;

@@ -39,6 +39,20 @@ pub struct TopicSettings {
     pub producer_idle_ms: u64,
     /// The leader epoch in which the topic was last restored after another topic had its name.
     pub resumed_epoch: Option<LeaderEpoch>,
+    pub tiering: TieringSettings,
+}
+
+/// A topic's settings for tiered storage.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct TieringSettings {
+    /// The value of `remote.storage.enable`.
+    pub is_enabled: bool,
+    /// The value of `remote.log.copy.disable`: the remote records stay readable, but no more are uploaded.
+    pub is_copy_disabled: bool,
+    /// The limits on uploaded records that stay on the disks. -2 has been replaced with the topic's own retention.
+    pub local: Retention,
+    /// How long a record may wait in the active segment, which cannot be uploaded (`dohle.remote.roll.ms`).
+    pub roll_ms: u64,
 }
 
 /// The limits on unflushed data: `flush.ms` and `flush.messages`.

@@ -20,6 +20,7 @@ use crate::base::sync::Mutex;
 use crate::base::time::Millis;
 use crate::log::{Log, TxnIndexCount};
 use crate::metadata::mirrors::PartitionWriter;
+use crate::metadata::remote::RemoteLog;
 use crate::replication_rules::follower::{Follower, FollowerEffects, Watermarks};
 use crate::replication_rules::leader::{Leader, LeaderAssignment, LeaderEffects};
 use crate::replication_rules::producers::Producers;
@@ -71,6 +72,8 @@ pub(super) struct PartitionInner {
     pub(super) tail: TailShare,
     pub(super) role: Role,
     pub(super) settings: TopicSettings,
+    /// The remote log that the metadata records, unless it is removed. It is set before the role of the same image.
+    pub(super) remote: Option<RemoteLog>,
     /// The only source of the batches that this replica may append as the leader (`write/mirror.rs`).
     pub(super) writer: PartitionWriter,
     /// The name of the mirror to which the topic is linked, for error messages.
@@ -245,6 +248,7 @@ impl Partition {
             tail: TailShare::new(&context.tail_memory),
             role: Role::follower(Follower::new(ends, high_watermark)),
             settings,
+            remote: None,
             writer: PartitionWriter::Clients,
             mirror: None,
             was_mirrored: false,

@@ -1,0 +1,242 @@
+//! What the metadata knows about tiered storage: the cluster's directory in the store, and each partition's remote log.
+//!
+//! The list of a partition's remote segments is itself an object in the store. The metadata holds only its name, its
+//! checksum and a few totals, so it does not grow with the number of segments. `remote/mod.rs` defines the rules T1 to
+//! T9, and `controller/remote.rs` makes the decisions.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use imbl::{OrdMap, OrdSet};
+
+use super::hash::{Digest, DigestKind};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
+
+/// Identifies one attempt to change a remote log, and is part of the name of each object that the attempt writes (T1).
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
+pub struct UploadId {
+    /// The index of the leader's metadata image when the attempt began.
+    pub index: MetadataIndex,
+    pub nonce: u64,
+}
+
+impl UploadId {
+    /// Accepts only the exact text that `Display` writes, so that no two object names have the same id.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (index, nonce) = text.split_once('-')?;
+        let id = Self { index: MetadataIndex(index.parse().ok()?), nonce: u64::from_str_radix(nonce, 16).ok()? };
+        (id.to_string() == text).then_some(id)
+    }
+}
+
+/// The numbers are padded, so that names sort like ids.
+impl fmt::Display for UploadId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:020}-{:016x}", self.index.0, self.nonce)
+    }
+}
+
+/// The size and the CRC of a whole object.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Checksum {
+    pub size: u32,
+    pub crc: u32,
+}
+
+/// The part of a partition that is in the store, and the offset at which the partition starts for clients (T2, T4).
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct RemoteLog {
+    /// It may be at or above the end of `segments`, which then hold nothing that is visible.
+    pub start: Offset,
+    /// The id of the last committed attempt, which names the segment list.
+    pub version: Option<UploadId>,
+    /// `None` if there is no segment list.
+    pub segments: Option<RemoteSegments>,
+    /// Whether tiering was switched off. The record then remains only to order the deletion of the objects (T9).
+    pub is_removed: bool,
+    /// Whether lost metadata may have committed a newer segment list, for which no leader has looked yet.
+    pub is_recovered: bool,
+}
+
+impl RemoteLog {
+    /// Stands in for a remote log that only lost metadata may have known. It is dropped if the store has none.
+    pub(crate) const UNKNOWN: Self =
+        Self { start: Offset(0), version: None, segments: None, is_removed: false, is_recovered: true };
+
+    /// Returns the offset from which the next upload continues.
+    pub fn end(&self) -> Offset {
+        self.segments.map_or(self.start, |segments| segments.end.max(self.start))
+    }
+
+    /// Returns whether the store holds records that clients can read.
+    pub fn has_records(&self) -> bool {
+        self.end() > self.start
+    }
+
+    pub(super) fn digest(&self, topic: TopicId, index: PartitionIndex) -> Digest {
+        let flags = u32::from(self.is_removed) << 1 | u32::from(self.is_recovered);
+        let digest = Digest::new(DigestKind::RemoteLog).bytes(&topic.0.0).pair(index.0 as u32, flags);
+        let digest = digest.word(self.start.0 as u64);
+        let digest = self.version.map_or(digest, |id| digest.word(id.index.0).word(id.nonce));
+        let Some(segments) = self.segments else { return digest };
+
+        let digest = digest.pair(segments.list.size, segments.list.crc);
+        let digest = digest.word(segments.first_end.0 as u64).word(segments.end.0 as u64);
+        let digest = digest.pair(segments.last_epoch.0 as u32, segments.count).word(segments.bytes);
+        digest.word(segments.first_timestamp.0 as u64).word(segments.newest_timestamp.0 as u64)
+    }
+}
+
+/// What a leader must know about a segment list in order to decide whether to load it.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct RemoteSegments {
+    pub list: Checksum,
+    /// The end of the oldest segment.
+    pub first_end: Offset,
+    pub end: Offset,
+    /// The leader epoch of the last batch.
+    pub last_epoch: LeaderEpoch,
+    pub bytes: u64,
+    pub count: u32,
+    /// The newest timestamp in the oldest segment.
+    pub first_timestamp: WallMillis,
+    pub newest_timestamp: WallMillis,
+}
+
+/// The cluster's directory in the store, and the evidence that no other cluster uses it (T7, T8).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct RemoteStore {
+    pub directory: Arc<str>,
+    pub claim: Claim,
+    /// The last verified claim before `claim`. `None` for the first claim, and for one that an operator has made.
+    pub previous_claim: Option<Claim>,
+    /// The broker that made `claim`.
+    pub keeper: NodeId,
+    /// Whether `claim` has been written to the store, and no claim of another cluster was found there afterwards.
+    pub is_claim_verified: bool,
+    /// No running copy of this cluster was forked before this index.
+    pub verified_index: MetadataIndex,
+    pub ownership: Ownership,
+    /// The brokers that have seen the directory's marker since they last registered.
+    pub witnesses: BTreeSet<NodeId>,
+}
+
+impl RemoteStore {
+    pub(super) fn digest(&self) -> Digest {
+        let flags = (self.ownership as u32) << 2
+            | u32::from(self.previous_claim.is_some()) << 1
+            | u32::from(self.is_claim_verified);
+        let digest = Digest::new(DigestKind::RemoteStore).bytes(self.directory.as_bytes());
+        let digest = digest.pair(self.keeper.0 as u32, flags).word(self.verified_index.0);
+        let claims = std::iter::once(self.claim).chain(self.previous_claim);
+        let digest = claims.fold(digest, |digest, it| digest.word(it.number).word(it.token).word(it.index.0));
+        self.witnesses.iter().fold(digest, |digest, node| digest.word(node.0 as u64))
+    }
+}
+
+/// One round of the proof that a cluster is the only user of its directory (T8).
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Claim {
+    pub number: u64,
+    pub token: u64,
+    /// The index at which the controller recorded the claim.
+    pub index: MetadataIndex,
+}
+
+/// What the cluster may do with its directory. A greater value allows less.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Ownership {
+    Sole,
+    /// Another cluster has left a conflict notice, so no object is deleted.
+    Contested,
+    /// Another cluster has claimed the directory, so nothing is uploaded either, and local retention has stopped.
+    Foreign,
+}
+
+/// A change to what the metadata knows about tiered storage.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum RemoteRecord {
+    StoreSet(Arc<RemoteStore>),
+    /// `None` drops a partition's remote log.
+    LogsChanged {
+        topic: TopicId,
+        logs: Vec<(PartitionIndex, Option<RemoteLog>)>,
+    },
+    /// Orders the deletion of the objects of topics that are gone. Deleting a tiered topic implies this record.
+    TopicsPurged {
+        topics: Vec<TopicId>,
+    },
+    /// Notes that the objects of purged topics have been deleted.
+    TopicsForgotten {
+        topics: Vec<TopicId>,
+    },
+}
+
+/// All metadata of tiered storage.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Remote(pub(super) Arc<RemoteState>);
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub(super) struct RemoteState {
+    pub(super) store: Option<Arc<RemoteStore>>,
+    pub(super) logs: OrdMap<(TopicId, PartitionIndex), RemoteLog>,
+    pub(super) purged: OrdSet<TopicId>,
+}
+
+impl Remote {
+    /// Returns `None` until a broker with `dohle.remote.url` has chosen the cluster's directory.
+    pub fn store(&self) -> Option<&RemoteStore> {
+        self.0.store.as_deref()
+    }
+
+    /// Returns true only if nothing differs. It compares pointers, so equal values from a snapshot count as different.
+    pub fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Returns a partition's remote log, even if it is removed or its topic is deleted but can be restored.
+    pub fn log(&self, topic: TopicId, index: PartitionIndex) -> Option<RemoteLog> {
+        self.0.logs.get(&(topic, index)).copied()
+    }
+
+    /// Returns a partition's remote log unless it is removed.
+    pub fn live_log(&self, topic: TopicId, index: PartitionIndex) -> Option<RemoteLog> {
+        self.log(topic, index).filter(|log| !log.is_removed)
+    }
+
+    /// Returns all logs that [`Self::log`] finds, ordered by topic id and partition.
+    pub fn logs(&self) -> impl Iterator<Item = (TopicId, PartitionIndex, RemoteLog)> {
+        self.0.logs.iter().map(|((topic, index), log)| (*topic, *index, *log))
+    }
+
+    /// Returns the logs of one topic in partition order, including the removed ones.
+    pub fn logs_of(&self, topic: TopicId) -> impl Iterator<Item = (PartitionIndex, RemoteLog)> {
+        let keys = (topic, PartitionIndex(0))..=(topic, PartitionIndex(i32::MAX));
+        self.0.logs.range(keys).map(|((_, index), log)| (*index, *log))
+    }
+
+    /// Returns the topics that are gone, and whose objects have yet to be deleted.
+    pub fn purged_topics(&self) -> impl Iterator<Item = TopicId> {
+        self.0.purged.iter().copied()
+    }
+
+    pub fn is_purged(&self, topic: TopicId) -> bool {
+        self.0.purged.contains(&topic)
+    }
+
+    /// Returns the partitions whose logs differ from those in `old`, by topic.
+    pub(super) fn changed_logs(&self, old: &Self) -> BTreeMap<TopicId, Vec<PartitionIndex>> {
+        let mut changed: BTreeMap<TopicId, Vec<PartitionIndex>> = BTreeMap::new();
+        if self.is_same(old) {
+            return changed;
+        }
+        let differing = self.logs().filter(|(topic, index, log)| old.log(*topic, *index) != Some(*log));
+        let dropped = old.logs().filter(|(topic, index, _)| self.log(*topic, *index).is_none());
+        for (topic, index, _) in differing.chain(dropped) {
+            changed.entry(topic).or_default().push(index);
+        }
+        changed
+    }
+}

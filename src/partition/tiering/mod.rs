@@ -1,0 +1,38 @@
+//! A partition's side of tiered storage. `remote/mod.rs` defines the rules T1 to T9.
+//!
+//! ```text
+//!   start            local start     remote end        log end
+//!     ├───────────────────┼───────────────┤                │      in the store
+//!                         ├───────────────┴────────────────┤      on this broker's disk
+//! ```
+//!
+//! The *start* is what clients see. The *local start* is `Log::log_start`. They are the same unless the partition has a
+//! remote log.
+
+use super::state::{Partition, PartitionInner};
+use crate::base::ids::Offset;
+use crate::metadata::remote::RemoteLog;
+
+impl PartitionInner {
+    /// Returns the first offset that clients can read (T4). It can be above the local start, which follows it later.
+    pub(super) fn start(&self) -> Offset {
+        self.remote.map_or_else(|| self.log.log_start(), |remote| remote.start)
+    }
+
+    /// Returns whether the start moves only through the metadata (T4).
+    pub(super) fn is_tiered(&self) -> bool {
+        self.settings.tiering.is_enabled || self.remote.is_some()
+    }
+}
+
+impl Partition {
+    /// Returns the first offset that clients can read, which may be in the store.
+    pub fn start(&self) -> Offset {
+        self.lock().start()
+    }
+
+    /// Returns the remote log as of the last metadata image that this replica has applied, unless it is removed.
+    pub fn remote_log(&self) -> Option<RemoteLog> {
+        self.lock().remote
+    }
+}
