@@ -1,12 +1,12 @@
-//! Applies metadata records to an image (the in-memory cluster metadata). Only this file and
-//! `mirror_apply.rs` modify an image.
+//! Applies metadata records to an image (the in-memory cluster metadata). Only this file, `mirror_apply.rs` and
+//! `remote_apply.rs` modify an image.
 //!
 //! Each record is validated: its epochs must follow the previous ones, and whatever it refers to must exist. An invalid
 //! record comes from a bug or a damaged disk, so the node stops and reports its log index.
 
 use super::acls::Acl;
 use super::codec::MetadataError;
-use super::configs::{self, ConfigScope};
+use super::configs::{self, ConfigScope, REMOTE_STORAGE_ENABLE};
 use super::deleted::{Deletion, RestorableTopic};
 use super::features::Feature;
 use super::foreign_epochs::ForeignEpochs;
@@ -156,6 +156,7 @@ impl Image {
             MetadataRecord::QuotaChanged { entity, kind, value } => self.set_quota(entity, *kind, *value),
             MetadataRecord::SecurityStageSet { stage } => self.set_security_stage(*stage),
             MetadataRecord::Mirror(record) => self.apply_mirror_record(record),
+            MetadataRecord::Remote(record) => self.apply_remote_record(record),
         }
     }
 
@@ -224,6 +225,7 @@ impl Image {
             strays,
             log_reports,
         });
+        self.remove_remote_witness(id);
         Ok(())
     }
 
@@ -277,6 +279,7 @@ impl Image {
         require(node.is_fenced(), "cannot remove an unfenced node")?;
         self.hash.toggle(node.digest());
         self.remove_configs(&ConfigScope::Node(id));
+        self.remove_remote_witness(id);
         Ok(())
     }
 
@@ -301,7 +304,9 @@ impl Image {
     }
 
     fn delete_topic(&mut self, id: TopicId) -> Result<(), Violation> {
+        let has_setting = self.configs.value(&ConfigScope::Topic(id), REMOTE_STORAGE_ENABLE).is_some();
         self.remove_topic(id)?;
+        self.purge_remote_logs(id, has_setting);
         self.remove_owner(&ConfigScope::Topic(id));
         self.unlink_topic(id);
         self.add_tombstone(id)
@@ -381,7 +386,8 @@ impl Image {
     }
 
     fn purge_topic(&mut self, id: TopicId) -> Result<(), Violation> {
-        self.take_restorable(id)?;
+        let deleted = self.take_restorable(id)?;
+        self.purge_remote_logs(id, deleted.configs.contains_key(REMOTE_STORAGE_ENABLE));
         self.remove_owner(&ConfigScope::Topic(id));
         self.unlink_topic(id);
         self.add_tombstone(id)

@@ -17,6 +17,7 @@ use super::mirror_codec::{decode_mirror_record, encode_mirror_record};
 use super::nodes::{BootKind, BrokerEndpoint, LogReport, LogReports, Registration, StrayTopic, Strays};
 use super::past_names::PastName;
 use super::record::{Activation, FeatureLevel, MetadataBatch, MetadataHeader, MetadataRecord, RecordOrigin};
+use super::remote_codec::{decode_remote_record, encode_remote_record};
 use super::security::AclVersion;
 use super::security_codec::{
     credential_record, decode_acl, decode_credential_record, decode_quota_record, decode_stage, encode_acl,
@@ -300,6 +301,7 @@ fn encode_record(record: &MetadataRecord) -> proto::MetadataRecord {
         QuotaChanged { entity, kind, value } => quota_record(entity, *kind, *value),
         SecurityStageSet { stage } => Kind::SecurityStageSet(stage.code()),
         Mirror(record) => Kind::Mirror(encode_mirror_record(record)),
+        Remote(record) => Kind::Remote(encode_remote_record(record)),
     };
     proto::MetadataRecord { metadata_record: Some(kind) }
 }
@@ -480,6 +482,7 @@ fn decode_record(record: proto::MetadataRecord) -> Result<MetadataRecord, Malfor
         Kind::QuotaChanged(it) => decode_quota_record(it)?,
         Kind::SecurityStageSet(stage) => SecurityStageSet { stage: decode_stage(stage)? },
         Kind::Mirror(it) => Mirror(decode_mirror_record(it)?),
+        Kind::Remote(it) => Remote(decode_remote_record(it)?),
     })
 }
 
@@ -506,6 +509,7 @@ pub(crate) fn encode_registration(node: NodeId, epoch: BrokerEpoch, it: &Registr
         rack: it.rack.clone(),
         version: it.version.clone(),
         max_feature_level: it.max_feature_level.0,
+        has_remote_store: it.has_remote_store,
         registered_ms: 0, // set only when encoding a `NodeRegistered` record
     }
 }
@@ -539,6 +543,7 @@ pub(crate) fn decode_registration(it: proto::NodeRegistered) -> Result<Registrat
         rack: it.rack,
         version: it.version,
         max_feature_level: FeatureLevel(it.max_feature_level),
+        has_remote_store: it.has_remote_store,
     })
 }
 

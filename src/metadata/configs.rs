@@ -30,6 +30,18 @@ pub(crate) const ELECTION_KEYS: [&str; 4] =
 /// The topic setting that selects retention, compaction or both.
 pub(crate) const CLEANUP_POLICY: &str = "cleanup.policy";
 
+/// The topic setting that switches tiered storage on. It has no cluster-wide default.
+pub(crate) const REMOTE_STORAGE_ENABLE: &str = "remote.storage.enable";
+
+/// The default `segment.bytes` of a tiered topic. Only closed segments are uploaded or deleted, so small ones keep the
+/// part of a log short that a new replica must copy.
+pub(crate) const TIERED_SEGMENT_BYTES: i64 = 128 * 1024 * 1024;
+
+/// Parses a boolean setting as the `config` module does.
+pub(crate) fn is_true(value: &str) -> bool {
+    value.trim().eq_ignore_ascii_case("true")
+}
+
 /// The topic setting that allows share groups to write dead letters to the topic.
 pub(crate) const DEAD_LETTERS_ENABLED: &str = "errors.deadletterqueue.group.enable";
 
@@ -126,6 +138,11 @@ impl Configs {
     /// before this was enabled may be unflushed; see `PartitionState::flushed`.
     pub(crate) fn commits_are_flushed(&self, topic: TopicId) -> bool {
         self.topic_value::<String>(topic, DURABILITY, CLUSTER_DURABILITY).is_some_and(|value| value == FSYNC)
+    }
+
+    /// Returns whether an existing topic has `remote.storage.enable=true`.
+    pub fn is_tiering_enabled(&self, topic: TopicId) -> bool {
+        self.value(&ConfigScope::Topic(topic), REMOTE_STORAGE_ENABLE).is_some_and(is_true)
     }
 
     /// Returns the lowest version of the transaction protocol that producers may use, if the cluster has set one.

@@ -4,6 +4,7 @@
 
 use super::configs::ConfigScope;
 use super::mirrors::MirrorRecord;
+use super::remote::RemoteRecord;
 use super::topics::Topic;
 use super::{Image, MetadataRecord};
 use crate::base::ids::{NodeId, PartitionIndex, TopicId};
@@ -16,7 +17,8 @@ pub struct Delta {
     pub cluster: bool,
     pub nodes: BTreeSet<NodeId>,
     pub topics: BTreeMap<TopicId, TopicDelta>,
-    /// The scopes whose settings changed, and the topics in which a partition may have a new writer (M2).
+    /// The scopes whose settings changed, and the topics in which a partition may have a new writer (M2) or may have
+    /// ceased to be tiered (T4).
     pub configs: BTreeSet<ConfigScope>,
     pub acls: bool,
     pub users: bool,
@@ -29,7 +31,7 @@ pub struct TopicDelta {
     /// Whether the topic was deleted. If so, look it up in the older of the two metadata images. The newer image
     /// has it too if the topic has been restored since, perhaps under another name.
     pub deleted: bool,
-    /// The partitions that were created or changed.
+    /// The partitions that were created or changed, or whose remote log was changed.
     pub partitions: BTreeSet<PartitionIndex>,
 }
 
@@ -61,6 +63,15 @@ impl Delta {
         }
         let mirrored = new.mirrors().changed_topics(old.mirrors()).into_iter();
         delta.configs.extend(mirrored.filter(|topic| has_new_writer(old, new, *topic)).map(ConfigScope::Topic));
+        for (topic, indexes) in new.remote().changed_logs(old.remote()) {
+            if new.topics().get(topic).is_none() {
+                continue;
+            }
+            if old.is_tiered(topic) != new.is_tiered(topic) {
+                delta.configs.insert(ConfigScope::Topic(topic));
+            }
+            delta.topics.entry(topic).or_default().partitions.extend(indexes);
+        }
         delta
     }
 
@@ -128,6 +139,14 @@ impl Delta {
             MetadataRecord::CredentialChanged { .. } => self.users = true,
             MetadataRecord::QuotaChanged { .. } => self.quotas = true,
             MetadataRecord::Mirror(record) => self.add_mirror_record(record),
+            MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }) => {
+                if logs.iter().any(|(_, log)| log.is_none_or(|log| log.is_removed)) {
+                    self.configs.insert(ConfigScope::Topic(*topic));
+                }
+                self.topics.entry(*topic).or_default().partitions.extend(logs.iter().map(|(index, _)| *index));
+            }
+            // The readers of the store's state compare the images with `Remote::is_same`.
+            MetadataRecord::Remote(_) => {}
         }
     }
 

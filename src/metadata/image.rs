@@ -15,12 +15,12 @@ use super::owners::Owners;
 use super::past_names::PastNames;
 use super::quotas::Quotas;
 use super::record::{Activation, FeatureLevel};
-use super::remote::Remote;
+use super::remote::{Remote, RemoteLog};
 use super::security::{AclVersion, SecurityStage};
 use super::topics::{INTERNAL_TOPICS, Topic, Topics};
 use super::users::Users;
 use super::{StateHash, size};
-use crate::base::ids::{ClusterId, ControllerEpoch, MetadataIndex, NodeId, ProducerId, TopicId};
+use crate::base::ids::{ClusterId, ControllerEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId};
 use crate::config::internal_topics::{InternalTopic, SCHEMAS};
 
 /// An immutable view of all cluster metadata as of one log index.
@@ -157,6 +157,24 @@ impl Image {
     pub fn remote_brokers(&self) -> impl Iterator<Item = NodeId> {
         let brokers = self.nodes().iter().filter(|node| node.is_broker() && node.registration.has_remote_store);
         brokers.map(|node| node.id)
+    }
+
+    /// Returns whether any partition of the topic is tiered (T4). That lasts a little longer than the setting does.
+    pub fn is_tiered(&self, topic: TopicId) -> bool {
+        self.configs.is_tiering_enabled(topic) || self.remote.logs_of(topic).any(|(_, log)| !log.is_removed)
+    }
+
+    /// Returns a placeholder for each partition from `first` on that has no remote log, but for which lost metadata may
+    /// have committed one. Without it, consumers of the uploaded records would be told that those are gone.
+    pub(crate) fn unknown_remote_logs(
+        &self,
+        topic: TopicId,
+        first: PartitionIndex,
+    ) -> Vec<(PartitionIndex, Option<RemoteLog>)> {
+        let may_have_uploaded = self.remote.store().is_some() && self.configs.is_tiering_enabled(topic);
+        let partitions = self.topics.get(topic).filter(|_| may_have_uploaded).into_iter().flat_map(Topic::partitions);
+        let unknown = partitions.filter(|(index, _)| *index >= first && self.remote.log(topic, *index).is_none());
+        unknown.map(|(index, _)| (index, Some(RemoteLog::UNKNOWN))).collect()
     }
 
     pub fn security_stage(&self) -> SecurityStage {

@@ -26,7 +26,7 @@ pub use crate::base::ids::MirrorId;
 use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
 
 /// The topic settings that follow the source. They describe the records and how long they are kept. The others, such
-/// as those for replication, durability and throttles, depend on the cluster that holds the topic.
+/// as those for replication, durability, tiered storage and throttles, depend on the cluster that holds the topic.
 const COPIED_SETTINGS: [&str; 19] = [
     "cleanup.policy",
     "compression.gzip.level",

@@ -43,6 +43,7 @@ mod apply;
 pub mod delta;
 mod hash;
 mod mirror_apply;
+mod remote_apply;
 mod size;
 
 pub mod codec;
@@ -50,6 +51,7 @@ mod columns;
 mod malformed;
 pub(crate) mod mirror_codec;
 pub mod recovery;
+pub(crate) mod remote_codec;
 pub(crate) mod security_codec;
 pub mod snapshot;
 

@@ -197,7 +197,7 @@ impl Registration {
         });
         let digest = digest.bytes(self.peer_address.as_bytes()).bytes(self.admin_address.as_bytes());
         let digest = self.rack.iter().fold(digest, |digest, rack| digest.bytes(rack.as_bytes()));
-        digest.bytes(self.version.as_bytes()).word(u64::from(self.max_feature_level.0))
+        digest.bytes(self.version.as_bytes()).pair(self.has_remote_store.into(), self.max_feature_level.0)
     }
 }
 

@@ -14,6 +14,7 @@ use super::nodes::{LogReports, Registration, Strays};
 use super::partitions::{Partition, PartitionState};
 use super::past_names::PastName;
 use super::quotas::{QuotaEntity, QuotaKind, QuotaValue};
+use super::remote::RemoteRecord;
 use super::security::{AclVersion, SecurityStage};
 use super::users::{ScramCredential, ScramMechanism};
 use crate::base::clock::WallMillis;
@@ -78,6 +79,7 @@ pub enum MetadataRecord {
     SecurityStageSet { stage: SecurityStage },
 
     Mirror(MirrorRecord),
+    Remote(RemoteRecord),
 }
 
 impl MetadataRecord {
@@ -136,7 +138,8 @@ impl MetadataRecord {
             | Self::CredentialChanged { .. }
             | Self::QuotaChanged { .. }
             | Self::SecurityStageSet { .. }
-            | Self::Mirror(_) => None,
+            | Self::Mirror(_)
+            | Self::Remote(_) => None,
         }
     }
 }

@@ -9,9 +9,10 @@ use std::sync::Arc;
 use super::mirrors::MirrorRecord;
 use super::partitions::{LeaderRecovery, Partition, PartitionState, ReplicaSet};
 use super::record::MetadataRecord;
+use super::remote::RemoteRecord;
 use super::topics::Topic;
 use super::{Image, snapshot};
-use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, ProducerId, RecoveryId};
+use crate::base::ids::{BrokerEpoch, LeaderEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId, RecoveryId};
 
 /// How far the metadata log index and the next producer id jump per recovery epoch, to skip values that lost metadata
 /// may have used. The jump is small enough that these counters stay exact as JSON numbers.
@@ -46,6 +47,10 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
                 mirror.is_recovered = true;
                 mirror.revision += jump; // beyond any that a command may have read from the lost metadata
             }
+            // The lost metadata may have committed newer segment lists, and the brokers may have deleted their copies.
+            MetadataRecord::Remote(RemoteRecord::LogsChanged { logs, .. }) => {
+                logs.iter_mut().filter_map(|(_, log)| log.as_mut()).for_each(|log| log.is_recovered = true);
+            }
             _ => {}
         }
         Some(record)
@@ -58,6 +63,10 @@ pub(crate) fn recovered_image(image: &Image, previous: RecoveryId, next: Recover
     let mut recovered = Image { applied, ..Image::default() };
     for record in kept.chain(removed.map(|node| MetadataRecord::NodeRemoved { node: *node })).chain([producer_ids]) {
         recovered.apply(applied, &record);
+    }
+    for topic in image.topics().iter().map(|topic| topic.id) {
+        let logs = image.unknown_remote_logs(topic, PartitionIndex(0));
+        recovered.apply(applied, &MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
     }
     recovered
 }

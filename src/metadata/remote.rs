@@ -2,7 +2,7 @@
 //!
 //! The list of a partition's remote segments is itself an object in the store. The metadata holds only its name, its
 //! checksum and a few totals, so it does not grow with the number of segments. `remote/mod.rs` defines the rules T1 to
-//! T9, and `controller/remote.rs` makes the decisions.
+//! T9, and `controller/remote.rs` and `controller/remote_store.rs` make the decisions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,7 +25,7 @@ pub struct UploadId {
 impl UploadId {
     /// Accepts only the exact text that `Display` writes, so that no two object names have the same id.
     pub fn parse(text: &str) -> Option<Self> {
-        let (index, nonce) = text.split_once('-')?;
+        let (index, nonce) = text.split_once('.')?;
         let id = Self { index: MetadataIndex(index.parse().ok()?), nonce: u64::from_str_radix(nonce, 16).ok()? };
         (id.to_string() == text).then_some(id)
     }
@@ -34,7 +34,7 @@ impl UploadId {
 /// The numbers are padded, so that names sort like ids.
 impl fmt::Display for UploadId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{:020}-{:016x}", self.index.0, self.nonce)
+        write!(f, "{:020}.{:016x}", self.index.0, self.nonce)
     }
 }
 
@@ -55,6 +55,7 @@ pub struct RemoteLog {
     /// `None` if there is no segment list.
     pub segments: Option<RemoteSegments>,
     /// Whether tiering was switched off. The record then remains only to order the deletion of the objects (T9).
+    /// Its start is 0, so that a revived log is not bound by it.
     pub is_removed: bool,
     /// Whether lost metadata may have committed a newer segment list, for which no leader has looked yet.
     pub is_recovered: bool,
@@ -73,6 +74,13 @@ impl RemoteLog {
     /// Returns whether the store holds records that clients can read.
     pub fn has_records(&self) -> bool {
         self.end() > self.start
+    }
+
+    /// Returns whether the fields agree with each other.
+    pub(crate) fn is_valid(&self) -> bool {
+        let may_have_segments = self.version.is_some() && !self.is_removed;
+        let is_list_valid = |it: RemoteSegments| may_have_segments && it.count > 0 && it.first_end <= it.end;
+        self.start >= Offset(0) && self.segments.is_none_or(is_list_valid)
     }
 
     pub(super) fn digest(&self, topic: TopicId, index: PartitionIndex) -> Digest {
@@ -114,9 +122,9 @@ pub struct RemoteStore {
     pub previous_claim: Option<Claim>,
     /// The broker that made `claim`.
     pub keeper: NodeId,
-    /// Whether `claim` has been written to the store, and no claim of another cluster was found there afterwards.
+    /// Whether the round of `claim` has ended. That is also the case once the directory was found to be foreign.
     pub is_claim_verified: bool,
-    /// No running copy of this cluster was forked before this index.
+    /// The index of the claim before the last verified one. A copy from before it has had a round to show itself.
     pub verified_index: MetadataIndex,
     pub ownership: Ownership,
     /// The brokers that have seen the directory's marker since they last registered.
@@ -238,5 +246,20 @@ impl Remote {
             changed.entry(topic).or_default().push(index);
         }
         changed
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_id_has_exactly_one_text() {
+        let id = UploadId { index: MetadataIndex(42), nonce: 0xab };
+        assert_eq!(id.to_string(), "00000000000000000042.00000000000000ab");
+        assert_eq!(UploadId::parse(&id.to_string()), Some(id));
+        for text in ["", "42.ab", "00000000000000000042.00000000000000AB", "+0000000000000000042.00000000000000ab"] {
+            assert_eq!(UploadId::parse(text), None, "{text}");
+        }
     }
 }

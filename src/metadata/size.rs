@@ -3,6 +3,9 @@
 //! An estimate depends only on the entry, so all nodes get the same sum, whether they replay the log or load a
 //! snapshot. It ignores a partition's state and replicas, so an election or a reassignment never changes the sum. Nodes
 //! and the ids of purged topics are not counted: users cannot add the former, and the latter have a fixed limit.
+//!
+//! A remote log is part of its partition's state. It has a fixed size, so the count of partitions bounds them. If they
+//! counted, full metadata or a tenant's full share would stop uploads, and the disks would fill up.
 
 use super::Image;
 use super::acls::Acl;

@@ -13,12 +13,16 @@ use super::mirrors::{MirrorEntry, MirrorRecord, MirroredTopic};
 use super::nodes::{BootKind, Node, NodeState, Registration};
 use super::quotas::QuotaValue;
 use super::record::MetadataRecord;
+use super::remote::RemoteRecord;
 use super::security::SecurityStage;
 use super::{Image, StateHash, topics::Topic};
 use crate::base::ids::{BrokerEpoch, MetadataIndex, NodeId, PartitionIndex, ProducerId, TopicId};
 
 /// The maximum number of partitions in one snapshot record. A full record takes about 50 kB.
 const PARTITIONS_PER_RECORD: usize = 4096;
+
+/// The maximum number of remote logs or purged topics in one snapshot record. A full record takes about 80 kB.
+const REMOTE_ENTRIES_PER_RECORD: usize = 1024;
 
 /// Returns the records that rebuild `image` when applied to an empty image.
 pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
@@ -37,6 +41,8 @@ pub fn records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
         .chain(owner_records(image))
         .chain(security_records(image))
         .chain(mirror_records(image))
+        // These come last, because a registration would remove its node from the witnesses.
+        .chain(remote_records(image))
 }
 
 /// Returns the same as [`records`], but without the credentials for the sources of mirrors. The hash is the same.
@@ -227,4 +233,26 @@ fn link_records(topic: TopicId, link: &MirroredTopic) -> Vec<MirrorRecord> {
     let chunks = reported.chunks(PARTITIONS_PER_RECORD);
     let progress = chunks.map(|chunk| MirrorRecord::ProgressChanged { topic, partitions: chunk.to_vec() });
     std::iter::once(linked).chain(progress).collect()
+}
+
+fn remote_records(image: &Image) -> impl Iterator<Item = MetadataRecord> + '_ {
+    let remote = image.remote();
+    let store = remote.0.store.clone().map(RemoteRecord::StoreSet);
+
+    // Going by the topics leaves out the logs of the deleted topics that a recovery has dropped.
+    let topics = image.topics().iter().chain(image.restorable().iter().map(|deleted| &*deleted.topic));
+    let logs = topics.flat_map(move |it| {
+        let topic = it.id;
+        let all = remote.logs_of(topic).map(|(index, log)| (index, Some(log)));
+        in_chunks(all).map(move |logs| RemoteRecord::LogsChanged { topic, logs })
+    });
+    let purged = in_chunks(remote.purged_topics()).map(|topics| RemoteRecord::TopicsPurged { topics });
+    store.into_iter().chain(logs).chain(purged).map(MetadataRecord::Remote)
+}
+
+/// Collects the items before it returns, so that the iterator of a snapshot stays small.
+fn in_chunks<T: Clone>(items: impl Iterator<Item = T>) -> std::vec::IntoIter<Vec<T>> {
+    let items: Vec<T> = items.collect();
+    let chunks: Vec<Vec<T>> = items.chunks(REMOTE_ENTRIES_PER_RECORD).map(<[T]>::to_vec).collect();
+    chunks.into_iter()
 }

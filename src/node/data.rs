@@ -205,6 +205,7 @@ fn broker_identity(
         rack: config.settings.optional_text(key!("broker.rack")).map(str::to_owned),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         max_feature_level: FeatureLevel::max_supported(&config.settings),
+        has_remote_store: config.remote_url().is_some(),
     };
     BrokerIdentity {
         node: membership.node,

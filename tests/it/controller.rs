@@ -214,6 +214,7 @@ pub fn registration(incarnation: u8, directory: DirectoryId, roles: Roles) -> Re
         rack: None,
         version: String::new(),
         max_feature_level: FeatureLevel::MAX,
+        has_remote_store: false,
     }
 }
 

@@ -32,6 +32,7 @@ fn registration() -> Registration {
         rack: Some("r".to_owned()),
         version: "1".to_owned(),
         max_feature_level: FeatureLevel(1),
+        has_remote_store: true,
     }
 }
 

@@ -1,0 +1,145 @@
+//! Converts remote logs and the store's claims to and from protobuf, for both metadata records and controller commands.
+
+use std::sync::Arc;
+
+use super::malformed::MalformedRecord;
+use super::mirror_codec::{decode_topic_id, decode_topic_ids, encode_id, encode_topic_ids};
+use super::remote::{Checksum, Claim, Ownership, RemoteLog, RemoteRecord, RemoteSegments, RemoteStore, UploadId};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex};
+use crate::grpc::metadata as proto;
+use proto::remote_record::Change;
+
+/// The kinds of ownership, each at the position that is its number in a message.
+const OWNERSHIPS: [Ownership; 3] = [Ownership::Sole, Ownership::Contested, Ownership::Foreign];
+
+pub(super) fn encode_remote_record(record: &RemoteRecord) -> proto::RemoteRecord {
+    let change = match record {
+        RemoteRecord::StoreSet(store) => Change::StoreSet(encode_store(store)),
+        RemoteRecord::LogsChanged { topic, logs } => {
+            let encode = |(index, log): &(PartitionIndex, Option<RemoteLog>)| proto::PartitionRemoteLog {
+                partition: index.0,
+                log: log.map(encode_log),
+            };
+            let logs = logs.iter().map(encode).collect();
+            Change::LogsChanged(proto::RemoteLogsChanged { topic_id: encode_id(topic.0), logs })
+        }
+        RemoteRecord::TopicsPurged { topics } => {
+            Change::TopicsPurged(proto::RemoteTopics { topic_ids: encode_topic_ids(topics) })
+        }
+        RemoteRecord::TopicsForgotten { topics } => {
+            Change::TopicsForgotten(proto::RemoteTopics { topic_ids: encode_topic_ids(topics) })
+        }
+    };
+    proto::RemoteRecord { change: Some(change) }
+}
+
+pub(super) fn decode_remote_record(record: proto::RemoteRecord) -> Result<RemoteRecord, MalformedRecord> {
+    Ok(match record.change.ok_or(MalformedRecord::UnknownKind)? {
+        Change::StoreSet(it) => RemoteRecord::StoreSet(Arc::new(decode_store(it)?)),
+        Change::LogsChanged(it) => {
+            let topic = decode_topic_id(&it.topic_id)?;
+            let logs = it.logs.into_iter().map(|entry| (PartitionIndex(entry.partition), entry.log.map(decode_log)));
+            RemoteRecord::LogsChanged { topic, logs: logs.collect() }
+        }
+        Change::TopicsPurged(it) => RemoteRecord::TopicsPurged { topics: decode_topic_ids(&it.topic_ids)? },
+        Change::TopicsForgotten(it) => RemoteRecord::TopicsForgotten { topics: decode_topic_ids(&it.topic_ids)? },
+    })
+}
+
+fn encode_store(store: &RemoteStore) -> proto::RemoteStore {
+    proto::RemoteStore {
+        directory: store.directory.to_string(),
+        claim: Some(encode_claim(store.claim)),
+        previous_claim: store.previous_claim.map(encode_claim),
+        keeper: store.keeper.0,
+        is_claim_verified: store.is_claim_verified,
+        verified_index: store.verified_index.0,
+        ownership: encode_ownership(store.ownership),
+        witnesses: store.witnesses.iter().map(|node| node.0).collect(),
+    }
+}
+
+fn decode_store(it: proto::RemoteStore) -> Result<RemoteStore, MalformedRecord> {
+    Ok(RemoteStore {
+        directory: it.directory.into(),
+        claim: decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?),
+        previous_claim: it.previous_claim.map(decode_claim),
+        keeper: NodeId(it.keeper),
+        is_claim_verified: it.is_claim_verified,
+        verified_index: MetadataIndex(it.verified_index),
+        ownership: decode_ownership(it.ownership)?,
+        witnesses: it.witnesses.into_iter().map(NodeId).collect(),
+    })
+}
+
+pub(crate) fn encode_claim(claim: Claim) -> proto::RemoteClaim {
+    proto::RemoteClaim { number: claim.number, token: claim.token, index: claim.index.0 }
+}
+
+pub(crate) fn decode_claim(it: proto::RemoteClaim) -> Claim {
+    Claim { number: it.number, token: it.token, index: MetadataIndex(it.index) }
+}
+
+pub(crate) fn encode_ownership(ownership: Ownership) -> u32 {
+    ownership as u32
+}
+
+pub(crate) fn decode_ownership(number: u32) -> Result<Ownership, MalformedRecord> {
+    OWNERSHIPS.get(number as usize).copied().ok_or(MalformedRecord::UnknownValue("ownership"))
+}
+
+pub(crate) fn encode_log(log: RemoteLog) -> proto::RemoteLog {
+    proto::RemoteLog {
+        start_offset: log.start.0,
+        version: log.version.map(encode_upload_id),
+        segments: log.segments.map(encode_segments),
+        is_removed: log.is_removed,
+        is_recovered: log.is_recovered,
+    }
+}
+
+pub(crate) fn decode_log(it: proto::RemoteLog) -> RemoteLog {
+    RemoteLog {
+        start: Offset(it.start_offset),
+        version: it.version.map(decode_upload_id),
+        segments: it.segments.map(decode_segments),
+        is_removed: it.is_removed,
+        is_recovered: it.is_recovered,
+    }
+}
+
+pub(crate) fn encode_upload_id(id: UploadId) -> proto::UploadId {
+    proto::UploadId { index: id.index.0, nonce: id.nonce }
+}
+
+pub(crate) fn decode_upload_id(it: proto::UploadId) -> UploadId {
+    UploadId { index: MetadataIndex(it.index), nonce: it.nonce }
+}
+
+pub(crate) fn encode_segments(segments: RemoteSegments) -> proto::RemoteSegments {
+    proto::RemoteSegments {
+        list_size: segments.list.size,
+        list_crc: segments.list.crc,
+        first_end_offset: segments.first_end.0,
+        end_offset: segments.end.0,
+        last_epoch: segments.last_epoch.0,
+        total_bytes: segments.bytes,
+        count: segments.count,
+        first_timestamp_ms: segments.first_timestamp.0,
+        newest_timestamp_ms: segments.newest_timestamp.0,
+    }
+}
+
+pub(crate) fn decode_segments(it: proto::RemoteSegments) -> RemoteSegments {
+    RemoteSegments {
+        list: Checksum { size: it.list_size, crc: it.list_crc },
+        first_end: Offset(it.first_end_offset),
+        end: Offset(it.end_offset),
+        last_epoch: LeaderEpoch(it.last_epoch),
+        bytes: it.total_bytes,
+        count: it.count,
+        first_timestamp: WallMillis(it.first_timestamp_ms),
+        newest_timestamp: WallMillis(it.newest_timestamp_ms),
+    }
+}
