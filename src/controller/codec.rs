@@ -4,6 +4,7 @@
 //! submits to itself, such as `CreateCluster`, `Activate` and `Fence`, have no encoding.
 
 mod mirrors;
+mod remote;
 mod security;
 
 use super::{
@@ -121,6 +122,14 @@ pub(crate) fn encode_command(command: &Command) -> Option<Request> {
         | Command::FollowSource { .. }
         | Command::SyncMirror { .. }
         | Command::ReportMirrorProgress { .. } => Request::Mirror(mirrors::encode_command(command)?),
+        Command::ChangeRemoteLogs { .. }
+        | Command::CreateRemoteStore { .. }
+        | Command::RenewRemoteClaim { .. }
+        | Command::ReportRemoteClaim { .. }
+        | Command::ReportRemoteWitness { .. }
+        | Command::ForgetRemoteTopics { .. }
+        | Command::TakeRemoteStore { .. }
+        | Command::RestoreRemoteTopic { .. } => Request::Remote(remote::encode_command(command)?),
     })
 }
 
@@ -211,6 +220,7 @@ pub fn decode_command(command: Option<Request>) -> Result<Command, MalformedReco
         Request::AlterQuotas(it) => security::decode_alter_quotas(it)?,
         Request::SetSecurityStage(it) => security::decode_set_stage(it)?,
         Request::Mirror(it) => mirrors::decode_command(it)?,
+        Request::Remote(it) => remote::decode_command(it)?,
     })
 }
 

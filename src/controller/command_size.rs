@@ -5,10 +5,12 @@
 //!
 //! The handlers of the commands have lower limits for most names, which fail only the item that exceeds them.
 
+use std::collections::BTreeMap;
+
 use super::configs::value_too_long;
 use super::{
-    AclChange, AlterConfigs, AlterUsers, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics,
-    Rejection, RejectionCode, SourceTopic, TopicNameOrId,
+    AclChange, AlterConfigs, AlterQuotas, AlterReassignments, AlterUsers, Command, ConfigOperation, ConfigTarget,
+    CreatePartitions, CreateTopics, Rejection, RejectionCode, SourceTopic, TopicNameOrId,
 };
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::limits::MAX_STRING_BYTES;
@@ -18,6 +20,9 @@ const MAX_USER_COMMAND_BYTES: usize = 12 * 1024 * 1024;
 
 /// The bytes that one number, id or string adds to the size of a command, besides the text of the string.
 const FIELD_BYTES: usize = 8;
+
+/// The number of fields in a remote log.
+const REMOTE_LOG_FIELDS: usize = 14;
 
 /// The size of one partition's outcome in a reply, without the topic's name. It fits the longest error message.
 const PARTITION_OUTCOME_BYTES: usize = 200;
@@ -105,13 +110,7 @@ impl CommandSize {
                 self.add_partition_outcomes(request.partitions.as_ref().map_or(0, Vec::len));
                 request.partitions.iter().flatten().for_each(|(topic, _)| self.add_name(topic));
             }
-            Command::AlterReassignments(request) => {
-                self.add_partition_outcomes(request.partitions.len());
-                for partition in &request.partitions {
-                    self.add_name(&partition.topic);
-                    self.add_fields(partition.replicas.as_ref().map_or(0, Vec::len));
-                }
-            }
+            Command::AlterReassignments(request) => self.add_reassignments(request),
             Command::UpdateFeatures(request) => request.updates.iter().for_each(|it| self.add_name(&it.feature)),
             Command::CreateAcls(request) => {
                 self.add_outcomes(request.acls.len());
@@ -124,13 +123,7 @@ impl CommandSize {
                 names.for_each(|name| self.add_name(name.as_deref().unwrap_or_default()));
             }
             Command::AlterUsers(request) => self.add_users(request),
-            Command::AlterQuotas(request) => {
-                self.add_outcomes(request.entities.len());
-                for alteration in &request.entities {
-                    alteration.entity.parts().for_each(|(_, name)| self.add_name(name.name().unwrap_or_default()));
-                    self.add_fields(2 * alteration.values.len());
-                }
-            }
+            Command::AlterQuotas(request) => self.add_quotas(request),
             Command::CreateMirror { name, source_cluster, spec, .. } => {
                 self.add_name(name);
                 self.add_name(source_cluster);
@@ -142,6 +135,9 @@ impl CommandSize {
             }
             Command::DemoteTopics { topics, .. } => self.add_fields(5 * topics.len()),
             Command::SyncMirror { topics, acls, .. } => self.add_source(topics, acls),
+            Command::RestoreRemoteTopic { name, configs, partitions, .. } => {
+                self.add_backup(name, configs, partitions.len())
+            }
             // These commands have a fixed size, or a node chooses their contents.
             Command::Drain { .. }
             | Command::Remove { .. }
@@ -156,6 +152,13 @@ impl CommandSize {
             | Command::ResumeMirror { .. }
             | Command::DeleteMirror { .. }
             | Command::ReportMirrorProgress { .. }
+            | Command::ChangeRemoteLogs { .. }
+            | Command::CreateRemoteStore { .. }
+            | Command::RenewRemoteClaim { .. }
+            | Command::ReportRemoteClaim { .. }
+            | Command::ReportRemoteWitness { .. }
+            | Command::ForgetRemoteTopics { .. }
+            | Command::TakeRemoteStore { .. }
             | Command::CreateCluster(_)
             | Command::Activate { .. }
             | Command::AllocateNodeId { .. }
@@ -220,6 +223,31 @@ impl CommandSize {
             for credential in user.credentials.iter().filter_map(|(_, credential)| credential.as_ref()) {
                 self.total += credential.salt.len() + credential.stored_key.len() + credential.server_key.len();
             }
+        }
+    }
+
+    fn add_reassignments(&mut self, request: &AlterReassignments) {
+        self.add_partition_outcomes(request.partitions.len());
+        for partition in &request.partitions {
+            self.add_name(&partition.topic);
+            self.add_fields(partition.replicas.as_ref().map_or(0, Vec::len));
+        }
+    }
+
+    fn add_quotas(&mut self, request: &AlterQuotas) {
+        self.add_outcomes(request.entities.len());
+        for alteration in &request.entities {
+            alteration.entity.parts().for_each(|(_, name)| self.add_name(name.name().unwrap_or_default()));
+            self.add_fields(2 * alteration.values.len());
+        }
+    }
+
+    fn add_backup(&mut self, name: &str, configs: &BTreeMap<String, String>, partitions: usize) {
+        self.add_name(name);
+        self.add_fields(REMOTE_LOG_FIELDS * partitions);
+        for (key, value) in configs {
+            self.add_name(key);
+            self.add_value(value);
         }
     }
 

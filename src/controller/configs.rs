@@ -2,9 +2,9 @@
 //!
 //! Changes to one resource are atomic. A key that affects leader election takes effect in the same metadata batch.
 
-use super::draft::{Changes, Draft};
+use super::draft::{Changes, ConfigValues, Draft};
 use super::elections::update_topic;
-use super::{Rejection, RejectionCode, mirror_guards, schema_registry};
+use super::{Rejection, RejectionCode, mirror_guards, remote_guards, schema_registry};
 use crate::base::ids::{NodeId, TopicId};
 use crate::base::quote::excerpt;
 use crate::config::listener::Protocol;
@@ -140,9 +140,21 @@ fn new_values(draft: &Draft<'_>, scope: &ConfigScope, resource: &ConfigAlteratio
     }
     let kept = draft.image().configs().entries(scope).filter(|(key, _)| !values.contains_key(*key));
     let updated = values.iter().filter_map(|(key, value)| Some((key.as_str(), value.as_deref()?)));
-    (draft.env.check_combined)(scope, &kept.chain(updated).collect())
-        .map_err(|error| RejectionCode::InvalidConfig.because(error.message))?;
+    check_together(draft, scope, &kept.chain(updated).collect())?;
     Ok(values)
+}
+
+/// Checks all values that an existing resource is about to have.
+fn check_together(draft: &Draft<'_>, scope: &ConfigScope, values: &ConfigValues<'_>) -> Result<(), Rejection> {
+    match scope {
+        ConfigScope::Topic(id) => {
+            let name = draft.image().topics().get(*id).map_or("", |topic| &*topic.name);
+            return remote_guards::check_topic(draft, *id, name, values);
+        }
+        ConfigScope::Cluster | ConfigScope::Node(_) => remote_guards::check_defaults(draft.image(), scope, values)?,
+        ConfigScope::Group(_) => {}
+    }
+    (draft.env.check_combined)(scope, values).map_err(|error| RejectionCode::InvalidConfig.because(error.message))
 }
 
 /// Returns whether the scope is a broker that uses TLS. Other brokers accept `ssl.*` keys without effect, as in Kafka.

@@ -102,7 +102,7 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         Command::DryRun(command) => is_essential(command, image),
         // Groups, transactions and the schema registry do not work without their topics.
         Command::CreateTopics(request) => request.topics.iter().all(|topic| image.is_internal_topic(&topic.name)),
-        Command::CreatePartitions(_) | Command::CreateMirror { .. } => false,
+        Command::CreatePartitions(_) | Command::CreateMirror { .. } | Command::RestoreRemoteTopic { .. } => false,
         // This command applies the bound to each of its topics and ACLs.
         Command::SyncMirror { .. } => true,
         // A longer name makes the caller the topic's owner, which needs room for all of it.
@@ -124,6 +124,13 @@ fn is_essential(command: &Command, image: &Image) -> bool {
         | Command::DemoteTopics { .. }
         | Command::FollowSource { .. }
         | Command::ReportMirrorProgress { .. }
+        | Command::ChangeRemoteLogs { .. }
+        | Command::CreateRemoteStore { .. }
+        | Command::RenewRemoteClaim { .. }
+        | Command::ReportRemoteClaim { .. }
+        | Command::ReportRemoteWitness { .. }
+        | Command::ForgetRemoteTopics { .. }
+        | Command::TakeRemoteStore { .. }
         | Command::SetSecurityStage(_)
         | Command::DeleteAcls(_)
         | Command::DeleteTopics(_)

@@ -13,7 +13,7 @@ use super::mirror_guards::link_topic;
 use super::mirrors::{record_progress, unknown_mirror};
 use super::security::check_capacity;
 use super::{CreateTopics, NewPartitions, NewTopic, Rejection, RejectionCode};
-use super::{configs, partitions, schema_registry, topics};
+use super::{configs, partitions, remote_guards, schema_registry, topics};
 use crate::base::ids::{MirrorId, Offset, TopicId};
 use crate::base::quote::shorten;
 use crate::metadata::acls::{Acl, Effect};
@@ -220,7 +220,13 @@ impl SyncRound {
         let keys: BTreeSet<&str> = keys.filter(|key| is_copied_setting(key)).collect();
         let mut values = BTreeMap::new();
         for key in keys {
-            let text = source.configs.get(key).map(String::as_str);
+            let mut text = source.configs.get(key).map(String::as_str);
+            if let Some(policy) = text.filter(|_| key == CLEANUP_POLICY)
+                && let Some(substitute) = remote_guards::find_substitute_policy(draft.image(), topic, policy)
+            {
+                self.add_failure(&source.name, &remote_guards::compaction_refused(&source.name));
+                text = Some(substitute);
+            }
             if current.value(&scope, key) == text {
                 continue;
             }

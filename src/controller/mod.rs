@@ -59,6 +59,8 @@ mod mirror_sync;
 mod mirrors;
 
 mod remote;
+mod remote_guards;
+mod remote_store;
 
 pub mod liveness;
 
@@ -317,11 +319,14 @@ pub enum Command {
     ReportRemoteClaim {
         claim: Claim,
         ownership: Ownership,
+        /// The highest number of any claim in the store.
+        newest: u64,
     },
-    /// Reports that a broker sees the marker of the cluster's directory.
+    /// Reports whether a broker saw the cluster's directory while `claim` was the current claim.
     ReportRemoteWitness {
         node: NodeId,
-        directory: String,
+        claim: Claim,
+        is_witness: bool,
     },
     /// Reports that the objects of purged topics have been deleted.
     ForgetRemoteTopics {
@@ -329,6 +334,7 @@ pub enum Command {
     },
     /// Ends a conflict with another cluster, by making a claim whose number is above all that are in the store.
     TakeRemoteStore {
+        node: NodeId,
         number: u64,
         token: u64,
     },
@@ -486,6 +492,29 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
         Command::AlterUsers(request) => users::alter(draft, request).map(Reply::Outcomes),
         Command::AlterQuotas(request) => quotas::alter(draft, request).map(Reply::Outcomes),
         Command::SetSecurityStage(request) => users::set_stage(draft, request).map(|()| Reply::Done),
+        Command::CreateMirror { .. }
+        | Command::AlterMirror { .. }
+        | Command::PauseMirror { .. }
+        | Command::ResumeMirror { .. }
+        | Command::DeleteMirror { .. }
+        | Command::PromoteMirror { .. }
+        | Command::DemoteTopics { .. }
+        | Command::FollowSource { .. }
+        | Command::SyncMirror { .. }
+        | Command::ReportMirrorProgress { .. } => dispatch_mirror(draft, command),
+        Command::ChangeRemoteLogs { .. }
+        | Command::CreateRemoteStore { .. }
+        | Command::RenewRemoteClaim { .. }
+        | Command::ReportRemoteClaim { .. }
+        | Command::ReportRemoteWitness { .. }
+        | Command::ForgetRemoteTopics { .. }
+        | Command::TakeRemoteStore { .. }
+        | Command::RestoreRemoteTopic { .. } => dispatch_remote(draft, command).map(|()| Reply::Done),
+    }
+}
+
+fn dispatch_mirror(draft: &mut Draft<'_>, command: &Command) -> Result<Reply, Rejection> {
+    match command {
         Command::CreateMirror { name, source_cluster, spec, is_paused } => {
             mirrors::create(draft, name, source_cluster, spec, *is_paused).map(|()| Reply::Done)
         }
@@ -509,5 +538,29 @@ fn dispatch_after_bootstrap(draft: &mut Draft<'_>, command: &Command) -> Result<
             mirrors::report_progress(draft, *node, partitions);
             Ok(Reply::Done)
         }
+        _ => unreachable!("the command should concern a mirror"),
     }
+}
+
+fn dispatch_remote(draft: &mut Draft<'_>, command: &Command) -> Result<(), Rejection> {
+    match command {
+        Command::ChangeRemoteLogs { node, changes } => remote::change_logs(draft, *node, changes),
+        Command::CreateRemoteStore { node, directory, token } => remote_store::create(draft, *node, directory, *token)?,
+        Command::RenewRemoteClaim { node, previous, token } => {
+            remote_store::renew_claim(draft, *node, *previous, *token)
+        }
+        Command::ReportRemoteClaim { claim, ownership, newest } => {
+            remote_store::report_claim(draft, *claim, *ownership, *newest);
+        }
+        Command::ReportRemoteWitness { node, claim, is_witness } => {
+            remote_store::report_witness(draft, *node, *claim, *is_witness);
+        }
+        Command::ForgetRemoteTopics { topics } => remote_store::forget_topics(draft, topics),
+        Command::TakeRemoteStore { node, number, token } => remote_store::take(draft, *node, *number, *token),
+        Command::RestoreRemoteTopic { name, id, configs, partitions } => {
+            remote::restore_topic(draft, name, *id, configs, partitions)?;
+        }
+        _ => unreachable!("the command should concern tiered storage"),
+    }
+    Ok(())
 }

@@ -104,6 +104,12 @@ pub(super) fn expand(draft: &mut Draft<'_>, request: &NewPartitions) -> Result<(
     let mut partitions = assignment.into_partitions(draft.image(), id);
     elections::skip_lost_epochs(draft, &mut partitions);
     deleted_topics::skip_foreign_epochs(draft.image(), id, &mut partitions);
-    draft.record(MetadataRecord::PartitionsCreated { topic: id, first: PartitionIndex(current as i32), partitions });
+    let first = PartitionIndex(current as i32);
+    draft.record(MetadataRecord::PartitionsCreated { topic: id, first, partitions });
+
+    // Lost metadata may have added the same partitions, whose records may then be only in the store.
+    if draft.env.recovery.has_happened() {
+        super::remote::expect_lost_logs(draft, id, first);
+    }
     Ok(())
 }

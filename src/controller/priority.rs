@@ -36,6 +36,12 @@ impl Command {
             | Self::PurgeExpiredTopics
             | Self::AlterPartitions(_)
             | Self::ReportMirrorProgress { .. }
+            | Self::ChangeRemoteLogs { .. }
+            | Self::CreateRemoteStore { .. }
+            | Self::RenewRemoteClaim { .. }
+            | Self::ReportRemoteClaim { .. }
+            | Self::ReportRemoteWitness { .. }
+            | Self::ForgetRemoteTopics { .. }
             | Self::AllocateProducerIds { .. } => Priority::Routine,
 
             Self::DryRun(_)
@@ -69,6 +75,8 @@ impl Command {
             | Self::PromoteMirror { .. }
             | Self::DemoteTopics { .. }
             | Self::FollowSource { .. }
+            | Self::TakeRemoteStore { .. }
+            | Self::RestoreRemoteTopic { .. }
             | Self::SyncMirror { .. } => Priority::User,
         }
     }

@@ -1,7 +1,24 @@
-//! Decides the changes to remote logs (T2).
+//! Decides the changes to remote logs (T2), and creates topics from a backup.
+//!
+//! ```text
+//!           Commit, AdvanceStart             Remove
+//!   (none) ──────────────────────► live ──────────────────────► removed
+//!                                       ◄──────────────────────
+//!                                         Commit, AdvanceStart
+//! ```
+//!
+//! A log becomes live only while its topic has `remote.storage.enable=true`, and is removed only while it does not. Its
+//! version only rises, even across a removal, so a late or repeated change never matches again. A deleted topic has no
+//! leaders, so its logs stay as they are until it is restored or purged.
 
-use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex, TopicId};
-use crate::metadata::remote::{RemoteSegments, UploadId};
+use std::collections::BTreeMap;
+
+use super::draft::Draft;
+use super::{NewTopic, Rejection, RejectionCode, deleted_topics, topics};
+use crate::base::ids::{LeaderEpoch, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
+use crate::metadata::limits::MAX_PARTITIONS_PER_REQUEST;
+use crate::metadata::remote::{Ownership, RemoteLog, RemoteRecord, RemoteSegments, UploadId};
+use crate::metadata::{Image, MetadataRecord};
 
 /// A leader's request to change the remote log of one partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -23,4 +40,268 @@ pub enum RemoteAction {
     Confirm,
     /// Gives up the remote records of a topic that no longer has `remote.storage.enable=true`.
     Remove { previous: Option<UploadId>, version: UploadId },
+}
+
+/// Applies the changes in order, and writes one record for each topic.
+pub(super) fn change_logs(draft: &mut Draft<'_>, node: NodeId, changes: &[RemoteLogChange]) {
+    let image = draft.image();
+    let mut changed: BTreeMap<TopicId, BTreeMap<PartitionIndex, Option<RemoteLog>>> = BTreeMap::new();
+    for change in changes.iter().filter(|change| is_from_leader(image, node, change)) {
+        let pending = changed.get(&change.topic).and_then(|logs| logs.get(&change.index)).copied();
+        let current = pending.unwrap_or_else(|| image.remote().log(change.topic, change.index));
+        let conditions = Conditions {
+            is_enabled: image.configs().is_tiering_enabled(change.topic),
+            ownership: image.remote().store().map(|store| store.ownership),
+            index: draft.env.index,
+        };
+        let next = next_log(current, change.action, conditions);
+        if next != current {
+            changed.entry(change.topic).or_default().insert(change.index, next);
+        }
+    }
+    for (topic, logs) in changed {
+        record_logs(draft, topic, logs.into_iter().collect());
+    }
+}
+
+fn is_from_leader(image: &Image, node: NodeId, change: &RemoteLogChange) -> bool {
+    let partition = image.topics().get(change.topic).and_then(|topic| topic.partition(change.index));
+    partition.is_some_and(|it| it.state.leader == Some(node) && it.state.leader_epoch == change.leader_epoch)
+}
+
+/// What a change depends on, apart from the log itself.
+#[derive(Clone, Copy)]
+struct Conditions {
+    /// Whether the topic has `remote.storage.enable=true`.
+    is_enabled: bool,
+    /// `None` until the cluster has a directory in the store.
+    ownership: Option<Ownership>,
+    /// The index at which the change is recorded.
+    index: MetadataIndex,
+}
+
+/// Returns the log after `action`, which is `current` if the action is outdated.
+fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Conditions) -> Option<RemoteLog> {
+    let is_live = current.is_some_and(|log| !log.is_removed);
+    if !is_live && !conditions.is_enabled {
+        return current;
+    }
+    let old = current.unwrap_or_default();
+
+    // The keeper deletes the unlisted objects of attempts that are older than the version (T9). With a version from the
+    // future, that would include those of the next attempt.
+    let follows = |previous: Option<UploadId>, version: UploadId| {
+        previous == old.version && Some(version) > previous && version.index <= conditions.index
+    };
+    match action {
+        RemoteAction::Commit { previous, version, start, segments } => {
+            let new = RemoteLog { start: start.max(old.start), version: Some(version), segments, ..Default::default() };
+
+            // Another cluster may delete what this one has uploaded to a foreign directory. But lost metadata makes the
+            // directory look foreign too, and a recovered log must adopt its newest list before it has a leader.
+            let may_commit = conditions.ownership.is_some_and(|it| it != Ownership::Foreign || old.is_recovered);
+            let is_accepted = may_commit && follows(previous, version) && new.is_valid() && new.end() >= old.end();
+            if is_accepted { Some(new) } else { current }
+        }
+        RemoteAction::AdvanceStart(start) => Some(RemoteLog { start: start.max(old.start), is_removed: false, ..old }),
+        RemoteAction::Confirm if old == RemoteLog::UNKNOWN => None,
+        RemoteAction::Confirm => current.map(|log| RemoteLog { is_recovered: false, ..log }),
+        RemoteAction::Remove { previous, version } => {
+            // A recovered log may not know its newest list, whose objects the removal would order deleted.
+            let is_accepted = !conditions.is_enabled && !old.is_recovered && follows(previous, version);
+            let removed = RemoteLog { version: Some(version), is_removed: true, ..Default::default() };
+            if is_accepted { Some(removed) } else { current }
+        }
+    }
+}
+
+fn record_logs(draft: &mut Draft<'_>, topic: TopicId, logs: Vec<(PartitionIndex, Option<RemoteLog>)>) {
+    if !logs.is_empty() {
+        draft.record(MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs }));
+    }
+}
+
+/// Makes the leaders of the partitions from `first` on look for remote records that only lost metadata has known.
+pub(super) fn expect_lost_logs(draft: &mut Draft<'_>, topic: TopicId, first: PartitionIndex) {
+    let logs = draft.image().unknown_remote_logs(topic, first);
+    record_logs(draft, topic, logs);
+}
+
+/// Orders the deletion of whatever the store has of a topic that only lost metadata has known.
+pub(super) fn purge_lost_topic(draft: &mut Draft<'_>, topic: TopicId) {
+    if draft.image().remote().store().is_some() {
+        draft.record(MetadataRecord::Remote(RemoteRecord::TopicsPurged { topics: vec![topic] }));
+    }
+}
+
+/// Creates a topic whose objects have been copied to the cluster's directory. The backup is not trusted.
+pub(super) fn restore_topic(
+    draft: &mut Draft<'_>,
+    name: &str,
+    id: TopicId,
+    configs: &BTreeMap<String, String>,
+    partitions: &[Option<RemoteLog>],
+) -> Result<(), Rejection> {
+    // A repeated request succeeds, because the response to the first one may have been lost.
+    if draft.image().topics().get(id).is_some_and(|topic| &*topic.name == name) {
+        return Ok(());
+    }
+    check_unused_id(draft.image(), id)?;
+    if partitions.len() > MAX_PARTITIONS_PER_REQUEST {
+        return Err(RejectionCode::too_many_partitions(partitions.len()));
+    }
+
+    let mut logs = Vec::new();
+    let mut leader_epoch = LeaderEpoch(0);
+    for (index, log) in (0..).map(PartitionIndex).zip(partitions) {
+        let Some(log) = log.filter(|log| !log.is_removed) else { continue };
+        check_restored_log(draft, index, &log)?;
+        if let Some(segments) = log.segments {
+            leader_epoch = leader_epoch.max(LeaderEpoch(segments.last_epoch.0.saturating_add(1)));
+        }
+        logs.push((index, Some(RemoteLog { is_recovered: false, ..log })));
+    }
+    if deleted_topics::exceeds_epoch_limit(draft, leader_epoch) {
+        let reason = format!("topic {name} has used up its leader epochs, so it cannot be restored");
+        return Err(RejectionCode::PolicyViolation.because(reason));
+    }
+
+    let topic = NewTopic {
+        name: name.to_owned(),
+        partitions: partitions.len() as i32,
+        replication_factor: -1,
+        assignments: Vec::new(),
+        configs: configs.clone().into_iter().collect(),
+    };
+    topics::create_from_backup(draft, &topic, id, leader_epoch)?;
+    if !logs.is_empty() && !draft.image().configs().is_tiering_enabled(id) {
+        let reason = format!("topic {name} has remote logs, but lacks remote.storage.enable=true");
+        return Err(RejectionCode::InvalidConfig.because(reason));
+    }
+    record_logs(draft, id, logs);
+    Ok(())
+}
+
+/// Fails if brokers or the store may have data under this id, which they would serve as the new topic's, or delete.
+fn check_unused_id(image: &Image, id: TopicId) -> Result<(), Rejection> {
+    let holder = if id.0.is_zero() {
+        return Err(RejectionCode::InvalidRequest.because("a topic id must not be zero"));
+    } else if let Some(topic) = image.topics().get(id) {
+        format!("topic {}", topic.name)
+    } else if image.restorable().get(id).is_some() || image.topics().was_deleted(id) || image.remote().is_purged(id) {
+        "a deleted topic".to_owned()
+    } else if let Some(node) = image.nodes().iter().find(|node| node.strays.contains_key(&id)) {
+        format!("stray replicas on node {}", node.id)
+    } else {
+        return Ok(());
+    };
+    Err(RejectionCode::TopicAlreadyExists.because(format!("id {id} is already used by {holder}")))
+}
+
+fn check_restored_log(draft: &Draft<'_>, index: PartitionIndex, log: &RemoteLog) -> Result<(), Rejection> {
+    let problem = if !log.is_valid() {
+        "is inconsistent"
+    } else if log.version.is_some_and(|version| version.index > draft.env.index) {
+        "has a version from another cluster"
+    } else if log.segments.is_some() && draft.image().remote().store().is_none() {
+        "has segments, but the cluster has no directory in a store"
+    } else {
+        return Ok(());
+    };
+    Err(RejectionCode::InvalidRequest.because(format!("the remote log of partition {index} {problem}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use RemoteAction::{AdvanceStart, Confirm};
+
+    const ENABLED: Conditions =
+        Conditions { is_enabled: true, ownership: Some(Ownership::Sole), index: MetadataIndex(9) };
+    const DISABLED: Conditions = Conditions { is_enabled: false, ..ENABLED };
+    const NO_STORE: Conditions = Conditions { ownership: None, ..ENABLED };
+    const CONTESTED: Conditions = Conditions { ownership: Some(Ownership::Contested), ..ENABLED };
+    const FOREIGN: Conditions = Conditions { ownership: Some(Ownership::Foreign), ..ENABLED };
+
+    fn id(index: u64) -> UploadId {
+        UploadId { index: MetadataIndex(index), nonce: 1 }
+    }
+
+    /// Returns a live log. A version or an end of 0 stands for none.
+    fn log(version: u64, start: i64, end: i64) -> RemoteLog {
+        let segments = (end > 0).then(|| RemoteSegments { end: Offset(end), count: 1, ..Default::default() });
+        RemoteLog { start: Offset(start), version: (version > 0).then(|| id(version)), segments, ..Default::default() }
+    }
+
+    fn removed(version: u64) -> RemoteLog {
+        RemoteLog { is_removed: true, ..log(version, 0, 0) }
+    }
+
+    fn recovered(log: RemoteLog) -> RemoteLog {
+        RemoteLog { is_recovered: true, ..log }
+    }
+
+    fn commit(previous: u64, version: u64, start: i64, end: i64) -> RemoteAction {
+        let RemoteLog { version: previous, start, segments, .. } = log(previous, start, end);
+        RemoteAction::Commit { previous, version: id(version), start, segments }
+    }
+
+    fn remove(previous: u64, version: u64) -> RemoteAction {
+        RemoteAction::Remove { previous: log(previous, 0, 0).version, version: id(version) }
+    }
+
+    #[test]
+    fn a_current_action_takes_effect_once() {
+        let live = Some(log(3, 10, 50));
+        let cases = [
+            (None, commit(0, 3, 10, 50), ENABLED, live),
+            (live, commit(3, 4, 20, 60), CONTESTED, Some(log(4, 20, 60))),
+            (live, commit(3, 4, 0, 60), DISABLED, Some(log(4, 10, 60))),
+            (live, commit(3, 9, 50, 0), ENABLED, Some(log(9, 50, 0))),
+            (Some(removed(3)), commit(3, 4, 2, 5), ENABLED, Some(log(4, 2, 5))),
+            (live.map(recovered), commit(3, 4, 10, 60), FOREIGN, Some(log(4, 10, 60))),
+            (None, AdvanceStart(Offset(7)), NO_STORE, Some(log(0, 7, 0))),
+            (None, AdvanceStart(Offset(-7)), ENABLED, Some(log(0, 0, 0))),
+            (live, AdvanceStart(Offset(70)), DISABLED, Some(log(3, 70, 50))),
+            (live.map(recovered), AdvanceStart(Offset(20)), FOREIGN, Some(recovered(log(3, 20, 50)))),
+            (Some(removed(3)), AdvanceStart(Offset(7)), ENABLED, Some(log(3, 7, 0))),
+            (live.map(recovered), Confirm, FOREIGN, live),
+            (Some(RemoteLog::UNKNOWN), Confirm, ENABLED, None),
+            (live, remove(3, 4), DISABLED, Some(removed(4))),
+            (Some(log(0, 7, 0)), remove(0, 4), DISABLED, Some(removed(4))),
+        ];
+        for (current, action, conditions, expected) in cases {
+            assert_eq!(next_log(current, action, conditions), expected, "{action:?} on {current:?}");
+            assert_eq!(next_log(expected, action, conditions), expected, "{action:?} was repeated");
+        }
+    }
+
+    #[test]
+    fn an_outdated_or_unsafe_action_is_ignored() {
+        let live = Some(log(3, 10, 50));
+        let cases = [
+            ("another attempt has won", live, commit(2, 4, 10, 60), ENABLED),
+            ("it missed the first upload", live, commit(0, 4, 10, 60), ENABLED),
+            ("it missed the removal", Some(removed(4)), commit(3, 5, 10, 60), ENABLED),
+            ("the version would fall", live, commit(3, 2, 10, 60), ENABLED),
+            ("the version is from the future", live, commit(3, 10, 10, 60), ENABLED),
+            ("the end would fall", live, commit(3, 4, 10, 49), ENABLED),
+            ("visible records would be dropped", live, commit(3, 4, 49, 0), ENABLED),
+            ("the directory is foreign", live, commit(3, 4, 10, 60), FOREIGN),
+            ("there is no directory", None, commit(0, 4, 0, 60), NO_STORE),
+            ("tiering is off", None, commit(0, 4, 0, 60), DISABLED),
+            ("tiering is off", Some(removed(3)), commit(3, 4, 0, 60), DISABLED),
+            ("tiering is off", None, AdvanceStart(Offset(7)), DISABLED),
+            ("tiering is off", Some(removed(3)), AdvanceStart(Offset(7)), DISABLED),
+            ("the start would fall", live, AdvanceStart(Offset(9)), ENABLED),
+            ("there is no log", None, Confirm, ENABLED),
+            ("there is no log", None, remove(0, 4), DISABLED),
+            ("tiering is on again", live, remove(3, 4), ENABLED),
+            ("an upload has won", live, remove(2, 4), DISABLED),
+            ("there may be a newer list", live.map(recovered), remove(3, 4), DISABLED),
+        ];
+        for (reason, current, action, conditions) in cases {
+            assert_eq!(next_log(current, action, conditions), current, "{reason}: {action:?}");
+        }
+    }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use super::configs::to_topic_setting;
 use super::draft::Draft;
-use super::{Rejection, RejectionCode, elections, topics};
+use super::{Rejection, RejectionCode, elections, remote, remote_guards, topics};
 use crate::base::ids::{BrokerEpoch, LogEnd, NodeId, Offset, PartitionIndex, TopicId};
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{StrayTopic, Strays};
@@ -58,6 +58,7 @@ pub(super) fn purge(draft: &mut Draft<'_>, topic: TopicId) -> Result<(), Rejecti
         }
         find_holders(draft.image(), topic)?;
         draft.record(MetadataRecord::TopicTombstones { topics: vec![topic] });
+        remote::purge_lost_topic(draft, topic);
     }
     Ok(())
 }
@@ -85,6 +86,7 @@ pub(super) fn adopt(draft: &mut Draft<'_>, request: &AdoptStrays) -> Result<(), 
         None => create_topic(draft, request, request.name.as_ref().unwrap_or(&holders[0].1.name).clone())?,
     }
     draft.record(MetadataRecord::PartitionsCreated { topic, first, partitions });
+    remote::expect_lost_logs(draft, topic, first);
     super::schema_registry::configure_topic(draft);
     Ok(())
 }
@@ -118,6 +120,7 @@ fn create_topic(draft: &mut Draft<'_>, request: &AdoptStrays, name: String) -> R
     let mut configs: BTreeMap<&str, &str> = UNLIMITED_RETENTION.into();
     configs.extend(draft.image().internal_topic_configs(&name).iter().copied());
     configs.extend(request.configs.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+    remote_guards::check_topic(draft, topic, &name, &configs)?;
 
     draft.record(MetadataRecord::TopicCreated { topic, name });
     for (key, value) in configs {
@@ -134,7 +137,8 @@ fn topic_exists(topic: &Topic) -> Rejection {
 /// Returns the nodes with logs of `topic` that the metadata does not list. Fails if none do, or the topic was deleted.
 fn find_holders(image: &Image, topic: TopicId) -> Result<Vec<(NodeId, &StrayTopic)>, Rejection> {
     let holders: Vec<_> = image.nodes().iter().filter_map(|node| Some((node.id, node.strays.get(&topic)?))).collect();
-    if holders.is_empty() || image.topics().was_deleted(topic) || image.restorable().get(topic).is_some() {
+    let is_purged = image.topics().was_deleted(topic) || image.remote().is_purged(topic);
+    if holders.is_empty() || is_purged || image.restorable().get(topic).is_some() {
         return Err(RejectionCode::UnknownTopicId.because(format!("no node has a stray replica with topic id {topic}")));
     }
     Ok(holders)

@@ -3,9 +3,9 @@
 //! A topic is created atomically with its partitions and configuration. Rejecting one topic does not affect the others
 //! in the request. Replicas are placed by `placement.rs`, and configurations are validated through `Env`.
 
-use super::draft::Draft;
+use super::draft::{ConfigValues, Draft};
 use super::placement::{self, Assignment};
-use super::{Rejection, RejectionCode, configs, deleted_topics, schema_registry};
+use super::{Rejection, RejectionCode, configs, deleted_topics, remote_guards, schema_registry};
 use crate::base::ids::{LeaderEpoch, NodeId, PartitionIndex, TopicId};
 use crate::metadata::configs::{ConfigName, ConfigScope, ConfigValue};
 use crate::metadata::foreign_epochs::ForeignEpochs;
@@ -86,18 +86,32 @@ pub(super) fn create(draft: &mut Draft<'_>, request: &CreateTopics) -> Result<Ve
         let outcome = if occurrences[topic.name.as_str()] > 1 {
             Err(RejectionCode::InvalidRequest.because("Duplicate topic name."))
         } else {
-            create_one(draft, topic, first_epochs.get(&topic.name).copied())
+            create_one(draft, topic, first_epochs.get(&topic.name).copied(), None)
         };
         results.push(CreatedTopic { name: topic.name.clone(), outcome });
     }
     Ok(results)
 }
 
-/// `first_epoch` is set if a deleted topic with the same name can still be restored.
+/// Creates a topic with the id that it has in a backup. Its partitions start in `leader_epoch` or a later epoch.
+pub(super) fn create_from_backup(
+    draft: &mut Draft<'_>,
+    topic: &NewTopic,
+    id: TopicId,
+    leader_epoch: LeaderEpoch,
+) -> Result<(), Rejection> {
+    placement::check_active_broker(draft.image())?;
+    let first_epoch = deleted_topics::first_free_epochs(draft.image(), |name| name == topic.name).into_values().next();
+    create_one(draft, topic, first_epoch, Some((id, leader_epoch))).map(drop)
+}
+
+/// `first_epoch` is set if a deleted topic with the same name can still be restored. `backup` has the id and the lowest
+/// leader epoch of a topic that comes from a backup.
 fn create_one(
     draft: &mut Draft<'_>,
     topic: &NewTopic,
     first_epoch: Option<LeaderEpoch>,
+    backup: Option<(TopicId, LeaderEpoch)>,
 ) -> Result<TopicSummary, Rejection> {
     check_new_name(draft, &topic.name)?;
     check_no_internal_strays(draft.image(), &topic.name)?;
@@ -110,13 +124,20 @@ fn create_one(
     }
     let size = TopicSize::resolve(topic, draft)?;
     schema_registry::check_new_topic(draft.image(), &topic.name, size.partitions, &topic.configs)?;
-    let id = draft.generate_topic_id();
+    let (id, leader_epoch) = backup.unwrap_or_else(|| (draft.generate_topic_id(), LeaderEpoch(0)));
     let mut requested: Vec<(ConfigName, ConfigValue)> = Vec::new();
     for (key, value) in &topic.configs {
         let (key, value) = configs::to_topic_setting(draft, id, key, value)?;
         // The last value of a repeated key applies, so the earlier ones need no record.
         requested.retain(|(earlier, _)| *earlier != key);
         requested.push((key, value));
+    }
+    let values: ConfigValues<'_> = requested.iter().map(|(key, value)| (key.as_str(), value.as_str())).collect();
+    if backup.is_some() {
+        // A restore must not fail because the topic's retention does not fit this cluster's defaults.
+        remote_guards::check_switches(draft.image(), id, &topic.name, &values)?;
+    } else {
+        remote_guards::check_topic(draft, id, &topic.name, &values)?;
     }
     let assignment = match manual_replicas(topic)? {
         Some(replicas) => Assignment::manual(draft.image(), &replicas, None)?,
@@ -138,6 +159,9 @@ fn create_one(
         draft.record(MetadataRecord::ConfigSet { scope, key, value });
     }
     let mut partitions = assignment.into_partitions(draft.image(), id);
+    for partition in &mut partitions {
+        partition.state.leader_epoch = partition.state.leader_epoch.max(leader_epoch);
+    }
     deleted_topics::skip_foreign_epochs(draft.image(), id, &mut partitions);
     draft.record(MetadataRecord::PartitionsCreated { topic: id, first: PartitionIndex(0), partitions });
     Ok(TopicSummary { id, partitions: size.partitions, replication_factor: size.replication_factor })

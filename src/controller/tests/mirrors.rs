@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use super::security::{acl, credential};
-use super::world::{World, text_id};
+use super::world::{World, registration, text_id};
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, MirrorId, NodeId, Offset, PartitionIndex, TopicId};
 use crate::controller::codec::{decode_command, decode_reply, encode_command, encode_reply};
@@ -20,6 +20,7 @@ use crate::metadata::configs::ConfigScope;
 use crate::metadata::mirrors::{
     ClientProperties, MirrorPhase, MirrorProgress, MirrorSpec, MirrorStop, NameFilter, PartitionWriter, StopReason,
 };
+use crate::metadata::nodes::Registration;
 use crate::metadata::security::SecurityStage;
 use crate::metadata::users::ScramMechanism;
 use crate::metadata::{Delta, MetadataRecord, snapshot};
@@ -727,4 +728,25 @@ fn a_mirror_from_a_backup_stays_paused() {
         assert_eq!(site.run(&command), Err(RejectionCode::PolicyViolation), "{command:?}");
     }
     site.repeat(&site.force(&[site.orders], true));
+}
+
+#[test]
+fn tiering_is_not_copied_and_keeps_the_compaction_of_the_source_away() {
+    let mut site = Site::new();
+    site.world.join(Registration { has_remote_store: true, ..registration(3) }, None);
+    let sync = |site: &mut Site, policy| {
+        let settings = [("cleanup.policy", policy), ("remote.storage.enable", "true")];
+        site.sync(vec![with_settings(source("orders", 2), &settings)], None)
+    };
+    assert_eq!(sync(&mut site, "delete"), []);
+    assert_eq!(site.setting("remote.storage.enable"), None);
+
+    let enable = vec![("remote.storage.enable".to_owned(), ConfigOperation::Set("true".to_owned()))];
+    site.world.run_ok(Command::AlterConfigs(AlterConfigs::new(ConfigTarget::Topic("orders".to_owned()), enable)));
+
+    // Retention must not go on deleting the records that the source now keeps.
+    for (policy, expected) in [("compact", ""), ("compact,delete", "delete")] {
+        assert_eq!(sync(&mut site, policy), [("orders".to_owned(), RejectionCode::InvalidConfig)]);
+        assert_eq!(site.setting("cleanup.policy"), Some(expected));
+    }
 }

@@ -9,6 +9,7 @@ mod placement;
 mod plans;
 mod random;
 mod reassignments;
+mod remote;
 mod rule;
 mod script;
 pub(super) mod security;

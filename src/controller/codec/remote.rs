@@ -1,0 +1,136 @@
+//! Converts the commands of tiered storage to and from protobuf.
+
+use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};
+use crate::controller::{Command, RemoteAction, RemoteLogChange};
+use crate::grpc::controller as proto;
+use crate::grpc::metadata::{Empty, RemoteTopics};
+use crate::metadata::codec::MalformedRecord;
+use crate::metadata::mirror_codec::{decode_topic_id, decode_topic_ids, encode_id, encode_topic_ids};
+use crate::metadata::remote_codec::{
+    decode_claim, decode_log, decode_ownership, decode_segments, decode_upload_id, encode_claim, encode_log,
+    encode_ownership, encode_segments, encode_upload_id,
+};
+use proto::remote_command::Action;
+use proto::remote_log_change::Step;
+
+/// Returns `None` for a command that does not concern tiered storage.
+pub(super) fn encode_command(command: &Command) -> Option<proto::RemoteCommand> {
+    let action = match command {
+        Command::ChangeRemoteLogs { node, changes } => {
+            let changes = changes.iter().map(encode_change).collect();
+            Action::ChangeLogs(proto::ChangeRemoteLogs { node_id: node.0, changes })
+        }
+        Command::CreateRemoteStore { node, directory, token } => {
+            let directory = directory.clone();
+            Action::CreateStore(proto::CreateRemoteStore { node_id: node.0, directory, token: *token })
+        }
+        Command::RenewRemoteClaim { node, previous, token } => {
+            let previous = Some(encode_claim(*previous));
+            Action::RenewClaim(proto::RenewRemoteClaim { node_id: node.0, previous, token: *token })
+        }
+        Command::ReportRemoteClaim { claim, ownership, newest } => {
+            let claim = Some(encode_claim(*claim));
+            let ownership = encode_ownership(*ownership);
+            Action::ReportClaim(proto::ReportRemoteClaim { claim, ownership, newest: *newest })
+        }
+        Command::ReportRemoteWitness { node, claim, is_witness } => {
+            let claim = Some(encode_claim(*claim));
+            Action::ReportWitness(proto::ReportRemoteWitness { node_id: node.0, claim, is_witness: *is_witness })
+        }
+        Command::ForgetRemoteTopics { topics } => {
+            Action::ForgetTopics(RemoteTopics { topic_ids: encode_topic_ids(topics) })
+        }
+        Command::TakeRemoteStore { node, number, token } => {
+            Action::TakeStore(proto::TakeRemoteStore { node_id: node.0, number: *number, token: *token })
+        }
+        Command::RestoreRemoteTopic { name, id, configs, partitions } => {
+            let partitions = partitions.iter().map(|log| proto::RestoredPartition { log: log.map(encode_log) });
+            Action::RestoreTopic(proto::RestoreRemoteTopic {
+                name: name.clone(),
+                topic_id: encode_id(id.0),
+                configs: configs.clone(),
+                partitions: partitions.collect(),
+            })
+        }
+        _ => return None,
+    };
+    Some(proto::RemoteCommand { action: Some(action) })
+}
+
+pub(super) fn decode_command(command: proto::RemoteCommand) -> Result<Command, MalformedRecord> {
+    Ok(match command.action.ok_or(MalformedRecord::UnknownKind)? {
+        Action::ChangeLogs(it) => {
+            let changes = it.changes.into_iter().map(decode_change).collect::<Result<_, _>>()?;
+            Command::ChangeRemoteLogs { node: NodeId(it.node_id), changes }
+        }
+        Action::CreateStore(it) => {
+            Command::CreateRemoteStore { node: NodeId(it.node_id), directory: it.directory, token: it.token }
+        }
+        Action::RenewClaim(it) => {
+            let previous = decode_claim(it.previous.ok_or(MalformedRecord::Missing("previous"))?);
+            Command::RenewRemoteClaim { node: NodeId(it.node_id), previous, token: it.token }
+        }
+        Action::ReportClaim(it) => {
+            let claim = decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?);
+            Command::ReportRemoteClaim { claim, ownership: decode_ownership(it.ownership)?, newest: it.newest }
+        }
+        Action::ReportWitness(it) => {
+            let claim = decode_claim(it.claim.ok_or(MalformedRecord::Missing("claim"))?);
+            Command::ReportRemoteWitness { node: NodeId(it.node_id), claim, is_witness: it.is_witness }
+        }
+        Action::ForgetTopics(it) => Command::ForgetRemoteTopics { topics: decode_topic_ids(&it.topic_ids)? },
+        Action::TakeStore(it) => {
+            Command::TakeRemoteStore { node: NodeId(it.node_id), number: it.number, token: it.token }
+        }
+        Action::RestoreTopic(it) => Command::RestoreRemoteTopic {
+            id: decode_topic_id(&it.topic_id)?,
+            name: it.name,
+            configs: it.configs,
+            partitions: it.partitions.into_iter().map(|partition| partition.log.map(decode_log)).collect(),
+        },
+    })
+}
+
+fn encode_change(change: &RemoteLogChange) -> proto::RemoteLogChange {
+    let step = match change.action {
+        RemoteAction::Commit { previous, version, start, segments } => Step::Commit(proto::CommitRemoteLog {
+            previous: previous.map(encode_upload_id),
+            version: Some(encode_upload_id(version)),
+            start_offset: start.0,
+            segments: segments.map(encode_segments),
+        }),
+        RemoteAction::AdvanceStart(start) => Step::AdvanceStart(start.0),
+        RemoteAction::Confirm => Step::Confirm(Empty {}),
+        RemoteAction::Remove { previous, version } => Step::Remove(proto::RemoveRemoteLog {
+            previous: previous.map(encode_upload_id),
+            version: Some(encode_upload_id(version)),
+        }),
+    };
+    proto::RemoteLogChange {
+        topic_id: encode_id(change.topic.0),
+        partition: change.index.0,
+        leader_epoch: change.leader_epoch.0,
+        step: Some(step),
+    }
+}
+
+fn decode_change(change: proto::RemoteLogChange) -> Result<RemoteLogChange, MalformedRecord> {
+    let topic = decode_topic_id(&change.topic_id)?;
+    let no_version = MalformedRecord::Missing("version");
+    let action = match change.step.ok_or(MalformedRecord::Missing("step"))? {
+        Step::Commit(it) => RemoteAction::Commit {
+            previous: it.previous.map(decode_upload_id),
+            version: decode_upload_id(it.version.ok_or(no_version)?),
+            start: Offset(it.start_offset),
+            segments: it.segments.map(decode_segments),
+        },
+        Step::AdvanceStart(start) => RemoteAction::AdvanceStart(Offset(start)),
+        Step::Confirm(_) => RemoteAction::Confirm,
+        Step::Remove(it) => RemoteAction::Remove {
+            previous: it.previous.map(decode_upload_id),
+            version: decode_upload_id(it.version.ok_or(no_version)?),
+        },
+    };
+    let index = PartitionIndex(change.partition);
+    Ok(RemoteLogChange { topic, index, leader_epoch: LeaderEpoch(change.leader_epoch), action })
+}

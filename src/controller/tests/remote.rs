@@ -1,0 +1,439 @@
+//! Tests of the commands of tiered storage, and of what the other commands do to tiered topics. `World` passes every
+//! record through its codec, and every image through a snapshot.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::world::{World, registration, text_id};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{IncarnationId, LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId};
+use crate::controller::codec::{decode_command, encode_command};
+use crate::controller::{
+    AdoptStrays, AlterConfigs, Command, ConfigOperation, ConfigTarget, CreatePartitions, CreateTopics, DeleteTopics,
+    NewPartitions, NewTopic, RejectionCode, RemoteAction, RemoteLogChange, Reply, TopicNameOrId,
+};
+use crate::metadata::configs::ConfigScope;
+use crate::metadata::nodes::{Registration, StrayTopic};
+use crate::metadata::partitions::PartitionState;
+use crate::metadata::remote::{Checksum, Ownership, RemoteLog, RemoteSegments, RemoteStore, UploadId};
+use crate::metadata::{Delta, snapshot};
+
+const ENABLE: (&str, &str) = ("remote.storage.enable", "true");
+const DISABLE: [(&str, &str); 2] = [("remote.storage.enable", "false"), ("remote.log.delete.on.disable", "true")];
+const COMPACT: (&str, &str) = ("cleanup.policy", "compact");
+const REFUSED: Result<(), RejectionCode> = Err(RejectionCode::InvalidConfig);
+const FIRST: PartitionIndex = PartitionIndex(0);
+
+/// A cluster of two brokers that have a store.
+struct Site {
+    world: World,
+}
+
+impl Site {
+    fn new() -> Self {
+        let mut site = Self { world: World::with_nodes(0) };
+        site.world.defaults.delete_grace_ms = i64::MAX;
+        site.world.defaults.replication_factor = 2;
+        site.start(1);
+        site.start(2);
+        site.apply(&create_store(1, "home.1"));
+        site
+    }
+
+    /// Starts a new process of a broker.
+    fn start(&mut self, node: i32) {
+        let previous = self.world.image.nodes().get(NodeId(node)).map(|it| it.epoch);
+        let incarnation = IncarnationId(text_id(&format!("run-{}", self.world.index)));
+        self.world.join(Registration { incarnation, has_remote_store: true, ..registration(node) }, previous);
+    }
+
+    /// Runs a command as if a broker had sent it, and returns whether it has changed anything. Checks that both kinds
+    /// of delta name each partition whose remote log has changed, and each topic that has ceased to be tiered.
+    fn run(&mut self, command: &Command) -> Result<bool, RejectionCode> {
+        assert_eq!(decode_command(encode_command(command)).as_ref(), Ok(command));
+        let before = self.world.image.clone();
+        let (records, reply) = self.world.run(command);
+        let after = &self.world.image;
+        for delta in [Delta::of(&records), Delta::between(&before, after)] {
+            for topic in after.topics().iter() {
+                for (index, _) in topic.partitions() {
+                    let is_named = delta.topics.get(&topic.id).is_some_and(|it| it.partitions.contains(&index));
+                    let is_same = before.remote().log(topic.id, index) == after.remote().log(topic.id, index);
+                    assert!(is_same || is_named, "{command:?} gave {delta:?}");
+                }
+                let has_ceased = before.is_tiered(topic.id) && !after.is_tiered(topic.id);
+                assert!(!has_ceased || delta.configs.contains(&ConfigScope::Topic(topic.id)), "{delta:?}");
+            }
+        }
+        assert_eq!(records.is_empty(), before.hash() == after.hash(), "{command:?}");
+        let outcome = match reply {
+            Ok(Reply::CreatedTopics(mut topics)) => topics.remove(0).outcome.map(drop),
+            Ok(Reply::AlteredConfigs(mut resources)) => resources.remove(0).outcome,
+            other => other.map(drop),
+        };
+        outcome.map(|()| !records.is_empty()).map_err(|rejection| rejection.code)
+    }
+
+    /// Runs a command that must take effect, and whose duplicate must not.
+    fn apply(&mut self, command: &Command) {
+        assert_eq!(self.run(command), Ok(true), "{command:?}");
+        self.ignore(command);
+    }
+
+    fn ignore(&mut self, command: &Command) {
+        assert_eq!(self.run(command), Ok(false), "{command:?}");
+    }
+
+    fn try_create(&mut self, name: &str, settings: &[(&str, &str)]) -> Result<(), RejectionCode> {
+        let configs = to_owned(settings);
+        let topic =
+            NewTopic { name: name.to_owned(), partitions: 2, replication_factor: 2, configs, ..Default::default() };
+        self.run(&Command::CreateTopics(CreateTopics { topics: vec![topic] })).map(drop)
+    }
+
+    fn create(&mut self, name: &str, settings: &[(&str, &str)]) -> TopicId {
+        assert_eq!(self.try_create(name, settings), Ok(()));
+        self.world.image.topics().named(name).unwrap().id
+    }
+
+    /// Creates a tiered topic whose first partition has uploaded 50 records.
+    fn create_uploaded(&mut self, name: &str) -> TopicId {
+        let topic = self.create(name, &[ENABLE]);
+        self.apply(&self.upload(topic, 50));
+        topic
+    }
+
+    fn set(&mut self, target: ConfigTarget, settings: &[(&str, &str)]) -> Result<(), RejectionCode> {
+        let operations = to_owned(settings).into_iter().map(|(key, value)| (key, ConfigOperation::Set(value)));
+        self.run(&Command::AlterConfigs(AlterConfigs::new(target, operations.collect()))).map(drop)
+    }
+
+    fn set_topic(&mut self, name: &str, settings: &[(&str, &str)]) -> Result<(), RejectionCode> {
+        self.set(ConfigTarget::Topic(name.to_owned()), settings)
+    }
+
+    fn delete(&mut self, topic: TopicId) {
+        self.world.run_ok(Command::DeleteTopics(DeleteTopics { topics: vec![TopicNameOrId::Id(topic)] }));
+    }
+
+    fn report_stray(&mut self, topic: TopicId) {
+        let partitions = BTreeMap::from([(FIRST, LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) })]);
+        let strays = Arc::new(BTreeMap::from([(topic, StrayTopic { name: topic.to_string(), bytes: 1, partitions })]));
+        let node = NodeId(1);
+        self.world.run_ok(Command::ReportStrays { node, epoch: self.world.epoch(node), strays });
+    }
+
+    /// Returns the command with which the current leader of the topic's first partition requests `action`.
+    fn change(&self, topic: TopicId, action: RemoteAction) -> Command {
+        let state = self.state(topic);
+        let change = RemoteLogChange { topic, index: FIRST, leader_epoch: state.leader_epoch, action };
+        Command::ChangeRemoteLogs { node: state.leader.unwrap(), changes: vec![change] }
+    }
+
+    fn upload(&self, topic: TopicId, end: i64) -> Command {
+        let previous = self.log(topic).and_then(|log| log.version);
+        let segments = Some(segments(end));
+        self.change(topic, RemoteAction::Commit { previous, version: self.new_id(), start: Offset(0), segments })
+    }
+
+    fn new_id(&self) -> UploadId {
+        UploadId { index: self.world.index, nonce: u64::MAX }
+    }
+
+    fn state(&self, topic: TopicId) -> PartitionState {
+        self.world.image.topics().get(topic).unwrap().partition(FIRST).unwrap().state
+    }
+
+    fn log(&self, topic: TopicId) -> Option<RemoteLog> {
+        self.world.image.remote().log(topic, FIRST)
+    }
+
+    fn store(&self) -> RemoteStore {
+        self.world.image.remote().store().unwrap().clone()
+    }
+
+    fn purged(&self) -> Vec<TopicId> {
+        self.world.image.remote().purged_topics().collect()
+    }
+}
+
+fn to_owned(settings: &[(&str, &str)]) -> Vec<(String, String)> {
+    settings.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+fn create_store(node: i32, directory: &str) -> Command {
+    Command::CreateRemoteStore { node: NodeId(node), directory: directory.to_owned(), token: 7 }
+}
+
+/// Gives every field another value, so that a codec cannot mix them up unnoticed.
+fn segments(end: i64) -> RemoteSegments {
+    RemoteSegments {
+        list: Checksum { size: 1, crc: 2 },
+        first_end: Offset(3),
+        end: Offset(end),
+        last_epoch: LeaderEpoch(4),
+        bytes: 5,
+        count: 6,
+        first_timestamp: WallMillis(7),
+        newest_timestamp: WallMillis(8),
+    }
+}
+
+fn restore_from_backup(name: &str, id: TopicId, log: RemoteLog) -> Command {
+    let configs = to_owned(&[ENABLE]).into_iter().collect();
+    Command::RestoreRemoteTopic { name: name.to_owned(), id, configs, partitions: vec![Some(log), None] }
+}
+
+#[test]
+fn only_the_current_leader_changes_a_remote_log() {
+    let mut site = Site::new();
+    let orders = site.create_uploaded("orders");
+    assert_eq!(site.log(orders).unwrap().segments, Some(segments(50)));
+
+    let late = site.upload(orders, 60);
+    let Command::ChangeRemoteLogs { node: old_leader, changes } = late.clone() else { unreachable!() };
+    let successor = NodeId(3 - old_leader.0);
+    site.ignore(&Command::ChangeRemoteLogs { node: successor, changes: changes.clone() });
+    site.world.fence(old_leader.0);
+    site.ignore(&late);
+    site.ignore(&Command::ChangeRemoteLogs { node: successor, changes });
+
+    // Of two attempts on one version, the first wins. A change that is ignored does not affect the others.
+    let Command::ChangeRemoteLogs { mut changes, .. } = site.upload(orders, 70) else { unreachable!() };
+    let winner = changes[0];
+    let Command::ChangeRemoteLogs { changes: loser, .. } = site.upload(orders, 80) else { unreachable!() };
+    changes.extend(loser);
+    changes.push(RemoteLogChange { index: PartitionIndex(9), ..winner });
+    changes.push(RemoteLogChange { action: RemoteAction::AdvanceStart(Offset(20)), ..winner });
+    site.apply(&Command::ChangeRemoteLogs { node: successor, changes });
+    assert_eq!(site.log(orders).map(|log| (log.start, log.end())), Some((Offset(20), Offset(70))));
+}
+
+#[test]
+fn claims_and_witnesses_ignore_late_and_repeated_commands() {
+    let mut site = Site::new();
+    site.world.join(registration(3), None);
+    site.ignore(&create_store(2, "home.2"));
+    for directory in ["", "..", "a/b"] {
+        assert_eq!(site.run(&create_store(1, directory)), Err(RejectionCode::InvalidRequest));
+    }
+
+    let first = site.store().claim;
+    let renew = |node| Command::RenewRemoteClaim { node: NodeId(node), previous: first, token: 8 };
+    let report = |claim, ownership| Command::ReportRemoteClaim { claim, ownership, newest: 5 };
+    site.ignore(&renew(2));
+    site.apply(&report(first, Ownership::Sole));
+    site.ignore(&renew(3));
+    site.apply(&renew(2));
+    site.ignore(&report(first, Ownership::Foreign));
+    let second = site.store().claim;
+    site.apply(&report(second, Ownership::Contested));
+    assert_eq!((site.store().keeper, site.store().verified_index), (NodeId(2), first.index));
+
+    // A broker without the URL is no witness, and neither is a new process or a removed node.
+    let witness = |node| Command::ReportRemoteWitness { node: NodeId(node), claim: second, is_witness: true };
+    site.ignore(&witness(3));
+    site.apply(&witness(1));
+    site.apply(&witness(2));
+    site.world.fence(2);
+    assert_eq!(site.store().witnesses.len(), 2);
+    site.start(1);
+    site.world.run_ok(Command::Remove { node: NodeId(2), must_be_empty: false });
+    assert_eq!(site.store().witnesses.len(), 0);
+
+    let take = |node, number| Command::TakeRemoteStore { node: NodeId(node), number, token: 9 };
+    site.ignore(&take(1, second.number));
+    site.ignore(&take(3, 6));
+    site.apply(&take(1, 6));
+    site.ignore(&witness(1));
+    site.apply(&report(site.store().claim, Ownership::Sole));
+    assert_eq!(site.store().ownership, Ownership::Sole);
+}
+
+#[test]
+fn tiering_needs_a_store_and_an_ordinary_topic() {
+    let mut plain = Site { world: World::with_nodes(2) };
+    assert_eq!(plain.try_create("orders", &[ENABLE]), REFUSED);
+    plain.create("orders", &[]);
+    assert_eq!(plain.set_topic("orders", &[ENABLE]), REFUSED);
+
+    let mut site = Site::new();
+    assert_eq!(site.try_create("orders", &[ENABLE, ("cleanup.policy", "delete, Compact")]), REFUSED);
+    assert_eq!(site.try_create("__transaction_state", &[ENABLE, ("cleanup.policy", "delete")]), REFUSED);
+    assert_eq!(site.try_create("_schemas", &[ENABLE]), REFUSED);
+    site.create("orders", &[COMPACT]);
+    assert_eq!(site.set_topic("orders", &[ENABLE]), REFUSED);
+    assert_eq!(site.set_topic("orders", &[ENABLE, ("cleanup.policy", "delete")]), Ok(()));
+}
+
+#[test]
+fn compaction_waits_until_the_remote_logs_are_removed() {
+    let mut site = Site::new();
+    let orders = site.create_uploaded("orders");
+    let previous = site.log(orders).unwrap().version;
+    let remove = site.change(orders, RemoteAction::Remove { previous, version: site.new_id() });
+    site.ignore(&remove);
+    assert_eq!(site.set_topic("orders", &[COMPACT]), REFUSED);
+    assert_eq!(site.set_topic("orders", &DISABLE[..1]), REFUSED);
+    assert_eq!(site.set_topic("orders", &DISABLE), Ok(()));
+
+    let default = [("log.cleanup.policy", "compact")];
+    assert_eq!(site.set_topic("orders", &[COMPACT]), REFUSED);
+    assert_eq!(site.set(ConfigTarget::Cluster, &default), REFUSED);
+    assert_eq!(site.set(ConfigTarget::Node(NodeId(1)), &default), REFUSED);
+
+    let late = site.upload(orders, 60);
+    site.apply(&remove);
+    site.ignore(&late);
+    assert_eq!(site.set(ConfigTarget::Node(NodeId(1)), &default), Ok(()));
+    assert_eq!(site.set_topic("orders", &[ENABLE]), REFUSED);
+
+    assert_eq!(site.set_topic("orders", &[ENABLE, ("cleanup.policy", "delete")]), Ok(()));
+    assert_eq!(site.set(ConfigTarget::Cluster, &default), Ok(()));
+    site.ignore(&late);
+    site.apply(&site.upload(orders, 10));
+}
+
+#[test]
+fn a_deleted_topic_keeps_its_objects_until_it_is_purged() {
+    let mut site = Site::new();
+    let original = site.create_uploaded("orders");
+    let log = site.log(original);
+    let late = site.upload(original, 60);
+    site.delete(original);
+    site.ignore(&late);
+
+    // The restore replaces a topic that has taken the name, and each keeps its own records.
+    let accidental = site.create_uploaded("orders");
+    let replaced = Some(accidental);
+    site.apply(&Command::RestoreTopic {
+        topic: original,
+        name: None,
+        replaced,
+        accepted_losses: vec![],
+        condition: None,
+    });
+    site.ignore(&late);
+    assert_eq!((site.log(original), site.log(accidental).is_some(), site.purged()), (log, true, vec![]));
+
+    site.ignore(&Command::ForgetRemoteTopics { topics: vec![accidental] });
+    site.apply(&Command::PurgeTopics { topics: vec![accidental] });
+    assert_eq!((site.log(original), site.log(accidental), site.purged()), (log, None, vec![accidental]));
+    site.apply(&Command::ForgetRemoteTopics { topics: vec![accidental, accidental, original] });
+
+    // A topic that was never tiered costs no request to the store. One without a commit may still have objects.
+    site.world.defaults.delete_grace_ms = 0;
+    let plain = site.create("plain", &[]);
+    let idle = site.create("idle", &[ENABLE]);
+    site.delete(plain);
+    site.delete(idle);
+    assert_eq!(site.purged(), [idle]);
+}
+
+#[test]
+fn a_recovery_doubts_every_remote_log_and_deletes_nothing() {
+    let mut site = Site::new();
+    let plain = site.create("plain", &[]);
+    let orders = site.create_uploaded("orders");
+    let deleted = site.create_uploaded("deleted");
+    site.delete(deleted);
+    let log = site.log(orders).unwrap();
+    let store = site.store();
+
+    site.world.recover(&[]);
+    let image = site.world.image.clone();
+    let logs: Vec<RemoteLog> = image.remote().logs_of(orders).map(|(_, log)| log).collect();
+    assert_eq!(logs, [RemoteLog { is_recovered: true, ..log }, RemoteLog::UNKNOWN]);
+    assert_eq!((site.log(plain), site.log(deleted), site.purged(), site.store()), (None, None, vec![], store));
+    assert_eq!(snapshot::rebuild(image.applied(), image.hash(), snapshot::records(&image)).ok().as_ref(), Some(&image));
+
+    // The lost metadata may have added the same partition.
+    site.start(1);
+    site.start(2);
+    let topics = vec![NewPartitions { name: "orders".to_owned(), count: 3, assignments: None }];
+    site.apply(&Command::CreatePartitions(CreatePartitions { topics }));
+    assert_eq!(site.world.image.remote().log(orders, PartitionIndex(2)), Some(RemoteLog::UNKNOWN));
+}
+
+#[test]
+fn added_partitions_have_no_remote_log() {
+    let mut site = Site::new();
+    let orders = site.create_uploaded("orders");
+    let topics = vec![NewPartitions { name: "orders".to_owned(), count: 3, assignments: None }];
+    site.apply(&Command::CreatePartitions(CreatePartitions { topics }));
+    assert_eq!(site.world.image.remote().logs_of(orders).count(), 1);
+}
+
+#[test]
+fn an_adopted_stray_looks_for_its_objects_and_a_purged_one_loses_them() {
+    let mut site = Site::new();
+    let adopted = TopicId(text_id("adopted"));
+    let adopt = |settings: &[(&str, &str)]| {
+        Command::AdoptStrays(AdoptStrays { topic: adopted, name: None, configs: to_owned(settings) })
+    };
+    site.report_stray(adopted);
+    assert_eq!(site.run(&adopt(&[ENABLE, COMPACT])).map(drop), REFUSED);
+    assert_eq!(site.run(&adopt(&[ENABLE])), Ok(true));
+    assert_eq!(site.log(adopted), Some(RemoteLog::UNKNOWN));
+    site.apply(&site.change(adopted, RemoteAction::Confirm));
+    assert_eq!(site.log(adopted), None);
+
+    let purged = TopicId(text_id("purged"));
+    site.report_stray(purged);
+    site.apply(&Command::PurgeStrays { topic: purged });
+    assert_eq!(site.purged(), [purged]);
+}
+
+#[test]
+fn a_topic_from_a_backup_continues_above_its_remote_epochs() {
+    let mut site = Site::new();
+    let id = TopicId(text_id("orders"));
+    let version = Some(site.new_id());
+    let log = RemoteLog { start: Offset(2), version, segments: Some(segments(50)), ..Default::default() };
+    site.apply(&restore_from_backup("orders", id, RemoteLog { is_recovered: true, ..log }));
+    assert_eq!((site.log(id), site.state(id).leader_epoch, site.state(id).isr.len()), (Some(log), LeaderEpoch(5), 2));
+
+    // A late duplicate does not undo an upload.
+    site.apply(&site.upload(id, 60));
+    site.ignore(&restore_from_backup("orders", id, log));
+
+    let other = TopicId(text_id("other"));
+    let stray = TopicId(text_id("stray"));
+    site.report_stray(stray);
+    let future = Some(UploadId { index: MetadataIndex(1 << 40), nonce: 0 });
+    let exhausted = Some(RemoteSegments { last_epoch: LeaderEpoch(i32::MAX), ..segments(50) });
+    let cases = [
+        ("renamed", id, log, RejectionCode::TopicAlreadyExists),
+        ("orders", other, log, RejectionCode::TopicAlreadyExists),
+        ("other", stray, log, RejectionCode::TopicAlreadyExists),
+        ("other", TopicId::default(), log, RejectionCode::InvalidRequest),
+        ("other", other, RemoteLog { version: future, ..log }, RejectionCode::InvalidRequest),
+        ("other", other, RemoteLog { version: None, ..log }, RejectionCode::InvalidRequest),
+        ("other", other, RemoteLog { start: Offset(-1), ..log }, RejectionCode::InvalidRequest),
+        ("other", other, RemoteLog { segments: exhausted, ..log }, RejectionCode::PolicyViolation),
+    ];
+    for (name, id, log, code) in cases {
+        assert_eq!(site.run(&restore_from_backup(name, id, log)), Err(code), "{name} with {log:?}");
+    }
+
+    // The keeper would delete the objects of a topic with this id.
+    site.delete(id);
+    assert_eq!(site.run(&restore_from_backup("orders", id, log)), Err(RejectionCode::TopicAlreadyExists));
+    site.apply(&Command::PurgeTopics { topics: vec![id] });
+    site.apply(&Command::ForgetRemoteTopics { topics: vec![id] });
+    assert_eq!(site.run(&restore_from_backup("orders", id, log)), Err(RejectionCode::TopicAlreadyExists));
+}
+
+#[test]
+fn full_metadata_stops_restores_but_no_uploads() {
+    let mut site = Site::new();
+    let orders = site.create("orders", &[ENABLE]);
+    let size = site.world.image.size();
+    site.world.defaults.max_metadata_bytes = 1;
+    site.world.defaults.max_tenant_partitions = 0;
+    site.apply(&site.upload(orders, 50));
+    assert_eq!(site.world.image.size(), size);
+
+    let restore = restore_from_backup("other", TopicId(text_id("other")), RemoteLog::default());
+    assert_eq!(site.run(&restore), Err(RejectionCode::PolicyViolation));
+}
