@@ -17,6 +17,8 @@ use crate::quorum::image::{invalid_data, invalid_metadata};
 ///
 /// SCRAM credentials have an empty salt and empty keys, and sensitive configuration values are replaced by a
 /// placeholder. `before` and `after` may therefore be equal although a record changed such a value.
+///
+/// The records and the images lack the metadata of tiered storage, so a change may have no records.
 pub struct Change {
     /// The log entry that contains the command. Commands that were committed together have the same index.
     pub index: MetadataIndex,
@@ -87,6 +89,8 @@ impl SegmentDecoder {
                     let batch = codec::decode(self.index, entry.batch).map_err(invalid_metadata)?;
                     self.time = batch.header.wall;
                     (self.origins, self.records) = (batch.header.origins.into_iter(), batch.records.into_iter());
+                    // An entry whose records were all left out is still a step, so that readers see no gap.
+                    break;
                 }
                 _ => return Err(invalid_data("a frame is out of order")),
             }

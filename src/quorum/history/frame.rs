@@ -1,4 +1,4 @@
-//! The format of a segment file, and the removal of credentials from what is written to it.
+//! The format of a segment file, and the removal of credentials and uploads from what is written to it.
 //!
 //! A file is a sequence of frames: a header, the chunks of a snapshot, and then log entries. A frame is a length and a
 //! CRC-32C of four bytes each, followed by a `HistoryFrame` message.
@@ -13,7 +13,7 @@ use crate::config::{ValueType, table};
 use crate::grpc::controller as proto;
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::metadata::configs::{ConfigScope, is_delegation_key};
-use crate::metadata::{Image, MetadataRecord, StateHash, codec, snapshot};
+use crate::metadata::{Image, MetadataBatch, MetadataRecord, StateHash, codec, snapshot};
 use crate::quorum::image::{invalid_data, invalid_metadata};
 use crate::quorum::limits::SNAPSHOT_FRAME_BYTES;
 pub(super) use proto::history_frame::Content;
@@ -50,7 +50,7 @@ pub(super) fn decode(buffer: &mut BytesMut) -> io::Result<Option<Content>> {
 /// Appends the frames of a snapshot without credentials to `out`.
 pub(super) fn encode_snapshot(image: &Image, out: &mut Vec<u8>) {
     let index = image.applied().0;
-    let records = snapshot::records(image).map(|mut record| {
+    let records = snapshot::records(image).filter(is_kept).map(|mut record| {
         redact(&mut record);
         record
     });
@@ -63,8 +63,26 @@ pub(super) fn encode_snapshot(image: &Image, out: &mut Vec<u8>) {
 pub(super) fn redact_entry(entry: proto::Entry) -> io::Result<proto::HistoryEntry> {
     let mut batch = codec::decode(MetadataIndex(entry.index), entry.batch).map_err(invalid_metadata)?;
     batch.header.state_hash = StateHash(0);
+    remove_remote_records(&mut batch);
     batch.records.iter_mut().for_each(redact);
     Ok(proto::HistoryEntry { index: entry.index, time_ms: batch.header.wall.0, batch: codec::encode(&batch) })
+}
+
+/// Returns false for the records of tiered storage. Every upload and every claim writes one, so they would soon push
+/// the changes that operators look for out of the history. No other record depends on them.
+fn is_kept(record: &MetadataRecord) -> bool {
+    !matches!(record, MetadataRecord::Remote(_))
+}
+
+/// Also removes the origins that have no records left. The entry itself stays, because readers go by its index.
+fn remove_remote_records(batch: &mut MetadataBatch) {
+    let mut records = batch.records.iter();
+    batch.header.origins.retain_mut(|origin| {
+        let own = records.by_ref().take(origin.record_count as usize);
+        origin.record_count = own.filter(|record| is_kept(record)).count() as u32;
+        origin.record_count > 0
+    });
+    batch.records.retain(is_kept);
 }
 
 fn redact(record: &mut MetadataRecord) {

@@ -9,13 +9,14 @@ use super::segments::{Segments, Settings};
 use super::{SegmentDecoder, Step};
 use crate::base::clock::WallMillis;
 use crate::base::disk::OpenMode;
-use crate::base::ids::{ControllerEpoch, MetadataIndex};
+use crate::base::ids::{ControllerEpoch, MetadataIndex, TopicId, Uuid};
 use crate::base::rng::Rng;
 use crate::base::tests::memory_disk::MemoryDisk;
 use crate::grpc::controller as proto;
 use crate::metadata::bounded::BoundedText;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::record::{FeatureLevel, MetadataHeader, RecordOrigin};
+use crate::metadata::remote::RemoteRecord;
 use crate::metadata::users::{ScramCredential, ScramMechanism};
 use crate::metadata::{Image, MetadataBatch, MetadataRecord, codec};
 
@@ -346,4 +347,24 @@ fn a_file_with_the_highest_id_is_ignored() {
     let mut segments = node.open();
     node.record_days(&mut segments, 2);
     assert_eq!(node.replay(&segments), range(1, 3));
+}
+
+#[test]
+fn the_records_of_tiered_storage_are_left_out_but_their_entries_stay() {
+    let purge = |byte| MetadataRecord::Remote(RemoteRecord::TopicsPurged { topics: vec![TopicId(Uuid([byte; 16]))] });
+    let mut controller = TestController::new(1 << 20);
+    controller.commit(vec![purge(1), set(KEY, "1"), purge(2)]);
+    controller.commit(vec![purge(3)]);
+    let mut segments = controller.open();
+    controller.catch_up(&mut segments).expect("the append should succeed");
+
+    let mut decoder = SegmentDecoder::default();
+    decoder.push(&controller.read(1));
+    let mut changes = Vec::new();
+    while let Some(step) = decoder.next_step().expect("the segment should be valid") {
+        if let Step::Change(change) = step {
+            changes.push((change.index.0, change.records));
+        }
+    }
+    assert_eq!(changes, [(1, vec![set(KEY, "1")]), (2, Vec::new())]);
 }

@@ -1,4 +1,5 @@
-//! Checks that replaying each controller's metadata history gives its image, apart from credentials (I26).
+//! Checks that replaying each controller's metadata history gives its image, apart from credentials and the
+//! metadata of tiered storage (I26).
 
 use std::path::Path;
 use std::sync::Arc;
@@ -51,9 +52,12 @@ fn replay(host: &NodeHost) -> Result<Arc<Image>, String> {
     Ok(last.unwrap_or_default())
 }
 
-/// Returns whether `replayed` equals `image` without its salts, its keys and the credentials of its mirrors.
+/// Returns whether `replayed` equals `image` without its salts, its keys, the credentials of its mirrors and
+/// the metadata of tiered storage.
 fn matches(replayed: &Image, image: &Image) -> bool {
-    snapshot::records(replayed).eq(snapshot::records_without_source_credentials(image).map(|mut record| {
+    let kept =
+        snapshot::records_without_source_credentials(image).filter(|it| !matches!(it, MetadataRecord::Remote(_)));
+    snapshot::records(replayed).eq(kept.map(|mut record| {
         if let MetadataRecord::CredentialChanged { credential: Some(it), .. } = &mut record {
             (it.salt, it.stored_key, it.server_key) = (Vec::new(), Vec::new(), Vec::new());
         }
