@@ -226,6 +226,7 @@ impl Partitions {
             let resolve = || TopicSettings::resolve(partition.topic, image, self.context.me, &self.node);
             let settings = *resolved.entry(partition.topic).or_insert_with(resolve);
             partition.update_writer(image);
+            partition.update_remote_log(image);
             if let Err(error) = partition.configure(settings, &role) {
                 log_failure(&partition.name, partition.index, &error);
             }
@@ -289,6 +290,7 @@ impl Partitions {
         let was_leader = partition.epoch_if_leader().is_some();
         self.note_membership(&partition, assigned);
         partition.update_writer(image);
+        partition.update_remote_log(image);
         if let Err(error) = partition.apply_role(&role) {
             log_failure(&topic.name, index, &error);
         }
@@ -413,6 +415,7 @@ impl Partitions {
             let resolve = || TopicSettings::resolve(key.0, image, me, &self.node);
             let settings = *resolved.entry(key.0).or_insert_with(resolve);
             partition.update_writer(image);
+            partition.update_remote_log(image);
             if let Err(error) = partition.configure(settings, &role) {
                 log_failure(&topic.name, key.1, &error);
             }

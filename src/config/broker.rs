@@ -182,6 +182,12 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
         ),
         long("log.retention.bytes", -1)
             .doc("Partition size above which the oldest segments are deleted, or -1 for no limit."),
+        long("log.local.retention.ms", -2)
+            .at_least(-2)
+            .doc("Time that a tiered topic also keeps uploaded records on the disks, or -2 to use its retention time."),
+        long("log.local.retention.bytes", -2)
+            .at_least(-2)
+            .doc("Size that a tiered partition keeps on disk once it is uploaded, or -2 to use its retention size."),
         int("log.segment.bytes", GIB).at_least(MIB).doc("Size at which a log segment is rolled."),
         unset("log.roll.ms", ValueType::Long)
             .at_least(1)

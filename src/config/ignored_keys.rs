@@ -549,14 +549,6 @@ pub(super) const CLUSTER_WIDE: &[Key] = &scoped(
             .at_least(0)
             .doc("Number of logs that are compacted concurrently.")
             .ignored(reason::ONE_COMPACTION_THREAD),
-        long("log.local.retention.bytes", -2)
-            .at_least(-2)
-            .doc("Local retention size of topics that use tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
-        long("log.local.retention.ms", -2)
-            .at_least(-2)
-            .doc("Local retention time of topics that use tiered storage.")
-            .ignored(reason::NO_TIERED_STORAGE),
         boolean("log.preallocate", false)
             .doc("Whether disk space for a whole segment is reserved when it is created.")
             .ignored(reason::NO_SUCH_COMPONENT),

@@ -63,7 +63,9 @@ pub fn server_key(name: &str) -> Option<&'static Key> {
 /// inherits from an ignored server key is also ignored.
 pub fn ignore_reason(name: &str) -> Option<&'static str> {
     let inherited = || server_ignore_reason(topic_key(name)?.synonyms.first()?.name);
-    server_ignore_reason(name).or_else(inherited).map(|reason| reason.text)
+    // The pattern for Kafka's server keys of tiered storage also matches the topic keys, which are supported.
+    let own = server_ignore_reason(name).filter(|_| !name.starts_with("remote.") || topic_key(name).is_none());
+    own.or_else(inherited).map(|reason| reason.text)
 }
 
 /// Finds the reason why Dohle ignores a server key. `name` may start with `listener.name.<listener>.`.

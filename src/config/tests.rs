@@ -665,12 +665,12 @@ fn explain_shows_the_rule_of_a_default_that_depends_on_the_topic() {
 }
 
 #[test]
-fn enabling_tiered_storage_is_refused_with_the_reason() {
+fn the_topic_keys_of_tiered_storage_are_supported() {
     let key = table::topic_key("remote.storage.enable").expect("the key should be declared");
-    let error = |text: &str| key.parse(text).expect_err(text).to_kafka_message();
-    assert!(error("true").ends_with(": expected false, because Dohle has no tiered storage"), "{}", error("true"));
-    assert!(error("yes").ends_with(": Expected value to be either true or false"), "{}", error("yes"));
-    assert_eq!(key.parse("FALSE"), Ok(Value::Boolean(false)));
+    assert_eq!(key.parse("TRUE"), Ok(Value::Boolean(true)));
+    for name in ["remote.storage.enable", "remote.log.copy.disable", "local.retention.ms", "log.local.retention.ms"] {
+        assert_eq!(ignore_reason(name), None, "{name}");
+    }
 }
 
 #[test]

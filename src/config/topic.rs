@@ -11,9 +11,6 @@ pub(super) const TIMESTAMP: &[&str] = &["CreateTime", "LogAppendTime"];
 
 pub(super) const MIN_ISR_DEFAULT: &str = "2 for a topic with three or more replicas, and 1 for the others";
 
-const NO_TIERED_STORAGE: Constraint =
-    Constraint::Format("false, because Dohle has no tiered storage", |text| text.eq_ignore_ascii_case("false"));
-
 const THROTTLED: Constraint = Constraint::Format("PARTITION:BROKER or *", |pair| {
     let number = |text: &str| text.parse::<u32>().is_ok();
     pair == "*" || pair.split_once(':').is_some_and(|(partition, broker)| number(partition) && number(broker))
@@ -87,7 +84,7 @@ pub(super) const KEYS: &[Key] = &scoped(
         int("segment.bytes", GIB)
             .at_least(MIB)
             .inherits(&[synonym("log.segment.bytes")])
-            .doc("Size at which a log segment is rolled."),
+            .doc("Size at which a log segment is rolled. The default of a tiered topic is 128 MiB."),
         long("segment.ms", 7 * DAY)
             .at_least(1)
             .inherits(&[synonym("log.roll.ms"), scaled_synonym("log.roll.hours", HOUR)])
@@ -162,21 +159,26 @@ pub(super) const KEYS: &[Key] = &scoped(
         list("follower.replication.throttled.replicas", "")
             .allow(THROTTLED)
             .doc("Replicas to throttle in Kafka. Dohle always throttles those that are being added or rebuilt."),
-        // Dohle has no tiered storage. These keys are declared because Kafka's tools request every topic key.
-        boolean("remote.storage.enable", false)
-            .allow(NO_TIERED_STORAGE)
-            .doc("Whether the topic uses tiered storage. Must be false, because Dohle has no tiered storage."),
+        // Tiered storage.
+        boolean("remote.storage.enable", false).doc(
+            "Whether closed segments are uploaded to the store at dohle.remote.url, and read from there once they have \
+             left the disks. A compacted topic cannot be tiered.",
+        ),
         boolean("remote.log.copy.disable", false)
-            .doc("Whether uploads to tiered storage are paused. Has no effect in Dohle."),
+            .doc("Whether uploads are paused. The remote records stay readable until retention deletes them."),
         boolean("remote.log.delete.on.disable", false)
-            .doc("Whether disabling tiered storage deletes the remote data. Has no effect in Dohle."),
+            .doc("Whether remote.storage.enable may be set back to false, which deletes the remote records."),
         long("local.retention.ms", -2)
             .at_least(-2)
             .inherits(&[synonym("log.local.retention.ms")])
-            .doc("Local retention time of a tiered topic, or -2 to use retention.ms."),
-        long("local.retention.bytes", -2)
-            .at_least(-2)
-            .inherits(&[synonym("log.local.retention.bytes")])
-            .doc("Local retention size of a tiered topic, or -2 to use retention.bytes."),
+            .doc("Time that uploaded records also stay on the disks, -1 for no limit, or -2 to use retention.ms."),
+        long("local.retention.bytes", -2).at_least(-2).inherits(&[synonym("log.local.retention.bytes")]).doc(
+            "Size of a tiered partition on disk above which uploaded segments are deleted there, -1 for no limit, or \
+             -2 to use retention.bytes.",
+        ),
+        long("dohle.remote.roll.ms", 10 * MINUTE).at_least(1).doc(
+            "Age at which a tiered partition closes its active segment so that it can be uploaded, even if no more \
+             records arrive.",
+        ),
     ],
 );

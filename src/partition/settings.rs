@@ -7,10 +7,10 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, NodeId, TopicId};
 use crate::base::time::to_millis;
 use crate::config::key::{Key, Value};
-use crate::config::{ResolvedConfig, TopicKeyName, key, table};
+use crate::config::{Origin, ResolvedConfig, TopicKeyName, key, table};
 use crate::log::{CleanerConfig, LogOptions, Retention};
 use crate::metadata::Image;
-use crate::metadata::configs::ConfigScope;
+use crate::metadata::configs::{ConfigScope, TIERED_SEGMENT_BYTES};
 use crate::record::Codec;
 use crate::record::check::{BatchRules, RecordField, TimestampType};
 use crate::record::compression::Compression;
@@ -83,7 +83,7 @@ impl TopicSettings {
         let lookup = TopicConfigLookup { topic, image, me, node };
         Self {
             log: LogOptions {
-                segment_bytes: lookup.number(key!("segment.bytes")).try_into().unwrap_or(u32::MAX),
+                segment_bytes: lookup.segment_bytes().try_into().unwrap_or(u32::MAX),
                 segment_ms: lookup.segment_ms(),
                 segment_jitter_ms: lookup.number(key!("segment.jitter.ms")),
                 index_interval_bytes: lookup.number(key!("index.interval.bytes")).try_into().unwrap_or(u32::MAX),
@@ -105,6 +105,7 @@ impl TopicSettings {
             schema_fields: lookup.schema_fields(),
             producer_idle_ms: node.number(key!("producer.id.expiration.ms")).unsigned_abs(),
             resumed_epoch: image.topics().get(topic).and_then(|topic| topic.foreign_epochs.resumed_epoch()),
+            tiering: lookup.tiering(),
         }
     }
 
@@ -188,6 +189,38 @@ impl TopicConfigLookup<'_> {
         self.list(key!("cleanup.policy")).iter().any(|wanted| wanted == policy)
     }
 
+    fn segment_bytes(&self) -> i64 {
+        let key = topic_key::<i64>(key!("segment.bytes"));
+        let is_default = || {
+            let dynamic = self.dynamic_value(key, &[ConfigScope::Node(self.me), ConfigScope::Cluster]);
+            dynamic.is_none() && *self.node.inherited(key).1 == Origin::Default
+        };
+        if self.image.configs().is_tiering_enabled(self.topic) && is_default() {
+            return TIERED_SEGMENT_BYTES;
+        }
+        self.number(key!("segment.bytes"))
+    }
+
+    /// Returns the default for a topic that is not tiered, whose other settings for tiering have no effect.
+    fn tiering(&self) -> TieringSettings {
+        if !self.image.is_tiered(self.topic) {
+            return TieringSettings::default();
+        }
+        let limit = |local, total| {
+            let local = self.number(local);
+            Some(if local == -2 { self.number(total) } else { local }).filter(|number| *number >= 0)
+        };
+        TieringSettings {
+            is_enabled: self.image.configs().is_tiering_enabled(self.topic),
+            is_copy_disabled: self.boolean(key!("remote.log.copy.disable")),
+            local: Retention {
+                ms: limit(key!("local.retention.ms"), key!("retention.ms")),
+                bytes: limit(key!("local.retention.bytes"), key!("retention.bytes")).map(i64::unsigned_abs),
+            },
+            roll_ms: self.number(key!("dohle.remote.roll.ms")).unsigned_abs(),
+        }
+    }
+
     /// Returns `segment.ms`. For a compacted topic, the value is capped at `max.compaction.lag.ms`.
     fn segment_ms(&self) -> i64 {
         let own = self.number(key!("segment.ms"));
@@ -200,9 +233,11 @@ impl TopicConfigLookup<'_> {
             ms: limit(key!("retention.ms")),
             bytes: limit(key!("retention.bytes")).map(i64::unsigned_abs),
         };
+        // A tiered topic can inherit compaction from a default that the controller has not seen.
+        let is_compacted = self.has_policy("compact") && !self.image.is_tiered(self.topic);
         CleanupPolicy {
             delete: self.has_policy("delete").then(retention),
-            compact: self.has_policy("compact").then(|| self.compaction_rules()),
+            compact: is_compacted.then(|| self.compaction_rules()),
             delete_delay_ms: self.number(key!("file.delete.delay.ms")).unsigned_abs(),
         }
     }
@@ -281,7 +316,41 @@ mod tests {
     use crate::base::ids::{MetadataIndex, Uuid};
     use crate::base::limits::MAX_BATCH_BYTES;
     use crate::config;
+    use crate::config::RawSetting;
     use crate::metadata::MetadataRecord;
+
+    /// Resolves a topic with the settings `own`, on a node whose file has `node_setting`.
+    fn resolve(node_setting: &str, own: &[(&'static str, &'static str)]) -> TopicSettings {
+        let topic = TopicId(Uuid([7; 16]));
+        let (node, _) = config::load(None, [], &[RawSetting::from_set_arg(node_setting).expect("key=value")]);
+        let mut image = Image::default();
+        image.apply(MetadataIndex(1), &MetadataRecord::TopicCreated { topic, name: "films".to_owned() });
+        for &(key, value) in own {
+            let scope = ConfigScope::Topic(topic);
+            image.apply(MetadataIndex(1), &MetadataRecord::ConfigSet { scope, key: key.into(), value: value.into() });
+        }
+        TopicSettings::resolve(topic, &image, NodeId(1), &node)
+    }
+
+    #[test]
+    fn a_tiered_topic_has_its_own_defaults_and_is_never_compacted() {
+        let enable = ("remote.storage.enable", "true");
+        let plain = resolve("log.cleanup.policy=compact", &[("local.retention.ms", "5")]);
+        assert_eq!((plain.tiering, plain.log.segment_bytes), (TieringSettings::default(), 1 << 30));
+        assert!(plain.cleanup.compact.is_some(), "an ordinary topic should inherit compaction");
+
+        let tiered = resolve("log.cleanup.policy=compact", &[enable, ("retention.ms", "9")]);
+        let local = Retention { ms: Some(9), bytes: None };
+        assert_eq!(
+            tiered.tiering,
+            TieringSettings { is_enabled: true, is_copy_disabled: false, local, roll_ms: 600_000 }
+        );
+        assert_eq!((tiered.cleanup.compact, tiered.cleanup.delete, tiered.log.segment_bytes), (None, None, 128 << 20));
+
+        let limited = resolve("log.local.retention.bytes=7", &[enable, ("local.retention.ms", "-1")]);
+        assert_eq!(limited.tiering.local, Retention { ms: None, bytes: Some(7) });
+        assert_eq!(resolve("log.segment.bytes=1073741824", &[enable]).log.segment_bytes, 1 << 30);
+    }
 
     #[test]
     fn max_message_bytes_is_capped_at_the_replication_limit() {

@@ -9,8 +9,11 @@
 //! The *start* is what clients see. The *local start* is `Log::log_start`. They are the same unless the partition has a
 //! remote log.
 
+use std::sync::Arc;
+
 use super::state::{Partition, PartitionInner};
 use crate::base::ids::Offset;
+use crate::metadata::Image;
 use crate::metadata::remote::RemoteLog;
 
 impl PartitionInner {
@@ -34,5 +37,20 @@ impl Partition {
     /// Returns the remote log as of the last metadata image that this replica has applied, unless it is removed.
     pub fn remote_log(&self) -> Option<RemoteLog> {
         self.lock().remote
+    }
+
+    /// Takes the remote log from the metadata. Call this before applying a role from the same image, so that a new
+    /// leader knows every upload that its predecessors have committed (T6).
+    pub fn update_remote_log(self: &Arc<Self>, image: &Image) {
+        let remote = image.remote().live_log(self.topic, self.index);
+        if remote == self.remote_log() {
+            return;
+        }
+        self.with_state(|state, effects| {
+            state.remote = remote;
+
+            // A new start or a new upload may let local segments go.
+            state.request_maintenance(self, effects);
+        });
     }
 }

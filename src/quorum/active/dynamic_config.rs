@@ -35,14 +35,18 @@ fn unknown_key(kind: &str, name: &str, keys: &'static [Key]) -> String {
     format!("Unknown {kind} config name: {name}{}", suggestion.unwrap_or_default())
 }
 
-/// Checks a group's settings together: each value must be within the server's bounds, and each session timeout must
-/// exceed its heartbeat interval.
+/// Checks the settings of a tiered topic or of a group together. A group's values must be within the server's bounds,
+/// and each session timeout must exceed its heartbeat interval.
 pub(crate) fn validate_together(
     node: &ResolvedConfig,
     scope: &ConfigScope,
     set: &ConfigValues<'_>,
 ) -> Result<(), HintedError> {
-    let ConfigScope::Group(_) = scope else { return Ok(()) };
+    match scope {
+        ConfigScope::Topic(_) => return validate_tiering(node, set),
+        ConfigScope::Cluster | ConfigScope::Node(_) => return Ok(()),
+        ConfigScope::Group(_) => {}
+    }
     let keys = set.iter().filter_map(|(name, text)| Some((table::group_key(name)?, text)));
     for (key, text) in keys {
         let Ok(Value::Integer(number)) = key.parse(text) else { continue };
@@ -76,6 +80,44 @@ pub(crate) fn validate_together(
             _ => Ok(()),
         }
     })
+}
+
+/// Applies Kafka's rules for a topic with `remote.storage.enable=true`, with Kafka's messages.
+fn validate_tiering(node: &ResolvedConfig, set: &ConfigValues<'_>) -> Result<(), HintedError> {
+    let value = |name: &str| {
+        let key = table::topic_key(name).expect("every setting of tiered topics should be declared");
+        set.get(name).and_then(|text| key.parse(text).ok()).unwrap_or_else(|| node.inherited(key).0)
+    };
+    if value("remote.storage.enable") != Value::Boolean(true) {
+        return Ok(());
+    }
+    if matches!(value("cleanup.policy"), Value::List(items) if items.iter().any(|item| item == "compact")) {
+        return Err(HintedError::new(
+            "Remote log storage only supports topics with cleanup.policy=delete or cleanup.policy being an empty list.",
+        ));
+    }
+    let is_copy_disabled = value("remote.log.copy.disable") == Value::Boolean(true);
+    for (local_key, total_key) in [("local.retention.bytes", "retention.bytes"), ("local.retention.ms", "retention.ms")]
+    {
+        let (Value::Integer(local), Value::Integer(total)) = (value(local_key), value(total_key)) else { continue };
+        let invalid = format!("Invalid value {local} for configuration {local_key}");
+        let message = if local == -2 {
+            continue;
+        } else if total >= 0 && local == -1 {
+            format!("{invalid}: Value must not be -1 as {total_key} value is set as {total}.")
+        } else if total >= 0 && local > total {
+            format!("{invalid}: Value must not be more than {total_key} property value: {total}")
+        } else if is_copy_disabled && local != total {
+            format!(
+                "When `remote.log.copy.disable` is set to true, the `{local_key}` and `{total_key}` must be set to the \
+                 identical value because there will be no more logs copied to the remote storage."
+            )
+        } else {
+            continue;
+        };
+        return Err(HintedError::new(message));
+    }
+    Ok(())
 }
 
 /// Returns the default value of a list-typed key, or `None` for any other key.
@@ -135,6 +177,37 @@ mod tests {
         assert!(required.unwrap_err().message.contains("need no certificate"));
         assert_eq!(list_default(topic, "cleanup.policy").as_deref(), Some("delete"));
         assert_eq!(list_default(topic, "retention.ms"), None);
+    }
+
+    #[test]
+    fn the_local_retention_of_a_tiered_topic_must_fit_its_retention() {
+        let topic = &ConfigScope::Topic(TopicId::default());
+        let error_for = |node_setting: &str, own: &str| {
+            let (settings, _) = load(None, [], &[RawSetting::from_set_arg(node_setting).expect("key=value")]);
+            let own = own.split_whitespace().filter_map(|it| it.split_once('='));
+            let set: ConfigValues<'_> = [("remote.storage.enable", "true")].into_iter().chain(own).collect();
+            validate_together(&settings, topic, &set).err().map(|error| error.message)
+        };
+        let hour = "log.retention.hours=1";
+        let cases = [
+            (hour, "", None),
+            (hour, "local.retention.ms=3600000", None),
+            (hour, "local.retention.ms=3600001", Some("not be more than retention.ms property value: 3600000")),
+            (hour, "local.retention.ms=3600001 remote.storage.enable=false", None),
+            (hour, "local.retention.ms=-1", Some("must not be -1")),
+            (hour, "local.retention.ms=-1 retention.ms=-1 local.retention.bytes=9", None),
+            (hour, "local.retention.bytes=9 retention.bytes=8", Some("more than retention.bytes")),
+            (hour, "remote.log.copy.disable=true", None),
+            (hour, "remote.log.copy.disable=true local.retention.ms=5", Some("identical value")),
+            ("log.local.retention.ms=9", "retention.ms=8", Some("Invalid value 9")),
+            ("log.cleanup.policy=compact", "", Some("only supports topics with cleanup.policy=delete")),
+            ("log.cleanup.policy=compact", "cleanup.policy=delete", None),
+        ];
+        for (node_setting, own, expected) in cases {
+            let error = error_for(node_setting, own);
+            assert_eq!(error.is_some(), expected.is_some(), "{own}: {error:?}");
+            assert!(error.unwrap_or_default().contains(expected.unwrap_or_default()), "{own}");
+        }
     }
 
     #[test]

@@ -37,9 +37,10 @@ const RECORDINGS: &[(&str, &[&str])] = &[
 ];
 
 /// Topic configs that the recorded release of Kafka does not have.
-const DOHLE_CONFIGS: [&str; 5] = [
+const DOHLE_CONFIGS: [&str; 6] = [
     "compression.validation.enable",
     "dohle.key.schema.validation",
+    "dohle.remote.roll.ms",
     "dohle.value.schema.validation",
     "durability",
     "errors.deadletterqueue.group.enable",

@@ -24,7 +24,7 @@ use dohle::metadata::record::FeatureLevel;
 use dohle::metadata::{Image, MetadataRecord};
 use dohle::partition::{
     AppendResult, BrokerContext, CleanupPolicy, FlushPolicy, ParkedAppend, Partition, PartitionEffect, PartitionError,
-    ProducerLoader, TargetRole, TopicSettings,
+    ProducerLoader, TargetRole, TieringSettings, TopicSettings,
 };
 use dohle::quorum::{Quorum, SetOnce};
 use dohle::record::check::TimestampType;
@@ -136,6 +136,7 @@ impl Cluster {
             rack: None,
             version: "0".into(),
             max_feature_level: FeatureLevel(1),
+            has_remote_store: false,
         };
         if let Some(before) = self.image.nodes().get(id).filter(|before| !before.is_fenced()).map(|before| before.epoch)
         {
@@ -512,5 +513,6 @@ pub fn settings() -> TopicSettings {
         schema_fields: &[],
         producer_idle_ms: 60_000,
         resumed_epoch: None,
+        tiering: TieringSettings::default(),
     }
 }

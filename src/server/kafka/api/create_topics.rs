@@ -34,9 +34,10 @@ use crate::server::kafka::request::fields::find_duplicates;
 const METADATA_TOPIC: &str = "__cluster_metadata";
 
 /// The topic configuration keys that exist in Dohle but not in Kafka 4.3.
-const DOHLE_ONLY_KEYS: [&str; 5] = [
+const DOHLE_ONLY_KEYS: [&str; 6] = [
     "compression.validation.enable",
     "dohle.key.schema.validation",
+    "dohle.remote.roll.ms",
     "dohle.value.schema.validation",
     "durability",
     "errors.deadletterqueue.group.enable",

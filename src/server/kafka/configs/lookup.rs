@@ -11,7 +11,7 @@ use crate::base::ids::{NodeId, TopicId};
 use crate::config::key::{Key, Scope, Value};
 use crate::config::problem::Origin;
 use crate::config::{CLUSTER_SETTING_KEYS, ResolvedConfig, table};
-use crate::metadata::configs::{ConfigScope, Configs, MIN_INSYNC_REPLICAS};
+use crate::metadata::configs::{ConfigScope, Configs, MIN_INSYNC_REPLICAS, TIERED_SEGMENT_BYTES};
 use crate::metadata::partitions::effective_min_isr;
 
 /// The source of a configuration value. The discriminants are the codes used by DescribeConfigs.
@@ -55,6 +55,12 @@ impl ConfigLookup<'_> {
             && let Some(default) = values.last_mut()
         {
             default.value = Value::Integer(effective_min_isr(None, replicas) as i64);
+        }
+        if key.name == "segment.bytes"
+            && topic.is_some_and(|topic| self.configs.is_tiering_enabled(topic))
+            && let Some(default) = values.last_mut()
+        {
+            default.value = Value::Integer(TIERED_SEGMENT_BYTES);
         }
         values
     }

@@ -39,8 +39,8 @@ const MAX_VALUE_BYTES: usize = 64;
 /// The number of different settings that are reported as not copied. The source chooses their names.
 const MAX_OMITTED_KEYS: usize = 100;
 
-const TIERED_STORAGE: &str = "Dohle has no tiered storage, so the remote records are copied to the brokers' disks too, \
-                              and need more space than the source reports";
+const TIERED_STORAGE: &str = "each cluster has its own store. Until you set it on the copy, the source's remote \
+                              records take space on the brokers' disks, which is more than the source reports";
 
 /// The treatment of one setting.
 #[derive(PartialEq, Eq, Debug)]
@@ -123,7 +123,7 @@ fn classify(name: &str, text: &str, config_source: i8) -> Verdict {
     if name == "remote.storage.enable" && text.trim().eq_ignore_ascii_case("true") {
         return Verdict::Omit(TIERED_STORAGE);
     }
-    if name.starts_with("remote.") || name.starts_with("local.retention.") {
+    if ["remote.", "dohle.remote.", "local.retention."].into_iter().any(|prefix| name.starts_with(prefix)) {
         return Verdict::Skip;
     }
     let omit_if =
@@ -194,6 +194,7 @@ mod tests {
             ("remote.storage.enable", "false", BUILT_IN_DEFAULT, Verdict::Skip),
             ("remote.storage.enable", "true", SET_ON_TOPIC, Verdict::Omit(TIERED_STORAGE)),
             ("local.retention.ms", "1000", SET_ON_TOPIC, Verdict::Skip),
+            ("dohle.remote.roll.ms", "1000", SET_ON_TOPIC, Verdict::Skip),
         ];
         for (name, value, config_source, expected) in cases {
             assert_eq!(classify(name, value, config_source), expected, "{name}={value} from source {config_source}");
