@@ -69,7 +69,7 @@ fn is_from_leader(image: &Image, node: NodeId, change: &RemoteLogChange) -> bool
     partition.is_some_and(|it| it.state.leader == Some(node) && it.state.leader_epoch == change.leader_epoch)
 }
 
-/// What a change depends on, apart from the log itself.
+/// The facts on which a change depends, apart from the log itself.
 #[derive(Clone, Copy)]
 struct Conditions {
     /// Whether the topic has `remote.storage.enable=true`.
@@ -103,7 +103,11 @@ fn next_log(current: Option<RemoteLog>, action: RemoteAction, conditions: Condit
             let is_accepted = may_commit && follows(previous, version) && new.is_valid() && new.end() >= old.end();
             if is_accepted { Some(new) } else { current }
         }
-        RemoteAction::AdvanceStart(start) => Some(RemoteLog { start: start.max(old.start), is_removed: false, ..old }),
+        RemoteAction::AdvanceStart(start) => {
+            // Only a replica that is about to lead looks for a newer list, and this one leads already.
+            let is_recovered = old.is_recovered && is_live;
+            Some(RemoteLog { start: start.max(old.start), is_removed: false, is_recovered, ..old })
+        }
         RemoteAction::Confirm if old == RemoteLog::UNKNOWN => None,
         RemoteAction::Confirm => current.map(|log| RemoteLog { is_recovered: false, ..log }),
         RemoteAction::Remove { previous, version } => {
@@ -264,7 +268,7 @@ mod tests {
             (None, AdvanceStart(Offset(-7)), ENABLED, Some(log(0, 0, 0))),
             (live, AdvanceStart(Offset(70)), DISABLED, Some(log(3, 70, 50))),
             (live.map(recovered), AdvanceStart(Offset(20)), FOREIGN, Some(recovered(log(3, 20, 50)))),
-            (Some(removed(3)), AdvanceStart(Offset(7)), ENABLED, Some(log(3, 7, 0))),
+            (Some(recovered(removed(3))), AdvanceStart(Offset(7)), ENABLED, Some(log(3, 7, 0))),
             (live.map(recovered), Confirm, FOREIGN, live),
             (Some(RemoteLog::UNKNOWN), Confirm, ENABLED, None),
             (live, remove(3, 4), DISABLED, Some(removed(4))),

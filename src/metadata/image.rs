@@ -165,7 +165,7 @@ impl Image {
     }
 
     /// Returns a placeholder for each partition from `first` on that has no remote log, but for which lost metadata may
-    /// have committed one. Without it, consumers of the uploaded records would be told that those are gone.
+    /// have committed one. Without it, consumers of the uploaded records would reset their offsets.
     pub(crate) fn unknown_remote_logs(
         &self,
         topic: TopicId,

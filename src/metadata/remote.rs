@@ -1,4 +1,4 @@
-//! What the metadata knows about tiered storage: the cluster's directory in the store, and each partition's remote log.
+//! The metadata of tiered storage: the cluster's directory in the store, and each partition's remote log.
 //!
 //! The list of a partition's remote segments is itself an object in the store. The metadata holds only its name, its
 //! checksum and a few totals, so it does not grow with the number of segments. `remote/mod.rs` defines the rules T1 to
@@ -48,7 +48,7 @@ pub struct Checksum {
 /// The part of a partition that is in the store, and the offset at which the partition starts for clients (T2, T4).
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RemoteLog {
-    /// It may be at or above the end of `segments`, which then hold nothing that is visible.
+    /// The start may be at or above the end of `segments`, which then hold nothing that is visible.
     pub start: Offset,
     /// The id of the last committed attempt, which names the segment list.
     pub version: Option<UploadId>,
@@ -97,7 +97,7 @@ impl RemoteLog {
     }
 }
 
-/// What a leader must know about a segment list in order to decide whether to load it.
+/// The checksum of a segment list, and the totals from which a leader decides whether to load it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RemoteSegments {
     pub list: Checksum,
@@ -153,7 +153,7 @@ pub struct Claim {
     pub index: MetadataIndex,
 }
 
-/// What the cluster may do with its directory. A greater value allows less.
+/// The cluster's rights to its directory. A greater value allows less.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Ownership {
     Sole,
