@@ -118,7 +118,9 @@ impl Site {
 
     fn report_stray(&mut self, topic: TopicId) {
         let partitions = BTreeMap::from([(FIRST, LogEnd { epoch: LeaderEpoch(0), offset: Offset(60) })]);
-        let strays = Arc::new(BTreeMap::from([(topic, StrayTopic { name: topic.to_string(), bytes: 1, partitions })]));
+        let starts = BTreeMap::new();
+        let stray = StrayTopic { name: topic.to_string(), bytes: 1, partitions, starts, has_unknown_start: false };
+        let strays = Arc::new(BTreeMap::from([(topic, stray)]));
         let node = NodeId(1);
         self.world.run_ok(Command::ReportStrays { node, epoch: self.world.epoch(node), strays });
     }
@@ -369,7 +371,8 @@ fn an_adopted_stray_looks_for_its_objects_and_a_purged_one_loses_them() {
     let mut site = Site::new();
     let adopted = TopicId(text_id("adopted"));
     let adopt = |settings: &[(&str, &str)]| {
-        Command::AdoptStrays(AdoptStrays { topic: adopted, name: None, configs: to_owned(settings) })
+        let configs = to_owned(settings);
+        Command::AdoptStrays(AdoptStrays { topic: adopted, name: None, configs, allow_deleted_records: false })
     };
     site.report_stray(adopted);
     assert_eq!(site.run(&adopt(&[ENABLE, COMPACT])).map(drop), REFUSED);
