@@ -30,6 +30,7 @@ pub mod partition;
 pub mod peer_transport;
 pub mod quorum;
 pub mod record;
+pub mod remote;
 pub mod replication_rules;
 pub mod replication_streams;
 pub mod schema;

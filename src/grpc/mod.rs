@@ -70,6 +70,11 @@ pub mod peer {
     tonic::include_proto!("dohle.peer.v1");
 }
 
+/// The objects of tiered storage.
+pub mod remote {
+    tonic::include_proto!("dohle.remote.v1");
+}
+
 /// The protobuf descriptors of the admin services, including documentation, for gRPC reflection.
 pub const ADMIN_DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/admin.descriptors"));
 

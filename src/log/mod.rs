@@ -90,10 +90,14 @@ pub(crate) use recovery::last_copy::{InvalidTail, LastCopy};
 pub use recovery::{LastShutdown, RecoveredLog, RecoveryParams, TruncatedTail};
 
 pub use recovery::snapshot::ProducerEntry;
+pub(crate) use recovery::snapshot::{decode as decode_snapshot, encode as encode_snapshot};
 
 pub(crate) mod copy;
 pub use copy::LogCopy;
 pub(crate) use copy::LogFiles;
+
+mod export;
+pub(crate) use export::LogExport;
 
 mod checkpoint;
 

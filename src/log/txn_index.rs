@@ -127,7 +127,7 @@ impl Log {
 
     /// Counts the truncations and compaction swaps. Unlike the log's version, this ignores rolls, which can be so
     /// frequent that a long search would never be current.
-    fn count_rewrites(&self) -> u64 {
+    pub(super) fn count_rewrites(&self) -> u64 {
         self.generation + self.swaps
     }
 }

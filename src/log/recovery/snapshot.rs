@@ -103,7 +103,7 @@ impl Log {
     }
 }
 
-fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
+pub(crate) fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
     let mut body = Vec::with_capacity(4 + producers.len() * ENTRY_LEN);
     body.put_i32(producers.len() as i32);
     for producer in producers {
@@ -124,7 +124,7 @@ fn encode(producers: &[ProducerEntry]) -> Vec<u8> {
 }
 
 /// Decodes a snapshot. Returns `None` if it is incomplete or corrupt.
-fn decode(bytes: &[u8]) -> Option<Vec<ProducerEntry>> {
+pub(crate) fn decode(bytes: &[u8]) -> Option<Vec<ProducerEntry>> {
     let (mut head, mut body) = bytes.split_at_checked(HEADER_LEN)?;
     if head.get_i16() != VERSION || head.get_u32() != crc32c::crc32c(body) {
         return None;

@@ -1,0 +1,90 @@
+//! The objects of tiered storage, and a broker's access to the store that holds them.
+//!
+//! The *store* is a bucket or a directory. A *remote segment* is what one upload wrote, and a partition's *segment
+//! list* names its remote segments. The *start* is the first offset that clients see. The *local start* is the first
+//! offset on the broker's disk, which is all that the log and replication know.
+//!
+//! ```text
+//!  <dohle.remote.url>/<cluster id>.<token>/
+//!    owner/marker                       shows that this is the cluster's directory
+//!    owner/claim-<number>-<token>       shows which copy of the cluster uses it
+//!    owner/conflict-<number>-<token>    left by a copy that has found another one's claim
+//!    backups/<claim>-<index>-<nonce>    the metadata and the group offsets
+//!    topics/<topic id>/<partition>/
+//!      <index>.<nonce>.list             a segment list, with the checksums of summaries and snapshots
+//!      <index>.<nonce>.summary          the blocks of a segment with their checksums, and its aborted transactions
+//!      <index>.<nonce>.snapshot         the producer state at the segment's end, in Kafka's format
+//!      <index>.<nonce>.00000.log        a data object: record batches in Kafka's format
+//! ```
+//!
+//! Code and tests in several modules cite these rules:
+//!
+//! - **T1.** Objects never change, and a name is never used twice. Everything that one attempt writes has the same
+//!   `UploadId`: the index of the leader's metadata image when the attempt began, and a random number. An attempt
+//!   writes at most one remote segment, and then a new segment list. Checksums form a chain from the metadata to every
+//!   byte.
+//! - **T2.** The metadata holds one `RemoteLog` for each partition, which names the current segment list. The
+//!   controller changes it only for the current leader in its leader epoch, and only if the attempt was built on the
+//!   current version.
+//! - **T3.** A remote segment continues the previous one, or begins at the batch that holds the start if that has
+//!   passed the remote end. It ends where a closed local segment ends, at or below the last stable offset. Its summary
+//!   has every aborted transaction that overlaps it.
+//! - **T4.** A partition is *tiered* if its topic has `remote.storage.enable=true`, or if it has a `RemoteLog` that is
+//!   not removed. Its start then moves only through the metadata, which needs no access to the store. Only the leader
+//!   moves the local start, and followers follow it. It moves it up to the start or, for local retention, to the end
+//!   of a remote segment whose id is below `RemoteStore::verified_index`, and then only if every replica is in
+//!   `RemoteStore::witnesses`.
+//! - **T5.** The leader reads an offset from the start up to the local start from the store. If that fails for any
+//!   reason, including a gap between the remote end and the local start, the reader gets a retriable storage error. It
+//!   never gets `OFFSET_OUT_OF_RANGE`, or later records instead. The timestamps and leader epochs of such
+//!   offsets come from the segment list.
+//! - **T6.** A follower that must restart its log at the leader's local start first loads the producer state of that
+//!   offset from the store, unless nothing before it is visible. It copies only the leader's local log. Elections do
+//!   not consider the store. A new leader whose log does not contain the remote end, with its epoch, restarts its log
+//!   there before it leads, so no remote offset is ever assigned again.
+//! - **T7.** The cluster's directory has a random name and a marker, which one broker writes before the metadata
+//!   records the name. A node writes or deletes only while it sees the marker and the cluster's latest claim, and a
+//!   leader looks again between an upload and its commit.
+//! - **T8.** One broker at a time, the *keeper*, regularly commits the next numbered *claim* with a random token,
+//!   writes it next to the marker, and lists the claims. A cluster that finds another's claim with that number or a
+//!   higher one was forked from the cluster that uses the store, or has lost metadata. It stops uploading and deleting,
+//!   and leaves a *conflict notice*, on which the other cluster stops deleting. `dohle remote claim` ends either state.
+//!   `verified_index` is the index of the claim before the last verified one, so that the loser has had a whole round
+//!   to leave its notice.
+//! - **T9.** Only the keeper deletes objects, with an image from before `verified_index`. It deletes only those that no
+//!   later version can name and that the newest backup does not name: those of an older `UploadId` than the
+//!   `RemoteLog`'s that are not in its segment list, and those of a topic whose purge the metadata records. It looks at
+//!   the claims again between listing objects and deleting them. No clock is involved. Unknown objects are only
+//!   reported.
+//!
+//! Start reading at `segment_list.rs`, then `summary.rs`, `writer.rs` and `bucket.rs`.
+
+mod access;
+mod bucket;
+mod encoding;
+mod error;
+mod keys;
+mod list_cache;
+mod owner;
+mod rate_limiter;
+mod segment_list;
+mod stats;
+mod summary;
+#[cfg(test)]
+mod tests;
+mod transfers;
+mod writer;
+
+pub use access::RemoteAccess;
+pub use bucket::{Bucket, RemoteObject};
+pub use encoding::checksum_of;
+pub use error::RemoteError;
+pub use keys::{
+    ObjectKind, PartitionKey, TOPICS_PREFIX, object_key, parse_object_name, partition_prefix, topic_prefix,
+};
+pub use owner::{MARKER_KEY, OwnerObjects, claim_key, conflict_key};
+pub use rate_limiter::RateLimiter;
+pub use segment_list::{RemoteSegment, SegmentList};
+pub use stats::{DamagedObject, LastError, Operation, OperationCounts, RemoteCounts, RemoteStats};
+pub use summary::{Block, Summary};
+pub use writer::SegmentWriter;

@@ -1,0 +1,82 @@
+//! The objects that show who owns a directory of the store: its marker, claims and conflict notices (T7, T8).
+//!
+//! Their names say everything, so one listing reads them all.
+
+use super::bucket::Bucket;
+use super::error::RemoteError;
+use crate::metadata::remote::{Ownership, RemoteStore};
+
+const OWNER_PREFIX: &str = "owner/";
+const CLAIM_PREFIX: &str = "owner/claim-";
+const CONFLICT_PREFIX: &str = "owner/conflict-";
+pub const MARKER_KEY: &str = "owner/marker";
+
+/// The most objects in the listing. The keeper deletes old claims, so there are normally only a few.
+const MAX_OWNER_OBJECTS: usize = 100_000;
+
+pub fn claim_key(number: u64, token: u64) -> String {
+    numbered_key(CLAIM_PREFIX, number, token)
+}
+
+pub fn conflict_key(number: u64, token: u64) -> String {
+    numbered_key(CONFLICT_PREFIX, number, token)
+}
+
+fn numbered_key(prefix: &str, number: u64, token: u64) -> String {
+    format!("{prefix}{number:020}-{token:016x}")
+}
+
+/// Accepts only the exact text that `numbered_key` writes.
+fn parse_numbered_key(prefix: &str, key: &str) -> Option<(u64, u64)> {
+    let (number, token) = key.strip_prefix(prefix)?.split_once('-')?;
+    let number = number.parse().ok()?;
+    let token = u64::from_str_radix(token, 16).ok()?;
+    (numbered_key(prefix, number, token) == key).then_some((number, token))
+}
+
+/// The contents of the directory `owner/`.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct OwnerObjects {
+    pub has_marker: bool,
+    /// The number and the token of each claim, in ascending order.
+    pub claims: Vec<(u64, u64)>,
+    /// The same for each conflict notice.
+    pub conflicts: Vec<(u64, u64)>,
+}
+
+impl Bucket {
+    pub async fn read_owner(&self) -> Result<OwnerObjects, RemoteError> {
+        let mut owner = OwnerObjects::default();
+        for object in self.list(OWNER_PREFIX, MAX_OWNER_OBJECTS).await? {
+            owner.has_marker |= object.key == MARKER_KEY;
+            owner.claims.extend(parse_numbered_key(CLAIM_PREFIX, &object.key));
+            owner.conflicts.extend(parse_numbered_key(CONFLICT_PREFIX, &object.key));
+        }
+        Ok(owner)
+    }
+
+    /// Checks that this node may write to the directory, or commit what it has written (T7, T8). This also fails while
+    /// `store` lags behind the cluster's latest claim, so try again with newer metadata.
+    pub async fn check_writable(&self, store: &RemoteStore) -> Result<(), RemoteError> {
+        let owner = self.read_owner().await?;
+        match find_obstacle(&owner, store) {
+            Some(obstacle) => Err(RemoteError::Unavailable(format!("the directory {} {obstacle}", self.directory()))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Returns why a node whose metadata has `store` must not write.
+fn find_obstacle(owner: &OwnerObjects, store: &RemoteStore) -> Option<&'static str> {
+    if store.ownership == Ownership::Foreign {
+        Some("is claimed by another cluster; run `dohle remote status`")
+    } else if !owner.has_marker {
+        Some("has no marker; check that dohle.remote.url names the same, mounted store on every broker")
+    } else if store.is_outbid(&owner.claims) {
+        Some("has a claim that this broker's metadata does not have")
+    } else if !store.is_listed(&owner.claims) {
+        Some("lacks the cluster's latest claim, so it may be an old copy")
+    } else {
+        None
+    }
+}
