@@ -24,12 +24,14 @@ use super::{coordinators, effects, transactions};
 use crate::base::World;
 use crate::base::executor::{BoxFuture, Reactor, Task};
 use crate::base::ids::{ClusterIdentity, NodeId, PartitionIndex, TopicId};
+use crate::base::object_store::ObjectStore;
 use crate::base::shared_work::SharedWork;
 use crate::config::{ResolvedConfig, key};
 use crate::log::{DirMeta, LogError};
 use crate::metadata::Image;
 use crate::metadata::nodes::Registration;
 use crate::partition::{BrokerContext, Partition};
+use crate::remote::RemoteAccess;
 use crate::replication_streams::{BrokerView, ReplicationFollower, ReplicationLeader};
 
 /// How long a stopping broker waits for the controllers to receive its shutdown notice.
@@ -51,6 +53,8 @@ pub struct BrokerIdentity {
     pub controllers: Vec<String>,
     /// The registration to send, to which the broker adds the ids of its log directories.
     pub registration: Registration,
+    /// The value of `dohle.remote.url`, and the store that it names.
+    pub remote_store: Option<(String, Arc<dyn ObjectStore>)>,
 }
 
 /// A started broker and its background tasks. Dropping it cancels the tasks.
@@ -68,8 +72,12 @@ impl RunningBroker {
         node: &ResolvedConfig,
         reactors: &[Arc<dyn Reactor>],
     ) -> Result<Self, LogError> {
+        let image = watch::Sender::new(Arc::new(Image::default()));
+        let remote = identity.remote_store.clone().map(|(url, store)| {
+            RemoteAccess::new(Arc::clone(&world.executor), (&*url, store), image.subscribe(), (identity.node, node))
+        });
         let producer_memory = node.number(key!("dohle.producer.state.memory.bytes")).unsigned_abs();
-        let context = BrokerContext::new(identity.node, world.clone()).with_reactors(reactors);
+        let context = BrokerContext::new(identity.node, world.clone()).with_reactors(reactors).with_remote(remote);
         let context = Arc::new(context.with_producer_memory(producer_memory));
         let BrokerIdentity { directory: meta, cluster, data_dir, previous_run, mut registration, .. } = identity;
         let previous_epoch = previous_run.epoch;
@@ -81,7 +89,6 @@ impl RunningBroker {
             }
         }
         let partitions = Arc::new(Partitions::new(Arc::clone(&context), Arc::clone(&log_dirs), node.clone()));
-        let image = watch::Sender::new(Arc::new(Image::default()));
         let view: Arc<dyn BrokerView> =
             Arc::new(ReplicationView { image: image.subscribe(), partitions: Arc::clone(&partitions) });
         let incarnation = registration.incarnation;

@@ -14,6 +14,7 @@ use super::startup_topics::PendingTopics;
 use crate::base::World;
 use crate::base::executor::{Reactor, Task};
 use crate::base::ids::IncarnationId;
+use crate::base::object_store::ObjectStore;
 use crate::broker::{Broker, BrokerIdentity, RunningBroker};
 use crate::config::listener::ListenerConfig;
 use crate::config::{NodeConfig, key};
@@ -70,7 +71,7 @@ impl DataPlane {
             let protocol = listener.protocol;
             bound.push(BoundListener { name, is_address_guessed, protocol, tls, listener: socket });
         }
-        let identity = broker_identity(config, membership, listeners, admin_address);
+        let identity = broker_identity(config, membership, listeners, admin_address, open_store(world, config)?);
         let running = RunningBroker::start(world, identity, &config.settings, reactors)
             .map_err(|cause| StartError::LogDirs { cause: cause.into() })?;
         let check = check_authorizer(running.broker.clone(), security.authorizer.clone());
@@ -193,6 +194,7 @@ fn broker_identity(
     membership: &Membership,
     listeners: Vec<AdvertisedListener>,
     admin_address: &str,
+    remote_store: Option<RemoteStoreAtUrl>,
 ) -> BrokerIdentity {
     let registration = Registration {
         incarnation: membership.incarnation,
@@ -221,7 +223,17 @@ fn broker_identity(
         previous_run: membership.previous_run.clone(),
         controllers: membership.controllers.iter().map(|member| member.address.clone()).collect(),
         registration,
+        remote_store,
     }
+}
+
+type RemoteStoreAtUrl = (String, Arc<dyn ObjectStore>);
+
+/// Opens the store of tiered topics, if the broker has one. This sends no request, so an outage does not stop a start.
+fn open_store(world: &World, config: &NodeConfig) -> Result<Option<RemoteStoreAtUrl>, StartError> {
+    let Some(url) = config.remote_url() else { return Ok(None) };
+    let store = world.object_stores.open(url).map_err(|cause| StartError::RemoteStore { cause })?;
+    Ok(Some((url.to_owned(), store)))
 }
 
 /// Returns a listener's advertised address: the configured one, else the bind address, else the hostname.

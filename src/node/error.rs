@@ -26,6 +26,8 @@ pub enum StartError {
     Tls(#[from] TlsError),
     #[error("failed to open the log directories: {}", .cause.message)]
     LogDirs { cause: HintedError },
+    #[error("failed to open the store in dohle.remote.url: {cause}")]
+    RemoteStore { cause: io::Error },
     #[error(
         "the data directory {} has no node.toml, but the log dir {found} has one",
         .configured.display(),
@@ -90,6 +92,7 @@ impl StartError {
                 "set --data-dir to the directory with that node's node.toml, or use empty log.dirs for a new cluster"
                     .to_owned()
             }
+            Self::RemoteStore { .. } => "run `dohle config check` with the same settings".to_owned(),
             Self::NoSeeds => "set --seeds to the peer address of a node in the cluster".to_owned(),
             Self::ClusterMismatch { .. } => "check whether a directory was copied from another node".to_owned(),
             Self::ForeignSeed { ours, .. } => format!(

@@ -24,6 +24,7 @@ use crate::base::fair_workers::FairWorkers;
 use crate::base::ids::NodeId;
 use crate::base::sync::Mutex;
 use crate::base::time::{Millis, to_millis};
+use crate::remote::RemoteAccess;
 use crate::replication_rules::StreamId;
 
 /// The value of `BrokerContext::now` at process start. It leaves room for the times of batches that an earlier process
@@ -51,6 +52,7 @@ pub struct BrokerContext {
     pub unknown_outcomes: AtomicU64,
     pub(super) read_workers: ReadWorkers,
     decompression: OnceLock<Arc<FairWorkers>>,
+    remote: Option<Arc<RemoteAccess>>,
     /// The event loops that run replication. Their tasks own this context, so strong references would form a cycle.
     reactors: Vec<Weak<dyn Reactor>>,
     /// The counter that selects the next entry of `reactors`, in round-robin order.
@@ -75,6 +77,7 @@ impl BrokerContext {
             unknown_outcomes: AtomicU64::default(),
             read_workers: ReadWorkers::default(),
             decompression: OnceLock::new(),
+            remote: None,
             reactors: Vec::new(),
             cursor: AtomicUsize::default(),
             started: Instant::now(),
@@ -99,6 +102,16 @@ impl BrokerContext {
             let workers = (0..DECOMPRESSION_THREADS).map(|_| self.world.executor.worker("decompression"));
             Arc::new(FairWorkers::new(workers.collect()))
         })
+    }
+
+    /// Sets the access to the store of tiered topics.
+    pub fn with_remote(self, remote: Option<RemoteAccess>) -> Self {
+        Self { remote: remote.map(Arc::new), ..self }
+    }
+
+    /// Returns the access to the store of tiered topics, or `None` if this broker has no `dohle.remote.url`.
+    pub fn remote(&self) -> Option<&Arc<RemoteAccess>> {
+        self.remote.as_ref()
     }
 
     /// Returns all event loops that are still running.

@@ -215,6 +215,7 @@ fn identity(dir: &TempDir, controllers: Vec<String>) -> BrokerIdentity {
         previous_run: PreviousRun::default(),
         controllers,
         registration,
+        remote_store: None,
     }
 }
 
