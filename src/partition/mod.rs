@@ -44,6 +44,7 @@ pub use roles::throttle::ReassignmentThrottle;
 pub use settings::{CleanupPolicy, FlushPolicy, TieringSettings, TopicSettings};
 pub use state::Partition;
 pub(crate) use state::SendQueue;
+pub use tiering::export::{ExportError, SegmentExport};
 pub(crate) use traffic::TrafficCounts;
 pub use traffic::{Traffic, TrafficKind};
 pub use write::appends::AppendResult;

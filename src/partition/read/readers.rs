@@ -38,6 +38,11 @@ impl Partition {
         self.read_worker(ReadKind::Replay(self.index.0.unsigned_abs() % REPLAY_WORKERS))
     }
 
+    /// Returns the worker that reads this partition for uploads to the remote store.
+    pub(crate) fn export_worker(&self) -> Arc<dyn Worker> {
+        self.read_worker(ReadKind::Export)
+    }
+
     fn read_worker(&self, kind: ReadKind) -> Arc<dyn Worker> {
         self.context.read_workers.get_or_create(&*self.context.world.executor, &self.log_dir(), kind)
     }

@@ -28,6 +28,8 @@ pub(super) enum ReadKind {
     Replication,
     /// The replay of a coordinator's log, on the worker with this number.
     Replay(u32),
+    /// An upload to the remote store.
+    Export,
 }
 
 /// The workers of one log directory.
@@ -55,6 +57,7 @@ impl ReadWorkers {
             ReadKind::Client => "cold-read",
             ReadKind::Replication => "replication.read",
             ReadKind::Replay(_) => "coordinator-load",
+            ReadKind::Export => "remote.export",
         };
         let mut dirs = self.0.lock();
         let workers = dirs.entry(Arc::clone(dir)).or_default();

@@ -9,6 +9,8 @@
 //! The *start* is what clients see. The *local start* is `Log::log_start`. They are the same unless the partition has a
 //! remote log.
 
+pub(crate) mod export;
+
 use std::sync::Arc;
 
 use super::state::{Partition, PartitionInner};

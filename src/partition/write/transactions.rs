@@ -412,6 +412,12 @@ impl ProducerLoader {
     pub fn new(moment: Moment) -> Self {
         Self { producers: Producers::new(MAX_PRODUCERS_PER_PARTITION), moment }
     }
+
+    /// Returns the contents of a snapshot at `offset`. Exactly the batches before it must have been visited.
+    pub(crate) fn into_snapshot(mut self, offset: Offset) -> Vec<ProducerEntry> {
+        self.producers.skip_to(offset);
+        self.producers.snapshot_rows().into_iter().map(row_to_entry).collect()
+    }
 }
 
 impl ProducerVisitor for ProducerLoader {

@@ -48,7 +48,7 @@ fn append_durably(partition: &Arc<Partition>) -> Option<Offset> {
 }
 
 /// Moves a replica to `/b`, and deletes the source. `after_step` runs after each step, including the switch.
-fn move_log(node: &Node, partition: &Arc<Partition>, mut after_step: impl FnMut()) -> Result<(), MoveError> {
+pub fn move_log(node: &Node, partition: &Arc<Partition>, mut after_step: impl FnMut()) -> Result<(), MoveError> {
     let mut relocation = node.log_dirs.start_move(partition, Path::new("/b"))?;
     let result = loop {
         let step = node.log_dirs.move_step(&mut relocation, STEP_BYTES);

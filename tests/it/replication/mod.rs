@@ -5,6 +5,7 @@
 mod cluster;
 mod coordinator_log;
 mod costs;
+mod exports;
 mod flush_failures;
 mod grouped_appends;
 mod kafka_dirs;

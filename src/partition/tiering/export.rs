@@ -1,0 +1,213 @@
+//! Copies a closed segment of a leader's log to the store, as one remote segment (T3).
+//!
+//! The segment is read twice. The first pass verifies every batch and replays the producer state, and the second one
+//! uploads. A damaged segment therefore leaves nothing in the store, however often it is tried.
+//!
+//! The upload runs on a thread that all disks share, so it takes the partition lock only on a worker of the partition's
+//! own disk. It ends as soon as the log has changed under it, or this replica no longer leads in the same epoch.
+
+use std::sync::{Arc, MutexGuard};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::log::{EpochStart, Log, LogError, LogExport, LogSlice, ProducerEntry, ProducerVisitor};
+use crate::metadata::remote::UploadId;
+use crate::partition::state::{Partition, PartitionInner};
+use crate::partition::{NotLeaderReason, PartitionError, ProducerLoader};
+use crate::record::{AbortedTransaction, Batch, EndTxnMarker};
+use crate::remote::{RemoteAccess, RemoteError, RemoteSegment, SegmentWriter};
+
+/// How long an export waits for one read. An upload whose disk hangs must make room for those of other disks.
+const DISK_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The reason why a segment was not uploaded. Objects that were already written are garbage (T9).
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum ExportError {
+    /// Nothing is wrong, and the caller should decide again what to upload.
+    #[error("the log or its leader changed during the upload")]
+    Outdated,
+    /// The local log could not be read. If it is damaged, the broker has been notified.
+    #[error(transparent)]
+    Local(#[from] PartitionError),
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+}
+
+/// A segment that is ready to be uploaded. It holds no lock and no file.
+pub struct SegmentExport(Arc<Source>);
+
+/// The log that an export reads. These methods block on the disk, so they run on its worker.
+struct Source {
+    partition: Arc<Partition>,
+    epoch: LeaderEpoch,
+    range: LogExport,
+}
+
+/// The progress of the first pass.
+struct Scan {
+    position: Offset,
+    producers: ProducerLoader,
+    /// The offset of the snapshot that `producers` started with.
+    replay_from: Offset,
+    /// Where the remote segment begins. This is below the export's first offset if that is in the middle of a batch.
+    base: Offset,
+}
+
+impl Partition {
+    /// Prepares to upload the rest of the local segment that holds `from`, as the leader in `epoch`. Returns `None`
+    /// until that segment is closed, and ends at or below the last stable offset (T3).
+    pub fn begin_export(&self, epoch: LeaderEpoch, from: Offset) -> Result<Option<SegmentExport>, PartitionError> {
+        // What is uploaded outlives every local copy, so it must come from a replica that is known to be intact.
+        if self.is_damaged() {
+            return Err(PartitionError::Storage("this replica is damaged".to_owned()));
+        }
+
+        let state = self.lock();
+        if state.role.as_leader(state.leader_hint)?.leader_epoch() != epoch {
+            return Err(PartitionError::NotLeader {
+                leader: state.leader_hint,
+                reason: NotLeaderReason::EpochMismatch,
+            });
+        }
+        let local_start = state.log.log_start();
+        if from < local_start {
+            let reason = format!("the next upload must begin at offset {from}, but the log begins at {local_start}");
+            return Err(PartitionError::Storage(reason));
+        }
+
+        let range = state.log.begin_export(from, state.last_stable_offset())?;
+        Ok(range.map(|range| SegmentExport(Arc::new(Source { partition: self.to_arc(), epoch, range }))))
+    }
+}
+
+impl SegmentExport {
+    /// Returns the offset at which the remote segment will end.
+    pub fn end(&self) -> Offset {
+        self.0.range.end
+    }
+
+    /// Writes the segment's objects at the broker's copy rate. Returns the segment, and the epochs of its records.
+    pub async fn upload(
+        self,
+        access: &RemoteAccess,
+        id: UploadId,
+    ) -> Result<(RemoteSegment, Vec<EpochStart>), ExportError> {
+        let bucket = access.bucket()?;
+        let range = &self.0.range;
+        let aborted = self.on_worker(Source::find_aborted).await?;
+        let (base, producers) = self.scan().await?;
+
+        let partition = &self.0.partition;
+        let mut writer = SegmentWriter::new(&bucket, (partition.topic, partition.index), id, base);
+        let mut position = range.from;
+        while position < range.end {
+            let (slice, _) = self.on_worker(move |source| source.read(position)).await?;
+            position = slice.next;
+            access.copy_rate.acquire(slice.size as u64).await;
+            for batches in slice.parts {
+                writer.write(batches).await?;
+            }
+        }
+
+        let segment = writer.finish(range.end, range.retention_timestamp, aborted, &producers).await?;
+        Ok((segment, range.epochs(base)))
+    }
+
+    /// Runs the first pass. Returns the base of the remote segment, and the producer state at its end.
+    async fn scan(&self) -> Result<(Offset, Vec<ProducerEntry>), ExportError> {
+        let mut scan = self.on_worker(Source::begin_scan).await?;
+        while scan.position < self.end() {
+            scan = self.on_worker(move |source| source.continue_scan(scan)).await?;
+        }
+        Ok((scan.base, scan.producers.into_snapshot(self.end())))
+    }
+
+    async fn on_worker<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Source) -> Result<T, ExportError> + Send + 'static,
+    ) -> Result<T, ExportError> {
+        let source = Arc::clone(&self.0);
+        let worker = source.partition.export_worker();
+        let result = timeout(DISK_TIMEOUT, worker.compute(move || job(&source))).await;
+        result.unwrap_or_else(|_| Err(PartitionError::Storage("its disk does not respond".to_owned()).into()))
+    }
+}
+
+impl Source {
+    /// Every transaction that overlaps the segment has ended, because the segment is below the last stable offset.
+    fn find_aborted(&self) -> Result<Vec<AbortedTransaction>, ExportError> {
+        let LogExport { from, end, .. } = self.range;
+        let (aborted, _) = self.step(from, |log| log.search_aborted(from, end), |search| search.run(end))?;
+        Ok(aborted)
+    }
+
+    /// The snapshot at the segment's end is often missing, because only the first append after a roll writes it.
+    fn begin_scan(&self) -> Result<Box<Scan>, ExportError> {
+        let from = self.range.from;
+        let (found, _) = self.step(from, |log| Ok(log.search_snapshot(&self.range)), |search| search.run())?;
+        let (replay_from, snapshot) = found;
+
+        let mut producers = ProducerLoader::new(self.partition.context.moment());
+        match snapshot {
+            Some(entries) => producers.visit_snapshot(replay_from, entries),
+            None => producers.visit_log_start(replay_from),
+        }
+        Ok(Box::new(Scan { position: replay_from.min(from), producers, replay_from, base: from }))
+    }
+
+    fn continue_scan(&self, mut scan: Box<Scan>) -> Result<Box<Scan>, ExportError> {
+        let (slice, batches) = self.read(scan.position)?;
+        for batch in &batches {
+            let header = batch.header();
+            if header.next_offset() > scan.replay_from {
+                scan.producers.visit_batch(header, EndTxnMarker::from_batch(batch));
+            }
+            if header.next_offset() > self.range.from {
+                scan.base = scan.base.min(header.base_offset);
+            }
+        }
+        scan.position = slice.next;
+        Ok(scan)
+    }
+
+    /// Reads and verifies at least one batch, from the one that holds or follows `position`.
+    fn read(&self, position: Offset) -> Result<(LogSlice, Vec<Batch>), ExportError> {
+        let (slice, version) =
+            self.step(position, |log| log.read_for_export(&self.range, position), |read| read.run())?;
+        let batches = self.partition.verify_batches(version, &slice)?;
+        if slice.next <= position {
+            return Err(PartitionError::Storage(format!("a read at offset {position} returned no batch")).into());
+        }
+        Ok((slice, batches))
+    }
+
+    /// Prepares a read of the log from `position` under the partition lock, and runs it without the lock. Returns its
+    /// result, and the version of the log that it has read.
+    fn step<Prepared, T>(
+        &self,
+        position: Offset,
+        prepare: impl FnOnce(&mut Log) -> Result<Prepared, LogError>,
+        run: impl FnOnce(Prepared) -> Result<T, LogError>,
+    ) -> Result<(T, u64), ExportError> {
+        let (prepared, version) = {
+            let mut state = self.lock_if_current(position)?;
+            let prepared = prepare(&mut state.log);
+            (prepared, state.log.version())
+        };
+        let result = prepared.and_then(run);
+
+        // A read that has raced with a change proves nothing, whether it has succeeded or failed.
+        drop(self.lock_if_current(position)?);
+        let value = result.map_err(|error| self.partition.on_read_failed(version, error))?;
+        Ok((value, version))
+    }
+
+    fn lock_if_current(&self, position: Offset) -> Result<MutexGuard<'_, PartitionInner>, ExportError> {
+        let state = self.partition.lock();
+        let is_leader = state.role.as_leader(None).is_ok_and(|leader| leader.leader_epoch() == self.epoch);
+        let is_current = is_leader && state.log.is_export_current(&self.range, position);
+        if is_current { Ok(state) } else { Err(ExportError::Outdated) }
+    }
+}
