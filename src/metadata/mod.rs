@@ -21,6 +21,7 @@
 pub mod bounded;
 pub(crate) mod limits;
 pub mod record;
+mod remote_claims;
 
 pub mod acls;
 pub mod configs;

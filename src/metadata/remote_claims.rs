@@ -1,0 +1,104 @@
+//! How a cluster's claim on its directory in the store changes (T8).
+//!
+//! The controller applies these rules, and `server/remote/claims.rs` explains the protocol that they belong to. Every
+//! change names the claim that its sender saw, so the command of a broker that was frozen or lags behind has no effect.
+//! A function that returns `None` ignores such a command.
+
+use std::collections::BTreeSet;
+
+use super::remote::{Claim, Ownership, RemoteStore};
+use crate::base::ids::{MetadataIndex, NodeId};
+
+impl RemoteStore {
+    /// Records a directory in which `node` has already written the marker, and claim 1 with this token.
+    pub(crate) fn created(node: NodeId, directory: &str, token: u64, index: MetadataIndex) -> Self {
+        Self {
+            directory: directory.into(),
+            claim: Claim { number: 1, token, index },
+            previous_claim: None,
+            keeper: node,
+            is_claim_verified: false,
+            verified_index: MetadataIndex(0),
+            ownership: Ownership::Sole,
+            witnesses: BTreeSet::new(),
+        }
+    }
+
+    /// Starts the next round, and makes `node` the keeper. No number is skipped, because two copies of a cluster notice
+    /// each other by competing for the same number.
+    pub(crate) fn renewed(&self, node: NodeId, previous: Claim, token: u64, index: MetadataIndex) -> Option<Self> {
+        if previous != self.claim || !self.is_claim_verified || self.ownership == Ownership::Foreign {
+            return None;
+        }
+        Some(Self {
+            claim: Claim { number: previous.number.checked_add(1)?, token, index },
+            previous_claim: Some(previous),
+            keeper: node,
+            is_claim_verified: false,
+            ..self.clone()
+        })
+    }
+
+    /// Ends a round with what a broker found in the store. `newest` is the highest number of any claim there.
+    pub(crate) fn reported(&self, claim: Claim, ownership: Ownership, newest: u64) -> Option<Self> {
+        if claim != self.claim || self.is_claim_verified {
+            return None;
+        }
+
+        let mut next = Self { is_claim_verified: true, ownership, ..self.clone() };
+        if ownership == Ownership::Foreign {
+            // The conflict notice takes this number from the metadata. If a broker took it from the store instead, it
+            // could wake from a long pause and contest a claim that its own cluster has made since.
+            next.claim.number = newest.max(claim.number);
+        } else if let Some(previous) = self.previous_claim {
+            // Only an operator's claim, which has no previous one, ends a conflict.
+            next.ownership = ownership.max(self.ownership);
+            next.verified_index = previous.index;
+        }
+        Some(next)
+    }
+
+    /// Starts a round with an operator's claim, which `node` will write. The ownership changes only when that claim has
+    /// been verified, because the other cluster may still delete objects until then.
+    pub(crate) fn taken(&self, node: NodeId, number: u64, token: u64, index: MetadataIndex) -> Option<Self> {
+        (number > self.claim.number).then(|| Self {
+            claim: Claim { number, token, index },
+            previous_claim: None,
+            keeper: node,
+            is_claim_verified: false,
+            witnesses: BTreeSet::new(),
+            ..self.clone()
+        })
+    }
+
+    /// Records whether `node` saw the directory while `claim` was the current one. Returns `None` if nothing changes.
+    pub(crate) fn witnessed(&self, node: NodeId, claim: Claim, is_witness: bool) -> Option<Self> {
+        let is_recent = claim == self.claim || Some(claim) == self.previous_claim;
+        if !is_recent || self.witnesses.contains(&node) == is_witness {
+            return None;
+        }
+        let mut next = self.clone();
+        match is_witness {
+            true => next.witnesses.insert(node),
+            false => next.witnesses.remove(&node),
+        };
+        Some(next)
+    }
+
+    /// Returns whether the numbers and tokens in a listing include a claim that beats this cluster's. That is either
+    /// another cluster's, or a later one than the caller's metadata has. Only the controller can tell which.
+    pub(crate) fn is_outbid(&self, claims: &[(u64, u64)]) -> bool {
+        claims.iter().any(|(number, token)| {
+            // A cluster that has verified a number has won it, so whoever writes that number later will find out.
+            let is_tie = *number == self.claim.number && *token != self.claim.token && !self.is_claim_verified;
+            *number > self.claim.number || is_tie
+        })
+    }
+
+    /// Returns whether a listing has the last claim that this cluster is known to have written, or a later one of its
+    /// own. An old copy of the directory has the marker too, but not that claim.
+    pub(crate) fn is_listed(&self, claims: &[(u64, u64)]) -> bool {
+        let has = |claim: Claim| claims.contains(&(claim.number, claim.token));
+        has(self.claim) || (!self.is_claim_verified && self.previous_claim.is_some_and(has))
+    }
+}
