@@ -5,6 +5,7 @@
 
 use std::num::NonZeroU64;
 use std::path::Path;
+use std::sync::Arc;
 
 use super::Broker;
 use super::controller_client::ControllerAccess;
@@ -17,10 +18,16 @@ use super::storage::relocation_state::MoveError;
 use super::transactions::Transactions;
 use crate::base::ids::PartitionIndex;
 use crate::log::LogError;
+use crate::remote::RemoteAccess;
 
 impl Broker {
     pub(crate) fn controller(&self) -> &ControllerAccess {
         &self.0.controller
+    }
+
+    /// Returns the access to the store of tiered topics, or `None` if this broker has no `dohle.remote.url`.
+    pub fn remote(&self) -> Option<&Arc<RemoteAccess>> {
+        self.0.context.remote()
     }
 
     pub(crate) fn storage(&self) -> &Storage {

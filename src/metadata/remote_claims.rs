@@ -89,16 +89,16 @@ impl RemoteStore {
     /// another cluster's, or a later one than the caller's metadata has. Only the controller can tell which.
     pub(crate) fn is_outbid(&self, claims: &[(u64, u64)]) -> bool {
         claims.iter().any(|(number, token)| {
-            // A cluster that has verified a number has won it, so whoever writes that number later will find out.
+            // A cluster that has verified a number has won it, so a copy that writes that number later will find out.
             let is_tie = *number == self.claim.number && *token != self.claim.token && !self.is_claim_verified;
             *number > self.claim.number || is_tie
         })
     }
 
-    /// Returns whether a listing has the last claim that this cluster is known to have written, or a later one of its
-    /// own. An old copy of the directory has the marker too, but not that claim.
+    /// Returns whether a listing has this cluster's claim or the one before it. An old copy of the directory has the
+    /// marker too, but neither of these.
     pub(crate) fn is_listed(&self, claims: &[(u64, u64)]) -> bool {
         let has = |claim: Claim| claims.contains(&(claim.number, claim.token));
-        has(self.claim) || (!self.is_claim_verified && self.previous_claim.is_some_and(has))
+        has(self.claim) || self.previous_claim.is_some_and(has)
     }
 }

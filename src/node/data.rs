@@ -26,6 +26,7 @@ use crate::server::kafka::listener::{BoundListener, KafkaPort};
 use crate::server::kafka::{PeerRequestHandler, PortMetrics};
 use crate::server::mirror::{MirrorService, MirrorStarter};
 use crate::server::registry::SchemaRegistry;
+use crate::server::remote::RemoteService;
 use crate::server::security::NodeSecurity;
 use crate::telemetry::{Condition, Health};
 
@@ -43,6 +44,7 @@ pub(super) struct NodeHealth<'a> {
 /// The running data plane. The field order ensures that the Kafka port is dropped before the broker.
 pub(super) struct DataPlane {
     port: KafkaPort,
+    remote: Option<(RemoteService, Task)>,
     running: RunningBroker,
     mirrors: MirrorService,
     addresses: String,
@@ -89,6 +91,7 @@ impl DataPlane {
         });
         Ok(Self {
             port,
+            remote: RemoteService::start(&running.broker),
             running,
             mirrors,
             addresses: addresses.join(","),
@@ -114,6 +117,11 @@ impl DataPlane {
         &self.mirrors
     }
 
+    /// Returns `None` unless the broker has `dohle.remote.url`.
+    pub(super) fn remote(&self) -> Option<&RemoteService> {
+        self.remote.as_ref().map(|(service, _)| service)
+    }
+
     /// Returns the metrics of the Kafka listeners.
     pub(super) fn metrics(&self) -> &PortMetrics {
         self.port.metrics()
@@ -135,6 +143,7 @@ impl DataPlane {
     /// Closes the Kafka listeners, and stops the broker and its logs.
     pub(super) async fn stop(self) {
         self.mirrors.stop();
+        drop(self.remote);
         self.port.close().await;
         self.running.stop().await;
     }

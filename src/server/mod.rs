@@ -20,4 +20,5 @@ pub mod peer_services;
 pub mod plaintext;
 pub mod registry;
 pub(crate) mod relay;
+pub mod remote;
 pub mod security;

@@ -1,0 +1,241 @@
+//! Performs the steps that `claims.rs` decides, creates the cluster's directory, and makes an operator's claim.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::Instant;
+use tracing::{info, warn};
+
+use super::claims::{Role, Step, begin_generation, next_step, sees_directory};
+use crate::base::error::HintedError;
+use crate::base::ids::NodeId;
+use crate::broker::Broker;
+use crate::controller::Command;
+use crate::metadata::Image;
+use crate::metadata::record::RecordOrigin;
+use crate::metadata::remote::{Claim, Ownership, RemoteStore};
+use crate::remote::{Bucket, MARKER_KEY, RemoteAccess, RemoteError, claim_key};
+
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The most steps in one round. A broker that finishes another's claim and then makes its own needs seven.
+const MAX_STEPS: usize = 12;
+
+/// How many segment lists an operator's claim reads at once.
+const CONCURRENT_LISTS: usize = 8;
+
+/// The content of the marker, the claims and the notices, of which only the names matter.
+const OWNER_TEXT: &str = "A Dohle cluster uses this directory. Do not delete this object.\n";
+
+/// Measures how long the claim has stayed the same.
+pub(super) struct Schedule {
+    interval: Duration,
+    claim: Option<Claim>,
+    changed_at: Instant,
+    has_seen_change: bool,
+}
+
+impl Schedule {
+    pub fn new(image: &Image, interval: Duration) -> Self {
+        let claim = image.remote().store().map(|store| store.claim);
+        Self { interval, claim, changed_at: Instant::now(), has_seen_change: false }
+    }
+
+    /// Notes the current claim, and returns the role of `node`.
+    pub fn observe(&mut self, node: NodeId, image: &Image, store: &RemoteStore) -> Role {
+        if self.claim != Some(store.claim) {
+            self.claim = Some(store.claim);
+            self.changed_at = Instant::now();
+            self.has_seen_change = true;
+        }
+        let unfenced: Vec<NodeId> = image.remote_brokers().filter(|broker| image.nodes().is_active(*broker)).collect();
+        Role::of(node, store.keeper, self.has_seen_change, &unfenced)
+    }
+
+    fn is_due(&mut self, node: NodeId, image: &Image, store: &RemoteStore) -> bool {
+        let role = self.observe(node, image, store);
+        self.changed_at.elapsed() >= role.renewal_delay(self.interval)
+    }
+}
+
+/// The state of the directory to which a broker's URL leads.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Sight {
+    Directory,
+    NoMarker,
+    NoClaim,
+}
+
+impl Sight {
+    pub fn check(self) -> Result<(), HintedError> {
+        let problem = match self {
+            Self::Directory => return Ok(()),
+            Self::NoMarker => "this node does not find the cluster's marker in the store",
+            Self::NoClaim => "this node finds the cluster's marker in the store, but not its latest claim",
+        };
+        Err(HintedError::new(problem)
+            .with_hint("check that dohle.remote.url leads to the same bucket or mounted directory on every broker")
+            .with_hint("if the objects under owner/ were deleted, run `dohle remote claim`"))
+    }
+}
+
+/// Takes steps until there is nothing to do. Without a schedule, it only finishes a claim that this node has made.
+pub(super) async fn run_round(
+    broker: &Broker,
+    bucket: &Bucket,
+    mut schedule: Option<&mut Schedule>,
+) -> Result<Sight, HintedError> {
+    let node = broker.node();
+    let mut owner = bucket.read_owner().await?;
+    let mut has_renewed = false;
+    for _ in 0..MAX_STEPS {
+        let image = broker.image();
+        let store = find_store(&image)?.clone();
+        let is_due = schedule.as_mut().is_some_and(|schedule| schedule.is_due(node, &image, &store));
+        drop(image);
+
+        // A round that takes longer than the interval must still end.
+        let token = broker.world().entropy.next_u64();
+        match next_step(node, &store, &owner, is_due && !has_renewed, token) {
+            Step::Submit(command) => {
+                has_renewed |= matches!(*command, Command::RenewRemoteClaim { .. });
+                submit(broker, &command, "KeepRemoteStore").await?;
+                if broker.image().remote().store() == Some(&store) {
+                    return Err("this node has not yet received the result of its claim or report".into());
+                }
+            }
+            Step::Put(key) => {
+                bucket.put(&key, OWNER_TEXT.into()).await?;
+                owner = bucket.read_owner().await?;
+            }
+            Step::Delete(keys) => return bucket.delete(&keys).await.map(|()| Sight::Directory).map_err(Into::into),
+            Step::Missing => return Ok(if owner.has_marker { Sight::NoClaim } else { Sight::NoMarker }),
+            Step::Wait => return Ok(Sight::Directory),
+        }
+    }
+    Err("the round did not end, because the store is slow or does not list what was written to it".into())
+}
+
+/// A directory that this process proposes for the cluster.
+///
+/// The marker is written before the metadata records the name. No other node knows the name until then, so only one
+/// ever writes the marker. Nodes whose URLs lead to different places therefore cannot all see it (T7).
+pub(super) struct Proposal {
+    directory: String,
+    token: u64,
+    bucket: Bucket,
+}
+
+impl Proposal {
+    pub fn new(broker: &Broker, access: &RemoteAccess) -> Self {
+        let entropy = &broker.world().entropy;
+        let directory = format!("{}.{:016x}", broker.cluster(), entropy.next_u64());
+        let bucket = Bucket::new(Arc::clone(access.store()), &directory, Arc::clone(access.stats()));
+        Self { directory, token: entropy.next_u64(), bucket }
+    }
+
+    fn keys(&self) -> [String; 2] {
+        [MARKER_KEY.to_owned(), claim_key(1, self.token)]
+    }
+
+    pub async fn propose(&self, broker: &Broker) -> Result<(), HintedError> {
+        for key in self.keys() {
+            self.bucket.put(&key, OWNER_TEXT.into()).await?;
+        }
+        let directory = self.directory.clone();
+        let command = Command::CreateRemoteStore { node: broker.node(), directory, token: self.token };
+        submit(broker, &command, "CreateRemoteStore").await
+    }
+
+    /// Deletes the directory if the cluster has chosen another one. That choice is final.
+    pub async fn settle(self, chosen: &str) {
+        if chosen == self.directory {
+            info!(event = "remote.directory_created", directory = chosen, "created the cluster's remote directory");
+        } else {
+            // If this fails, two tiny objects remain that nothing reads.
+            drop(self.bucket.delete(&self.keys()).await);
+        }
+    }
+}
+
+/// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). It
+/// also replaces a marker or claims that were deleted. It may be repeated after any failure.
+pub async fn take_store(broker: &Broker) -> Result<(), HintedError> {
+    let no_url = || HintedError::new("this node has no object store").with_hint("set dohle.remote.url on every broker");
+    let bucket = broker.remote().ok_or_else(no_url)?.bucket()?;
+    let owner = bucket.read_owner().await?;
+    let image = broker.image();
+    let store = find_store(&image)?;
+
+    // The winner of a conflict deletes the loser's claims, so only without one do missing claims suggest a wrong URL.
+    let has_lost = store.ownership == Ownership::Foreign || store.is_outbid(&owner.claims);
+    let is_explained = sees_directory(store, &owner) || (owner.has_marker && has_lost);
+    if !is_explained {
+        Box::pin(require_lists(&bucket, &image)).await?;
+    }
+    let number = begin_generation(store, &owner).ok_or_else(|| {
+        HintedError::new("an object under owner/ in the store has a number that no claim can exceed")
+            .with_hint("delete the claim or conflict notice with the highest number")
+    })?;
+    if !owner.has_marker {
+        bucket.put(MARKER_KEY, OWNER_TEXT.into()).await?;
+    }
+
+    let token = broker.world().entropy.next_u64();
+    submit(broker, &Command::TakeRemoteStore { node: broker.node(), number, token }, "TakeRemoteStore").await?;
+    warn!(event = "remote.store_claimed", number, "an operator claimed the directory in the store for this cluster");
+    Box::pin(run_round(broker, &bucket, None)).await?.check()?;
+
+    let has_won = broker.image().remote().store().is_some_and(|store| {
+        let is_verified = store.is_claim_verified || store.previous_claim.is_some();
+        store.claim.number >= number && is_verified && store.ownership == Ownership::Sole
+    });
+    if has_won {
+        return Ok(());
+    }
+    Err(HintedError::new("the claim was not confirmed, so another cluster may be claiming the directory too")
+        .with_hint("stop the other cluster, then run `dohle remote claim` again"))
+}
+
+/// Fails unless the store has the segment list of every partition with remote records. If an empty or outdated
+/// directory were accepted, local retention would delete the last copies of the records that it lacks.
+async fn require_lists(bucket: &Bucket, image: &Image) -> Result<(), HintedError> {
+    let mut lists = Vec::new();
+    for (id, index, log) in image.remote().logs().filter(|(_, _, log)| log.has_records() && !log.is_recovered) {
+        if let (Some(topic), Some(version), Some(segments)) = (image.topics().get(id), log.version, log.segments) {
+            lists.push((Arc::clone(&topic.name), (id, index), version, segments.list));
+        }
+    }
+
+    for chunk in lists.chunks(CONCURRENT_LISTS) {
+        let mut reads = Vec::new();
+        for (_, key, version, checksum) in chunk {
+            reads.push(bucket.read_list(*key, *version, *checksum));
+        }
+        for ((name, (_, index), ..), result) in chunk.iter().zip(join_all(reads).await) {
+            if let Err(RemoteError::Missing(_)) = result {
+                return Err(HintedError::new(format!("the store lacks the remote records of {name}-{index}"))
+                    .with_hint("check that dohle.remote.url is right on this node, and that its directory is mounted")
+                    .with_hint("if the objects are lost for good, delete the topic or switch its tiering off"));
+            }
+            result?;
+        }
+    }
+    Ok(())
+}
+
+fn find_store(image: &Image) -> Result<&RemoteStore, HintedError> {
+    image.remote().store().ok_or_else(|| "the cluster has no directory in the store yet".into())
+}
+
+pub(super) async fn submit(broker: &Broker, command: &Command, api: &str) -> Result<(), HintedError> {
+    let origin = RecordOrigin {
+        principal: "broker".to_owned(),
+        api: api.to_owned(),
+        reason: "the node maintains the cluster's directory in the store".to_owned(),
+        ..RecordOrigin::default()
+    };
+    let submitted = Box::pin(broker.submit(command, &origin, SUBMIT_TIMEOUT)).await;
+    submitted.map(drop).map_err(|error| HintedError::new(error.to_string()))
+}
