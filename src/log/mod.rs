@@ -57,6 +57,7 @@ pub use truncation::DeletedFiles;
 
 mod retention;
 pub use retention::Retention;
+pub(crate) use retention::SegmentExtent;
 
 mod compaction;
 pub use compaction::{CleanedSegment, CleanerConfig, Compaction, CompactionStep, DirtyRange};

@@ -15,6 +15,16 @@ pub struct Retention {
     pub bytes: Option<u64>,
 }
 
+/// What retention needs to know about a segment.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct SegmentExtent {
+    pub base: Offset,
+    pub end: Offset,
+    pub bytes: u64,
+    /// The time from which `retention.ms` counts.
+    pub newest: WallMillis,
+}
+
 impl Log {
     /// Returns the log start offset that applying the retention limits would give. Only data below `bound` expires.
     ///
@@ -55,6 +65,16 @@ impl Log {
     /// Returns whether all of the active segment is below the log start offset, so it can be rolled and deleted.
     pub(crate) fn is_all_deleted(&self) -> bool {
         self.log_start == self.log_end && self.segments.last().is_some_and(|active| active.size() > 0)
+    }
+
+    /// Describes the segments, oldest first. The last one is the active segment.
+    pub(crate) fn extents(&self) -> impl Iterator<Item = SegmentExtent> {
+        self.segments_with_ends().map(|(segment, end)| SegmentExtent {
+            base: segment.base(),
+            end,
+            bytes: segment.size(),
+            newest: segment.newest_timestamp(),
+        })
     }
 
     /// Iterates over the segments, each with its exclusive end offset.

@@ -11,6 +11,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::read::watch::{Watch, Watches};
 use super::state::{LeaderStream, SendQueue};
+use super::tiering::lead_state::TieringJob;
 use super::write::appends::AppendResult;
 use super::{Partition, PartitionError};
 use crate::base::ids::{LeaderEpoch, Offset};
@@ -39,6 +40,8 @@ pub enum PartitionEffect {
     DiskFull(Arc<Partition>),
     /// Schedules log maintenance, such as segment deletion, to run soon (`broker/storage/maintenance.rs`).
     Maintenance(Arc<Partition>),
+    /// Uploads for the leader of a tiered partition, or changes its remote log (`broker/tiering/`).
+    Tier(Arc<Partition>, TieringJob),
     /// Truncates a follower's log to the given offset on a worker thread, unless the leader epoch has changed.
     Truncate(Arc<Partition>, Offset, LeaderEpoch),
     /// Empties a follower's log and restarts it at the given offset, unless the leader epoch has changed. Used when the

@@ -1,6 +1,7 @@
 //! Flushes and compacts a partition's log, enforces retention, expires producers and handles DeleteRecords.
 //!
-//! Only the leader advances the log start. Followers get it with the high watermark and delete the same records.
+//! Only the leader advances the log start. Followers get it with the high watermark and delete the same records. In a
+//! tiered partition, `tiering/lead.rs` takes the place of retention, and DeleteRecords goes through the metadata.
 //!
 //! Maintenance runs on a worker and has many triggers, but it enforces retention only at multiples of
 //! `log.retention.check.interval.ms` after broker start, like Kafka's periodic task. A partition skips a retention
@@ -40,6 +41,7 @@ const SHORTAGE_RETRY: Duration = Duration::from_secs(1);
 
 /// The result of DeleteRecords on the leader.
 pub struct DeleteResult {
+    /// The start at this moment. That of a tiered partition has not moved yet.
     pub log_start: Offset,
     /// A receiver that completes when all live replicas have deleted the records, or `None` if they already have.
     pub replicated: Option<oneshot::Receiver<Result<(), PartitionError>>>,
@@ -49,35 +51,44 @@ impl Partition {
     /// Deletes the records before `offset`, or before the high watermark if `offset` is `None` (DeleteRecords).
     pub fn delete_before(self: &Arc<Self>, offset: Option<Offset>) -> Result<DeleteResult, PartitionError> {
         self.with_state(|state, effects| {
-            let committed = state.role.as_leader(state.leader_hint)?.high_watermark();
+            // A new leader's high watermark can be behind the start that the metadata records.
+            let committed = state.role.as_leader(state.leader_hint)?.high_watermark().max(state.start());
             state.check_client_writes()?;
             let before = offset.unwrap_or(committed);
             if before > committed {
                 return Err(PartitionError::OffsetOutOfRange);
             }
-            state.advance_log_start(self, before, effects)?;
+            state.request_start(self, before, effects)?;
             state.maintenance.was_trimmed = true;
             state.request_maintenance(self, effects);
-            Ok(DeleteResult { log_start: state.log.log_start(), replicated: state.wait_for_deletion(before) })
+            Ok(DeleteResult { log_start: state.start(), replicated: state.wait_for_deletion(before) })
         })
     }
 
-    /// Returns the smallest log start offset among the live replicas.
+    /// Returns the smallest log start offset among the live replicas, or the start if the store has older records.
     pub fn low_watermark(&self) -> Result<Offset, PartitionError> {
         let state = self.lock();
-        Ok(state.role.as_leader(state.leader_hint)?.low_watermark())
+        Ok(state.role.as_leader(state.leader_hint)?.low_watermark().min(state.start()))
     }
 
     /// Starts a maintenance run. Enforces retention if it is due, and returns whether there are segments to delete.
     pub fn enforce_retention(self: &Arc<Self>) -> Result<bool, PartitionError> {
-        let Moment { now, wall } = self.context.moment();
+        let moment @ Moment { now, wall } = self.context.moment();
+        let store = self.context.remote().and_then(|access| access.store_state());
         self.with_state(|state, effects| {
             state.maintenance.run_requested = false;
             if std::mem::take(&mut state.maintenance.was_trimmed) {
                 state.log.store_epochs(); // they give the start offset if the checkpoint is lost
             }
             let is_check_due = state.maintenance.retention_check_at.take_if(|at| *at <= now).is_some();
+            let is_tiered = state.is_tiered();
+            if is_tiered {
+                state.maintain_tiered(self, store.as_ref(), is_check_due, moment, effects)?;
+            } else {
+                state.leave_tiering(self, effects)?;
+            }
             if is_check_due
+                && !is_tiered
                 && let Role::Leading(leader) = &state.role
                 && let Some(retention) = state.settings.cleanup.delete
             {
@@ -91,7 +102,9 @@ impl Partition {
                         rolled => rolled?,
                     }
                 }
-                state.advance_log_start(self, start, effects)?;
+                if start > state.log.log_start() {
+                    state.request_start(self, start, effects)?;
+                }
             }
             if state.log.is_all_deleted() {
                 match state.roll(self, wall, effects) {
@@ -146,6 +159,7 @@ impl Partition {
             state.maintenance.runs_soon = keeps_files || watches_transactions;
             let delays = [
                 retention_check_at.map(|at| at.since(now)),
+                state.tiering_progress().and_then(|progress| progress.wake_at).map(|at| at.since(now)),
                 is_dirty.then_some(backoff),
                 (!state.producers.is_empty()).then(|| Duration::from_millis(producer_idle_ms)),
                 state.maintenance.runs_soon.then_some(PARTITION_IDLE),
@@ -374,14 +388,18 @@ impl PartitionInner {
 
     /// Schedules a retention check for the first tick after records may become deletable. Returns the check's time.
     fn schedule_retention_check(&mut self, Moment { now, wall }: Moment, interval: Duration) -> Option<Millis> {
-        let deletable_at = self.settings.cleanup.delete.and_then(|retention| {
-            // An active log may receive old records or exceed its size limit before the next maintenance run.
-            if self.maintenance.used || retention.bytes.is_some_and(|limit| self.log.size() > limit) {
-                return Some(now);
-            }
-            let expires_at = self.log.expires_at(&retention)?;
-            Some(now.plus(u64::try_from(expires_at.0.saturating_sub(wall.0)).unwrap_or(0)))
-        });
+        // An active log may receive old records or exceed its size limit before the next maintenance run.
+        let expires_at = match self.tiering_progress() {
+            Some(_) if self.maintenance.used => Some(wall),
+            Some(progress) => progress.check_at,
+            None => self.settings.cleanup.delete.and_then(|retention| {
+                if self.maintenance.used || retention.bytes.is_some_and(|limit| self.log.size() > limit) {
+                    return Some(wall);
+                }
+                self.log.expires_at(&retention)
+            }),
+        };
+        let deletable_at = expires_at.map(|at| now.plus(u64::try_from(at.0.saturating_sub(wall.0)).unwrap_or(0)));
         let next = deletable_at.map(|at| BrokerContext::next_tick(at, interval));
         let scheduled = &mut self.maintenance.retention_check_at;
         *scheduled = next.map(|next| scheduled.map_or(next, |earlier| earlier.min(next)));
@@ -407,7 +425,7 @@ impl PartitionInner {
         Ok(())
     }
 
-    fn roll(
+    pub(super) fn roll(
         &mut self,
         partition: &Arc<Partition>,
         wall: WallMillis,
@@ -420,10 +438,11 @@ impl PartitionInner {
     }
 
     /// Returns a receiver that completes when all live replicas have deleted the records below `before`, or `None` if
-    /// they already have.
+    /// they already have. In a tiered partition, the metadata must also have recorded the new start.
     fn wait_for_deletion(&mut self, before: Offset) -> Option<oneshot::Receiver<Result<(), PartitionError>>> {
+        let start = self.start();
         let Role::Leading(leader) = &mut self.role else { return None };
-        if leader.core.low_watermark() >= before {
+        if leader.core.low_watermark().min(start) >= before {
             return None;
         }
         let (done, replicated) = oneshot::channel();
@@ -434,11 +453,12 @@ impl PartitionInner {
 
     /// Completes the DeleteRecords requests that all live replicas have now applied.
     pub(crate) fn complete_deletions(&mut self, effects: &mut PostUnlock) {
+        let start = self.start();
         let Role::Leading(leader) = &mut self.role else { return };
         if leader.delete_waiters.is_empty() {
             return;
         }
-        let low = leader.core.low_watermark();
+        let low = leader.core.low_watermark().min(start);
         for waiter in leader.delete_waiters.extract_if(.., |waiter| waiter.before <= low) {
             effects.reply(waiter.done, Ok(()));
         }
@@ -447,7 +467,7 @@ impl PartitionInner {
     /// Marks the log as used, and requests maintenance unless a run is already scheduled.
     pub(crate) fn mark_used(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
         self.maintenance.used = true;
-        if !self.maintenance.run_scheduled {
+        if !self.maintenance.run_scheduled || self.tiering.awaits_append {
             self.request_maintenance(partition, effects);
         }
     }

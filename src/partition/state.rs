@@ -11,6 +11,7 @@ use super::read::tail_memory::TailShare;
 use super::read::watch::Watches;
 use super::readers::Readers;
 use super::roles::send_queue::StreamQueues;
+use super::tiering::lead_state::TieringState;
 use super::traffic::Traffic;
 use super::write::appends::ParkedAppends;
 use super::{AckSink, PartitionError, TopicSettings};
@@ -95,6 +96,7 @@ pub(super) struct PartitionInner {
     /// Whether a consumer may be waiting for records while this replica is a follower.
     pub(super) has_follower_readers: bool,
     pub(super) maintenance: MaintenanceState,
+    pub(super) tiering: TieringState,
     /// Set when a write fails for lack of disk space. A follower does not reopen its stream until space is freed.
     pub(super) is_disk_full: bool,
     /// The time before which a follower opens no stream, because it has just run out of file descriptors or memory.
@@ -261,6 +263,7 @@ impl Partition {
             txn_watches: Watches::default(),
             has_follower_readers: false,
             maintenance: MaintenanceState::default(),
+            tiering: TieringState::default(),
             is_disk_full: false,
             follow_after: Millis(0),
             has_coordinator: false,

@@ -455,6 +455,11 @@ impl Leader {
         (self.log.end, self.epoch_start, ends.collect())
     }
 
+    /// Returns all other replicas, whether or not they are in sync.
+    pub(crate) fn follower_ids(&self) -> impl Iterator<Item = NodeId> {
+        self.followers.iter().map(|follower| follower.id)
+    }
+
     /// Returns the live ISR members that have `offset` in their logs, or will append it next.
     pub fn followers_with(&self, offset: Offset) -> impl Iterator<Item = NodeId> {
         let has_offset = move |log: LogOffsets| (log.log_start..=log.end).contains(&offset);

@@ -7,6 +7,7 @@ use crate::base::time::Millis;
 use crate::config::internal_topics::CONSUMER_OFFSETS;
 use crate::partition::effects::{PartitionEffect, PostUnlock};
 use crate::partition::state::{DeleteWaiter, FollowerState, LeaderState, Partition, PartitionInner, Role};
+use crate::partition::tiering::lead_state::TieringState;
 use crate::partition::{NotLeaderReason, PartitionError, TopicSettings};
 use crate::replication_rules::follower::{Follower, FollowerEffects, Leadership};
 use crate::replication_rules::isr::{BrokerStatus, IsrProposal, ProposalOutcome};
@@ -170,6 +171,9 @@ impl PartitionInner {
                 self.mark_used(partition, effects);
                 self.become_leader(context.me, assignment, now, effects)?;
                 self.watch_transactions(partition, effects);
+                if self.is_tiered() {
+                    self.request_maintenance(partition, effects); // continues the previous leader's uploads
+                }
                 self.append_parked(partition, effects);
             }
             TargetRole::Follow(leadership) => {
@@ -260,6 +264,7 @@ impl PartitionInner {
             unreachable!("the replica should still be the leader")
         };
         self.role = Role::follower(leader.core.resign());
+        self.tiering = TieringState::default();
         let error = self.resigned_error();
         for DeleteWaiter { done, .. } in leader.delete_waiters {
             effects.reply(done, Err(error.clone()));

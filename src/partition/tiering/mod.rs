@@ -10,6 +10,9 @@
 //! remote log.
 
 pub(crate) mod export;
+mod lead;
+pub(super) mod lead_state;
+pub(super) mod plan;
 
 use std::sync::Arc;
 

@@ -261,14 +261,14 @@ impl Partition {
     }
 
     /// Deletes the records before the source's start offset, as far as they are committed. Unlike DeleteRecords, this
-    /// works with any `cleanup.policy`.
+    /// works with any `cleanup.policy`. The start of a tiered partition moves a little later, through the metadata.
     pub fn follow_source_start(self: &Arc<Self>, start: Offset) -> Result<(), PartitionError> {
         let now = self.context.now();
         self.with_state(|state, effects| {
             let start = start.min(state.active_leader(self, now)?.high_watermark());
             state.check_writer(PartitionWriter::Mirror)?;
-            if start > state.log.log_start() {
-                state.advance_log_start(self, start, effects)?;
+            if start > state.start() {
+                state.request_start(self, start, effects)?;
                 state.maintenance.was_trimmed = true;
                 state.request_maintenance(self, effects);
             }

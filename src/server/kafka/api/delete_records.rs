@@ -3,6 +3,8 @@
 //! The handler waits up to `timeout_ms` for every live replica to advance its log start offset. Disk space is freed
 //! only when an entire segment is deleted. Deleting records that are already deleted is not an error.
 //!
+//! The start of a tiered partition is in the metadata, so the handler also waits for the controller, but not the store.
+//!
 //! Errors:
 //! - POLICY_VIOLATION if `cleanup.policy` does not include `delete`; OFFSET_OUT_OF_RANGE beyond the high watermark.
 //! - POLICY_VIOLATION for a mirrored topic; NOT_ENOUGH_REPLICAS while it is being promoted, or if no controller
