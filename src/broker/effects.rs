@@ -14,6 +14,7 @@ use tracing::{error, warn};
 use super::Broker;
 use super::controller_client::isr_proposals::propose;
 use super::coordinators::ChangedTopics;
+use super::tiering::TieringRunner;
 use super::timers::Timers;
 use crate::base::executor::Job;
 use crate::base::ids::{LeaderEpoch, Offset};
@@ -21,7 +22,8 @@ use crate::partition::{Flusher, Partition, PartitionEffect, PartitionError};
 
 /// Performs the actions that partitions request, for as long as the broker runs.
 pub(super) async fn run(broker: Broker) {
-    let mut runner = EffectRunner { broker, timers: Timers::new(), in_flight: FuturesUnordered::new() };
+    let mut runner =
+        EffectRunner { broker, timers: Timers::new(), tiering: Arc::default(), in_flight: FuturesUnordered::new() };
     // At startup, the effects wait until all logs are open, instead of waking this task once per log. The broker is
     // fenced until then, so no client or leader depends on them.
     runner.broker.wait_until_caught_up().await;
@@ -41,6 +43,7 @@ pub(super) async fn run(broker: Broker) {
 struct EffectRunner {
     broker: Broker,
     timers: Timers<Partition>,
+    tiering: Arc<TieringRunner>,
     in_flight: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
@@ -73,6 +76,9 @@ impl EffectRunner {
                 }
                 PartitionEffect::Maintenance(partition) => {
                     self.broker.storage().workers_of(&partition).request_maintenance(Arc::clone(&partition));
+                }
+                PartitionEffect::Tier(partition, job) => {
+                    self.in_flight.push(Box::pin(Arc::clone(&self.tiering).run(self.broker.clone(), partition, job)));
                 }
                 PartitionEffect::Truncate(partition, to, epoch) => {
                     self.in_flight.push(Box::pin(truncate(self.broker.clone(), partition, to, epoch)));

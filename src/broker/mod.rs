@@ -27,6 +27,7 @@ mod effects;
 mod handle;
 mod share;
 mod task_thread;
+mod tiering;
 mod timers;
 mod transactions;
 

@@ -548,6 +548,7 @@ pub(crate) fn broker_origin(api: &str) -> RecordOrigin {
         "CreateTopics" => "a client needed the internal topic",
         "CreateDeadLetterTopic" => "a share group needed its dead-letter topic",
         "CancelReplacement" => "a consumer needed a topic that a restore had reserved",
+        "ChangeRemoteLogs" => "the leader uploaded records, or moved the start of a tiered partition",
         "ReportOnline" => "the node can use the replicas again",
         "ReportImpaired" => "a disk of the node does not respond, or a log is damaged",
         "AlterConfigs" => "the node's configuration sets a value that the cluster lacked",
