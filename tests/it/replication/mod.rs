@@ -18,6 +18,7 @@ mod removal;
 mod restarts;
 mod slow_follower;
 mod small_frames;
+mod tiered_leader;
 mod timestamp_search;
 mod transactions;
 
