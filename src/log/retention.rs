@@ -15,7 +15,7 @@ pub struct Retention {
     pub bytes: Option<u64>,
 }
 
-/// What retention needs to know about a segment.
+/// The facts about a segment that retention needs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct SegmentExtent {
     pub base: Offset,

@@ -1,4 +1,4 @@
-//! What all jobs of tiered partitions have in common: their context and their errors.
+//! The context and the errors that all jobs of tiered partitions share.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Sends the changes of many remote logs to the controller in one command, and finds out what became of each (T2).
 //!
 //! The controller ignores a change that is outdated, and any change may be sent twice. After an unknown outcome, the
-//! same change is therefore repeated, and no upload is. Only the metadata tells whether a change has taken effect.
+//! same change is therefore repeated, and no upload is. Only the metadata shows whether a change has taken effect.
 
 use std::collections::VecDeque;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! What the leader of a tiered partition remembers between two runs of its planner, and what it asks of the broker.
+//! The state that the leader of a tiered partition keeps between two runs of its planner, and its jobs for the broker.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +53,7 @@ pub struct TieringStatus {
 /// The state of one leadership. It is discarded with it, because the next leader may give the offsets to other records.
 #[derive(Default)]
 pub(in crate::partition) struct TieringState {
-    /// The highest start that this leader has been asked for, or has chosen. It is also kept while the partition is not
+    /// The highest start that a client, a mirror or retention has requested. It is also kept while the partition is not
     /// tiered, so that a deletion takes effect even if tiering is switched on or off in the middle of it.
     pub requested_start: Offset,
     /// Whether the next append must request maintenance, because no timer will roll the segment that it begins.
@@ -111,7 +111,7 @@ impl JobSlot {
         self.is_running
     }
 
-    /// Returns when to ask again after `try_start`. A job that is running plans again when it ends.
+    /// Returns when to repeat `try_start`. A job that is running plans again when it ends.
     pub fn retry_at(&self) -> Option<Millis> {
         (!self.is_running).then_some(self.retry_at)
     }

@@ -5,7 +5,7 @@
 //! not known, the planner assumes the value that deletes less.
 //!
 //! The planner usually has no segment list, because an idle partition holds none and the store may be down. It then
-//! does what the metadata's totals allow, and asks for the list only if that could allow more.
+//! does what the metadata's totals allow, and requests the list only if that could allow more.
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset};
@@ -13,7 +13,7 @@ use crate::log::{Retention, SegmentExtent};
 use crate::metadata::remote::{Ownership, RemoteLog, RemoteSegments, RemoteStore, UploadId};
 use crate::remote::RemoteSegment;
 
-/// What a leader knows about its partition at one moment.
+/// A leader's view of its partition at one moment.
 #[derive(Clone, Copy)]
 pub(in crate::partition) struct Situation<'a> {
     pub now: WallMillis,
@@ -28,7 +28,7 @@ pub(in crate::partition) struct Situation<'a> {
     pub segments: &'a [SegmentExtent],
     pub high_watermark: Offset,
     pub last_stable: Offset,
-    /// The highest start that this leader has been asked for, or has chosen.
+    /// The highest start that a client, a mirror or retention has requested.
     pub requested_start: Offset,
     pub remote: Option<RemoteLog>,
     /// The segments of the list that `remote` names, if it has just been loaded.
@@ -121,7 +121,7 @@ pub(in crate::partition) enum Obstacle {
     OpenTransaction(Offset),
 }
 
-/// What one retention policy would do.
+/// The effect that one retention policy would have.
 struct Expiry {
     /// The offset before which records may be deleted now.
     start: Offset,

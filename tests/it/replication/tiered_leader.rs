@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use dohle::base::ids::{MetadataIndex, Offset};
+use dohle::base::ids::{LeaderEpoch, MetadataIndex, Offset};
 use dohle::metadata::MetadataRecord;
 use dohle::metadata::remote::{RemoteLog, RemoteRecord, RemoteSegments, UploadId};
 use dohle::partition::{
@@ -66,7 +66,13 @@ impl Replica {
 }
 
 fn uploaded_to(end: i64) -> RemoteLog {
-    let segments = RemoteSegments { first_end: Offset(end), end: Offset(end), count: 1, ..RemoteSegments::default() };
+    let segments = RemoteSegments {
+        first_end: Offset(end),
+        end: Offset(end),
+        last_epoch: LeaderEpoch(1),
+        count: 1,
+        ..RemoteSegments::default()
+    };
     let version = UploadId { index: MetadataIndex(1), nonce: 0 };
     RemoteLog { version: Some(version), segments: Some(segments), ..RemoteLog::default() }
 }

@@ -179,7 +179,7 @@ impl Case {
         Self { is_check_due: false, ..self }
     }
 
-    fn asked_for(self, requested_start: i64) -> Self {
+    fn requesting(self, requested_start: i64) -> Self {
         Self { requested_start, ..self }
     }
 
@@ -289,7 +289,7 @@ fn local_retention_stops_at_the_end_of_a_verified_remote_segment() {
         ("the start has passed it", Case::steady().starting_at(420).between_checks(), 420, false, 420),
         ("the start is beyond the remote end", Case::behind().starting_at(620), 620, false, 620),
         ("the start is uncommitted here", Case::behind().starting_at(620).committed_to(610), 610, false, 610),
-        ("the start is only requested", Case::steady().asked_for(420), 300, false, 300),
+        ("the start is only requested", Case::steady().requesting(420), 300, false, 300),
     ];
     for (name, case, local_start, wants_list, with_list) in cases {
         let plan = case.plan();
@@ -319,8 +319,8 @@ fn closed_segments_are_uploaded_unless_something_is_in_the_way() {
         ("a gap", Case::new(0..200, &[300, 400, 450]), None, Some(gap)),
         ("a start beyond the remote end", Case::behind().starting_at(620), upload(1_000), None),
         ("a start in the active segment", Case::behind().starting_at(720), None, None),
-        ("remote records are being deleted", Case::behind().asked_for(200), upload(1_000), None),
-        ("waiting records are being deleted", Case::behind().asked_for(650), None, None),
+        ("remote records are being deleted", Case::behind().requesting(200), upload(1_000), None),
+        ("waiting records are being deleted", Case::behind().requesting(650), None, None),
         ("the start has passed a segment", Case::steady().starting_at(100), Some(ShortenList), None),
         ("the start is in the first segment", Case::steady().starting_at(99), None, None),
         ("an upload shortens the list too", Case::behind().starting_at(100), upload(1_000), None),
@@ -339,15 +339,15 @@ fn closed_segments_are_uploaded_unless_something_is_in_the_way() {
 }
 
 #[test]
-fn the_metadata_changes_only_when_that_loses_nothing_unasked() {
+fn the_metadata_changes_only_when_that_loses_nothing_by_accident() {
     let advance = |start| Some(AdvanceStart(Offset(start)));
     let cases = [
         ("nothing to do", Case::steady(), None),
-        ("a deletion", Case::steady().asked_for(120).between_checks(), advance(120)),
-        ("a deletion without a store", Case::steady().asked_for(520).without_store(), advance(520)),
-        ("a deletion before the first upload", Case::fresh().asked_for(320), advance(320)),
-        ("a deletion that has taken effect", Case::steady().starting_at(50).asked_for(50), None),
-        ("a late commit undid a local deletion", Case::steady().asked_for(300), advance(300)),
+        ("a deletion", Case::steady().requesting(120).between_checks(), advance(120)),
+        ("a deletion without a store", Case::steady().requesting(520).without_store(), advance(520)),
+        ("a deletion before the first upload", Case::fresh().requesting(320), advance(320)),
+        ("a deletion that has taken effect", Case::steady().starting_at(50).requesting(50), None),
+        ("a late commit undid a local deletion", Case::steady().requesting(300), advance(300)),
         ("a local deletion before the topic was tiered", Case::fresh().starting_at(200), advance(300)),
         ("a gap after remote records", Case::new(0..200, &[300, 400, 450]), None),
         ("a gap after deleted records", Case::new(0..200, &[300, 400, 450]).starting_at(200), advance(300)),
@@ -358,7 +358,7 @@ fn the_metadata_changes_only_when_that_loses_nothing_unasked() {
         ("there is no list to drop", Case::fresh().starting_at(520), None),
         ("switched off", Case::steady().switched_off(), Some(Remove)),
         ("switched off without a store", Case::steady().switched_off().without_store(), Some(Remove)),
-        ("switched off during a deletion", Case::steady().switched_off().asked_for(420), advance(420)),
+        ("switched off during a deletion", Case::steady().switched_off().requesting(420), advance(420)),
         ("switched off after a deletion", Case::steady().switched_off().starting_at(420), Some(Remove)),
         ("the local start is behind", Case::steady().switched_off().starting_at(420).committed_to(410), None),
     ];
