@@ -465,9 +465,7 @@ fn write_logs(partitions: &[Arc<Partition>], image: &Image, out: &mut Exposition
     let mut size = out.gauge("kafka_log_log_size", "Size of the partition's log in bytes.");
     known.iter().for_each(|(it, _, bytes)| size.sample(&[("topic", &it.name), ("partition", &it.index)], bytes));
     let mut start = out.gauge("kafka_log_log_logstartoffset", "First offset in the partition's log.");
-    known
-        .iter()
-        .for_each(|(it, ends, _)| start.sample(&[("topic", &it.name), ("partition", &it.index)], ends.log_start));
+    known.iter().for_each(|(it, ..)| start.sample(&[("topic", &it.name), ("partition", &it.index)], it.start()));
     let mut end = out.gauge("kafka_log_log_logendoffset", "Offset of the partition's next record.");
     known.iter().for_each(|(it, ends, _)| end.sample(&[("topic", &it.name), ("partition", &it.index)], ends.end));
     let mut lag = out.gauge("kafka_cluster_partition_laststableoffsetlag", "High watermark minus last stable offset.");

@@ -14,6 +14,9 @@ use crate::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};
 use crate::kafka_wire::Text;
 use crate::kafka_wire::messages::list_offsets::{ListOffsetsPartition, ListOffsetsRequest, ListOffsetsTopic};
 
+/// The timeout of a lookup by time, for which a leader may wait a few seconds for remote storage.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// The offset to look up in a partition.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum OffsetSpec {
@@ -104,7 +107,8 @@ impl KafkaCluster {
         let topics = request_topics(&partitions, spec);
         let isolation_level = i8::from(spec == OffsetSpec::LastStable);
         let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics, ..Default::default() };
-        let query = async { self.dial(leader).await?.call(&request, QUERY_TIMEOUT).await };
+        let timeout = if matches!(spec, OffsetSpec::Timestamp(_)) { SEARCH_TIMEOUT } else { QUERY_TIMEOUT };
+        let query = async { self.dial(leader).await?.call(&request, timeout).await };
         let response = match query.await {
             Ok(response) => response,
             Err(error) => return fail_all(&error),

@@ -16,6 +16,9 @@ use crate::record::Batch;
 /// The last version of Fetch that identifies topics by name instead of by id.
 const MAX_TOPIC_NAME_VERSION: i16 = 12;
 
+/// How long a leader may wait for a record that it must first read from remote storage.
+const REMOTE_WAIT_MS: i32 = 500;
+
 /// The timestamp of the next record in each partition, or `None` where no record follows.
 pub(crate) type NextTimestamps = BTreeMap<TopicPartition, Option<WallMillis>>;
 
@@ -55,19 +58,28 @@ async fn next_timestamp(
     mut from: Offset,
     deadline: Instant,
 ) -> Option<Option<WallMillis>> {
+    let mut max_wait_ms = 0;
     while Instant::now() < deadline {
         // A leader returns the first batch whole, even if it exceeds the limit.
         let index = partition.index.0;
         let fetch_offset = from.0;
         let part = FetchPartition { partition: index, fetch_offset, partition_max_bytes: 1, ..Default::default() };
         let topic = FetchTopic { topic: partition.topic.clone(), partitions: vec![part], ..Default::default() };
-        let request = FetchRequest { max_bytes: 1, topics: vec![topic], ..Default::default() };
+        let min_bytes = i32::from(max_wait_ms > 0);
+        let request = FetchRequest { max_wait_ms, min_bytes, max_bytes: 1, topics: vec![topic], ..Default::default() };
         let response = connection.send_up_to(MAX_TOPIC_NAME_VERSION, &request, deadline).ok()?.recv().await.ok()?;
         let part = response.responses.first()?.partitions.first().filter(|part| !part.error_code.is_error())?;
         if from.0 >= part.high_watermark {
             return Some(None);
         }
-        let batch = Batch::split_from(&mut part.records.as_ref()?.bytes().clone()).ok()?;
+
+        // Below the high watermark, an empty response means that the records are still loading.
+        let mut records = part.records.as_ref()?.bytes().clone();
+        if records.is_empty() && max_wait_ms == 0 {
+            max_wait_ms = REMOTE_WAIT_MS;
+            continue;
+        }
+        let batch = Batch::split_from(&mut records).ok()?;
         if !batch.header().attributes.is_control() {
             let mut records = batch.decode_records(MAX_BATCH_BYTES).ok()?.map_while(Result::ok);
             if let Some(record) = records.find(|record| record.offset >= from) {

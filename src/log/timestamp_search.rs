@@ -64,7 +64,17 @@ pub struct CandidateBatch {
 impl Log {
     /// Prepares a search for the first record whose timestamp is at least `target`.
     pub fn search_timestamp(&mut self, target: WallMillis) -> Result<TimestampSearch, LogError> {
+        self.search_timestamp_from(self.log_start, target)
+    }
+
+    /// Like [`Self::search_timestamp`], but also treats the records before `start` as deleted.
+    pub(crate) fn search_timestamp_from(
+        &mut self,
+        start: Offset,
+        target: WallMillis,
+    ) -> Result<TimestampSearch, LogError> {
         self.check_usable()?;
+        let log_start = self.log_start.max(start.min(self.log_end));
         let mut candidates = VecDeque::new();
         for index in 0..self.segments.len() {
             let segment = &mut self.segments[index];
@@ -73,13 +83,13 @@ impl Log {
             }
             let base = segment.base();
             let times = segment.times().floor(&self.dir, |entry| entry.timestamp <= target)?;
-            let from = times.resolved().flatten().map_or(base, |entry| entry.last_offset).max(self.log_start);
+            let from = times.resolved().flatten().map_or(base, |entry| entry.last_offset).max(log_start);
             candidates.push_back((times, self.view_at(index, &ReadRequest::all(from))?));
-            if base >= self.log_start {
+            if base >= log_start {
                 break;
             }
         }
-        Ok(TimestampSearch { target, log_start: self.log_start, candidates, position: None, version: self.version() })
+        Ok(TimestampSearch { target, log_start, candidates, position: None, version: self.version() })
     }
 
     /// Returns the largest timestamp in the log. Use `search_timestamp` to find its record.

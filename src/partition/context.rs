@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::effects::PartitionEffects;
+use super::error::PartitionError;
 use super::full_log_dirs::FullLogDirs;
 use super::limits::PRODUCER_RETRY_WINDOW;
 use super::read::tail_memory::TailMemory;
@@ -15,6 +16,7 @@ use super::read::workers::ReadWorkers;
 use super::roles::lease::Lease;
 use super::roles::suspects::Suspects;
 use super::roles::throttle::ReassignmentThrottle;
+use super::tiering::cache::RemoteCache;
 use super::write::producer_memory::ProducerMemory;
 use crate::base::World;
 use crate::base::clock::WallMillis;
@@ -37,6 +39,9 @@ const DECOMPRESSION_THREADS: usize = 4;
 /// The pause between two warnings about a lack of file descriptors or memory, which can fail every request.
 const SHORTAGE_WARNING_PAUSE: Duration = Duration::from_secs(10);
 
+/// The size of the cache of remote records, unless `with_remote_cache` sets it.
+const DEFAULT_REMOTE_CACHE_BYTES: u64 = 256 << 20;
+
 /// The state shared by all partitions on a broker.
 pub struct BrokerContext {
     pub me: NodeId,
@@ -57,6 +62,8 @@ pub struct BrokerContext {
     reactors: Vec<Weak<dyn Reactor>>,
     /// The counter that selects the next entry of `reactors`, in round-robin order.
     cursor: AtomicUsize,
+    remote_cache: OnceLock<Arc<RemoteCache>>,
+    remote_cache_bytes: u64,
     started: Instant,
     stream_counter: AtomicU64,
     shortage_warning: Mutex<Cooldown<Millis>>,
@@ -80,6 +87,8 @@ impl BrokerContext {
             remote: None,
             reactors: Vec::new(),
             cursor: AtomicUsize::default(),
+            remote_cache: OnceLock::new(),
+            remote_cache_bytes: DEFAULT_REMOTE_CACHE_BYTES,
             started: Instant::now(),
             stream_counter: AtomicU64::default(),
             shortage_warning: Mutex::default(),
@@ -112,6 +121,22 @@ impl BrokerContext {
     /// Returns the access to the store of tiered topics, or `None` if this broker has no `dohle.remote.url`.
     pub fn remote(&self) -> Option<&Arc<RemoteAccess>> {
         self.remote.as_ref()
+    }
+
+    /// Sets the size of the cache of remote records.
+    pub(crate) fn with_remote_cache(self, bytes: u64) -> Self {
+        Self { remote_cache_bytes: bytes, ..self }
+    }
+
+    /// Returns the cache of remote records, which the first call creates. Fails on a broker without a store.
+    pub(super) fn remote_cache(&self) -> Result<&Arc<RemoteCache>, PartitionError> {
+        let access = self.remote().ok_or(PartitionError::RemoteUnavailable)?;
+        Ok(self.remote_cache.get_or_init(|| Arc::new(RemoteCache::new(Arc::clone(access), self.remote_cache_bytes))))
+    }
+
+    /// Returns the bytes in the cache of remote records, and its numbers of hits and misses.
+    pub fn cache_usage(&self) -> (u64, u64, u64) {
+        self.remote_cache.get().map_or((0, 0, 0), |cache| cache.usage())
     }
 
     /// Returns all event loops that are still running.

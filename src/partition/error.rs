@@ -80,6 +80,12 @@ pub enum PartitionError {
     /// The process ran out of file descriptors or memory. The disk and the log are intact.
     #[error("this broker has too many open files or too little memory; try again later")]
     OutOfResources,
+    /// The store has yet to respond. A fetch returns no records instead of this error.
+    #[error("these records are being read from remote storage; try again")]
+    RemotePending,
+    /// The cause is logged as `remote.read_failed`. It names objects, which are no concern of a client.
+    #[error("these records cannot be read from remote storage; run `dohle remote status`")]
+    RemoteUnavailable,
     /// An error from the coordinator that stores its state in this partition.
     #[error("the coordinator that owns this partition rejected the request")]
     Coordinator { code: ErrorCode },
@@ -199,6 +205,7 @@ impl PartitionError {
             | Self::UnconfirmedWriter
             | Self::UnknownOutcome { .. } => ErrorCode::NotEnoughReplicas,
             Self::Record(error) => record_code(error),
+            Self::RemotePending | Self::RemoteUnavailable => ErrorCode::KafkaStorageError,
             Self::Coordinator { code } => *code,
             Self::NoSpace | Self::OutOfResources | Self::Storage(_) => ErrorCode::KafkaStorageError,
         }

@@ -27,7 +27,7 @@ pub(super) fn write(services: &NodeServices, image: &Image, out: &mut Exposition
             // The metadata of a leader that is cut off is out of date, so the replica must confirm its role.
             let replica = broker.partition(topic.id, index).ok();
             let Some(replica) = replica.filter(|it| it.is_leader_in(metadata.state.leader_epoch)) else { continue };
-            let log_start = Some(replica.log_ends().log_start.0);
+            let log_start = Some(replica.start().0);
             let high_watermark = replica.latest_offset(Isolation::ReadUncommitted).ok().map(|(offset, _)| offset.0);
             reported.push(ReportedPartition { topic: &topic.name, index, metadata, log_start, high_watermark });
         }

@@ -10,7 +10,7 @@ use super::Peers;
 use super::connections::parse_topic_id;
 use crate::base::ids::{NodeId, Offset, PartitionIndex};
 use crate::grpc::peer::{Backlog, BacklogQuery, BacklogsReply, BacklogsRequest, Blocker, RecordSearch};
-use crate::partition::{LogBounds, NextRecord, Partition};
+use crate::partition::{LogBounds, NextRecord, Partition, PartitionError};
 
 /// How long a coordinator waits for a leader. Prometheus abandons a scrape after 10 s by default.
 const BACKLOGS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -27,6 +27,8 @@ const MAX_READS_PER_SEARCH: usize = 32;
 struct ReadBudget {
     reads: usize,
     deadline: Instant,
+    /// Whether a search waits for a remote record, instead of only starting to load it.
+    waits_for_store: bool,
 }
 
 impl Peers<'_> {
@@ -50,7 +52,8 @@ impl Peers<'_> {
             consume_budget().await;
             let Ok(topic) = parse_topic_id(&query.topic_id) else { continue };
             let Ok(partition) = self.broker.partition(topic, PartitionIndex(query.partition)) else { continue };
-            let Ok(bounds) = partition.bounds() else { continue };
+            let oldest_position = Offset(query.offsets.iter().copied().min().unwrap_or(i64::MAX));
+            let Ok(bounds) = partition.bounds(oldest_position) else { continue };
 
             let mut searches = Vec::with_capacity(query.offsets.len());
             for (from, owner) in query.offsets.iter().zip(&query.owners) {
@@ -64,11 +67,19 @@ impl Peers<'_> {
             logs.push((partition, bounds));
         }
 
-        let mut budget = ReadBudget { reads: MAX_READS, deadline: Instant::now() + MAX_READ_TIME };
-        for (partition_index, search_index) in order_by_turns(unfinished).into_iter().take(MAX_READS) {
-            let (partition, bounds) = &logs[partition_index];
-            let result = &mut partitions[partition_index].searches[search_index];
-            *result = search(partition, bounds, Offset(result.offset), &mut budget).await;
+        // Searches that need the store wait only in a second round. Their loads thus overlap, and delay no local read.
+        let deadline = Instant::now() + MAX_READ_TIME;
+        let mut budget = ReadBudget { reads: MAX_READS, deadline, waits_for_store: false };
+        let mut due = order_by_turns(unfinished);
+        for waits_for_store in [false, true] {
+            budget.waits_for_store = waits_for_store;
+            for (partition_index, search_index) in std::mem::take(&mut due).into_iter().take(MAX_READS) {
+                let (partition, bounds) = &logs[partition_index];
+                let result = &mut partitions[partition_index].searches[search_index];
+                if search(partition, bounds, result, &mut budget).await == Err(PartitionError::RemotePending) {
+                    due.push((partition_index, search_index));
+                }
+            }
         }
         BacklogsReply { partitions }
     }
@@ -88,25 +99,32 @@ fn order_by_turns<T>(searches: Vec<(u32, T)>) -> Vec<T> {
     by_turn.into_iter().map(|(_, search)| search).collect()
 }
 
-/// Looks for the first record at or after `from`, as far as the budget allows.
-async fn search(partition: &Partition, bounds: &LogBounds, from: Offset, budget: &mut ReadBudget) -> RecordSearch {
-    let mut next = from;
+/// Looks for the first record at or after `result.offset`, as far as the budget allows, and updates `result`.
+async fn search(
+    partition: &Partition,
+    bounds: &LogBounds,
+    result: &mut RecordSearch,
+    budget: &mut ReadBudget,
+) -> Result<(), PartitionError> {
     for _ in 0..MAX_READS_PER_SEARCH {
+        let next = Offset(result.offset);
         if next >= bounds.high_watermark || budget.reads == 0 || Instant::now() >= budget.deadline {
             break;
         }
         budget.reads -= 1;
         consume_budget().await;
-        let read = Box::pin(partition.find_next_record(next, bounds.last_stable));
+        let read = Box::pin(partition.find_next_record(next, bounds.last_stable, budget.waits_for_store));
         match timeout_at(budget.deadline, read).await {
             Ok(Ok(NextRecord::Found(offset, timestamp))) => {
-                return RecordSearch { offset: offset.0, timestamp_ms: Some(timestamp.0) };
+                *result = RecordSearch { offset: offset.0, timestamp_ms: Some(timestamp.0) };
+                break;
             }
-            Ok(Ok(NextRecord::NotBefore(offset))) if offset > next => next = offset,
+            Ok(Ok(NextRecord::NotBefore(offset))) if offset > next => result.offset = offset.0,
+            Ok(Err(error)) => return Err(error),
             _ => break,
         }
     }
-    RecordSearch { offset: next.0, timestamp_ms: None }
+    Ok(())
 }
 
 fn to_backlog(query: BacklogQuery, bounds: &LogBounds, searches: Vec<RecordSearch>) -> Backlog {

@@ -46,6 +46,7 @@ use crate::kafka_wire::messages::produce::{
     TopicProduceResponse,
 };
 use crate::kafka_wire::{ErrorCode, Text};
+use crate::log::LogSlice;
 use crate::metadata::Image;
 use crate::metadata::acls::Operation;
 use crate::metadata::configs::{ConfigScope, DEAD_LETTER_COPIES, DEAD_LETTER_TOPIC, DEAD_LETTERS_ENABLED};
@@ -458,8 +459,15 @@ impl BatchWriter {
     async fn build(self, broker: &Broker, owner: &Owner, copies_records: bool) -> Result<Batch, PartitionError> {
         let source = Arc::clone(&self.source);
         let _turn = source.decoding_turns().wait_for_turn(owner).await;
-        let reader = source.reader();
-        let mut writer = reader.compute(move || self.read(copies_records)).await?;
+        let mut remote = None;
+        if source.has_remote_only_records() {
+            let from = Offset(self.letters[0].offset).max(source.start());
+            remote = Box::pin(source.read_remote(from, MAX_SHARE_READ_BYTES, owner)).await?;
+        }
+        let mut writer = match remote {
+            Some((slice, _)) => self.use_remote_batches(slice, copies_records)?,
+            None => source.reader().compute(move || self.read(copies_records)).await?,
+        };
         while !writer.letters.is_empty() {
             writer = broker.decompression().compute(owner, move || writer.step()).await;
         }
@@ -473,20 +481,47 @@ impl BatchWriter {
         self.epochs = self.letters.iter().filter_map(find_epoch).collect();
 
         let log = self.source.log_ends();
-        let from = Offset(self.letters[0].offset).max(log.log_start);
+        let from = Offset(self.letters[0].offset).max(self.source.start());
+        if from < log.log_start {
+            return Err(PartitionError::RemotePending); // the records have just left the disk, but still exist
+        }
         if !copies_records || from >= log.end {
             return Ok(self.step()); // without batches, there is nothing to decompress
         }
         let chunk = self.source.read_for_replay(from, log.end, MAX_SHARE_READ_BYTES)?;
-        self.letters.retain(|letter| letter.offset < chunk.next.0);
+        self.keep_needed(chunk.batches, chunk.next);
+        Ok(self)
+    }
+
+    /// Like [`Self::read`], for batches from the store. The local log does not know their epochs, but their headers do.
+    fn use_remote_batches(mut self, slice: LogSlice, copies_records: bool) -> Result<Self, PartitionError> {
+        let mut batches = Vec::new();
+        for mut part in slice.parts {
+            while !part.is_empty() {
+                batches.push(Batch::split_from(&mut part)?);
+            }
+        }
+        for letter in &self.letters {
+            let offset = Offset(letter.offset);
+            let batch = batches.get(batches.partition_point(|batch| batch.header().next_offset() <= offset));
+            if let Some(header) = batch.map(Batch::header).filter(|header| header.base_offset <= offset) {
+                self.epochs.insert(letter.offset, header.leader_epoch);
+            }
+        }
+        self.keep_needed(if copies_records { batches } else { Vec::new() }, slice.next);
+        Ok(self)
+    }
+
+    /// Keeps the batches of a read that have dead letters, and drops the dead letters from the read's `end` on.
+    fn keep_needed(&mut self, batches: Vec<Batch>, end: Offset) {
+        self.letters.retain(|letter| letter.offset < end.0);
         let letters = &self.letters;
         let is_needed = |batch: &Batch| {
             let header = batch.header();
             let next = letters.get(letters.partition_point(|letter| letter.offset < header.base_offset.0));
             !header.attributes.is_control() && next.is_some_and(|letter| letter.offset < header.next_offset().0)
         };
-        self.batches = chunk.batches.into_iter().filter(is_needed).collect();
-        Ok(self)
+        self.batches = batches.into_iter().filter(is_needed).collect();
     }
 
     /// Adds dead letters until none is left or one batch has been decompressed.

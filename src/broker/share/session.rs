@@ -289,7 +289,7 @@ impl ShareSession {
         };
         let key = (replica.topic.0, replica.index.0);
         let from = spec.offset.0;
-        let (batches, gap_end) = match replica.fetch(&spec, Some(&watch)) {
+        let (batches, gap_end) = match replica.fetch_from_replica(&spec, Some(&watch), false, &owner) {
             Ok(mut fetched) => {
                 if !fetched.try_load() {
                     fetched = fetched.run_on_reader(&owner, FetchResult::load).await?;
@@ -299,7 +299,7 @@ impl ShareSession {
                 (split_batches(parts, &fetched.aborted), gap_end)
             }
             // The records were deleted. If the offset is instead beyond the end of the log, nothing is skipped.
-            Err(PartitionError::OffsetOutOfRange) => (Vec::new(), replica.log_ends().log_start.0),
+            Err(PartitionError::OffsetOutOfRange) => (Vec::new(), replica.start().0),
             Err(error) => return Err(error),
         };
 

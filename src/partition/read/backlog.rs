@@ -10,6 +10,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{Offset, ProducerId};
 use crate::base::ledger::Owner;
 use crate::log::{ReadLocation, Retention};
+use crate::partition::tiering::cache::Requester;
 use crate::partition::{FetchResult, FetchSpec, Isolation, Partition, PartitionError};
 use crate::record::{AbortedTransaction, BatchHeader, HEADER_LEN};
 
@@ -18,6 +19,10 @@ const READ_BYTES: usize = 4 * 1024;
 
 /// The part of a retention limit, in percent, after which a record counts as about to be deleted.
 const EXPIRING_PERCENT: u8 = 80;
+
+/// The owner of the reads from the store. Tenants choose their groups' positions, so these reads get only a principal's
+/// share of the cache.
+const REMOTE_OWNER: &str = "(group lag)";
 
 /// The offsets of a partition that matter to all of its consumers.
 pub(crate) struct LogBounds {
@@ -44,9 +49,10 @@ pub(crate) enum NextRecord {
 }
 
 impl Partition {
-    /// Fails unless this replica leads and knows its high watermark.
-    pub(crate) fn bounds(&self) -> Result<LogBounds, PartitionError> {
-        let (high_watermark, _) = self.latest_offset(Isolation::ReadUncommitted)?;
+    /// Fails unless this replica leads and knows its high watermark. The expiry of remote records is reported only if
+    /// `oldest_position` is among them, so that groups at the tail keep no segment lists in memory.
+    pub(crate) fn bounds(&self, oldest_position: Offset) -> Result<LogBounds, PartitionError> {
+        let (high_watermark, leader_epoch) = self.latest_offset(Isolation::ReadUncommitted)?;
         let moment = self.context.moment();
         let state = self.lock();
         let last_stable = state.last_stable_offset().min(high_watermark);
@@ -58,8 +64,8 @@ impl Partition {
         let by_time = Retention { ms: retention.ms.map(|ms| ms / 100 * i64::from(EXPIRING_PERCENT)), bytes: None };
         let by_size =
             Retention { ms: None, bytes: retention.bytes.map(|bytes| bytes / 100 * u64::from(EXPIRING_PERCENT)) };
-        Ok(LogBounds {
-            start: state.log.log_start(),
+        let mut bounds = LogBounds {
+            start: state.start(),
             high_watermark,
             last_stable,
             blocker,
@@ -67,14 +73,30 @@ impl Partition {
             retention,
             expiring_by_time: state.log.retention_start(&by_time, high_watermark, moment.wall)?,
             expiring_by_size: state.log.retention_start(&by_size, high_watermark, moment.wall)?,
-        })
+        };
+        let Some(range) = state.remote_range(self, leader_epoch) else { return Ok(bounds) };
+        let local_bytes = state.log.size();
+        drop(state);
+
+        // Unless a local segment is expiring, the log has returned its own start, which says nothing about the store.
+        let is_behind = oldest_position < range.local_start;
+        let remote = if is_behind { self.find_remote_expiry(&range, [by_time, by_size], local_bytes) } else { None };
+        let remote = remote.unwrap_or([bounds.start; 2]);
+        for (expiring, remote) in [&mut bounds.expiring_by_time, &mut bounds.expiring_by_size].into_iter().zip(remote) {
+            if *expiring <= range.local_start {
+                *expiring = remote;
+            }
+        }
+        Ok(bounds)
     }
 
     /// Reads once from `from` on, and looks for a record that every consumer would receive, or that may be committed.
+    /// Unless `waits_for_store` is set, it fails with `RemotePending` after it has started to load a remote record.
     pub(crate) async fn find_next_record(
         &self,
         from: Offset,
         last_stable: Offset,
+        waits_for_store: bool,
     ) -> Result<NextRecord, PartitionError> {
         // Only a read below the last stable offset lists the aborted transactions.
         let isolation = if from < last_stable { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
@@ -90,13 +112,24 @@ impl Partition {
         // This is not a client's fetch, so it must not count in the partition's traffic.
         let (reading, fetched) = self.begin_fetch(&spec, None, false)?;
         let mut fetched = self.finish_locate(reading, fetched)?;
+        if fetched.remote.is_some() {
+            let owner = Owner::new(REMOTE_OWNER);
+            let records = if waits_for_store {
+                self.read_remote(from, READ_BYTES, &owner).await?
+            } else {
+                self.try_read_remote(from, READ_BYTES, Requester { owner: &owner, watch: None })?
+            };
+            let Some((slice, aborted)) = records else { return Ok(NextRecord::NotBefore(from)) };
+            return Ok(search(&slice.parts, &aborted, from));
+        }
         if fetched.is_incomplete() || !matches!(fetched.records, ReadLocation::Memory(_)) {
             fetched = fetched.run_on_reader(&Owner::CLUSTER, load_headers).await?;
         }
         Ok(search(fetched.loaded().0, &fetched.aborted, from))
     }
 
-    /// Returns the header of the first committed batch that ends at or after `offset`. Blocks on disk I/O.
+    /// Returns the header of the first committed batch that ends at or after `offset`, or `None` if only the store has
+    /// it. Blocks on disk I/O.
     pub(crate) fn read_header(&self, offset: Offset) -> Result<Option<BatchHeader>, PartitionError> {
         let spec = FetchSpec {
             offset,

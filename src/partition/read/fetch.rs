@@ -1,7 +1,7 @@
 //! Serves consumer fetches on the leader and its followers (KIP-392), and offset lookups on the leader.
 //!
 //! Consumers read up to the high watermark. `read_committed` consumers read up to the last stable offset and also get a
-//! list of aborted transactions.
+//! list of aborted transactions. Offsets below the local start are left to `partition/tiering/read.rs`.
 
 use std::io;
 use std::sync::Arc;
@@ -18,11 +18,12 @@ use crate::base::ledger::Owner;
 use crate::base::mutants::Mutant;
 use crate::base::read_origin::FileOwner;
 use crate::log::{
-    AbortedSearch, Log, LogEpochEnd, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest, SearchStep,
+    AbortedSearch, LogEpochEnd, LogError, LogRead, LogSlice, ReadLocation, ReadOutcome, ReadRequest, SearchStep,
     TimestampMatch, TimestampSearch,
 };
 use crate::partition::effects::PostUnlock;
 use crate::partition::state::{Partition, PartitionInner, Role};
+use crate::partition::tiering::cache::{RemoteRange, Requester};
 use crate::partition::{PartitionError, TrafficKind, Watch};
 use crate::record::AbortedTransaction;
 
@@ -50,6 +51,14 @@ pub enum Isolation {
     ReadCommitted,
 }
 
+/// The part of a fetch that needs the store, which runs after the partition's lock is released.
+#[derive(Clone, Copy)]
+pub(crate) struct RemoteRead {
+    pub range: RemoteRange,
+    /// The consumer's last fetched epoch, if only the segment list can show whether its log has diverged.
+    pub epoch_in_list: Option<LeaderEpoch>,
+}
+
 /// The result of a fetch from one partition.
 pub struct FetchResult {
     pub records: ReadLocation,
@@ -59,6 +68,7 @@ pub struct FetchResult {
     search: AbortedSearch,
     pub high_watermark: Offset,
     pub last_stable_offset: Offset,
+    /// The start that clients see, which may be in the store.
     pub log_start: Offset,
     /// The point where the consumer's log diverges from this log. If set, no records are returned.
     pub diverging: Option<LogEpochEnd>,
@@ -67,6 +77,8 @@ pub struct FetchResult {
     pub is_from_follower: bool,
     /// Whether the fetch has needed a segment or a transaction index, which it may have had to open.
     pub(crate) has_used_files: bool,
+    /// Set if the fetch needs the store. Only the leader can then serve it, and no records do not mean that none exist.
+    pub(crate) remote: Option<Box<RemoteRead>>,
     pub(crate) partition: Arc<Partition>,
     /// The version of the log when the fetch started.
     pub(crate) version: u64,
@@ -221,20 +233,23 @@ impl FetchResult {
 impl Partition {
     /// Returns the records available now. `watch` is notified when more can be read or the leader changes.
     pub fn fetch(&self, spec: &FetchSpec, watch: Option<&Arc<Watch>>) -> Result<FetchResult, PartitionError> {
-        self.fetch_from_replica(spec, watch, false)
+        self.fetch_from_replica(spec, watch, false, &Owner::CLUSTER)
     }
 
-    /// Like [`Self::fetch`], but a follower serves the fetch too if `allows_follower` is set.
+    /// Like [`Self::fetch`], but a follower serves the fetch too if `allows_follower` is set. Reads from the store
+    /// take the turns of `owner`.
     pub(crate) fn fetch_from_replica(
         &self,
         spec: &FetchSpec,
         watch: Option<&Arc<Watch>>,
         allows_follower: bool,
+        owner: &Owner,
     ) -> Result<FetchResult, PartitionError> {
         self.traffic.add(TrafficKind::FetchRequests, 1);
         let located = self
             .begin_fetch(spec, watch, allows_follower)
-            .and_then(|(reading, fetched)| self.finish_locate(reading, fetched));
+            .and_then(|(reading, fetched)| self.finish_locate(reading, fetched))
+            .and_then(|fetched| self.finish_remote_read(fetched, spec, Requester { owner, watch }));
         located.inspect_err(|_| self.traffic.add(TrafficKind::FailedFetchRequests, 1))
     }
 
@@ -254,9 +269,21 @@ impl Partition {
         let is_from_follower = follower_epoch.is_some();
         state.has_follower_readers |= is_from_follower;
         let leader_epoch = || Ok::<_, PartitionError>(state.role.as_leader(state.leader_hint)?.leader_epoch());
-        check_epoch(spec.leader_epoch, follower_epoch.map_or_else(leader_epoch, Ok)?)?;
-        let diverging = spec.last_fetched_epoch.map(|epoch| find_divergence(epoch, spec.offset, &state.log));
-        let diverging = diverging.transpose()?.flatten();
+        let leader_epoch = follower_epoch.map_or_else(leader_epoch, Ok)?;
+        check_epoch(spec.leader_epoch, leader_epoch)?;
+
+        // The local start follows the start with a delay, so the log may still have records that were deleted.
+        if state.remote.is_some_and(|remote| spec.offset < remote.start) {
+            return Err(PartitionError::OffsetOutOfRange);
+        }
+        let divergence = spec.last_fetched_epoch.map(|epoch| find_divergence(epoch, spec.offset, state));
+        let (diverging, epoch_in_list) = match divergence {
+            Some(Err(PartitionError::RemotePending)) => (None, spec.last_fetched_epoch),
+            divergence => (divergence.transpose()?.flatten(), None),
+        };
+        let needs_store = epoch_in_list.is_some() || (diverging.is_none() && spec.offset < state.log.log_start());
+        let range = if needs_store { state.remote_range(self, leader_epoch) } else { None };
+
         let bug = if is_from_follower { Mutant::FollowerServesUncommitted } else { Mutant::ReadUncommitted };
         let limit = match bug.is_enabled() {
             true => state.log.log_end(),
@@ -268,11 +295,12 @@ impl Partition {
             search: AbortedSearch::default(),
             high_watermark: state.role.high_watermark(),
             last_stable_offset: state.last_stable_offset(),
-            log_start: state.log.log_start(),
+            log_start: state.start(),
             diverging,
             preferred_replica: None,
             is_from_follower,
             has_used_files: false,
+            remote: range.map(|range| Box::new(RemoteRead { range, epoch_in_list })),
             partition: self.to_arc(),
             version: state.log.version(),
             spec: *spec,
@@ -280,7 +308,8 @@ impl Partition {
         };
         // R7: an offset between the high watermark and the log end is valid, but has nothing to read yet.
         let is_early = spec.offset > limit && spec.offset <= state.log.log_end();
-        if diverging.is_some() || is_early {
+        let is_left_to_store = range.is_some_and(|it| !(it.local_start..=state.log.log_end()).contains(&spec.offset));
+        if diverging.is_some() || is_early || is_left_to_store {
             return Ok((LogRead::Memory(LogSlice::empty(spec.offset)), fetched));
         }
         state.maintenance.used = true;
@@ -325,12 +354,15 @@ impl Partition {
         Ok(state.role.as_leader(state.leader_hint)?.leader_epoch())
     }
 
-    /// Returns the log start offset and its leader epoch, for ListOffsets(EARLIEST).
+    /// Returns the start and its leader epoch, for ListOffsets(EARLIEST). The epoch of a remote record may be unknown.
     pub(crate) fn earliest_offset(&self) -> Result<(Offset, LeaderEpoch), PartitionError> {
         let state = self.lock();
-        let leader = state.role.as_leader(state.leader_hint)?;
-        let start = state.log.log_start();
-        Ok((start, state.log.epoch_at(start).unwrap_or_else(|| leader.leader_epoch())))
+        let leader_epoch = state.role.as_leader(state.leader_hint)?.leader_epoch();
+        let start = state.start();
+        let local_epoch = state.log.epoch_at(start).unwrap_or(leader_epoch);
+        let range = state.remote_range(self, leader_epoch);
+        drop(state);
+        Ok((start, range.map_or(local_epoch, |range| self.find_start_epoch(&range))))
     }
 
     /// Returns the offset for ListOffsets(LATEST). Fails if this leader is cut off and may have been replaced.
@@ -338,7 +370,7 @@ impl Partition {
         let state = self.lock();
         let leader = state.active_leader(self, self.context.now())?;
         let latest = leader.latest_offset()?;
-        let latest = latest.min(state.read_limit(isolation).max(state.log.log_start()));
+        let latest = latest.min(state.read_limit(isolation).max(state.start()));
         Ok((latest, leader.leader_epoch()))
     }
 
@@ -351,7 +383,9 @@ impl Partition {
     ) -> Result<(TimestampSearch, Offset), PartitionError> {
         let mut state = self.lock();
         state.active_leader(self, self.context.now())?;
-        let search = state.log.search_timestamp(target).map_err(|error| self.on_locked_read_failed(error))?;
+        let start = state.start();
+        let search = state.log.search_timestamp_from(start, target);
+        let search = search.map_err(|error| self.on_locked_read_failed(error))?;
         Ok((search, state.read_limit(isolation)))
     }
 
@@ -365,14 +399,25 @@ impl Partition {
         isolation: Isolation,
         owner: &Owner,
     ) -> Result<Option<TimestampMatch>, PartitionError> {
-        // A client must learn of a new leader even if this disk hangs, and so grants no turns.
-        self.require_leader()?;
         loop {
+            // This fails on a follower, so a client learns of a new leader even if this disk hangs and grants no turns.
+            let range = self.remote_range()?;
+            if let Some(range) = &range
+                && let Some(found) = Box::pin(self.search_remote(range, target, owner)).await?
+            {
+                return Ok(Some(found));
+            }
+
             let log_dir = self.log_dir();
             let reader = self.reader();
             let turns = self.decoding_turns();
             let turn = turns.wait_for_turn(owner).await;
             let (search, end) = self.search_timestamp(target, isolation)?;
+
+            // If the local start has advanced since the store was searched, neither search covers the offsets between.
+            if self.remote_range()?.map(|it| it.local_start) > range.map(|it| it.local_start) {
+                continue;
+            }
 
             // The log may have moved during the wait. The turn and the worker must belong to the disk with the files,
             // or a disk that hangs could use up those of a healthy one.
@@ -416,7 +461,7 @@ impl Partition {
         }
     }
 
-    /// Returns the largest record timestamp in the log, for ListOffsets(MAX_TIMESTAMP).
+    /// Returns the largest record timestamp in the local log.
     pub fn max_timestamp(&self) -> Result<Option<WallMillis>, PartitionError> {
         let mut state = self.lock();
         let state = &mut *state;
@@ -426,15 +471,26 @@ impl Partition {
 
     /// Answers OffsetForLeaderEpoch with the largest epoch at or below `epoch` and that epoch's end offset. If `epoch`
     /// is older than all epochs in the log, the returned offset is only an upper bound on where `epoch` ended.
+    ///
+    /// Fails with `RemotePending` while it loads the segment list, which only an old epoch needs.
     pub fn epoch_end(
         &self,
         current: Option<LeaderEpoch>,
         epoch: LeaderEpoch,
     ) -> Result<Option<LogEpochEnd>, PartitionError> {
         let state = self.lock();
-        let leader = state.role.as_leader(state.leader_hint)?;
-        check_epoch(current, leader.leader_epoch())?;
-        Ok(state.log.epoch_end(epoch))
+        let leader_epoch = state.role.as_leader(state.leader_hint)?.leader_epoch();
+        check_epoch(current, leader_epoch)?;
+        let found = state.find_epoch_end(epoch);
+        let range = state.remote_range(self, leader_epoch);
+        drop(state);
+
+        match (found, range) {
+            (Err(PartitionError::RemotePending), Some(range)) => {
+                self.find_remote_epoch_end(&range, epoch, Requester { owner: &Owner::CLUSTER, watch: None }).map(Some)
+            }
+            (found, _) => found,
+        }
     }
 
     /// Handles OffsetForLeaderEpoch for an epoch of another topic, whose records differ from the start of the log on.
@@ -444,7 +500,7 @@ impl Partition {
         let leader_epoch = state.role.as_leader(state.leader_hint)?.leader_epoch();
         check_epoch(current, leader_epoch)?;
         let epoch = state.log.epochs().first().map_or(leader_epoch, |first| first.epoch);
-        Ok(LogEpochEnd { epoch, end: state.log.log_start() })
+        Ok(LogEpochEnd { epoch, end: state.start() })
     }
 
     /// Returns the log end, the start of the leader epoch and the followers' log ends, or `None` on a follower.
@@ -477,8 +533,8 @@ impl PartitionInner {
     /// position, although the follower may only be behind. The consumer is sent back to the leader instead.
     fn follower_epoch_for(&self, spec: &FetchSpec) -> Option<LeaderEpoch> {
         let Role::Following(follower) = &self.role else { return None };
-        let is_in_log = (self.log.log_start()..=self.log.log_end()).contains(&spec.offset);
-        let matches = |epoch| find_divergence(epoch, spec.offset, &self.log) == Ok(None);
+        let is_in_log = (self.log.log_start().max(self.start())..=self.log.log_end()).contains(&spec.offset);
+        let matches = |epoch| find_divergence(epoch, spec.offset, self) == Ok(None);
         follower.core.readable_epoch().filter(|_| is_in_log && spec.last_fetched_epoch.is_none_or(matches))
     }
 
@@ -539,9 +595,22 @@ fn check_epoch(requested: Option<LeaderEpoch>, current: LeaderEpoch) -> Result<(
     }
 }
 
-/// Returns where a consumer's log diverges from `log`, given the epoch of its last record before `offset`. Fails with
-/// `OffsetOutOfRange` if `offset` is below the log start or `epoch` is newer than all epochs in the log.
-fn find_divergence(epoch: LeaderEpoch, offset: Offset, log: &Log) -> Result<Option<LogEpochEnd>, PartitionError> {
-    let end = log.epoch_end(epoch).filter(|_| offset >= log.log_start()).ok_or(PartitionError::OffsetOutOfRange)?;
-    Ok((end.epoch < epoch || end.end < offset).then_some(end))
+/// Returns where a consumer's log diverges from ours, given the epoch of its last record before `offset`. Fails with
+/// `OffsetOutOfRange` if `offset` is below the start or `epoch` is newer than all epochs in the log, and with
+/// `RemotePending` if only the segment list knows.
+fn find_divergence(
+    epoch: LeaderEpoch,
+    offset: Offset,
+    state: &PartitionInner,
+) -> Result<Option<LogEpochEnd>, PartitionError> {
+    if offset < state.start() {
+        return Err(PartitionError::OffsetOutOfRange);
+    }
+    let end = state.find_epoch_end(epoch)?.ok_or(PartitionError::OffsetOutOfRange)?;
+    Ok(check_divergence(epoch, offset, end))
+}
+
+/// Returns `end`, which is where `epoch` ends in our log, if a consumer that has read up to `offset` has diverged.
+pub(crate) fn check_divergence(epoch: LeaderEpoch, offset: Offset, end: LogEpochEnd) -> Option<LogEpochEnd> {
+    (end.epoch < epoch || end.end < offset).then_some(end)
 }

@@ -9,10 +9,15 @@
 //! The *start* is what clients see. The *local start* is `Log::log_start`. They are the same unless the partition has a
 //! remote log.
 
+pub(crate) mod cache;
+mod chunk;
+mod chunk_table;
 pub(crate) mod export;
 mod lead;
 pub(super) mod lead_state;
+mod lookup;
 pub(super) mod plan;
+mod read;
 
 use std::sync::Arc;
 

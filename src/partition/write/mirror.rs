@@ -170,12 +170,12 @@ impl Partition {
         Ok(MirrorPosition {
             leader_epoch: leader.leader_epoch(),
             writer: state.writer,
-            start: state.log.log_start(),
+            start: state.start(),
             end: state.log.log_end(),
             high_watermark: leader.high_watermark(),
             last_stable: state.last_stable_offset(),
             open_transactions: if hides_transactions { 0 } else { state.producers.count_open_transactions() },
-            is_empty: state.log.log_start() == state.log.log_end(),
+            is_empty: state.start() >= state.log.log_end(),
             is_compacted: compaction.is_some(),
             delete_retention_ms: compaction.map_or(0, |rules| rules.delete_retention_ms.unsigned_abs()),
         })

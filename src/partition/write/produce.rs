@@ -235,7 +235,7 @@ impl PartitionInner {
         AppendResult {
             base,
             append_time: stamped.map(|batch| batch.header().max_timestamp),
-            log_start: self.log.log_start(),
+            log_start: self.start(),
             committed: (acks == Acks::All).then(|| self.wait_for_commit(last)).flatten(),
         }
     }

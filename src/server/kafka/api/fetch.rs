@@ -19,6 +19,8 @@
 //! - OFFSET_OUT_OF_RANGE, but only after the controller has confirmed the leadership
 //!   (`broker/controller_client/metadata_feed.rs`). Without that confirmation, the error is NOT_LEADER_OR_FOLLOWER.
 //! - NOT_LEADER_OR_FOLLOWER, with the leader (v12+) and its address (v16+). Briefly delayed if that leader may be dead.
+//! - KAFKA_STORAGE_ERROR, briefly delayed, if the records are only in remote storage and reading them has failed. While
+//!   they are loading, the partition returns no records, and does not delay the others.
 //! - FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, a diverging epoch (v12+), UNKNOWN_TOPIC_OR_PARTITION, UNKNOWN_TOPIC_ID.
 //! - CLUSTER_AUTHORIZATION_FAILED if the request has a replica id, because Dohle does not replicate with Fetch. As in
 //!   Kafka, a client that lacks CLUSTER_ACTION gets TOPIC_AUTHORIZATION_FAILED instead.

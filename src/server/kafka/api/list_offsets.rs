@@ -2,8 +2,8 @@
 //!
 //! For a timestamp, a worker searches the log for the first record at or after that time. No match yields offset -1 and
 //! no error. Negative timestamps are the special positions: -1 is the readable end for the isolation level, -2 the log
-//! start, -3 the record with the largest timestamp (v7+), and -4 the local log start (v8+, equal to -2). -5 (v9+) and
-//! -6 (v11+) refer to tiered storage and never match.
+//! start, -3 the record with the largest timestamp (v7+), and -4 the local log start (v8+). -5 (v9+) is the last
+//! offset in remote storage, and -6 (v11+) the first that has yet to be uploaded. Neither matches without tiering.
 //!
 //! Some clients reset their position if it is beyond the reported end. The broker therefore first checks whether it has
 //! been replaced as leader (`broker/controller_client/metadata_feed.rs`), and an isolated leader reports only the log
@@ -12,12 +12,15 @@
 //! Errors:
 //! - UNSUPPORTED_VERSION for a special position that the request version does not support.
 //! - OFFSET_NOT_AVAILABLE if the leader does not know the end offset yet (KIP-207).
+//! - KAFKA_STORAGE_ERROR if a search needs remote storage, which fails or does not respond within a few seconds.
 //! - NOT_LEADER_OR_FOLLOWER instead of an offset above 0, while a restore has reserved the replica.
 //! - FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
 //! - INVALID_REQUEST if a partition is listed twice, as in Kafka.
 
 use std::rc::Rc;
 use std::sync::Arc;
+
+use futures_util::{StreamExt, stream};
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{LeaderEpoch, Offset};
@@ -41,6 +44,9 @@ const EARLIEST_LOCAL: i64 = -4;
 const LATEST_TIERED: i64 = -5;
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
+/// The number of one request's searches in remote storage that run at once. Each takes several round trips.
+const MAX_REMOTE_SEARCHES: usize = 256;
+
 pub(crate) const NEEDS: Permission = Permission::topic(Operation::Describe);
 
 pub(crate) fn handle(
@@ -59,6 +65,7 @@ async fn list(context: &RequestContext, request: ListOffsetsRequest) -> ListOffs
     let keys = request.topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&topic.name, it)));
     let duplicates = find_duplicates(keys.map(|(name, partition)| (name.clone(), partition.partition_index)));
     let mut topics = Vec::with_capacity(request.topics.len());
+    let mut remote_searches = Vec::new();
     for ListOffsetsTopic { name, partitions, .. } in request.topics {
         let mut responses = Vec::with_capacity(partitions.len());
         for query in partitions {
@@ -73,9 +80,23 @@ async fn list(context: &RequestContext, request: ListOffsetsRequest) -> ListOffs
                 responses.push(ListOffsetsPartitionResponse { partition_index, error_code, ..Default::default() });
                 continue;
             }
+            let is_search = query.timestamp >= 0 || query.timestamp == MAX_TIMESTAMP;
+            if is_search && partition.as_ref().is_ok_and(|partition| partition.has_remote_only_records()) {
+                remote_searches.push(((topics.len(), responses.len()), name.clone(), partition, query));
+                responses.push(ListOffsetsPartitionResponse::default());
+                continue;
+            }
             responses.push(list_partition(context, &name, partition, &query, isolation).await);
         }
         topics.push(ListOffsetsTopicResponse { name, partitions: responses, ..Default::default() });
+    }
+
+    let searches = remote_searches.into_iter().map(|(place, name, partition, query)| async move {
+        (place, Box::pin(list_partition(context, &name, partition, &query, isolation)).await)
+    });
+    let mut searches = stream::iter(searches).buffer_unordered(MAX_REMOTE_SEARCHES);
+    while let Some(((topic_index, partition_index), response)) = searches.next().await {
+        topics[topic_index].partitions[partition_index] = response;
     }
     ListOffsetsResponse { topics, ..Default::default() }
 }
@@ -143,9 +164,11 @@ async fn find_offset(
     };
     match query.timestamp {
         LATEST => partition.latest_offset(isolation).map(to_found),
-        EARLIEST | EARLIEST_LOCAL => partition.earliest_offset().map(to_found),
-        LATEST_TIERED | EARLIEST_PENDING_UPLOAD => Ok(None),
-        MAX_TIMESTAMP => match partition.max_timestamp()? {
+        EARLIEST => partition.earliest_offset().map(to_found),
+        EARLIEST_LOCAL => partition.earliest_local_offset().map(to_found),
+        LATEST_TIERED => Ok(partition.latest_tiered_offset()?.and_then(to_found)),
+        EARLIEST_PENDING_UPLOAD => Ok(partition.earliest_pending_offset()?.and_then(to_found)),
+        MAX_TIMESTAMP => match partition.find_max_timestamp(owner).await? {
             Some(largest) => partition.find_timestamp(largest, isolation, owner).await,
             None => Ok(None),
         },

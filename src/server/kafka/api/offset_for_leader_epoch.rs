@@ -9,9 +9,11 @@
 //! -1 would not be safe. librdkafka then resets to the earliest offset, but if it had also started there, it takes that
 //! for no change and keeps its position.
 //!
-//! Errors: FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION.
+//! Errors: FENCED_LEADER_EPOCH, UNKNOWN_LEADER_EPOCH, NOT_LEADER_OR_FOLLOWER, UNKNOWN_TOPIC_OR_PARTITION, and
+//! KAFKA_STORAGE_ERROR if only remote storage knows the epoch, and fails or does not respond within a few seconds.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use crate::base::ids::LeaderEpoch;
 use crate::kafka_wire::Text;
@@ -20,8 +22,8 @@ use crate::kafka_wire::messages::offset_for_leader_epoch::{
     OffsetForLeaderTopicResult,
 };
 use crate::log::LogEpochEnd;
-use crate::partition::PartitionError;
-use crate::server::kafka::auth::{Operation, Permission, Resource, TopicRef};
+use crate::partition::{Partition, PartitionError};
+use crate::server::kafka::auth::{MetadataView, Operation, Permission, Resource, TopicRef};
 use crate::server::kafka::request::context::RequestContext;
 use crate::server::kafka::request::{fields, partitions};
 
@@ -31,16 +33,26 @@ pub(crate) fn handle(
     context: Rc<RequestContext>,
     request: OffsetForLeaderEpochRequest,
 ) -> impl Future<Output = OffsetForLeaderEpochResponse> {
-    let has_unknown_epoch = request.topics.iter().any(|topic| {
-        topic.partitions.iter().any(|query| matches!(find_epoch_end(&context, &topic.topic, query), Ok(None)))
-    });
+    let mut has_unknown_epoch = false;
+    let mut loading = Vec::new();
+    for topic in &request.topics {
+        for query in &topic.partitions {
+            match find_epoch_end(&context, &topic.topic, query) {
+                Ok(None) => has_unknown_epoch = true,
+                Err(PartitionError::RemotePending) => loading.extend(find_partition(&context, &topic.topic, query)),
+                _ => {}
+            }
+        }
+    }
+
     // Build the response now if possible, so that it does not reflect appends from later requests on this connection.
-    let immediate = (!has_unknown_epoch).then(|| build_response(&context, &request, false));
+    let immediate = (!has_unknown_epoch && loading.is_empty()).then(|| build_response(&context, &request, false));
     async move {
         match immediate {
             Some(response) => response,
             None => {
-                let is_confirmed = context.sync_metadata().await;
+                Box::pin(Partition::wait_for_segment_lists(loading)).await;
+                let is_confirmed = has_unknown_epoch && context.sync_metadata().await;
                 build_response(&context, &request, is_confirmed)
             }
         }
@@ -60,14 +72,24 @@ fn build_response(
     OffsetForLeaderEpochResponse { topics: topics.collect(), ..Default::default() }
 }
 
+fn authorized_view(context: &RequestContext) -> MetadataView {
+    let is_broker = context.access().is_granted(Operation::ClusterAction, Resource::Cluster);
+    context.view_with(if is_broker { Permission::cluster(Operation::ClusterAction) } else { NEEDS })
+}
+
+fn find_partition(context: &RequestContext, topic: &Text, query: &OffsetForLeaderPartition) -> Option<Arc<Partition>> {
+    let view = authorized_view(context);
+    let topic = view.topic(TopicRef::Name(topic)).ok()?;
+    partitions::partition(context, topic, query.partition).ok()
+}
+
 /// Returns where the requested epoch ends, or `None` if this leader does not know the epoch.
 fn find_epoch_end(
     context: &RequestContext,
     topic: &Text,
     query: &OffsetForLeaderPartition,
 ) -> Result<Option<LogEpochEnd>, PartitionError> {
-    let is_broker = context.access().is_granted(Operation::ClusterAction, Resource::Cluster);
-    let view = context.view_with(if is_broker { Permission::cluster(Operation::ClusterAction) } else { NEEDS });
+    let view = authorized_view(context);
     let topic = view.topic(TopicRef::Name(topic))?;
     let partition = partitions::partition(context, topic, query.partition)?;
     let current = fields::parse_epoch(query.current_leader_epoch);

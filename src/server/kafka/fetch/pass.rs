@@ -27,7 +27,8 @@ pub(crate) struct FetchParams {
     pub replicas: ReplicaChoice,
     pub isolation: Isolation,
     pub max_bytes: usize,
-    /// Until this time, NOT_LEADER_OR_FOLLOWER is not reported for a partition that is waiting for a new leader.
+    /// Until this time, NOT_LEADER_OR_FOLLOWER is not reported for a partition that is waiting for a new leader, and
+    /// neither is a failure of the store.
     pub hold_errors_until: Instant,
 }
 
@@ -71,7 +72,7 @@ pub(crate) struct FetchPass {
     pub has_cold: bool,
     /// Whether some of the reads need disk I/O on a worker thread before they can be sent.
     pub is_incomplete: bool,
-    /// Whether a NOT_LEADER_OR_FOLLOWER error is being withheld while its partition waits for a new leader.
+    /// Whether an error is being withheld while its partition waits for a new leader or for the store.
     pub has_held_errors: bool,
     /// The number of partitions that were read from files, even if they returned no records.
     file_reads: usize,
@@ -149,9 +150,11 @@ fn read(
     replicas: &ReplicaChoice,
 ) -> Result<FetchResult, PartitionError> {
     partitions::admit_reader(context, partition)?;
-    let mut fetched = partition.fetch_from_replica(spec, watch, *replicas == ReplicaChoice::Local)?;
+    let allows_follower = *replicas == ReplicaChoice::Local;
+    let mut fetched = partition.fetch_from_replica(spec, watch, allows_follower, context.client.owner())?;
     if let ReplicaChoice::Remote(rack) = replicas
         && fetched.diverging.is_none()
+        && fetched.remote.is_none()
     {
         let listener = &context.listener_context().listener;
         let is_near =
@@ -251,6 +254,8 @@ impl FetchPass {
             }
             Ok(fetched) => {
                 self.is_urgent |= fetched.diverging.is_some() || fetched.preferred_replica.is_some();
+                // A remote read stops at the end of its chunk, and the cache now takes these records for delivered.
+                self.is_urgent |= fetched.remote.is_some() && fetched.records.size() > 0;
                 self.is_incomplete |= fetched.is_incomplete();
                 self.bytes += fetched.records.size();
                 if matches!(fetched.records, ReadLocation::Cold(_)) {
@@ -262,7 +267,8 @@ impl FetchPass {
     }
 }
 
-/// Returns whether to delay NOT_LEADER_OR_FOLLOWER. Sent during an election, it could direct clients to a dead leader.
+/// Returns whether to delay an error. Sent during an election, NOT_LEADER_OR_FOLLOWER could direct clients to a dead
+/// leader. A failure of the store can last for long, and Java's consumer repeats its fetch without a pause.
 fn should_hold_error(
     partition: &Result<Arc<Partition>, PartitionError>,
     outcome: &Result<FetchResult, PartitionError>,
@@ -270,5 +276,7 @@ fn should_hold_error(
 ) -> bool {
     let Ok(partition) = partition else { return false };
     let is_not_leader = matches!(outcome, Err(PartitionError::NotLeader { .. }));
-    is_not_leader && partition.awaits_leader() && Instant::now() < params.hold_errors_until
+    let is_store_failing = matches!(outcome, Err(PartitionError::RemoteUnavailable));
+    let may_pass = is_store_failing || (is_not_leader && partition.awaits_leader());
+    may_pass && Instant::now() < params.hold_errors_until
 }
