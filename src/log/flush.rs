@@ -1,12 +1,13 @@
 //! Flushes a log to disk without holding the partition mutex during the sync.
 
+use std::io;
 use std::sync::Arc;
 
 use super::file_sync::{FileSync, sync_file};
 use super::segment::Segment;
-use super::segment::dir::SegmentDir;
+use super::segment::dir::{FileKind, SegmentDir};
 use super::{Log, LogError};
-use crate::base::disk::File;
+use crate::base::disk::{File, OpenMode};
 use crate::base::ids::Offset;
 use crate::base::mutants::Mutant;
 
@@ -23,6 +24,8 @@ pub struct Flush {
     pub(super) files: Vec<FileSync>,
     /// The leader epoch checkpoint, if it has unsynced changes.
     pub(super) epochs: Option<Arc<dyn File>>,
+    /// The offsets of the producer snapshots to sync.
+    snapshots: Vec<Offset>,
     /// Whether the partition directory must be synced, because files were created, renamed or deleted.
     pub(super) sync_dir: bool,
     /// Whether the creation of the partition directory must be made durable too.
@@ -63,6 +66,7 @@ impl Flush {
         if let Some(file) = &self.epochs {
             sync_file(&**file, &self.dir)?;
         }
+        self.sync_snapshots()?;
 
         // Syncing a file does not make its name durable. Without this step, a power loss could drop a new segment, or
         // undo the rename of the epoch checkpoint.
@@ -71,6 +75,19 @@ impl Flush {
             Err(_) if self.dir.disk.is_revoked() => Ok(()),
             synced => synced,
         }
+    }
+
+    fn sync_snapshots(&self) -> Result<(), LogError> {
+        for at in &self.snapshots {
+            match self.dir.open(*at, FileKind::Snapshot, OpenMode::Read) {
+                Ok(file) => sync_file(&*file, &self.dir)?,
+                // The snapshot or the whole partition was deleted during the flush.
+                Err(LogError::Io { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}
+                Err(_) if self.dir.disk.is_revoked() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
     }
 
     fn sync_dirs(&self) -> Result<(), LogError> {
@@ -106,6 +123,7 @@ impl Log {
         // A partial flush stops before the last segments, so it may not have reached the one that was truncated.
         self.recovery_point = self.recovery_point.max(flush.end);
         self.has_unsynced_truncation &= flush.is_partial;
+        self.unsynced_snapshots.retain(|at| !flush.snapshots.contains(at));
         for file in &flush.files {
             // Retention may have deleted the segment during the flush.
             if let Ok(index) = self.segments.binary_search_by_key(&file.base, Segment::base) {
@@ -178,11 +196,14 @@ impl Log {
             }
         }
 
+        let snapshots = self.unsynced_snapshots.clone();
+        let has_new_names = self.dir_changes > self.dir_changes_synced || epochs.is_some() || !snapshots.is_empty();
         Ok(Flush {
             dir: self.dir.clone(),
             files,
-            sync_dir: (closing && !is_unused) || self.dir_changes > self.dir_changes_synced || epochs.is_some(),
+            sync_dir: (closing && !is_unused) || has_new_names,
             epochs,
+            snapshots,
             sync_parent: !self.is_dir_durable && !is_unused,
             dir_changes: self.dir_changes,
             end: self.segments.get(until).map_or(self.log_end, Segment::base),

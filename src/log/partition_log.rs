@@ -51,6 +51,8 @@ pub struct Log {
     pub(super) tail: TailCache,
     /// The offsets of the producer snapshots, in ascending order.
     pub(super) snapshots: Vec<Offset>,
+    /// The snapshots that the next flush must sync. Only a tiered log has any.
+    pub(super) unsynced_snapshots: Vec<Offset>,
     /// The number of bytes appended since the last producer snapshot.
     pub(super) since_snapshot: u64,
     pub(super) log_start: Offset,
@@ -102,6 +104,7 @@ impl Log {
             epochs: EpochCache::default(),
             tail: TailCache::new(options.tail_bytes),
             snapshots: Vec::new(),
+            unsynced_snapshots: Vec::new(),
             since_snapshot: 0,
             log_start: start,
             log_end: start,
@@ -509,7 +512,7 @@ impl Log {
     }
 }
 
-/// The settings of a log. All except `tail_bytes` are Kafka topic configurations.
+/// The settings of a log. All except the last two are Kafka topic configurations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LogOptions {
     /// `segment.bytes`: the maximum size of a segment file.
@@ -524,6 +527,8 @@ pub struct LogOptions {
     pub max_index_bytes: u32,
     /// The maximum size of the in-memory cache of recently appended batches.
     pub tail_bytes: usize,
+    /// Whether records can stay visible below the log start, so that their producers must not be forgotten.
+    pub is_tiered: bool,
 }
 
 impl LogOptions {
@@ -542,6 +547,7 @@ impl Default for LogOptions {
             index_interval_bytes: 4096,
             max_index_bytes: 10 << 20,
             tail_bytes: 4 << 20,
+            is_tiered: false,
         }
     }
 }

@@ -193,8 +193,8 @@ impl Log {
             visitor.visit_snapshot(at, producers);
             at
         } else {
-            visitor.visit_log_start(self.log_start);
-            self.log_start
+            visitor.visit_log_start(self.replay_start());
+            self.replay_start()
         };
         self.since_snapshot = 0;
         if from >= self.log_end {

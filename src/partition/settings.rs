@@ -88,6 +88,7 @@ impl TopicSettings {
                 segment_jitter_ms: lookup.number(key!("segment.jitter.ms")),
                 index_interval_bytes: lookup.number(key!("index.interval.bytes")).try_into().unwrap_or(u32::MAX),
                 max_index_bytes: lookup.number(key!("segment.index.bytes")).try_into().unwrap_or(u32::MAX),
+                is_tiered: image.is_tiered(topic),
                 ..LogOptions::default()
             },
             cleanup: lookup.cleanup_policy(),

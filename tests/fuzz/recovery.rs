@@ -47,6 +47,7 @@ const OPTIONS: LogOptions = LogOptions {
     index_interval_bytes: 50,
     max_index_bytes: 1024,
     tail_bytes: 0,
+    is_tiered: false,
 };
 
 fuzz_target!(init: common::write_seeds(seeds), |input: &[u8]| run(input));

@@ -6,7 +6,8 @@
 //!  coordinator epoch: i32, first offset of the open transaction: i64
 //! ```
 //!
-//! Snapshots only speed up recovery, so a corrupt snapshot is skipped in favor of an older one.
+//! Snapshots only speed up recovery, so a corrupt snapshot is skipped in favor of an older one. A tiered log also needs
+//! them for the producers of the records that are only in the store, so its flushes sync them.
 //!
 //! A snapshot is valid only while every batch after it is still in the log, so compaction removes the snapshots before
 //! the end of each segment that it rewrites. Each segment starts with a snapshot, which survives a truncation to any
@@ -15,9 +16,10 @@
 use bytes::{Buf, BufMut};
 
 use crate::base::clock::WallMillis;
-use crate::base::ids::{Offset, ProducerEpoch, ProducerId};
+use crate::base::disk::Disk;
+use crate::base::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId};
 use crate::log::segment::Segment;
-use crate::log::segment::dir::FileKind;
+use crate::log::segment::dir::{FileKind, SegmentDir};
 use crate::log::{Log, LogError};
 
 const VERSION: i16 = 1;
@@ -39,7 +41,52 @@ pub struct ProducerEntry {
     pub txn_start: Option<Offset>,
 }
 
+/// The snapshot at the start of an empty log, which is yet to be written. It needs neither the log nor its lock.
+#[must_use = "no snapshot exists until `write` is called"]
+pub(crate) struct StartSnapshot {
+    dir: SegmentDir,
+    at: Offset,
+}
+
+impl StartSnapshot {
+    /// Writes the snapshot atomically and durably. Blocks on disk I/O.
+    pub(crate) fn write(&self, producers: &[ProducerEntry]) -> Result<(), LogError> {
+        let path = self.dir.file_path(self.at, FileKind::Snapshot);
+        let disk: &dyn Disk = &*self.dir.disk;
+        disk.replace(&path, &encode(producers)).map_err(LogError::io(&path))
+    }
+}
+
 impl Log {
+    /// Begins to give an empty log the state of the records before it, the last of which has the leader epoch `epoch`.
+    ///
+    /// Next, flush the log, write the returned snapshot, and call `finish_restore`. The snapshot comes last, so that a
+    /// log which has it after a crash has the epoch too.
+    pub(crate) fn begin_restore(&mut self, epoch: Option<LeaderEpoch>) -> Result<StartSnapshot, LogError> {
+        self.check_usable()?;
+        assert!(self.log_start == self.log_end, "only a log without records can be given the state of earlier ones");
+        self.epochs.clear();
+        if let Some(epoch) = epoch {
+            self.epochs.begin(epoch, self.log_end);
+        }
+        Ok(StartSnapshot { dir: self.dir.clone(), at: self.log_end })
+    }
+
+    /// Records that `snapshot` has been written.
+    pub(crate) fn finish_restore(&mut self, snapshot: &StartSnapshot) {
+        if let Err(position) = self.snapshots.binary_search(&snapshot.at) {
+            self.snapshots.insert(position, snapshot.at);
+        }
+    }
+
+    /// Returns the offset from which producers are replayed if there is no snapshot.
+    ///
+    /// A follower's log start usually lies inside a segment. In a tiered log, the records before it are still visible.
+    pub(super) fn replay_start(&self) -> Offset {
+        let first_base = self.segments.first().filter(|_| self.options.is_tiered).map(Segment::base);
+        first_base.map_or(self.log_start, |base| base.min(self.log_start))
+    }
+
     /// Writes the producer state as of the log end offset, so that recovery need not replay earlier batches.
     pub fn write_snapshot(&mut self, producers: &[ProducerEntry]) -> Result<(), LogError> {
         self.write_snapshot_at(self.log_end, producers)
@@ -60,6 +107,9 @@ impl Log {
         self.guard_write(|log| log.dir.replace(&path, &encode(producers)).map(drop))?;
         if self.snapshots.last() != Some(&at) {
             self.snapshots.push(at);
+        }
+        if self.options.is_tiered && !self.unsynced_snapshots.contains(&at) {
+            self.unsynced_snapshots.push(at);
         }
 
         // Keep the first snapshot of each segment, for truncation, and the two most recent snapshots.
@@ -99,6 +149,7 @@ impl Log {
             self.dir_changes += 1;
         }
         self.snapshots.retain(|at| !is_stale(*at));
+        self.unsynced_snapshots.retain(|at| !is_stale(*at));
         Ok(())
     }
 }

@@ -38,6 +38,7 @@ const OPTIONS: LogOptions = LogOptions {
     index_interval_bytes: 150,
     max_index_bytes: 1 << 20,
     tail_bytes: 300,
+    is_tiered: false,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

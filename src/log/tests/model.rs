@@ -28,6 +28,7 @@ const OPTIONS: LogOptions = LogOptions {
     index_interval_bytes: 200,
     max_index_bytes: 1 << 20,
     tail_bytes: 700,
+    is_tiered: false,
 };
 
 /// Records the producer snapshot offset and the batches that log recovery replays.

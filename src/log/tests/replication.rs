@@ -22,6 +22,7 @@ const OPTIONS: LogOptions = LogOptions {
     index_interval_bytes: 200,
     max_index_bytes: 1 << 20,
     tail_bytes: 0,
+    is_tiered: false,
 };
 const CONFIG: CleanerConfig =
     CleanerConfig { min_dirty_ppm: 0, min_lag_ms: 0, max_lag_ms: i64::MAX, delete_retention_ms: 0 };
