@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "fuzzing reads environment variables and the real clock")]
 #![allow(clippy::print_stdout, reason = "seeds are printed so that a failure can be reproduced")]
 
+pub(crate) mod inert_world;
 pub(crate) mod memory_disk;
 
 use std::time::{Duration, Instant};

@@ -86,6 +86,9 @@ impl EffectRunner {
                 PartitionEffect::ResetLog(partition, at, epoch) => {
                     self.in_flight.push(Box::pin(reset_log(self.broker.clone(), partition, at, epoch)));
                 }
+                PartitionEffect::Restart(partition) => {
+                    self.in_flight.push(Box::pin(self.broker.clone().restart_replica(partition)));
+                }
                 PartitionEffect::Fault(partition, fault) => {
                     let topic = &partition.name;
                     let index = partition.index;
@@ -141,7 +144,7 @@ impl Broker {
     }
 
     /// Runs `job` on the worker for a partition's flushes and truncations, in the turns of the topic's owner.
-    async fn run_on_flusher<T: Send + 'static>(
+    pub(super) async fn run_on_flusher<T: Send + 'static>(
         &self,
         partition: &Partition,
         job: impl FnOnce() -> T + Send + 'static,
@@ -200,36 +203,55 @@ async fn truncate(broker: Broker, partition: Arc<Partition>, to: Offset, epoch: 
 fn save_if_possibly_committed(broker: &Broker, partition: &Partition, from: Offset) -> Result<(), PartitionError> {
     let end = partition.end_with_epoch();
     if from < end.offset && partition.size() > 0 && partition.unclean_epoch() > Some(end.epoch) {
-        let path = broker.storage().log_dirs.save_records(partition, from)?;
-        warn!(
-            event = "partition.records_saved",
-            topic = %partition.name,
-            partition = %partition.index,
-            from_offset = %from,
-            path = %path.display(),
-            "backed up the records that this follower is about to truncate, because they may have been committed"
-        );
+        save_records(broker, partition, from)?;
     }
+    Ok(())
+}
+
+fn save_records(broker: &Broker, partition: &Partition, from: Offset) -> Result<(), PartitionError> {
+    let path = broker.storage().log_dirs.save_records(partition, from)?;
+    warn!(
+        event = "partition.records_saved",
+        topic = %partition.name,
+        partition = %partition.index,
+        from_offset = %from,
+        path = %path.display(),
+        "backed up the records that this replica is about to truncate, because they may have been committed"
+    );
     Ok(())
 }
 
 /// On a full disk, a log is reset (emptied) only if it has at least this size, as the reset itself needs space.
 const MIN_RESET_BYTES: u64 = 64 * 1024;
 
-async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch) {
-    let replica = Arc::clone(&partition);
-    let handle = broker.clone();
-    let job = move || {
+impl Broker {
+    /// Empties a replica's log and restarts it at `at`, if that is still due in `epoch`. Blocks on disk I/O.
+    pub(super) fn reset_log(
+        &self,
+        replica: &Arc<Partition>,
+        at: Offset,
+        epoch: LeaderEpoch,
+    ) -> Result<(), PartitionError> {
         // Reset a large log even on a full disk. The leader has deleted its records, and nothing else may free space.
         if replica.size() < MIN_RESET_BYTES {
-            broker.storage().check_free_space(&replica)?;
+            self.storage().check_free_space(replica)?;
         }
         // Save the records before the reset begins. From then on, any checkpoint of this disk may give them up.
         if replica.needs_reset(at, epoch) && at < replica.log_ends().end {
-            save_if_possibly_committed(&broker, &replica, Offset(0))?;
+            if replica.has_diverged_from_store() {
+                save_records(self, replica, Offset(0))?;
+            } else {
+                save_if_possibly_committed(self, replica, Offset(0))?;
+            }
         }
-        replica.reset_log(at, epoch, || Ok(broker.storage().log_dirs.reset_log_start(&replica, at)?))
-    };
+        replica.reset_log(at, epoch, || Ok(self.storage().log_dirs.reset_log_start(replica, at)?))
+    }
+}
+
+async fn reset_log(broker: Broker, partition: Arc<Partition>, at: Offset, epoch: LeaderEpoch) {
+    let replica = Arc::clone(&partition);
+    let handle = broker.clone();
+    let job = move || broker.reset_log(&replica, at, epoch);
     if let Err(error) = handle.run_on_flusher(&partition, job).await {
         on_truncation_failed(&partition, &error);
     }

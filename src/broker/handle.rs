@@ -21,6 +21,7 @@ use super::share::ShareGroupSet;
 use super::storage::Storage;
 use super::storage::directory_queue::DirectoryQueue;
 use super::storage::log_dirs::{DiskCondition, DiskStatus, LogDirReport};
+use super::store_waits::StoreWaits;
 use super::task_thread::TaskThread;
 use crate::base::World;
 use crate::base::executor::{BoxFuture, Reactor, Worker};
@@ -67,6 +68,7 @@ pub(super) struct Inner {
     pub(super) peers: PeerState,
     pub(super) coordinators: CoordinatorSet,
     pub(super) share_groups: ShareGroupSet,
+    pub(super) store_waits: StoreWaits,
     pub(super) stopping: watch::Sender<bool>,
     /// The configuration that this node was started with.
     pub(super) settings: ResolvedConfig,

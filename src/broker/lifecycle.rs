@@ -125,6 +125,7 @@ impl RunningBroker {
                 topic_creations: InternalTopic::ALL.map(|topic| (topic.name, SharedWork::default())).into(),
             },
             share_groups: ShareGroupSet::new(node, totals),
+            store_waits: Default::default(),
             stopping: watch::Sender::new(false),
             settings: node.clone(),
             openers: (0..LOG_RECOVERY_THREADS).map(|_| world.executor.worker("log-open")).collect(),

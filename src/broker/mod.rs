@@ -25,7 +25,9 @@ mod components;
 mod coordinators;
 mod effects;
 mod handle;
+mod restarts;
 mod share;
+mod store_waits;
 mod task_thread;
 mod tiering;
 mod timers;
@@ -48,4 +50,5 @@ pub use storage::log_dirs::{
 };
 pub(crate) use storage::relocation_state::LogMove;
 pub use storage::relocation_state::MoveError;
+pub use store_waits::StoreWait;
 pub(crate) use transactions::{TransactionClaim, VersionCounts, offset_commit_error};

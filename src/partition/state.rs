@@ -111,6 +111,10 @@ pub(super) struct PartitionInner {
     pub(super) truncation: Option<Box<Truncation>>,
     /// The current leader and its epoch, used to redirect clients that contact the wrong broker.
     pub(super) leader_hint: Option<(NodeId, LeaderEpoch)>,
+    /// The leadership to take up once the log continues the remote log (`tiering/restart.rs`).
+    pub(super) awaited_lead: Option<Box<LeaderAssignment>>,
+    /// Whether a `PartitionEffect::Restart` is queued or running.
+    pub(super) is_restarting: bool,
 }
 
 /// The scheduling state of a partition's flushes, retention checks and compaction.
@@ -271,6 +275,8 @@ impl Partition {
             truncations: 0,
             truncation: None,
             leader_hint: None,
+            awaited_lead: None,
+            is_restarting: false,
         };
         let traffic = Traffic::default();
         let state = std::sync::Mutex::new(state);

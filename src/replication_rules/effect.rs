@@ -64,6 +64,8 @@ pub struct OpenRequest {
     /// Whether the follower's log replaces a lost one, and has not been in the ISR yet. Its offsets cannot show this,
     /// because a half-finished rebuild looks like a follower that has only fallen behind.
     pub is_rebuilding: bool,
+    /// The end of the partition's remote log in the follower's metadata, or 0 if it knows of none.
+    pub remote_end: Offset,
 }
 
 /// The sender of an [`OpenRequest`], as identified by the connection handshake.
@@ -92,6 +94,8 @@ pub enum OpenResponse {
     NotReplica,
     /// The request is stale: the follower's broker has registered again and has a newer broker epoch.
     StaleBrokerEpoch,
+    /// The leader is waiting for the remote store, or the follower's metadata lacks an upload that it must know (T6).
+    NotReady,
 }
 
 /// A follower's acknowledgement, which reports its log offsets to the leader.

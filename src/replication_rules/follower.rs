@@ -27,6 +27,9 @@ pub(crate) type FollowerEffects = Vec<FollowerEffect>;
 const MIN_OPEN_BACKOFF_MS: u64 = 2;
 const MAX_OPEN_BACKOFF_MS: u64 = 50;
 
+/// The longest delay after `OpenResponse::NotReady`, which can last as long as an outage of the remote store.
+const MAX_NOT_READY_BACKOFF_MS: u64 = 1000;
+
 /// The partition metadata that a follower needs, including the current leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leadership {
@@ -185,7 +188,16 @@ impl Follower {
             log_end: self.log.end,
             last_epoch: epochs.last_epoch(),
             is_rebuilding: self.is_rebuilding,
+            remote_end: Offset(0),
         })
+    }
+
+    /// Empties the log and restarts it at offset 0, instead of handling the leader's response on `stream`.
+    pub fn discard_log(&mut self, stream: StreamId, effects: &mut FollowerEffects) {
+        if self.phase == Phase::Opening(stream) {
+            self.phase = Phase::Restarting(Offset(0));
+            effects.push(FollowerEffect::RestartAt { log_start: Offset(0) });
+        }
     }
 
     pub fn on_opened(
@@ -223,11 +235,8 @@ impl Follower {
             | OpenResponse::UnknownLeaderEpoch
             | OpenResponse::NotLeader
             | OpenResponse::NotReplica
-            | OpenResponse::StaleBrokerEpoch => {
-                let backoff_ms = MIN_OPEN_BACKOFF_MS << self.rejections.min(16);
-                self.rejections += 1;
-                self.reopen(backoff_ms.min(MAX_OPEN_BACKOFF_MS), effects);
-            }
+            | OpenResponse::StaleBrokerEpoch => self.back_off(MAX_OPEN_BACKOFF_MS, effects),
+            OpenResponse::NotReady => self.back_off(MAX_NOT_READY_BACKOFF_MS, effects),
             OpenResponse::FencedLeaderEpoch => self.phase = Phase::Detached, // R1: wait for newer metadata
         }
     }
@@ -436,6 +445,12 @@ impl Follower {
         if let Phase::Streaming(stream) = self.phase {
             effects.push(FollowerEffect::Ack(Ack { stream, offsets: self.log }));
         }
+    }
+
+    fn back_off(&mut self, max_ms: u64, effects: &mut FollowerEffects) {
+        let backoff_ms = MIN_OPEN_BACKOFF_MS << self.rejections.min(16);
+        self.rejections += 1;
+        self.reopen(backoff_ms.min(max_ms), effects);
     }
 
     fn reopen(&mut self, ms: u64, effects: &mut FollowerEffects) {

@@ -59,6 +59,7 @@ pub(super) fn encode_open(
         log_end: open.log_end.0,
         last_epoch: open.last_epoch.map(|epoch| epoch.0),
         is_rebuilding: open.is_rebuilding,
+        remote_end: open.remote_end.0,
     })
 }
 
@@ -77,6 +78,7 @@ pub(super) fn decode_open(
         log_end: Offset(open.log_end),
         last_epoch: open.last_epoch.map(LeaderEpoch),
         is_rebuilding: open.is_rebuilding,
+        remote_end: Offset(open.remote_end),
     };
     Ok((TopicId(decode_uuid(&open.topic_id)?), PartitionIndex(open.partition), request))
 }
@@ -106,6 +108,7 @@ pub(super) fn encode_open_result(
         OpenResponse::NotLeader => code(proto::RejectionCode::NotLeader),
         OpenResponse::NotReplica => code(proto::RejectionCode::NotReplica),
         OpenResponse::StaleBrokerEpoch => code(proto::RejectionCode::StaleBrokerEpoch),
+        OpenResponse::NotReady => code(proto::RejectionCode::NotReady),
     };
     leader_frame(LeaderMessage::Open(proto::OpenResult { handle, result: Some(result) }))
 }
@@ -127,6 +130,7 @@ pub(super) fn decode_open_result(result: &proto::OpenResult) -> Result<OpenRespo
             Ok(proto::RejectionCode::UnknownLeaderEpoch) => OpenResponse::UnknownLeaderEpoch,
             Ok(proto::RejectionCode::NotReplica) => OpenResponse::NotReplica,
             Ok(proto::RejectionCode::StaleBrokerEpoch) => OpenResponse::StaleBrokerEpoch,
+            Ok(proto::RejectionCode::NotReady) => OpenResponse::NotReady,
             // Treat unknown codes from newer versions as NotLeader, so that the follower retries after a backoff.
             Ok(proto::RejectionCode::NotLeader | proto::RejectionCode::Unspecified) | Err(_) => OpenResponse::NotLeader,
         },

@@ -81,7 +81,7 @@ impl Log {
 
     /// Returns the offset from which producers are replayed if there is no snapshot.
     ///
-    /// A follower's log start usually lies inside a segment. In a tiered log, the records before it are still visible.
+    /// A follower's log start is usually inside a segment. In a tiered log, the records before it are still visible.
     pub(super) fn replay_start(&self) -> Offset {
         let first_base = self.segments.first().filter(|_| self.options.is_tiered).map(Segment::base);
         first_base.map_or(self.log_start, |base| base.min(self.log_start))

@@ -83,7 +83,7 @@ impl Partition {
             if let Role::Leading(leader) = &mut state.role {
                 leader.core.on_broker_changed(id, status, now, &mut leader.effects);
             }
-            if let Some(Some(assignment)) = state.deferred_lead()
+            if let Some(assignment) = state.postponed_lead()
                 && let Some(replica) = assignment.replicas.iter_mut().find(|replica| replica.id == id)
             {
                 replica.status = status;
@@ -161,6 +161,17 @@ impl PartitionInner {
                 *deferred_lead = Some(assignment.clone());
                 return Ok(());
             }
+        }
+
+        // T6: a replica cannot lead either until its log continues the remote log. It acts as if there were no leader.
+        self.awaited_lead = None;
+        if let TargetRole::Lead(assignment) = target_role
+            && self.must_restart_to_lead(assignment.leader_epoch)
+        {
+            self.apply_role(partition, &TargetRole::Wait, effects)?;
+            self.awaited_lead = Some(Box::new(assignment.clone()));
+            self.request_restart(partition, effects);
+            return Ok(());
         }
 
         let context = &partition.context;

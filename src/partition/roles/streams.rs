@@ -54,6 +54,9 @@ impl Partition {
     ) -> (OpenResponse, Vec<EpochStart>) {
         let now = self.context.now();
         self.with_state(|state, effects| {
+            if state.must_delay_open(open) {
+                return (OpenResponse::NotReady, Vec::new());
+            }
             let Role::Leading(leader) = &mut state.role else { return (OpenResponse::NotLeader, Vec::new()) };
             let opened = leader.core.on_open(from, open, &LogEpochs(&state.log), now, &mut leader.effects);
             let OpenResponse::Ok { high_watermark, log_start } = opened else { return (opened, Vec::new()) };
@@ -222,6 +225,12 @@ impl Partition {
                 return None;
             }
 
+            // T6: the log must have the producer state of the records before it, before any others follow them.
+            if state.lacks_start_state() {
+                state.request_restart(self, effects);
+                return None;
+            }
+
             let pause_ms = state.follow_after.ms_since(self.context.now());
             if pause_ms > 0 {
                 effects.push(PartitionEffect::Open(Arc::clone(self), pause_ms));
@@ -231,14 +240,18 @@ impl Partition {
             let Role::Following(follower) = &mut state.role else { return None };
             let open = follower.core.open(stream, &LogEpochs(&state.log))?;
             follower.acks = Some(acks);
-            Some(open)
+            Some(OpenRequest { remote_end: state.remote.map_or(Offset(0), |remote| remote.end()), ..open })
         })
     }
 
     /// Handles the leader's response to an `Open`. `epochs` lists the leader epochs of the records that will follow.
     pub fn on_opened(self: &Arc<Self>, stream: StreamId, opened: OpenResponse, epochs: Vec<EpochStart>) {
         self.with_state(|state, _| {
+            let must_discard = matches!(opened, OpenResponse::Ok { log_start, .. } if state.must_discard(log_start));
             if let Role::Following(follower) = &mut state.role {
+                if must_discard {
+                    return follower.core.discard_log(stream, &mut follower.effects);
+                }
                 let high_watermark = follower.core.high_watermark();
                 follower.core.on_opened(stream, opened, &LogEpochs(&state.log), &mut follower.effects);
 

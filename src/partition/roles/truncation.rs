@@ -86,7 +86,8 @@ impl Partition {
                 return Ok(());
             }
             state.log.lower_recovery_point(Offset(0));
-            let reset = Some(PendingReset { at, deferred_lead: None });
+            let deferred_lead = state.awaited_lead.take().map(|assignment| *assignment);
+            let reset = Some(PendingReset { at, deferred_lead });
             state.truncation = Some(Box::new(Truncation { reset, is_open_deferred: false }));
         }
         let checkpointed = checkpoint();
@@ -155,6 +156,14 @@ impl PartitionInner {
         Some(&mut self.truncation.as_mut()?.reset.as_mut()?.deferred_lead)
     }
 
+    /// Returns the leadership that is waiting for a reset or for the remote store, if any.
+    pub(crate) fn postponed_lead(&mut self) -> Option<&mut LeaderAssignment> {
+        if self.awaited_lead.is_some() {
+            return self.awaited_lead.as_deref_mut();
+        }
+        self.deferred_lead()?.as_mut()
+    }
+
     /// Returns whether the follower must wait for a truncation or reset to become durable before it opens a stream.
     /// If so, `settle_truncation` tells it when to try again.
     pub(crate) fn defer_open(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) -> bool {
@@ -219,7 +228,8 @@ impl PartitionInner {
     }
 
     fn needs_reset(&self, at: Offset, epoch: LeaderEpoch) -> bool {
-        self.is_in_epoch(epoch) && matches!(&self.role, Role::Following(it) if it.core.should_restart_at(at))
+        let is_requested = matches!(&self.role, Role::Following(it) if it.core.should_restart_at(at));
+        (self.is_in_epoch(epoch) && is_requested) || self.needs_reset_to_lead(at, epoch)
     }
 
     fn is_in_epoch(&self, epoch: LeaderEpoch) -> bool {

@@ -9,6 +9,7 @@
 //! The *start* is what clients see. The *local start* is `Log::log_start`. They are the same unless the partition has a
 //! remote log.
 
+pub(super) mod adoption;
 pub(crate) mod cache;
 mod chunk;
 mod chunk_table;
@@ -18,6 +19,9 @@ pub(super) mod lead_state;
 mod lookup;
 pub(super) mod plan;
 mod read;
+pub(super) mod restart;
+pub(super) mod restart_rules;
+pub(super) mod start_state;
 
 use std::sync::Arc;
 

@@ -353,6 +353,10 @@ impl PartitionInner {
 
     /// Writes a producer snapshot at `offset`. The producer state must reflect exactly the batches before `offset`.
     pub(crate) fn write_snapshot_at(&mut self, offset: Offset) {
+        // The missing snapshot is what makes the next process load the state from the store (T6).
+        if self.awaits_start_snapshot() {
+            return;
+        }
         self.producers.skip_to(offset); // the log may have been reset, or may continue after a gap
         let entries: Vec<ProducerEntry> = self.producers.snapshot_rows().into_iter().map(row_to_entry).collect();
         if let Err(error) = self.log.write_snapshot_at(offset, &entries)

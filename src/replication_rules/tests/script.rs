@@ -560,6 +560,7 @@ fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRe
         log_end: Offset(args.value_or("end", 0)),
         last_epoch: args.value("last").map(|epoch| LeaderEpoch(epoch as i32)),
         is_rebuilding: args.has("rebuilding"),
+        remote_end: Offset(0),
     };
     (follower, open)
 }
@@ -577,6 +578,7 @@ fn parse_open_response(args: &Args<'_>) -> OpenResponse {
         "fenced" => OpenResponse::FencedLeaderEpoch,
         "unknown_epoch" => OpenResponse::UnknownLeaderEpoch,
         "not_leader" => OpenResponse::NotLeader,
+        "not_ready" => OpenResponse::NotReady,
         "not_replica" => OpenResponse::NotReplica,
         _ => OpenResponse::StaleBrokerEpoch,
     }

@@ -1,0 +1,240 @@
+//! Performs the steps that make a replica's log continue the remote log (T6, `partition/tiering/restart.rs`).
+//!
+//! A replica has at most one restart, which requests its next step after each attempt. A change of the metadata thus
+//! needs no cancellation: a step that is out of date does nothing, and the next one follows from the new state.
+//!
+//! The store is read on its own reactor, and the partition is locked only on a worker of its disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::{info, warn};
+
+use super::Broker;
+use super::controller_client::link::broker_origin;
+use super::coordinators::ChangedTopics;
+use super::store_waits::StoreWait;
+use crate::base::clock::WallMillis;
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::controller::{Command, RemoteAction, RemoteLogChange};
+use crate::metadata::remote::RemoteLog;
+use crate::partition::{Partition, PartitionError, RestartStep, RestartWork, StartState, find_adoptable_list};
+use crate::remote::{RemoteAccess, RemoteError};
+
+/// The range of the pause before a step is repeated. It stays short, because the partition may be unavailable.
+const MIN_PAUSE: Duration = Duration::from_millis(50);
+const MAX_PAUSE: Duration = Duration::from_secs(2);
+
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The reason why a step must be repeated.
+#[derive(Debug, thiserror::Error)]
+enum StepError {
+    #[error(transparent)]
+    Remote(#[from] RemoteError),
+    #[error(transparent)]
+    Local(#[from] PartitionError),
+    #[error("this broker's configuration has no dohle.remote.url")]
+    NoStore,
+    #[error("the broker is stopping")]
+    Stopping,
+    #[error("the store has a segment list of leader epoch {0}, which the metadata has not reached")]
+    LaterEpoch(LeaderEpoch),
+    #[error("the controller has not recorded the segment list: {0}")]
+    NotCommitted(String),
+}
+
+impl Broker {
+    /// Returns the replicas that cannot lead or follow until they have read the store. Takes no partition lock.
+    pub fn store_waits(&self) -> Vec<StoreWait> {
+        self.0.store_waits.list()
+    }
+
+    /// Executes a `PartitionEffect::Restart`.
+    pub(super) async fn restart_replica(self, partition: Arc<Partition>) {
+        let since = self.world().clock.now();
+        let mut restart = Restart { broker: self, partition, since, loaded: None, error: None };
+        restart.run().await;
+        restart.finish().await;
+    }
+}
+
+struct Restart {
+    broker: Broker,
+    partition: Arc<Partition>,
+    since: WallMillis,
+    /// The state that an earlier step has loaded. It stays valid, because remote records never change.
+    loaded: Option<Arc<StartState>>,
+    /// The error of the last attempt.
+    error: Option<String>,
+}
+
+impl Restart {
+    async fn run(&mut self) {
+        let mut pause = MIN_PAUSE;
+        let mut previous = None;
+        while let Some(work) = self.on_worker(|_, partition| partition.next_restart_work()).await {
+            // A step can have no effect without failing, for example if the controller has ignored it.
+            if previous.replace(work) == Some(work) {
+                sleep(pause).await;
+                pause = MAX_PAUSE.min(pause * 2);
+            }
+
+            self.publish(work);
+            let error = Box::pin(self.perform(work)).await.err().map(|error| error.to_string());
+            if error.is_some() && self.error.is_none() {
+                warn!(
+                    event = "remote.restart_delayed",
+                    topic = %self.partition.name,
+                    partition = %self.partition.index,
+                    is_leader = work.leader_epoch.is_some(),
+                    error,
+                    "a replica cannot lead or follow until its log continues the records in the remote store"
+                );
+            }
+            self.error = error;
+            self.publish(work);
+        }
+    }
+
+    async fn finish(self) {
+        self.broker.0.store_waits.remove(self.partition.topic, self.partition.index);
+        let is_leader = self.on_worker(confirm_leader).await;
+        if is_leader {
+            self.broker.publish(None, &ChangedTopics::default());
+        }
+        if self.error.is_none() {
+            info!(
+                event = "remote.restart_finished",
+                topic = %self.partition.name,
+                partition = %self.partition.index,
+                is_leader,
+                "a replica has stopped waiting for the remote store"
+            );
+        }
+    }
+
+    fn publish(&self, work: RestartWork) {
+        let task = match work.step {
+            RestartStep::Adopt => "looking for a newer segment list",
+            RestartStep::Reset(_) | RestartStep::Restore(_) => "restarting its log",
+        };
+        self.broker.0.store_waits.set(StoreWait {
+            topic_id: self.partition.topic,
+            topic: Arc::clone(&self.partition.name),
+            index: self.partition.index,
+            is_leader: work.leader_epoch.is_some(),
+            since: self.since,
+            task,
+            error: self.error.clone(),
+        });
+    }
+
+    async fn perform(&mut self, work: RestartWork) -> Result<(), StepError> {
+        match (work.step, work.leader_epoch) {
+            (RestartStep::Restore(at), _) => {
+                let start = self.load(work.remote, at).await?;
+                Ok(self.on_worker(move |_, partition| partition.restore_start(&start)).await?)
+            }
+            (RestartStep::Reset(at), Some(epoch)) => {
+                // This may be the last log of the partition, so it is kept until the store has shown that it works.
+                if work.remote.has_records() {
+                    self.load(work.remote, work.remote.end()).await?;
+                }
+                Ok(self.on_worker(move |broker, partition| broker.reset_log(partition, at, epoch)).await?)
+            }
+            (RestartStep::Adopt, Some(epoch)) => self.adopt(work.remote, epoch).await,
+            (RestartStep::Reset(_) | RestartStep::Adopt, None) => {
+                unreachable!("a follower should only have to restore its state")
+            }
+        }
+    }
+
+    async fn load(&mut self, remote: RemoteLog, at: Offset) -> Result<Arc<StartState>, StepError> {
+        if let Some(start) = self.loaded.as_ref().filter(|start| start.at == at) {
+            return Ok(Arc::clone(start));
+        }
+        let access = self.access()?;
+        let key = (self.partition.topic, self.partition.index);
+        let moment = self.broker.0.context.moment();
+        let load = async move { StartState::load(&access, key, remote, at, moment).await };
+        let start = Arc::new(self.read_store(load).await?);
+        self.loaded = Some(Arc::clone(&start));
+        Ok(start)
+    }
+
+    /// Commits the segment list that the recovered metadata has lost, or confirms that there is none.
+    async fn adopt(&self, remote: RemoteLog, leader_epoch: LeaderEpoch) -> Result<(), StepError> {
+        let access = self.access()?;
+        let partition = Arc::clone(&self.partition);
+        let search = async move { find_adoptable_list(&access, &partition, false).await };
+        let action = match self.read_store(search).await? {
+            // This leader's records would follow ones of a later epoch.
+            Some((list, _)) if list.leader_epoch >= leader_epoch => {
+                return Err(StepError::LaterEpoch(list.leader_epoch));
+            }
+            Some((list, segments)) => RemoteAction::Commit {
+                previous: remote.version,
+                version: list.version,
+                start: list.start,
+                segments: Some(segments),
+            },
+            None => RemoteAction::Confirm,
+        };
+
+        let topic = self.partition.topic;
+        let index = self.partition.index;
+        let changes = vec![RemoteLogChange { topic, index, leader_epoch, action }];
+        let command = Command::ChangeRemoteLogs { node: self.broker.node(), changes };
+        let origin = broker_origin("AdoptRemoteLog");
+        let submitted = self.broker.submit(&command, &origin, COMMIT_TIMEOUT).await;
+        submitted.map_err(|error| StepError::NotCommitted(error.to_string()))?;
+
+        let recorded = self.broker.image().remote().log(topic, index);
+        if recorded.is_some_and(|log| log.is_recovered) {
+            return Err(StepError::NotCommitted("it has ignored the request".to_owned()));
+        }
+        if let RemoteAction::Commit { version, .. } = action {
+            info!(
+                event = "remote.list_adopted",
+                topic = %self.partition.name,
+                partition = %index,
+                %version,
+                "adopted a segment list from the remote store that the recovered metadata did not have"
+            );
+        }
+        Ok(())
+    }
+
+    fn access(&self) -> Result<Arc<RemoteAccess>, StepError> {
+        self.broker.0.context.remote().cloned().ok_or(StepError::NoStore)
+    }
+
+    async fn read_store<T: Send + 'static>(
+        &self,
+        read: impl Future<Output = Result<T, RemoteError>> + Send + 'static,
+    ) -> Result<T, StepError> {
+        let access = self.access()?;
+        let _turn = self.broker.0.store_waits.readers.acquire().await.map_err(|_| StepError::Stopping)?;
+        Ok(access.run(read).await.ok_or(StepError::Stopping)??)
+    }
+
+    async fn on_worker<T: Send + 'static>(
+        &self,
+        job: impl FnOnce(&Broker, &Arc<Partition>) -> T + Send + 'static,
+    ) -> T {
+        let broker = self.broker.clone();
+        let partition = Arc::clone(&self.partition);
+        self.broker.run_on_flusher(&self.partition, move || job(&broker, &partition)).await
+    }
+}
+
+/// Returns whether the replica leads. If so, its log has every committed record, even if a reset has just emptied it.
+fn confirm_leader(broker: &Broker, partition: &Arc<Partition>) -> bool {
+    let is_leader = partition.epoch_if_leader().is_some();
+    if is_leader {
+        broker.storage().log_dirs.mark_intact(partition);
+    }
+    is_leader
+}

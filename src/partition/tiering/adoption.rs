@@ -1,0 +1,167 @@
+//! Finds a segment list in the store that the metadata has lost, for example in a disaster recovery.
+//!
+//! Nothing shows whether such a list was ever committed, and that does not matter. It names only records that were
+//! committed in the partition (T3), and its objects were written before it (T1).
+
+use std::sync::Arc;
+
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::log::EpochStart;
+use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
+use crate::partition::state::Partition;
+use crate::remote::{ObjectKind, RemoteAccess, RemoteError, RemoteObject, SegmentList};
+
+/// How many of the newest acceptable lists are compared. Ids order the attempts only roughly, because attempts that
+/// began with the same metadata differ only in a random number.
+const MAX_CANDIDATES: usize = 8;
+
+/// How many lists are read at most. The keeper deletes the older ones of a partition in every round.
+const MAX_READS: usize = 256;
+
+/// A copy of what a replica knows about its log and the remote log.
+struct LogHistory {
+    start: Offset,
+    end: Offset,
+    epochs: Vec<EpochStart>,
+    remote: Option<RemoteLog>,
+}
+
+/// Returns the newest segment list in the store that is newer than the partition's remote log, and that its local log
+/// does not contradict. With `must_continue`, the local log must also reach from the list's end to its own.
+///
+/// Fails if a list is corrupt, because passing over it could give up its records. Takes the partition lock only on a
+/// worker, so it may run on the store's reactor.
+pub(crate) async fn find_adoptable_list(
+    access: &RemoteAccess,
+    partition: &Arc<Partition>,
+    must_continue: bool,
+) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
+    let key = (partition.topic, partition.index);
+    let bucket = access.bucket()?;
+    let mut objects = bucket.list_partition(key).await?;
+
+    // A directory that is not mounted looks like a store without any list (T7).
+    if !bucket.read_owner().await?.has_marker {
+        return Err(RemoteError::Unavailable("this broker does not see the cluster's marker object".to_owned()));
+    }
+
+    let replica = Arc::clone(partition);
+    let worker = partition.export_worker();
+    let history = worker.call(move || LogHistory::of(&replica)).await;
+    let current = history.remote.and_then(|remote| remote.version);
+    objects.retain(|object| list_version(object) > current);
+    objects.sort_by_key(list_version);
+
+    let mut best: Option<(SegmentList, RemoteSegments)> = None;
+    let mut candidates = 0;
+    for object in objects.iter().rev().take(MAX_READS) {
+        let (list, segments) = match bucket.read_uncommitted_list(key, object).await {
+            // A keeper deletes a list only after a newer one was committed, so the listing is out of date.
+            Err(RemoteError::Missing(missing)) => {
+                return Err(RemoteError::Unavailable(format!("{missing} was deleted after it had been listed")));
+            }
+            read => read?,
+        };
+        if !history.accepts(&list, segments.end, must_continue) {
+            continue;
+        }
+        if best.as_ref().is_none_or(|(other, totals)| rank(other, totals.end) < rank(&list, segments.end)) {
+            best = Some((list, segments));
+        }
+        candidates += 1;
+        if candidates == MAX_CANDIDATES {
+            break;
+        }
+    }
+    Ok(best)
+}
+
+fn list_version(object: &RemoteObject) -> Option<UploadId> {
+    match object.name {
+        Some((version, ObjectKind::List)) => Some(version),
+        _ => None,
+    }
+}
+
+/// Compares the writers' epochs before the ends. A longer list from an earlier leader was never committed, and an
+/// unclean election may have replaced its last records.
+fn rank(list: &SegmentList, end: Offset) -> (LeaderEpoch, Offset, UploadId) {
+    (list.leader_epoch, end, list.version)
+}
+
+impl LogHistory {
+    fn of(partition: &Partition) -> Self {
+        let state = partition.lock();
+        let log = &state.log;
+        Self { start: log.log_start(), end: log.log_end(), epochs: log.epochs().to_vec(), remote: state.remote }
+    }
+
+    /// Returns whether `list`, whose segments end at `end`, can become the remote log of this log.
+    fn accepts(&self, list: &SegmentList, end: Offset, must_continue: bool) -> bool {
+        // The remote end never falls, but the start may have passed it since the list was written.
+        let committed_end = self.remote.and_then(|remote| remote.segments).map(|segments| segments.end);
+        if Some(end) < committed_end || (must_continue && !(self.start..=self.end).contains(&end)) {
+            return false;
+        }
+
+        // Two logs that have the same epoch at an offset match up to there, so the last common offset decides.
+        let last = end.min(self.end).plus(-1);
+        let ours = self.epochs.iter().rfind(|entry| entry.start <= last).filter(|_| last >= self.start);
+        ours.zip(list.epoch_at(last)).is_none_or(|(ours, theirs)| ours.epoch == theirs)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::clock::WallMillis;
+    use crate::base::ids::MetadataIndex;
+    use crate::metadata::remote::Checksum;
+    use crate::remote::RemoteSegment;
+
+    fn epochs(entries: &[(i32, i64)]) -> Vec<EpochStart> {
+        entries.iter().map(|(epoch, start)| EpochStart { epoch: LeaderEpoch(*epoch), start: Offset(*start) }).collect()
+    }
+
+    /// Returns a list from offset 20 to 100, in which epoch 3 follows epoch 1 at offset 60.
+    fn list() -> SegmentList {
+        let id = UploadId { index: MetadataIndex(7), nonce: 1 };
+        let segment = RemoteSegment {
+            id,
+            base: Offset(20),
+            end: Offset(100),
+            bytes: 1,
+            data_objects: 1,
+            max_timestamp: None,
+            retention_timestamp: WallMillis(0),
+            summary: Checksum::default(),
+            snapshot: Checksum::default(),
+        };
+        let epochs = epochs(&[(1, 20), (3, 60)]);
+        SegmentList { version: id, leader_epoch: LeaderEpoch(3), start: Offset(20), epochs, segments: vec![segment] }
+    }
+
+    fn history(start: i64, end: i64, entries: &[(i32, i64)]) -> LogHistory {
+        LogHistory { start: Offset(start), end: Offset(end), epochs: epochs(entries), remote: None }
+    }
+
+    #[test]
+    fn a_list_is_adopted_unless_the_log_contradicts_it() {
+        let committed = RemoteSegments { end: Offset(110), ..RemoteSegments::default() };
+        let remote = Some(RemoteLog { segments: Some(committed), ..RemoteLog::default() });
+        for (case, log, expected) in [
+            ("contains it", history(0, 120, &[(1, 0), (3, 60), (4, 100)]), [true, true]),
+            ("starts at its end", history(100, 120, &[(4, 100)]), [true, true]),
+            ("is a prefix", history(0, 50, &[(1, 0)]), [true, false]),
+            ("is empty", history(0, 0, &[]), [true, false]),
+            ("ends before it", history(0, 10, &[(0, 0)]), [true, false]),
+            ("starts after it", history(110, 120, &[(4, 110)]), [true, false]),
+            ("has diverged", history(0, 120, &[(1, 0), (2, 60)]), [false, false]),
+            ("is shorter and has diverged", history(0, 70, &[(1, 0)]), [false, false]),
+            ("has a longer remote log", LogHistory { remote, ..history(100, 120, &[(4, 100)]) }, [false, false]),
+        ] {
+            let accepted = [false, true].map(|must_continue| log.accepts(&list(), Offset(100), must_continue));
+            assert_eq!(accepted, expected, "the log {case}");
+        }
+    }
+}

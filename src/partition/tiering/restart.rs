@@ -1,0 +1,191 @@
+//! Restarts a replica's log where the remote log ends, or at its leader's local start (T6).
+//!
+//! ```text
+//!   any log ──reset──► empty, without producer state ──restore──► empty, with the state and epoch from the store
+//! ```
+//!
+//! The reset is that of `roles/truncation.rs`. A log in the middle state neither leads nor opens a stream, and writes
+//! no producer snapshot. The restore writes that snapshot last, so a crash at any point leads to another restore.
+//!
+//! A replica that is elected before its log is ready behaves as if the partition had no leader. It keeps the leadership
+//! aside, and any other role replaces that. `restart_rules.rs` decides, and `broker/restarts.rs` performs the steps.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use tracing::error;
+
+use super::restart_rules::{self, LocalLog, RestartStep};
+use super::start_state::StartState;
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::log::ProducerVisitor;
+use crate::metadata::remote::RemoteLog;
+use crate::partition::effects::{PartitionEffect, PostUnlock};
+use crate::partition::state::{Partition, PartitionInner, Role};
+use crate::partition::{PartitionError, ProducerLoader, TargetRole};
+use crate::replication_rules::effect::OpenRequest;
+
+/// The next step of a restart, and the metadata from which it was derived.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RestartWork {
+    pub step: RestartStep,
+    pub remote: RemoteLog,
+    /// The epoch in which this replica is waiting to lead. A follower has none, and its only step is the restore.
+    pub leader_epoch: Option<LeaderEpoch>,
+}
+
+impl Partition {
+    /// Returns the next step of a [`PartitionEffect::Restart`]. If none is left, the replica begins to lead or follow,
+    /// and the effect has ended. May write to the disk.
+    pub(crate) fn next_restart_work(self: &Arc<Self>) -> Option<RestartWork> {
+        self.with_state(|state, effects| {
+            let is_usable = state.log.failure_reason().is_none() && !state.log.is_removed();
+            let work = state.plan_restart().filter(|_| is_usable);
+            state.is_restarting = work.is_some();
+            if is_usable && work.is_none() {
+                state.resume_role(self, effects);
+            }
+            work
+        })
+    }
+
+    /// Performs a [`RestartStep::Restore`], unless it is no longer needed. Blocks on disk I/O.
+    pub(crate) fn restore_start(self: &Arc<Self>, start: &StartState) -> Result<(), PartitionError> {
+        // This lock keeps the log from being reset, moved or closed.
+        let _flush_guard = self.lock_flush();
+        let is_due = |state: &PartitionInner| {
+            matches!(state.role, Role::Following(_)) && state.log.log_end() == start.at && state.lacks_start_state()
+        };
+        let snapshot = {
+            let mut state = self.lock();
+            if !is_due(&state) {
+                return Ok(());
+            }
+            state.log.begin_restore(start.epoch)?
+        };
+
+        let report_failure = |error| self.context.effects.push([PartitionEffect::DiskFailed(Arc::clone(self), error)]);
+        self.flush_exclusively(report_failure)?;
+        let written = snapshot.write(&start.producers);
+
+        let mut loader = ProducerLoader::new(self.context.moment());
+        loader.visit_snapshot(start.at, start.producers.clone());
+        self.with_state(|state, effects| {
+            if let Err(error) = written {
+                if !error.is_retriable() {
+                    state.log.fail(&error);
+                }
+                return Err(error.into());
+            }
+            state.log.finish_restore(&snapshot);
+
+            // If the start has passed this offset in the meantime, the replica may have gone on without the state.
+            if is_due(state) {
+                state.producers = loader.producers;
+                state.recount_producers();
+                state.mark_used(self, effects); // schedules maintenance, which expires idle producers
+            }
+            Ok(())
+        })
+    }
+
+    /// Returns whether this replica was elected with a log that has other records than the store.
+    pub(crate) fn has_diverged_from_store(&self) -> bool {
+        let state = self.lock();
+        state.awaited_lead.is_some() && state.meets_rule(restart_rules::has_diverged)
+    }
+}
+
+impl PartitionInner {
+    /// Returns whether the log must change, or the store be read, before this replica begins to lead in `epoch`.
+    pub(in crate::partition) fn must_restart_to_lead(&self, epoch: LeaderEpoch) -> bool {
+        let is_leading = matches!(&self.role, Role::Leading(leader) if leader.core.leader_epoch() == epoch);
+        !is_leading && self.meets_rule(|log, remote| restart_rules::plan_leading(log, remote).is_some())
+    }
+
+    /// Returns whether the leadership in `epoch` is waiting for a reset of the log to `at`.
+    pub(in crate::partition) fn needs_reset_to_lead(&self, at: Offset, epoch: LeaderEpoch) -> bool {
+        let is_due = |work: RestartWork| work.step == RestartStep::Reset(at) && work.leader_epoch == Some(epoch);
+        // Until an earlier reset is durable, a power loss could bring its records back behind the new start.
+        !self.log.has_unsynced_truncation() && self.plan_restart().is_some_and(is_due)
+    }
+
+    /// Returns whether the log is empty, and needs the producer state from the store.
+    pub(in crate::partition) fn lacks_start_state(&self) -> bool {
+        self.meets_rule(restart_rules::lacks_state)
+    }
+
+    /// Returns whether a snapshot would hide that the log has no producer state. This does not depend on the remote
+    /// log, because this replica's metadata may not have the latest upload yet.
+    pub(in crate::partition) fn awaits_start_snapshot(&self) -> bool {
+        let end = self.log.log_end();
+        self.is_tiered() && self.log.log_start() == end && !self.producers.includes_records_before(end)
+    }
+
+    /// Returns whether this follower must restart its log, although a leader with this local start has accepted it.
+    pub(in crate::partition) fn must_discard(&self, leader_start: Offset) -> bool {
+        self.meets_rule(|log, remote| restart_rules::must_discard(log, remote, leader_start))
+    }
+
+    /// Returns whether a follower must try again later, because one of the two replicas is not ready.
+    pub(in crate::partition) fn must_delay_open(&self, open: &OpenRequest) -> bool {
+        if self.awaited_lead.is_some() {
+            return true;
+        }
+
+        // A follower whose log ends at the local start checks that log against the remote log. If its metadata lacks
+        // the upload, it takes the earlier records for deleted ones, and would go on without their producers.
+        let is_uninformed = open.log_end == self.log.log_start() && open.remote_end < open.log_end;
+        let needs_upload = self.remote.is_some_and(|it| restart_rules::follows_remote_record(open.log_end, it));
+        matches!(self.role, Role::Leading(_)) && is_uninformed && needs_upload
+    }
+
+    pub(in crate::partition) fn request_restart(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
+        if !std::mem::replace(&mut self.is_restarting, true) {
+            effects.push(PartitionEffect::Restart(Arc::clone(partition)));
+        }
+    }
+
+    fn plan_restart(&self) -> Option<RestartWork> {
+        let remote = self.remote?;
+        let log = self.local_log(remote);
+        let leader_epoch = self.awaited_lead.as_ref().map(|assignment| assignment.leader_epoch);
+        let step = if leader_epoch.is_some() {
+            restart_rules::plan_leading(log, remote)?
+        } else {
+            // Without a leader, there is no stream to prepare for. The next leader's first request starts this again.
+            let has_leader = matches!(self.role, Role::Following(_)) && self.leader_hint.is_some();
+            (has_leader && restart_rules::lacks_state(log, remote)).then_some(RestartStep::Restore(log.end))?
+        };
+        Some(RestartWork { step, remote, leader_epoch })
+    }
+
+    fn resume_role(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
+        if let Some(assignment) = self.awaited_lead.take() {
+            if let Err(error) = self.apply_role(partition, &TargetRole::Lead(*assignment), effects) {
+                let topic = &partition.name;
+                error!(event = "partition.failed", %topic, partition = %partition.index, %error, "a replica failed");
+            }
+        } else if matches!(self.role, Role::Following(_)) {
+            effects.push(PartitionEffect::Open(Arc::clone(partition), 0));
+        }
+    }
+
+    /// Applies one of the rules. None of them holds for a partition without a remote log.
+    fn meets_rule(&self, rule: impl FnOnce(LocalLog, RemoteLog) -> bool) -> bool {
+        self.remote.is_some_and(|remote| rule(self.local_log(remote), remote))
+    }
+
+    fn local_log(&self, remote: RemoteLog) -> LocalLog {
+        let end = self.log.log_end();
+        LocalLog {
+            start: self.log.log_start(),
+            end,
+            epoch_at_remote_end: remote.segments.and_then(|segments| self.log.epoch_at(segments.end.plus(-1))),
+            knows_producers: self.producers.includes_records_before(end),
+            has_open_transaction: self.producers.has_open_transaction(),
+        }
+    }
+}

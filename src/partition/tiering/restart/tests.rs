@@ -1,0 +1,375 @@
+//! Tests restarts on a real log, whose disk crashes and loses power.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::base::clock::WallMillis;
+use crate::base::ids::{
+    BrokerEpoch, LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, PartitionEpoch, PartitionIndex, ProducerEpoch,
+    ProducerId, TopicId, Uuid,
+};
+use crate::base::object_store::tests::MemoryStore;
+use crate::base::rng::Rng;
+use crate::base::tests::inert_world::inert_world;
+use crate::base::tests::memory_disk::MemoryDisk;
+use crate::config;
+use crate::log::{EpochStart, LastShutdown, Log, Manifest, ProducerEntry, RecoveryParams, TxnIndexCount};
+use crate::metadata::Image;
+use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
+use crate::partition::{
+    AckSink, BrokerContext, Partition, PartitionError, ProducerLoader, RestartStep, SendQueue, StartState, TargetRole,
+    TopicSettings,
+};
+use crate::record::{Batch, BatchBuilder};
+use crate::remote::{RemoteAccess, SegmentList, SegmentWriter};
+use crate::replication_rules::StreamId;
+use crate::replication_rules::effect::{Ack, FollowerId, OpenRequest, OpenResponse};
+use crate::replication_rules::follower::{DataHeader, Leadership, Watermarks};
+use crate::replication_rules::isr::{BrokerStatus, ReplicaInfo};
+use crate::replication_rules::leader::{Acks, LeaderAssignment};
+
+const TOPIC: TopicId = TopicId(Uuid([1; 16]));
+const INDEX: PartitionIndex = PartitionIndex(0);
+const DIR: &str = "/log/topic-0";
+const ME: NodeId = NodeId(1);
+const OTHER: NodeId = NodeId(2);
+const PRODUCER: ProducerId = ProducerId(7);
+const STREAM: StreamId = StreamId(1);
+
+/// The end of the remote log, and the leader epoch of its last record.
+const REMOTE_END: Offset = Offset(4);
+const REMOTE_EPOCH: LeaderEpoch = LeaderEpoch(3);
+/// The current leader epoch.
+const EPOCH: LeaderEpoch = LeaderEpoch(5);
+
+struct NoAcks;
+
+impl AckSink for NoAcks {
+    fn acknowledge(&self, _: &Ack) {}
+}
+
+/// A replica, and what survives its process.
+struct Replica {
+    disk: MemoryDisk,
+    partition: Arc<Partition>,
+    checkpointed_start: Offset,
+}
+
+impl Replica {
+    fn new() -> Self {
+        let disk = MemoryDisk::default();
+        let manifest = Manifest::unknown(TOPIC, INDEX);
+        let log = Log::create(Arc::new(disk.clone()), Path::new(DIR), &manifest, settings().log, WallMillis(0));
+        let context = context();
+        let loader = ProducerLoader::new(context.moment());
+        Self { disk, partition: host(context, log.unwrap(), loader), checkpointed_start: Offset(0) }
+    }
+
+    /// Returns a follower that has copied `batches` in the leader epoch `epoch`.
+    fn with_records(epoch: LeaderEpoch, mut batches: Vec<Batch>) -> Self {
+        let replica = Self::new();
+        for (offset, batch) in (0..).zip(&mut batches) {
+            batch.assign(Offset(offset), epoch);
+        }
+        replica.follow();
+        replica.open().unwrap();
+        replica.accept(Offset(0));
+        let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: Offset(0) };
+        let marks = Watermarks { high_watermark: Offset(0), log_start: Offset(0) };
+        replica.partition.on_data(&header, marks, &batches).unwrap();
+        replica.partition.flush(|_| {}).unwrap();
+        replica
+    }
+
+    /// Recovers the log after a crash, and follows.
+    fn recover(&mut self) {
+        self.disk.crash_at(None, false);
+        let context = context();
+        let mut loader = ProducerLoader::new(context.moment());
+        let params = RecoveryParams {
+            shutdown: LastShutdown::MissedSync,
+            recovery_point: Offset(0),
+            log_start: self.checkpointed_start,
+            txn_indexes: TxnIndexCount::default(),
+        };
+        let disk = Arc::new(self.disk.clone());
+        let opened = Log::open(disk, Path::new(DIR), settings().log, params, &mut loader, WallMillis(0));
+        self.partition = host(context, opened.unwrap().log, loader);
+        self.follow();
+    }
+
+    fn lead(&self) {
+        let status = BrokerStatus { broker_epoch: BrokerEpoch(1), active: true, disk_full: false };
+        let assignment = LeaderAssignment {
+            leader_epoch: EPOCH,
+            partition_epoch: PartitionEpoch(0),
+            unclean_epoch: Some(EPOCH),
+            replicas: [ME, OTHER].map(|id| ReplicaInfo { id, in_isr: id == ME, adding: false, status }).into(),
+            awaits_flush: false,
+        };
+        self.partition.apply_role(&TargetRole::Lead(assignment)).unwrap();
+    }
+
+    fn follow(&self) {
+        let leadership = Leadership {
+            leader: OTHER,
+            leader_epoch: EPOCH,
+            unclean_epoch: None,
+            is_being_added: false,
+            is_in_isr: false,
+            is_fully_replicated: false,
+        };
+        self.partition.apply_role(&TargetRole::Follow(leadership)).unwrap();
+    }
+
+    fn open(&self) -> Option<OpenRequest> {
+        self.partition.open(STREAM, Arc::new(NoAcks))
+    }
+
+    fn accept(&self, log_start: Offset) {
+        self.partition.on_opened(STREAM, OpenResponse::Ok { high_watermark: log_start, log_start }, Vec::new());
+    }
+
+    /// Returns this replica's response to a follower whose empty log is at the remote end.
+    fn respond(&self, remote_end: Offset) -> OpenResponse {
+        let open = OpenRequest {
+            stream: STREAM,
+            leader_epoch: EPOCH,
+            log_start: REMOTE_END,
+            log_end: REMOTE_END,
+            last_epoch: None,
+            is_rebuilding: false,
+            remote_end,
+        };
+        let from = FollowerId { id: OTHER, broker_epoch: BrokerEpoch(1) };
+        self.partition.on_open(from, &open, &Arc::new(SendQueue::default())).0
+    }
+
+    fn reset(&mut self, at: Offset) -> Result<(), PartitionError> {
+        let start = &mut self.checkpointed_start;
+        self.partition.reset_log(at, EPOCH, || {
+            *start = at;
+            Ok(())
+        })
+    }
+
+    /// Performs a restart as the broker does, and returns its steps.
+    fn restart(&mut self) -> Result<Vec<RestartStep>, PartitionError> {
+        let mut steps = Vec::new();
+        while let Some(work) = self.partition.next_restart_work() {
+            assert!(!steps.contains(&work.step), "{:?} had no effect", work.step);
+            steps.push(work.step);
+            match work.step {
+                RestartStep::Reset(at) => self.reset(at)?,
+                RestartStep::Restore(_) => self.partition.restore_start(&remote_state())?,
+                RestartStep::Adopt => panic!("the metadata was not recovered"),
+            }
+        }
+        Ok(steps)
+    }
+
+    fn producers(&self) -> Vec<(ProducerId, i32)> {
+        self.partition.active_producers().iter().map(|row| (row.producer_id, row.last_sequence)).collect()
+    }
+}
+
+fn context() -> Arc<BrokerContext> {
+    Arc::new(BrokerContext::new(ME, inert_world()))
+}
+
+fn settings() -> TopicSettings {
+    let (node, _) = config::load(None, [], &[]);
+    let mut settings = TopicSettings::resolve(TOPIC, &Image::default(), ME, &node);
+    settings.log.is_tiered = true;
+    settings
+}
+
+fn host(context: Arc<BrokerContext>, log: Log, loader: ProducerLoader) -> Arc<Partition> {
+    let identity = (TOPIC, Arc::from("topic"), INDEX);
+    let partition = Partition::new(context, identity, log, loader.producers, Offset(0), settings());
+    let segments = RemoteSegments { end: REMOTE_END, last_epoch: REMOTE_EPOCH, ..RemoteSegments::default() };
+    partition.lock().remote = Some(RemoteLog { segments: Some(segments), ..RemoteLog::default() });
+    partition
+}
+
+/// Returns a batch of one record.
+fn batch(producer: ProducerId, sequence: i32) -> Batch {
+    BatchBuilder::idempotent(producer, ProducerEpoch(0), sequence).record(WallMillis(0), None, None, &[]).build()
+}
+
+fn batches(producer: ProducerId, count: i32) -> Vec<Batch> {
+    (0..count).map(|sequence| batch(producer, sequence)).collect()
+}
+
+fn open_transaction(count: i32) -> Vec<Batch> {
+    let builder = |sequence| BatchBuilder::transactional(PRODUCER, ProducerEpoch(0), sequence);
+    (0..count).map(|sequence| builder(sequence).record(WallMillis(0), None, None, &[]).build()).collect()
+}
+
+/// Returns the state after the remote records, which `PRODUCER` has written.
+fn remote_state() -> StartState {
+    let producer = ProducerEntry {
+        id: PRODUCER,
+        epoch: ProducerEpoch(0),
+        last_sequence: 3,
+        last_offset: Offset(3),
+        offset_delta: 0,
+        timestamp: WallMillis(0),
+        coordinator_epoch: -1,
+        txn_start: None,
+    };
+    StartState { at: REMOTE_END, epoch: Some(REMOTE_EPOCH), producers: vec![producer] }
+}
+
+/// Returns a follower whose log is longer than the remote log, but has other records.
+fn diverged_replica() -> Replica {
+    Replica::with_records(LeaderEpoch(2), batches(ProducerId(8), 6))
+}
+
+#[test]
+fn a_leader_with_an_empty_log_continues_the_remote_log_and_its_producers() {
+    let mut replica = Replica::new();
+    replica.lead();
+    let refused = replica.partition.produce(vec![batch(PRODUCER, 3)], Acks::Leader).unwrap_err();
+    assert!(refused.code().is_retriable(), "{refused}");
+    assert_eq!(replica.respond(REMOTE_END), OpenResponse::NotReady);
+
+    assert_eq!(replica.restart().unwrap(), [RestartStep::Reset(REMOTE_END), RestartStep::Restore(REMOTE_END)]);
+    let produce = |sequence| replica.partition.produce(vec![batch(PRODUCER, sequence)], Acks::Leader).unwrap().base;
+    assert_eq!(produce(3), Offset(3), "the retry of a remote batch is a duplicate");
+    assert_eq!(produce(4), REMOTE_END);
+
+    assert_eq!(replica.respond(Offset(0)), OpenResponse::NotReady, "this follower does not know of the upload");
+    assert!(matches!(replica.respond(REMOTE_END), OpenResponse::Ok { .. }));
+}
+
+#[test]
+fn a_later_election_cancels_the_restart_of_a_leader() {
+    let mut replica = diverged_replica();
+    replica.lead();
+    assert!(replica.partition.has_diverged_from_store(), "the broker must save these records");
+    assert_eq!(replica.partition.next_restart_work().unwrap().step, RestartStep::Reset(Offset(0)));
+
+    replica.follow();
+    replica.reset(Offset(0)).unwrap();
+    assert!(replica.restart().unwrap().is_empty(), "a follower with records has nothing to restore");
+    assert_eq!(replica.open().unwrap().log_end, Offset(6));
+}
+
+#[test]
+fn a_crash_at_any_step_leads_to_another_restart_or_to_the_whole_state() {
+    let mut counted = diverged_replica();
+    counted.lead();
+    let calls_before = counted.disk.calls();
+    assert_eq!(counted.restart().unwrap().len(), 3);
+    let calls = counted.disk.calls() - calls_before;
+
+    for (call, seed) in (0..=calls).flat_map(|call| (0..4).map(move |seed| (call, seed))) {
+        let mut replica = diverged_replica();
+        replica.lead();
+        replica.disk.crash_at(Some(call), true);
+        let is_interrupted = replica.restart().is_err();
+        if seed > 0 {
+            replica.disk.lose_power(&mut Rng::new(seed));
+        }
+
+        replica.recover();
+        let end = replica.partition.end_with_epoch();
+        let has_state = replica.partition.log_ends().log_start == REMOTE_END && replica.open().is_some();
+        if is_interrupted && has_state {
+            assert_eq!(end, LogEnd { epoch: REMOTE_EPOCH, offset: REMOTE_END }, "call {call} with seed {seed}");
+        }
+        replica.lead();
+        replica.restart().unwrap();
+        assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: EPOCH, offset: REMOTE_END }, "call {call}");
+        assert_eq!(replica.producers(), [(PRODUCER, 3)], "call {call} with seed {seed}");
+    }
+}
+
+#[test]
+fn a_follower_opens_no_stream_until_it_has_the_state_even_after_a_clean_stop() {
+    let mut replica = Replica::new();
+    replica.follow();
+    replica.open().unwrap();
+    replica.partition.on_opened(STREAM, OpenResponse::OutOfRange { log_start: REMOTE_END }, Vec::new());
+    replica.reset(REMOTE_END).unwrap();
+    assert_eq!(replica.open(), None);
+
+    replica.partition.close().unwrap();
+    replica.recover();
+    assert_eq!(replica.open(), None);
+    assert_eq!(replica.restart().unwrap(), [RestartStep::Restore(REMOTE_END)]);
+
+    replica.disk.lose_power(&mut Rng::new(1));
+    replica.recover();
+    assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: REMOTE_EPOCH, offset: REMOTE_END });
+    assert_eq!(replica.open().unwrap().remote_end, REMOTE_END);
+    assert_eq!(replica.producers(), [(PRODUCER, 3)]);
+}
+
+#[test]
+fn a_follower_at_the_local_start_of_its_leader_keeps_only_a_log_that_it_can_trust() {
+    for (epoch, records, is_discarded) in [
+        (REMOTE_EPOCH, batches(PRODUCER, 4), false),
+        (LeaderEpoch(2), batches(PRODUCER, 4), true),
+        (REMOTE_EPOCH, open_transaction(4), true),
+    ] {
+        let replica = Replica::with_records(epoch, records);
+        replica.open().unwrap();
+        replica.accept(REMOTE_END);
+        assert_eq!(replica.partition.needs_reset(Offset(0), EPOCH), is_discarded, "epoch {epoch}");
+    }
+}
+
+#[test]
+fn a_wholly_tiered_replica_needs_no_store_after_a_power_loss() {
+    for seed in 0..16 {
+        let mut replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
+        replica.partition.on_watermarks(STREAM, Watermarks { high_watermark: REMOTE_END, log_start: REMOTE_END });
+        replica.checkpointed_start = REMOTE_END;
+
+        // Without maintenance, the records stay in the active segment, and there is no snapshot.
+        if seed > 0 {
+            assert!(replica.partition.enforce_retention().unwrap(), "the segment should have been rolled");
+            replica.partition.flush(|_| {}).unwrap();
+        }
+        replica.disk.lose_power(&mut Rng::new(seed));
+        replica.recover();
+
+        replica.open().unwrap();
+        replica.accept(REMOTE_END);
+        assert!(!replica.partition.needs_reset(Offset(0), EPOCH), "seed {seed}");
+        replica.lead();
+        assert_eq!(replica.partition.epoch_if_leader(), Some(EPOCH), "seed {seed}");
+        assert_eq!(replica.producers(), [(PRODUCER, 3)], "seed {seed}");
+    }
+}
+
+#[tokio::test]
+async fn the_state_inside_a_remote_segment_is_replayed_from_its_batches() {
+    let access = RemoteAccess::for_tests(Arc::new(MemoryStore::default()));
+    let bucket = access.bucket().unwrap();
+    let key = (TOPIC, INDEX);
+    let id = UploadId { index: MetadataIndex(1), nonce: 1 };
+    let mut writer = SegmentWriter::new(&bucket, key, id, Offset(0));
+    for (offset, mut batch) in (0..).zip(open_transaction(4)) {
+        batch.assign(Offset(offset), REMOTE_EPOCH);
+        let bytes: Bytes = batch.parts().into_iter().flat_map(|part| part.iter().copied()).collect();
+        writer.write(bytes).await.unwrap();
+    }
+    let snapshot = remote_state().producers;
+    let segment = writer.finish(REMOTE_END, WallMillis(0), Vec::new(), &snapshot).await.unwrap();
+    let epochs = [EpochStart { epoch: REMOTE_EPOCH, start: Offset(0) }];
+    let list = SegmentList::next(None, id, REMOTE_EPOCH, Offset(0), Some((segment, &epochs[..])));
+    let segments = bucket.write_list(key, &list).await.unwrap();
+    let remote = RemoteLog { version: Some(id), segments: Some(segments), ..RemoteLog::default() };
+
+    let moment = context().moment();
+    for (at, last_sequence) in [(2, 1), (4, 3)] {
+        let state = StartState::load(&access, key, remote, Offset(at), moment).await.unwrap();
+        let last = state.producers.last().unwrap();
+        assert_eq!((state.epoch, last.last_sequence, last.txn_start), (Some(REMOTE_EPOCH), last_sequence, None));
+    }
+}

@@ -1,0 +1,171 @@
+//! Decides whether a replica's log continues the remote log, and what must happen if it does not (T6).
+//!
+//! Every decision depends only on the log and the metadata. No step is remembered, so a replica that crashes in the
+//! middle of a restart finds the remaining steps in the same way.
+
+use crate::base::ids::{LeaderEpoch, Offset};
+use crate::metadata::remote::RemoteLog;
+
+/// The properties of a replica's log on which the decisions depend.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LocalLog {
+    pub start: Offset,
+    pub end: Offset,
+    /// The leader epoch that this log has at the last offset of the remote segments.
+    pub epoch_at_remote_end: Option<LeaderEpoch>,
+    /// Whether the producer state includes the records before `end`.
+    pub knows_producers: bool,
+    pub has_open_transaction: bool,
+}
+
+/// One step towards a log that continues the remote log.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum RestartStep {
+    /// Commit the newest segment list in the store, which the recovered metadata may lack.
+    Adopt,
+    /// Empty the log and restart it at this offset, without any producer state.
+    Reset(Offset),
+    /// Give the empty log at this offset the producer state and the leader epoch from the store.
+    Restore(Offset),
+}
+
+/// Returns the next step that a replica must take before it leads, if any.
+pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartStep> {
+    if remote.is_recovered {
+        return Some(RestartStep::Adopt);
+    }
+
+    // The offsets below the remote end, or below a later start, must never be assigned again.
+    if log.end < remote.end() {
+        return Some(RestartStep::Reset(remote.end()));
+    }
+
+    // Every transaction that began below the remote end has ended (T3), so an open one has lost its marker. If the log
+    // is empty, the store's state can take the place of this one without any loss.
+    let is_empty_at_remote_end = log.start == remote.end() && log.end == remote.end() && remote.has_records();
+    let has_lost_marker = is_empty_at_remote_end && log.has_open_transaction;
+
+    // A reset that moves backwards goes to offset 0 first. After a crash, recovery keeps what follows the checkpointed
+    // start, so a reset to the remote end could leave diverged records that pass for the remote log's continuation.
+    if has_diverged(log, remote) || has_lost_marker {
+        return Some(RestartStep::Reset(Offset(0)));
+    }
+
+    lacks_state(log, remote).then_some(RestartStep::Restore(log.end))
+}
+
+/// Returns whether the log has another record than the store at the last remote offset.
+pub(super) fn has_diverged(log: LocalLog, remote: RemoteLog) -> bool {
+    let Some(segments) = remote.segments.filter(|_| remote.has_records()) else { return false };
+    let has_last_offset = log.start < segments.end && segments.end <= log.end;
+    has_last_offset && log.epoch_at_remote_end != Some(segments.last_epoch)
+}
+
+/// Returns whether the log is empty, and lacks the producer state of the visible records before it. A reset leaves such
+/// a log, and so does a power loss that takes all of a log's records.
+pub(super) fn lacks_state(log: LocalLog, remote: RemoteLog) -> bool {
+    log.start == log.end && !log.knows_producers && follows_remote_record(log.end, remote)
+}
+
+/// Returns whether a follower must restart its log, although a leader with the local start `leader_start` accepts it.
+///
+/// A leader cannot compare a log that ends at its local start, because it has deleted the record before that offset.
+pub(super) fn must_discard(log: LocalLog, remote: RemoteLog, leader_start: Offset) -> bool {
+    if log.end != leader_start || !follows_remote_record(log.end, remote) {
+        return false;
+    }
+
+    // An empty log has followed a leader's local start, so its state is that of uploaded records. The metadata can
+    // vouch for one more case. An in-sync follower of an idle partition is always in one of the two.
+    let ends_with_remote_log = log.end == remote.end() && !has_diverged(log, remote);
+    let has_same_history = log.start == log.end || ends_with_remote_log;
+
+    // The leader may have restarted its own log here, and then has no marker for a transaction that is still open.
+    !has_same_history || log.has_open_transaction
+}
+
+/// Returns whether the record before `offset` is visible, and in the store.
+pub(super) fn follows_remote_record(offset: Offset, remote: RemoteLog) -> bool {
+    remote.start < offset && offset <= remote.end()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::RestartStep::{Adopt, Reset, Restore};
+    use super::*;
+    use crate::metadata::remote::RemoteSegments;
+
+    /// Returns a remote log whose segments end at offset 100, in leader epoch 3.
+    fn remote(start: i64) -> RemoteLog {
+        let segments = RemoteSegments { end: Offset(100), last_epoch: LeaderEpoch(3), ..RemoteSegments::default() };
+        RemoteLog { start: Offset(start), segments: Some(segments), ..RemoteLog::default() }
+    }
+
+    /// Returns a log all of whose records have the leader epoch `epoch`.
+    fn log(start: i64, end: i64, epoch: i32) -> LocalLog {
+        LocalLog {
+            start: Offset(start),
+            end: Offset(end),
+            epoch_at_remote_end: (start < 100).then_some(LeaderEpoch(epoch)),
+            knows_producers: true,
+            has_open_transaction: false,
+        }
+    }
+
+    fn reset_at(offset: i64) -> LocalLog {
+        LocalLog { knows_producers: false, ..log(offset, offset, 0) }
+    }
+
+    fn in_transaction(log: LocalLog) -> LocalLog {
+        LocalLog { has_open_transaction: true, ..log }
+    }
+
+    #[test]
+    fn a_replica_leads_only_with_a_log_that_continues_the_remote_log() {
+        let only_start = RemoteLog { start: Offset(50), ..RemoteLog::default() };
+        for (case, log, remote, expected) in [
+            ("complete", log(0, 120, 3), remote(0), None),
+            ("ends with the remote log", log(40, 100, 3), remote(0), None),
+            ("wholly tiered", log(100, 100, 3), remote(0), None),
+            ("only the tail", in_transaction(log(100, 120, 4)), remote(0), None),
+            ("recovered", log(0, 120, 3), RemoteLog { is_recovered: true, ..remote(0) }, Some(Adopt)),
+            ("restored", reset_at(0), remote(0), Some(Reset(Offset(100)))),
+            ("one record short", log(0, 99, 3), remote(0), Some(Reset(Offset(100)))),
+            ("longer but diverged", log(0, 120, 2), remote(0), Some(Reset(Offset(0)))),
+            ("as long but diverged", log(0, 100, 4), remote(0), Some(Reset(Offset(0)))),
+            ("lost marker", in_transaction(log(100, 100, 3)), remote(0), Some(Reset(Offset(0)))),
+            ("reset", reset_at(100), remote(0), Some(Restore(Offset(100)))),
+            ("below a start without segments", log(0, 20, 3), only_start, Some(Reset(Offset(50)))),
+            ("below a start beyond the segments", log(0, 120, 3), remote(130), Some(Reset(Offset(130)))),
+            ("nothing visible before it", reset_at(100), remote(100), None),
+            ("diverged only in deleted records", log(0, 120, 2), remote(100), None),
+        ] {
+            assert_eq!(plan_leading(log, remote), expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn only_an_empty_log_after_visible_records_needs_the_state_from_the_store() {
+        for (offset, expected) in [(0, false), (20, false), (21, true), (100, true), (101, false)] {
+            assert_eq!(lacks_state(reset_at(offset), remote(20)), expected, "offset {offset}");
+        }
+        assert!(!lacks_state(log(100, 100, 3), remote(20)));
+    }
+
+    #[test]
+    fn a_follower_discards_a_log_that_its_leader_cannot_vouch_for() {
+        for (case, log, leader_start, expected) in [
+            ("wholly tiered", log(100, 100, 3), 100, false),
+            ("has not followed the local start yet", log(0, 100, 3), 100, false),
+            ("restarted below the remote end", log(60, 60, 3), 60, false),
+            ("compared by the leader", in_transaction(log(0, 100, 3)), 60, false),
+            ("nothing visible before it", in_transaction(log(0, 20, 2)), 20, false),
+            ("diverged", log(0, 100, 2), 100, true),
+            ("of unknown history", log(0, 60, 3), 60, true),
+            ("truncated a marker", in_transaction(log(0, 100, 3)), 100, true),
+            ("empty without a marker", in_transaction(log(100, 100, 3)), 100, true),
+        ] {
+            assert_eq!(must_discard(log, remote(20), Offset(leader_start)), expected, "{case}");
+        }
+    }
+}
