@@ -14,7 +14,7 @@
 //! In the meantime, the group coordinators learn which groups the source has, so that no consumer moves them here.
 //!
 //! - `reading.rs` defines a checkpoint, and `rules.rs` and `promotion.rs` make all decisions about one.
-//! - `brokers.rs` and `groups.rs` read from the source.
+//! - `brokers.rs` and `groups.rs` read from the source. `reader.rs` offers their readings to backups.
 //! - `delivery.rs` sends the offsets to the group coordinators here, whose brokers pass them to `store.rs`.
 
 mod brokers;
@@ -22,6 +22,7 @@ mod delivery;
 mod groups;
 mod messages;
 mod promotion;
+mod reader;
 mod reading;
 mod rules;
 mod store;
@@ -51,6 +52,7 @@ use brokers::{Boundary, SourceBrokers};
 use delivery::Tickets;
 use groups::{GroupQuery, read_groups};
 pub(super) use promotion::PromotionCheck;
+pub(crate) use reader::{ClusterReader, CommittedOffsets};
 use reading::{Checkpoint, Copies, Scope, SourceGroups};
 use rules::{Outcomes, Verdict};
 pub(super) use store::store_offsets;
