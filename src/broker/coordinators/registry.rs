@@ -31,7 +31,7 @@ pub(crate) struct RegistrySnapshot {
     pub registry: Registry,
     pub epoch: LeaderEpoch,
     /// The offset after the last record that `registry` includes.
-    end: Offset,
+    pub end: Offset,
 }
 
 /// A failure to append the records of a request.

@@ -15,15 +15,16 @@ use super::codes;
 use super::leader::{Failure, Leader, Operation};
 use super::limits::REGISTRY_REQUEST_TIMEOUT;
 use crate::base::fair_queue::{FairQueue, Turn};
-use crate::base::ids::{ClusterIdentity, LeaderEpoch, NodeId, PartitionIndex};
+use crate::base::ids::{ClusterIdentity, LeaderEpoch, NodeId, Offset, PartitionIndex};
 use crate::base::sync::Mutex;
 use crate::broker::check_schemas_topic;
 use crate::config::internal_topics::SCHEMAS;
+use crate::coordinator::LogRecord;
 use crate::coordinator::registry::{Request, RequestKind, Response};
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::registry_leader_client::RegistryLeaderClient;
 use crate::grpc::peer::registry_request::Operation as OperationMessage;
-use crate::grpc::peer::{RegistryReply, RegistryRequest, SubjectId};
+use crate::grpc::peer::{RegistryReply, RegistryRequest, RestoredSchemaRecord, RestoredSchemas, SubjectId};
 use crate::metadata::Image;
 use crate::peer_transport::{Dialer, Lane, Peer, PeerError};
 use crate::security::Principal;
@@ -193,6 +194,11 @@ impl Forwarder {
             Operation::HasId { subject, id } => {
                 (OperationMessage::HasId(SubjectId { subject: subject.clone(), id: *id }), None)
             }
+            Operation::Restore { expected_end, records } => {
+                let encode = |it: &LogRecord| RestoredSchemaRecord { key: it.key.clone(), value: it.value.clone() };
+                let records = records.iter().map(encode).collect();
+                (OperationMessage::Restore(RestoredSchemas { expected_end: expected_end.0, records }), None)
+            }
         };
         let cluster_id = self.cluster.encode();
         let leader_epoch = epoch.map(|epoch| epoch.0);
@@ -228,6 +234,10 @@ fn decode(leader: &Leader, request: RegistryRequest) -> Result<Operation, Respon
     let reject = |reason| Response::error(codes::FORWARDING_FAILED, reason);
     match (request.operation, request.caller) {
         (Some(OperationMessage::HasId(SubjectId { subject, id })), _) => Ok(Operation::HasId { subject, id }),
+        (Some(OperationMessage::Restore(RestoredSchemas { expected_end, records })), _) => {
+            let records = records.into_iter().map(|it| LogRecord { key: it.key, value: it.value }).collect();
+            Ok(Operation::Restore { expected_end: Offset(expected_end), records })
+        }
         (Some(OperationMessage::Rest(rest)), Some(header)) => {
             let caller =
                 Caller::from_relay_header(&header, &leader.security, &leader.broker.image()).map_err(reject)?;

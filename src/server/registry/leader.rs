@@ -17,12 +17,12 @@ use tracing::{info, warn};
 use super::limits::{MAX_REGISTRY_BUFFERED_BYTES, REGISTRY_REQUEST_OVERHEAD_BYTES};
 use super::{access, catch_panic, codes, too_many_requests};
 use crate::base::fair_queue::{FairQueue, Turn};
-use crate::base::ids::{LeaderEpoch, PartitionIndex};
+use crate::base::ids::{LeaderEpoch, Offset, PartitionIndex};
 use crate::broker::{Broker, RegistryAppendError, RegistrySnapshot, Shard, SubmitError};
 use crate::config::internal_topics::SCHEMAS;
 use crate::controller::RejectionCode;
-use crate::coordinator::AppendError;
 use crate::coordinator::registry::{Outcome, Registry, RegistryEvent, Request, RequestKind, Response};
+use crate::coordinator::{AppendError, LogRecord};
 use crate::grpc::peer::RestRequest;
 use crate::metadata::mirrors::PartitionWriter;
 use crate::partition::PartitionError;
@@ -39,6 +39,9 @@ pub(super) enum Operation {
     Rest { rest: RestRequest, request: Request, caller: Caller },
     /// A check whether a live version of the subject has the id. The response has the status 200 or 404.
     HasId { subject: String, id: i32 },
+    /// Records from a backup, which are appended only if the log still ends at `expected_end`. The body of a response
+    /// with the status 200 is the new end.
+    Restore { expected_end: Offset, records: Vec<LogRecord> },
 }
 
 impl Operation {
@@ -46,6 +49,7 @@ impl Operation {
         match self {
             Self::Rest { request, .. } => request.kind(),
             Self::HasId { .. } => RequestKind::Read,
+            Self::Restore { .. } => RequestKind::Write,
         }
     }
 }
@@ -111,6 +115,7 @@ impl Leader {
                 let response = check_id(&snapshot.registry, subject, *id);
                 confirm(&shard, &snapshot, RequestKind::Read, response).await
             }
+            Operation::Restore { expected_end, records } => self.restore(&shard, epoch, *expected_end, records).await,
         }
     }
 
@@ -169,6 +174,9 @@ impl Leader {
         let (rest, request, caller) = match operation {
             Operation::Rest { rest, request, caller } => (rest, request, caller),
             Operation::HasId { subject, id } => return check_id(registry, subject, *id).into(),
+            Operation::Restore { .. } => {
+                return Response::error(codes::NOT_PERMITTED, "the topic _schemas belongs to a mirror").into();
+            }
         };
         let Ok(_permit) = self.pending.try_acquire_many(&caller.principal, count_bytes(rest)) else {
             return too_many_requests().into();
@@ -268,6 +276,35 @@ impl Leader {
             Some(record) => shard.append(&snapshot, &[record]).ok(),
             None => Some(snapshot),
         }
+    }
+
+    /// Appends records from a backup. The sender has compared them with the log, so that must not have grown since.
+    async fn restore(
+        &self,
+        shard: &Shard<Registry>,
+        epoch: LeaderEpoch,
+        expected_end: Offset,
+        records: &[LogRecord],
+    ) -> Result<Response, Failure> {
+        let turn = self.writes.wait_for_turn(&Principal::anonymous()).await;
+        let snapshot = shard.snapshot(epoch).await.ok_or(Failure::NotApplied)?;
+        if snapshot.end != expected_end {
+            return Ok(Response::error(codes::LOG_CHANGED, "the topic _schemas has changed meanwhile"));
+        }
+        let snapshot = match shard.append(&snapshot, records) {
+            Ok(snapshot) => snapshot,
+            Err(RegistryAppendError::Rejected(AppendError::TooLarge)) => {
+                let message = "a record exceeds max.message.bytes of the topic _schemas";
+                return Ok(Response::error(codes::SCHEMA_TOO_LARGE, message));
+            }
+            Err(RegistryAppendError::Rejected(_)) => return Err(Failure::NotApplied),
+            Err(RegistryAppendError::Incomplete) => return Err(Failure::UnknownOutcome),
+        };
+        drop(turn);
+        if !shard.commit(&snapshot).await {
+            return Err(Failure::UnknownOutcome);
+        }
+        Ok(Response { status: 200, body: snapshot.end.to_string().into() })
     }
 
     /// Runs the state machine on a snapshot. A request without a turn must be cheap, because it gets no worker.

@@ -38,10 +38,12 @@ pub use self::port::RegistryPort;
 use super::lazy_reactor::LazyReactor;
 use super::security::NodeSecurity;
 use crate::base::World;
-use crate::base::ids::ClusterIdentity;
+use crate::base::error::HintedError;
+use crate::base::ids::{ClusterIdentity, Offset};
 use crate::base::mutants::Mutant;
 use crate::base::sync::Mutex;
 use crate::broker::Broker;
+use crate::coordinator::LogRecord;
 use crate::coordinator::registry::{Registry, Request, RequestKind, Response};
 use crate::grpc::peer::{RegistryReply, RegistryRequest, RestRequest};
 use crate::metadata::Image;
@@ -52,6 +54,7 @@ use crate::server::http_auth::Caller;
 mod codes {
     pub const UNAUTHORIZED: u32 = 40101;
     pub const ID_NOT_FOUND: u32 = 40403;
+    pub const LOG_CHANGED: u32 = 40901;
     pub const NOT_PERMITTED: u32 = 42205;
     pub const SCHEMA_TOO_LARGE: u32 = 42209;
     pub const TOO_MANY_REQUESTS: u32 = 42901;
@@ -129,6 +132,23 @@ impl SchemaRegistry {
             Ok(Response { status: 404, .. }) => Ok(false),
             Ok(failure) => Err(failure),
             Err(status) => Err(Response::error(codes::UNAVAILABLE, status.message())),
+        }
+    }
+
+    /// Appends records from a backup if `_schemas` still ends at `expected_end`, and returns its new end. It checks no
+    /// ACLs. After an error, some of the records may have been appended.
+    pub(crate) async fn append_restored(
+        &self,
+        expected_end: Offset,
+        records: Vec<LogRecord>,
+    ) -> Result<Offset, HintedError> {
+        let operation = Operation::Restore { expected_end, records };
+        let response = self.run(move |registry| async move { registry.send_to_leader(&operation).await }).await;
+        let response = response.map_err(|status| HintedError::new(status.message()))?;
+        let body = String::from_utf8_lossy(&response.body);
+        match body.parse() {
+            Ok(end) if response.status == 200 => Ok(Offset(end)),
+            _ => Err(HintedError::new(format!("the schema registry responded with {body}"))),
         }
     }
 
