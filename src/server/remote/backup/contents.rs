@@ -1,0 +1,205 @@
+//! Defines what a backup holds, and selects it from the metadata.
+//!
+//! Whoever can read the store can read a backup. It therefore has no users, logins of mirrors or secret settings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
+use crate::base::ids::{ClusterId, Offset, PartitionIndex, TopicId};
+use crate::broker::Broker;
+use crate::config::{ValueType, table};
+use crate::coordinator::LogRecord;
+use crate::metadata::Image;
+use crate::metadata::acls::Acl;
+use crate::metadata::configs::ConfigScope;
+use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaValue};
+use crate::metadata::remote::{Checksum, RemoteLog, UploadId};
+use crate::partition::TopicSettings;
+use crate::remote::PartitionKey;
+use crate::server::mirror::CommittedOffsets;
+
+pub(crate) const TIERING_ENABLED: &str = "remote.storage.enable";
+pub(crate) const COPY_DISABLED: &str = "remote.log.copy.disable";
+
+/// Parts of the names of settings that describe the machines of one cluster, and would mislead another.
+const LOCAL_SETTINGS: [&str; 6] = ["dohle.quorum.", ".throttled.", "listener", "log.dir", "sasl.", "ssl."];
+
+pub(crate) type Settings = BTreeMap<String, String>;
+
+#[derive(Clone, PartialEq, Default, Debug)]
+pub(crate) struct Backup {
+    pub cluster: ClusterId,
+    pub written_at: WallMillis,
+    pub catalog: Catalog,
+    /// The records of `_schemas`, compacted.
+    pub schemas: Arc<Vec<LogRecord>>,
+    pub offsets: Option<Arc<Offsets>>,
+}
+
+impl Backup {
+    /// Returns whether a restore could tell the two apart by anything but their times.
+    pub(crate) fn differs_from(&self, other: &Self) -> bool {
+        let groups = [self, other].map(|backup| backup.offsets.as_ref().map(|offsets| &offsets.groups));
+        self.catalog != other.catalog || self.schemas != other.schemas || groups[0] != groups[1]
+    }
+}
+
+/// One reading of the groups' offsets in the tiered topics.
+#[derive(Clone, PartialEq, Default, Debug)]
+pub(crate) struct Offsets {
+    pub read_at: WallMillis,
+    /// No offset is beyond the end that its partition had afterwards.
+    pub groups: CommittedOffsets,
+    /// Those ends, for the partitions that had records.
+    pub ends: BTreeMap<PartitionKey, Offset>,
+}
+
+/// The part of a backup that comes from the metadata.
+#[derive(Clone, PartialEq, Default, Debug)]
+pub(crate) struct Catalog {
+    /// All topics but the internal ones.
+    pub topics: BTreeMap<TopicId, BackedUpTopic>,
+    pub cluster_settings: Settings,
+    pub group_settings: BTreeMap<String, Settings>,
+    pub acls: Vec<Acl>,
+    pub quotas: Vec<(QuotaEntity, QuotaKind, QuotaValue)>,
+    pub users: u64,
+    pub mirrors: u64,
+}
+
+#[derive(Clone, PartialEq, Default, Debug)]
+pub(crate) struct BackedUpTopic {
+    pub name: String,
+    pub partitions: u32,
+    pub settings: Settings,
+    pub cleanup: Cleanup,
+    pub logs: BTreeMap<PartitionIndex, BackedUpLog>,
+}
+
+impl BackedUpTopic {
+    pub(crate) fn is_tiered(&self) -> bool {
+        self.has_flag(TIERING_ENABLED)
+    }
+
+    pub(crate) fn has_flag(&self, key: &str) -> bool {
+        is_true(self.settings.get(key).map(String::as_str))
+    }
+
+    pub(crate) fn lists(&self) -> impl Iterator<Item = BackedUpList> {
+        self.logs.values().filter_map(|log| log.list)
+    }
+}
+
+pub(crate) fn is_true(value: Option<&str>) -> bool {
+    value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+/// The effective settings that decide which records a topic keeps. They can come from a node's configuration file, and
+/// a cluster with other defaults would delete the records that it has just restored.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct Cleanup {
+    pub is_compacted: bool,
+    /// The values of `retention.ms` and `retention.bytes`, if the policy includes `delete`.
+    pub retention: Option<(i64, i64)>,
+}
+
+impl Cleanup {
+    /// A topic that does not exist has the defaults.
+    pub(crate) fn resolve(broker: &Broker, image: &Image, topic: TopicId) -> Self {
+        let policy = TopicSettings::resolve(topic, image, broker.node(), broker.settings()).cleanup;
+        let retention = policy.delete.map(|it| (it.ms.unwrap_or(-1), it.bytes.map_or(-1, |bytes| bytes as i64)));
+        Self { is_compacted: policy.compact.is_some(), retention }
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct BackedUpLog {
+    pub start: Offset,
+    pub end: Offset,
+    /// `None` if the store has no records from the start on.
+    pub list: Option<BackedUpList>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct BackedUpList {
+    pub version: UploadId,
+    pub checksum: Checksum,
+    pub bytes: u64,
+    pub newest_timestamp: WallMillis,
+}
+
+impl From<RemoteLog> for BackedUpLog {
+    fn from(log: RemoteLog) -> Self {
+        let named = log.version.zip(log.segments).filter(|_| log.has_records());
+        let list = named.map(|(version, segments)| BackedUpList {
+            version,
+            checksum: segments.list,
+            bytes: segments.bytes,
+            newest_timestamp: segments.newest_timestamp,
+        });
+        Self { start: log.start, end: log.end(), list }
+    }
+}
+
+impl Catalog {
+    /// Fails while the metadata may name older segment lists than the newest backup does.
+    pub(crate) fn of(image: &Image, resolve_cleanup: &dyn Fn(TopicId) -> Cleanup) -> Result<Self, HintedError> {
+        let quotas = image.quotas().iter().map(|(entity, kind, value)| (entity.clone(), kind, QuotaValue(value)));
+        let mut catalog = Self {
+            cluster_settings: select_settings(image, &ConfigScope::Cluster),
+            acls: image.acls().iter().cloned().collect(),
+            quotas: quotas.collect(),
+            users: image.users().len() as u64,
+            mirrors: image.mirrors().iter().count() as u64,
+            ..Self::default()
+        };
+        for scope in image.configs().scopes() {
+            let ConfigScope::Group(group) = &scope else { continue };
+            let settings = select_settings(image, &scope);
+            if !settings.is_empty() {
+                catalog.group_settings.insert(group.to_string(), settings);
+            }
+        }
+
+        for topic in image.topics().iter().filter(|topic| !image.is_internal_topic(&topic.name)) {
+            let mut backed_up = BackedUpTopic {
+                name: topic.name.to_string(),
+                partitions: topic.partition_count() as u32,
+                settings: select_settings(image, &ConfigScope::Topic(topic.id)),
+                cleanup: resolve_cleanup(topic.id),
+                logs: BTreeMap::new(),
+            };
+            // A topic whose tiering was switched off is giving up its remote records.
+            let is_tiered = backed_up.is_tiered();
+            for (index, log) in image.remote().logs_of(topic.id).filter(|(_, log)| is_tiered && !log.is_removed) {
+                if log.is_recovered {
+                    let name = &topic.name;
+                    let message = format!("no leader of {name}-{index} has checked the store since the recovery");
+                    return Err(HintedError::new(message).with_hint("run `dohle status`"));
+                }
+                backed_up.logs.insert(index, log.into());
+            }
+            catalog.topics.insert(topic.id, backed_up);
+        }
+        Ok(catalog)
+    }
+}
+
+fn select_settings(image: &Image, scope: &ConfigScope) -> Settings {
+    let selected = image.configs().entries(scope).filter(|(key, _)| is_backed_up(scope, key));
+    selected.map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+}
+
+/// Returns whether a backup holds a setting. A key that Dohle does not know is left out, because it could be a secret.
+fn is_backed_up(scope: &ConfigScope, name: &str) -> bool {
+    let key = match scope {
+        ConfigScope::Cluster => table::server_key(name),
+        ConfigScope::Topic(_) => table::topic_key(name),
+        ConfigScope::Group(_) => table::group_key(name),
+        ConfigScope::Node(_) => None,
+    };
+    let is_local = LOCAL_SETTINGS.iter().any(|part| name.contains(part));
+    !is_local && key.is_some_and(|key| key.kind != ValueType::Password)
+}

@@ -1,0 +1,173 @@
+//! Decides which group offsets a backup may hold, by rule M6 of mirroring.
+//!
+//! An application commits an input offset only after its output has been acknowledged. Ends that are read *after* the
+//! offsets therefore cover that output. A reading is published once the store has every tiered partition up to its end,
+//! so a restored application may repeat input, but never skips input whose output was lost.
+//!
+//! A pending reading is kept until it is reached. A newer one would never be reached while uploads lag behind.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::contents::{COPY_DISABLED, Offsets, TIERING_ENABLED, is_true};
+use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
+use crate::base::ids::{MetadataIndex, Offset, TopicId};
+use crate::broker::Broker;
+use crate::client::KafkaCluster;
+use crate::kafka_wire::Text;
+use crate::metadata::Image;
+use crate::metadata::configs::ConfigScope;
+use crate::metadata::topics::Topic;
+use crate::remote::PartitionKey;
+use crate::server::mirror::{ClusterReader, CommittedOffsets};
+
+#[derive(Clone, Default)]
+pub(crate) struct OffsetTracker {
+    published: Option<Arc<Offsets>>,
+    /// A reading that has not been reached, and the index of an image that has all of its topics.
+    pending: Option<(Arc<Offsets>, MetadataIndex)>,
+}
+
+impl OffsetTracker {
+    /// Continues from the offsets in a backup that another keeper has written.
+    pub(crate) fn adopt(&mut self, offsets: Option<Arc<Offsets>>) {
+        self.published = offsets;
+    }
+
+    /// Returns the offsets for a backup of `image`. Adopted ones are ahead of it if they belong to lost metadata.
+    pub(crate) fn published(&self, image: &Image) -> Option<Arc<Offsets>> {
+        self.published.clone().filter(|offsets| find_lag(offsets, image).is_none())
+    }
+
+    /// Takes a reading if none is pending, and publishes it if `image` has reached it. Otherwise returns the reason.
+    pub(crate) async fn update(&mut self, broker: &Broker, cluster: &KafkaCluster, image: &Image) -> Option<String> {
+        if list_tiered(image).is_empty() {
+            *self = Self::default();
+            return None;
+        }
+        if self.pending.is_some() {
+            let reason = self.publish_if_reached(image);
+            if reason.is_none() || !Box::pin(self.has_lost_records(cluster, image)).await {
+                return reason;
+            }
+            self.pending = None;
+        }
+        let known: BTreeSet<Text> = self.published.iter().flat_map(|offsets| offsets.groups.keys().cloned()).collect();
+        match Box::pin(read(broker, cluster, &known)).await {
+            Ok((offsets, index)) => {
+                self.set_pending(offsets, index);
+                self.publish_if_reached(image)
+            }
+            Err(error) => Some(format!("failed to read the offsets of the groups: {}", error.message)),
+        }
+    }
+
+    pub(super) fn set_pending(&mut self, offsets: Offsets, index: MetadataIndex) {
+        self.pending = Some((Arc::new(offsets), index));
+    }
+
+    /// Returns the reason if the pending reading must go on waiting.
+    pub(super) fn publish_if_reached(&mut self, image: &Image) -> Option<String> {
+        let (offsets, index) = self.pending.as_ref()?;
+        // In an older image, a new topic would seem to be deleted.
+        if image.applied() < *index {
+            return Some("newer offsets wait for the next round".to_owned());
+        }
+        if let Some(((topic, index), end)) = find_lag(offsets, image) {
+            let name = image.topics().get(topic).map_or("", |topic| &*topic.name);
+            return Some(format!("newer offsets wait until {name}-{index} has been uploaded up to offset {end}"));
+        }
+        self.published = self.pending.take().map(|(offsets, _)| offsets);
+        None
+    }
+
+    /// Returns whether the partition that holds the reading back has been truncated below its end, as by an unclean
+    /// election. It would then hold it back for as long as it stays idle.
+    async fn has_lost_records(&self, cluster: &KafkaCluster, image: &Image) -> bool {
+        let Some((key, end)) = self.pending.as_ref().and_then(|(offsets, _)| find_lag(offsets, image)) else {
+            return false;
+        };
+        let names = BTreeSet::from_iter(image.topics().get(key.0).map(|topic| Text::from(&*topic.name)));
+        let Ok(reader) = ClusterReader::connect(cluster).await else { return false };
+        reader.read_ends(&names).await.is_ok_and(|ends| ends.get(&key).is_some_and(|current| *current < end))
+    }
+}
+
+/// Reads the offsets, then the list of tiered topics, and then their ends. Also returns the index of that list.
+async fn read(
+    broker: &Broker,
+    cluster: &KafkaCluster,
+    known: &BTreeSet<Text>,
+) -> Result<(Offsets, MetadataIndex), HintedError> {
+    let read_at = broker.world().clock.now();
+    let reader = ClusterReader::connect(cluster).await?;
+    let names = list_tiered(&broker.image());
+    let groups = Box::pin(reader.read_committed(&names, known)).await?;
+
+    // The output for those offsets may be in a topic or a partition that was created a moment ago.
+    if !Box::pin(broker.sync_metadata()).await {
+        return Err(HintedError::new("this node cannot reach the active controller"));
+    }
+    let image = broker.image();
+    let names = list_tiered(&image);
+    let starts = reader.read_starts(&names).await?;
+    let ends = reader.read_ends(&names).await?;
+    Ok((combine(&image, read_at, groups, &starts, ends)?, image.applied()))
+}
+
+/// Builds a reading. Fails unless `ends` has every tiered partition of `image`.
+pub(super) fn combine(
+    image: &Image,
+    read_at: WallMillis,
+    mut groups: CommittedOffsets,
+    starts: &BTreeMap<PartitionKey, Offset>,
+    mut ends: BTreeMap<PartitionKey, Offset>,
+) -> Result<Offsets, HintedError> {
+    for topic in tiered_topics(image) {
+        if topic.partitions().any(|(index, _)| !ends.contains_key(&(topic.id, index))) {
+            return Err(HintedError::new(format!("topic {} has changed meanwhile", topic.name)));
+        }
+    }
+
+    // A client can commit any offset. One beyond the end would skip records that are produced after a restore.
+    for committed in groups.values_mut() {
+        committed.retain(|key, (offset, _)| {
+            let Some(end) = ends.get(key) else { return false };
+            *offset = (*offset).min(*end);
+            true
+        });
+    }
+    groups.retain(|_, committed| !committed.is_empty());
+
+    // A partition without records has nothing to upload, and may have no remote log that could reach its end.
+    ends.retain(|key, end| *end > starts.get(key).copied().unwrap_or_default() && is_uploaded(image, key.0));
+    Ok(Offsets { read_at, groups, ends })
+}
+
+/// Returns a partition that the store does not have up to its end yet, and that end.
+fn find_lag(offsets: &Offsets, image: &Image) -> Option<(PartitionKey, Offset)> {
+    let is_behind = |&((topic, index), end): &(PartitionKey, Offset)| {
+        let remote_end = image.remote().live_log(topic, index).map_or(Offset(0), |log| log.end());
+        remote_end < end && is_uploaded(image, topic)
+    };
+    offsets.ends.iter().map(|(key, end)| (*key, *end)).find(is_behind)
+}
+
+/// Returns whether the new records of a topic reach the store. No offset can wait for those of any other topic.
+fn is_uploaded(image: &Image, topic: TopicId) -> bool {
+    let exists = image.topics().get(topic).is_some();
+    exists && has_flag(image, topic, TIERING_ENABLED) && !has_flag(image, topic, COPY_DISABLED)
+}
+
+fn tiered_topics(image: &Image) -> impl Iterator<Item = &Topic> {
+    image.topics().iter().filter(move |topic| has_flag(image, topic.id, TIERING_ENABLED))
+}
+
+fn list_tiered(image: &Image) -> BTreeSet<Text> {
+    tiered_topics(image).map(|topic| Text::from(&*topic.name)).collect()
+}
+
+fn has_flag(image: &Image, topic: TopicId, key: &str) -> bool {
+    is_true(image.configs().value(&ConfigScope::Topic(topic), key))
+}

@@ -1,0 +1,231 @@
+//! Tests what a backup holds, its format, and when it may hold offsets.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::codec::{decode, encode};
+use super::contents::{Backup, COPY_DISABLED, Catalog, Cleanup, Offsets, TIERING_ENABLED};
+use super::offsets::{OffsetTracker, combine};
+use super::schemas::CompactedRecords;
+use crate::base::clock::WallMillis;
+use crate::base::ids::{ClusterId, MetadataIndex, NodeId, Offset, PartitionIndex, TopicId, Uuid};
+use crate::coordinator::LogRecord;
+use crate::coordinator::registry::noop_record;
+use crate::kafka_wire::Text;
+use crate::metadata::acls::{Acl, Effect, Operation, PatternType, ResourceType};
+use crate::metadata::configs::ConfigScope;
+use crate::metadata::partitions::Partition;
+use crate::metadata::quotas::{QuotaEntity, QuotaKind, QuotaName, QuotaValue};
+use crate::metadata::remote::{RemoteLog, RemoteRecord, RemoteSegments, UploadId};
+use crate::metadata::{Image, MetadataRecord};
+use crate::server::mirror::CommittedOffsets;
+
+pub(crate) const INPUT: TopicId = TopicId(Uuid([1; 16]));
+pub(crate) const OUTPUT: TopicId = TopicId(Uuid([2; 16]));
+pub(crate) const PLAIN: TopicId = TopicId(Uuid([3; 16]));
+pub(crate) const FIRST: PartitionIndex = PartitionIndex(0);
+pub(crate) const WEEK: Cleanup = Cleanup { is_compacted: false, retention: Some((604_800_000, -1)) };
+
+pub(crate) fn apply(image: &mut Image, record: MetadataRecord) {
+    image.apply(MetadataIndex(image.applied().0 + 1), &record);
+}
+
+pub(crate) fn create_topic(image: &mut Image, topic: TopicId, name: &str) {
+    apply(image, MetadataRecord::TopicCreated { topic, name: name.to_owned() });
+    let partitions = vec![Partition { replicas: [NodeId(1)].into(), state: Default::default() }];
+    apply(image, MetadataRecord::PartitionsCreated { topic, first: FIRST, partitions });
+}
+
+pub(crate) fn set(image: &mut Image, scope: ConfigScope, key: &'static str, value: &'static str) {
+    apply(image, MetadataRecord::ConfigSet { scope, key: key.into(), value: value.into() });
+}
+
+fn uploaded_to(end: i64) -> RemoteLog {
+    let segments = RemoteSegments { first_end: Offset(end), end: Offset(end), count: 1, ..Default::default() };
+    let version = UploadId { index: MetadataIndex(1), nonce: end.unsigned_abs() };
+    RemoteLog { version: Some(version), segments: Some(segments), ..Default::default() }
+}
+
+fn set_log(image: &mut Image, topic: TopicId, log: RemoteLog) {
+    apply(image, MetadataRecord::Remote(RemoteRecord::LogsChanged { topic, logs: vec![(FIRST, Some(log))] }));
+}
+
+/// Returns an image with the tiered topics `input` and `output`, both uploaded up to offset 10, and the topic `plain`.
+fn source_image() -> Image {
+    let mut image = Image::default();
+    for (topic, name) in [(INPUT, "input"), (OUTPUT, "output")] {
+        create_topic(&mut image, topic, name);
+        set(&mut image, ConfigScope::Topic(topic), TIERING_ENABLED, "true");
+        set_log(&mut image, topic, uploaded_to(10));
+    }
+    create_topic(&mut image, PLAIN, "plain");
+    image
+}
+
+pub(crate) fn source_catalog() -> Catalog {
+    Catalog::of(&source_image(), &|_| WEEK).unwrap()
+}
+
+pub(crate) fn committed(offsets: &[(TopicId, i64)]) -> CommittedOffsets {
+    let offsets = offsets.iter().map(|&(topic, offset)| ((topic, FIRST), (Offset(offset), Text::from("note"))));
+    BTreeMap::from([(Text::from("app"), offsets.collect())])
+}
+
+/// Returns a reading in which the group is at offset 5 of `input`, and `output` ends at `output_end`.
+fn reading(output_end: i64) -> Offsets {
+    let ends = BTreeMap::from([((INPUT, FIRST), Offset(10)), ((OUTPUT, FIRST), Offset(output_end))]);
+    Offsets { read_at: WallMillis(7), groups: committed(&[(INPUT, 5)]), ends }
+}
+
+pub(crate) fn record(key: &'static str, value: Option<&'static str>) -> LogRecord {
+    LogRecord { key: Bytes::from(key), value: value.map(Bytes::from) }
+}
+
+fn full_backup() -> Backup {
+    let mut catalog = source_catalog();
+    catalog.cluster_settings.insert("log.retention.ms".to_owned(), "5".to_owned());
+    catalog.group_settings.insert("app".to_owned(), [("a".to_owned(), "b".to_owned())].into());
+    catalog.acls.push(Acl {
+        resource_type: ResourceType::Topic,
+        pattern_type: PatternType::Literal,
+        name: "input".into(),
+        principal: "User:ann".into(),
+        host: "*".into(),
+        operation: Operation::Read,
+        effect: Effect::Deny,
+    });
+    let entity = QuotaEntity { user: Some(QuotaName::Default), ..Default::default() };
+    catalog.quotas.push((entity, QuotaKind::ProducerByteRate, QuotaValue(10.0)));
+    catalog.users = 2;
+    Backup {
+        cluster: ClusterId(Uuid([9; 16])),
+        written_at: WallMillis(8),
+        catalog,
+        schemas: Arc::new(vec![record("kept", Some("value")), record("deleted", None)]),
+        offsets: Some(Arc::new(reading(10))),
+    }
+}
+
+#[test]
+fn a_backup_is_read_as_it_was_written_and_any_damage_is_noticed() {
+    let backup = full_backup();
+    let object = encode(&backup).unwrap();
+    assert_eq!(decode(object.clone()), Ok(backup));
+    for position in 0..object.len() {
+        assert!(decode(object.slice(..position)).is_err(), "a truncation at byte {position} was accepted");
+        let mut flipped = object.to_vec();
+        flipped[position] ^= 1;
+        assert!(decode(flipped.into()).is_err(), "a change of byte {position} was accepted");
+    }
+}
+
+#[test]
+fn a_backup_with_a_log_outside_its_topic_is_refused() {
+    let mut backup = full_backup();
+    let topic = backup.catalog.topics.get_mut(&INPUT).unwrap();
+    let log = topic.logs[&FIRST];
+    topic.logs.insert(PartitionIndex(1), log);
+    assert!(decode(encode(&backup).unwrap()).is_err());
+}
+
+#[test]
+fn later_times_alone_are_no_change() {
+    let backup = full_backup();
+    let reread = Offsets { read_at: WallMillis(99), ..reading(10) };
+    let later = Backup { written_at: WallMillis(99), offsets: Some(Arc::new(reread)), ..backup.clone() };
+    assert!(!later.differs_from(&backup));
+
+    let moved = Offsets { groups: committed(&[(INPUT, 6)]), ..reading(10) };
+    for changed in [
+        Backup { offsets: Some(Arc::new(moved)), ..backup.clone() },
+        Backup { schemas: Arc::default(), ..backup.clone() },
+        Backup { catalog: source_catalog(), ..backup.clone() },
+    ] {
+        assert!(changed.differs_from(&backup), "{changed:?}");
+    }
+}
+
+#[test]
+fn secret_unknown_and_local_settings_are_left_out() {
+    let mut image = source_image();
+    for key in ["log.retention.ms", "delegation.token.secret.key", "my.plugin.token", "dohle.quorum.voters"] {
+        set(&mut image, ConfigScope::Cluster, key, "1");
+    }
+    set(&mut image, ConfigScope::Node(NodeId(1)), "log.retention.bytes", "1");
+    set(&mut image, ConfigScope::Topic(INPUT), "leader.replication.throttled.replicas", "0:1");
+    let catalog = Catalog::of(&image, &|_| WEEK).unwrap();
+    assert_eq!(Vec::from_iter(catalog.cluster_settings.keys()), ["log.retention.ms"]);
+    assert_eq!(Vec::from_iter(catalog.topics[&INPUT].settings.keys()), [TIERING_ENABLED]);
+}
+
+#[test]
+fn recovered_metadata_does_not_replace_a_backup() {
+    let mut image = source_image();
+    set_log(&mut image, INPUT, RemoteLog { is_recovered: true, ..uploaded_to(10) });
+    assert!(Catalog::of(&image, &|_| WEEK).is_err());
+}
+
+#[test]
+fn offsets_wait_until_every_uploading_topic_has_reached_its_end() {
+    type Change = fn(&mut Image);
+    let cases: [(&str, Change, bool); 5] = [
+        ("the output is behind", |_| {}, false),
+        ("it is one record behind", |image| set_log(image, OUTPUT, uploaded_to(19)), false),
+        ("it has caught up", |image| set_log(image, OUTPUT, uploaded_to(20)), true),
+        ("tiering is off", |image| set(image, ConfigScope::Topic(OUTPUT), TIERING_ENABLED, "false"), true),
+        ("copying is off", |image| set(image, ConfigScope::Topic(OUTPUT), COPY_DISABLED, "true"), true),
+    ];
+    for (name, change, is_published) in cases {
+        let mut image = source_image();
+        let mut tracker = OffsetTracker::default();
+        tracker.set_pending(reading(20), image.applied());
+        change(&mut image);
+        assert_eq!(tracker.publish_if_reached(&image).is_none(), is_published, "{name}");
+        assert_eq!(tracker.published(&image).is_some(), is_published, "{name}");
+    }
+}
+
+#[test]
+fn offsets_are_not_published_with_an_image_that_may_lack_their_topics() {
+    let image = source_image();
+    let mut tracker = OffsetTracker::default();
+    tracker.set_pending(reading(10), MetadataIndex(image.applied().0 + 1));
+    assert!(tracker.publish_if_reached(&image).is_some());
+    assert_eq!(tracker.published(&image), None);
+}
+
+#[test]
+fn a_new_keeper_keeps_only_offsets_that_its_metadata_has_reached() {
+    for (output_end, is_kept) in [(10, true), (11, false)] {
+        let mut tracker = OffsetTracker::default();
+        tracker.adopt(Some(Arc::new(reading(output_end))));
+        assert_eq!(tracker.published(&source_image()).is_some(), is_kept, "{output_end}");
+    }
+}
+
+#[test]
+fn a_reading_caps_offsets_and_needs_the_end_of_every_tiered_partition() {
+    let image = source_image();
+    let groups = committed(&[(INPUT, 500), (PLAIN, 3)]);
+    let starts = BTreeMap::from([((OUTPUT, FIRST), Offset(30))]);
+    let mut ends = BTreeMap::from([((INPUT, FIRST), Offset(20)), ((OUTPUT, FIRST), Offset(30))]);
+    let offsets = combine(&image, WallMillis(0), groups.clone(), &starts, ends.clone()).unwrap();
+    assert_eq!(offsets.groups, committed(&[(INPUT, 20)]));
+    assert_eq!(Vec::from_iter(offsets.ends), [((INPUT, FIRST), Offset(20))], "an empty partition holds nothing back");
+
+    ends.remove(&(OUTPUT, FIRST));
+    assert!(combine(&image, WallMillis(0), groups, &starts, ends).is_err());
+}
+
+#[test]
+fn schema_records_are_compacted_in_the_order_of_the_log() {
+    let log =
+        [record("b", Some("1")), record("c", Some("2")), noop_record(), record("a", None), record("b", Some("3"))];
+    let mut compacted = CompactedRecords::default();
+    for record in &log {
+        compacted.add(&record.key, record.value.as_deref()).unwrap();
+    }
+    assert_eq!(compacted.finish(), [record("c", Some("2")), record("a", None), record("b", Some("3"))]);
+}
