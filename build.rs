@@ -114,9 +114,12 @@ fn add_admin_json(config: &mut Config) {
 
 /// Writes the descriptors of the admin services: with comments for gRPC reflection, and without for the web console.
 fn write_admin_descriptors(all: &FileDescriptorSet) -> Result<(), Box<dyn Error>> {
-    let file = all.file.iter().filter(|file| file.name() == "admin.proto").cloned().collect();
+    let file = all.file.iter().filter(|file| file.name().starts_with("admin")).cloned().collect();
     let (mut admin, out) = (FileDescriptorSet { file }, PathBuf::from(env::var("OUT_DIR")?));
     fs::write(out.join("admin.descriptors"), admin.encode_to_vec())?;
+
+    // The other files have the services that the console does not call.
+    admin.file.retain(|file| file.name() == "admin.proto");
     for file in &mut admin.file {
         file.source_code_info = None;
 

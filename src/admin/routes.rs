@@ -35,6 +35,7 @@ use super::quotas::QuotasService;
 use super::records::{RecordsService, offload_produce};
 use super::registry_client::RegistryClientFactory;
 use super::relay::Relay;
+use super::remote_restore::ClusterRestoreService;
 use super::schemas::SchemasService;
 use super::security::SecurityService;
 use super::strays::StraysService;
@@ -49,6 +50,7 @@ use crate::telemetry::{Condition, Health};
 use proto::acls_server::AclsServer;
 use proto::audit_server::AuditServer;
 use proto::clients_server::ClientsServer;
+use proto::cluster_restore_server::ClusterRestoreServer;
 use proto::cluster_server::ClusterServer;
 use proto::configs_server::ConfigsServer;
 use proto::debug_files_server::DebugFilesServer;
@@ -126,7 +128,9 @@ pub(super) fn routes(
             .add_service(AuditServer::new(audit).max_decoding_message_size(MAX_AUDIT_REQUEST_BYTES))
             .add_service(grpc_health::service(health.clone(), &SERVICES));
     let debug_files = DebugFilesServer::new(debug_files.clone()).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES);
-    let services = services.add_service(debug_files);
+    let restore = ClusterRestoreServer::new(ClusterRestoreService::new(node.clone()));
+    let restore = restore.max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES);
+    let services = services.add_service(debug_files).add_service(restore);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(ADMIN_DESCRIPTORS)
@@ -149,8 +153,9 @@ pub(super) fn routes(
 }
 
 /// The services that a health check can name.
-const SERVICES: [&str; 23] = [
+const SERVICES: [&str; 24] = [
     proto::cluster_server::SERVICE_NAME,
+    proto::cluster_restore_server::SERVICE_NAME,
     proto::nodes_server::SERVICE_NAME,
     proto::quorum_server::SERVICE_NAME,
     proto::topics_server::SERVICE_NAME,

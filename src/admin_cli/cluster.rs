@@ -1,4 +1,4 @@
-//! `dohle cluster status|resize|upgrade|secure`, and `dohle status`.
+//! `dohle cluster status|resize|restore|upgrade|secure`, and `dohle status`.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use super::dry_run::DryRun;
 use super::findings::format_finding;
 use super::nodes::format_nodes;
 use super::target::{AdminClient, Target};
-use super::{join_ids, quorum, readiness, render, resize, secure};
+use super::{join_ids, quorum, readiness, remote_restore, render, resize, secure};
 use crate::base::World;
 use crate::cli_core::console::{Console, Output, TextTable};
 use crate::cli_core::error::CliError;
@@ -35,6 +35,16 @@ Examples:
   dohle cluster resize --to 3           # Before you stop the nodes above 3
   dohle cluster resize --to 3 --finish  # Unregister them once they have stopped")]
     Resize(resize::ResizeArgs),
+    /// Restore a lost cluster's topics, records, ACLs, schemas and group offsets from its remote store
+    #[command(after_help = "\
+Run this command against a new cluster that has a dohle.remote.url, before any client uses it. A broker reads the URL
+with its own credentials, and never writes to it. Only tiered topics get their records back. The command is safe to
+interrupt and to repeat, and replaces nothing that the cluster already has.
+
+Examples:
+  dohle cluster restore --from s3://bucket/prefix --dry-run  # Show what the backup has, and how old it is
+  dohle cluster restore --from s3://bucket/prefix")]
+    Restore(remote_restore::RestoreArgs),
     /// Check or finalize a rolling upgrade, after restarting each node with the new release
     #[command(subcommand)]
     Upgrade(UpgradeCommand),
@@ -92,6 +102,7 @@ pub(super) async fn run(
     match command {
         ClusterCommand::Status(arguments) => print_status(&arguments, target, world, console).await,
         ClusterCommand::Resize(arguments) => Box::pin(resize::run(&arguments, target, world, console)).await,
+        ClusterCommand::Restore(arguments) => Box::pin(remote_restore::run(&arguments, target, world, console)).await,
         ClusterCommand::Secure(arguments) => secure::run(&arguments, target, world, console).await,
         ClusterCommand::Upgrade(command) => {
             let node = AdminClient::connect(target.address(host::environment()), world).await?;

@@ -39,6 +39,7 @@ mod rebalance;
 mod record_format;
 mod records;
 mod recovery;
+mod remote_restore;
 mod replay;
 mod resize;
 mod restart;
@@ -79,7 +80,7 @@ pub(crate) enum AdminCommand {
     /// Runs `dohle lab restart`, which is parsed as a subcommand of `dohle lab`.
     #[command(skip)]
     RestartLab(RestartArgs),
-    /// Check, resize, upgrade and secure the cluster
+    /// Check, resize, restore, upgrade and secure the cluster
     Cluster(WithTarget<cluster::ClusterCommand>),
     /// Manage the controller quorum that replicates the cluster metadata
     Quorum(WithTarget<QuorumCommand>),

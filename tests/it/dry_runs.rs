@@ -56,7 +56,11 @@ const READING_VERBS: &str = "List Describe Status CanStop Measure Plan Consume C
 
 #[test]
 fn every_method_that_changes_something_has_validate_only() {
-    let file = Descriptors::decode(ADMIN_DESCRIPTORS).unwrap().files.remove(0);
+    let mut file = File { messages: Vec::new(), services: Vec::new() };
+    for part in Descriptors::decode(ADMIN_DESCRIPTORS).unwrap().files {
+        file.messages.extend(part.messages);
+        file.services.extend(part.services);
+    }
     let messages: BTreeMap<_, _> =
         file.messages.iter().map(|it| (format!(".dohle.admin.v1.{}", it.name), it)).collect();
     let mut changes = 0;

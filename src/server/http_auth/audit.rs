@@ -16,6 +16,7 @@ use serde_json::Value;
 use tonic::{Code, Status};
 
 use super::caller::Caller;
+use crate::base::object_store::StoreUrl;
 use crate::base::quote::excerpt;
 use crate::base::sync::Mutex;
 use crate::grpc::admin::reset_group_request::Target;
@@ -281,6 +282,7 @@ fn find_recorded(method: &str) -> Option<Describe> {
     match method {
         "Records/Consume" => Some(describe_consume),
         "DebugFiles/Read" => Some(describe_debug_read),
+        "ClusterRestore/Run" => Some(describe_cluster_restore),
         "Mirrors/Create" => Some(|call, bytes| {
             let request = proto::CreateMirrorRequest::decode(bytes.clone()).ok()?;
             let details = list_mirror_settings(request.settings, request.login.is_some(), request.validate_only);
@@ -304,6 +306,17 @@ fn find_recorded(method: &str) -> Option<Describe> {
 #[cfg(test)]
 pub(super) fn is_described(method: &str) -> bool {
     find_recorded(method).is_some()
+}
+
+/// Records the start of a restore. Even a dry run is recorded, because it makes the node read the URL.
+fn describe_cluster_restore(call: &Call, bytes: &Bytes) -> Option<()> {
+    let request = proto::RestoreClusterRequest::decode(bytes.clone()).ok()?;
+    // An invalid URL may contain a password.
+    let url = StoreUrl::parse(&request.url).ok().map(|_| format!("from={}", excerpt(&request.url)));
+    let dry_run = request.validate_only.then(|| "dry run".to_owned());
+    let skipped = request.skip_topics.iter().map(|name| format!("skip-topic={}", excerpt(name)));
+    call.add(&cluster(), &join(dry_run.into_iter().chain(url).chain(skipped)));
+    Some(())
 }
 
 /// Records a read. The text and the key of a search are left out, because they reveal the content of records.

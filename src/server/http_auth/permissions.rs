@@ -40,6 +40,8 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.Cluster/FinalizeUpgrade", Cluster(Alter)),
     ("dohle.admin.v1.Cluster/DescribeSecurity", Cluster(Describe)),
     ("dohle.admin.v1.Cluster/Secure", Cluster(Alter)),
+    // A restore writes any topic, group offset and ACL, and makes the node read a URL with its own credentials.
+    ("dohle.admin.v1.ClusterRestore/Run", SuperUser),
     // Without `Describe` on the cluster, the list has only what Kafka's Metadata API tells every client.
     ("dohle.admin.v1.Nodes/List", PerResource),
     ("dohle.admin.v1.Nodes/Describe", Cluster(Describe)),

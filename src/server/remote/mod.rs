@@ -13,6 +13,7 @@ mod backup;
 mod check;
 mod claims;
 mod keeper;
+mod restore;
 mod round;
 #[cfg(test)]
 mod store_tests;
@@ -21,4 +22,5 @@ mod sweep;
 pub use backup::BackupStatus;
 pub use check::{PartitionCheck, Problem, check_partition, find_unknown};
 pub use keeper::{KeeperStatus, RemoteService};
+pub use restore::restore_cluster;
 pub use round::take_store;

@@ -1,0 +1,171 @@
+//! Finds the directory and the newest backup of the cluster that is restored. Nothing here writes to that directory.
+//!
+//! The source may still be running. Its keeper deletes the objects that its newest backup no longer names, so a missing
+//! object is damage only if that backup still names it.
+
+use std::sync::Arc;
+
+use crate::base::error::HintedError;
+use crate::base::object_store::{ObjectStore, ObjectStoreFactory, StoreUrl};
+use crate::base::quote::excerpt;
+use crate::base::sync::Mutex;
+use crate::remote::{Bucket, RemoteError};
+use crate::server::remote::backup::codec;
+use crate::server::remote::backup::contents::{Backup, Offsets};
+use crate::server::remote::backup::files::{self, BACKUPS_PREFIX, BackupFile};
+
+/// The most directories below a URL among which the source is looked for, and the most that an error names.
+const MAX_DIRECTORIES: usize = 1_000;
+const MAX_NAMED_DIRECTORIES: usize = 10;
+
+/// How often the backups are listed again because the newest was deleted before it could be read.
+const MAX_LISTINGS: usize = 5;
+
+/// The directory of the new cluster in which each attempt saves its offsets.
+const RESTORES_PREFIX: &str = "restores/";
+
+pub(super) struct Source {
+    pub bucket: Bucket,
+    /// The backup that was the newest when this attempt began. It decides what is restored.
+    pub first: LoadedBackup,
+    latest: Mutex<LoadedBackup>,
+    /// Held while a newer backup is being read, so that the partitions share one reading.
+    refresh_turn: tokio::sync::Mutex<()>,
+}
+
+#[derive(Clone)]
+pub(super) struct LoadedBackup {
+    file: BackupFile,
+    pub backup: Arc<Backup>,
+    /// Set if a newer backup is damaged.
+    pub warning: Option<String>,
+}
+
+impl Source {
+    /// Opens the directory at `url`, or the only one below it that has a backup and is not `own_directory`.
+    pub(super) async fn open(
+        stores: &dyn ObjectStoreFactory,
+        url: &str,
+        own_directory: &str,
+    ) -> Result<Self, HintedError> {
+        // A URL that fails this check may contain a password, and must not appear in any message.
+        StoreUrl::parse(url).map_err(|error| HintedError::new(format!("invalid URL: {error}")))?;
+        let open = |url: &str| stores.open(url).map_err(|error| unreadable(&error));
+        let store = open(url)?;
+        let directories = store.list_directories("", MAX_DIRECTORIES).await.map_err(|error| unreadable(&error))?;
+
+        let is_cluster_directory = ["backups", "owner"].iter().all(|name| directories.iter().any(|it| it == name));
+        let split = url.trim_end_matches('/').rsplit_once('/').filter(|(parent, _)| *parent != "s3:/");
+        if is_cluster_directory && let Some((parent, directory)) = split {
+            if directory == own_directory {
+                return Err(HintedError::new("that is this cluster's own directory"));
+            }
+            let bucket = Bucket::new(open(&format!("{parent}/"))?, directory, Arc::default());
+            return Self::of(bucket).await;
+        }
+        Self::of(find_directory(store, directories, own_directory).await?).await
+    }
+
+    pub(super) async fn of(bucket: Bucket) -> Result<Self, HintedError> {
+        let first = load_newest(&bucket, None).await?;
+        Ok(Self { bucket, latest: Mutex::new(first.clone()), first, refresh_turn: tokio::sync::Mutex::new(()) })
+    }
+
+    pub(super) fn directory(&self) -> &str {
+        self.bucket.directory()
+    }
+
+    /// Returns the newest backup that this attempt has read.
+    pub(super) fn latest(&self) -> LoadedBackup {
+        self.latest.lock().clone()
+    }
+
+    /// Looks for a newer backup.
+    pub(super) async fn refresh(&self) -> Result<(), RemoteError> {
+        let _turn = self.refresh_turn.lock().await;
+        let known = self.latest();
+        let newest = load_newest(&self.bucket, Some(&known)).await?;
+        *self.latest.lock() = newest;
+        Ok(())
+    }
+
+    /// Returns the offsets that no restored topic is behind.
+    ///
+    /// A repeated restore keeps the topics of an earlier attempt, while a running source moves its offsets on. Each
+    /// attempt therefore saves its offsets in `target` before it creates a topic, and the oldest ones apply. If topics
+    /// exist although nothing was saved, they came from elsewhere, and no offsets are known to be safe.
+    pub(super) async fn choose_offsets(
+        &self,
+        target: &Bucket,
+        has_topics: bool,
+        may_write: bool,
+    ) -> Result<Option<Arc<Offsets>>, HintedError> {
+        let prefix = format!("{RESTORES_PREFIX}{}/", self.directory());
+        let LoadedBackup { file, backup, .. } = &self.first;
+        match files::list(target, &prefix).await?.first() {
+            Some(oldest) if oldest.name <= file.name => return Ok(oldest.read(target, &prefix).await?.offsets),
+            None if has_topics => return Ok(None),
+            _ => {}
+        }
+        if may_write {
+            let saved = Backup { offsets: backup.offsets.clone(), ..Backup::default() };
+            target.put(&file.key(&prefix), codec::encode(&saved)?).await?;
+        }
+        Ok(backup.offsets.clone())
+    }
+}
+
+fn unreadable(error: &std::io::Error) -> HintedError {
+    let error = HintedError::new(format!("cannot read the source's store: {error}"));
+    error.with_hint("the broker reads the URL with its own credentials, and a directory must be mounted on its machine")
+}
+
+async fn find_directory(
+    store: Arc<dyn ObjectStore>,
+    directories: Vec<String>,
+    own_directory: &str,
+) -> Result<Bucket, HintedError> {
+    let mut found = Vec::new();
+    for directory in directories.iter().filter(|directory| *directory != own_directory) {
+        let bucket = Bucket::new(Arc::clone(&store), directory, Arc::default());
+        if !files::list(&bucket, BACKUPS_PREFIX).await?.is_empty() {
+            found.push(bucket);
+        }
+    }
+    if found.len() > 1 {
+        let names = found.iter().take(MAX_NAMED_DIRECTORIES).map(|bucket| excerpt(bucket.directory()).to_string());
+        let names = names.collect::<Vec<_>>().join(", ");
+        let error = HintedError::new(format!("{} clusters have a backup at that URL: {names}", found.len()));
+        return Err(error.with_hint("add the directory to the URL; its name starts with the cluster's id"));
+    }
+    let none = || HintedError::new("no other cluster has a backup at that URL");
+    found.pop().ok_or_else(|| none().with_hint("pass the value that dohle.remote.url had in the lost cluster"))
+}
+
+/// Reads the newest backup that is intact. Returns `known` unless there is a newer one.
+async fn load_newest(bucket: &Bucket, known: Option<&LoadedBackup>) -> Result<LoadedBackup, RemoteError> {
+    let mut failure = RemoteError::Missing(BACKUPS_PREFIX.to_owned());
+    'listing: for _ in 0..MAX_LISTINGS {
+        let mut damage: Option<RemoteError> = None;
+        for file in files::list(bucket, BACKUPS_PREFIX).await?.into_iter().rev() {
+            if known.is_some_and(|known| file.name <= known.file.name) {
+                break;
+            }
+            let read = file.read(bucket, BACKUPS_PREFIX).await;
+            match read {
+                Ok(backup) => {
+                    let warning = damage.map(|error| format!("an older backup was used, because {error}"));
+                    return Ok(LoadedBackup { file, backup: Arc::new(backup), warning });
+                }
+                Err(error @ RemoteError::Corrupt { .. }) => damage = damage.or(Some(error)),
+                Err(error @ RemoteError::Missing(_)) => {
+                    failure = error;
+                    continue 'listing;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        return known.cloned().ok_or(damage.unwrap_or(failure));
+    }
+    Err(failure)
+}

@@ -1,0 +1,297 @@
+//! Tests the decisions of a restore, and its copying between two directories of a store in memory.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::copy::{CopiedLogs, Copier};
+use super::plan::{Action, Plan, choose_settings, list_missing_schemas, list_settings};
+use super::report::describe;
+use super::source::Source;
+use crate::base::clock::WallMillis;
+use crate::base::error::HintedError;
+use crate::base::ids::{LeaderEpoch, MetadataIndex, Offset, TopicId, Uuid};
+use crate::base::object_store::tests::MemoryStore;
+use crate::controller::ConfigOperation;
+use crate::grpc::admin::RestoreProgress;
+use crate::log::EpochStart;
+use crate::metadata::Image;
+use crate::metadata::configs::ConfigScope;
+use crate::metadata::remote::{RemoteLog, UploadId};
+use crate::record::BatchBuilder;
+use crate::remote::{Bucket, ObjectKind, PartitionKey, RemoteSegment, SegmentList, SegmentWriter, object_key};
+use crate::server::remote::backup::codec::encode;
+use crate::server::remote::backup::contents::{BackedUpTopic, Backup, Cleanup, Offsets};
+use crate::server::remote::backup::files::{BACKUPS_PREFIX, BackupFile};
+use crate::server::remote::backup::tests::{
+    FIRST, INPUT, OUTPUT, PLAIN, WEEK, committed, create_topic, record, set, source_catalog,
+};
+
+const KEY: PartitionKey = (INPUT, FIRST);
+const OTHER: TopicId = TopicId(Uuid([8; 16]));
+
+/// The index of the new cluster's metadata. The source's upload ids are far above it.
+const INDEX: MetadataIndex = MetadataIndex(5);
+
+/// A store with the directories `old` and `new`. Each segment of the source has one record.
+struct Fixture {
+    store: MemoryStore,
+    old: Bucket,
+    new: Bucket,
+    segments: Vec<RemoteSegment>,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let store = MemoryStore::default();
+        let [old, new] = ["old", "new"].map(|name| Bucket::new(Arc::new(store.clone()), name, Arc::default()));
+        Self { store, old, new, segments: Vec::new() }
+    }
+
+    /// Uploads one more segment, and writes a backup in which the log starts at `start` and the group is at its end.
+    async fn upload(&mut self, start: i64) {
+        let base = Offset(self.segments.len() as i64);
+        let end = base.plus(1);
+        let version = UploadId { index: MetadataIndex(1_000 + base.0.unsigned_abs()), nonce: 1 };
+        let mut batch = BatchBuilder::new().record(WallMillis(1), None, Some(&b"value"[..]), &[]).build();
+        batch.assign(base, LeaderEpoch(3));
+        let bytes: Bytes = batch.parts().into_iter().flat_map(|part| part.iter().copied()).collect();
+        let mut writer = SegmentWriter::new(&self.old, KEY, version, base);
+        writer.write(bytes).await.unwrap();
+        self.segments.push(writer.finish(end, WallMillis(1), Vec::new(), &[]).await.unwrap());
+
+        let start = Offset(start);
+        let segments = self.segments.iter().filter(|segment| segment.end > start).copied().collect();
+        let epochs = vec![EpochStart { epoch: LeaderEpoch(3), start: Offset(0) }];
+        let list = SegmentList { version, leader_epoch: LeaderEpoch(7), start, epochs, segments };
+        let segments = Some(self.old.write_list(KEY, &list).await.unwrap());
+
+        let mut catalog = source_catalog();
+        let log = RemoteLog { start, version: Some(version), segments, ..Default::default() };
+        catalog.topics.get_mut(&INPUT).unwrap().logs.insert(FIRST, log.into());
+        let offsets = Offsets { groups: committed(&[(INPUT, end.0)]), ..Default::default() };
+        let backup = Backup { catalog, offsets: Some(Arc::new(offsets)), ..Default::default() };
+        self.old.put(&backup_key(end.0), encode(&backup).unwrap()).await.unwrap();
+    }
+
+    async fn open(&self) -> Source {
+        Source::of(self.old.clone()).await.unwrap()
+    }
+
+    async fn copy(&self, source: &Source, random: u64) -> Result<CopiedLogs, HintedError> {
+        let (progress, _) = watch::channel(RestoreProgress::default());
+        let copier = Copier { source, target: &self.new, index: INDEX, progress: &progress };
+        Box::pin(copier.copy_topics(&[INPUT], random)).await
+    }
+
+    /// Reads a copy, and verifies all of its objects.
+    async fn verify(&self, log: RemoteLog) -> SegmentList {
+        let list = self.new.read_list(KEY, log.version.unwrap(), log.segments.unwrap().list).await.unwrap();
+        for segment in &list.segments {
+            let summary = self.new.read_summary(KEY, segment).await.unwrap();
+            self.new.read_blocks(KEY, segment, &summary.blocks).await.unwrap();
+            assert!(self.new.read_snapshot(KEY, segment).await.unwrap().is_empty(), "no producer is restored");
+        }
+        list
+    }
+
+    fn source_objects(&self) -> BTreeMap<String, Bytes> {
+        let mut objects = self.store.objects().clone();
+        objects.retain(|key, _| key.starts_with("old/"));
+        objects
+    }
+
+    fn source_key(&self, segment: usize, kind: ObjectKind) -> String {
+        format!("old/{}", object_key(KEY, self.segments[segment].id, kind))
+    }
+}
+
+fn backup_key(claim: i64) -> String {
+    format!("{BACKUPS_PREFIX}{}{:016x}", BackupFile::name_prefix(claim.unsigned_abs(), MetadataIndex(1)), 0)
+}
+
+#[tokio::test]
+async fn copies_get_ids_of_the_new_cluster_and_the_source_is_unchanged() {
+    let mut fixture = Fixture::new();
+    fixture.upload(0).await;
+    fixture.upload(0).await;
+    let before = fixture.source_objects();
+    let source = fixture.open().await;
+    let log = fixture.copy(&source, u64::MAX).await.unwrap()[&KEY];
+
+    let list = fixture.verify(log).await;
+    assert_eq!((log.end(), log.segments.unwrap().last_epoch), (Offset(2), LeaderEpoch(3)));
+    assert!(list.segments.iter().all(|segment| segment.id.index == INDEX && segment.id < list.version));
+    assert_eq!(fixture.source_objects(), before);
+}
+
+#[tokio::test]
+async fn a_repeated_copy_reuses_complete_segments_and_writes_a_newer_list() {
+    let mut fixture = Fixture::new();
+    fixture.upload(0).await;
+    fixture.upload(0).await;
+    let source = fixture.open().await;
+    let first = fixture.verify(fixture.copy(&source, u64::MAX).await.unwrap()[&KEY]).await;
+    fixture.new.delete(&[object_key(KEY, first.segments[1].id, ObjectKind::Data(0))]).await.unwrap();
+
+    let second = fixture.verify(fixture.copy(&source, 1).await.unwrap()[&KEY]).await;
+    assert_eq!(second.segments[0], first.segments[0]);
+    assert!(second.segments[1].id > first.version && second.version > first.version);
+}
+
+#[tokio::test]
+async fn a_copy_follows_a_source_that_deletes_objects() {
+    let mut fixture = Fixture::new();
+    fixture.upload(0).await;
+    let source = fixture.open().await;
+    fixture.upload(1).await;
+    fixture.store.objects().remove(&fixture.source_key(0, ObjectKind::Data(0)));
+
+    let log = fixture.copy(&source, 1).await.unwrap()[&KEY];
+    assert_eq!((log.start, log.end()), (Offset(1), Offset(2)));
+    assert_eq!(fixture.verify(log).await.segments.len(), 1);
+}
+
+#[tokio::test]
+async fn a_missing_or_corrupt_object_stops_the_copy() {
+    for kind in [ObjectKind::List, ObjectKind::Summary, ObjectKind::Data(0)] {
+        for is_missing in [true, false] {
+            let mut fixture = Fixture::new();
+            fixture.upload(0).await;
+            let key = fixture.source_key(0, kind);
+            let mut object = fixture.store.objects().remove(&key).unwrap().to_vec();
+            *object.last_mut().unwrap() ^= 1;
+            if !is_missing {
+                fixture.store.objects().insert(key, object.into());
+            }
+            let error = fixture.copy(&fixture.open().await, 1).await.unwrap_err().to_string();
+            let problem = if is_missing { "is missing" } else { "is corrupt" };
+            assert!(error.contains(problem) && error.contains("--skip-topic input"), "{kind:?}: {error}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_source_is_the_only_other_directory_with_a_backup() {
+    let mut fixture = Fixture::new();
+    let open = async |store: &MemoryStore| {
+        let source = Source::open(store, "s3://bucket", "new").await;
+        source.map(|source| source.directory().to_owned()).map_err(|error| error.message)
+    };
+    fixture.new.put(&backup_key(1), Bytes::new()).await.unwrap();
+    fixture.store.objects().insert("abandoned/owner/marker".to_owned(), Bytes::new());
+    assert!(open(&fixture.store).await.unwrap_err().contains("no other cluster"));
+
+    fixture.upload(0).await;
+    assert_eq!(open(&fixture.store).await.unwrap(), "old");
+
+    fixture.store.objects().insert(format!("third/{}", backup_key(1)), Bytes::new());
+    assert!(open(&fixture.store).await.unwrap_err().contains("old, third"));
+}
+
+#[tokio::test]
+async fn a_damaged_backup_is_reported_and_the_one_before_it_is_used() {
+    let mut fixture = Fixture::new();
+    fixture.upload(0).await;
+    fixture.old.put(&backup_key(2), Bytes::from("damaged")).await.unwrap();
+    assert!(fixture.open().await.first.warning.is_some_and(|warning| warning.contains("is corrupt")));
+}
+
+#[tokio::test]
+async fn a_repeated_restore_keeps_the_offsets_of_the_attempt_that_created_the_topics() {
+    let mut fixture = Fixture::new();
+    fixture.upload(0).await;
+    let first = fixture.open().await;
+    assert_eq!(first.choose_offsets(&fixture.new, true, true).await, Ok(None), "the topics came from elsewhere");
+    let offsets = first.choose_offsets(&fixture.new, false, true).await.unwrap();
+    assert_eq!(offsets.as_ref().unwrap().groups, committed(&[(INPUT, 1)]));
+
+    fixture.upload(0).await;
+    let second = fixture.open().await;
+    assert_eq!(second.choose_offsets(&fixture.new, true, true).await, Ok(offsets));
+}
+
+fn plan_with(topics: &[(TopicId, &str)], skipped: &[&str]) -> Result<Plan, HintedError> {
+    let mut image = Image::default();
+    for (id, name) in topics {
+        create_topic(&mut image, *id, name);
+    }
+    let skipped: Vec<String> = skipped.iter().map(|name| (*name).to_owned()).collect();
+    Plan::new(&source_catalog(), &image, &skipped)
+}
+
+#[test]
+fn a_restore_never_replaces_a_topic() {
+    use Action::{AlreadyRestored, CreateEmpty, Keep, Restore, Skip};
+    let actions = |plan: Plan| ([INPUT, OUTPUT, PLAIN].map(|id| plan.actions[&id]), plan.is_resumed);
+    assert_eq!(plan_with(&[], &[]).map(actions), Ok(([Restore, Restore, CreateEmpty], false)));
+    assert_eq!(plan_with(&[(INPUT, "input")], &[]).map(actions), Ok(([AlreadyRestored, Restore, CreateEmpty], true)));
+    assert_eq!(plan_with(&[(OTHER, "plain")], &[]).map(actions), Ok(([Restore, Restore, Keep], false)));
+    assert_eq!(plan_with(&[(OTHER, "output")], &["output"]).map(actions), Ok(([Restore, Skip, CreateEmpty], false)));
+    assert!(plan_with(&[(OTHER, "output")], &[]).is_err(), "a tiered topic is left out only on request");
+    assert!(plan_with(&[], &["misspelt"]).is_err());
+}
+
+#[test]
+fn offsets_are_restored_only_within_restored_records_and_the_rest_is_reported() {
+    let backup = Backup { catalog: source_catalog(), ..Default::default() };
+    let plan = plan_with(&[], &["output"]).unwrap();
+    let offsets = Offsets { groups: committed(&[(INPUT, 11), (OUTPUT, 1), (PLAIN, 1)]), ..Default::default() };
+    let groups = plan.list_offsets(&backup.catalog, Some(&offsets));
+    let restored = groups.values().flatten().map(|(partition, (offset, _))| format!("{partition} at {offset}"));
+    assert_eq!(Vec::from_iter(restored), ["input-0 at 10"]);
+
+    let report = describe(&backup, &plan, Some(&offsets), WallMillis(500));
+    let missing: Vec<&str> = report.missing.iter().map(|missing| missing.name.as_str()).collect();
+    assert_eq!(missing[..2], ["the records of output", "the records of plain"]);
+    assert_eq!((report.newest_record_age_ms, report.offsets_age_ms), (Some(500), Some(500)));
+    assert!(report.warnings.iter().any(|warning| warning.contains("may skip the input")));
+}
+
+#[test]
+fn a_topic_keeps_the_retention_that_it_had_inherited() {
+    let forever = Cleanup { is_compacted: false, retention: Some((-1, -1)) };
+    let compacted = Cleanup { is_compacted: true, retention: None };
+    for (source, defaults, expected) in [
+        (WEEK, WEEK, ""),
+        (forever, WEEK, "retention.ms=-1"),
+        (compacted, WEEK, "cleanup.policy=compact"),
+        (forever, compacted, "cleanup.policy=delete retention.bytes=-1 retention.ms=-1"),
+    ] {
+        let settings = choose_settings(&BackedUpTopic { cleanup: source, ..Default::default() }, defaults);
+        let settings: Vec<String> = settings.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        assert_eq!(settings.join(" "), expected);
+    }
+}
+
+#[test]
+fn settings_that_the_new_cluster_has_are_kept() {
+    let mut catalog = source_catalog();
+    catalog.cluster_settings = ["differs", "equal", "unset"].map(|key| (key.to_owned(), "1".to_owned())).into();
+    let dead_letters = [("errors.deadletterqueue.topic.name".to_owned(), "dlq".to_owned())];
+    catalog.group_settings.insert("app".to_owned(), dead_letters.into());
+    let mut image = Image::default();
+    set(&mut image, ConfigScope::Cluster, "differs", "2");
+    set(&mut image, ConfigScope::Cluster, "equal", "1");
+
+    let (alterations, differing) = list_settings(&catalog, &image);
+    let operations: Vec<_> = alterations.into_iter().flat_map(|alteration| alteration.operations).collect();
+    assert_eq!(operations, [("unset".to_owned(), ConfigOperation::Set("1".to_owned()))]);
+    assert_eq!(differing, ["differs"]);
+}
+
+#[test]
+fn schemas_are_added_only_to_a_registry_without_records_of_its_own() {
+    let backup = [record("a", Some("1")), record("b", Some("2"))];
+    for (here, expected) in [
+        (vec![], Some(2)),
+        (vec![record("a", Some("1"))], Some(1)),
+        (vec![record("a", Some("1")), record("b", Some("2")), record("c", Some("3"))], Some(0)),
+        (vec![record("c", Some("3"))], None),
+        (vec![record("a", Some("1")), record("b", Some("other"))], None),
+    ] {
+        assert_eq!(list_missing_schemas(&backup, &here).map(|missing| missing.len()), expected, "{here:?}");
+    }
+}
