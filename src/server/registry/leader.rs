@@ -289,7 +289,7 @@ impl Leader {
         let turn = self.writes.wait_for_turn(&Principal::anonymous()).await;
         let snapshot = shard.snapshot(epoch).await.ok_or(Failure::NotApplied)?;
         if snapshot.end != expected_end {
-            return Ok(Response::error(codes::LOG_CHANGED, "the topic _schemas has changed meanwhile"));
+            return Ok(Response::error(codes::LOG_CHANGED, "the topic _schemas has just changed"));
         }
         let snapshot = match shard.append(&snapshot, records) {
             Ok(snapshot) => snapshot,

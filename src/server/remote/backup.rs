@@ -55,7 +55,7 @@ pub struct BackupStatus {
     pub held_back_by: Option<String>,
 }
 
-/// What one round leaves for the next. Clones are cheap.
+/// The state that one round leaves for the next. Clones are cheap.
 #[derive(Clone, Default)]
 struct State {
     /// The newest backup in the store, if it is readable.

@@ -126,7 +126,7 @@ pub(super) fn combine(
 ) -> Result<Offsets, HintedError> {
     for topic in tiered_topics(image) {
         if topic.partitions().any(|(index, _)| !ends.contains_key(&(topic.id, index))) {
-            return Err(HintedError::new(format!("topic {} has changed meanwhile", topic.name)));
+            return Err(HintedError::new(format!("topic {} has just changed", topic.name)));
         }
     }
 

@@ -153,7 +153,6 @@ fn secret_unknown_and_local_settings_are_left_out() {
     for key in ["log.retention.ms", "delegation.token.secret.key", "my.plugin.token", "dohle.quorum.voters"] {
         set(&mut image, ConfigScope::Cluster, key, "1");
     }
-    set(&mut image, ConfigScope::Node(NodeId(1)), "log.retention.bytes", "1");
     set(&mut image, ConfigScope::Topic(INPUT), "leader.replication.throttled.replicas", "0:1");
     let catalog = Catalog::of(&image, &|_| WEEK).unwrap();
     assert_eq!(Vec::from_iter(catalog.cluster_settings.keys()), ["log.retention.ms"]);

@@ -49,7 +49,7 @@ pub(super) struct Target<'a> {
     pub broker: &'a Broker,
     origin: &'a RecordOrigin,
     cluster: KafkaCluster,
-    /// What this cluster has refused. The rest of the restore is safe without it.
+    /// The things that this cluster has refused. The rest of the restore is safe without them.
     pub missing: Vec<NotRestored>,
 }
 
@@ -177,7 +177,7 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Appends the records that the registry lacks, on the condition that nobody else writes to it meanwhile.
+    /// Appends the records that the registry lacks, on the condition that no client writes to it concurrently.
     pub(super) async fn restore_schemas(&self, records: &[LogRecord]) -> Result<(), HintedError> {
         if records.is_empty() {
             return Ok(());

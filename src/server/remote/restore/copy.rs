@@ -116,7 +116,7 @@ impl Copier<'_> {
         let latest = self.source.latest();
         let log = latest.backup.catalog.topics.get(&topic).and_then(|topic| topic.logs.get(&index)).copied();
         log.filter(|log| log.end >= first_end).ok_or_else(|| {
-            HintedError::new("the source has given up these records meanwhile").with_hint("run the command again")
+            HintedError::new("the source has just given up these records").with_hint("run the command again")
         })
     }
 

@@ -19,7 +19,7 @@ use crate::server::remote::backup::contents::{BackedUpTopic, Catalog, Cleanup, O
 /// The start of the group settings for dead letters. They are valid only with the permissions of the user who set them.
 pub(super) const DEAD_LETTER_SETTINGS: &str = "errors.deadletterqueue.";
 
-/// What happens to one topic of the backup.
+/// The treatment of one topic of the backup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Action {
     /// The topic is tiered, and is created with its records.
