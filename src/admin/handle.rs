@@ -35,6 +35,7 @@ use crate::server::http_auth::current_owner;
 use crate::server::kafka::PortMetrics;
 use crate::server::lazy_reactor::LazyReactor;
 use crate::server::registry::SchemaRegistry;
+use crate::server::remote::RemoteService;
 use crate::server::security::NodeSecurity;
 
 /// Messages of a listing that a worker builds at once. The port's thread encodes them without yielding.
@@ -52,6 +53,8 @@ pub struct NodeServices {
     pub controller: SetOnce<Controller>,
     /// The Kafka port's metrics, if the node has that port.
     pub kafka: Option<PortMetrics>,
+    /// The broker's part in keeping the remote store, if it has `dohle.remote.url`.
+    pub remote: Option<RemoteService>,
     pub quorum: QuorumQuery,
     pub security: NodeSecurity,
     pub schema_registry: SchemaRegistry,

@@ -24,7 +24,9 @@ use crate::base::ids::{NodeId, Offset, PartitionIndex, TopicId};
 use crate::client::{ClientError, KafkaCluster, OffsetSpec, TopicPartition};
 use crate::grpc::ResponseStream;
 use crate::grpc::admin::logs_server::Logs;
-use crate::grpc::admin::{DescribeLogsRequest, LogStats, TopicLogs, TrimTopicRequest, TrimmedPartition, TrimmedTopic};
+use crate::grpc::admin::{
+    DescribeLogsRequest, LogStats, RemoteLogStats, TopicLogs, TrimTopicRequest, TrimmedPartition, TrimmedTopic,
+};
 use crate::grpc::join_hints;
 use crate::grpc::limits::{LOG_STATS_TIMEOUT, MAX_PEER_MESSAGE_BYTES};
 use crate::grpc::peer::leader_logs_client::LeaderLogsClient;
@@ -48,7 +50,7 @@ const TRIM_STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const END: i64 = -1;
 
 /// The ids of the topics to query on each broker.
-type TopicsByLeader = BTreeMap<NodeId, Vec<Bytes>>;
+pub(super) type TopicsByLeader = BTreeMap<NodeId, Vec<Bytes>>;
 
 pub(super) struct LogsService {
     node: NodeHandle,
@@ -84,9 +86,7 @@ impl Logs for LogsService {
             (group_by_leader(&snapshot, &ids), ids)
         };
         let (by_leader, ids) = state.worker.call(select).await;
-        let queries = by_leader.into_iter().map(|(leader, topic_ids)| ask_leader(state, &image, leader, topic_ids));
-        let replies = join_all(queries).await;
-        let topics = state.worker.call(move || merge(&image, &ids, replies)).await;
+        let topics = collect_logs(state, image, by_leader, ids).await;
         // The stream owns the permit, because a slow reader keeps the figures in memory.
         let topics = self.node.stream_from_worker(topics.into_iter())?.inspect(move |_| {
             let _held = &permit;
@@ -102,7 +102,8 @@ impl Logs for LogsService {
         let image = self.node.image_for_write(&trim.name).await?;
         check_trim(&image, trim, find_topic(&image, &caller, &trim.name)?)?;
         request.extensions_mut().insert(TakesPositions);
-        self.relay.run_session(request, run_trim).await.map(Response::new)
+        let trimmed = self.relay.run_session(request, run_trim).await?;
+        Ok(Response::new(TrimmedTopic { remote_records: count_remote_records(&image, &trimmed), ..trimmed }))
     }
 }
 
@@ -135,10 +136,20 @@ async fn run_trim(session: RelaySession, trim: TrimTopicRequest) -> Result<Trimm
         // The error may be a timeout, after which the records can still be deleted.
         session.caller.results.set_partition(&trim.name, partition.partition, Outcome::Unknown);
     }
-    Ok(TrimmedTopic { name: trim.name, partitions, validate_only: trim.validate_only })
+    Ok(TrimmedTopic { name: trim.name, partitions, validate_only: trim.validate_only, remote_records: 0 })
 }
 
-fn group_by_leader(image: &Image, ids: &[TopicId]) -> TopicsByLeader {
+/// Counts the deleted offsets that were in the store according to `image`, which must be from before the deletion.
+fn count_remote_records(image: &Image, trimmed: &TrimmedTopic) -> u64 {
+    let Some(topic) = image.topics().named(&trimmed.name) else { return 0 };
+    let count = |partition: &TrimmedPartition| {
+        let segments = image.remote().live_log(topic.id, PartitionIndex(partition.partition))?.segments?;
+        u64::try_from(partition.start_offset.min(segments.end.0) - partition.old_start_offset).ok()
+    };
+    trimmed.partitions.iter().filter(|partition| partition.error.is_none()).filter_map(count).sum()
+}
+
+pub(super) fn group_by_leader(image: &Image, ids: &[TopicId]) -> TopicsByLeader {
     let mut by_leader = TopicsByLeader::new();
     for topic in ids.iter().filter_map(|id| image.topics().get(*id)) {
         let leaders: BTreeSet<NodeId> = topic.partitions().filter_map(|(_, it)| it.state.leader).collect();
@@ -146,6 +157,18 @@ fn group_by_leader(image: &Image, ids: &[TopicId]) -> TopicsByLeader {
         leaders.into_iter().for_each(|leader| by_leader.entry(leader).or_default().push(id.clone()));
     }
     by_leader
+}
+
+/// Queries all leaders at once, and returns the figures of the topics in the order of `ids`.
+pub(super) async fn collect_logs(
+    state: &JoinedNode,
+    image: Arc<Image>,
+    by_leader: TopicsByLeader,
+    ids: Vec<TopicId>,
+) -> Vec<TopicLogs> {
+    let queries = by_leader.into_iter().map(|(leader, topic_ids)| ask_leader(state, &image, leader, topic_ids));
+    let replies = join_all(queries).await;
+    state.worker.call(move || merge(&image, &ids, replies)).await
 }
 
 /// Returns the figures that `leader` reports, which are none if it is dead or slow.
@@ -174,6 +197,13 @@ fn merge(image: &Image, ids: &[TopicId], replies: Vec<Vec<LeaderLog>>) -> Vec<To
             records_in: log.records_in,
             bytes_in: log.bytes_in,
             bytes_out: log.bytes_out,
+            remote: log.remote.map(|remote| RemoteLogStats {
+                local_start_offset: remote.local_start_offset,
+                end_offset: remote.end_offset,
+                size_bytes: remote.size_bytes,
+                pending_bytes: remote.pending_bytes,
+                pending_ms: remote.pending_ms,
+            }),
         });
     }
     let to_message = |topic: &Topic| {

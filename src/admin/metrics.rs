@@ -22,6 +22,7 @@ mod cluster;
 mod groups;
 mod mirrors;
 mod rates;
+mod remote;
 mod topics;
 mod usage;
 
@@ -185,6 +186,9 @@ fn gather(
             write_share_groups(broker, &mut out);
             out.gauge("dohle_log_dir_moves", "Replicas that are moving, or waiting to move, to another log directory.")
                 .value(broker.storage().log_moves().len());
+            if let Some(service) = &services.remote {
+                remote::write(broker, service, &image, &mut out);
+            }
         }
         if let Some(port) = &services.kafka {
             write_requests(port, &mut out);

@@ -56,6 +56,7 @@ mod partitions;
 mod quorum;
 mod quotas;
 mod records;
+mod remote;
 mod remote_restore;
 mod schemas;
 mod security;

@@ -35,6 +35,7 @@ use super::quotas::QuotasService;
 use super::records::{RecordsService, offload_produce};
 use super::registry_client::RegistryClientFactory;
 use super::relay::Relay;
+use super::remote::RemoteStorageService;
 use super::remote_restore::ClusterRestoreService;
 use super::schemas::SchemasService;
 use super::security::SecurityService;
@@ -66,6 +67,7 @@ use proto::partitions_server::PartitionsServer;
 use proto::quorum_server::QuorumServer;
 use proto::quotas_server::QuotasServer;
 use proto::records_server::RecordsServer;
+use proto::remote_storage_server::RemoteStorageServer;
 use proto::schemas_server::SchemasServer;
 use proto::strays_server::StraysServer;
 use proto::topics_server::TopicsServer;
@@ -130,7 +132,9 @@ pub(super) fn routes(
     let debug_files = DebugFilesServer::new(debug_files.clone()).max_decoding_message_size(MAX_ADMIN_LOOKUP_BYTES);
     let restore = ClusterRestoreServer::new(ClusterRestoreService::new(node.clone()));
     let restore = restore.max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES);
-    let services = services.add_service(debug_files).add_service(restore);
+    let remote = RemoteStorageServer::new(RemoteStorageService::new(node.clone(), surveyor.clone()));
+    let remote = remote.max_decoding_message_size(MAX_RELAYED_REQUEST_BYTES);
+    let services = services.add_service(debug_files).add_service(restore).add_service(remote);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
             .register_encoded_file_descriptor_set(ADMIN_DESCRIPTORS)
@@ -153,7 +157,7 @@ pub(super) fn routes(
 }
 
 /// The services that a health check can name.
-const SERVICES: [&str; 24] = [
+const SERVICES: [&str; 25] = [
     proto::cluster_server::SERVICE_NAME,
     proto::cluster_restore_server::SERVICE_NAME,
     proto::nodes_server::SERVICE_NAME,
@@ -170,6 +174,7 @@ const SERVICES: [&str; 24] = [
     proto::schemas_server::SERVICE_NAME,
     proto::strays_server::SERVICE_NAME,
     proto::mirrors_server::SERVICE_NAME,
+    proto::remote_storage_server::SERVICE_NAME,
     proto::metadata_server::SERVICE_NAME,
     proto::events_server::SERVICE_NAME,
     proto::explain_server::SERVICE_NAME,

@@ -15,6 +15,11 @@ impl WallMillis {
         time.map_or_else(|_| self.0.to_string(), |time| format!("{time:.3}Z"))
     }
 
+    /// Returns the milliseconds since `earlier`, or 0 if the clock has been set back past it.
+    pub(crate) fn ms_since(self, earlier: Self) -> u64 {
+        u64::try_from(self.0.saturating_sub(earlier.0)).unwrap_or(0)
+    }
+
     /// Returns the absolute difference between two times. Either may be later, as clocks differ between machines.
     pub(crate) fn abs_diff(self, other: Self) -> Duration {
         Duration::from_millis(self.0.abs_diff(other.0))

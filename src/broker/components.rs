@@ -30,6 +30,11 @@ impl Broker {
         self.0.context.remote()
     }
 
+    /// Returns the bytes in the cache of remote records, and its numbers of hits and misses.
+    pub(crate) fn remote_cache_usage(&self) -> (u64, u64, u64) {
+        self.0.context.cache_usage()
+    }
+
     pub(crate) fn storage(&self) -> &Storage {
         &self.0.storage
     }

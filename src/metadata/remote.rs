@@ -76,6 +76,11 @@ impl RemoteLog {
         self.end() > self.start
     }
 
+    /// Returns the size of the remote segments, including any that the start has passed but the list still names.
+    pub fn bytes(&self) -> u64 {
+        self.segments.map_or(0, |segments| segments.bytes)
+    }
+
     /// Returns whether the fields agree with each other.
     pub(crate) fn is_valid(&self) -> bool {
         let may_have_segments = self.version.is_some() && !self.is_removed;
@@ -161,6 +166,16 @@ pub enum Ownership {
     Contested,
     /// Another cluster has claimed the directory, so nothing is uploaded either, and local retention has stopped.
     Foreign,
+}
+
+impl Ownership {
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Sole => "sole",
+            Self::Contested => "contested",
+            Self::Foreign => "foreign",
+        }
+    }
 }
 
 /// A change to what the metadata knows about tiered storage.

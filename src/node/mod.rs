@@ -314,6 +314,7 @@ fn node_services(
         }
     };
     let kafka = data.map(|data| data.metrics().clone());
+    let remote = data.and_then(DataPlane::remote).cloned();
     let controller = control.controller.clone();
     let cluster = membership.cluster;
     let node = membership.node;
@@ -321,7 +322,7 @@ fn node_services(
         Some(data) => data.schema_registry().clone(),
         None => SchemaRegistry::without_broker(world, cluster, images.clone()),
     };
-    Some(NodeServices { cluster, node, images, broker, controller, kafka, quorum, security, schema_registry })
+    Some(NodeServices { cluster, node, images, broker, controller, kafka, remote, quorum, security, schema_registry })
 }
 
 fn log_started(config: &NodeConfig, membership: &Membership, admin: SocketAddr, peer: SocketAddr, kafka: &str) {

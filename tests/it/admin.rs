@@ -183,6 +183,7 @@ async fn a_controller_only_node_serves_reads_and_redirects_writes_to_a_broker() 
             broker: None,
             controller: SetOnce::default(),
             kafka: None,
+            remote: None,
             security: NodeSecurity::open(&world, &NodeConfig::load(None, [], &[]).0.settings),
             quorum: Box::new(|| Box::pin(async { Some(quorum()) })),
         },

@@ -8,6 +8,15 @@ use crate::base::ids::NodeId;
 use crate::controller::WaitReason;
 use crate::grpc::admin::Finding;
 
+/// The findings that name a partition in their evidence, and that its metadata does not show.
+const PARTITION_FINDINGS: [Id; 5] = [
+    Id::TransactionHanging,
+    Id::RemoteLeaderWaiting,
+    Id::RemoteFollowerWaiting,
+    Id::RemoteUploadBlocked,
+    Id::RemoteUploadLagging,
+];
+
 pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
     let (topic, index, partition) = located;
     let name = format!("{}-{index}", topic.name);
@@ -59,9 +68,9 @@ pub(super) fn explain(inputs: &Inputs, located: Located<'_>) -> Vec<Finding> {
         findings.push(Finding { hint, ..finding });
     }
     let evidence = ("partition", name);
-    let hanging =
-        inputs.findings.iter().filter(|it| it.id == Id::TransactionHanging && it.evidence.contains(&evidence));
-    findings.extend(to_messages(&hanging.cloned().collect::<Vec<_>>()));
+    let own =
+        inputs.findings.iter().filter(|it| PARTITION_FINDINGS.contains(&it.id) && it.evidence.contains(&evidence));
+    findings.extend(to_messages(&own.cloned().collect::<Vec<_>>()));
     if partition.is_reassigning() {
         let target: Vec<NodeId> = partition.members(partition.all().without(state.removing)).collect();
         let sentence = format!("The partition is being reassigned to {}.", list_nodes(&target));

@@ -6,7 +6,7 @@ use super::ids::Id;
 use crate::base::ids::NodeId;
 use crate::base::quote::{excerpt, format_command};
 use crate::grpc::admin as proto;
-use crate::metadata::acls::{CLUSTER_NAME, ResourceType};
+use crate::metadata::acls::{CLUSTER_NAME, ResourceType, WILDCARD};
 
 /// The subject of a finding. It determines who may see the finding.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -118,4 +118,11 @@ impl Finding {
             ..Default::default()
         }
     }
+}
+
+/// Adds evidence that may name any topic or group, for the callers who may describe all of them.
+pub(super) fn with_free_text(finding: Finding, name: &'static str, text: &str) -> Finding {
+    let redacted = Some(Box::new(finding.clone()));
+    let mentions = vec![(ResourceType::Topic, WILDCARD.to_owned()), (ResourceType::Group, WILDCARD.to_owned())];
+    Finding { mentions, redacted, ..finding.with_evidence(name, text) }
 }

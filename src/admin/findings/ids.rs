@@ -39,6 +39,7 @@ impl Id {
                 | Self::DiskStalled
                 | Self::DiskFull
                 | Self::NoLeader
+                | Self::RemoteLeaderWaiting
                 | Self::UnderMinIsr
                 | Self::ReplicaImpaired
                 | Self::ReplicaOffline
@@ -95,6 +96,18 @@ findings! {
     CertificateExpired "certificate_expired" Critical,
     CertificateExpiring "certificate_expiring" Warning,
     StrayReplicas "stray_replicas" Warning,
+
+    // Tiered storage.
+    RemoteStoreForeign "remote_store_foreign" Critical,
+    RemoteStoreContested "remote_store_contested" Warning,
+    RemoteStoreFailing "remote_store_failing" Warning,
+    RemoteMarkerMissing "remote_marker_missing" Warning,
+    RemoteObjectDamaged "remote_object_damaged" Critical,
+    RemoteLeaderWaiting "remote_leader_waiting" Critical,
+    RemoteFollowerWaiting "remote_follower_waiting" Warning,
+    RemoteUploadBlocked "remote_upload_blocked" Warning,
+    RemoteUploadLagging "remote_upload_lagging" Warning,
+    RemoteBackupOld "remote_backup_old" Warning,
 
     // Partitions and topics.
     NoLeader "no_leader" Critical,

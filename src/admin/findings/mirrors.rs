@@ -1,6 +1,6 @@
 //! The findings about mirrors. Their commands never promote, because only a person knows that the source is given up.
 
-use super::finding::{Finding, Resource};
+use super::finding::{Finding, Resource, with_free_text};
 use super::ids::Id;
 use super::phrases::{count, format_period};
 use super::state::ClusterState;
@@ -8,7 +8,6 @@ use crate::admin::mirror_status::{MAX_LAG_MS, describe, list_topics};
 use crate::base::clock::WallMillis;
 use crate::grpc::admin::MirrorStatus;
 use crate::grpc::split_hints;
-use crate::metadata::acls::{ResourceType, WILDCARD};
 use crate::metadata::mirrors::{Mirror, MirrorPhase, MirroredTopic};
 use crate::metadata::topics::Topic;
 
@@ -148,19 +147,13 @@ fn new_finding(id: Id, status: &MirrorStatus, sentence: String) -> Finding {
         .with_named_command(&["mirror", "status"], &[status.name.as_str()])
 }
 
-/// Adds evidence that may name any topic or group, for the callers who may describe all of them.
-fn with_free_text(finding: Finding, name: &'static str, text: &str) -> Finding {
-    let redacted = Some(Box::new(finding.clone()));
-    let mentions = vec![(ResourceType::Topic, WILDCARD.to_owned()), (ResourceType::Group, WILDCARD.to_owned())];
-    Finding { mentions, redacted, ..finding.with_evidence(name, text) }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
 
     use super::*;
     use crate::admin::mirror_status::tests::{Change, Fixture, MIRROR};
+    use crate::metadata::acls::ResourceType;
 
     fn find(change: Change) -> Vec<Finding> {
         let mut fixture = Fixture::new();

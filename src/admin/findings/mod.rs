@@ -26,6 +26,7 @@ mod nodes;
 mod partitions;
 mod phrases;
 mod quorum;
+mod remote;
 mod report;
 mod state;
 mod survey;
@@ -63,6 +64,7 @@ pub(super) fn diagnose(state: &ClusterState) -> Vec<Finding> {
     transactions::check(state, &mut findings);
     groups::check(state, &mut findings);
     mirrors::check(state, &mut findings);
+    remote::check(state, &mut findings);
     causes::link(state, &mut findings);
 
     // Advice about the layout assumes that every node can take replicas, so it waits until all failures are repaired.

@@ -8,7 +8,7 @@ use crate::base::clock::WallMillis;
 use crate::base::ids::{NodeId, TopicId};
 use crate::controller::Reassignment;
 use crate::grpc::admin::QuorumStatus;
-use crate::grpc::controller::NodeReport;
+use crate::grpc::controller::{NodeReport, RemoteReport};
 use crate::metadata::Image;
 use crate::metadata::topics::Topic;
 
@@ -49,6 +49,15 @@ impl ClusterState {
             NodeResponse::Report(report) => Some(&**report),
             NodeResponse::Silence(_) => None,
         }
+    }
+
+    pub fn remote_report_of(&self, node: NodeId) -> Option<&RemoteReport> {
+        self.report_of(node)?.remote.as_ref()
+    }
+
+    /// Returns what the brokers that have responded know about the remote store.
+    pub fn remote_reports(&self) -> impl Iterator<Item = (NodeId, &RemoteReport)> {
+        self.reports().filter_map(|(node, report)| Some((node, report.remote.as_ref()?)))
     }
 
     /// Returns the reports of the nodes that have responded.

@@ -12,16 +12,22 @@ use crate::base::ids::{
 };
 use crate::controller;
 use crate::grpc::admin::{OfflineReplica, QuorumStatus, Voter};
-use crate::grpc::controller::{CertificateReport, DiskReport, HangingTransaction, NodeReport, UncleanElection};
+use crate::grpc::controller::{
+    CertificateReport, DamagedRemoteObject, DelayedPartitions, DiskReport, HangingTransaction, NodeReport,
+    RemoteReport, UncleanElection,
+};
+use crate::metadata::acls::ResourceType;
 use crate::metadata::configs::ConfigScope;
 use crate::metadata::nodes::{LogReport, LogReports, Registration, StrayTopic, Strays};
 use crate::metadata::partitions::{Partition, PartitionState, ReplicaSet};
 use crate::metadata::record::FeatureLevel;
+use crate::metadata::remote::{Ownership, RemoteRecord, RemoteStore};
 use crate::metadata::{Image, MetadataRecord};
 
 const EPOCH: BrokerEpoch = BrokerEpoch(1);
 const DAY_MS: i64 = 24 * 60 * 60 * 1_000;
 const GIB: u64 = 1 << 30;
+const MINUTE_MS: u64 = 60_000;
 
 /// A change that makes the cluster less than healthy.
 type Fault = fn(&mut ClusterState);
@@ -136,6 +142,43 @@ fn fill_data_dir(state: &mut ClusterState, free_bytes: u64) {
 fn fill_quickly(state: &mut ClusterState) {
     disk(state).free_bytes = 20 * GIB;
     disk(state).growth_bytes_per_second = 20 * GIB / (3 * 3_600);
+}
+
+/// Gives the cluster a store, and returns the report of node 3, which is its keeper.
+fn use_store(state: &mut ClusterState, ownership: Ownership) -> &mut RemoteReport {
+    let store = RemoteStore { ownership, ..RemoteStore::created(NodeId(3), "directory", 1, MetadataIndex(1)) };
+    apply(state, &MetadataRecord::Remote(RemoteRecord::StoreSet(Arc::new(store))));
+    report(state, 3).remote.get_or_insert_default()
+}
+
+fn keeper(state: &mut ClusterState) -> &mut RemoteReport {
+    use_store(state, Ownership::Sole)
+}
+
+fn delayed(minutes: u64, reason: Option<&str>) -> Vec<DelayedPartitions> {
+    let reason = reason.map(str::to_owned);
+    vec![DelayedPartitions { topic: "orders".into(), partitions: 1, example: 2, delay_ms: minutes * MINUTE_MS, reason }]
+}
+
+fn fail_requests(state: &mut ClusterState, age_ms: u64) {
+    keeper(state).request_error = Some("denied".into());
+    keeper(state).request_error_age_ms = age_ms;
+}
+
+fn block_uploads_by_outage(state: &mut ClusterState) {
+    fail_requests(state, 0);
+    keeper(state).uploads = delayed(20, Some("cannot reach the bucket"));
+    keeper(state).backup_age_ms = Some(20 * MINUTE_MS);
+}
+
+fn configure_orders(state: &mut ClusterState, key: &str, value: &str) {
+    let scope = ConfigScope::Topic(state.image.topics().named("orders").unwrap().id);
+    apply(state, &MetadataRecord::ConfigSet { scope, key: key.into(), value: value.into() });
+}
+
+fn hold_back_offsets(state: &mut ClusterState) {
+    keeper(state).offsets_age_ms = Some(61 * MINUTE_MS);
+    keeper(state).offsets_held_back_by = Some("a partition".into());
 }
 
 /// Returns the findings of a healthy cluster of three nodes after `fault`.
@@ -323,9 +366,68 @@ const CASES: &[(Fault, &[Id], &str)] = &[
     ),
 ];
 
+/// The same for tiered storage.
+const REMOTE_CASES: &[(Fault, &[Id], &str)] = &[
+    (|it| keeper(it).sees_marker = true, &[], ""),
+    (|it| use_store(it, Ownership::Contested).sees_marker = true, &[Id::RemoteStoreContested], "remote status"),
+    (|it| use_store(it, Ownership::Foreign).misses_marker = true, &[Id::RemoteStoreForeign], "remote status"),
+    (|it| keeper(it).misses_marker = true, &[Id::RemoteMarkerMissing], "remote status"),
+    (
+        // None of the nodes has registered with the URL.
+        |it| {
+            keeper(it).sees_marker = true;
+            configure_orders(it, "remote.storage.enable", "true");
+        },
+        &[Id::RemoteMarkerMissing; 3],
+        "remote status",
+    ),
+    (|it| fail_requests(it, MINUTE_MS), &[], ""),
+    (block_uploads_by_outage, &[Id::RemoteStoreFailing], "remote status"),
+    (
+        |it| {
+            let key = format!("topics/{}/0/object", it.image.topics().named("orders").unwrap().id);
+            keeper(it).damaged.push(DamagedRemoteObject { key, error: "missing".into() });
+        },
+        &[Id::RemoteObjectDamaged],
+        "remote check --data orders",
+    ),
+    (|it| keeper(it).waiting_leaders = delayed(1, Some("why")), &[Id::RemoteLeaderWaiting], "remote status"),
+    (|it| keeper(it).waiting_followers = delayed(1, Some("why")), &[Id::RemoteFollowerWaiting], "remote status"),
+    (|it| keeper(it).uploads = delayed(4, Some("why")), &[], ""),
+    (|it| keeper(it).uploads = delayed(5, Some("why")), &[Id::RemoteUploadBlocked], "remote status"),
+    (|it| keeper(it).uploads = delayed(14, None), &[], ""),
+    (|it| keeper(it).uploads = delayed(15, None), &[Id::RemoteUploadLagging], "remote status"),
+    (|it| keeper(it).backup_age_ms = Some(15 * MINUTE_MS), &[], ""),
+    (|it| keeper(it).backup_age_ms = Some(16 * MINUTE_MS), &[Id::RemoteBackupOld], "remote status"),
+    (|it| keeper(it).backup_error = Some("too large".into()), &[Id::RemoteBackupOld], "remote status"),
+    (hold_back_offsets, &[Id::RemoteBackupOld], "remote status"),
+    (
+        // Offsets are normally this old if the rounds are that rare.
+        |it| {
+            hold_back_offsets(it);
+            keeper(it).check_interval_ms = 15 * MINUTE_MS;
+        },
+        &[],
+        "",
+    ),
+];
+
+#[test]
+fn a_tenant_sees_that_its_uploads_are_blocked_but_not_the_error() {
+    let findings = diagnose_after(|state| {
+        block_uploads_by_outage(state);
+        state.focus = state.image.topics().named("orders").map(|topic| topic.id);
+    });
+    assert!(format!("{findings:?}").contains("bucket"), "{findings:?}");
+    let visible: Vec<Finding> =
+        findings.into_iter().filter_map(|finding| finding.restrict(&|kind, _| kind == ResourceType::Topic)).collect();
+    assert_eq!(visible.iter().map(|finding| finding.id).collect::<Vec<_>>(), [Id::RemoteUploadBlocked]);
+    assert!(!format!("{visible:?}").contains("bucket"), "{visible:?}");
+}
+
 #[test]
 fn each_fault_causes_exactly_its_findings() {
-    for (number, (fault, ids, command)) in CASES.iter().enumerate() {
+    for (number, (fault, ids, command)) in CASES.iter().chain(REMOTE_CASES).enumerate() {
         let findings = diagnose_after(*fault);
         let found: Vec<Id> = findings.iter().map(|finding| finding.id).collect();
         assert_eq!(found, *ids, "case {number}: {findings:#?}");

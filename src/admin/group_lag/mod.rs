@@ -10,7 +10,7 @@
 //!
 //! The same task measures how far behind the new replicas of moves are (`moves.rs`), because that also needs a worker
 //! and the last measurement. For the same reason, it adds up the replicas on a nearly full disk (`disk_use.rs`),
-//! and lists the transactions that hang (`hanging.rs`).
+//! and lists the transactions that hang (`hanging.rs`) and the tiered partitions that are delayed (`tiering.rs`).
 
 mod disk_use;
 mod fair_shares;
@@ -18,6 +18,7 @@ mod hanging;
 mod measurement;
 mod moves;
 mod problems;
+mod tiering;
 
 #[cfg(test)]
 mod tests;
@@ -31,6 +32,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 pub(super) use measurement::{Measurement, Position, Subscription};
+pub(super) use tiering::{TieringDelays, shorten_error};
 
 use crate::base::World;
 use crate::base::executor::{Task, Worker};
@@ -70,6 +72,7 @@ pub(super) struct GroupLag {
     pub moves: MoveProgress,
     pub disk_use: DiskUse,
     pub hanging: HangingTransactions,
+    pub tiering: TieringDelays,
     finished_at: Instant,
 }
 
@@ -140,8 +143,9 @@ async fn run(broker: Broker, worker: Arc<dyn Worker>, progress: Arc<watch::Sende
         let moves = MoveProgress::measure(&broker, previous.as_ref().map(|it| &it.moves), thresholds.move_ms);
         let disk_use = DiskUse::measure(&broker, min_free_percent, previous.as_ref().map(|it| &it.disk_use));
         let hanging = HangingTransactions::find(&broker, previous.as_ref().map(|it| &it.hanging));
+        let tiering = TieringDelays::find(&broker, previous.as_ref().map(|it| &it.tiering));
         let finished_at = Instant::now();
-        let latest = Some(Arc::new(GroupLag { measurement, report, moves, disk_use, hanging, finished_at }));
+        let latest = Some(Arc::new(GroupLag { measurement, report, moves, disk_use, hanging, tiering, finished_at }));
         progress.send_replace(Progress { latest, is_running: false });
     };
     worker.call(finish).await;

@@ -43,17 +43,27 @@ impl Partition {
 
     /// Returns how far the uploads are behind. Only a leader with `remote.storage.enable=true` has any to report.
     pub fn tiering_status(&self) -> TieringStatus {
-        let state = self.lock();
-        if !state.settings.tiering.is_enabled || !matches!(state.role, Role::Leading(_)) {
+        self.lock().tiering_status()
+    }
+
+    /// Like `tiering_status`, but returns `None` while the partition is locked, as by a hung write.
+    pub(crate) fn try_tiering_status(&self) -> Option<TieringStatus> {
+        Some(self.state.try_lock().ok()?.tiering_status())
+    }
+}
+
+impl PartitionInner {
+    fn tiering_status(&self) -> TieringStatus {
+        if !self.settings.tiering.is_enabled || !matches!(self.role, Role::Leading(_)) {
             return TieringStatus::default();
         }
-        let from = state.next_upload_offset().max(state.log.log_start());
+        let from = self.next_upload_offset().max(self.log.log_start());
         let mut status = TieringStatus {
-            pending_bytes: state.log.extents().map(|segment| estimate_bytes_from(&segment, from)).sum(),
-            pending_records: u64::try_from(state.log.log_end().0 - from.0).unwrap_or(0),
+            pending_bytes: self.log.extents().map(|segment| estimate_bytes_from(&segment, from)).sum(),
+            pending_records: u64::try_from(self.log.log_end().0 - from.0).unwrap_or(0),
             ..TieringStatus::default()
         };
-        if let Some(progress) = &state.tiering.progress {
+        if let Some(progress) = &self.tiering.progress {
             let error = progress.transfers.error.as_ref().or(progress.changes.error.as_ref());
             let obstacle = progress.obstacle.map(|obstacle| obstacle.to_string());
             status.blocked_by = obstacle.or_else(|| error.map(ToString::to_string));
@@ -61,9 +71,7 @@ impl Partition {
         }
         status
     }
-}
 
-impl PartitionInner {
     /// Moves the start of a leader, which must have committed the records before it. The start of a tiered partition
     /// moves only once the metadata has recorded that (T4).
     pub(in crate::partition) fn request_start(

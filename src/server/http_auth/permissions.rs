@@ -106,6 +106,10 @@ const PERMISSIONS: &[(&str, Access)] = &[
     ("dohle.admin.v1.Mirrors/Promote", SuperUser),
     ("dohle.admin.v1.Mirrors/Demote", SuperUser),
     ("dohle.admin.v1.Mirrors/Follow", SuperUser),
+    ("dohle.admin.v1.RemoteStorage/Status", Cluster(Describe)),
+    // A check changes nothing, but can make the node download the whole store, which monitoring has no need to do.
+    ("dohle.admin.v1.RemoteStorage/Check", Cluster(Alter)),
+    ("dohle.admin.v1.RemoteStorage/Claim", Cluster(Alter)),
     // A backup contains every user's credentials.
     ("dohle.admin.v1.Metadata/Backup", SuperUser),
     ("dohle.admin.v1.Metadata/Log", PerResource),

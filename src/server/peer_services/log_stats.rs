@@ -10,12 +10,13 @@ use std::path::Path;
 use tokio::task::yield_now;
 use tonic::{Request, Response, Status};
 
-use crate::base::ids::{PartitionIndex, TopicId, Uuid};
+use crate::base::clock::WallMillis;
+use crate::base::ids::{Offset, PartitionIndex, TopicId, Uuid};
 use crate::grpc::limits::MAX_PEER_MESSAGE_BYTES;
 use crate::grpc::peer::leader_logs_server::{LeaderLogs, LeaderLogsServer};
 use crate::grpc::peer::{
-    FollowersReply, FollowersRequest, LeaderLog, LeaderLogsReply, LeaderLogsRequest, ListDiskReply, ListDiskRequest,
-    StalledDisksReply, StalledDisksRequest,
+    FollowersReply, FollowersRequest, LeaderLog, LeaderLogsReply, LeaderLogsRequest, LeaderRemoteLog, ListDiskReply,
+    ListDiskRequest, StalledDisksReply, StalledDisksRequest,
 };
 use crate::partition::{Isolation, Partition, TrafficKind};
 use crate::quorum::SetOnce;
@@ -86,11 +87,17 @@ impl LeaderLogs for LeaderLogsService {
         let mut led = Vec::new();
         for topic in ids.into_iter().filter_map(|id| image.topics().get(id)) {
             let partitions = topic.partitions().filter(|(_, it)| it.state.leader == Some(broker.node()));
-            led.extend(partitions.map(|(index, _)| (topic.id, index)));
+            let is_tiered = image.is_tiered(topic.id);
+            led.extend(partitions.map(|(index, _)| (topic.id, index, is_tiered)));
         }
+        let now = broker.world().clock.now();
         let mut logs = Vec::with_capacity(led.len());
         for chunk in led.chunks(LOG_STATS_PARTITIONS_PER_YIELD) {
-            logs.extend(chunk.iter().filter_map(|(topic, index)| measure(&*broker.partition(*topic, *index).ok()?)));
+            for (topic, index, is_tiered) in chunk {
+                logs.extend(
+                    broker.partition(*topic, *index).ok().and_then(|replica| measure(&replica, *is_tiered, now)),
+                );
+            }
             yield_now().await;
         }
         Ok(Response::new(LeaderLogsReply { logs }))
@@ -98,7 +105,7 @@ impl LeaderLogs for LeaderLogsService {
 }
 
 /// Returns `None` if this broker may no longer be the leader, or does not know the high watermark yet.
-fn measure(partition: &Partition) -> Option<LeaderLog> {
+fn measure(partition: &Partition, is_tiered: bool, now: WallMillis) -> Option<LeaderLog> {
     let (start, _) = partition.earliest_offset().ok()?;
     let (end, epoch) = partition.latest_offset(Isolation::ReadUncommitted).ok()?;
     let traffic = partition.traffic.counts();
@@ -112,5 +119,19 @@ fn measure(partition: &Partition) -> Option<LeaderLog> {
         records_in: traffic.get(TrafficKind::MessagesIn),
         bytes_in: traffic.get(TrafficKind::BytesIn),
         bytes_out: traffic.get(TrafficKind::BytesOut),
+        remote: is_tiered.then(|| measure_remote(partition, start, now)),
     })
+}
+
+fn measure_remote(partition: &Partition, start: Offset, now: WallMillis) -> LeaderRemoteLog {
+    let remote = partition.remote_log();
+    let status = partition.tiering_status();
+    LeaderRemoteLog {
+        // The local start follows the start with a delay.
+        local_start_offset: partition.log_ends().log_start.max(start).0,
+        end_offset: remote.map_or(start, |remote| remote.end()).0,
+        size_bytes: remote.map_or(0, |remote| remote.bytes()),
+        pending_bytes: status.pending_bytes,
+        pending_ms: status.pending_since.map(|since| now.ms_since(since)),
+    }
 }

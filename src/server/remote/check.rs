@@ -1,9 +1,10 @@
 //! Compares the store with the metadata, for `dohle remote check`. Nothing here writes or deletes.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::sweep::MAX_DIRECTORIES;
-use crate::base::ids::TopicId;
+use crate::base::ids::{Offset, TopicId};
 use crate::metadata::Image;
 use crate::metadata::remote::RemoteLog;
 use crate::remote::{
@@ -35,6 +36,8 @@ pub struct PartitionCheck {
 pub struct Problem {
     pub key: String,
     pub problem: String,
+    /// The end of the records that need the object. `None` if the store was unavailable.
+    pub end: Option<Offset>,
 }
 
 /// Checks that every object of a remote log exists and has the right size. With `reads_data`, also verifies every byte.
@@ -42,8 +45,22 @@ pub struct Problem {
 /// The keeper deletes objects that a later version has dropped. So if there are problems and the remote log has changed
 /// in the meantime, the caller should check the new one.
 pub async fn check_partition(bucket: &Bucket, key: PartitionKey, log: RemoteLog, reads_data: bool) -> PartitionCheck {
-    let mut checker = Checker { bucket, key, sizes: BTreeMap::new(), check: PartitionCheck::default() };
+    check_with_progress(bucket, key, log, reads_data, &AtomicU64::new(0)).await
+}
+
+/// Like [`check_partition`], and adds the size of the records to `read_bytes` as it verifies them.
+pub async fn check_with_progress(
+    bucket: &Bucket,
+    key: PartitionKey,
+    log: RemoteLog,
+    reads_data: bool,
+    read_bytes: &AtomicU64,
+) -> PartitionCheck {
+    let end = log.segments.map(|segments| segments.end);
+    let check = PartitionCheck::default();
+    let mut checker = Checker { bucket, key, read_bytes, sizes: BTreeMap::new(), end, check };
     if let Err(error) = Box::pin(checker.check_log(log, reads_data)).await {
+        checker.end = None;
         checker.report(partition_prefix(key), error.to_string());
     }
     checker.check
@@ -53,8 +70,11 @@ pub async fn check_partition(bucket: &Bucket, key: PartitionKey, log: RemoteLog,
 struct Checker<'a> {
     bucket: &'a Bucket,
     key: PartitionKey,
+    read_bytes: &'a AtomicU64,
     /// The size of each object in the listing, by key.
     sizes: BTreeMap<String, u64>,
+    /// The end of the list or the segment that is being checked.
+    end: Option<Offset>,
     check: PartitionCheck,
 }
 
@@ -79,6 +99,7 @@ impl Checker<'_> {
             if self.check.problems.len() >= MAX_REPORTS {
                 break;
             }
+            self.end = Some(segment.end);
             self.check_segment(segment, reads_data).await?;
         }
         Ok(())
@@ -125,6 +146,7 @@ impl Checker<'_> {
                 if self.note(read)?.is_none() {
                     break;
                 }
+                self.read_bytes.fetch_add(chunk.iter().map(|block| u64::from(block.size)).sum(), Ordering::Relaxed);
             }
         }
         Ok(())
@@ -165,7 +187,7 @@ impl Checker<'_> {
 
     fn report(&mut self, key: String, problem: String) {
         if self.check.problems.len() < MAX_REPORTS {
-            self.check.problems.push(Problem { key, problem });
+            self.check.problems.push(Problem { key, problem, end: self.end });
         }
     }
 }

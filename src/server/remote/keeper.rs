@@ -38,6 +38,8 @@ const FORGOTTEN_PER_COMMAND: usize = 100;
 pub struct KeeperStatus {
     /// Whether the last round that reached the store found the marker and the cluster's claim.
     pub sees_marker: bool,
+    /// Whether that round missed them. Neither field is set until a round has reached the store.
+    pub misses_marker: bool,
     /// When this broker last finished a round without an error.
     pub checked_at: Option<WallMillis>,
     /// Why the last round failed.
@@ -132,7 +134,9 @@ impl RemoteService {
         loop {
             let sight = Box::pin(run_round(broker, bucket, Some(&mut *schedule))).await;
             if let Ok(sight) = &sight {
-                self.0.status.lock().sees_marker = *sight == Sight::Directory;
+                let mut status = self.0.status.lock();
+                status.sees_marker = *sight == Sight::Directory;
+                status.misses_marker = !status.sees_marker;
             }
             let error = sight.and_then(Sight::check).err();
             let has_failed = error.is_some();

@@ -20,7 +20,7 @@ mod store_tests;
 mod sweep;
 
 pub use backup::BackupStatus;
-pub use check::{PartitionCheck, Problem, check_partition, find_unknown};
+pub use check::{PartitionCheck, Problem, check_partition, check_with_progress, find_unknown};
 pub use keeper::{KeeperStatus, RemoteService};
 pub use restore::restore_cluster;
-pub use round::take_store;
+pub use round::{take_store, validate_take};

@@ -159,9 +159,19 @@ impl Proposal {
     }
 }
 
-/// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). It
-/// also replaces a marker or claims that were deleted. It may be repeated after any failure.
-pub async fn take_store(broker: &Broker) -> Result<(), HintedError> {
+/// A claim of an operator that has passed its checks.
+struct PlannedTake {
+    bucket: Bucket,
+    number: u64,
+    has_marker: bool,
+}
+
+/// Makes the checks of [`take_store`], and changes nothing.
+pub async fn validate_take(broker: &Broker) -> Result<(), HintedError> {
+    plan_take(broker).await.map(drop)
+}
+
+async fn plan_take(broker: &Broker) -> Result<PlannedTake, HintedError> {
     let no_url = || HintedError::new("this node has no object store").with_hint("set dohle.remote.url on every broker");
     let bucket = broker.remote().ok_or_else(no_url)?.bucket()?;
     let owner = bucket.read_owner().await?;
@@ -178,7 +188,14 @@ pub async fn take_store(broker: &Broker) -> Result<(), HintedError> {
         HintedError::new("an object under owner/ in the store has a number that no claim can exceed")
             .with_hint("delete the claim or conflict notice with the highest number")
     })?;
-    if !owner.has_marker {
+    Ok(PlannedTake { bucket, number, has_marker: owner.has_marker })
+}
+
+/// Makes this cluster the sole owner of its directory, on an operator's word that no other cluster needs it (T8). It
+/// also replaces a marker or claims that were deleted. It may be repeated after any failure.
+pub async fn take_store(broker: &Broker) -> Result<(), HintedError> {
+    let PlannedTake { bucket, number, has_marker } = plan_take(broker).await?;
+    if !has_marker {
         bucket.put(MARKER_KEY, OWNER_TEXT.into()).await?;
     }
 

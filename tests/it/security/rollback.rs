@@ -107,6 +107,7 @@ async fn no_password_works_while_the_metadata_is_outdated_or_rolled_back() {
         broker: None,
         controller: SetOnce::default(),
         kafka: None,
+        remote: None,
         quorum: Box::new(|| Box::pin(async { None })),
         security: security.clone(),
     };
