@@ -39,6 +39,7 @@ mod rebalance;
 mod record_format;
 mod records;
 mod recovery;
+mod remote;
 mod remote_restore;
 mod replay;
 mod resize;
@@ -102,6 +103,8 @@ pub(crate) enum AdminCommand {
     Stray(WithTarget<strays::StrayCommand>),
     /// Copy topics from another cluster at the same offsets, and promote the copies
     Mirror(WithTarget<mirrors::MirrorCommand>),
+    /// Show, check and claim the object store of tiered topics
+    Remote(WithTarget<remote::RemoteCommand>),
     /// List, describe, reset and delete consumer groups and share groups
     Group(WithTarget<groups::GroupCommand>),
     /// List, describe, abort and commit transactions
@@ -217,6 +220,7 @@ async fn dispatch(command: AdminCommand, world: &World, console: &mut Console) -
         AdminCommand::Top(args) => return top::run(&args, &admin, world, console).await,
         AdminCommand::Stray(args) => strays::run(args.command, &admin, output, console).await?,
         AdminCommand::Mirror(args) => Box::pin(mirrors::run(args.command, &admin, world, output, console)).await?,
+        AdminCommand::Remote(args) => Box::pin(remote::run(args.command, &admin, output, console)).await?,
         AdminCommand::Group(args) => groups::run(args.command, &admin, world, output, console).await?,
         AdminCommand::Transaction(args) => transactions::run(args.command, &admin, output, console).await?,
         AdminCommand::User(args) => {
@@ -248,7 +252,7 @@ impl AdminCommand {
             Self::Group(_) => Some("group"),
             Self::Explain(args) => Some(args.command.resource()),
             Self::Schema(_) => Some("schema"),
-            Self::Top(_) | Self::Partition(_) => Some("topic"),
+            Self::Top(_) | Self::Partition(_) | Self::Remote(_) => Some("topic"),
             Self::Stray(_) => Some("stray"),
             Self::Mirror(_) => Some("mirror"),
             Self::Transaction(_) => Some("transaction"),
@@ -275,6 +279,7 @@ impl AdminCommand {
             Self::Top(args) => &args.target,
             Self::Stray(args) => &args.target,
             Self::Mirror(args) => &args.target,
+            Self::Remote(args) => &args.target,
             Self::Group(args) => &args.target,
             Self::Transaction(args) => &args.target,
             Self::User(args) => &args.target,

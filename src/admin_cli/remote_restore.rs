@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::confirm::will_prompt;
 use super::dry_run::DryRun;
 use super::target::{AdminClient, Target, render};
-use super::usage::format_bytes;
+use super::usage::{format_age, format_bytes};
 use crate::base::World;
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
@@ -123,16 +123,6 @@ fn format_report(report: &RestoreReport, is_dry_run: bool) -> String {
         text += &format!("warning: {}\n", printable(warning));
     }
     text
-}
-
-/// Formats an age without a space, so that scripts can split a table's lines on whitespace.
-fn format_age(ms: u64) -> String {
-    match ms / 1_000 {
-        seconds @ ..120 => format!("{seconds}s"),
-        seconds @ 120..7_200 => format!("{}min", seconds / 60),
-        seconds @ 7_200..172_800 => format!("{}h", seconds / 3_600),
-        seconds => format!("{}d", seconds / 86_400),
-    }
 }
 
 #[cfg(test)]

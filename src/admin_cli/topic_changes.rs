@@ -146,7 +146,7 @@ pub(super) async fn trim(
     }
     let count = count_deleted(&plan);
     let name = &plan.name;
-    let question = format!("Permanently delete up to {count} records of topic {name}?");
+    let question = format!("Permanently delete up to {count} records of topic {name}{}?", format_remote_share(&plan));
     console.confirm(&question, args.yes || count == 0)?;
     // The offsets are now fixed, so that records which arrived after the question are kept.
     request.offsets = plan.partitions.iter().map(|it| (it.partition, it.start_offset)).collect();
@@ -172,5 +172,13 @@ fn format_trimmed(trimmed: &TrimmedTopic) -> String {
         table.push([it.partition.to_string(), it.old_start_offset.to_string(), start, it.end_offset.to_string()]);
     }
     let verb = if trimmed.validate_only { "would delete" } else { "deleted" };
-    format!("{}{verb} up to {} records of topic {}\n", table.render(), count_deleted(trimmed), trimmed.name)
+    let remote = format_remote_share(trimmed);
+    format!("{}{verb} up to {} records of topic {}{remote}\n", table.render(), count_deleted(trimmed), trimmed.name)
+}
+
+fn format_remote_share(trimmed: &TrimmedTopic) -> String {
+    match trimmed.remote_records {
+        0 => String::new(),
+        records => format!(", including {records} in the remote store"),
+    }
 }

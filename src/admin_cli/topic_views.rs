@@ -11,7 +11,9 @@ use tonic::{Response, Status};
 use super::listing::Listing;
 use super::login::AdminChannel;
 use super::target::{AdminClient, id_or_none, join_ids, render};
-use super::usage::{Measurement, MeasurementStream, RATE_COLUMNS, Usage, or_unknown};
+use super::usage::{
+    Measurement, MeasurementStream, RATE_COLUMNS, RemoteUsage, Usage, format_age, format_bytes, or_unknown,
+};
 use crate::cli_core::console::{Console, Output, TextTable, printable};
 use crate::cli_core::error::CliError;
 use crate::grpc::Streaming;
@@ -25,7 +27,8 @@ use crate::metadata::topics::check_name;
 
 #[derive(Args)]
 #[command(after_help = "Columns:
-  SIZE     The size of one replica of each partition, or ? if a partition's leader is missing or did not respond
+  SIZE     The size of one replica of each partition, or ? if a partition's leader is missing or did not respond.
+           It leaves out the remote store of a tiered topic, which `dohle remote status` shows
   RECORDS  The distance from the start to the end offsets, which includes compacted records and transaction markers
 
 Examples:
@@ -72,11 +75,40 @@ pub(super) struct PartitionView {
     measured: Measured<Partition>,
     start_offset: Option<i64>,
     end_offset: Option<i64>,
+    #[serde(flatten)]
+    remote: Option<RemoteView>,
+}
+
+/// The figures that only a tiered partition has.
+#[derive(Serialize)]
+struct RemoteView {
+    local_start_offset: i64,
+    remote_end_offset: i64,
+    remote_bytes: u64,
+    pending_bytes: u64,
+    pending_ms: Option<u64>,
+}
+
+const REMOTE_COLUMNS: [&str; 5] = ["LOCAL-START", "REMOTE-END", "REMOTE-SIZE", "PENDING", "WAITING"];
+
+impl RemoteView {
+    /// Returns the cells under `REMOTE_COLUMNS`.
+    fn cells(&self) -> [String; 5] {
+        [
+            self.local_start_offset.to_string(),
+            self.remote_end_offset.to_string(),
+            format_bytes(self.remote_bytes as f64),
+            format_bytes(self.pending_bytes as f64),
+            self.pending_ms.map_or_else(|| "-".to_owned(), format_age),
+        ]
+    }
 }
 
 #[derive(Serialize)]
 struct TopicView<'a> {
     summary: Measured<&'a TopicSummary>,
+    #[serde(flatten)]
+    remote: Option<RemoteUsage>,
     /// An empty array, which the listing of the partitions fills.
     partitions: [(); 0],
     configs: &'a BTreeMap<String, String>,
@@ -182,9 +214,12 @@ pub(super) fn print_topic<'a>(
     let summary = topic.summary.unwrap_or_default();
     let has_rates = measurement.has_rates();
     let measured = Measured { message: &summary, usage: measurement.topic(&summary.topic_id) };
-    let view = TopicView { summary: measured, partitions: [], configs: &topic.configs, owner: topic.owner.as_deref() };
+    let remote = measurement.remote_usage(&summary.topic_id);
+    let is_tiered = remote.is_some();
+    let view =
+        TopicView { summary: measured, remote, partitions: [], configs: &topic.configs, owner: topic.owner.as_deref() };
     let report = render(&view, output, format_topic);
-    let to_table = move |rows: &[PartitionView]| format_partitions(rows, has_rates);
+    let to_table = move |rows: &[PartitionView]| format_partitions(rows, is_tiered, has_rates);
     let mut listing = Listing::new(to_table, output, console).within(&report);
     for partition in topic.partitions {
         listing.push(measure_partition(partition, &summary.topic_id, measurement));
@@ -194,8 +229,15 @@ pub(super) fn print_topic<'a>(
 
 fn measure_partition(message: Partition, topic_id: &str, measurement: &Measurement) -> PartitionView {
     let (start_offset, end_offset) = measurement.offsets(topic_id, message.partition);
+    let remote = measurement.remote(topic_id, message.partition).map(|remote| RemoteView {
+        local_start_offset: remote.local_start_offset,
+        remote_end_offset: remote.end_offset,
+        remote_bytes: remote.size_bytes,
+        pending_bytes: remote.pending_bytes,
+        pending_ms: remote.pending_ms,
+    });
     let measured = Measured { usage: measurement.partition(topic_id, message.partition), message };
-    PartitionView { measured, start_offset, end_offset }
+    PartitionView { measured, start_offset, end_offset, remote }
 }
 
 fn new_table(columns: &[&str], has_rates: bool) -> TextTable {
@@ -240,6 +282,11 @@ fn format_topic(topic: &TopicView<'_>) -> String {
     info.push(["partitions".into(), summary.partitions.unwrap_or_default().total.to_string()]);
     info.push(["replication factor".into(), summary.replication_factor.to_string()]);
     info.push(["size".into(), usage.size_cell()]);
+    if let Some(remote) = topic.remote {
+        let format = |bytes: Option<u64>| or_unknown(bytes.map(|bytes| format_bytes(bytes as f64)));
+        info.push(["remote size".into(), format(remote.remote_bytes)]);
+        info.push(["not uploaded".into(), format(remote.pending_bytes)]);
+    }
     if let Some(mirror) = &summary.mirror {
         info.push(["mirror".into(), format!("{mirror} (read-only until it is promoted)")]);
     }
@@ -252,11 +299,14 @@ fn format_topic(topic: &TopicView<'_>) -> String {
     info.render() + "\n"
 }
 
-fn format_partitions(rows: &[PartitionView], has_rates: bool) -> TextTable {
-    let columns = ["PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR", "OFFLINE", "START", "END", "SIZE"];
+fn format_partitions(rows: &[PartitionView], is_tiered: bool, has_rates: bool) -> TextTable {
+    let mut columns = vec!["PARTITION", "LEADER", "EPOCH", "REPLICAS", "ISR", "ELR", "OFFLINE", "START", "END", "SIZE"];
+    if is_tiered {
+        columns.extend(REMOTE_COLUMNS);
+    }
     let mut partitions = new_table(&columns, has_rates);
-    for PartitionView { measured: Measured { message: partition, usage }, start_offset, end_offset } in rows {
-        let cells = [
+    for PartitionView { measured: Measured { message: partition, usage }, start_offset, end_offset, remote } in rows {
+        let mut cells = vec![
             partition.partition.to_string(),
             id_or_none(partition.leader),
             partition.leader_epoch.to_string(),
@@ -268,6 +318,9 @@ fn format_partitions(rows: &[PartitionView], has_rates: bool) -> TextTable {
             or_unknown(*end_offset),
             usage.size_cell(),
         ];
+        if is_tiered {
+            cells.extend(remote.as_ref().map_or_else(|| ["?"; 5].map(str::to_owned), RemoteView::cells));
+        }
         partitions.push_cells(cells.into_iter().chain(has_rates.then(|| usage.rate_cells()).into_iter().flatten()));
     }
     partitions

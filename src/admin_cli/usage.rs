@@ -13,7 +13,7 @@ use super::target::AdminClient;
 use crate::cli_core::error::CliError;
 use crate::grpc::Streaming;
 use crate::grpc::admin::logs_client::LogsClient;
-use crate::grpc::admin::{DescribeLogsRequest, LogStats, TopicLogs, TopicSummary};
+use crate::grpc::admin::{DescribeLogsRequest, LogStats, RemoteLogStats, TopicLogs, TopicSummary};
 use crate::grpc::limits::{LOG_STATS_TIMEOUT, MAX_PEER_MESSAGE_BYTES};
 
 /// The time between the two samples of `--rates`.
@@ -101,6 +101,26 @@ impl Usage {
     }
 }
 
+/// The sums of a tiered topic.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
+pub(super) struct RemoteUsage {
+    pub(super) remote_bytes: Option<u64>,
+    pub(super) pending_bytes: Option<u64>,
+}
+
+impl RemoteUsage {
+    fn of(topic: &TopicLogs) -> Option<Self> {
+        let parts: Vec<RemoteLogStats> = topic.logs.iter().filter_map(|log| log.remote).collect();
+        let is_complete = parts.len() == topic.partition_count as usize;
+        let remote_bytes: u64 = parts.iter().map(|part| part.size_bytes).sum();
+        let pending_bytes: u64 = parts.iter().map(|part| part.pending_bytes).sum();
+        (!parts.is_empty()).then_some(Self {
+            remote_bytes: is_complete.then_some(remote_bytes),
+            pending_bytes: is_complete.then_some(pending_bytes),
+        })
+    }
+}
+
 /// The latest sample, and an earlier one if rates were requested.
 pub(super) struct Measurement {
     pub(super) earlier: Option<Sample>,
@@ -125,6 +145,16 @@ impl Measurement {
     /// Returns the start and end offsets of a partition.
     pub(super) fn offsets(&self, topic_id: &str, partition: i32) -> (Option<i64>, Option<i64>) {
         self.latest.log(topic_id, partition).map(|log| (log.start_offset, log.end_offset)).unzip()
+    }
+
+    /// Returns the part of a partition that is in the remote store, if it is tiered and its leader has responded.
+    pub(super) fn remote(&self, topic_id: &str, partition: i32) -> Option<RemoteLogStats> {
+        self.latest.log(topic_id, partition)?.remote
+    }
+
+    /// Returns `None` unless a leader has reported that the topic is tiered.
+    pub(super) fn remote_usage(&self, topic_id: &str) -> Option<RemoteUsage> {
+        RemoteUsage::of(self.latest.topics.get(topic_id)?)
     }
 
     pub(super) fn partition(&self, topic_id: &str, partition: i32) -> Usage {
@@ -191,9 +221,17 @@ impl MeasurementStream {
 
 /// Formats the size of one replica of each of a topic's partitions, for a confirmation prompt or a dry run.
 pub(super) async fn fetch_size(admin: &AdminClient, name: &str) -> String {
-    let topic = Sample::take_topic(admin, name).await.filter(|it| it.logs.len() == it.partition_count as usize);
-    let bytes = topic.map(|topic| topic.logs.iter().map(|log| log.size_bytes).sum::<u64>());
-    bytes.map_or_else(|| "unknown".to_owned(), |bytes| format_bytes(bytes as f64))
+    Sample::take_topic(admin, name).await.map_or_else(|| "unknown".to_owned(), |topic| format_topic_size(&topic))
+}
+
+fn format_topic_size(topic: &TopicLogs) -> String {
+    let format = |bytes: Option<u64>| bytes.map_or_else(|| "unknown".to_owned(), |bytes| format_bytes(bytes as f64));
+    let is_complete = topic.logs.len() == topic.partition_count as usize;
+    let local = format(is_complete.then(|| topic.logs.iter().map(|log| log.size_bytes).sum()));
+    match RemoteUsage::of(topic) {
+        Some(remote) => format!("{local} on disk and {} in the remote store", format(remote.remote_bytes)),
+        None => local,
+    }
 }
 
 pub(super) fn or_unknown(figure: Option<impl ToString>) -> String {
@@ -206,6 +244,16 @@ pub(super) fn format_bytes(bytes: f64) -> String {
     match units.into_iter().find(|(_, size)| bytes >= *size) {
         Some((unit, size)) => format!("{:.1}{unit}", bytes / size),
         None => format!("{bytes:.0}B"),
+    }
+}
+
+/// Formats an age without a space, so that scripts can split a table's lines on whitespace.
+pub(super) fn format_age(ms: u64) -> String {
+    match ms / 1_000 {
+        seconds @ ..120 => format!("{seconds}s"),
+        seconds @ 120..7_200 => format!("{}min", seconds / 60),
+        seconds @ 7_200..172_800 => format!("{}h", seconds / 3_600),
+        seconds => format!("{}d", seconds / 86_400),
     }
 }
 
@@ -224,6 +272,7 @@ pub(super) mod tests {
             records_in: bytes / 100,
             bytes_in: bytes,
             bytes_out: 2 * bytes,
+            remote: None,
         };
         let topic = TopicLogs { partition_count: 2, logs: logs.iter().map(log).collect(), ..Default::default() };
         Sample { taken_at, topics: [(topic_id.to_owned(), topic)].into() }
@@ -249,6 +298,16 @@ pub(super) mod tests {
         let measurement = measure(&[(0, 1, 0), (1, 1, 0)], &[(0, 1, 100), (1, 2, 100)]);
         assert!(measurement.partition("id", 0).rates.is_some(), "partition 0 has kept its leader");
         assert_eq!(measurement.topic("id"), Usage { size_bytes: Some(200), records: Some(50), rates: None });
+    }
+
+    #[test]
+    fn the_size_of_a_tiered_topic_includes_the_store() {
+        let log = LogStats { size_bytes: 100, ..LogStats::default() };
+        let tiered = LogStats { remote: Some(RemoteLogStats { size_bytes: 1_024, ..Default::default() }), ..log };
+        let format = |logs| format_topic_size(&TopicLogs { partition_count: 2, logs, ..Default::default() });
+        assert_eq!(format(vec![log; 2]), "200B");
+        assert_eq!(format(vec![tiered; 2]), "200B on disk and 2.0KiB in the remote store");
+        assert_eq!(format(vec![tiered]), "unknown on disk and unknown in the remote store");
     }
 
     #[test]

@@ -35,6 +35,7 @@ mod process;
 mod programs;
 mod quorum;
 mod record_commands;
+mod remote_commands;
 mod replication;
 mod runner;
 mod schemas;
