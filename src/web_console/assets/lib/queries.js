@@ -9,7 +9,8 @@ const GROUPS_INTERVAL_MS = 5_000;
 
 /**
  * Polls the sizes and offsets of one topic, or of all. The data's `topics` maps each name to `{bytes, records, rate,
- * logs}`. The totals are undefined unless every partition's leader has responded.
+ * logs}`, and a tiered topic also has `remoteBytes` and `pendingBytes`. The totals are undefined unless every
+ * partition's leader has responded.
  */
 export function useLogs(topic) {
   return useQuery(
@@ -26,6 +27,8 @@ export function useLogs(topic) {
           }
           const totals = logs.length === partitionCount && {
             bytes: sum(logs.map((log) => log.sizeBytes)),
+            remoteBytes: logs[0]?.remote && sum(logs.map((log) => log.remote?.sizeBytes)),
+            pendingBytes: logs[0]?.remote && sum(logs.map((log) => log.remote?.pendingBytes)),
             records: sum(logs.map((log) => log.endOffset - log.startOffset)),
             rate: logs.every((log) => log.rate !== undefined)
               ? logs.reduce((total, log) => total + log.rate, 0)

@@ -3,7 +3,7 @@
 import { useRef } from 'preact/hooks';
 import { call } from '../lib/api.js';
 import { Findings, HealthBadge } from '../lib/findings.js';
-import { formatBytes, formatCount, formatRate, formatTime, pluralize } from '../lib/format.js';
+import { formatBytes, formatCount, formatDuration, formatRate, formatTime, pluralize } from '../lib/format.js';
 import { linkTo, useLive, useQuery } from '../lib/hooks.js';
 import { useGroups, useLogs } from '../lib/queries.js';
 import { Settings } from '../lib/settings.js';
@@ -56,6 +56,7 @@ export function TopicPage({ name, tab, params }) {
   const current = TABS.has(tab) ? tab : 'records';
   const logs = query.data?.topics.get(name) ?? {};
   const topic = { name, partitions, logs };
+  const isTiered = logs.remoteBytes !== undefined;
   const actions = html`
     <${DialogButton} label="Add partitions" dialog=${AddPartitions} ...${topic} />
     <${DialogButton} label="Delete" dialog=${DeleteTopic} ...${topic} />
@@ -66,7 +67,9 @@ export function TopicPage({ name, tab, params }) {
       <${Stats} items=${[
         ['Partitions', formatCount(partitions.length)],
         ['Replicas', partitions[0].replicas.length],
-        ['Size', formatBytes(logs.bytes)],
+        [isTiered ? 'Local size' : 'Size', formatBytes(logs.bytes)],
+        isTiered && ['Remote size', formatBytes(logs.remoteBytes)],
+        isTiered && ['Not uploaded', formatBytes(logs.pendingBytes)],
         ['Records (at most)', formatCount(logs.records)],
         ['Records per second', formatRate(logs.rate)],
       ]} />
@@ -119,6 +122,13 @@ function Partitions({ name, partitions, logs: { logs } }) {
     numberColumn('Records/s', figure('rate'), formatRate, { isMinor: true }),
     numberColumn('Size', figure('sizeBytes'), formatBytes),
   ];
+  if ([...(logs?.values() ?? [])].some((log) => log.remote)) {
+    const remote = figure('remote');
+    columns.push(
+      numberColumn('Remote', (it) => remote(it)?.sizeBytes, formatBytes),
+      numberColumn('Upload lag', (it) => remote(it) && (remote(it).pendingMs ?? 0n), formatDuration, { isMinor: true }),
+    );
+  }
   return html`<${Card}><${Table} label="Partitions" columns=${columns} rows=${[...partitions]} /><//>`;
 }
 
@@ -165,9 +175,10 @@ function DeleteTopic({ name, partitions, logs, onClose }) {
     toast(`Deleted topic ${name}`);
     location.hash = linkTo(['topics']);
   };
+  const remote = logs.remoteBytes ? `, and ${formatBytes(logs.remoteBytes)} in the remote store` : '';
   const consequence = ({ restorableUntilMs }) => html`
     <${Notice} tone="warning"
-      title="This deletes ${pluralize(partitions.length, 'partition')} (${formatBytes(logs.bytes)})">
+      title="This deletes ${pluralize(partitions.length, 'partition')} (${formatBytes(logs.bytes)}${remote})">
       ${
         restorableUntilMs === undefined
           ? 'The topic cannot be restored.'
