@@ -34,3 +34,15 @@ groups:
         annotations:
           summary: "Prometheus cannot scrape {{ $labels.instance }}."
           description: "The node is down, is unreachable or rejects the credentials. Run `dohle status`."
+
+      # The finding about a store that fails only now and then comes and goes, so it may never outlast the delay above.
+      - alert: DohleRemoteStoreErrors
+        expr: >-
+          sum by (job, instance) (rate(dohle_remote_request_errors_total{job="dohle"}[15m]))
+          / sum by (job, instance) (rate(dohle_remote_requests_total{job="dohle"}[15m])) > 0.05
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5 % of the requests from {{ $labels.instance }} to the remote store fail."
+          description: "Uploads and reads of old records are delayed. Run `dohle remote status` to see the last error."

@@ -29,9 +29,9 @@ const DASHBOARD_PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/monito
 
 /// Starts three nodes with the topic `orders`, of which node N stores only partition N - 1, with N + 1 records. The
 /// group `billing` has committed offset 1 in each partition, so its lag on node N is N. Also returns the coordinator.
-fn start_cluster_with_lag() -> (Cluster, usize) {
+fn start_cluster_with_lag(more_settings: &[&str]) -> (Cluster, usize) {
     let settings = ["offsets.topic.num.partitions=1", "group.initial.rebalance.delay.ms=0", IGNORE_FREE_SPACE];
-    let cluster = Cluster::start(3, &settings);
+    let cluster = Cluster::start(3, &[&settings[..], more_settings].concat());
     let mut wire = WireClient::connect(cluster.kafka(1));
     let assign = |partition_index: i32| CreatableReplicaAssignment {
         partition_index,
@@ -110,7 +110,7 @@ fn partition_samples(node: usize, is_up: bool) -> Vec<String> {
 #[test]
 fn each_exporter_series_exists_once_and_unknown_lag_is_omitted() {
     const EXPORTER: &str = r#"kafka_broker|kafka_consumergroup_|kafka_topic_[a-z_]+\{topic="orders""#;
-    let (mut cluster, _) = start_cluster_with_lag();
+    let (mut cluster, _) = start_cluster_with_lag(&[]);
     let expected = |cluster: &Cluster, up: &[usize], members: usize| {
         let mut samples: Vec<_> = (1..=3).flat_map(|node| partition_samples(node, up.contains(&node))).collect();
         let info = |node: &usize| format!(r#"kafka_broker_info{{id="{node}",address="{}"}} 1"#, cluster.kafka(*node));
@@ -219,7 +219,10 @@ mod prometheus {
         }
         let checked = Command::new("promtool").args(["check", "rules", RULES_PATH]).output().unwrap();
         assert!(checked.status.success(), "the alert rules are invalid: {checked:?}");
-        let (mut cluster, coordinator) = start_cluster_with_lag();
+        let store = TempDir::new().unwrap();
+        let url = format!("dohle.remote.url=file://{}", store.path().display());
+        let (mut cluster, coordinator) = start_cluster_with_lag(&[&url, "dohle.remote.check.interval.ms=1000"]);
+        crate::health::json(&cluster, 1, "topic create archive --partitions 1 --config remote.storage.enable=true");
         let rules = std::fs::read_to_string(RULES_PATH).unwrap();
         let prometheus = Prometheus::start(&cluster, &rules);
 
@@ -230,7 +233,9 @@ mod prometheus {
         }
 
         let dashboard: Value = serde_json::from_str(&std::fs::read_to_string(DASHBOARD_PATH).unwrap()).unwrap();
-        for panel in dashboard["panels"].as_array().unwrap().iter().filter(|panel| panel["type"] != "row") {
+        let outer = dashboard["panels"].as_array().unwrap();
+        let collapsed = outer.iter().filter_map(|row| row["panels"].as_array()).flatten();
+        for panel in outer.iter().chain(collapsed).filter(|panel| panel["type"] != "row") {
             for target in panel["targets"].as_array().unwrap() {
                 let query = target["expr"].as_str().unwrap().replace("$job", "dohle").replace("$__rate_interval", "1m");
                 eventually(&format!("{query} returns data"), || prometheus.query(&query));
