@@ -111,7 +111,7 @@ add_requirements() {
             command -v javac >/dev/null || packages+=(default-jdk-headless)
             packages+=(default-jre-headless maven curl iproute2) clients+=(kafka-tools)
             ;;
-        python) packages+=(python3-venv) clients+=(python-client) ;;
+        python) packages+=(python3-venv) clients+=(python-client moto-server) ;;
         go)
             command -v go >/dev/null || packages+=(golang-go)
             clients+=(go-client confluent-go-suite grpcurl)

@@ -14,6 +14,7 @@
 //! - `tools.rs`, `logs.rs`: Kafka's command-line tools and kcat, also used to verify deletion and compaction.
 //! - `connect.rs`, `migration.rs`: Kafka Connect, and copying from Kafka with MirrorMaker.
 //! - `mirroring/`: `dohle mirror` with Dohle, Kafka and a faulty source, and the adoption of Kafka's directories.
+//! - `tiering/`: tiered storage, with a directory or an S3 server as the store.
 //! - `security.rs`: every client over TLS and SASL, and Kafka's tools for users, ACLs and quotas.
 //! - `share_groups.rs`: Kafka's share consumer and its tools for share groups.
 //! - `console.rs`: the web console in a browser.
@@ -51,6 +52,7 @@ mod rollouts;
 mod security;
 mod share_groups;
 mod storage_faults;
+mod tiering;
 pub mod tools;
 mod topic_replacement;
 mod topic_restore;

@@ -16,7 +16,7 @@ mod from_kafka;
 mod link;
 mod stale_metadata;
 mod standby;
-mod topics;
+pub(super) mod topics;
 
 use serde_json::Value;
 

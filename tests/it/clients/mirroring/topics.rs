@@ -171,7 +171,7 @@ pub(super) fn find_leaders(cluster: &Cluster, topic: &str) -> Option<(Uuid, Vec<
 }
 
 #[track_caller]
-pub(super) fn topic_id(cluster: &Cluster, topic: &str) -> Uuid {
+pub fn topic_id(cluster: &Cluster, topic: &str) -> Uuid {
     eventually(&format!("{topic} has leaders"), || find_leaders(cluster, topic).ok_or(())).0
 }
 
@@ -249,7 +249,7 @@ pub(super) fn assert_read_only(cluster: &Cluster, topic: &str) {
 
 /// Deletes the records before `offset` in a topic's first partition.
 #[track_caller]
-pub(super) fn trim(cluster: &Cluster, topic: &str, offset: i64) {
+pub fn trim(cluster: &Cluster, topic: &str, offset: i64) {
     let partitions = vec![DeleteRecordsPartition { offset, ..Default::default() }];
     let topics = vec![DeleteRecordsTopic { name: topic.into(), partitions, ..Default::default() }];
     let request = DeleteRecordsRequest { topics, timeout_ms: 10_000, ..Default::default() };
@@ -262,7 +262,7 @@ pub(super) fn trim(cluster: &Cluster, topic: &str, offset: i64) {
 
 /// Changes a topic's setting, and waits until the first node reports the new value.
 #[track_caller]
-pub(super) fn set_setting(cluster: &Cluster, topic: &str, key: &str, value: &str) {
+pub fn set_setting(cluster: &Cluster, topic: &str, key: &str, value: &str) {
     let resource = || change(TOPIC, topic, &[(key, SET, Some(value))]);
     let send = || alter(&mut WireClient::connect(cluster.kafka(1)), vec![resource()])[0];
     poll_until("the setting is accepted", send, |code| *code == ErrorCode::None);
@@ -270,7 +270,7 @@ pub(super) fn set_setting(cluster: &Cluster, topic: &str, key: &str, value: &str
 }
 
 #[track_caller]
-pub(super) fn wait_for_setting(cluster: &Cluster, topic: &str, key: &str, value: &str) {
+pub fn wait_for_setting(cluster: &Cluster, topic: &str, key: &str, value: &str) {
     let read = || {
         let described = describe(&mut WireClient::connect(cluster.kafka(1)), TOPIC, topic);
         described.configs.into_iter().find(|setting| *setting.name == *key)?.value
@@ -284,7 +284,7 @@ fn connect_to_coordinator(cluster: &Cluster, group: &str) -> WireClient {
 
 /// Commits an offset in a topic's first partition, for a group without members.
 #[track_caller]
-pub(super) fn commit(cluster: &Cluster, group: &str, topic: &str, committed_offset: i64) {
+pub fn commit(cluster: &Cluster, group: &str, topic: &str, committed_offset: i64) {
     let partitions = vec![OffsetCommitRequestPartition { committed_offset, ..Default::default() }];
     let topics = vec![OffsetCommitRequestTopic { name: topic.into(), partitions, ..Default::default() }];
     let request = OffsetCommitRequest { group_id: group.into(), topics, ..Default::default() };
@@ -294,7 +294,7 @@ pub(super) fn commit(cluster: &Cluster, group: &str, topic: &str, committed_offs
 
 /// Returns a group's committed offset in a partition, or -1 if it has none.
 #[track_caller]
-pub(super) fn read_commit(cluster: &Cluster, group: &str, topic: &str, index: i32) -> i64 {
+pub fn read_commit(cluster: &Cluster, group: &str, topic: &str, index: i32) -> i64 {
     let wanted = OffsetFetchRequestTopic { name: topic.into(), partition_indexes: vec![index], ..Default::default() };
     let request = OffsetFetchRequest { group_id: group.into(), topics: Some(vec![wanted]), ..Default::default() };
     let send = || connect_to_coordinator(cluster, group).call(7, &request);

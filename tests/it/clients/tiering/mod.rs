@@ -1,0 +1,62 @@
+//! Tests of tiered storage with real nodes, whose store is a directory.
+//!
+//! - `readers.rs`: every kind of reader on records that only the store has.
+//! - `lifecycle.rs`: retention, DeleteRecords, switching tiering on and off, and deleting a topic.
+//! - `replicas.rs`: followers, new and rebuilt replicas, leader changes, and a node with the wrong directory.
+//! - `faults.rs`: a store that is away or damaged, and a copy of the cluster's disks.
+//! - `restore.rs`: `dohle cluster restore`.
+//! - `store.rs`, `topic.rs`: the store's files, and a topic whose segments and records are known.
+//!
+//! The test with an S3 server is a Python program, which `.ci/nightly tiering` runs for longer.
+
+mod faults;
+mod lifecycle;
+mod readers;
+mod replicas;
+mod restore;
+mod store;
+mod topic;
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use crate::cluster::{Cluster, LONG_SESSION};
+use crate::health::json_at;
+use crate::process::poll_until;
+use crate::security::commands::shell;
+
+/// The settings of every cluster, apart from the URL of its store.
+const SETTINGS: [&str; 7] = [
+    // A local segment is deleted only two or three of the keeper's rounds after its upload.
+    "dohle.remote.check.interval.ms=300",
+    "log.retention.check.interval.ms=100",
+    "auto.create.topics.enable=false",
+    "offsets.topic.num.partitions=1",
+    "transaction.state.log.num.partitions=1",
+    "share.coordinator.state.topic.num.partitions=1",
+    // A fencing would move the leaders that the tests have chosen.
+    LONG_SESSION,
+];
+
+/// Waits until the output of `dohle remote status` on the first node satisfies `is_done`.
+#[track_caller]
+fn wait_for_status(cluster: &Cluster, what: &str, is_done: impl Fn(&Value) -> bool) {
+    poll_until(what, || json_at(cluster.admin(1), "remote status"), is_done);
+}
+
+/// Waits until `dohle remote check` reports problems with exactly these files, and returns its report.
+#[track_caller]
+fn wait_for_problems(cluster: &Cluster, options: &str, file_names: &[&str]) -> Value {
+    let check = || {
+        let outcome = shell(cluster, 1, &format!("dohle remote check {options} -o json"));
+        (outcome.code, serde_json::from_str::<Value>(&outcome.out).unwrap_or_default())
+    };
+    let expected: BTreeSet<&str> = file_names.iter().copied().collect();
+    let is_expected = |(code, report): &(Option<i32>, Value)| {
+        let Some(problems) = report["problems"].as_array() else { return false };
+        let found: BTreeSet<&str> = problems.iter().filter_map(|it| it["key"].as_str()?.rsplit('/').next()).collect();
+        *code == Some(i32::from(!expected.is_empty())) && found == expected
+    };
+    poll_until(&format!("the check finds problems with {file_names:?}"), check, is_expected).1
+}

@@ -1,0 +1,100 @@
+//! Tests of `dohle cluster restore`.
+
+use serde_json::Value;
+
+use super::store::Store;
+use super::topic::{EARLIEST, JOBS, LATEST_TIERED, Topic};
+use super::wait_for_problems;
+use crate::clients::create_topic;
+use crate::clients::findings::run;
+use crate::clients::mirroring::topics::{commit, read_commit, set_setting, topic_id, trim, wait_for_setting};
+use crate::cluster::Cluster;
+use crate::health::{json_at, wait_for_output};
+use crate::process::poll_until;
+use crate::security::commands::shell;
+
+const GROUP: &str = "billing";
+const COMPACTED: &str = "balances";
+const REGISTRY: &str = "dohle.schema.registry.listen=127.0.0.1:0";
+
+/// Gives the source one of everything that a backup has. Its topic has the offsets 5 to 29, all in the store.
+fn fill(source: &Cluster) -> Topic {
+    let topic = Topic::create_tiered(source, 3);
+    trim(source, JOBS, 5);
+    create_topic(&source.client(), COMPACTED, (2, 1), &[("cleanup.policy", "compact")]);
+    run(source, 1, "acl grant alice --producer --topic jobs");
+    let register = || shell(source, 1, r#"echo '"string"' | dohle schema register jobs-value --type avro"#);
+    poll_until("the registry accepts a schema", register, |outcome| outcome.code == Some(0));
+    commit(source, GROUP, JOBS, 25);
+
+    // An idle partition uploads its active segment too, once that is old enough.
+    set_setting(source, JOBS, "dohle.remote.roll.ms", "100");
+    topic.wait_for_offset(LATEST_TIERED, topic.end() - 1);
+    set_setting(source, JOBS, "dohle.remote.roll.ms", "86400000");
+    topic
+}
+
+/// Repeats a restore until it succeeds, and returns its report.
+#[track_caller]
+fn restore(target: &Cluster, source_store: &Store) -> Value {
+    let attempt = || shell(target, 1, &format!("dohle cluster restore --from {} --yes -o json", source_store.url()));
+    poll_until("the restore succeeds", attempt, |outcome| outcome.code == Some(0)).json()
+}
+
+fn check_report(report: &Value) {
+    let outcome = |name: &str| {
+        let mut topics = report["topics"].as_array().unwrap().iter();
+        topics.find(|topic| topic["name"] == name).and_then(|topic| topic["outcome"].as_str())
+    };
+    assert_eq!([JOBS, COMPACTED].map(outcome), [Some("restored"), Some("empty")], "{report}");
+    assert!(report["newest_record_age_ms"].is_u64(), "{report}");
+    assert!(report["missing"].to_string().contains(COMPACTED), "{report}");
+    assert!(report["warnings"].to_string().to_lowercase().contains("transaction"), "{report}");
+}
+
+#[test]
+fn a_new_cluster_restores_what_a_lost_one_had_uploaded() {
+    let [source_store, target_store] = [Store::new(), Store::new()];
+    let mut source = source_store.start_node(&[REGISTRY]);
+    let target = target_store.start_node(&[REGISTRY]);
+    let uploaded = fill(&source);
+    let source_id = topic_id(&source, JOBS);
+
+    let dry_run = format!("cluster restore --from {} --dry-run", source_store.url());
+    let is_complete =
+        |report: &Value| ["groups", "acls", "schema_records"].iter().all(|it| report[it].as_u64() > Some(0));
+    let plan = poll_until("the backup has everything", || json_at(target.admin(1), &dry_run), is_complete);
+    check_report(&plan);
+    assert!(target_store.list_with("log").is_empty(), "a dry run should copy nothing");
+
+    // This commit comes after records that are never uploaded, so no backup may have it.
+    uploaded.clone().append(1);
+    commit(&source, GROUP, JOBS, 28);
+    source_store.wait_until_settled();
+    source.kill(1);
+
+    let source_objects = source_store.read_all();
+    restore(&target, &source_store);
+    restore(&target, &source_store);
+    assert!(source_store.read_all() == source_objects, "the restore should not write to its source");
+    source_store.take_away();
+
+    let mut topic = uploaded.copy_in(&target);
+    topic.wait_for_start(5);
+    assert_eq!(topic_id(&target, JOBS), source_id);
+    assert_eq!(read_commit(&target, GROUP, JOBS, 0), 25);
+    wait_for_setting(&target, JOBS, "local.retention.ms", "1");
+    wait_for_setting(&target, COMPACTED, "cleanup.policy", "compact");
+    wait_for_output(&target, 1, "schema get 1", 0, "string");
+    wait_for_output(&target, 1, "acl list", 0, "alice");
+
+    // The last backup may be from the moment in which the source rolled its segments early.
+    set_setting(&target, JOBS, "dohle.remote.roll.ms", "86400000");
+
+    // The new producers may get the ids of the source's, whose state would make their batches look like duplicates.
+    topic.append(2);
+    topic.wait_until_tiered();
+    assert_eq!(topic.look_up(EARLIEST), 5);
+    topic.assert_readable(5..topic.end());
+    wait_for_problems(&target, "--data", &[]);
+}
