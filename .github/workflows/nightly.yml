@@ -17,7 +17,9 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        job: [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, mirror, kubernetes, advisories]
+        job:
+          [sim, mutants, fuzz, chaos, cost, neighbour, clients, librdkafka, flink, mirror, tiering, kubernetes,
+           advisories]
     env:
       RUSTUP_TOOLCHAIN: "1.95"
     steps:
@@ -27,7 +29,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       # Some tests mount small file systems in a user namespace, which Ubuntu forbids by default.
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
-      - if: matrix.job == 'kubernetes'
+      - if: matrix.job == 'kubernetes' || matrix.job == 'tiering'
         uses: mamba-org/setup-micromamba@v2
       - run: .ci/nightly ${{ matrix.job }}
 
