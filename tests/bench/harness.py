@@ -131,6 +131,12 @@ class Cluster:
         with open(f"{directory}.log", "a") as log:
             self.processes[node] = subprocess.Popen(command, stderr=log, env=self.environment)
 
+    def add_node(self):
+        """Starts another node, and waits until it lists every node."""
+        self.ports.append({name: free_port() for name in self.ports[0]})
+        self.start(len(self.ports) - 1)
+        self.wait_for_brokers(len(self.ports) - 1)
+
     def kill(self, node):
         process = self.processes.pop(node)
         process.kill()
