@@ -162,10 +162,20 @@ pub enum Mutant {
     PromotionLeavesTransactionsOpen,
     /// Planted bug: a mirror keeps copying from a source that has replaced records which were already copied (M3).
     MirrorDivergenceIgnored,
+    /// Planted bug: local retention deletes records that have not been uploaded. See tiering rule T4.
+    UploadNotAwaited,
+    /// Planted bug: a segment is uploaded while one of its transactions is still open (T3).
+    OpenTransactionUploaded,
+    /// Planted bug: a replica leads although its log ends before the remote log does (T6).
+    RemoteEndIgnored,
+    /// Planted bug: a sweep deletes objects that are newer than its metadata, as if waiting had made them garbage (T9).
+    NewerObjectsSwept,
+    /// Planted bug: a fetch that the store fails gets OFFSET_OUT_OF_RANGE (T5).
+    StoreFailureOutOfRange,
 }
 
 impl Mutant {
-    pub const ALL: [Self; 76] = [
+    pub const ALL: [Self; 81] = [
         Self::AckBeforeReplication,
         Self::AckOfOldStream,
         Self::JoinBelowEpochStart,
@@ -242,6 +252,11 @@ impl Mutant {
         Self::CopiedAbortsIgnored,
         Self::PromotionLeavesTransactionsOpen,
         Self::MirrorDivergenceIgnored,
+        Self::UploadNotAwaited,
+        Self::OpenTransactionUploaded,
+        Self::RemoteEndIgnored,
+        Self::NewerObjectsSwept,
+        Self::StoreFailureOutOfRange,
     ];
 
     /// Returns whether this mutant is enabled.

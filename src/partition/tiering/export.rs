@@ -77,7 +77,7 @@ impl Partition {
             return Err(PartitionError::Storage(reason));
         }
 
-        let range = state.log.begin_export(from, state.last_stable_offset())?;
+        let range = state.log.begin_export(from, state.upload_limit())?;
         Ok(range.map(|range| SegmentExport(Arc::new(Source { partition: self.to_arc(), epoch, range }))))
     }
 }

@@ -158,7 +158,7 @@ impl PartitionInner {
             local_start: self.log.log_start(),
             segments: &segments,
             high_watermark: self.role.high_watermark(),
-            last_stable: self.last_stable_offset(),
+            last_stable: self.upload_limit(),
             requested_start: self.tiering.requested_start,
             remote: self.remote,
             list: list.as_ref().map(|list| list.segments.as_slice()),

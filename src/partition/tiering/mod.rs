@@ -27,6 +27,7 @@ use std::sync::Arc;
 
 use super::state::{Partition, PartitionInner};
 use crate::base::ids::Offset;
+use crate::base::mutants::Mutant;
 use crate::metadata::Image;
 use crate::metadata::remote::RemoteLog;
 
@@ -34,6 +35,14 @@ impl PartitionInner {
     /// Returns the first offset that clients can read (T4). It can be above the local start, which follows it later.
     pub(super) fn start(&self) -> Offset {
         self.remote.map_or_else(|| self.log.log_start(), |remote| remote.start)
+    }
+
+    /// Returns the offset up to which records may be uploaded (T3).
+    fn upload_limit(&self) -> Offset {
+        if Mutant::OpenTransactionUploaded.is_enabled() {
+            return self.role.high_watermark();
+        }
+        self.last_stable_offset()
     }
 
     /// Returns whether the start moves only through the metadata (T4).

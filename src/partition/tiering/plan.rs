@@ -9,6 +9,7 @@
 
 use crate::base::clock::WallMillis;
 use crate::base::ids::{MetadataIndex, NodeId, Offset};
+use crate::base::mutants::Mutant;
 use crate::log::{Retention, SegmentExtent};
 use crate::metadata::remote::{Ownership, RemoteLog, RemoteSegments, RemoteStore, UploadId};
 use crate::remote::RemoteSegment;
@@ -234,6 +235,9 @@ impl Situation<'_> {
         let Some(segments) = self.visible_segments().filter(|_| self.is_enabled && !self.is_copy_disabled) else {
             return (local_start, None, false);
         };
+        if Mutant::UploadNotAwaited.is_enabled() {
+            return (local_start.max(self.high_watermark), None, false);
+        }
         let bound = segments.end.min(self.high_watermark);
         let expiry = self.expire(self.local_candidates(local_start), self.local_retention, local_start, bound);
         if expiry.start == local_start {

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use super::cache::{RemoteCache, RemoteRange, Requester, wait_for_lookup};
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::base::ledger::Owner;
+use crate::base::mutants::Mutant;
 use crate::log::{LogSlice, ReadLocation, ReadRequest};
 use crate::partition::read::fetch::{RemoteRead, check_divergence};
 use crate::partition::state::{Partition, PartitionInner};
@@ -55,6 +56,7 @@ impl Partition {
         let Some(remote) = fetched.remote.as_deref().copied() else { return Ok(fetched) };
         match self.fill_from_store(&mut fetched, &remote, spec, requester) {
             Err(PartitionError::RemotePending) => fetched.clear_records(spec.offset),
+            Err(_) if Mutant::StoreFailureOutOfRange.is_enabled() => return Err(PartitionError::OffsetOutOfRange),
             result => result?,
         }
         Ok(fetched)

@@ -4,6 +4,7 @@
 //! middle of a restart finds the remaining steps in the same way.
 
 use crate::base::ids::{LeaderEpoch, Offset};
+use crate::base::mutants::Mutant;
 use crate::metadata::remote::RemoteLog;
 
 /// The properties of a replica's log on which the decisions depend.
@@ -36,7 +37,7 @@ pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartSt
     }
 
     // The offsets below the remote end, or below a later start, must never be assigned again.
-    if log.end < remote.end() {
+    if log.end < remote.end() && !Mutant::RemoteEndIgnored.is_enabled() {
         return Some(RestartStep::Reset(remote.end()));
     }
 

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 
 use super::claims::may_delete;
 use crate::base::ids::{MetadataIndex, PartitionIndex, TopicId};
+use crate::base::mutants::Mutant;
 use crate::metadata::remote::{Checksum, Ownership, Remote, RemoteLog, RemoteStore, UploadId};
 use crate::remote::{Bucket, ObjectKind, PartitionKey, RemoteError, RemoteObject, topic_prefix};
 
@@ -111,6 +112,10 @@ impl Planner {
 
 /// Returns whether an object is garbage, given a committed version and the ids of the segments in its list.
 fn is_garbage(object: &RemoteObject, version: UploadId, segments: &BTreeSet<UploadId>) -> bool {
+    if Mutant::NewerObjectsSwept.is_enabled() && object.name.is_some_and(|(id, _)| id > version) {
+        return true;
+    }
+
     // The attempt that wrote a segment also wrote a segment list, which later versions do not need.
     object.name.is_some_and(|(id, kind)| id < version && (matches!(kind, ObjectKind::List) || !segments.contains(&id)))
 }
