@@ -169,6 +169,9 @@ fn parse_flags(flags: &str) -> (NodeConfig, Option<String>) {
     (config, topic)
 }
 
+/// A check that gets the simulated time and all hosts.
+type StepCheck = Box<dyn FnMut(Duration, &[Arc<Host>]) -> Result<(), String>>;
+
 /// The set of simulated hosts. Initially, no host runs a process.
 pub struct Hosts<'a> {
     pub sim: Sim<'a>,
@@ -177,6 +180,8 @@ pub struct Hosts<'a> {
     pub is_supervised: bool,
     /// How long [`Self::wait_until`] and [`Self::run`] wait.
     pub timeout: Duration,
+    /// A check that runs after every step, and whose error ends the current wait.
+    pub after_step: Option<StepCheck>,
     task_count: usize,
 }
 
@@ -196,7 +201,7 @@ impl Hosts<'_> {
             .tcp_capacity(1 << 16)
             .build();
         let all = (1..=count).map(|number| Host::add(&mut sim, &format!("n{number}"), None, rng, trace)).collect();
-        Self { sim, all, is_supervised: false, timeout: Duration::from_secs(30), task_count: 0 }
+        Self { sim, all, is_supervised: false, timeout: Duration::from_secs(30), after_step: None, task_count: 0 }
     }
 
     /// Starts a process on a host, killing the previous process if there is one.
@@ -229,7 +234,10 @@ impl Hosts<'_> {
                 self.sim.bounce(name);
             }
         }
-        Ok(())
+        match &mut self.after_step {
+            Some(check) => check(self.sim.elapsed(), &self.all),
+            None => Ok(()),
+        }
     }
 
     /// Runs `task` on a new simulated host, and returns its result.

@@ -17,7 +17,7 @@ use crate::failure::{self, Failure, trace_excerpt};
 use crate::quorum::Nondeterminism;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
-use crate::{accidents, bootstrap, clock, cluster, mirror, quorum, scale};
+use crate::{accidents, bootstrap, clock, cluster, mirror, quorum, scale, tiered};
 
 /// How many seeds are tried by default to detect a mutant (a deliberately injected bug).
 const MAX_MUTANT_SEEDS: u64 = 500;
@@ -40,6 +40,8 @@ enum Suite {
     Security,
     /// Two clusters, of which one mirrors the other and is then promoted.
     Mirror,
+    /// Tiered topics and a failing object store, in scripted scenarios and in runs like those of `Mixed`.
+    Tiered,
     /// Three Raft nodes without brokers, under crashes, network partitions and disk failures.
     Quorum,
     /// The formation of a new cluster. Each seed selects one crash or configuration scenario.
@@ -94,6 +96,7 @@ impl Suite {
                 cluster::run(seed, Workload::secured(protection), trace)
             }
             Self::Mirror => mirror::run(seed, trace),
+            Self::Tiered => tiered::run(seed, trace),
             Self::Quorum => quorum::run(seed, defect, trace),
             Self::Bootstrap => bootstrap::run(seed, trace),
             Self::Accidents => accidents::run(seed, trace),
@@ -111,6 +114,7 @@ impl Suite {
             Self::Queues => cluster::QUEUE_COVERAGE,
             Self::Security => cluster::SECURITY_COVERAGE,
             Self::Mirror => mirror::COVERAGE,
+            Self::Tiered => tiered::COVERAGE,
             Self::Quorum => quorum::COVERAGE,
             Self::Bootstrap => bootstrap::COVERAGE,
             Self::Accidents => accidents::COVERAGE,
@@ -126,6 +130,7 @@ impl Suite {
             Self::Queues => "--queues",
             Self::Security => "--security",
             Self::Mirror => "--mirror",
+            Self::Tiered => "--tiered",
             Self::Quorum => "--quorum",
             Self::Bootstrap => "--bootstrap",
             Self::Accidents => "--accidents",
@@ -201,6 +206,7 @@ impl Action {
                 "--queues" => suite = Suite::Queues,
                 "--security" => suite = Suite::Security,
                 "--mirror" => suite = Suite::Mirror,
+                "--tiered" => suite = Suite::Tiered,
                 "--quorum" => suite = Suite::Quorum,
                 "--bootstrap" => suite = Suite::Bootstrap,
                 "--accidents" => suite = Suite::Accidents,
@@ -386,8 +392,8 @@ fn describe_difference(first: &[u8], second: &[u8]) -> String {
     )
 }
 
-/// Returns a few seeds of each random suite, and every scripted scenario once. The longest runs come first, so that no
-/// core is idle at the end.
+/// Returns a few seeds of each random suite, one scenario of tiered storage, and every other scripted scenario once.
+/// The longest runs come first, so that no core is idle at the end.
 fn quick_sets() -> Vec<SeedSet> {
     vec![
         // Two seeds cannot have every kind of fault. `--all-faults` checks that.
@@ -398,6 +404,7 @@ fn quick_sets() -> Vec<SeedSet> {
         SeedSet::first(Suite::Quorum, 1, 1),
         SeedSet::first(Suite::Security, 2, 0),
         SeedSet::first(Suite::Transactions, 1, 0),
+        SeedSet::first(Suite::Tiered, 1, 0),
         SeedSet::first(Suite::Accidents, accidents::COUNT, 1),
         SeedSet::first(Suite::Scale, 1, 0),
         SeedSet::first(Suite::Bootstrap, bootstrap::COUNT, 1),
@@ -410,6 +417,7 @@ fn sets_with_all_faults() -> Vec<SeedSet> {
         SeedSet::first(Suite::Mixed, 64, 4),
         SeedSet::first(Suite::Cluster, 32, 2),
         SeedSet::first(Suite::Mirror, 24, 2),
+        SeedSet::first(Suite::Tiered, 2 * tiered::CYCLE, 2),
         SeedSet::first(Suite::Transactions, 4, 1),
         SeedSet::first(Suite::Queues, 4, 1),
         SeedSet::first(Suite::Security, 2, 0),
@@ -606,6 +614,11 @@ fn suite_for(mutant: Mutant) -> Suite {
         | Mutant::PromotionLeavesTransactionsOpen
         | Mutant::MirrorDivergenceIgnored
         | Mutant::OffsetsCopiedEarly => Suite::Mirror,
+        Mutant::UploadNotAwaited
+        | Mutant::OpenTransactionUploaded
+        | Mutant::RemoteEndIgnored
+        | Mutant::NewerObjectsSwept
+        | Mutant::StoreFailureOutOfRange => Suite::Tiered,
         Mutant::RemountUnnoticed
         | Mutant::OldestCopyChosen
         | Mutant::StalledDiskIgnored

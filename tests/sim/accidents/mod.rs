@@ -8,7 +8,7 @@ mod coordinators;
 mod lost_writes;
 mod rolling_restart;
 pub mod test_cluster;
-mod transactions;
+pub mod transactions;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -52,7 +52,11 @@ pub struct TestCluster<'a> {
     pub size: usize,
     pub seeds: &'static str,
     pub min_insync_replicas: u8,
+    /// More command-line flags for every node.
+    pub extra_flags: String,
     pub acknowledged: Records,
+    /// The offsets from which [`Self::verify`] reads the partitions whose first records were deleted.
+    pub starts: BTreeMap<(&'static str, PartitionIndex), Offset>,
     pub written: u64,
     /// The ids of the voters that the `quorum recover` command waits for, besides the node on which it runs.
     pub wait_for: Vec<NodeId>,
@@ -72,7 +76,9 @@ impl TestCluster<'_> {
             size: VOTERS,
             seeds,
             min_insync_replicas: 1,
+            extra_flags: String::new(),
             acknowledged,
+            starts: BTreeMap::new(),
             written: 0,
             wait_for: Vec::new(),
             snapshot_entries,
@@ -80,19 +86,24 @@ impl TestCluster<'_> {
         }
     }
 
-    /// Starts a node with a fixed cluster id, as most Docker Compose files do.
     pub fn start(&mut self, index: usize) {
+        let flags = self.flags(index);
+        self.hosts.start(index, &flags);
+    }
+
+    /// Returns the flags of a node. They fix the cluster id, as most Docker Compose files do.
+    pub fn flags(&self, index: usize) -> String {
         let (roles, name) = (if index < VOTERS { "controller,broker" } else { "broker" }, self.hosts.all[index].name());
-        let flags = format!(
+        format!(
             "--seeds {} --node-id {} --roles {roles} --advertise {name}:9092 \
              --set dohle.cluster.id=4L6g3nShT-eMCtK--X86sw --set dohle.quorum.snapshot.entries={} \
-             --set replica.lag.time.max.ms=10000 --set min.insync.replicas={}",
+             --set replica.lag.time.max.ms=10000 --set min.insync.replicas={} {}",
             self.seeds,
             index + 1,
             self.snapshot_entries,
             self.min_insync_replicas,
-        );
-        self.hosts.start(index, &flags);
+            self.extra_flags,
+        )
     }
 
     /// Starts the nodes with the given indexes in random order, with a random pause after each.
@@ -251,9 +262,10 @@ impl TestCluster<'_> {
     pub fn verify(&mut self) -> Outcome {
         for ((topic, index), mut unread) in self.acknowledged.clone() {
             let description = format!("read the acknowledged records of {topic}-{index}");
+            let start = self.starts.get(&(topic, index)).copied().unwrap_or_default();
             let changed = self.run_client(&description, async move |client| {
                 let partition = TopicPartition::new(&Text::from_static(topic), index);
-                let mut consumer = Consumer::assign(&client, [(partition, Offset(0))]);
+                let mut consumer = Consumer::assign(&client, [(partition, start)]);
                 while !unread.is_empty() {
                     for record in consumer.next().await?.records {
                         if unread.remove(&record.offset).is_some_and(|value| Some(value) != record.value) {

@@ -22,7 +22,7 @@ use super::node::{KAFKA_PORT, NAMES};
 use super::transactions::{self, OUTPUT, OUTPUT_PARTITIONS};
 use super::{
     Cluster, PARTITIONS, Phase, Plan, Processing, TOPIC, UNCLEAN, Workload, members, mirroring, queues,
-    recreated_topic, restored_topic, schemas, security,
+    recreated_topic, restored_topic, schemas, security, tiering,
 };
 use crate::world::Machine;
 use crate::world::rng::SharedRng;
@@ -76,9 +76,12 @@ pub async fn write(cluster: Arc<Cluster>, machine: Machine, rng: SharedRng) -> t
     }
     if cluster.workload.has_mirror {
         mirroring::wait_for_topics(&cluster).await;
-        if cluster.phase() == Phase::Done {
-            return Ok(());
-        }
+    }
+    if cluster.workload.is_tiered {
+        tiering::wait_until_configured(&cluster).await;
+    }
+    if cluster.phase() == Phase::Done {
+        return Ok(());
     }
     cluster.enter(Phase::Faults);
     let writers = (0..WRITERS).map(|writer| run_writer(&cluster, &client, writer, rng.fork()));

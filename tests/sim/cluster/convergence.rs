@@ -17,6 +17,10 @@ use super::{
 };
 
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(30);
+/// After an outage of the store, an upload may back off for 30 seconds, and so may a backup that precedes a sweep.
+const TIERED_CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(90);
+/// The interval between two searches for garbage. Searching at every step would slow the simulation down.
+const TIERED_CHECK_INTERVAL_MS: u128 = 50;
 
 impl Driver {
     /// Starts the final read once the cluster has converged. Fails the run if that takes too long.
@@ -24,13 +28,18 @@ impl Driver {
         if self.restore_replicas(elapsed) || self.restore_voters(elapsed) {
             return;
         }
+        let is_tiered = self.cluster.workload.is_tiered;
+        if is_tiered && !elapsed.as_millis().is_multiple_of(TIERED_CHECK_INTERVAL_MS) {
+            return;
+        }
+        let timeout = if is_tiered { TIERED_CONVERGENCE_TIMEOUT } else { CONVERGENCE_TIMEOUT };
         let blocker = match self.convergence_blocker() {
             None => metadata_history::check(&self.cluster.healthy_hosts()),
             blocker => Ok(blocker),
         };
         match blocker {
             Ok(None) => self.start_final_read(sim),
-            Ok(Some(_)) if elapsed <= CONVERGENCE_TIMEOUT => {}
+            Ok(Some(_)) if elapsed <= timeout => {}
             Ok(Some(reason)) => self.abort(sim, &format!("the cluster did not converge: {reason}")),
             Err(reason) => self.abort(sim, &reason),
         }
@@ -71,6 +80,7 @@ impl Driver {
             .or_else(|| self.queue_blocker())
             .or_else(|| self.group_blocker())
             .or_else(|| self.stray_blocker())
+            .or_else(|| self.tiering.as_ref()?.convergence_blocker(&self.monitor, &self.ends()))
     }
 
     fn client_blocker(&self) -> Option<String> {
@@ -190,7 +200,7 @@ impl Driver {
     }
 
     fn start_final_read(&mut self, sim: &Sim<'_>) {
-        if let Err(reason) = replicas::check_identical(&self.cluster.healthy_hosts()) {
+        if let Err(reason) = replicas::check_identical(&self.cluster.healthy_hosts(), self.cluster.workload.is_tiered) {
             self.report_violation(sim, reason);
         }
         *self.cluster.ends.lock().expect("lock poisoned") = self.ends();

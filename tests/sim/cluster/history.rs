@@ -128,6 +128,12 @@ impl History {
         self.readers.get(reader).and_then(|progress| progress.next.get(&partition)).copied().unwrap_or_default()
     }
 
+    /// Lets a reader continue at `offset`, unless it has passed that.
+    pub fn skip_to(&mut self, reader: &'static str, partition: PartitionIndex, offset: Offset) {
+        let next = self.readers.entry(reader).or_default().next.entry(partition).or_default();
+        *next = offset.max(*next);
+    }
+
     fn check_location(&mut self, id: RecordId, offset: Offset) -> Result<(), String> {
         let partition = id.partition;
         let existing = *self.records.entry((partition, offset)).or_insert(id);

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dohle::broker::Broker;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use tokio::time::sleep;
@@ -14,6 +15,7 @@ use super::node::{NAMES, NodeHost};
 use super::{Cluster, Phase};
 use crate::hosts::Host;
 use crate::mirror::{self, Mirroring, Plan, STEP_INTERVAL, Site};
+use crate::tiered;
 use crate::world::rng::SharedRng;
 
 const SOURCE_HOSTS: [&str; 1] = ["source"];
@@ -30,8 +32,14 @@ impl MixedMirror {
     /// Adds the source to the simulation.
     pub fn new(sim: &mut Sim<'_>, cluster: &Arc<Cluster>, rng: &SharedRng) -> Self {
         let trace = &cluster.trace;
-        let flags = mirror::node_flags(&SOURCE_HOSTS, 0, "replicated");
+        let mut flags = mirror::node_flags(&SOURCE_HOSTS, 0, "replicated");
+        if cluster.workload.is_tiered {
+            flags = format!("{flags} {}", tiered::node_flags());
+        }
         let host = Host::add(sim, SOURCE_HOSTS[0], Some(flags), rng, trace);
+        if let Some(store) = &cluster.store {
+            host.machine.connect_store(store);
+        }
         let source = Site::new("source", &SOURCE_HOSTS, Site::nodes_on(std::slice::from_ref(&host)), rng, trace);
 
         let shared = Arc::clone(cluster);
@@ -50,13 +58,20 @@ impl MixedMirror {
 
     /// Returns the task of the operator and its clients. It lasts until the run ends.
     pub fn operate(&self, cluster: Arc<Cluster>, rng: SharedRng) -> LocalBoxFuture<'static, ()> {
-        let operator = mirror::operate(Rc::clone(&self.mirroring), rng).boxed_local();
+        let mut tasks = vec![mirror::operate(Rc::clone(&self.mirroring), rng).boxed_local()];
+        if cluster.workload.is_tiered {
+            tasks.push(mirror::tier_topics(Rc::clone(&self.mirroring), cluster.plan.tiering.clone()).boxed_local());
+        }
         let end = async move {
             while cluster.phase() != Phase::Done {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        mirror::run_with_background(vec![operator], end.boxed_local()).boxed_local()
+        mirror::run_with_background(tasks, end.boxed_local()).boxed_local()
+    }
+
+    pub fn source_broker(&self) -> Option<Broker> {
+        self.source.broker()
     }
 
     /// Passes the phase of the run on to the operator, and returns the violations. Call this after every step.

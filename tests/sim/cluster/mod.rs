@@ -14,7 +14,7 @@
 //! Other workloads replace the group with transactions (`transactions/`) or with restricted users (`security/`). The
 //! queue workload adds a share group to the transactions (`queues/`). The mixed suite combines all of these at random,
 //! adds recoveries of the metadata (`recovery.rs`), and may leave one fault in place (`faults/operator.rs`). In
-//! some of its seeds, the cluster also mirrors a second one (`mirroring.rs`).
+//! some of its seeds, the cluster also mirrors a second one (`mirroring.rs`), or has tiered topics (`tiering.rs`).
 
 mod classic_member;
 mod clients;
@@ -39,6 +39,7 @@ mod replicas;
 mod restored_topic;
 mod schemas;
 mod security;
+mod tiering;
 pub mod transactions;
 
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
@@ -54,6 +55,7 @@ use turmoil::Sim;
 use crate::runner::{Coverage, Report, Stats, find_shortfall};
 use crate::world::Machine;
 use crate::world::logs::{self, CapturedErrors};
+use crate::world::remote_store::SimStore;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 use faults::FaultInjector;
@@ -73,6 +75,7 @@ use restored_topic::RestoreProgress;
 use schemas::SchemaHistory;
 pub use security::COVERAGE as SECURITY_COVERAGE;
 use security::Security;
+use tiering::Tiering;
 use transactions::{CommitOrder, TxnChecker};
 
 const TOPIC: &str = "t";
@@ -104,6 +107,8 @@ const OTHER_COUNTERS: [&str; 3] = ["leader changes", "simulated seconds", "group
 /// The longest time for which clients may make no progress after the faults have healed.
 const MAX_STALL: Duration = Duration::from_secs(15);
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same with tiered topics, each of whose many segments takes its own fetch and its own requests to the store.
+const TIERED_FINAL_READ_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between checks of the logs on disk.
 const LOG_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of violations after which a run stops early.
@@ -128,6 +133,8 @@ pub struct Cluster {
     pub plan: Plan,
     pub trace: Trace,
     security: Security,
+    /// The object store, if the workload is tiered.
+    store: Option<SimStore>,
     phase: Mutex<(Phase, Duration)>,
     history: Mutex<History>,
     recreated: Mutex<RecreatedTopic>,
@@ -152,6 +159,10 @@ impl Cluster {
         let machines = NAMES.map(|name| Machine::new(name, &rng.fork(), trace).with_disk_stalls());
         let plan = Plan::random(rng, workload);
         trace.with_source("plan").event_at(0, format_args!("{workload:?}, {plan:?}"));
+        let store = workload.is_tiered.then(|| SimStore::new(rng.fork(), trace));
+        if let Some(store) = &store {
+            machines.iter().for_each(|machine| machine.connect_store(store));
+        }
         Self {
             hosts: machines.into_iter().enumerate().map(|(index, machine)| NodeHost::new(index, machine)).collect(),
             workload,
@@ -159,6 +170,7 @@ impl Cluster {
             plan,
             trace: trace.clone(),
             security: Security::new(workload),
+            store,
             phase: Mutex::new((Phase::Bootstrap, Duration::ZERO)),
             history: Mutex::default(),
             recreated: Mutex::default(),
@@ -359,6 +371,8 @@ pub const MIXED_COVERAGE: Coverage = Coverage {
         "mirrored offsets",
         "planned mirror promotions",
         "forced mirror promotions",
+        "remote segments",
+        "remote reads",
     ],
 };
 
@@ -397,6 +411,7 @@ pub fn run(seed: u64, workload: Workload, trace: Trace) -> Report {
         liveness: LivenessChecker::default(),
         commit_order: CommitOrder::default(),
         mirror,
+        tiering: cluster.store.as_ref().map(|store| Tiering::new(store, rng.fork())),
         faults: None,
         rng: rng.fork(),
         next_log_check: Duration::ZERO,
@@ -421,6 +436,7 @@ struct Driver {
     liveness: LivenessChecker,
     commit_order: CommitOrder,
     mirror: Option<MixedMirror>,
+    tiering: Option<Tiering>,
     faults: Option<FaultInjector>,
     rng: SharedRng,
     next_log_check: Duration,
@@ -461,6 +477,7 @@ impl Driver {
             faults.remove_leftover_throttle(sim, &self.cluster, &self.monitor);
         }
         let elapsed = now - self.cluster.phase_start();
+        let read_timeout = if self.tiering.is_some() { TIERED_FINAL_READ_TIMEOUT } else { FINAL_READ_TIMEOUT };
         match self.cluster.phase() {
             Phase::Bootstrap if elapsed > BOOTSTRAP_TIMEOUT => {
                 let mirror = self.mirror.as_ref().map(|mirror| format!("; {}", mirror.mirroring.describe()));
@@ -474,9 +491,7 @@ impl Driver {
                 self.finish_workload(sim)
             }
             Phase::Draining => self.await_convergence(sim, elapsed),
-            Phase::FinalRead if elapsed > FINAL_READ_TIMEOUT => {
-                self.abort(sim, "timed out reading the topics to the end")
-            }
+            Phase::FinalRead if elapsed > read_timeout => self.abort(sim, "timed out reading the topics to the end"),
             _ => {}
         }
     }
@@ -558,6 +573,10 @@ impl Driver {
         if let Some(mirror) = &self.mirror {
             violations.extend(mirror.check(sim, &self.cluster));
         }
+        if let Some(tiering) = &mut self.tiering {
+            let source = self.mirror.as_ref().and_then(MixedMirror::source_broker);
+            violations.extend(tiering.step(sim.elapsed(), &self.cluster, source));
+        }
         if sim.elapsed() >= self.next_log_check {
             self.next_log_check = sim.elapsed() + LOG_CHECK_INTERVAL;
             violations.extend(self.committed.check(&self.cluster, &self.monitor));
@@ -575,6 +594,9 @@ impl Driver {
 
     /// Returns whether an injected fault explains an error that the host `name` has logged.
     fn is_expected_error(&self, name: &str, message: &str) -> bool {
+        if self.tiering.as_ref().is_some_and(|tiering| tiering.is_expected_error(&self.cluster, message)) {
+            return true;
+        }
         let Some(host) = NAMES.iter().position(|it| *it == name) else { return false };
         let has_hung = self.faults.as_ref().is_some_and(|faults| faults.has_hung(host));
         let may_fail = self.cluster.hosts[host].process().may_fail;
@@ -646,6 +668,7 @@ impl Driver {
         let security = self.cluster.security.model().counts.clone();
         let counts = counts.chain(self.cluster.deliveries().counts.clone());
         let counts = counts.chain(self.mirror.iter().flat_map(|mirror| mirror.mirroring.counts()));
+        let counts = counts.chain(self.cluster.store.iter().flat_map(SimStore::counts));
         counters.into_iter().chain(counts).chain(security).map(|(name, count)| (name.to_owned(), count)).collect()
     }
 }

@@ -8,7 +8,8 @@
 //! - No reassignment shrinks an ISR below `min.insync.replicas`.
 //! - Each leader epoch has one leader (I7).
 //! - Within a process run, high watermarks never decrease and logs are never truncated below them (I5, I9). Only a
-//!   compacted log may be discarded and copied again, for a reassignment or after an unclean election.
+//!   compacted log may be discarded and copied again, for a reassignment or after an unclean election, and a tiered one
+//!   that its leader can no longer compare with its own (T6).
 //! - A leader never commits based on acknowledgements from an earlier epoch (R6).
 //! - A replica that joins the ISR has every record up to the start of the leader's epoch (R8). With `durability=fsync`,
 //!   only flushed records count.
@@ -112,6 +113,8 @@ pub struct Monitor {
     undetected_at: BTreeMap<usize, Duration>,
     /// The highest high watermark ever observed for each partition.
     committed: BTreeMap<PartitionIndex, Offset>,
+    /// The highest remote end ever committed for each partition.
+    remote_ends: BTreeMap<PartitionIndex, Offset>,
     /// The leaders that could commit records after the previous step, as (host, partition, log end offset).
     last_leaders: Vec<(usize, PartitionIndex, Offset)>,
     /// The highest high watermark that a leader of each partition can have reached in the step in which it vanished.
@@ -134,6 +137,7 @@ pub struct Monitor {
 pub struct ReplicaState {
     incarnation: u64,
     seen_at: Duration,
+    pub local_start: Offset,
     pub end: Offset,
     flushed_end: Offset,
     pub high_watermark: Offset,
@@ -200,6 +204,11 @@ impl Monitor {
     /// Returns the highest high watermark that any replica of a partition can have had.
     pub fn max_high_watermark(&self, index: PartitionIndex) -> Offset {
         self.committed.get(&index).max(self.unobserved_commits.get(&index)).copied().unwrap_or_default()
+    }
+
+    /// Returns the offset below which no replica of a partition needs the records, because the store has them.
+    pub fn remote_end(&self, index: PartitionIndex) -> Offset {
+        self.remote_ends.get(&index).copied().unwrap_or_default()
     }
 
     /// Returns the number of leader epochs observed, not counting the first epoch of each partition.
@@ -375,6 +384,9 @@ impl Monitor {
         self.unclean_elections += usize::from(elected(image) > elected(&older));
         self.removed_nodes += older.nodes().iter().filter(|node| image.nodes().get(node.id).is_none()).count();
         let Some(topic) = image.topics().named(TOPIC) else { return };
+        for (index, log) in image.remote().logs_of(topic.id) {
+            self.remote_ends.insert(index, log.end().max(self.remote_end(index)));
+        }
         for (index, now) in topic.partitions() {
             let before = older.topics().named(TOPIC).and_then(|topic| topic.partition(index));
             // A recovery of the metadata does not derive the partition from its previous version.
@@ -490,6 +502,7 @@ impl Monitor {
             predates_unclean_election: self.is_compacted && unclean_epoch > Some(partition.end_with_epoch().epoch),
             incarnation: node.incarnation,
             seen_at: self.now,
+            local_start: ends.log_start,
             end: ends.end,
             flushed_end: ends.flushed_end,
             high_watermark: partition.checkpoint()[0],
@@ -562,7 +575,8 @@ impl Monitor {
         // The high watermark drops when a reset begins, which can be several steps before the log is empty.
         let drops_to_zero = |old: Offset, new: Offset| old > Offset(0) && new == Offset(0);
         let is_emptied = drops_to_zero(before.high_watermark, now.high_watermark) || drops_to_zero(before.end, now.end);
-        if is_emptied && (before.may_start_over || before.predates_unclean_election) {
+        let is_in_store = before.high_watermark <= self.remote_end(index) && self.remote_ends.contains_key(&index);
+        if is_emptied && (before.may_start_over || before.predates_unclean_election || is_in_store) {
             self.emptied.insert((host, topic, index));
             return;
         }

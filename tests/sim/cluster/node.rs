@@ -23,7 +23,8 @@ use dohle::quorum::{Controller, SetOnce};
 use tokio::sync::{Notify, mpsc, oneshot};
 
 use super::recovery::{self, Recovery};
-use super::{Cluster, TOPIC, queues, security};
+use super::{Cluster, TOPIC, queues, security, tiering};
+use crate::tiered;
 use crate::world::Machine;
 
 pub const NAMES: [&str; 3] = ["n1", "n2", "n3"];
@@ -255,6 +256,9 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
         flags
             .extend(queues::node_settings(host.name).map(|it| RawSetting::from_set_arg(&it).expect("invalid setting")));
     }
+    if cluster.workload.is_tiered {
+        flags.extend(tiered::node_settings().map(|it| RawSetting::from_set_arg(&it).expect("invalid setting")));
+    }
     Box::pin(recovery::run_pending(cluster, host, world)).await;
     let config = config(host, cluster, flags);
     let starting = RunningNode::start(world, &config);
@@ -280,6 +284,7 @@ async fn run_node(cluster: &Cluster, index: usize, world: &World, stop: &Notify)
         reason = node.failed() => Err(reason.to_string()),
         () = submit_admin_ops(&broker, receiver) => unreachable!("the admin operation loop never returns"),
         () = security::accompany(cluster, index, world, &node) => unreachable!("the security task never returns"),
+        () = tiering::claim_after_recovery(cluster, host, &broker) => unreachable!("the operator never returns"),
         () = stop.notified() => {
             // Keep the handle for the checks, because the node still appends and responds while it hands over
             // leadership.

@@ -20,6 +20,8 @@ pub struct Workload {
     pub requires_txn_version_2: bool,
     /// Whether the cluster also mirrors a second one.
     pub has_mirror: bool,
+    /// Whether the cluster has an object store, and all topics that are not compacted or internal are tiered.
+    pub is_tiered: bool,
 }
 
 /// The clients that process the main topic.
@@ -55,6 +57,7 @@ impl Workload {
             is_mixed: false,
             requires_txn_version_2: false,
             has_mirror: false,
+            is_tiered: false,
         }
     }
 
@@ -78,6 +81,8 @@ impl Workload {
         let requires_txn_version_2 = rng.chance(15);
         // The mirror's operator and clients do not log in.
         let has_mirror = rng.chance(20) && protection == Protection::Open;
+        // This quarter has neither of the two seeds that `cargo test` runs.
+        let is_tiered = rng.below(4) == 1;
         Self {
             processing,
             has_topic_changes,
@@ -86,7 +91,13 @@ impl Workload {
             is_mixed: true,
             requires_txn_version_2,
             has_mirror,
+            is_tiered,
         }
+    }
+
+    /// Like `mixed`, but always with tiered topics, of which one is restored and one has unclean elections.
+    pub fn tiered(rng: &SharedRng) -> Self {
+        Self { is_tiered: true, has_topic_changes: true, ..Self::mixed(rng) }
     }
 
     /// Draws a version of the transaction protocol that the cluster accepts.
@@ -149,6 +160,8 @@ pub struct Plan {
     pub delete_grace_ms: u64,
     /// Whether an operator requests the unclean elections of the topic that may lose records, instead of its setting.
     pub requests_elections: bool,
+    /// The settings that make a topic tiered. It is empty unless the workload is.
+    pub tiering: Vec<(&'static str, &'static str)>,
 }
 
 impl Plan {
@@ -164,13 +177,26 @@ impl Plan {
             is_fsync,
             max_padding,
             segment_ms: *rng.pick(&[2_000, 6_000, 3_600_000]),
-            is_compacted: rng.chance(40),
+            is_compacted: rng.chance(40) && !workload.is_tiered,
             group_protocol: *rng.pick(&[GroupProtocol::Classic, GroupProtocol::Consumer, GroupProtocol::Mixed]),
             uses_group: rng.chance(50),
             snapshot_entries: *rng.pick(&[1, 3, 10_000]),
             delete_grace_ms,
             requests_elections: workload.is_mixed && rng.chance(50),
+            tiering: if workload.is_tiered { Self::draw_tiering(rng) } else { Vec::new() },
         }
+    }
+
+    fn draw_tiering(rng: &SharedRng) -> Vec<(&'static str, &'static str)> {
+        let local_limits =
+            [("local.retention.bytes", "0"), ("local.retention.bytes", "2000"), ("local.retention.ms", "1000")];
+        let roll_ms = *rng.pick(&["500", "1500"]);
+        vec![("remote.storage.enable", "true"), ("dohle.remote.roll.ms", roll_ms), *rng.pick(&local_limits)]
+    }
+
+    fn with_tiering(&self, mut configs: BTreeMap<&'static str, String>) -> BTreeMap<&'static str, String> {
+        configs.extend(self.tiering.iter().map(|(key, value)| (*key, (*value).to_owned())));
+        configs
     }
 
     pub fn durability(&self) -> &'static str {
@@ -178,11 +204,11 @@ impl Plan {
     }
 
     pub fn unclean_configs(&self) -> BTreeMap<&'static str, String> {
-        BTreeMap::from([
+        self.with_tiering(BTreeMap::from([
             ("min.insync.replicas", "1".to_owned()),
             ("durability", "fsync".to_owned()),
             ("unclean.leader.election.enable", (!self.requests_elections).to_string()),
-        ])
+        ]))
     }
 
     /// Returns settings for `_schemas` with which compaction removes deleted schemas and their tombstones during a run.
@@ -205,7 +231,7 @@ impl Plan {
     }
 
     pub fn topic_configs(&self) -> BTreeMap<&'static str, String> {
-        BTreeMap::from([
+        self.with_tiering(BTreeMap::from([
             ("min.insync.replicas", MIN_INSYNC.to_string()),
             ("durability", self.durability().to_owned()),
             ("segment.bytes", (1 << 20).to_string()),
@@ -215,6 +241,6 @@ impl Plan {
             ("file.delete.delay.ms", "500".to_owned()),
             // Clocks jump, so accept records with timestamps in the future.
             ("message.timestamp.after.max.ms", i64::MAX.to_string()),
-        ])
+        ]))
     }
 }

@@ -84,6 +84,7 @@ pub async fn create_and_delete(cluster: &Cluster, client: &Client, rng: SharedRn
 
 fn topic_spec(plan: &Plan) -> TopicSpec {
     let mut configs = plan.topic_configs();
+    configs.remove("remote.storage.enable"); // a compacted topic cannot be tiered
     let others = [("cleanup.policy", "compact"), ("delete.retention.ms", DELETE_RETENTION_MS), ("segment.ms", "200")];
     configs.extend(others.map(|(name, value)| (name, value.to_owned())));
     TopicSpec { name: Text::from_static(NAME), partitions: 1, replication_factor: NAMES.len() as i16, configs }

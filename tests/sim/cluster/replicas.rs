@@ -4,13 +4,13 @@
 //! - Below its high watermark, every replica has exactly the batches committed at those offsets (I6, I10).
 //! - Every ISR or ELR member has all committed batches (I7), unless the monitor excuses it. With `durability=fsync`
 //!   they must be synced, so that they would survive a power failure on all machines. This also applies while the node
-//!   is down.
-//! - At the end of the run, all replicas hold the same bytes (I10).
+//!   is down. It does not apply to the batches that are in a committed remote segment (I37).
+//! - At the end of the run, all replicas hold the same bytes (I10). Those of a tiered topic may begin at other offsets.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use dohle::base::ids::PartitionIndex;
+use dohle::base::ids::{Offset, PartitionIndex};
 
 use super::monitor::Monitor;
 use super::node::{NAMES, NodeHost};
@@ -66,7 +66,7 @@ impl LogChecker {
         let logs = current(logs_on(&host.machine.disk), i, monitor);
         for (index, _) in monitor.partitions() {
             let Some(replica) = monitor.replica(i, index) else { continue };
-            let (batches, error) = batches_of(&logs, index);
+            let (batches, error) = batches_of(&logs, index, replica.local_start);
             violations.extend(error.map(|error| format!("log of partition {index} on {}: {error}", host.name)));
             let committed = batches.iter().filter(|batch| batch.next <= replica.high_watermark.0);
             let error = merge_committed(self.batches.entry(index).or_default(), committed);
@@ -82,10 +82,12 @@ impl LogChecker {
         let copies = split_by_log_dir(logs);
         let mut violations = Vec::new();
         for (index, known) in self.batches.iter().filter(|(index, _)| monitor.must_be_complete(i, TOPIC, **index)) {
+            let remote_end = monitor.remote_end(*index);
             let first_missing = |logs: &Logs| {
-                let (batches, _) = batches_of(logs, *index);
+                let (batches, _) = batches_of(logs, *index, remote_end);
                 let present: BTreeMap<i64, BatchId> = batches.iter().map(|batch| (batch.base, *batch)).collect();
-                known.values().find(|batch| present.get(&batch.base) != Some(*batch)).copied()
+                let mut needed = known.values().filter(|batch| batch.next > remote_end.0);
+                needed.find(|batch| present.get(&batch.base) != Some(*batch)).copied()
             };
             // The empty copy stands in for a host that has no files at all.
             let no_files = Logs::new();
@@ -120,12 +122,15 @@ fn merge_committed<'a>(
 }
 
 /// Checks that all replicas of a partition hold the same bytes. Call this only after all followers have caught up.
-pub fn check_identical(hosts: &[&NodeHost]) -> Result<(), String> {
+pub fn check_identical(hosts: &[&NodeHost], is_tiered: bool) -> Result<(), String> {
     for (topic, partitions) in [(TOPIC, PARTITIONS), (UNCLEAN, 1)] {
         let logs: Vec<_> = hosts.iter().map(|host| logs_of(topic, &host.machine.disk)).collect();
         for index in (0..partitions).map(PartitionIndex) {
             for (i, log) in logs.iter().enumerate().skip(1) {
-                if bytes_of(log, index) != bytes_of(&logs[0], index) {
+                let (bytes, first) = (bytes_of(log, index), bytes_of(&logs[0], index));
+                let has_same_tail = bytes.ends_with(&first) || first.ends_with(&bytes);
+                let is_same = if is_tiered { has_same_tail } else { bytes == first };
+                if !is_same {
                     let (one, other) = (hosts[0].name, hosts[i].name);
                     return Err(format!("the logs of {topic}-{index} on {one} and {other} differ"));
                 }
@@ -221,11 +226,21 @@ fn bytes_of(logs: &Logs, index: PartitionIndex) -> Vec<u8> {
     segments.concat()
 }
 
-/// Returns the batches of a log, and a description of the first corruption in it, if any.
-fn batches_of(logs: &Logs, index: PartitionIndex) -> (Vec<BatchId>, Option<String>) {
+/// Returns the base offset that the name of a segment file starts with.
+fn base_of(path: &Path) -> Option<Offset> {
+    let (base, _) = path.file_name()?.to_str()?.split_once('.')?;
+    base.parse().ok().map(Offset)
+}
+
+/// Returns the batches of a log, and a description of the first corruption in it, if any. Skips the segments before the
+/// one that holds `from`, because a gap may follow those that a tiered log has yet to delete.
+fn batches_of(logs: &Logs, index: PartitionIndex, from: Offset) -> (Vec<BatchId>, Option<String>) {
     let Some(segments) = logs.get(&index) else { return (Vec::new(), None) };
     if !segments.keys().any(|path| path.to_string_lossy().ends_with(SWAP_SUFFIX)) {
-        return parse_batches(&bytes_of(logs, index));
+        let first = segments.keys().filter_map(|path| base_of(path)).filter(|base| *base <= from).max();
+        let kept = segments.iter().filter(|(path, _)| base_of(path) >= first);
+        let kept: Vec<&[u8]> = kept.map(|(_, bytes)| bytes.as_slice()).collect();
+        return parse_batches(&kept.concat());
     }
     let (mut all, mut violations) = (BTreeMap::new(), None);
     for (batches, error) in segments.values().map(|bytes| parse_batches(bytes)) {

@@ -198,7 +198,7 @@ fn check_copies(mirroring: &Mirroring, partition: &PromotedPartition) -> Result<
     let PromotedPartition { topic, index, final_end, skipped_to } = partition;
     let original = mirroring.source.log(topic, *index);
     let deleted = mirroring.history.borrow().deletions.get(&(topic.clone(), *index)).copied().unwrap_or_default();
-    let compare = |copy: &ObservedLog| {
+    let compare = |copy: &ObservedLog, local_start: Offset| {
         // A follower may not have committed everything yet.
         let until = copy.next.min(*final_end);
         if topic == STATE {
@@ -210,13 +210,17 @@ fn check_copies(mirroring: &Mirroring, partition: &PromotedPartition) -> Result<
                 copy.start
             ));
         }
-        compare_batches(&original, copy, deleted, until)
+        compare_batches(&original, copy, deleted.max(local_start), until)
     };
 
     let subject = format!("{topic}-{index}, promoted at {final_end},");
-    compare(&mirroring.mirror.log(topic, *index)).map_err(|reason| format!("{subject} is no copy: {reason}"))?;
+    compare(&mirroring.mirror.log(topic, *index), Offset(0))
+        .map_err(|reason| format!("{subject} is no copy: {reason}"))?;
     for (node, replica) in mirroring.mirror.replicas(topic, *index) {
-        compare(&ObservedLog::of(&replica)).map_err(|reason| format!("{subject} differs on node {node}: {reason}"))?;
+        // The store has the earlier batches of a tiered topic.
+        let local_start = replica.replay_range(None).log_start;
+        compare(&ObservedLog::of(&replica), local_start)
+            .map_err(|reason| format!("{subject} differs on node {node}: {reason}"))?;
     }
     Ok(())
 }

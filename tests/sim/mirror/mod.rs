@@ -38,7 +38,7 @@ use turmoil::Sim;
 use crate::world::rng::SharedRng;
 use crate::world::trace::Trace;
 use checks::History;
-pub use operator::operate;
+pub use operator::{operate, tier_topics};
 pub use site::{Site, node_flags};
 pub use suite::{COVERAGE, run};
 
@@ -55,6 +55,8 @@ const FRAGILE: &str = "m-fragile";
 
 /// The topics that exist before the mirror does.
 const INITIAL_TOPICS: [&str; 4] = [INPUT, MIDDLE, OUTPUT, STATE];
+/// The topics that are tiered on both sides, if the clusters have a store.
+const TIERED_TOPICS: [&str; 3] = [INPUT, MIDDLE, OUTPUT];
 /// The number of partitions of each initial topic.
 const PARTITIONS: i32 = 2;
 
@@ -237,6 +239,14 @@ impl Mirroring {
 
 pub fn has_initial_topics(image: &Image) -> bool {
     INITIAL_TOPICS.iter().all(|name| image.topics().named(name).is_some())
+}
+
+pub fn has_tiered_topics(image: &Image) -> bool {
+    TIERED_TOPICS.iter().all(|name| is_tiered(image, name))
+}
+
+fn is_tiered(image: &Image, name: &str) -> bool {
+    image.topics().named(name).is_some_and(|topic| image.configs().is_tiering_enabled(topic.id))
 }
 
 fn partitions() -> impl Iterator<Item = PartitionIndex> {

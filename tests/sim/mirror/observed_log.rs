@@ -50,7 +50,11 @@ impl ObservedLog {
     /// Adds the batches that a replica has committed beyond `next`.
     pub fn read_from(&mut self, replica: &Partition) {
         let range = replica.replay_range(None);
-        self.start = self.start.max(range.log_start);
+
+        // A tiered follower can learn of its leader's local start before its metadata has a remote log.
+        let is_tiered = replica.settings().tiering.is_enabled;
+        let start = if is_tiered { replica.remote_log().unwrap_or_default().start } else { range.log_start };
+        self.start = self.start.max(start);
         self.end = self.end.max(range.log_end);
         if self.next < range.log_start {
             // The markers of the open transactions may be among the deleted batches.

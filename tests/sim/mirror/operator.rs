@@ -21,8 +21,9 @@ use super::checks::{self, PromotedPartition};
 use super::clients::{self, Clients, STAGES};
 use super::site::TOPIC_PREFIX;
 use super::{
-    Handover, INITIAL_TOPICS, INPUT, LATE, MIDDLE, Mirroring, OUTPUT, PARTITIONS, RETRY_BACKOFF, STATE, Site, acls,
-    has_initial_topics, partitions, reversal, run_with_background, single_topic,
+    Handover, INITIAL_TOPICS, INPUT, LATE, MIDDLE, Mirroring, OUTPUT, PARTITIONS, RETRY_BACKOFF, STATE, Site,
+    TIERED_TOPICS, acls, has_initial_topics, is_tiered, partitions, poll_until, reversal, run_with_background,
+    single_topic,
 };
 use crate::hosts::node_at;
 use crate::world::rng::SharedRng;
@@ -162,6 +163,18 @@ pub async fn create_topic(mirroring: &Mirroring, name: &'static str, partitions:
     while let Err(error) = mirroring.source.client().create_topic(&topic, CREATION_TIMEOUT).await {
         mirroring.trace.event(format_args!("failed to create {name}: {error}"));
         sleep(RETRY_BACKOFF).await;
+    }
+}
+
+/// Switches tiering on for the existing topics of both clusters. A mirror does not copy these settings.
+pub async fn tier_topics(mirroring: Rc<Mirroring>, settings: Vec<(&'static str, &'static str)>) {
+    let set = |(key, value): &(&str, &str)| ((*key).to_owned(), ConfigOperation::Set((*value).to_owned()));
+    for site in [&mirroring.source, &mirroring.mirror] {
+        poll_until(|| has_initial_topics(&site.image())).await;
+        for name in TIERED_TOPICS {
+            let change = AlterConfigs::new(ConfigTarget::Topic(name.to_owned()), settings.iter().map(set).collect());
+            site.reconcile(|image| (!is_tiered(image, name)).then(|| Command::AlterConfigs(change.clone()))).await;
+        }
     }
 }
 

@@ -127,7 +127,7 @@ impl Site {
 
     /// Returns the start offset of a partition's leader, or 0 while it has none.
     pub fn start(&self, name: &str, index: PartitionIndex) -> Offset {
-        self.leader(name, index).map(|leader| leader.replay_range(None).log_start).unwrap_or_default()
+        self.leader(name, index).map(|leader| leader.start()).unwrap_or_default()
     }
 
     /// Returns whether a partition has a leader whose log ends at or before `offset`.

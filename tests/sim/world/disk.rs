@@ -188,6 +188,19 @@ impl SimDisk {
         self.lock().calls_left = Some(calls);
     }
 
+    /// Fills a new disk with what processes see on `original` now, as a snapshot of its volume does.
+    pub fn copy_from(&self, original: &Self) {
+        let original = original.lock();
+        let mut state = self.lock();
+        state.names = original.names.clone();
+        state.durable_names = original.names.clone();
+        state.next_file = original.next_file;
+        for (file, FileContent { current, .. }) in &original.files {
+            let content = FileContent { current: current.clone(), synced: current.clone(), ..FileContent::default() };
+            state.files.insert(*file, content);
+        }
+    }
+
     /// Replaces the disk with an empty one.
     pub fn wipe(&self) {
         let mut state = self.lock();

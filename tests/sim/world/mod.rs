@@ -8,13 +8,15 @@ pub mod logs;
 pub mod network;
 pub mod pause;
 pub mod process;
+pub mod remote_store;
 pub mod rng;
 pub mod store;
 pub mod trace;
 
+use std::collections::BTreeMap;
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use dohle::base::World;
 use dohle::base::executor::{FailureSignal, LocalTaskFactory};
@@ -23,6 +25,7 @@ use tokio::sync::mpsc;
 
 use disk::SimDisk;
 use pause::{DiskGates, Gate};
+use remote_store::SimStore;
 use rng::SharedRng;
 use trace::Trace;
 
@@ -37,6 +40,8 @@ pub struct Machine {
     pub disk_gates: DiskGates,
     pub sent: Arc<network::SentCounts>,
     pub damage: network::Damage,
+    remote_store: OnceLock<SimStore>,
+    aliases: OnceLock<BTreeMap<&'static str, &'static str>>,
     clock_offset_ms: Arc<AtomicI64>,
     sync_latency_ms: Arc<AtomicU64>,
     stall_rng: Option<Arc<SharedRng>>,
@@ -57,6 +62,8 @@ impl Machine {
             disk_gates: DiskGates::default(),
             sent: Arc::default(),
             damage: network::Damage::default(),
+            remote_store: OnceLock::new(),
+            aliases: OnceLock::new(),
             clock_offset_ms,
             sync_latency_ms: Arc::default(),
             stall_rng: None,
@@ -75,6 +82,16 @@ impl Machine {
     /// Limits the bandwidth of each of the machine's connections.
     pub fn with_bandwidth(self, bytes_per_ms: u64) -> Self {
         Self { bytes_per_ms: Some(bytes_per_ms), ..self }
+    }
+
+    /// Lets the machine's later processes reach an object store.
+    pub fn connect_store(&self, store: &SimStore) {
+        assert!(self.remote_store.set(store.clone()).is_ok(), "a machine has only one store");
+    }
+
+    /// Makes the machine's later processes resolve each key of `aliases` to the host that is its value.
+    pub fn set_aliases(&self, aliases: BTreeMap<&'static str, &'static str>) {
+        assert!(self.aliases.set(aliases).is_ok(), "a machine's aliases do not change");
     }
 
     /// Sets the latency of each log sync. It is added to the random delays of [`Self::with_disk_stalls`].
@@ -108,6 +125,10 @@ impl Machine {
     fn boot(&self, spawner: Option<mpsc::Sender<LocalTaskFactory>>) -> World {
         let disk = Arc::new(self.disk.new_process_handle());
         self.gate.open();
+        let object_stores: Arc<dyn ObjectStoreFactory> = match self.remote_store.get() {
+            Some(store) => Arc::new(store.clone()),
+            None => Arc::new(NoObjectStores),
+        };
         World {
             network: Arc::new(network::SimNetwork {
                 host: self.name.clone(),
@@ -116,9 +137,10 @@ impl Machine {
                 gate: self.gate.clone(),
                 sent: Arc::clone(&self.sent),
                 damage: self.damage.clone(),
+                aliases: self.aliases.get().cloned().unwrap_or_default(),
             }),
             stores: Arc::new(store::JournalStores { disk: disk.clone() }),
-            object_stores: Arc::new(NoObjectStores),
+            object_stores,
             disk,
             executor: Arc::new(process::SimExecutor {
                 gate: self.gate.clone(),

@@ -3,6 +3,7 @@
 //! Bandwidth can also be limited, so that large messages take longer than small ones, and the bytes that a
 //! machine sends can be damaged.
 
+use std::collections::BTreeMap;
 use std::future::Future;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -31,6 +32,8 @@ pub struct SimNetwork {
     pub gate: Gate,
     pub sent: Arc<SentCounts>,
     pub damage: Damage,
+    /// The hosts that some names lead to instead of their own, as in a separate network that has the same names.
+    pub aliases: BTreeMap<&'static str, &'static str>,
 }
 
 /// A sequence of bytes that a machine replaces with another one of the same length, in all that it sends from a port.
@@ -91,6 +94,9 @@ impl Network for SimNetwork {
 
     fn connect<'a>(&'a self, to: &'a str) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async move {
+            let aliased =
+                to.split_once(':').and_then(|(host, port)| Some(format!("{}:{port}", self.aliases.get(host)?)));
+            let to = aliased.as_deref().unwrap_or(to);
             let connected = TcpStream::connect(to).await;
             self.trace.event(format_args!("connect {to} {}", if connected.is_ok() { "ok" } else { "refused" }));
             Ok(SimStream::wrap(connected?, self))

@@ -13,7 +13,7 @@ mod deliveries;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dohle::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex};
+use dohle::base::ids::{LeaderEpoch, NodeId, Offset, PartitionIndex, TopicId};
 use dohle::client::{
     Acknowledgement, ClientError, Consumer, KafkaCluster as Client, ShareDelivery, ShareMember, TopicPartition,
 };
@@ -296,6 +296,13 @@ async fn fetch_until_error(cluster: &Cluster, client: &Client, host: usize) -> R
             let index = PartitionIndex(data.partition_index);
             if data.error_code == ErrorCode::OffsetOutOfRange {
                 cluster.report_violation(format!("{reader} got OFFSET_OUT_OF_RANGE in partition {index}"));
+            }
+            if data.error_code == ErrorCode::NotLeaderOrFollower && cluster.workload.is_tiered {
+                // Only the leader serves remote records, and this reader never moves to it.
+                let running = cluster.hosts[host].node();
+                if let Some(replica) = running.and_then(|it| it.broker.partition(TopicId(topic_id), index).ok()) {
+                    cluster.history().skip_to(reader, index, replica.replay_range(None).log_start);
+                }
             }
             let mut bytes = data.records.as_ref().map(|records| records.bytes().clone()).unwrap_or_default();
             while let Ok(batch) = Batch::split_from(&mut bytes) {
