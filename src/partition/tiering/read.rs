@@ -140,3 +140,6 @@ pub(super) fn read_sequentially(
     let aborted = chunk.list_aborted(request.from, slice.next);
     Ok((slice, aborted))
 }
+
+#[cfg(test)]
+mod tests;
