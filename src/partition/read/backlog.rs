@@ -24,6 +24,9 @@ const EXPIRING_PERCENT: u8 = 80;
 /// share of the cache.
 const REMOTE_OWNER: &str = "(group lag)";
 
+/// The owner of the reads of mirrors from the store, which come all at once after a failover.
+const MIRROR_OWNER: &str = "(mirrors)";
+
 /// The offsets of a partition that matter to all of its consumers.
 pub(crate) struct LogBounds {
     pub start: Offset,
@@ -128,8 +131,8 @@ impl Partition {
         Ok(search(fetched.loaded().0, &fetched.aborted, from))
     }
 
-    /// Returns the header of the first committed batch that ends at or after `offset`, or `None` if only the store has
-    /// it. Blocks on disk I/O.
+    /// Returns the header of the first committed batch that ends at or after `offset`. Blocks on disk I/O, and fails
+    /// with `RemotePending` while it loads a batch that only the store has.
     pub(crate) fn read_header(&self, offset: Offset) -> Result<Option<BatchHeader>, PartitionError> {
         let spec = FetchSpec {
             offset,
@@ -140,8 +143,14 @@ impl Partition {
             isolation: Isolation::ReadUncommitted,
         };
         let (reading, fetched) = self.begin_fetch(&spec, None, false)?;
+        let parse_first = |parts: &[Bytes]| parts.first().and_then(|part| BatchHeader::parse(part).ok());
+        if fetched.remote.is_some() {
+            let owner = Owner::new(MIRROR_OWNER);
+            let records = self.try_read_remote(offset, READ_BYTES, Requester { owner: &owner, watch: None })?;
+            return Ok(records.and_then(|(slice, _)| parse_first(&slice.parts)));
+        }
         let fetched = load_headers(self.finish_locate(reading, fetched)?)?;
-        Ok(fetched.loaded().0.first().and_then(|part| BatchHeader::parse(part).ok()))
+        Ok(parse_first(fetched.loaded().0))
     }
 }
 

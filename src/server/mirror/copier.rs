@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot::error::TryRecvError;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 use tracing::{error, warn};
 
 use super::decision::{Cursor, Decision, Fetched, RangeDecision, Surroundings};
@@ -23,7 +23,7 @@ use crate::base::ids::{Offset, ProducerId, TopicId};
 use crate::client::TopicPartition;
 use crate::metadata::mirrors::{MirrorProgress, MirrorStop, StopReason};
 use crate::partition::{MirrorPosition, Partition, PartitionError};
-use crate::record::Batch;
+use crate::record::{Batch, BatchHeader};
 
 /// A partition is not fetched while more than this is uncommitted, so that its followers stay in sync.
 const MAX_UNCOMMITTED_BYTES: usize = 8 * 1024 * 1024;
@@ -31,6 +31,9 @@ const MAX_UNCOMMITTED_APPENDS: usize = 32;
 
 /// The least time between two reports that change only `complete_at` (M5).
 const COMPLETE_AT_INTERVAL: Duration = Duration::from_secs(2);
+
+/// How often a copier looks for its last batch while that is being read from remote storage.
+const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The task that copies one partition.
 pub(super) struct Copier {
@@ -151,8 +154,23 @@ impl Copier {
         if progress.complete_at.is_none() {
             progress = self.led.record(MirrorProgress { complete_at: Some(self.now()), ..progress }).await?;
         }
-        let last = self.led.run_on_disk(move |partition| partition.read_header(position.end.plus(-1))).await?;
+        let last = self.read_header(position.end.plus(-1)).await?;
         Ok(Cursor::new(position, progress, last))
+    }
+
+    /// Reads the header of the last batch, for the comparison of rule M3. In a quiet tiered partition, only the store
+    /// has that batch. The wait ends with the store's response or its deadline.
+    async fn read_header(&self, offset: Offset) -> Result<Option<BatchHeader>, HintedError> {
+        loop {
+            let read = move |partition: &Arc<Partition>| match partition.read_header(offset) {
+                Err(PartitionError::RemotePending) => Ok(None),
+                result => result.map(Some),
+            };
+            if let Some(header) = self.led.run_on_disk(read).await? {
+                return Ok(header);
+            }
+            sleep(REMOTE_POLL_INTERVAL).await;
+        }
     }
 
     /// Forgets the appends that have been committed, and waits for more of them while too much is uncommitted.
