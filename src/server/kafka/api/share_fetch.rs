@@ -1,7 +1,8 @@
 //! ShareFetch (78), versions 1-2. Applies a share consumer's acknowledgements, and then locks records for it.
 //!
 //! The response is delayed until a record can be locked, a partition has an error, or `max_wait_ms` has passed.
-//! `min_bytes` and `batch_size` are ignored. Session epoch 0 opens a session, and -1 closes it.
+//! A failure of remote storage does not end the wait. `min_bytes` and `batch_size` are ignored. Session epoch 0 opens a
+//! session, and -1 closes it.
 //!
 //! Errors:
 //! - SHARE_SESSION_NOT_FOUND, also for the session of another principal. INVALID_SHARE_SESSION_EPOCH.
@@ -152,7 +153,7 @@ async fn wait_for_records(
 ) -> Outcomes {
     loop {
         let outcomes = acquire(context, session, keys, request).await;
-        if !outcomes.is_empty() || keys.is_empty() || deadline <= Instant::now() {
+        if ends_wait(&outcomes) || keys.is_empty() || deadline <= Instant::now() {
             return outcomes;
         }
         tokio::select! {
@@ -165,6 +166,12 @@ async fn wait_for_records(
             return outcomes;
         }
     }
+}
+
+/// Returns whether to respond at once. A failure of remote storage can last for days, and clients would repeat their
+/// request without a pause, so it is reported only with other results or at the deadline.
+fn ends_wait(outcomes: &[(PartitionKey, Result<Acquisition, PartitionError>)]) -> bool {
+    outcomes.iter().any(|(_, outcome)| !matches!(outcome, Err(PartitionError::RemoteUnavailable)))
 }
 
 /// Reads the partitions in turn until the request's limits are reached.
@@ -237,4 +244,17 @@ fn to_response(
         ..Default::default()
     });
     ShareFetchResponse { responses: responses.collect(), node_endpoints: endpoints.collect(), ..Default::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_of_remote_storage_alone_does_not_end_the_wait() {
+        let failure = |error| ((TopicId::default().0, 0), Err(error));
+        assert!(!ends_wait(&[]));
+        assert!(!ends_wait(&[failure(PartitionError::RemoteUnavailable)]));
+        assert!(ends_wait(&[failure(PartitionError::RemoteUnavailable), failure(PartitionError::UnknownTopicId)]));
+    }
 }
