@@ -26,6 +26,9 @@ pub(super) const MAX_POSITIONS: usize = 100_000;
 /// How long a record that was found is assumed to stay. Compaction can remove it.
 const RECORD_REUSE_MS: u64 = 60_000;
 
+/// The same for a record that is only in remote storage. It is never compacted, and each search downloads a block.
+const REMOTE_RECORD_REUSE_MS: u64 = 24 * 60 * 60 * 1_000;
+
 /// The groups of this broker's coordinators, and their positions.
 #[derive(Default)]
 pub(super) struct CoordinatorState {
@@ -72,6 +75,8 @@ struct Cursor {
     timestamp_ms: Option<i64>,
     /// The time until which the leader need not look for that record again.
     reuse_until: Option<Millis>,
+    /// Whether only remote storage has `offset`.
+    is_remote: bool,
     /// The last measurement that found no record, and the first one since then that found one.
     caught_up_at: Option<Millis>,
     behind_since: Option<Millis>,
@@ -250,10 +255,12 @@ impl Measurement {
         let mut queries = BTreeMap::<NodeId, Vec<BacklogQuery>>::new();
         for (key, leader) in led {
             let cursors = self.cursors.get(&key).into_iter().flat_map(BTreeMap::values);
+            let remote_offset = cursors.clone().filter(|cursor| cursor.is_remote).map(|cursor| cursor.offset).min();
             let searched = cursors.filter(|cursor| cursor.reuse_until.is_none());
             let (offsets, owners): (Vec<i64>, Vec<u32>) = searched.map(|cursor| (cursor.offset, cursor.owner)).unzip();
             let (topic, partition) = key;
-            let query = BacklogQuery { topic_id: Bytes::copy_from_slice(&topic.0.0), partition, offsets, owners };
+            let topic_id = Bytes::copy_from_slice(&topic.0.0);
+            let query = BacklogQuery { topic_id, partition, offsets, owners, remote_offset };
             queries.entry(leader).or_default().push(query);
         }
         queries
@@ -353,11 +360,13 @@ impl Cursor {
             self.behind_since = None;
         }
         self.timestamp_ms = search.timestamp_ms;
+        self.is_remote = self.offset < backlog.remote_only_end;
         if search.timestamp_ms.is_some() {
             self.behind_since.get_or_insert(now);
 
             // A record at or after the last stable offset may still be aborted.
-            self.reuse_until = (search.offset < backlog.last_stable_offset).then(|| now.plus(RECORD_REUSE_MS));
+            let reuse_ms = if self.is_remote { REMOTE_RECORD_REUSE_MS } else { RECORD_REUSE_MS };
+            self.reuse_until = (search.offset < backlog.last_stable_offset).then(|| now.plus(reuse_ms));
         } else if search.offset >= backlog.end_offset {
             self.caught_up_at = Some(now);
             self.behind_since = None;

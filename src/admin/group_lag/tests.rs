@@ -109,6 +109,15 @@ fn a_record_is_not_read_again_for_each_measurement() {
 }
 
 #[test]
+fn a_remote_record_is_not_downloaded_again_but_its_expiry_is_still_queried() {
+    let remote = |query: &BacklogQuery| Some(Backlog { remote_only_end: 8, ..old_records(query)? });
+    let first = measure(billing(0, 0), None, 0, remote);
+    let (_, queries) = Measurement::plan(&healthy_image(), billing(0, 0), Some(&first), Millis(LONG_MS));
+    let query = queries.values().flatten().find(|query| query.partition == 0).unwrap();
+    assert_eq!((query.offsets.len(), query.remote_offset), (0, Some(4)));
+}
+
+#[test]
 fn a_transaction_blocks_a_group_that_could_not_commit_yet() {
     let blocked = |query: &BacklogQuery| {
         Some(Backlog { last_stable_offset: 0, blocker: Some(Blocker::default()), ..old_records(query)? })

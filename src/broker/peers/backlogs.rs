@@ -52,7 +52,8 @@ impl Peers<'_> {
             consume_budget().await;
             let Ok(topic) = parse_topic_id(&query.topic_id) else { continue };
             let Ok(partition) = self.broker.partition(topic, PartitionIndex(query.partition)) else { continue };
-            let oldest_position = Offset(query.offsets.iter().copied().min().unwrap_or(i64::MAX));
+            let oldest_position =
+                Offset(query.offsets.iter().copied().chain(query.remote_offset).min().unwrap_or(i64::MAX));
             let Ok(bounds) = partition.bounds(oldest_position) else { continue };
 
             let mut searches = Vec::with_capacity(query.offsets.len());
@@ -144,6 +145,7 @@ fn to_backlog(query: BacklogQuery, bounds: &LogBounds, searches: Vec<RecordSearc
         expiring_by_time: bounds.expiring_by_time.0,
         expiring_by_size: bounds.expiring_by_size.0,
         searches,
+        remote_only_end: bounds.remote_only_end.0,
     }
 }
 

@@ -30,6 +30,8 @@ const MIRROR_OWNER: &str = "(mirrors)";
 /// The offsets of a partition that matter to all of its consumers.
 pub(crate) struct LogBounds {
     pub start: Offset,
+    /// The records before this offset are only in the store. It is 0 if there are none.
+    pub remote_only_end: Offset,
     pub high_watermark: Offset,
     pub last_stable: Offset,
     /// The producer whose open transaction holds back `last_stable`, and the milliseconds since it last appended.
@@ -69,6 +71,7 @@ impl Partition {
             Retention { ms: None, bytes: retention.bytes.map(|bytes| bytes / 100 * u64::from(EXPIRING_PERCENT)) };
         let mut bounds = LogBounds {
             start: state.start(),
+            remote_only_end: Offset(0),
             high_watermark,
             last_stable,
             blocker,
@@ -80,6 +83,7 @@ impl Partition {
         let Some(range) = state.remote_range(self, leader_epoch) else { return Ok(bounds) };
         let local_bytes = state.log.size();
         drop(state);
+        bounds.remote_only_end = range.local_start;
 
         // Unless a local segment is expiring, the log has returned its own start, which says nothing about the store.
         let is_behind = oldest_position < range.local_start;
