@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_adopted_unless_the_log_contradicts_it() {
+    fn a_list_is_adopted_unless_a_later_leader_has_contradicted_it() {
         let committed = RemoteSegments { end: Offset(110), ..RemoteSegments::default() };
         let remote = Some(RemoteLog { segments: Some(committed), ..RemoteLog::default() });
         for (case, log, expected) in [
@@ -156,8 +156,10 @@ mod tests {
             ("is empty", history(0, 0, &[]), [true, false]),
             ("ends before it", history(0, 10, &[(0, 0)]), [true, false]),
             ("starts after it", history(110, 120, &[(4, 110)]), [true, false]),
-            ("has diverged", history(0, 120, &[(1, 0), (2, 60)]), [false, false]),
-            ("is shorter and has diverged", history(0, 70, &[(1, 0)]), [false, false]),
+            ("has missed a leader", history(0, 120, &[(1, 0), (2, 60)]), [true, false]),
+            ("is shorter and has missed a leader", history(0, 70, &[(1, 0)]), [true, false]),
+            ("has replaced its records", history(0, 120, &[(1, 0), (4, 60)]), [false, false]),
+            ("has won an election since", history(0, 120, &[(1, 0), (4, 120)]), [false, false]),
             ("has a longer remote log", LogHistory { remote, ..history(100, 120, &[(4, 100)]) }, [false, false]),
         ] {
             let accepted = [false, true].map(|must_continue| log.accepts(&list(), Offset(100), must_continue));

@@ -22,7 +22,7 @@ use crate::partition::{
     AckSink, BrokerContext, Partition, PartitionError, ProducerLoader, RestartStep, SendQueue, StartState, TargetRole,
     TopicSettings,
 };
-use crate::record::{Batch, BatchBuilder};
+use crate::record::{AbortedTransaction, Batch, BatchBuilder};
 use crate::remote::{RemoteAccess, SegmentList, SegmentWriter};
 use crate::replication_rules::StreamId;
 use crate::replication_rules::effect::{Ack, FollowerId, OpenRequest, OpenResponse};
@@ -85,12 +85,16 @@ impl Replica {
 
     /// Recovers the log after a crash, and follows.
     fn recover(&mut self) {
+        self.recover_from(LastShutdown::MissedSync, Offset(0));
+    }
+
+    fn recover_from(&mut self, shutdown: LastShutdown, recovery_point: Offset) {
         self.disk.crash_at(None, false);
         let context = context();
         let mut loader = ProducerLoader::new(context.moment());
         let params = RecoveryParams {
-            shutdown: LastShutdown::MissedSync,
-            recovery_point: Offset(0),
+            shutdown,
+            recovery_point,
             log_start: self.checkpointed_start,
             txn_indexes: TxnIndexCount::default(),
         };
@@ -183,6 +187,7 @@ fn settings() -> TopicSettings {
     let (node, _) = config::load(None, [], &[]);
     let mut settings = TopicSettings::resolve(TOPIC, &Image::default(), ME, &node);
     settings.log.is_tiered = true;
+    settings.tiering.is_enabled = true;
     settings
 }
 
@@ -243,6 +248,35 @@ fn a_leader_with_an_empty_log_continues_the_remote_log_and_its_producers() {
 
     assert_eq!(replica.respond(Offset(0)), OpenResponse::NotReady, "this follower does not know of the upload");
     assert!(matches!(replica.respond(REMOTE_END), OpenResponse::Ok { .. }));
+}
+
+#[test]
+fn a_crash_before_the_local_start_is_checkpointed_does_not_look_like_a_divergence() {
+    let mut replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
+    replica.partition.lock().log.roll(WallMillis(0)).unwrap();
+    let mut tail = batch(PRODUCER, 4);
+    tail.assign(REMOTE_END, REMOTE_EPOCH);
+    let header = DataHeader { stream: STREAM, leader_epoch: EPOCH, base_offset: REMOTE_END };
+    let marks = Watermarks { high_watermark: Offset(5), log_start: REMOTE_END };
+    replica.partition.on_data(&header, marks, &[tail]).unwrap();
+    replica.partition.lock().log.store_epochs();
+    replica.partition.flush(|_| {}).unwrap();
+
+    // Recovery does not scan the flushed segment, so the first epoch stays above the old start.
+    replica.recover_from(LastShutdown::Crash, Offset(5));
+    assert_eq!((replica.partition.log_ends().log_start, replica.partition.epoch_at(Offset(3))), (Offset(0), None));
+    replica.lead();
+    assert!(replica.restart().unwrap().is_empty(), "the record that is not in the store must be kept");
+    assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: EPOCH, offset: Offset(5) });
+}
+
+#[test]
+fn a_replica_needs_no_store_once_its_remote_records_are_given_up() {
+    let mut replica = Replica::new();
+    replica.partition.lock().settings.tiering.is_enabled = false;
+    replica.lead();
+    assert_eq!(replica.restart().unwrap(), [RestartStep::Reset(REMOTE_END)]);
+    assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: EPOCH, offset: REMOTE_END });
 }
 
 #[test]
@@ -347,9 +381,9 @@ fn a_wholly_tiered_replica_needs_no_store_after_a_power_loss() {
     }
 }
 
-#[tokio::test]
-async fn the_state_inside_a_remote_segment_is_replayed_from_its_batches() {
-    let access = RemoteAccess::for_tests(Arc::new(MemoryStore::default()));
+/// Uploads the four batches of a transaction of `PRODUCER`, whose marker follows the remote end.
+async fn upload(store: &MemoryStore, aborted: Vec<AbortedTransaction>) -> (RemoteAccess, RemoteLog) {
+    let access = RemoteAccess::for_tests(Arc::new(store.clone()));
     let bucket = access.bucket().unwrap();
     let key = (TOPIC, INDEX);
     let id = UploadId { index: MetadataIndex(1), nonce: 1 };
@@ -360,15 +394,22 @@ async fn the_state_inside_a_remote_segment_is_replayed_from_its_batches() {
         writer.write(bytes).await.unwrap();
     }
     let snapshot = remote_state().producers;
-    let segment = writer.finish(REMOTE_END, WallMillis(0), Vec::new(), &snapshot).await.unwrap();
+    let segment = writer.finish(REMOTE_END, WallMillis(0), aborted, &snapshot).await.unwrap();
     let epochs = [EpochStart { epoch: REMOTE_EPOCH, start: Offset(0) }];
     let list = SegmentList::next(None, id, REMOTE_EPOCH, Offset(0), Some((segment, &epochs[..])));
     let segments = bucket.write_list(key, &list).await.unwrap();
     let remote = RemoteLog { version: Some(id), segments: Some(segments), ..RemoteLog::default() };
+    (access, remote)
+}
 
+#[tokio::test]
+async fn a_state_without_a_usable_snapshot_is_replayed_from_the_remote_batches() {
+    let store = MemoryStore::default();
+    let (access, remote) = upload(&store, Vec::new()).await;
     let moment = context().moment();
-    for (at, last_sequence) in [(2, 1), (4, 3)] {
-        let state = StartState::load(&access, key, remote, Offset(at), moment).await.unwrap();
+    for (at, last_sequence, loses_snapshot) in [(2, 1, false), (4, 3, false), (4, 3, true)] {
+        store.objects().retain(|key, _| !(loses_snapshot && key.ends_with(".snapshot")));
+        let state = StartState::load(&access, (TOPIC, INDEX), remote, Offset(at), moment).await.unwrap();
         let last = state.producers.last().unwrap();
         assert_eq!((state.epoch, last.last_sequence, last.txn_start), (Some(REMOTE_EPOCH), last_sequence, None));
     }
