@@ -59,7 +59,10 @@ pub(super) fn plan_leading(log: LocalLog, remote: RemoteLog) -> Option<RestartSt
 pub(super) fn has_diverged(log: LocalLog, remote: RemoteLog) -> bool {
     let Some(segments) = remote.segments.filter(|_| remote.has_records()) else { return false };
     let has_last_offset = log.start < segments.end && segments.end <= log.end;
-    has_last_offset && log.epoch_at_remote_end != Some(segments.last_epoch)
+
+    // A crash can bring back an older local start, but not the epochs that were dropped when the start moved. The log
+    // had then followed a leader's local start to the remote end, so an unknown epoch is no sign of a divergence.
+    has_last_offset && log.epoch_at_remote_end.is_some_and(|epoch| epoch != segments.last_epoch)
 }
 
 /// Returns whether the log is empty, and lacks the producer state of the visible records before it. A reset leaves such
