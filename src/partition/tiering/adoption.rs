@@ -4,12 +4,15 @@
 //! committed in the partition (T3), and its objects were written before it (T1).
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
 
 use crate::base::ids::{LeaderEpoch, Offset};
 use crate::log::EpochStart;
 use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
 use crate::partition::state::Partition;
-use crate::remote::{ObjectKind, RemoteAccess, RemoteError, RemoteObject, SegmentList};
+use crate::remote::{Bucket, ObjectKind, PartitionKey, RemoteAccess, RemoteError, RemoteObject, SegmentList};
 
 /// How many of the newest acceptable lists are compared. Ids order the attempts only roughly, because attempts that
 /// began with the same metadata differ only in a random number.
@@ -17,6 +20,9 @@ const MAX_CANDIDATES: usize = 8;
 
 /// How many lists are read at most. The keeper deletes the older ones of a partition in every round.
 const MAX_READS: usize = 256;
+
+/// How long a search waits for the partition's disk. Only a few replicas read the store at once.
+const DISK_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A copy of what a replica knows about its log and the remote log.
 struct LogHistory {
@@ -26,11 +32,11 @@ struct LogHistory {
     remote: Option<RemoteLog>,
 }
 
-/// Returns the newest segment list in the store that is newer than the partition's remote log, and that its local log
-/// does not contradict. With `must_continue`, the local log must also reach from the list's end to its own.
+/// Returns the newest segment list in the store that is newer than the partition's remote log, and whose records no
+/// later leader has replaced. With `must_continue`, the local log must also continue the list.
 ///
-/// Fails if a list is corrupt, because passing over it could give up its records. Takes the partition lock only on a
-/// worker, so it may run on the store's reactor.
+/// Fails if the newest list is corrupt, because passing over it could give up its records. Takes the partition lock
+/// only on a worker, so it may run on the store's reactor.
 pub(crate) async fn find_adoptable_list(
     access: &RemoteAccess,
     partition: &Arc<Partition>,
@@ -38,7 +44,7 @@ pub(crate) async fn find_adoptable_list(
 ) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
     let key = (partition.topic, partition.index);
     let bucket = access.bucket()?;
-    let mut objects = bucket.list_partition(key).await?;
+    let objects = bucket.list_partition(key).await?;
 
     // A directory that is not mounted looks like a store without any list (T7).
     if !bucket.read_owner().await?.has_marker {
@@ -47,7 +53,18 @@ pub(crate) async fn find_adoptable_list(
 
     let replica = Arc::clone(partition);
     let worker = partition.export_worker();
-    let history = worker.call(move || LogHistory::of(&replica)).await;
+    let history = timeout(DISK_TIMEOUT, worker.call(move || LogHistory::of(&replica))).await;
+    let history = history.map_err(|_| RemoteError::Unavailable("the partition's disk does not respond".to_owned()))?;
+    choose_list(&bucket, key, objects, &history, must_continue).await
+}
+
+async fn choose_list(
+    bucket: &Bucket,
+    key: PartitionKey,
+    mut objects: Vec<RemoteObject>,
+    history: &LogHistory,
+    must_continue: bool,
+) -> Result<Option<(SegmentList, RemoteSegments)>, RemoteError> {
     let current = history.remote.and_then(|remote| remote.version);
     objects.retain(|object| list_version(object) > current);
     objects.sort_by_key(list_version);
@@ -55,7 +72,15 @@ pub(crate) async fn find_adoptable_list(
     let mut best: Option<(SegmentList, RemoteSegments)> = None;
     let mut candidates = 0;
     for object in objects.iter().rev().take(MAX_READS) {
+        // An attempt builds on every list that was committed before it began.
+        let index = list_version(object).map(|version| version.index);
+        let is_superseded = best.as_ref().is_some_and(|(list, _)| Some(list.version.index) > index);
         let (list, segments) = match bucket.read_uncommitted_list(key, object).await {
+            Err(RemoteError::Missing(_) | RemoteError::Corrupt { .. }) if is_superseded => continue,
+            Err(RemoteError::Corrupt { key, reason }) => {
+                let reason = format!("{reason}; restore it, or remove it to give up the records that only it names");
+                return Err(RemoteError::Corrupt { key, reason });
+            }
             // A keeper deletes a list only after a newer one was committed, so the listing is out of date.
             Err(RemoteError::Missing(missing)) => {
                 return Err(RemoteError::Unavailable(format!("{missing} was deleted after it had been listed")));
@@ -107,7 +132,11 @@ impl LogHistory {
         // Two logs that have the same epoch at an offset match up to there, so the last common offset decides.
         let last = end.min(self.end).plus(-1);
         let ours = self.epochs.iter().rfind(|entry| entry.start <= last).filter(|_| last >= self.start);
-        ours.zip(list.epoch_at(last)).is_none_or(|(ours, theirs)| ours.epoch == theirs)
+        let matches = ours.zip(list.epoch_at(last)).is_none_or(|(ours, theirs)| ours.epoch == theirs);
+
+        // Where they differ, the later leader is right. A log that has missed the list's writer must give way (T6).
+        let is_outdated = self.epochs.last().is_some_and(|entry| entry.epoch < list.leader_epoch);
+        matches || (is_outdated && !must_continue)
     }
 }
 
@@ -115,9 +144,10 @@ impl LogHistory {
 mod tests {
     use super::*;
     use crate::base::clock::WallMillis;
-    use crate::base::ids::MetadataIndex;
+    use crate::base::ids::{MetadataIndex, PartitionIndex, TopicId, Uuid};
+    use crate::base::object_store::tests::MemoryStore;
     use crate::metadata::remote::Checksum;
-    use crate::remote::RemoteSegment;
+    use crate::remote::{RemoteSegment, object_key};
 
     fn epochs(entries: &[(i32, i64)]) -> Vec<EpochStart> {
         entries.iter().map(|(epoch, start)| EpochStart { epoch: LeaderEpoch(*epoch), start: Offset(*start) }).collect()
@@ -143,6 +173,22 @@ mod tests {
 
     fn history(start: i64, end: i64, entries: &[(i32, i64)]) -> LogHistory {
         LogHistory { start: Offset(start), end: Offset(end), epochs: epochs(entries), remote: None }
+    }
+
+    #[tokio::test]
+    async fn a_corrupt_list_is_passed_over_only_for_a_later_one() {
+        let key = (TopicId(Uuid([1; 16])), PartitionIndex(0));
+        for (index, is_passed_over) in [(6, true), (7, false), (8, false)] {
+            let bucket = Bucket::new(Arc::new(MemoryStore::default()), "cluster", Arc::default());
+            bucket.write_list(key, &list()).await.unwrap();
+            let name = object_key(key, UploadId { index: MetadataIndex(index), nonce: 0 }, ObjectKind::List);
+            bucket.put(&name, bytes::Bytes::from_static(b"no segment list")).await.unwrap();
+
+            let objects = bucket.list_partition(key).await.unwrap();
+            let chosen = choose_list(&bucket, key, objects, &history(0, 0, &[]), false).await;
+            let adopted = chosen.ok().map(|found| found.map(|(list, _)| list));
+            assert_eq!(adopted, is_passed_over.then(|| Some(list())), "index {index}");
+        }
     }
 
     #[test]
