@@ -139,7 +139,7 @@ impl Restart {
             }
             (RestartStep::Reset(at), Some(epoch)) => {
                 // This may be the last log of the partition, so it is kept until the store has shown that it works.
-                if work.remote.has_records() {
+                if work.needs_store {
                     self.load(work.remote, work.remote.end()).await?;
                 }
                 Ok(self.on_worker(move |broker, partition| broker.reset_log(partition, at, epoch)).await?)

@@ -32,6 +32,8 @@ use crate::replication_rules::effect::OpenRequest;
 pub(crate) struct RestartWork {
     pub step: RestartStep,
     pub remote: RemoteLog,
+    /// Whether the log will need the producer state at the remote end.
+    pub needs_store: bool,
     /// The epoch in which this replica is waiting to lead. A follower has none, and its only step is the restore.
     pub leader_epoch: Option<LeaderEpoch>,
 }
@@ -159,7 +161,8 @@ impl PartitionInner {
             let has_leader = matches!(self.role, Role::Following(_)) && self.leader_hint.is_some();
             (has_leader && restart_rules::lacks_state(log, remote)).then_some(RestartStep::Restore(log.end))?
         };
-        Some(RestartWork { step, remote, leader_epoch })
+        let needs_store = remote.has_records() && self.settings.tiering.is_enabled;
+        Some(RestartWork { step, remote, needs_store, leader_epoch })
     }
 
     fn resume_role(&mut self, partition: &Arc<Partition>, effects: &mut PostUnlock) {
@@ -184,7 +187,8 @@ impl PartitionInner {
             start: self.log.log_start(),
             end,
             epoch_at_remote_end: remote.segments.and_then(|segments| self.log.epoch_at(segments.end.plus(-1))),
-            knows_producers: self.producers.includes_records_before(end),
+            // Switching tiering off gives up the remote records. That needs a leader, even if the store is lost.
+            knows_producers: self.producers.includes_records_before(end) || !self.settings.tiering.is_enabled,
             has_open_transaction: self.producers.has_open_transaction(),
         }
     }

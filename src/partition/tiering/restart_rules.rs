@@ -14,7 +14,7 @@ pub(super) struct LocalLog {
     pub end: Offset,
     /// The leader epoch that this log has at the last offset of the remote segments.
     pub epoch_at_remote_end: Option<LeaderEpoch>,
-    /// Whether the producer state includes the records before `end`.
+    /// Whether the producer state includes the records before `end`, or need not include them.
     pub knows_producers: bool,
     pub has_open_transaction: bool,
 }

@@ -38,17 +38,20 @@ impl StartState {
             return Err(RemoteError::Unavailable(format!("no remote segment has offset {last}")));
         };
 
-        let producers = if segment.end == at {
-            bucket.read_snapshot(key, segment).await?
-        } else {
-            Box::pin(replay(&bucket, key, &list, segment, at, moment)).await?
+        // A damaged snapshot must not keep every new replica from starting. It has been reported, and can be computed.
+        let snapshot = if segment.end == at { Some(bucket.read_snapshot(key, segment).await) } else { None };
+        let producers = match snapshot {
+            None | Some(Err(RemoteError::Missing(_) | RemoteError::Corrupt { .. })) => {
+                Box::pin(replay(&bucket, key, &list, segment, at, moment)).await?
+            }
+            Some(read) => read?,
         };
         Ok(Self { at, epoch: list.epoch_at(last), producers })
     }
 }
 
-/// Computes the producer state at an offset inside `segment`. A leader's local start can be there if it was catching
-/// up as a follower when it wrote its last checkpoint.
+/// Computes the producer state from the batches of `segment`. A leader's local start can be inside a segment if it was
+/// catching up as a follower when it wrote its last checkpoint.
 async fn replay(
     bucket: &Bucket,
     key: PartitionKey,
