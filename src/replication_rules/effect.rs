@@ -66,6 +66,8 @@ pub struct OpenRequest {
     pub is_rebuilding: bool,
     /// The end of the partition's remote log in the follower's metadata, or 0 if it knows of none.
     pub remote_end: Offset,
+    /// Whether the log counts as out of range if it ends at the leader's log start, where nothing can be compared (T6).
+    pub needs_comparison: bool,
 }
 
 /// The sender of an [`OpenRequest`], as identified by the connection handshake.

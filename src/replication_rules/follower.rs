@@ -189,15 +189,8 @@ impl Follower {
             last_epoch: epochs.last_epoch(),
             is_rebuilding: self.is_rebuilding,
             remote_end: Offset(0),
+            needs_comparison: false,
         })
-    }
-
-    /// Empties the log and restarts it at offset 0, instead of handling the leader's response on `stream`.
-    pub fn discard_log(&mut self, stream: StreamId, effects: &mut FollowerEffects) {
-        if self.phase == Phase::Opening(stream) {
-            self.phase = Phase::Restarting(Offset(0));
-            effects.push(FollowerEffect::RestartAt { log_start: Offset(0) });
-        }
     }
 
     pub fn on_opened(
@@ -230,6 +223,12 @@ impl Follower {
                 // The leader has committed and deleted every record in this log, so dropping it does not violate R3.
                 self.phase = Phase::Restarting(log_start);
                 effects.push(FollowerEffect::RestartAt { log_start });
+            }
+            OpenResponse::OutOfRange { log_start } if log_start == self.log.end => {
+                // The request needed a comparison, and the store has these offsets (T6). A crash could undo a restart
+                // at the log end, so the log goes back to offset 0 first.
+                self.phase = Phase::Restarting(Offset(0));
+                effects.push(FollowerEffect::RestartAt { log_start: Offset(0) });
             }
             OpenResponse::OutOfRange { .. }
             | OpenResponse::UnknownLeaderEpoch

@@ -215,7 +215,8 @@ impl Leader {
 
         // An acknowledgement is only an offset. It proves that the follower has the leader's records only if its log is
         // a prefix of the leader's, so no stream opens before that is true (R2).
-        if request.log_end < self.log.log_start {
+        let is_unverifiable = request.needs_comparison && request.log_end == self.log.log_start;
+        if request.log_end < self.log.log_start || is_unverifiable {
             return OpenResponse::OutOfRange { log_start: self.log.log_start };
         }
         if let Some(divergence) = find_divergence(request, self.log, epochs) {

@@ -60,6 +60,7 @@ pub(super) fn encode_open(
         last_epoch: open.last_epoch.map(|epoch| epoch.0),
         is_rebuilding: open.is_rebuilding,
         remote_end: open.remote_end.0,
+        needs_comparison: open.needs_comparison,
     })
 }
 
@@ -79,6 +80,7 @@ pub(super) fn decode_open(
         last_epoch: open.last_epoch.map(LeaderEpoch),
         is_rebuilding: open.is_rebuilding,
         remote_end: Offset(open.remote_end),
+        needs_comparison: open.needs_comparison,
     };
     Ok((TopicId(decode_uuid(&open.topic_id)?), PartitionIndex(open.partition), request))
 }

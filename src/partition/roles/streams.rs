@@ -240,18 +240,14 @@ impl Partition {
             let Role::Following(follower) = &mut state.role else { return None };
             let open = follower.core.open(stream, &LogEpochs(&state.log))?;
             follower.acks = Some(acks);
-            Some(OpenRequest { remote_end: state.remote.map_or(Offset(0), |remote| remote.end()), ..open })
+            Some(state.complete_open(open))
         })
     }
 
     /// Handles the leader's response to an `Open`. `epochs` lists the leader epochs of the records that will follow.
     pub fn on_opened(self: &Arc<Self>, stream: StreamId, opened: OpenResponse, epochs: Vec<EpochStart>) {
         self.with_state(|state, _| {
-            let must_discard = matches!(opened, OpenResponse::Ok { log_start, .. } if state.must_discard(log_start));
             if let Role::Following(follower) = &mut state.role {
-                if must_discard {
-                    return follower.core.discard_log(stream, &mut follower.effects);
-                }
                 let high_watermark = follower.core.high_watermark();
                 follower.core.on_opened(stream, opened, &LogEpochs(&state.log), &mut follower.effects);
 

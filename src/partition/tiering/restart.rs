@@ -126,9 +126,10 @@ impl PartitionInner {
         self.is_tiered() && self.log.log_start() == end && !self.producers.includes_records_before(end)
     }
 
-    /// Returns whether this follower must restart its log, although a leader with this local start has accepted it.
-    pub(in crate::partition) fn must_discard(&self, leader_start: Offset) -> bool {
-        self.meets_rule(|log, remote| restart_rules::must_discard(log, remote, leader_start))
+    /// Adds to a follower's request what its leader must know about the remote log.
+    pub(in crate::partition) fn complete_open(&self, open: OpenRequest) -> OpenRequest {
+        let remote_end = self.remote.map_or(Offset(0), |remote| remote.end());
+        OpenRequest { remote_end, needs_comparison: self.meets_rule(restart_rules::needs_comparison), ..open }
     }
 
     /// Returns whether a follower must try again later, because one of the two replicas is not ready.

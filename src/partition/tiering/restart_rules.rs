@@ -71,11 +71,11 @@ pub(super) fn lacks_state(log: LocalLog, remote: RemoteLog) -> bool {
     log.start == log.end && !log.knows_producers && follows_remote_record(log.end, remote)
 }
 
-/// Returns whether a follower must restart its log, although a leader with the local start `leader_start` accepts it.
+/// Returns whether a follower may keep its log only if its leader can compare the last record.
 ///
 /// A leader cannot compare a log that ends at its local start, because it has deleted the record before that offset.
-pub(super) fn must_discard(log: LocalLog, remote: RemoteLog, leader_start: Offset) -> bool {
-    if log.end != leader_start || !follows_remote_record(log.end, remote) {
+pub(super) fn needs_comparison(log: LocalLog, remote: RemoteLog) -> bool {
+    if !follows_remote_record(log.end, remote) {
         return false;
     }
 
@@ -157,19 +157,19 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_discards_a_log_that_its_leader_cannot_vouch_for() {
-        for (case, log, leader_start, expected) in [
-            ("wholly tiered", log(100, 100, 3), 100, false),
-            ("has not followed the local start yet", log(0, 100, 3), 100, false),
-            ("restarted below the remote end", log(60, 60, 3), 60, false),
-            ("compared by the leader", in_transaction(log(0, 100, 3)), 60, false),
-            ("nothing visible before it", in_transaction(log(0, 20, 2)), 20, false),
-            ("diverged", log(0, 100, 2), 100, true),
-            ("of unknown history", log(0, 60, 3), 60, true),
-            ("truncated a marker", in_transaction(log(0, 100, 3)), 100, true),
-            ("empty without a marker", in_transaction(log(100, 100, 3)), 100, true),
+    fn a_follower_needs_a_comparison_unless_the_metadata_vouches_for_its_log() {
+        for (case, log, expected) in [
+            ("wholly tiered", log(100, 100, 3), false),
+            ("has not followed the local start yet", log(0, 100, 3), false),
+            ("restarted below the remote end", log(60, 60, 3), false),
+            ("beyond the remote end", in_transaction(log(0, 120, 3)), false),
+            ("nothing visible before it", in_transaction(log(0, 20, 2)), false),
+            ("diverged", log(0, 100, 2), true),
+            ("of unknown history", log(0, 60, 3), true),
+            ("truncated a marker", in_transaction(log(0, 100, 3)), true),
+            ("empty without a marker", in_transaction(log(100, 100, 3)), true),
         ] {
-            assert_eq!(must_discard(log, remote(20), Offset(leader_start)), expected, "{case}");
+            assert_eq!(needs_comparison(log, remote(20)), expected, "{case}");
         }
     }
 }

@@ -549,7 +549,7 @@ fn ack(args: &Args<'_>) -> Ack {
     Ack { stream: StreamId(args.position(1) as u64), offsets: LogOffsets { log_start, end: Offset(end), flushed_end } }
 }
 
-/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0] [rebuilding]`
+/// `open <broker> stream=21 end=10 [last=1] [epoch=the leader's] [broker=100 + id] [start=0] [rebuilding] [unverified]`
 fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRequest) {
     let id = args.position(1);
     let follower = FollowerId { id: NodeId(id as i32), broker_epoch: BrokerEpoch(args.value_or("broker", 100 + id)) };
@@ -561,6 +561,7 @@ fn parse_open(args: &Args<'_>, leader_epoch: LeaderEpoch) -> (FollowerId, OpenRe
         last_epoch: args.value("last").map(|epoch| LeaderEpoch(epoch as i32)),
         is_rebuilding: args.has("rebuilding"),
         remote_end: Offset(0),
+        needs_comparison: args.has("unverified"),
     };
     (follower, open)
 }

@@ -146,6 +146,7 @@ impl Replica {
             last_epoch: None,
             is_rebuilding: false,
             remote_end,
+            needs_comparison: false,
         };
         let from = FollowerId { id: OTHER, broker_epoch: BrokerEpoch(1) };
         self.partition.on_open(from, &open, &Arc::new(SendQueue::default())).0
@@ -351,9 +352,11 @@ fn a_follower_at_the_local_start_of_its_leader_keeps_only_a_log_that_it_can_trus
         (REMOTE_EPOCH, open_transaction(4), true),
     ] {
         let replica = Replica::with_records(epoch, records);
-        replica.open().unwrap();
-        replica.accept(REMOTE_END);
-        assert_eq!(replica.partition.needs_reset(Offset(0), EPOCH), is_discarded, "epoch {epoch}");
+        assert_eq!(replica.open().unwrap().needs_comparison, is_discarded, "epoch {epoch}");
+        if is_discarded {
+            replica.partition.on_opened(STREAM, OpenResponse::OutOfRange { log_start: REMOTE_END }, Vec::new());
+            assert!(replica.partition.needs_reset(Offset(0), EPOCH), "epoch {epoch}");
+        }
     }
 }
 
@@ -372,9 +375,8 @@ fn a_wholly_tiered_replica_needs_no_store_after_a_power_loss() {
         replica.disk.lose_power(&mut Rng::new(seed));
         replica.recover();
 
-        replica.open().unwrap();
+        assert!(!replica.open().unwrap().needs_comparison, "seed {seed}");
         replica.accept(REMOTE_END);
-        assert!(!replica.partition.needs_reset(Offset(0), EPOCH), "seed {seed}");
         replica.lead();
         assert_eq!(replica.partition.epoch_if_leader(), Some(EPOCH), "seed {seed}");
         assert_eq!(replica.producers(), [(PRODUCER, 3)], "seed {seed}");
