@@ -11,7 +11,7 @@
 //! ends it, and the partition refuses the next batches of its producer, whose marker would end both transactions.
 //!
 //! An operator's marker is appended only after the producer's coordinator has recorded it, if there is one. So is any
-//! other abort that the coordinator's history does not show.
+//! other abort that the coordinator's history does not show. Neither may contradict the records in the remote store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -171,7 +171,10 @@ impl Transactions<'_> {
         if let Some(code) = error {
             return Err(PartitionError::Coordinator { code });
         }
-        if validate_only { Ok(()) } else { self.append_operator_marker(partition, Some(open), marker).await.map(drop) }
+        if validate_only {
+            return Box::pin(partition.check_uploaded_outcome(open, marker.is_commit)).await;
+        }
+        self.append_operator_marker(partition, Some(open), marker).await.map(drop)
     }
 
     /// Appends an operator's marker if `open` still describes its producer's transaction, and returns its end once it
@@ -183,6 +186,8 @@ impl Transactions<'_> {
         marker: TransactionMarker,
     ) -> Result<LogEnd, PartitionError> {
         if let Some(open) = open {
+            Box::pin(partition.check_uploaded_outcome(open, marker.is_commit)).await?;
+
             // The record costs the coordinator its proof for earlier batches, so avoid one that no marker can follow.
             if partition.open_transaction(open.producer) != Some(open) {
                 return Err(PartitionError::UnknownTransaction);

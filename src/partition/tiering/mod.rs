@@ -17,6 +17,7 @@ pub(crate) mod export;
 mod lead;
 pub(super) mod lead_state;
 mod lookup;
+mod outcome;
 pub(super) mod plan;
 mod read;
 pub(super) mod restart;

@@ -18,6 +18,7 @@ use crate::config;
 use crate::log::{EpochStart, LastShutdown, Log, Manifest, ProducerEntry, RecoveryParams, TxnIndexCount};
 use crate::metadata::Image;
 use crate::metadata::remote::{RemoteLog, RemoteSegments, UploadId};
+use crate::partition::tiering::outcome::find_outcome;
 use crate::partition::{
     AckSink, BrokerContext, Partition, PartitionError, ProducerLoader, RestartStep, SendQueue, StartState, TargetRole,
     TopicSettings,
@@ -29,6 +30,7 @@ use crate::replication_rules::effect::{Ack, FollowerId, OpenRequest, OpenRespons
 use crate::replication_rules::follower::{DataHeader, Leadership, Watermarks};
 use crate::replication_rules::isr::{BrokerStatus, ReplicaInfo};
 use crate::replication_rules::leader::{Acks, LeaderAssignment};
+use crate::replication_rules::producers::UnendedTransaction;
 
 const TOPIC: TopicId = TopicId(Uuid([1; 16]));
 const INDEX: PartitionIndex = PartitionIndex(0);
@@ -415,4 +417,36 @@ async fn a_state_without_a_usable_snapshot_is_replayed_from_the_remote_batches()
         let last = state.producers.last().unwrap();
         assert_eq!((state.epoch, last.last_sequence, last.txn_start), (Some(REMOTE_EPOCH), last_sequence, None));
     }
+}
+
+#[tokio::test]
+async fn the_store_knows_the_outcome_of_a_transaction_that_has_lost_its_marker() {
+    let abort = |producer, first, last| AbortedTransaction {
+        producer,
+        first: Offset(first),
+        last: Offset(last),
+        last_stable: Offset(0),
+    };
+    for (case, aborted, first_offset, expected) in [
+        ("committed", vec![], 0, Some(true)),
+        ("aborted", vec![abort(PRODUCER, 0, 9)], 0, Some(false)),
+        ("another producer aborted", vec![abort(ProducerId(8), 0, 9)], 0, Some(true)),
+        ("the previous transaction aborted", vec![abort(PRODUCER, 0, 1)], 2, Some(true)),
+        ("not uploaded", vec![], 4, None),
+    ] {
+        let (access, remote) = upload(&MemoryStore::default(), aborted).await;
+        let first_offset = Offset(first_offset);
+        let open =
+            UnendedTransaction { producer: PRODUCER, epoch: ProducerEpoch(0), first_offset, last_offset: Offset(5) };
+        assert_eq!(find_outcome(&access, (TOPIC, INDEX), remote, open).await.unwrap(), expected, "{case}");
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_with_remote_records_is_not_decided_without_the_store() {
+    let replica = Replica::with_records(REMOTE_EPOCH, open_transaction(6));
+    let open = replica.partition.open_transaction(PRODUCER).unwrap();
+    assert_eq!(replica.partition.check_uploaded_outcome(open, false).await, Err(PartitionError::RemoteUnavailable));
+    let local = UnendedTransaction { first_offset: REMOTE_END, ..open };
+    assert_eq!(replica.partition.check_uploaded_outcome(local, false).await, Ok(()));
 }
