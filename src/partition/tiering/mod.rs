@@ -73,6 +73,9 @@ impl Partition {
         self.with_state(|state, effects| {
             state.remote = remote;
 
+            // Once the metadata no longer has the start, it must survive the loss of the checkpoint, as after a trim.
+            state.maintenance.was_trimmed |= remote.is_none();
+
             // A new start or a new upload may let local segments go.
             state.request_maintenance(self, effects);
         });

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::base::clock::WallMillis;
+use crate::base::disk::Disk;
 use crate::base::ids::{
     BrokerEpoch, LeaderEpoch, LogEnd, MetadataIndex, NodeId, Offset, PartitionEpoch, PartitionIndex, ProducerEpoch,
     ProducerId, TopicId, Uuid,
@@ -280,6 +281,18 @@ fn a_replica_needs_no_store_once_its_remote_records_are_given_up() {
     replica.lead();
     assert_eq!(replica.restart().unwrap(), [RestartStep::Reset(REMOTE_END)]);
     assert_eq!(replica.partition.end_with_epoch(), LogEnd { epoch: EPOCH, offset: REMOTE_END });
+}
+
+#[test]
+fn the_epoch_file_has_the_start_once_the_remote_log_is_removed() {
+    let replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 4));
+    replica.partition.on_watermarks(STREAM, Watermarks { high_watermark: REMOTE_END, log_start: Offset(2) });
+    replica.partition.update_remote_log(&Image::default());
+    replica.partition.enforce_retention().unwrap();
+
+    let disk: &dyn Disk = &replica.disk;
+    let epochs = disk.read(&Path::new(DIR).join("leader-epoch-checkpoint")).unwrap().unwrap();
+    assert!(epochs.ends_with(b"3 2\n"), "{epochs:?}");
 }
 
 #[test]
