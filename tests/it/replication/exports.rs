@@ -222,6 +222,21 @@ fn a_corrupt_batch_is_reported_before_anything_is_uploaded() {
 }
 
 #[test]
+fn a_damaged_leader_epoch_is_reported_although_no_checksum_covers_it() {
+    const LEADER_EPOCH_POSITION: u64 = 12;
+    let leader = Leader::start();
+    leader.append(3, 1, 10);
+    leader.roll();
+    let file = leader.node.context.world.disk.open(&leader.path(0, "log"), OpenMode::Write).unwrap();
+    let last_batch = file.len().unwrap() / 3 * 2;
+    file.write_at(&[IoSlice::new(&7_i32.to_be_bytes())], last_batch + LEADER_EPOCH_POSITION).unwrap();
+
+    assert!(matches!(leader.upload(leader.begin(0)), Err(ExportError::Local(_))));
+    assert!(leader.has_reported_damage());
+    assert!(leader.store.objects.lock().is_empty());
+}
+
+#[test]
 fn an_upload_survives_appends_but_not_the_loss_of_leadership() {
     let leader = Leader::start();
     leader.append(LARGE_BATCHES, 1, 1_000_000);

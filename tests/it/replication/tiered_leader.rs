@@ -147,6 +147,30 @@ fn a_leader_rolls_an_old_segment_unless_an_earlier_one_still_waits() {
 }
 
 #[test]
+fn a_new_leader_does_not_wait_again_to_roll_old_records() {
+    let replica = Replica::new(HOUR_MS);
+    replica.partition.apply_role(&sole_leader(2)).unwrap();
+    replica.maintain();
+    assert_eq!(replica.count_segments(), 2);
+
+    // The timestamps of its own records are just as old, but a producer must not be able to force a roll.
+    replica.record(uploaded_to(10));
+    lead_and_append(&replica.partition, 2, 5);
+    replica.maintain();
+    assert_eq!(replica.count_segments(), 2);
+}
+
+#[test]
+fn a_leader_with_a_long_segment_list_rolls_less_often() {
+    let replica = Replica::new(0);
+    let mut log = uploaded_to(7);
+    log.segments.as_mut().unwrap().count = 800_000;
+    replica.record(log);
+    replica.maintain();
+    assert_eq!(replica.count_segments(), 1);
+}
+
+#[test]
 fn a_follower_rolls_once_an_upload_has_reached_into_its_active_segment() {
     let replica = Replica::new(0);
     replica.partition.apply_role(&TargetRole::Wait).unwrap();

@@ -296,6 +296,43 @@ fn the_epoch_file_has_the_start_once_the_remote_log_is_removed() {
 }
 
 #[test]
+fn a_leader_that_lacks_records_after_the_remote_end_makes_way_for_a_follower_that_has_them() {
+    for (follower_start, is_damaged) in [(Offset(0), true), (Offset(6), false)] {
+        let replica = Replica::with_records(REMOTE_EPOCH, batches(PRODUCER, 8));
+        let partition = &replica.partition;
+        partition.on_watermarks(STREAM, Watermarks { high_watermark: Offset(8), log_start: Offset(6) });
+        partition.lock().settings.tiering.is_enabled = true;
+        let status = BrokerStatus { broker_epoch: BrokerEpoch(1), active: true, disk_full: false };
+        let assignment = LeaderAssignment {
+            leader_epoch: EPOCH,
+            partition_epoch: PartitionEpoch(0),
+            unclean_epoch: None,
+            replicas: [ME, OTHER].map(|id| ReplicaInfo { id, in_isr: true, adding: false, status }).into(),
+            awaits_flush: false,
+        };
+        partition.apply_role(&TargetRole::Lead(assignment)).unwrap();
+
+        let open = OpenRequest {
+            stream: STREAM,
+            leader_epoch: EPOCH,
+            log_start: follower_start,
+            log_end: Offset(8),
+            last_epoch: Some(REMOTE_EPOCH),
+            is_rebuilding: false,
+            remote_end: REMOTE_END,
+            needs_comparison: false,
+        };
+        let from = FollowerId { id: OTHER, broker_epoch: BrokerEpoch(1) };
+        let (opened, _) = partition.on_open(from, &open, &Arc::new(SendQueue::default()));
+        assert_eq!(opened, OpenResponse::Ok { high_watermark: Offset(8), log_start: REMOTE_END });
+        assert_eq!(partition.lock().watermarks().log_start, REMOTE_END);
+
+        partition.enforce_retention().unwrap();
+        assert_eq!(partition.is_damaged(), is_damaged, "the follower starts at {follower_start}");
+    }
+}
+
+#[test]
 fn a_later_election_cancels_the_restart_of_a_leader() {
     let mut replica = diverged_replica();
     replica.lead();
