@@ -395,7 +395,10 @@ impl Partition {
 impl PartitionInner {
     /// Returns the high watermark and log start offset, which a leader sends to its followers with the records.
     pub(super) fn watermarks(&self) -> Watermarks {
-        Watermarks { high_watermark: self.role.high_watermark(), log_start: self.log.log_start() }
+        // T4: if this log starts after the remote end, followers may have the only copies of the records in between.
+        let local_start = self.log.log_start();
+        let log_start = self.remote.map_or(local_start, |remote| local_start.min(remote.end()));
+        Watermarks { high_watermark: self.role.high_watermark(), log_start }
     }
 
     /// Returns the offset below which all records are replicated and no transaction is open.

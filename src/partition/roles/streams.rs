@@ -57,9 +57,10 @@ impl Partition {
             if state.must_delay_open(open) {
                 return (OpenResponse::NotReady, Vec::new());
             }
+            let log_start = state.watermarks().log_start;
             let Role::Leading(leader) = &mut state.role else { return (OpenResponse::NotLeader, Vec::new()) };
             let opened = leader.core.on_open(from, open, &LogEpochs(&state.log), now, &mut leader.effects);
-            let OpenResponse::Ok { high_watermark, log_start } = opened else { return (opened, Vec::new()) };
+            let OpenResponse::Ok { high_watermark, .. } = opened else { return (opened, Vec::new()) };
 
             // The follower's log matches this one up to its end (R2), so sending starts there.
             leader.streams.push(LeaderStream {
@@ -75,7 +76,7 @@ impl Partition {
             // The follower does not request records. If it is behind, queue the stream now, because there may be no
             // further append to do so.
             state.notify_followers(self, effects);
-            (opened, state.log.epochs_from(open.log_end))
+            (OpenResponse::Ok { high_watermark, log_start }, state.log.epochs_from(open.log_end))
         })
     }
 

@@ -112,6 +112,7 @@ impl PartitionInner {
         }
         self.start_tiering_jobs(partition, &mut progress, &plan, leader_epoch, moment.now, effects);
         self.watch_upload_backlog(&mut progress, &plan, moment);
+        self.report_gap(partition, &plan);
         self.tiering.progress = Some(progress);
         self.advance_log_start(partition, plan.local_start, effects).and(rolled)
     }
@@ -208,9 +209,8 @@ impl PartitionInner {
         let older = progress.backlog.filter(|backlog| remote_end < backlog.end);
         progress.backlog = is_behind.then(|| older.unwrap_or(Backlog { end: closed_end, since: wall }));
 
-        let is_polled = plan.obstacle.is_some_and(|it| !matches!(it, Obstacle::CopyDisabled | Obstacle::Gap { .. }));
-        if is_polled {
-            let waited = progress.backlog.map_or(0, |backlog| wall.0.saturating_sub(backlog.since.0));
+        if plan.obstacle.is_some_and(|obstacle| obstacle != Obstacle::CopyDisabled) {
+            let waited = progress.backlog.map_or(i64::MAX, |backlog| wall.0.saturating_sub(backlog.since.0));
             let pause = u64::try_from(waited / 4).unwrap_or(0).clamp(MIN_POLL_MS, MAX_POLL_MS);
             progress.wake_at = earlier(progress.wake_at, Some(now.plus(pause)));
         }
@@ -218,6 +218,20 @@ impl PartitionInner {
         // The local start follows the start only as far as the high watermark.
         if plan.local_start < self.start() {
             progress.wake_at = earlier(progress.wake_at, Some(now.plus(4 * MIN_POLL_MS)));
+        }
+    }
+
+    /// Makes way for a follower that has the records between the remote end and this leader's local start. This replica
+    /// may have lost them, or have deleted them before the topic was tiered without its successor learning of that.
+    ///
+    /// Those cases look the same, so the start must not move, which would give up all remote records. A damaged
+    /// replica loses its leadership instead, and is rebuilt.
+    fn report_gap(&self, partition: &Partition, plan: &Plan) {
+        if let Some(Obstacle::Gap { from, to }) = plan.obstacle
+            && let Role::Leading(leader) = &self.role
+            && leader.core.followers_with(from).next().is_some()
+        {
+            partition.report_loss(format!("it lacks the offsets from {from} to {to}, which have yet to be uploaded"));
         }
     }
 

@@ -78,6 +78,7 @@ impl Partition {
 
             // A new start or a new upload may let local segments go.
             state.request_maintenance(self, effects);
+            state.notify_followers(self, effects);
         });
     }
 }

@@ -112,8 +112,8 @@ pub(in crate::partition) enum Obstacle {
     #[error("another cluster has claimed this cluster's directory in the store; run `dohle remote status`")]
     ForeignStore,
     #[error(
-        "the offsets from {from} to {to} are neither in the store nor on the leader; to continue, delete the records \
-         before {to} with `dohle topic trim`"
+        "the offsets from {from} to {to} are neither in the store nor on the leader; start any replica that is down, \
+         or give up all records before {to} with `dohle topic trim`"
     )]
     Gap { from: Offset, to: Offset },
     #[error("the in-sync replicas have not acknowledged the whole segment yet")]
