@@ -67,6 +67,11 @@ impl Log {
         self.log_start == self.log_end && self.segments.last().is_some_and(|active| active.size() > 0)
     }
 
+    /// Estimates since when the active segment has had records, without reading it.
+    pub(crate) fn estimate_active_since(&self) -> Option<WallMillis> {
+        self.segments.last().map(Segment::estimate_first_append)
+    }
+
     /// Describes the segments, oldest first. The last one is the active segment.
     pub(crate) fn extents(&self) -> impl Iterator<Item = SegmentExtent> {
         self.segments_with_ends().map(|(segment, end)| SegmentExtent {

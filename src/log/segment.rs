@@ -367,6 +367,11 @@ impl Segment {
         self.largest().map(|largest| largest.timestamp).filter(|time| time.0 >= 0).unwrap_or(self.created_at)
     }
 
+    /// Estimates when the first record arrived. The segment may have been empty for long before that.
+    pub(super) fn estimate_first_append(&self) -> WallMillis {
+        self.created_at.min(self.newest_timestamp())
+    }
+
     /// Returns the segment's largest timestamp, and the last offset of the batch that has this timestamp.
     pub(super) fn largest(&self) -> Option<TimeEntry> {
         self.largest.or_else(|| self.times.last().copied())

@@ -104,7 +104,7 @@ impl PartitionInner {
         let mut progress = self.tiering.progress.take().unwrap_or_default();
         progress.is_checking |= is_check_due;
         progress.wake_at = None;
-        let rolled = self.roll_if_old(partition, &mut progress, moment, effects);
+        let rolled = self.roll_if_old(partition, &mut progress, leader_epoch, moment, effects);
         let plan = self.plan_tiering(&mut progress, store, &replicas, moment);
         // Only a move is an order to delete. The start itself falls if the first upload adopts a segment list.
         if plan.start > self.start() {
@@ -239,26 +239,41 @@ impl PartitionInner {
         self.settings.tiering.is_enabled && !self.settings.tiering.is_copy_disabled
     }
 
+    /// Returns the age at which the active segment is closed. It is at least a second for every thousand remote
+    /// segments, because each upload rewrites their list, and a list that has reached its size limit blocks uploads.
+    fn roll_ms(&self) -> u64 {
+        let count = self.remote.and_then(|remote| remote.segments).map_or(0, |segments| segments.count);
+        self.settings.tiering.roll_ms.max(u64::from(count / 1_000) * 1_000)
+    }
+
     /// Closes the active segment `dohle.remote.roll.ms` after its first record, so that it can be uploaded.
     fn roll_if_old(
         &mut self,
         partition: &Arc<Partition>,
         progress: &mut Progress,
+        leader_epoch: LeaderEpoch,
         Moment { now, wall }: Moment,
         effects: &mut PostUnlock,
     ) -> Result<(), PartitionError> {
         let base = self.log.active_base();
-        let has_new_records = self.log.log_end() > base.max(self.next_upload_offset());
+        let first_new = base.max(self.next_upload_offset());
+        let has_new_records = self.log.log_end() > first_new;
         self.tiering.awaits_append = self.uploads_segments() && !has_new_records;
         if !self.uploads_segments() || !has_new_records {
             progress.unrolled = None;
             return Ok(());
         }
-        let since = progress.unrolled.filter(|(known, _)| *known == base).map_or(now, |(_, since)| since);
+
+        // The records of earlier leaders have waited already, and frequent elections must not keep them from the store.
+        let is_inherited = self.log.epoch_at(first_new) != Some(leader_epoch);
+        let inherited_since = self.log.estimate_active_since().filter(|_| is_inherited);
+        let known_since = progress.unrolled.filter(|(known, _)| *known == base).map(|(_, since)| since);
+        let since = known_since.or(inherited_since).map_or(wall, |since| since.min(wall));
         progress.unrolled = Some((base, since));
-        let roll_at = since.plus(self.settings.tiering.roll_ms);
-        if now < roll_at {
-            progress.wake_at = earlier(progress.wake_at, Some(roll_at));
+
+        let remaining_ms = self.roll_ms().saturating_sub(wall.0.abs_diff(since.0));
+        if remaining_ms > 0 {
+            progress.wake_at = earlier(progress.wake_at, Some(now.plus(remaining_ms)));
             return Ok(());
         }
 

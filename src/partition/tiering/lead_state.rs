@@ -75,8 +75,8 @@ pub(in crate::partition) struct Progress {
     pub check_at: Option<WallMillis>,
     /// When the planner must run again for any other reason.
     pub wake_at: Option<Millis>,
-    /// The base offset of the active segment, and when this leader first saw a record in it.
-    pub unrolled: Option<(Offset, Millis)>,
+    /// The base offset of the active segment, and since when it has had a record to upload.
+    pub unrolled: Option<(Offset, WallMillis)>,
     pub backlog: Option<Backlog>,
     pub obstacle: Option<Obstacle>,
 }
